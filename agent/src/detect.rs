@@ -1,10 +1,10 @@
-//! The resources that an agent offers of its machine, by Mesos' rules.
+//! Resource detection: computes what an agent offers, using Mesos's rules.
 
 use manifests::resources::{CPUS, DISK, GPUS, MEM, Milli, Ranges, Resources};
 
-/// The resources of a machine.
+/// The detected resources of a host.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Found {
+pub(crate) struct DetectedResources {
     pub(crate) cores: u64,
     pub(crate) memory_bytes: u64,
     pub(crate) disk_bytes: u64,
@@ -15,9 +15,13 @@ const GIB: u64 = 1 << 30;
 /// Mesos' default range.
 const PORTS: (u16, u16) = (31_000, 32_000);
 
-/// The resources that the agent offers: those found, less a reserve for the machine itself, and its GPUs. An
-/// amount that the operator named replaces the one found.
-pub(crate) fn offered(found: Found, gpus: usize, named: Option<&Resources>) -> Resources {
+/// Returns the resources to offer: those detected, minus a system reserve, plus the GPUs. An amount
+/// configured by the operator overrides the detected one.
+pub(crate) fn offered(
+    found: DetectedResources,
+    gpus: usize,
+    named: Option<&Resources>,
+) -> Resources {
     let mut offered = Resources::new([
         (CPUS, whole(found.cores)),
         (MEM, whole(less_reserve(found.memory_bytes, GIB))),
@@ -35,7 +39,7 @@ pub(crate) fn offered(found: Found, gpus: usize, named: Option<&Resources>) -> R
     offered
 }
 
-/// All but the reserve where there are two of it, else half.
+/// Subtracts the reserve, but never more than half of the total.
 const fn less_reserve(total: u64, reserve: u64) -> u64 {
     if total >= 2 * reserve {
         total - reserve
@@ -51,7 +55,7 @@ fn whole(units: u64) -> Milli {
         .unwrap_or(Milli::MAX)
 }
 
-/// Bytes of memory from the text of `/proc/meminfo`.
+/// Parses the total memory in bytes from `/proc/meminfo`.
 pub(crate) fn parse_meminfo(text: &str) -> u64 {
     let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"));
     let kib = total.and_then(|rest| rest.trim().strip_suffix(" kB")?.trim().parse::<u64>().ok());
@@ -63,8 +67,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reserve_stays_with_the_machine() {
-        let found = Found {
+    fn a_system_reserve_is_not_offered() {
+        let found = DetectedResources {
             cores: 4,
             memory_bytes: 8 * GIB,
             disk_bytes: 4 * GIB,
@@ -78,7 +82,7 @@ mod tests {
 
     #[test]
     fn what_is_named_replaces_what_was_found() {
-        let found = Found {
+        let found = DetectedResources {
             cores: 4,
             memory_bytes: GIB,
             disk_bytes: 20 * GIB,

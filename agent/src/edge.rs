@@ -1,14 +1,14 @@
-//! Everything that touches the world: processes, files, the clock and the network.
+//! The agent's I/O layer: processes, files, the clock and the network.
 //!
-//! The folders build on each other in this order.
+//! Modules are listed in dependency order.
 #![allow(
     clippy::disallowed_methods,
-    reason = "here the clock is read and processes are started"
+    reason = "the I/O layer reads the clock and spawns processes"
 )]
 
 pub(crate) mod kernel;
 
-pub(crate) mod turns;
+pub(crate) mod keyed_mutex;
 
 pub(crate) mod files;
 
@@ -18,24 +18,24 @@ pub(crate) mod image;
 
 pub(crate) mod process;
 
-pub(crate) mod life;
+pub(crate) mod probe;
 
 pub(crate) mod network;
 
 pub(crate) mod gpu;
 
-pub(crate) mod gather;
+pub(crate) mod prepare;
 
 pub(crate) mod pressure;
 
-pub(crate) mod server;
+pub(crate) mod sync;
 
 pub(crate) mod volume;
 
-pub(crate) mod serve;
+pub(crate) mod http;
 
-pub(crate) mod inside;
+pub(crate) mod streaming;
 
 pub(crate) mod executor;
 
-pub(crate) mod service;
+pub(crate) mod runner;

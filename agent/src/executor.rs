@@ -1,29 +1,31 @@
-//! Executors of Mesos frameworks on this agent, and the tasks that they run.
+//! Mesos executors on this agent, and the tasks that they run.
 //!
-//! An executor is a task with a process, which `task` runs like any other. The tasks that name it in
-//! `spec.executor` are its guests: they have no process here. This module hands them to their executor over the
-//! stream that it subscribed to, and brings what it says of them to the servers, one status after the other.
+//! An executor is a task with a process, which `task` runs like any other. Tasks that name it in
+//! `spec.executor` are executor tasks and have no process of their own here. This module sends them
+//! to the executor over its subscription stream, and forwards its status updates to the servers one
+//! at a time.
 //!
-//! Events in, effects out, as in `task`. `hosts.rs` knows all executors, `host.rs` one of them, `guest.rs` one
-//! task. What must outlive this process is a [`Record`] on disk before anybody is told of it.
+//! Events in, effects out, as in `task`. `manager.rs` tracks all executors, `instance.rs` one
+//! executor, and `executor_task.rs` one task. State that must survive an agent restart is written
+//! to disk as an [`ExecutorRecord`] before any dependent effect.
 
 mod call;
+mod context;
 mod event;
-mod guest;
-mod hold;
-mod host;
-mod hosts;
-mod letters;
+mod executor_task;
+mod instance;
+mod manager;
+mod messages;
 mod object;
 mod status;
-mod turn;
 pub(crate) mod view;
+mod write_backoff;
 
 #[cfg(test)]
 mod tests;
 
-pub(crate) use call::{Call, Refusal, Wish, read};
-pub(crate) use event::{Place, bare};
-pub(crate) use hosts::{Event, Hosts, Write};
-pub(crate) use object::{Key, Object};
-pub(crate) use turn::{Effect, Now, Record, Reply};
+pub(crate) use call::{CallRejection, ExecutorCall, ExecutorCallKind, read};
+pub(crate) use context::{Effect, EventTime, ExecutorRecord, ExecutorReply};
+pub(crate) use event::{LocalAgentInfo, bare};
+pub(crate) use manager::{Event, ExecutorManager, ExecutorStatusWrite};
+pub(crate) use object::{MesosTaskKey, MesosTaskVersion};

@@ -1,14 +1,14 @@
-//! What to fetch for a run, and what to make of what comes: addresses, names, formats, answers of servers, the
-//! cache, and the words for people.
+//! The pure part of the fetcher, which downloads a run's `uris`: URLs, file names, archive formats,
+//! HTTP responses, the cache, and error messages.
 //!
-//! Plain functions and data. `edge/fetch.rs` opens the connections and writes the files.
+//! `edge/fetch.rs` opens the connections and writes the files.
 
 pub(crate) mod address;
+pub(crate) mod error;
 pub(crate) mod format;
-pub(crate) mod inner;
-pub(crate) mod problem;
+pub(crate) mod sandbox_path;
 
-pub(crate) mod answer;
+pub(crate) mod fetch_cache;
 pub(crate) mod item;
 pub(crate) mod progress;
-pub(crate) mod shelf;
+pub(crate) mod response;

@@ -1,82 +1,82 @@
-//! GPUs: which a machine has, and what a run needs to use those that it is given.
+//! GPU discovery and allocation, and what a run needs in order to use its GPUs.
 //!
-//! NVIDIA's are found by their device files. CDI files (Container Device Interface), where the machine has them, say
-//! what else belongs to a device: further device files, the driver's libraries, and variables. GPUs of other makers
-//! are known by such files alone.
+//! NVIDIA GPUs are found by their device files. CDI (Container Device Interface) files, if present,
+//! add further device files, driver libraries and environment variables. GPUs of other vendors are
+//! found only through CDI files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use crate::task::tree::{Bind, Mount, Source};
+use crate::task::rootfs::{BindMount, MountSource, RootfsMount};
 
-/// The maker whose GPUs have device files of known names.
+/// The vendor whose GPUs have well-known device file names.
 const NVIDIA: &str = "nvidia.com";
 
-/// Device files that each of NVIDIA's GPUs needs, where the machine has them.
+/// Device files that every NVIDIA GPU needs, if they exist on the host.
 const SHARED: [&str; 3] = ["nvidiactl", "nvidia-uvm", "nvidia-uvm-tools"];
 
-/// What the machine shows of its GPUs.
+/// The inputs to GPU discovery, read from the host.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Signs {
-    /// The folder of device files.
-    pub(crate) folder: PathBuf,
-    /// The names in it.
+pub(crate) struct GpuDiscoveryInput {
+    /// The directory of device files.
+    pub(crate) dir: PathBuf,
+    /// The file names in that directory.
     pub(crate) names: BTreeSet<String>,
-    /// What NVIDIA's driver says of each GPU.
+    /// The NVIDIA driver's `information` file for each GPU.
     pub(crate) cards: Vec<String>,
-    /// CDI files. Of two that speak of the same device, the later one counts.
+    /// The CDI files. If two describe the same device, the later one wins.
     pub(crate) files: Vec<Value>,
 }
 
 /// A GPU.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Gpu {
-    /// Tells it from all others of this machine, as long as nobody changes its hardware.
+    /// Unique on this host, and stable while its hardware is unchanged.
     pub(crate) name: String,
-    /// As NVIDIA's programs know it: by its UUID, or else by its number.
-    known_as: Option<Known>,
-    /// Everything that it takes to use it.
-    needs: Given,
+    /// Its ID for NVIDIA's tools: the UUID if known, otherwise the number.
+    nvidia_id: Option<NvidiaId>,
+    /// Everything needed to use it.
+    needs: GpuEdits,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Known {
+enum NvidiaId {
     Uuid(String),
     Number(u32),
 }
 
-/// What a run gets, to use its GPUs.
+/// The devices, variables and mounts that a run needs for its GPUs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Given {
+pub(crate) struct GpuEdits {
     /// Device files.
     pub(crate) devices: Vec<PathBuf>,
-    /// Variables.
+    /// Environment variables.
     pub(crate) env: BTreeMap<String, String>,
-    /// The driver's files, for processes in an image.
-    pub(crate) mounts: Vec<Mount>,
+    /// Mounts of the driver's files, for processes that run in an image.
+    pub(crate) mounts: Vec<RootfsMount>,
 }
 
-/// The GPUs of a machine, in the order of their names.
-pub(crate) fn find(signs: &Signs) -> Vec<Gpu> {
+/// Returns the host's GPUs, sorted by name.
+pub(crate) fn find(signs: &GpuDiscoveryInput) -> Vec<Gpu> {
     let uuids: BTreeMap<u32, String> = signs.cards.iter().filter_map(|text| card(text)).collect();
     let shared = SHARED.iter().filter(|name| signs.names.contains(**name));
-    let shared: Vec<PathBuf> = shared.map(|name| signs.folder.join(name)).collect();
+    let shared: Vec<PathBuf> = shared.map(|name| signs.dir.join(name)).collect();
     let numbers = signs
         .names
         .iter()
         .filter_map(|name| name.strip_prefix("nvidia")?.parse::<u32>().ok());
     let mut found: BTreeMap<PathBuf, Gpu> = numbers
         .map(|number| {
-            let own = signs.folder.join(format!("nvidia{number}"));
-            let uuid = uuids.get(&number).cloned().map(Known::Uuid);
+            let own = signs.dir.join(format!("nvidia{number}"));
+            let uuid = uuids.get(&number).cloned().map(NvidiaId::Uuid);
             let gpu = Gpu {
                 name: format!("{NVIDIA}-{number}"),
-                known_as: Some(uuid.unwrap_or(Known::Number(number))),
-                needs: Given {
+                nvidia_id: Some(uuid.unwrap_or(NvidiaId::Number(number))),
+                needs: GpuEdits {
                     devices: [&[own.clone()][..], &shared].concat(),
-                    ..Given::default()
+                    ..GpuEdits::default()
                 },
             };
             (own, gpu)
@@ -84,8 +84,8 @@ pub(crate) fn find(signs: &Signs) -> Vec<Gpu> {
         .collect();
     for file in &signs.files {
         let kind = file["kind"].as_str();
-        if let Some(maker) = kind.and_then(|kind| kind.strip_suffix("/gpu")) {
-            describe(file, maker, &mut found);
+        if let Some(vendor) = kind.and_then(|kind| kind.strip_suffix("/gpu")) {
+            describe(file, vendor, &mut found);
         }
     }
     let mut found: Vec<Gpu> = found.into_values().collect();
@@ -93,13 +93,13 @@ pub(crate) fn find(signs: &Signs) -> Vec<Gpu> {
     found
 }
 
-/// Takes up what a CDI file says of single GPUs.
-fn describe(file: &Value, maker: &str, found: &mut BTreeMap<PathBuf, Gpu>) {
-    let common = Given::of(&file["containerEdits"]);
+/// Applies a CDI file's entries for individual GPUs.
+fn describe(file: &Value, vendor: &str, found: &mut BTreeMap<PathBuf, Gpu>) {
+    let common = GpuEdits::of(&file["containerEdits"]);
     for device in list(file, "devices") {
-        let mut needs = Given::of(&device["containerEdits"]);
-        // Numbers in NVIDIA's files are those of its tools, which are not always those of the device files. One
-        // name stands for all devices.
+        let mut needs = GpuEdits::of(&device["containerEdits"]);
+        // Match by device file, because the numbers in NVIDIA's CDI files may differ from the
+        // device minor numbers. Skip the entry that covers all devices.
         let mut own = found.keys().filter(|own| needs.devices.contains(own));
         let (first, second) = (own.next().cloned(), own.next());
         if second.is_some() {
@@ -109,14 +109,14 @@ fn describe(file: &Value, maker: &str, found: &mut BTreeMap<PathBuf, Gpu>) {
         let number: Option<u32> = number.and_then(|name| name.parse().ok());
         let gpu = match (first, number) {
             (Some(own), _) => found.get_mut(&own),
-            (None, Some(number)) if maker != NVIDIA => {
-                let name = format!("{maker}-{number}");
+            (None, Some(number)) if vendor != NVIDIA => {
+                let name = format!("{vendor}-{number}");
                 let gpu = found.entry(PathBuf::from(&name)).or_default();
                 gpu.name = name;
-                gpu.needs = Given::default();
+                gpu.needs = GpuEdits::default();
                 Some(gpu)
             }
-            // The file is older than the driver, or about a part of a GPU.
+            // The file is out of date, or the entry describes a GPU partition.
             (None, _) => None,
         };
         if let Some(gpu) = gpu {
@@ -126,7 +126,7 @@ fn describe(file: &Value, maker: &str, found: &mut BTreeMap<PathBuf, Gpu>) {
     }
 }
 
-/// The number and the UUID of a GPU, from `/proc/driver/nvidia/gpus/*/information`.
+/// Parses a GPU's number and UUID from `/proc/driver/nvidia/gpus/*/information`.
 fn card(text: &str) -> Option<(u32, String)> {
     let value = |name: &str| {
         let mut lines = text.lines().filter_map(|line| line.split_once(':'));
@@ -137,10 +137,10 @@ fn card(text: &str) -> Option<(u32, String)> {
     Some((value("Device Minor")?.parse().ok()?, uuid.to_owned()))
 }
 
-/// So many GPUs that nobody has.
+/// Picks `count` free GPUs.
 ///
 /// # Errors
-/// There are not so many, in words.
+/// A message if too few are free.
 pub(crate) fn choose<'a>(
     all: &'a [Gpu],
     taken: &BTreeSet<String>,
@@ -151,30 +151,31 @@ pub(crate) fn choose<'a>(
     if free.len() < count {
         let (has, free) = (all.len(), free.len());
         return Err(format!(
-            "the task needs {count} GPUs; this machine has {has}, and {free} of them are free"
+            "the task needs {count} GPUs; this host has {has}, and {free} of them are free"
         ));
     }
     free.truncate(count);
     Ok(free)
 }
 
-/// Everything that a run needs for these GPUs.
-pub(crate) fn given(gpus: &[&Gpu]) -> Given {
-    let mut given = Given::default();
+/// Returns everything that a run needs for these GPUs.
+pub(crate) fn edits_for(gpus: &[&Gpu]) -> GpuEdits {
+    let mut given = GpuEdits::default();
     for gpu in gpus {
         given.add(&gpu.needs);
     }
-    let known: Vec<&Known> = gpus
+    let known: Vec<&NvidiaId> = gpus
         .iter()
-        .filter_map(|gpu| gpu.known_as.as_ref())
+        .filter_map(|gpu| gpu.nvidia_id.as_ref())
         .collect();
     if known.is_empty() {
         return given;
     }
     let names: Vec<String> = known.iter().map(ToString::to_string).collect();
     let names = names.join(",");
-    // CUDA counts the devices that a process sees, so a number would mean another one in an image.
-    if known.iter().all(|known| matches!(known, Known::Uuid(_))) {
+    // CUDA numbers only the devices that a process can see, so inside an image a number would
+    // select a different GPU.
+    if known.iter().all(|known| matches!(known, NvidiaId::Uuid(_))) {
         given
             .env
             .insert("CUDA_VISIBLE_DEVICES".to_owned(), names.clone());
@@ -183,7 +184,7 @@ pub(crate) fn given(gpus: &[&Gpu]) -> Given {
     given
 }
 
-impl std::fmt::Display for Known {
+impl std::fmt::Display for NvidiaId {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Uuid(uuid) => f.write_str(uuid),
@@ -192,9 +193,9 @@ impl std::fmt::Display for Known {
     }
 }
 
-impl Given {
-    /// From `containerEdits` of a CDI file. Its hooks are left out: they are programs of the maker's, which link
-    /// libraries to their short names.
+impl GpuEdits {
+    /// Parses the `containerEdits` of a CDI file. Hooks are ignored: they are vendor programs that
+    /// symlink libraries to their sonames.
     fn of(edits: &Value) -> Self {
         let path = |value: &Value| value.as_str().map(PathBuf::from);
         let devices = list(edits, "deviceNodes")
@@ -209,7 +210,7 @@ impl Given {
                 .collect(),
             mounts: files
                 .flat_map(|(from, at)| {
-                    let short = short(&at).map(|short| mount(&from, short));
+                    let short = soname(&at).map(|short| mount(&from, short));
                     [Some(mount(&from, at)), short].into_iter().flatten()
                 })
                 .collect(),
@@ -235,17 +236,17 @@ fn list<'a>(of: &'a Value, name: &str) -> impl Iterator<Item = &'a Value> + use<
     of[name].as_array().into_iter().flatten()
 }
 
-fn mount(from: &Path, at: PathBuf) -> Mount {
-    let source = Source::Bind(Bind {
+fn mount(from: &Path, at: PathBuf) -> RootfsMount {
+    let source = MountSource::Bind(BindMount {
         read_only: true,
         optional: true,
-        ..Bind::of(from)
+        ..BindMount::of(from)
     });
-    Mount { at, source }
+    RootfsMount { at, source }
 }
 
-/// The name by which programs ask for a library: `libcuda.so.1` for `libcuda.so.550.54.15`.
-fn short(at: &Path) -> Option<PathBuf> {
+/// Returns a library's soname: `libcuda.so.1` for `libcuda.so.550.54.15`.
+fn soname(at: &Path) -> Option<PathBuf> {
     let (library, version) = at.file_name()?.to_str()?.split_once(".so.")?;
     let is_long = version.contains('.');
     is_long.then(|| at.with_file_name(format!("{library}.so.1")))
@@ -257,11 +258,11 @@ mod tests {
 
     use super::*;
 
-    fn signs(names: &[&str]) -> Signs {
-        Signs {
-            folder: "/dev".into(),
+    fn signs(names: &[&str]) -> GpuDiscoveryInput {
+        GpuDiscoveryInput {
+            dir: "/dev".into(),
             names: names.iter().map(|name| (*name).to_owned()).collect(),
-            ..Signs::default()
+            ..GpuDiscoveryInput::default()
         }
     }
 
@@ -287,7 +288,7 @@ mod tests {
         ];
         let found = find(&signs(&all));
         assert_eq!(names(&found), ["nvidia.com-0", "nvidia.com-1"]);
-        let given = given(&[&found[1]]);
+        let given = edits_for(&[&found[1]]);
         let devices = ["/dev/nvidia1", "/dev/nvidiactl", "/dev/nvidia-uvm"].map(PathBuf::from);
         assert_eq!(given.devices, devices);
         let env = [("NVIDIA_VISIBLE_DEVICES".to_owned(), "1".to_owned())];
@@ -300,7 +301,7 @@ mod tests {
         let mut signs = signs(&["nvidia0", "nvidia1"]);
         signs.cards = vec![card_of(1), card_of(0), "GPU UUID: GPU-????\n".to_owned()];
         let found = find(&signs);
-        let given = given(&found.iter().collect::<Vec<_>>());
+        let given = edits_for(&found.iter().collect::<Vec<_>>());
         for name in ["NVIDIA_VISIBLE_DEVICES", "CUDA_VISIBLE_DEVICES"] {
             assert_eq!(given.env[name], "GPU-0aa,GPU-1aa");
         }
@@ -327,8 +328,8 @@ mod tests {
         })];
         let found = find(&signs);
         assert_eq!(names(&found), ["nvidia.com-0", "nvidia.com-1"]);
-        assert!(given(&[&found[0]]).mounts.is_empty());
-        let given = given(&[&found[1]]);
+        assert!(edits_for(&[&found[0]]).mounts.is_empty());
+        let given = edits_for(&[&found[1]]);
         let devices = ["/dev/nvidia1", "/dev/nvidia-modeset"].map(PathBuf::from);
         assert_eq!(given.devices, devices);
         assert_eq!(given.env["NVIDIA_VISIBLE_DEVICES"], "1");
@@ -342,18 +343,18 @@ mod tests {
     }
 
     #[test]
-    fn other_makers_are_known_by_their_files() {
+    fn other_vendors_are_known_by_their_files() {
         let device = json!({
             "name": "0",
             "containerEdits": {"deviceNodes": [{"path": "/dev/dri/card0"}, {"path": "/dev/kfd"}]},
         });
         let file = json!({"kind": "amd.com/gpu", "devices": [device, {"name": "all"}]});
-        let found = find(&Signs {
+        let found = find(&GpuDiscoveryInput {
             files: vec![json!([]), json!({"kind": "x.y/nic"}), file.clone(), file],
             ..signs(&[])
         });
         assert_eq!(names(&found), ["amd.com-0"]);
-        let given = given(&[&found[0]]);
+        let given = edits_for(&[&found[0]]);
         assert_eq!((given.devices.len(), given.env.len()), (2, 0));
     }
 
@@ -366,7 +367,7 @@ mod tests {
         assert_eq!(chosen, ["nvidia.com-0", "nvidia.com-2"]);
         assert_eq!(
             choose(&all, &taken, 3).unwrap_err(),
-            "the task needs 3 GPUs; this machine has 3, and 2 of them are free"
+            "the task needs 3 GPUs; this host has 3, and 2 of them are free"
         );
     }
 }

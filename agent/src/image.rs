@@ -1,15 +1,16 @@
-//! Images: how they are named, what registries and archives say of them, and which may go.
+//! The pure part of image handling: references, registry and archive formats, and garbage
+//! collection.
 //!
-//! Plain functions and data. `edge/image.rs` opens the connections and writes the files.
+//! `edge/image.rs` opens the connections and writes the files.
 
 pub(crate) mod digest;
+pub(crate) mod error;
 pub(crate) mod name;
-pub(crate) mod problem;
 
 pub(crate) mod login;
 pub(crate) mod manifest;
 
-pub(crate) mod extra;
-pub(crate) mod member;
+pub(crate) mod image_store;
+pub(crate) mod layer_entry;
+pub(crate) mod pax;
 pub(crate) mod progress;
-pub(crate) mod shelf;

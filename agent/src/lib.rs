@@ -1,15 +1,15 @@
-//! One machine's truth: starts, watches, isolates and reports tasks.
+//! The agent: starts, monitors, isolates and reports the tasks of one host.
 //!
-//! The agent never decides what runs where, and never runs the same (uid, attempt) twice. Every
-//! step is on disk before it is acted on, every command has a small supervisor that outlives the
-//! agent, and every end is kept until the servers have it.
+//! The agent never decides placement and never runs the same (uid, attempt) twice. Every step is
+//! written to disk before it takes effect, every command has a small supervisor that outlives the
+//! agent, and every exit status is kept until the servers have stored it.
 //!
-//! Start reading at `task/run.rs` (one run's life), then `task/machine.rs` (all runs), then
-//! `task/confine.rs`, `edge/process/supervise.rs` and `edge/service.rs`.
-//! Executors of Mesos frameworks begin in `executor.rs`.
+//! Start reading at `task/run.rs` (the lifecycle of one run), then `task/task_manager.rs` (all
+//! runs), `task/confine.rs`, `edge/process/supervise.rs` and `edge/runner.rs`. For Mesos executors,
+//! start at `executor.rs`.
 //!
-//! Tests: the life of a run is a table over every state × event; supervisors, adoption and kills
-//! are tried with real processes in `tests/agent`.
+//! Tests: the run lifecycle is tested as a table of every state × event. Supervisors, adoption and
+//! kills are tested with real processes in `tests/agent`.
 #![cfg_attr(
     test,
     allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")
@@ -18,23 +18,23 @@
 pub mod task;
 
 mod detect;
+mod disk_space;
 mod edge;
 mod executor;
+mod failback;
 mod fetch;
 mod gpu;
-mod homeward;
 mod image;
-mod life;
 mod network;
 mod options;
 mod pressure;
-mod room;
+mod probe;
 mod volume;
 
 pub use client::JoinError;
 pub use edge::kernel::signals::unblock_signals;
-pub use edge::network::Networks;
+pub use edge::network::NetworkManager;
 pub use edge::process::supervise::supervise;
-pub use edge::service::{Handle, RunError, Service, StartError};
+pub use edge::runner::{AgentRunError, AgentStartError, Handle, Service};
 pub use network::{NetworkOptions, NotASubnet, Subnet};
 pub use options::Options;

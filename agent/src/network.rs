@@ -1,10 +1,11 @@
-//! Networks of runs: subnets and addresses, published ports, what the kernel is told, and CNI configurations.
+//! The pure part of run networking: subnets, addresses, published ports, netlink messages and CNI
+//! configurations.
 //!
-//! Plain functions and data. `edge/network.rs` speaks to the kernel, writes the files and starts the plugins.
+//! `edge/network.rs` talks to the kernel, writes the files and runs the plugins.
 //!
-//! Each agent has a bridge and a block of addresses of its own (`subnet.rs`). Links and addresses are made by
-//! netlink messages (`message.rs`, `link.rs`), as is the one table of rules that publishes ports (`rules.rs`):
-//! nothing has to be installed on the machine.
+//! Each agent has its own bridge and address block (`subnet.rs`). Links and addresses are
+//! configured over netlink (`message.rs`, `link.rs`), as is the one nftables table that publishes
+//! ports (`nftables.rs`), so nothing needs to be installed on the host.
 
 pub(crate) mod subnet;
 
@@ -12,12 +13,12 @@ pub(crate) mod port;
 
 pub(crate) mod message;
 
-pub(crate) mod flows;
+pub(crate) mod conntrack;
 pub(crate) mod link;
-pub(crate) mod rules;
+pub(crate) mod nftables;
 
 pub(crate) mod cni;
-pub(crate) mod names;
+pub(crate) mod dns;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -27,17 +28,18 @@ use serde::{Deserialize, Serialize};
 
 pub use subnet::{NotASubnet, Subnet};
 
-/// What an operator may say of networks.
+/// The operator's network settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NetworkOptions {
-    /// Addresses for runs with a network of their own. Each agent of a machine takes a block of its own from it.
+    /// The address range for runs with their own network namespace. Each agent on a host takes its
+    /// own block from it.
     pub subnet: Subnet,
-    /// Folder of CNI configurations.
+    /// The directory of CNI configurations.
     pub cni_configs: PathBuf,
-    /// Folders in which CNI plugins are looked for, in this order.
+    /// The directories searched for CNI plugins, in order.
     pub cni_plugins: Vec<PathBuf>,
-    /// The port on 127.0.0.1 where executors of Mesos frameworks reach the agent. Runs on the bridge reach it under
-    /// the same number at the bridge's address.
+    /// The port on 127.0.0.1 at which Mesos executors reach the agent. Runs on the bridge use the
+    /// same port at the bridge's address.
     pub executors: Option<u16>,
 }
 
@@ -52,36 +54,38 @@ impl Default for NetworkOptions {
     }
 }
 
-/// What has to be taken back when a run is over. It is written down before anything is made.
+/// What to tear down when a run ends. It is written to disk before anything is created.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum Record {
-    /// A namespace with nothing but loopback.
-    Alone,
-    /// A place on the agent's bridge.
+pub(crate) enum NetworkRecord {
+    /// A network namespace with only loopback.
+    #[serde(rename = "alone")]
+    LoopbackOnly,
+    /// An endpoint on the agent's bridge.
     Bridged {
         /// The bridge.
         bridge: String,
-        /// Its addresses.
+        /// The bridge's subnet.
         subnet: Subnet,
         /// The run's address.
         address: Ipv4Addr,
         /// Its published ports.
-        ports: Vec<port::Published>,
+        ports: Vec<port::PublishedPort>,
     },
-    /// What CNI plugins made.
-    Plugged {
-        /// The configuration as it was then.
-        chain: cni::Chain,
+    /// A network created by CNI plugins.
+    #[serde(rename = "plugged")]
+    Cni {
+        /// The configuration that was used to create it.
+        chain: cni::CniConfigList,
         /// Its published ports.
-        ports: Vec<port::Published>,
-        /// What the plugins answered; none if they had not all been called.
+        ports: Vec<port::PublishedPort>,
+        /// The plugins' result. `None` if not all of them have been called.
         result: Option<serde_json::Value>,
     },
 }
 
-/// Names the agent's endpoint for executors as a run on the bridge reaches it. Mesos's variables name it on the
-/// machine's loopback.
+/// Rewrites the agent endpoint in Mesos's environment variables from loopback to the gateway
+/// address, for a run on the bridge.
 pub(crate) fn readdress(env: &mut BTreeMap<String, String>, gateway: IpAddr) {
     for name in ["MESOS_AGENT_ENDPOINT", "MESOS_SLAVE_PID"] {
         if let Some(value) = env.get_mut(name) {
@@ -95,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn executors_are_told_the_address_that_they_reach() {
+    fn executors_get_an_address_that_they_can_reach() {
         let variables = [
             ("MESOS_AGENT_ENDPOINT", "127.0.0.1:7"),
             ("MESOS_SLAVE_PID", "slave(1)@127.0.0.1:7"),

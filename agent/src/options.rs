@@ -4,59 +4,61 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-use client::edge::join::authority;
+use client::edge::join::server_host_port;
 use manifests::kinds::Reserved;
 use manifests::resources::Resources;
 
 use crate::network::NetworkOptions;
-use crate::task::Kept;
+use crate::task::LogRotation;
 
 /// The options of an agent.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Name of the Agent object.
     pub name: String,
-    /// Where key, runs and sandboxes are kept; one agent at a time.
+    /// The directory for the key, runs and sandboxes. Only one agent may use it at a time.
     pub data_dir: PathBuf,
     /// The servers, each as `https://host:port`.
     pub servers: Vec<String>,
     /// Join token; needed for the first start, and to replace a certificate that has expired.
     pub token: Option<String>,
-    /// Resources to offer in place of those measured; the agent measures those not named here.
+    /// Resources to offer instead of the detected ones. Resources not listed here are detected.
     pub resources: Option<Resources>,
-    /// True: the GPUs that the agent finds are offered, unless `resources` names another number.
+    /// Whether to offer the detected GPUs, unless `resources` sets another number.
     pub find_gpus: bool,
     /// Attributes for constraints, e.g. `rack: r1`.
     pub attributes: BTreeMap<String, String>,
-    /// What it holds for pools from its start on.
+    /// Static reservations for pools.
     pub reserved: Vec<Reserved>,
-    /// Where the agent's own HTTPS endpoint listens; port 0 takes a free one.
+    /// Where the agent's HTTPS endpoint listens. Port 0 picks a free port.
     pub listen: SocketAddr,
-    /// `host` or `host:port` that servers reach that endpoint at; default: the listening address,
-    /// or the host's name where that says nothing to others.
+    /// The `host` or `host:port` at which servers reach that endpoint. Defaults to the listening
+    /// address, or to the hostname if other hosts cannot use that address.
     pub advertise: Option<String>,
-    /// Program, and the arguments under which it calls [`crate::supervise`].
+    /// The program and arguments that run [`crate::supervise`].
     pub supervisor: Vec<String>,
-    /// Pause between heartbeats. An agent whose server was cut off from the others finds that with the next one.
+    /// The heartbeat interval. An agent notices at its next heartbeat that its server is
+    /// partitioned from the others.
     pub heartbeat_ms: u64,
-    /// How long the files of a run stay after its task is gone.
+    /// How long a run's files are kept after its task is deleted.
     pub retention_ms: u64,
     /// How much of a task's output is kept.
-    pub kept: Kept,
-    /// Disk space to keep free, if that is less than a tenth of the disk. With less, the agent takes no new
+    pub kept: LogRotation,
+    /// Disk space to keep free, capped at a tenth of the disk. Below it, the agent accepts no new
     /// tasks.
     pub keep_free_bytes: u64,
-    /// Registries that may be spoken to over plain HTTP, each with its port if it has one. Those of this machine
-    /// always may.
+    /// Registries that may be reached over plain HTTP, each with its port if it has one. Registries
+    /// on this host always may.
     pub plain_registries: Vec<String>,
-    /// Networks of tasks' own.
+    /// Settings for tasks with their own network namespace.
     pub networks: NetworkOptions,
-    /// Most processes and threads of one task.
+    /// Maximum number of processes and threads per task.
     pub pids_max: u64,
-    /// A group below the mount of every controller, under which the agent makes its own; empty:
-    /// the mount itself.
+    /// The parent cgroup of the agent's cgroups, relative to each controller's mount point. Empty
+    /// means the root cgroup.
     pub cgroup_root: PathBuf,
-    /// True: on shutdown every task is stopped. False: tasks outlive the agent, as an upgrade needs.
+    /// Whether to stop all tasks on shutdown. If false, tasks outlive the agent, as an upgrade
+    /// requires.
     pub kill_tasks_on_exit: bool,
 }
 
@@ -79,7 +81,7 @@ impl Default for Options {
             supervisor: Vec::new(),
             heartbeat_ms: 4_000,
             retention_ms: 3_600_000,
-            kept: Kept::default(),
+            kept: LogRotation::default(),
             keep_free_bytes: 1 << 30,
             plain_registries: Vec::new(),
             networks: NetworkOptions::default(),
@@ -90,9 +92,9 @@ impl Default for Options {
     }
 }
 
-/// `host:port` at which servers reach the agent, from the option and the address bound. Frameworks take the host for
-/// the machine's name, so a loopback address is told only to servers (`https://host:port`) on the same machine.
-/// The others ask over the agent's lines.
+/// Returns the `host:port` to advertise, from the option and the bound address. Frameworks treat
+/// the host as the agent's hostname, so a loopback address is only advertised if all servers
+/// (`https://host:port`) are local. Remote servers use the agent's tunnels instead.
 pub(crate) fn advertised(
     advertise: Option<&str>,
     bound: SocketAddr,
@@ -100,8 +102,8 @@ pub(crate) fn advertised(
     servers: &[String],
 ) -> String {
     let port = bound.port();
-    // To those who are told of it.
-    let is_of_use = !bound.ip().is_loopback() || servers.iter().all(|url| is_loopback(url));
+    // Whether the servers can reach the bound address.
+    let is_reachable = !bound.ip().is_loopback() || servers.iter().all(|url| is_loopback(url));
     match advertise {
         Some(address) if address.parse::<SocketAddr>().is_ok() => address.to_owned(),
         Some(address) => match address.rsplit_once(':') {
@@ -111,14 +113,14 @@ pub(crate) fn advertised(
             Some(_) if !address.starts_with('[') => format!("[{address}]:{port}"),
             Some(_) | None => format!("{address}:{port}"),
         },
-        None if bound.ip().is_unspecified() || !is_of_use => format!("{hostname}:{port}"),
+        None if bound.ip().is_unspecified() || !is_reachable => format!("{hostname}:{port}"),
         None => bound.to_string(),
     }
 }
 
-/// True if the URL leads to this machine itself.
+/// Whether the URL points at this host's loopback.
 fn is_loopback(url: &str) -> bool {
-    let address = authority(url);
+    let address = server_host_port(url);
     let host = address.rsplit_once(':').map_or("", |(host, _port)| host);
     let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
     host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback())
@@ -147,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_loopback_address_is_for_servers_on_the_same_machine() {
+    fn a_loopback_address_is_only_for_local_servers() {
         for (servers, bound, wanted) in [
             ("https://127.0.0.1:7443", "127.0.0.1:9", "127.0.0.1:9"),
             ("https://localhost https://[::1]:1", "[::1]:9", "[::1]:9"),

@@ -1,33 +1,35 @@
-//! What the agent does when its machine is short of processor time, memory or disk: which runs pause, go on, or end.
+//! Node-pressure handling: which runs to freeze, thaw or evict when the host is short of CPU,
+//! memory or disk.
 //!
-//! Only runs that use more than they asked for make way, the least important first, and one at a time: its effect is
-//! seen before the next one follows. The kernel shares processor time by what tasks asked for, so for that a run
-//! pauses only if a more important one is on the machine, and nobody ends. Memory and disk stay taken while a run
-//! pauses. If that does not help, the worst run ends.
+//! Only runs that use more than they requested are affected, lowest priority first, and one at a
+//! time so that each action can take effect. The kernel already shares CPU by request, so under CPU
+//! pressure a run is frozen only if a higher-priority run is on the host, and none is evicted. A
+//! frozen run keeps its memory and disk, so if freezing does not relieve those, the worst offender
+//! is evicted.
 
-mod words;
+mod messages;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::task::RunId;
 
-/// Something that a machine can be short of.
+/// A resource that can be under pressure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Scarce {
+pub(crate) enum PressureResource {
     /// Bytes of memory.
     Memory,
     /// Bytes on disk.
     Disk,
-    /// Thousandths of a processor.
+    /// Millicores.
     Cpu,
 }
 
-impl Scarce {
-    /// All of them, the most pressing first.
+impl PressureResource {
+    /// All resources, the most urgent first.
     const ALL: [Self; 3] = [Self::Memory, Self::Disk, Self::Cpu];
 
-    /// So much above what it asked for is no excess: nobody can tell exactly beforehand.
+    /// Usage this far above the request is tolerated, since requests are estimates.
     const fn slack(self) -> u64 {
         match self {
             Self::Memory => 16 << 20,
@@ -37,210 +39,234 @@ impl Scarce {
     }
 }
 
-/// How hard it is to come by processor time, memory and disk.
+/// The host's pressure readings: PSI for CPU and memory, and the disk state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Strain {
-    /// Percent of the last ten seconds in which some process waited for a processor.
+pub(crate) struct PressureReadings {
+    /// Percentage of the last ten seconds in which some process waited for a CPU.
     pub(crate) cpu: u32,
-    /// Percent of the last ten seconds in which every process waited for memory.
+    /// Percentage of the last ten seconds in which all processes waited for memory.
     pub(crate) memory: u32,
-    /// True while the agent's disk has less room than it is to have.
+    /// Whether free disk space is below the threshold.
     pub(crate) disk: bool,
 }
 
-impl Strain {
-    /// True if there is too little. Once there is, it has to be much better before there is enough: else every
-    /// pause would end at once.
-    const fn is_short(self, of: Scarce, was_short: bool) -> bool {
+impl PressureReadings {
+    /// Whether the resource is under pressure. It clears at a much lower threshold, or a frozen run
+    /// would be thawed at once.
+    const fn is_short(self, of: PressureResource, was_short: bool) -> bool {
         match of {
-            Scarce::Memory => self.memory >= if was_short { 5 } else { 20 },
-            Scarce::Disk => self.disk,
-            Scarce::Cpu => self.cpu >= if was_short { 50 } else { 90 },
+            PressureResource::Memory => self.memory >= if was_short { 5 } else { 20 },
+            PressureResource::Disk => self.disk,
+            PressureResource::Cpu => self.cpu >= if was_short { 50 } else { 90 },
         }
     }
 }
 
-/// How much of something a run uses, and how much it asked for.
+/// A run's usage of a resource, and its request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Share {
+pub(crate) struct UsageAndRequest {
     pub(crate) used: u64,
-    pub(crate) asked: u64,
+    pub(crate) requested: u64,
 }
 
-/// What a run uses of the machine. What is not scarce need not be measured.
+/// A run's resource usage. Only resources under pressure need to be measured.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Usage {
+pub(crate) struct RunPressureUsage {
     pub(crate) id: RunId,
     pub(crate) priority: i32,
-    /// It makes way for nobody.
+    /// Executors are never frozen or evicted.
     pub(crate) is_executor: bool,
-    pub(crate) memory: Share,
-    pub(crate) disk: Share,
-    pub(crate) cpu: Share,
+    pub(crate) memory: UsageAndRequest,
+    pub(crate) disk: UsageAndRequest,
+    pub(crate) cpu: UsageAndRequest,
 }
 
-impl Usage {
-    const fn share(&self, of: Scarce) -> Share {
+impl RunPressureUsage {
+    const fn share(&self, of: PressureResource) -> UsageAndRequest {
         match of {
-            Scarce::Memory => self.memory,
-            Scarce::Disk => self.disk,
-            Scarce::Cpu => self.cpu,
+            PressureResource::Memory => self.memory,
+            PressureResource::Disk => self.disk,
+            PressureResource::Cpu => self.cpu,
         }
     }
 
-    fn excess(&self, of: Scarce) -> u64 {
-        let Share { used, asked } = self.share(of);
-        used.saturating_sub(asked.saturating_add(of.slack()))
+    fn excess(&self, of: PressureResource) -> u64 {
+        let UsageAndRequest { used, requested } = self.share(of);
+        used.saturating_sub(requested.saturating_add(of.slack()))
     }
 }
 
-/// Something to do.
+/// An action that relieves pressure or undoes such an action.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Deed {
-    /// Pause a run, and say why.
-    Pause(RunId, String),
-    /// Let it go on.
-    Resume(RunId),
-    /// End it, and say why.
-    End(RunId, String),
+pub(crate) enum PressureAction {
+    /// Freeze a run, with this status message.
+    Freeze(RunId, String),
+    /// Thaw a run.
+    Thaw(RunId),
+    /// Evict a run, with this status message.
+    Evict(RunId, String),
 }
 
-/// How a run fares that had to make way.
+/// The state of a run that pressure handling has acted on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Lot {
-    Paused {
-        of: Scarce,
+enum PressureVictimState {
+    Frozen {
+        of: PressureResource,
         since_ms: u64,
     },
-    /// It goes on, and is not paused for processor time before this.
-    Spared {
+    /// It was thawed, and is exempt from freezing for CPU until this time.
+    Exempt {
         until_ms: u64,
     },
-    Ended,
+    Evicted,
 }
 
-/// The shortages of a machine, and what was done about them.
+/// Tracks the host's resource pressure and the actions taken.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Relief {
-    /// What is short, and since when.
-    short: BTreeMap<Scarce, u64>,
-    /// When the last deed was done.
+pub(crate) struct PressureManager {
+    /// The resources under pressure, and since when.
+    short: BTreeMap<PressureResource, u64>,
+    /// When the last action was taken.
     acted_ms: Option<u64>,
-    lots: BTreeMap<RunId, Lot>,
+    victims: BTreeMap<RunId, PressureVictimState>,
 }
 
-/// A shorter shortage passes by itself, or the agent makes room on the disk by removing files that nobody needs.
-const PATIENCE_MS: u64 = 15_000;
+/// How long pressure must last before the agent acts. Shorter pressure passes by itself, or is
+/// relieved by deleting unused files.
+const GRACE_MS: u64 = 15_000;
 
-/// The kernel's figures are means of ten seconds.
+/// Minimum time between actions, because PSI values are ten-second averages.
 const EFFECT_MS: u64 = 10_000;
 
-/// A pause that has not helped by now does not help.
-const HELPLESS_MS: u64 = 30_000;
+/// How long freezing may fail to relieve pressure before a run is evicted.
+const EVICT_AFTER_MS: u64 = 30_000;
 
-/// Longest pause for processor time: everybody gets on, however slowly.
-const PAUSE_MAX_MS: u64 = 300_000;
+/// Longest freeze for CPU pressure, so that every run makes progress.
+const FREEZE_MAX_MS: u64 = 300_000;
 
-/// How long a run then goes on at least.
-const SPARED_MS: u64 = 60_000;
+/// How long a thawed run is exempt from freezing for CPU.
+const EXEMPT_MS: u64 = 60_000;
 
-impl Relief {
-    /// Takes up how the machine is. True if something is short, or a run is paused: then what runs use has to be
-    /// measured for [`Self::step`].
-    pub(crate) fn feel(&mut self, strain: Strain, now_ms: u64) -> bool {
-        for of in Scarce::ALL {
+impl PressureManager {
+    /// Records the pressure readings. Returns true if there is pressure or a frozen run, in which
+    /// case the caller must measure usage and call [`Self::step`].
+    pub(crate) fn observe(&mut self, strain: PressureReadings, now_ms: u64) -> bool {
+        for of in PressureResource::ALL {
             if strain.is_short(of, self.short.contains_key(&of)) {
                 self.short.entry(of).or_insert(now_ms);
             } else {
                 self.short.remove(&of);
             }
         }
-        let is_paused = |lot: &Lot| matches!(lot, Lot::Paused { .. });
-        !self.short.is_empty() || self.lots.values().any(is_paused)
+        let is_paused =
+            |victim: &PressureVictimState| matches!(victim, PressureVictimState::Frozen { .. });
+        !self.short.is_empty() || self.victims.values().any(is_paused)
     }
 
-    /// What is short.
-    pub(crate) fn short(&self) -> BTreeSet<Scarce> {
+    /// Returns the resources under pressure.
+    pub(crate) fn short(&self) -> BTreeSet<PressureResource> {
         self.short.keys().copied().collect()
     }
 
-    /// The next thing to do, if any. `runs`: all that run.
-    pub(crate) fn step(&mut self, runs: &[Usage], now_ms: u64) -> Option<Deed> {
+    /// Returns the next action, if any. `runs` must list all running runs.
+    pub(crate) fn step(
+        &mut self,
+        runs: &[RunPressureUsage],
+        now_ms: u64,
+    ) -> Option<PressureAction> {
         let living: BTreeSet<&RunId> = runs.iter().map(|run| &run.id).collect();
-        self.lots.retain(|id, _| living.contains(id));
+        self.victims.retain(|id, _| living.contains(id));
         if self
             .acted_ms
             .is_some_and(|at_ms| now_ms < at_ms + EFFECT_MS)
         {
             return None;
         }
-        let mut deed = self.resume(runs, now_ms);
-        for of in Scarce::ALL {
-            deed = deed.or_else(|| self.relieve(of, runs, now_ms));
+        let mut action = self.resume(runs, now_ms);
+        for of in PressureResource::ALL {
+            action = action.or_else(|| self.relieve(of, runs, now_ms));
         }
-        if deed.is_some() {
+        if action.is_some() {
             self.acted_ms = Some(now_ms);
         }
-        deed
+        action
     }
 
-    /// The most important run whose time has come.
-    fn resume(&mut self, runs: &[Usage], now_ms: u64) -> Option<Deed> {
-        let is_due = |run: &&Usage| match self.lots.get(&run.id) {
-            Some(Lot::Paused { of, since_ms }) => {
-                let is_long = *of == Scarce::Cpu && now_ms >= since_ms + PAUSE_MAX_MS;
+    /// Thaws the highest-priority run that is due.
+    fn resume(&mut self, runs: &[RunPressureUsage], now_ms: u64) -> Option<PressureAction> {
+        let is_due = |run: &&RunPressureUsage| match self.victims.get(&run.id) {
+            Some(PressureVictimState::Frozen { of, since_ms }) => {
+                let is_long = *of == PressureResource::Cpu && now_ms >= since_ms + FREEZE_MAX_MS;
                 is_long || !self.short.contains_key(of)
             }
-            Some(Lot::Spared { .. } | Lot::Ended) | None => false,
+            Some(PressureVictimState::Exempt { .. } | PressureVictimState::Evicted) | None => false,
         };
         let id = &runs
             .iter()
             .filter(is_due)
             .max_by_key(|run| run.priority)?
             .id;
-        let until_ms = now_ms + SPARED_MS;
-        self.lots.insert(id.clone(), Lot::Spared { until_ms });
-        Some(Deed::Resume(id.clone()))
+        let until_ms = now_ms + EXEMPT_MS;
+        self.victims
+            .insert(id.clone(), PressureVictimState::Exempt { until_ms });
+        Some(PressureAction::Thaw(id.clone()))
     }
 
-    fn relieve(&mut self, of: Scarce, runs: &[Usage], now_ms: u64) -> Option<Deed> {
+    fn relieve(
+        &mut self,
+        of: PressureResource,
+        runs: &[RunPressureUsage],
+        now_ms: u64,
+    ) -> Option<PressureAction> {
         let since_ms = *self.short.get(&of)?;
-        if now_ms < since_ms + PATIENCE_MS {
+        if now_ms < since_ms + GRACE_MS {
             return None;
         }
-        let is_helpless = self.lots.values().any(|lot| match lot {
-            Lot::Paused {
+        let freezing_failed = self.victims.values().any(|victim| match victim {
+            PressureVictimState::Frozen {
                 of: other,
                 since_ms,
-            } => *other == of && now_ms >= since_ms + HELPLESS_MS,
-            Lot::Spared { .. } | Lot::Ended => false,
+            } => *other == of && now_ms >= since_ms + EVICT_AFTER_MS,
+            PressureVictimState::Exempt { .. } | PressureVictimState::Evicted => false,
         });
-        if is_helpless && of != Scarce::Cpu {
-            let run = worst(of, runs, |run| self.lots.get(&run.id) != Some(&Lot::Ended))?;
-            self.lots.insert(run.id.clone(), Lot::Ended);
-            return Some(Deed::End(run.id.clone(), words::ended(of, run.share(of))));
+        if freezing_failed && of != PressureResource::Cpu {
+            let run = worst(of, runs, |run| {
+                self.victims.get(&run.id) != Some(&PressureVictimState::Evicted)
+            })?;
+            self.victims
+                .insert(run.id.clone(), PressureVictimState::Evicted);
+            return Some(PressureAction::Evict(
+                run.id.clone(),
+                messages::evicted(of, run.share(of)),
+            ));
         }
         let highest = runs.iter().map(|run| run.priority).max()?;
         let run = worst(of, runs, |run| {
-            let is_free = match self.lots.get(&run.id) {
+            let is_free = match self.victims.get(&run.id) {
                 None => true,
-                Some(Lot::Spared { until_ms }) => of != Scarce::Cpu || now_ms >= *until_ms,
-                Some(Lot::Paused { .. } | Lot::Ended) => false,
+                Some(PressureVictimState::Exempt { until_ms }) => {
+                    of != PressureResource::Cpu || now_ms >= *until_ms
+                }
+                Some(PressureVictimState::Frozen { .. } | PressureVictimState::Evicted) => false,
             };
-            is_free && (of != Scarce::Cpu || run.priority < highest)
+            is_free && (of != PressureResource::Cpu || run.priority < highest)
         })?;
         let since_ms = now_ms;
-        self.lots
-            .insert(run.id.clone(), Lot::Paused { of, since_ms });
-        Some(Deed::Pause(
+        self.victims
+            .insert(run.id.clone(), PressureVictimState::Frozen { of, since_ms });
+        Some(PressureAction::Freeze(
             run.id.clone(),
-            words::paused(of, run.share(of)),
+            messages::paused(of, run.share(of)),
         ))
     }
 }
 
-/// The least important run that uses more than it asked for; of several, the one with the largest excess.
-fn worst(of: Scarce, runs: &[Usage], may: impl Fn(&Usage) -> bool) -> Option<&Usage> {
+/// Returns the lowest-priority run that exceeds its request. Ties go to the largest excess.
+fn worst(
+    of: PressureResource,
+    runs: &[RunPressureUsage],
+    may: impl Fn(&RunPressureUsage) -> bool,
+) -> Option<&RunPressureUsage> {
     let over = runs
         .iter()
         .filter(|run| !run.is_executor && run.excess(of) > 0);
@@ -248,8 +274,8 @@ fn worst(of: Scarce, runs: &[Usage], may: impl Fn(&Usage) -> bool) -> Option<&Us
         .min_by_key(|run| (run.priority, Reverse(run.excess(of))))
 }
 
-/// Percent of the last ten seconds, from a file of `/proc/pressure`. `line`: `some` or `full`.
-pub(crate) fn waited(text: &str, line: &str) -> Option<u32> {
+/// Parses `avg10` from a `/proc/pressure` file. `line` is `some` or `full`.
+pub(crate) fn parse_psi_avg10(text: &str, line: &str) -> Option<u32> {
     let mut lines = text.lines();
     let rest = lines.find_map(|text| text.strip_prefix(line)?.strip_prefix(" avg10="))?;
     rest.split('.').next()?.parse().ok()

@@ -1,44 +1,49 @@
-//! The agent's decisions: which runs there are, what each does next, and which statuses go to the
-//! servers. Plain functions of events and `now`; the edge performs the effects.
+//! The agent's pure core: which runs exist, what each does next, and which statuses go to the
+//! servers. These are functions of events and `now`; `edge` performs the effects.
 
-mod asked;
 mod confine;
-mod crew;
-mod end;
-mod entry;
+pub mod container_spec;
+mod containers_report;
+mod exit;
 mod id;
 pub mod isolate;
 mod limits;
-mod machine;
 mod mesos;
-mod obstacle;
-pub mod pod;
+mod observed;
+mod process_set;
 pub mod program;
 mod recover;
+mod requests;
 mod run;
-mod seen;
+mod run_entry;
 mod spec;
-mod standing;
+mod start_blocker;
 mod status;
 mod stop;
+mod task_manager;
 
 #[cfg(test)]
 mod tests;
 
-pub use asked::Asked;
-pub use confine::{Abilities, Identity, Limited, Namespace, Step, filter, tree};
-pub use crew::{Crew, Order};
-pub use end::{Cause, End, Verdict};
-pub use entry::{Answer, Report};
+pub use confine::{
+    HostFeatures, IsolationStep, ProcessIdentity, RlimitResource, UnsharedNamespace, rootfs,
+    seccomp,
+};
+pub use containers_report::{ContainersReport, Readiness};
+pub use exit::{ExitCause, RunExit, TerminalStatus};
 pub use id::RunId;
-pub use limits::{Ceilings, Controller, Hierarchy, Setting, Shortage, settings, shortage};
-pub use machine::{Effect, Event, Fault, LAUNCHES_MAX, Machine, Settings};
-pub use mesos::Surroundings;
-pub use obstacle::Obstacle;
-pub use recover::{Absence, Evidence, lost, recover, reviewed};
-pub use run::{Action, Happening, Run, Started};
-pub use seen::Seen;
-pub use spec::{Files, Kept, NamespaceUser, RunSpec};
-pub use standing::{Readiness, Standing};
-pub use status::Note;
-pub use stop::{Kill, Stage, Stop};
+pub use limits::{
+    CgroupController, CgroupLimits, CgroupSetting, CgroupVersion, OomScope, oom_scope, settings,
+};
+pub use mesos::MesosEnvironment;
+pub use observed::ObservedTask;
+pub use process_set::{ProcessAction, ProcessSet};
+pub use recover::{DowntimeCause, RunDiskState, lost, recover, reinterpret_exit};
+pub use requests::RunRequests;
+pub use run::{RunAction, RunEvent, RunState, Started};
+pub use run_entry::{ReportResponse, StatusReport};
+pub use spec::{FetchSpec, LogRotation, NamespaceUser, RunSpec};
+pub use start_blocker::StartBlocker;
+pub use status::RunNote;
+pub use stop::{Kill, KillStage, StopReason};
+pub use task_manager::{Effect, Event, LAUNCHES_MAX, RunFailure, TaskManager, TaskManagerSettings};

@@ -1,52 +1,55 @@
-//! What a task is told by environment and files: ConfigMaps, Secrets, and facts about itself, by Kubernetes' rules.
+//! Resolves a task's environment and volume files from ConfigMaps, Secrets and the downward API, by
+//! Kubernetes' rules.
 //!
-//! `known.rs` holds what the servers and the machine say, `env.rs` makes the environment of a process from it, and
-//! `files.rs` the files of a volume. `edge/volume.rs` asks the servers, and brings the files to the disk.
+//! `sources.rs` holds the data from the servers and the host, `env.rs` builds a container's
+//! environment from it, and `files.rs` a volume's files. `edge/volume.rs` queries the servers and
+//! writes the files to disk.
 
 mod env;
 mod files;
-mod known;
 mod mounts;
+mod sources;
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Container;
 use manifests::kinds::Volume;
-use manifests::references::References;
+use manifests::references::TaskReferences;
 
+use crate::task::container_spec::RunContainers;
 use crate::task::isolate::{SANDBOX, port_variables};
-use crate::task::pod::Pod;
 
-pub(crate) use env::{addressed, environment};
-pub(crate) use files::{File, Files, files, is_made, is_secret};
-pub(crate) use known::{Known, Me};
+pub(crate) use env::{environment, fill_addresses};
+pub(crate) use files::{VolumeFile, VolumeFiles, files, is_generated, is_secret};
 pub(crate) use mounts::mounts_below;
+pub(crate) use sources::{ConfigSources, DownwardIdentity};
 
-/// Why something cannot be made, in words for the user.
+/// Why an environment or volume cannot be built. The text is shown to the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Problem {
+pub(crate) enum VolumeConfigError {
     /// An object or a key does not exist yet. The run waits for it.
     Missing(String),
-    /// The task asks for what cannot be.
-    Wrong(String),
+    /// The task's spec is invalid.
+    Invalid(String),
 }
 
-/// Everything that a run is told before it starts. It has no `Debug`, for it holds Secrets.
+/// The resolved environments, volume files and pull secrets of a run. It has no `Debug`, because it
+/// contains Secrets.
 #[derive(Default)]
-pub(crate) struct Content {
-    /// The environment of each process.
+pub(crate) struct ResolvedContent {
+    /// The environment of each container.
     pub(crate) env: BTreeMap<String, BTreeMap<String, String>>,
-    /// The files of each volume that is made of files.
-    pub(crate) files: BTreeMap<String, Files>,
-    /// Credentials of registries, as `.dockerconfigjson` has them.
+    /// The files of each ConfigMap, Secret, downward API or projected volume.
+    pub(crate) files: BTreeMap<String, VolumeFiles>,
+    /// Registry credentials, in `.dockerconfigjson` format.
     pub(crate) pull_secrets: Vec<Vec<u8>>,
 }
 
 /// The ConfigMaps and Secrets that a run needs.
-pub(crate) fn references(pod: &Pod) -> References {
-    let mut found = References::default();
-    for member in &pod.members {
-        found.add_container(&member.container);
+pub(crate) fn references(pod: &RunContainers) -> TaskReferences {
+    let mut found = TaskReferences::default();
+    for container in &pod.containers {
+        found.add_container(&container.spec);
     }
     found.add_volumes(&pod.volumes);
     for name in &pod.pull_secrets {
@@ -55,29 +58,30 @@ pub(crate) fn references(pod: &Pod) -> References {
     found
 }
 
-/// True if files of the run follow changes of what they are made from.
-pub(crate) fn is_followed(pod: &Pod) -> bool {
-    let mut found = References::default();
+/// Whether any volume must be updated when its ConfigMaps or Secrets change.
+pub(crate) fn needs_refresh(pod: &RunContainers) -> bool {
+    let mut found = TaskReferences::default();
     found.add_volumes(&pod.volumes);
     !found.is_empty()
 }
 
-/// Makes everything that a run is told. `all` are the variables of the run's checkpoint.
+/// Resolves a run's environments, files and pull secrets. `all` holds the variables from the run's
+/// checkpoint.
 ///
 /// # Errors
-/// The first thing that is missing or wrong.
+/// The first missing object or invalid field.
 pub(crate) fn content(
-    pod: &Pod,
-    known: &Known,
+    pod: &RunContainers,
+    known: &ConfigSources,
     all: &BTreeMap<String, String>,
-) -> Result<Content, Problem> {
-    let mut content = Content::default();
-    for member in &pod.members {
-        let container = &member.container;
-        let env = environment(container, known, &given(container, pod, all))?;
+) -> Result<ResolvedContent, VolumeConfigError> {
+    let mut content = ResolvedContent::default();
+    for member in &pod.containers {
+        let container = &member.spec;
+        let env = environment(container, known, &implicit_env(container, pod, all))?;
         content.env.insert(container.name.clone(), env);
     }
-    for volume in pod.volumes.iter().filter(|volume| is_made(volume)) {
+    for volume in pod.volumes.iter().filter(|volume| is_generated(volume)) {
         let files = files(volume, pod, known).map_err(|problem| problem.of(volume))?;
         content.files.insert(volume.name.clone(), files);
     }
@@ -87,15 +91,15 @@ pub(crate) fn content(
     Ok(content)
 }
 
-/// The variables that a process has without asking, as others may refer to them.
-fn given(
+/// Returns the variables that a container gets implicitly, which its own variables may refer to.
+fn implicit_env(
     container: &Container,
-    pod: &Pod,
+    pod: &RunContainers,
     all: &BTreeMap<String, String>,
 ) -> BTreeMap<String, String> {
     let mut given = all.clone();
     if container.image.is_some() {
-        // An image has folders of its own.
+        // An image has its own paths.
         given.remove("PATH");
         given.remove("HOME");
         given.insert("STOA_SANDBOX".to_owned(), SANDBOX.to_owned());
@@ -104,12 +108,12 @@ fn given(
     given
 }
 
-impl Problem {
+impl VolumeConfigError {
     fn of(self, volume: &Volume) -> Self {
         let name = &volume.name;
         match self {
             Self::Missing(text) => Self::Missing(format!("{text}, for the volume \"{name}\"")),
-            Self::Wrong(text) => Self::Wrong(format!("the volume \"{name}\": {text}")),
+            Self::Invalid(text) => Self::Invalid(format!("the volume \"{name}\": {text}")),
         }
     }
 }

@@ -1,11 +1,11 @@
-//! Admission: limits and quotas of a namespace, CEL policies, and webhooks. All of it depends on
-//! stored objects alone. `verbs/hooks.rs` asks them in Kubernetes' order.
+//! Admission control: LimitRange, ResourceQuota, CEL policies and webhooks. All of them depend only
+//! on stored objects. `verbs/hooks.rs` runs them in the same order as Kubernetes.
 
 pub mod expression;
 
 pub mod inputs;
 
-pub mod judging;
+pub mod evaluation;
 
 pub mod labels;
 
@@ -13,7 +13,7 @@ pub mod limits;
 
 pub mod matching;
 
-pub mod notes;
+pub mod audit_annotations;
 
 pub mod policy;
 
@@ -21,13 +21,13 @@ pub mod quota;
 
 pub mod review;
 
-pub mod rights;
+pub mod cel_authorizer;
 
-pub mod rulings;
+pub mod webhook_calls;
 
 pub mod snapshot;
 
-pub mod typing;
+pub mod type_checking;
 
 pub mod variables;
 

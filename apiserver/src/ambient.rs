@@ -1,4 +1,4 @@
-//! Clock and random numbers. No other file of this crate reads them.
+//! The wall clock and random numbers. No other file in this crate reads either directly.
 
 use std::cell::RefCell;
 
@@ -6,14 +6,14 @@ use http::HeaderValue;
 use jiff::Timestamp;
 
 thread_local! {
-    /// The last formatted date, and its second.
+    /// The last formatted date and the Unix second that it is for.
     static DATE: RefCell<(u64, HeaderValue)> = const { RefCell::new((0, HeaderValue::from_static(""))) };
 }
 
 /// The wall clock.
 #[expect(
     clippy::disallowed_methods,
-    reason = "the edge is where the clock is read"
+    reason = "this module is the only one that reads the clock"
 )]
 pub(crate) fn now() -> Timestamp {
     Timestamp::now()
@@ -27,22 +27,22 @@ pub(crate) fn now_s() -> u64 {
 /// A random number, for uids, request ids and jitter of timers.
 #[expect(
     clippy::disallowed_methods,
-    reason = "the edge is where randomness is drawn"
+    reason = "this module is the only source of randomness"
 )]
 pub(crate) fn seed() -> u128 {
     rand::random()
 }
 
-/// A small random number, which tells join tokens of one second apart.
+/// A small random number that distinguishes join tokens issued in the same second.
 #[expect(
     clippy::disallowed_methods,
-    reason = "the edge is where randomness is drawn"
+    reason = "this module is the only source of randomness"
 )]
-pub(crate) fn dice() -> u32 {
+pub(crate) fn random_u32() -> u32 {
     rand::random()
 }
 
-/// The date as HTTP writes it. Formatted once a second.
+/// The value of the HTTP `Date` header. Formatted at most once a second.
 pub(crate) fn date() -> HeaderValue {
     let now = now();
     let second = u64::try_from(now.as_second()).unwrap_or(0);

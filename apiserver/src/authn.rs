@@ -1,6 +1,6 @@
-//! Authentication: finds the user of a request's credentials. Each kind of token has a file. `pki`
-//! reads certificates. Nothing here does I/O: `edge/identity.rs` adds the clock, the store and the
-//! file of static tokens.
+//! Authentication: maps a request's credentials to a user. Each kind of token has its own file;
+//! `pki` handles certificates. Nothing here does I/O: `edge/token_auth.rs` supplies the clock, the
+//! store and the static token file.
 
 pub mod bootstrap;
 
@@ -8,7 +8,7 @@ pub mod cache;
 
 pub mod claims;
 
-pub mod fixed;
+pub mod static_tokens;
 
 pub mod issuer;
 
@@ -25,36 +25,36 @@ use manifests::token::JoinRole;
 use objects::user::{JOINERS, User};
 use ring::hmac;
 
-use crate::pki::Authority;
+use crate::pki::ClusterCa;
 
-/// Group of all users who showed credentials.
+/// The group of all authenticated users.
 pub const AUTHENTICATED: &str = "system:authenticated";
 
-/// How far the clock that made a join token may be ahead.
+/// Allowed clock skew for the issue time of a join token.
 const SKEW_S: u64 = 5 * 60;
 
-/// Longer tokens are refused unread. A service account's token has less than one KiB.
+/// Longer tokens are rejected without being parsed. A service account token is under 1 KiB.
 pub const TOKEN_BYTES_MAX: usize = 16 << 10;
 
 /// The content of a verified token.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Verified {
+pub struct VerifiedToken {
     /// Its user.
     pub user: User,
     /// Its audiences; empty means this API alone.
     pub audiences: Vec<String>,
-    /// It is invalid from this second on; none: never.
+    /// The expiry time in Unix seconds; `None` if it never expires.
     pub expires_s: Option<u64>,
-    /// Its own id and the second of its issue, if it contains them.
+    /// The token's id, if it has one.
     pub id: Option<String>,
-    /// See `id`.
+    /// The issue time in Unix seconds, if the token has one.
     pub issued_s: Option<u64>,
     /// Store keys of the objects that it depends on, each with the revision at which it was
     /// verified.
-    pub witnesses: Vec<(Bytes, u64)>,
+    pub dependencies: Vec<(Bytes, u64)>,
 }
 
-impl Verified {
+impl VerifiedToken {
     /// A token that depends on no object and is meant for this API.
     #[must_use]
     pub fn of(user: User) -> Self {
@@ -74,17 +74,17 @@ pub fn bearer(header: &str) -> Option<&str> {
 
 /// Verifies a join token.
 #[must_use]
-pub fn joiner(token: &str, authority: &Authority, now_s: u64) -> Option<Verified> {
-    let token = authority.verify_token(token, now_s)?;
+pub fn verify_join_token(token: &str, ca: &ClusterCa, now_s: u64) -> Option<VerifiedToken> {
+    let token = ca.verify_token(token, now_s)?;
     let name = format!("stoa:joiner:{}", token.role.as_str());
-    // A time of issue in the future is not believed.
+    // Ignore an issue time in the future.
     let issued_s = token.issued_s().filter(|&made_s| made_s <= now_s + SKEW_S);
-    Some(Verified {
+    Some(VerifiedToken {
         user: User::new(&name, JOINERS),
         expires_s: Some(token.expires_s),
         issued_s,
         id: Some(token.nonce),
-        ..Verified::default()
+        ..VerifiedToken::default()
     })
 }
 
@@ -117,7 +117,7 @@ pub fn user_info(user: &User) -> serde_json::Map<String, serde_json::Value> {
 }
 
 /// Compares two secrets in constant time.
-pub(crate) fn same(a: &[u8], b: &[u8]) -> bool {
+pub(crate) fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
     let key = hmac::Key::new(hmac::HMAC_SHA256, b"compare");
     hmac::verify(&key, a, hmac::sign(&key, b).as_ref()).is_ok()
 }
@@ -129,14 +129,14 @@ mod tests {
 
     #[test]
     fn joiners() {
-        let authority = Authority::create(1_000).unwrap();
-        let token = authority.mint(JoinRole::Agent, (500, 2_000), 1);
+        let ca = ClusterCa::create(1_000).unwrap();
+        let token = ca.mint(JoinRole::Agent, (500, 2_000), 1);
         let agent = User::new("stoa:joiner:agent", JOINERS);
-        let known = joiner(&token, &authority, 1_000).unwrap();
+        let known = verify_join_token(&token, &ca, 1_000).unwrap();
         assert_eq!((&known.user, known.issued_s), (&agent, Some(500)));
         assert_eq!(known.id.as_deref(), Some("000001f400000001"));
-        assert_eq!(joiner(&token, &authority, 2_000), None);
-        assert_eq!(joiner("nonsense", &authority, 1_000), None);
+        assert_eq!(verify_join_token(&token, &ca, 2_000), None);
+        assert_eq!(verify_join_token("nonsense", &ca, 1_000), None);
         assert_eq!(joiner_role(&agent), Some(JoinRole::Agent));
         assert_eq!(joiner_role(&User::new("stoa:joiner:agent", MASTERS)), None);
     }
@@ -152,7 +152,7 @@ mod tests {
         ] {
             assert_eq!(bearer(header), token, "{header}");
         }
-        assert!(same(b"secret", b"secret"));
-        assert!(!same(b"secret", b"secreT") && !same(b"secret", b"secre"));
+        assert!(constant_time_eq(b"secret", b"secret"));
+        assert!(!constant_time_eq(b"secret", b"secreT") && !constant_time_eq(b"secret", b"secre"));
     }
 }

@@ -1,18 +1,18 @@
-//! Authorisation: one policy for every request and every operation of a transaction. Hard-wired
-//! rules come first, then roles (`rbac.rs`). Whatever neither allows is forbidden.
+//! Authorization: one policy for every request and every operation of a transaction. Hard-wired
+//! rules are checked first, then RBAC (`rbac.rs`). Anything that neither allows is forbidden.
 
 use std::sync::Arc;
 
 use objects::derived::Derived;
-use objects::status::{Failure, Gr};
+use objects::status::{GroupResource, StatusError};
 use objects::user::{
-    AGENTS, AUTHENTICATED, Attributes, CONTROLLERS, JOINERS, MASTERS, SERVERS, User,
+    AGENTS, AUTHENTICATED, CONTROLLERS, JOINERS, MASTERS, RequestAttributes, SERVERS, User,
 };
 use serde_json::Value;
-use store::View;
+use store::StoreView;
 
-use crate::rbac::rule::leads;
-use crate::rbac::{Rule, Rules};
+use crate::rbac::rule::path_matches;
+use crate::rbac::{PolicyRule, RbacIndex};
 
 const GROUP: &str = "stoa.dev";
 
@@ -37,23 +37,23 @@ pub const DISCOVERY: &[&str] = &[
     "/version/",
 ];
 
-/// The policy of an engine.
+/// The authorization mode of an engine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Policy {
+pub enum AuthorizationMode {
     /// Everybody may do everything; for tests.
     Open,
-    /// The hard-wired rules and the roles.
+    /// The hard-wired rules and RBAC.
     #[default]
     Closed,
 }
 
-/// The policy of a server.
+/// Returns the mode that a real server uses.
 #[must_use]
-pub fn policy() -> Policy {
-    Policy::Closed
+pub fn policy() -> AuthorizationMode {
+    AuthorizationMode::Closed
 }
 
-impl Policy {
+impl AuthorizationMode {
     /// Everybody may do everything; for tests.
     #[must_use]
     pub fn open() -> Self {
@@ -61,25 +61,25 @@ impl Policy {
     }
 }
 
-/// The policy at one moment.
+/// The authorization policy at one revision.
 #[derive(Clone, Debug)]
 pub struct Authorizer {
-    source: Source,
+    source: RoleSource,
 }
 
 /// The source of roles.
 #[derive(Clone, Debug)]
-enum Source {
+enum RoleSource {
     /// Everything is allowed; for tests.
     Open,
     /// These roles.
-    Fixed(Arc<Rules>),
+    Fixed(Arc<RbacIndex>),
     /// The roles of a view. They are read only if the hard-wired rules do not decide.
-    Stored(Arc<Derived<Rules>>, View),
+    Stored(Arc<Derived<RbacIndex>>, StoreView),
 }
 
-/// Why something is allowed.
-enum Why {
+/// The reason why a request is allowed.
+enum AllowReason {
     HardWired,
     Granted(Arc<str>),
 }
@@ -96,45 +96,49 @@ impl Authorizer {
     #[must_use]
     pub fn open() -> Self {
         Self {
-            source: Source::Open,
+            source: RoleSource::Open,
         }
     }
 
     /// A policy with these roles.
     #[must_use]
-    pub fn of(rules: Arc<Rules>) -> Self {
+    pub fn of(rules: Arc<RbacIndex>) -> Self {
         Self {
-            source: Source::Fixed(rules),
+            source: RoleSource::Fixed(rules),
         }
     }
 
     /// A policy with the roles of a view.
     #[must_use]
-    pub fn at(granted: Arc<Derived<Rules>>, view: View) -> Self {
+    pub fn at(granted: Arc<Derived<RbacIndex>>, view: StoreView) -> Self {
         Self {
-            source: Source::Stored(granted, view),
+            source: RoleSource::Stored(granted, view),
         }
     }
 
-    fn roles(&self) -> Arc<Rules> {
+    fn roles(&self) -> Arc<RbacIndex> {
         match &self.source {
-            Source::Open => Arc::default(),
-            Source::Fixed(rules) => Arc::clone(rules),
-            Source::Stored(granted, view) => granted.at(view),
+            RoleSource::Open => Arc::default(),
+            RoleSource::Fixed(rules) => Arc::clone(rules),
+            RoleSource::Stored(granted, view) => granted.at(view),
         }
     }
 
     /// True if everything is allowed; for tests.
     #[must_use]
     pub fn is_open(&self) -> bool {
-        matches!(self.source, Source::Open)
+        matches!(self.source, RoleSource::Open)
     }
 
     /// Checks whether the user may do this.
     ///
     /// # Errors
     /// 403 with Kubernetes' text.
-    pub fn authorize(&self, user: &User, attributes: &Attributes) -> Result<(), Failure> {
+    pub fn authorize(
+        &self,
+        user: &User,
+        attributes: &RequestAttributes,
+    ) -> Result<(), StatusError> {
         match self.decide(user, attributes) {
             Some(_) => Ok(()),
             None => Err(refusal(
@@ -145,40 +149,44 @@ impl Authorizer {
         }
     }
 
-    /// Why the user may do this; none if they may not. Empty for hard-wired rules.
+    /// Returns the reason why the request is allowed (empty for a hard-wired rule), or `None` if it
+    /// is forbidden.
     #[must_use]
-    pub fn why(&self, user: &User, attributes: &Attributes) -> Option<String> {
-        self.decide(user, attributes).map(Why::text)
+    pub fn why(&self, user: &User, attributes: &RequestAttributes) -> Option<String> {
+        self.decide(user, attributes).map(AllowReason::text)
     }
 
-    /// The addition to a refusal: roles that the user is bound to and that do not exist. Usually
-    /// empty.
+    /// Returns the suffix for a 403 message, which lists roles that the user is bound to but that
+    /// do not exist. Usually empty.
     #[must_use]
     pub fn note(&self, user: &User, namespace: &str) -> String {
-        match self.roles().lost(user, namespace).as_slice() {
+        match self.roles().missing_roles(user, namespace).as_slice() {
             [] => String::new(),
             [one] => format!("RBAC: {one}"),
             many => format!("RBAC: [{}]", many.join(", ")),
         }
     }
 
-    fn decide(&self, user: &User, asked: &Attributes) -> Option<Why> {
-        if self.is_open() || is_all_powerful(user) {
-            return Some(Why::HardWired);
+    fn decide(&self, user: &User, request: &RequestAttributes) -> Option<AllowReason> {
+        if self.is_open() || is_superuser(user) {
+            return Some(AllowReason::HardWired);
         }
-        // Agents and joiners are programs of ours with one task each. Roles cannot extend their
-        // permissions.
+        // Agents and joining hosts are Stoa components with a fixed purpose. Roles cannot extend
+        // their permissions.
         if user.is_in(AGENTS) {
-            let allowed = agent_name(user).is_some_and(|agent| agent_may(agent, asked));
-            return allowed.then_some(Why::HardWired);
+            let allowed = agent_name(user).is_some_and(|agent| agent_may(agent, request));
+            return allowed.then_some(AllowReason::HardWired);
         }
         if user.is_in(JOINERS) {
-            return joiner_may(asked).then_some(Why::HardWired);
+            return joiner_may(request).then_some(AllowReason::HardWired);
         }
-        self.roles().allow(user, asked).cloned().map(Why::Granted)
+        self.roles()
+            .allow(user, request)
+            .cloned()
+            .map(AllowReason::Granted)
     }
 
-    /// Checks whether a user, or an anonymous client, may use a path that is no resource.
+    /// Checks whether a user or an anonymous client may access a non-resource path.
     ///
     /// # Errors
     /// 401 for anonymous clients, 403 for others.
@@ -187,54 +195,54 @@ impl Authorizer {
         user: Option<&User>,
         verb: &str,
         path: &str,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), StatusError> {
         match user {
             _ if is_public(path) => Ok(()),
-            None => Err(Failure::unauthorized()),
+            None => Err(StatusError::unauthorized()),
             Some(user) if self.decide_path(user, verb, path).is_some() => Ok(()),
-            Some(user) => Err(Failure::forbidden_text(format!(
+            Some(user) => Err(StatusError::forbidden_text(format!(
                 "forbidden: User \"{}\" cannot {verb} path \"{path}\"",
                 user.name
             ))),
         }
     }
 
-    /// Why the user may use this path; none if they may not.
+    /// Returns the reason why the user may access this path, or `None` if it is forbidden.
     #[must_use]
     pub fn why_path(&self, user: &User, verb: &str, path: &str) -> Option<String> {
-        self.decide_path(user, verb, path).map(Why::text)
+        self.decide_path(user, verb, path).map(AllowReason::text)
     }
 
-    fn decide_path(&self, user: &User, verb: &str, path: &str) -> Option<Why> {
-        if self.is_open() || is_public(path) || is_all_powerful(user) {
-            return Some(Why::HardWired);
+    fn decide_path(&self, user: &User, verb: &str, path: &str) -> Option<AllowReason> {
+        if self.is_open() || is_public(path) || is_superuser(user) {
+            return Some(AllowReason::HardWired);
         }
         if user.is_in(JOINERS) {
             return None;
         }
         if user.is_in(AGENTS) {
             let allowed = !PRIVILEGED.contains(&first(path));
-            return allowed.then_some(Why::HardWired);
+            return allowed.then_some(AllowReason::HardWired);
         }
         if user.is_in(AUTHENTICATED) && verb == "get" && is_discovery(path) {
-            return Some(Why::HardWired);
+            return Some(AllowReason::HardWired);
         }
         let roles = self.roles();
         roles
             .allow_path(user, verb, path)
             .cloned()
-            .map(Why::Granted)
+            .map(AllowReason::Granted)
     }
 
     /// The rules of a user in a namespace. With an empty namespace: in the whole cluster.
     #[must_use]
-    pub fn rules(&self, user: &User, namespace: &str) -> Vec<Arc<[Rule]>> {
+    pub fn rules(&self, user: &User, namespace: &str) -> Vec<Arc<[PolicyRule]>> {
         let roles = self.roles();
         let held = roles.held(user, namespace);
         held.map(|held| Arc::clone(&held.rules)).collect()
     }
 
-    /// True if hard-wired rules, too, decide about this user.
+    /// Returns true if hard-wired rules apply to this user.
     #[must_use]
     pub fn is_hard_wired(user: &User) -> bool {
         [AGENTS, JOINERS, SERVERS, CONTROLLERS]
@@ -244,19 +252,19 @@ impl Authorizer {
 
     /// The effective rules of a ClusterRole.
     #[must_use]
-    pub fn cluster_role(&self, name: &str) -> Option<Arc<[Rule]>> {
+    pub fn cluster_role(&self, name: &str) -> Option<Arc<[PolicyRule]>> {
         self.roles().cluster_role(name).cloned()
     }
 
-    /// True if the object belongs to this agent: a task that is bound to it, or its own Agent
-    /// object. Asked for agents only.
+    /// Returns true if the object belongs to this agent: a task bound to it, or its own Agent
+    /// object. Only relevant for agents.
     #[must_use]
     pub fn owns(&self, user: &User, object: &Value) -> bool {
         self.is_open() || owns(user, object)
     }
 }
 
-impl Why {
+impl AllowReason {
     fn text(self) -> String {
         match self {
             Self::HardWired => String::new(),
@@ -267,7 +275,7 @@ impl Why {
 
 /// True for discovery paths.
 fn is_discovery(path: &str) -> bool {
-    DISCOVERY.iter().any(|own| leads(own, path))
+    DISCOVERY.iter().any(|own| path_matches(own, path))
 }
 
 fn first(path: &str) -> &str {
@@ -306,60 +314,61 @@ pub fn agent_name(user: &User) -> Option<&str> {
         .filter(|_| user.is_in(AGENTS))
 }
 
-/// True for groups that may do everything.
+/// Returns true if the user is in a group that may do everything.
 #[must_use]
-pub fn is_all_powerful(user: &User) -> bool {
+pub fn is_superuser(user: &User) -> bool {
     [MASTERS, SERVERS, CONTROLLERS]
         .into_iter()
         .any(|group| user.is_in(group))
 }
 
-fn joiner_may(attributes: &Attributes) -> bool {
+fn joiner_may(attributes: &RequestAttributes) -> bool {
     attributes.group == GROUP && attributes.resource == "join" && attributes.verb == "create"
 }
 
-fn agent_may(agent: &str, asked: &Attributes) -> bool {
-    let verb = asked.verb.as_str();
+fn agent_may(agent: &str, request: &RequestAttributes) -> bool {
+    let verb = request.verb.as_str();
     match (
-        asked.group.as_str(),
-        asked.resource.as_str(),
-        asked.subresource.as_str(),
+        request.group.as_str(),
+        request.resource.as_str(),
+        request.subresource.as_str(),
     ) {
-        (GROUP, "agents", "" | "status") => own_agent(agent, verb, asked),
+        (GROUP, "agents", "" | "status") => own_agent(agent, verb, request),
         (GROUP, "agents", "heartbeat" | "inventory" | "config") => {
-            asked.name == agent && verb == "create"
+            request.name == agent && verb == "create"
         }
-        (GROUP, "agents", "line") => asked.name == agent && verb == "get",
+        (GROUP, "agents", "line") => request.name == agent && verb == "get",
         (GROUP, "tasks", "") => match verb {
             // Only the object shows which agent the task is bound to. The engine checks it with
             // `owns`.
-            "get" => !asked.name.is_empty(),
-            "list" | "watch" => selects(&asked.field_selector, "spec.agent", agent),
+            "get" => !request.name.is_empty(),
+            "list" | "watch" => selects(&request.field_selector, "spec.agent", agent),
             _ => false,
         },
         (GROUP, "tasks", "status") => matches!(verb, "get" | "update" | "patch"),
-        // To renew its certificate. The edge checks that it asks for its own name.
+        // `join` lets an agent renew its certificate. The handler checks that it requests its own
+        // name.
         (GROUP, "transactions" | "join", "") => verb == "create",
         ("" | "events.k8s.io", "events", "") => matches!(verb, "create" | "patch" | "update"),
         _ => false,
     }
 }
 
-fn own_agent(agent: &str, verb: &str, asked: &Attributes) -> bool {
+fn own_agent(agent: &str, verb: &str, request: &RequestAttributes) -> bool {
     match verb {
-        "get" | "update" | "patch" => asked.name == agent,
+        "get" | "update" | "patch" => request.name == agent,
         "list" | "watch" => {
-            asked.name == agent || selects(&asked.field_selector, "metadata.name", agent)
+            request.name == agent || selects(&request.field_selector, "metadata.name", agent)
         }
-        // Only the body names the object. Edge and engine check it with `owns`.
-        "create" => asked.name.is_empty() || asked.name == agent,
+        // Only the body names the object. The handler and the engine check it with `owns`.
+        "create" => request.name.is_empty() || request.name == agent,
         _ => false,
     }
 }
 
-/// True if the selector requires that the field has this value. All terms must hold, so one is
-/// enough. A selector with escapes is refused, because they could hide the end of a term, and names
-/// need none.
+/// Returns true if the selector requires the field to have this value. Terms are ANDed, so one such
+/// term is enough. A selector with escapes is rejected: they could hide the end of a term, and
+/// names never need them.
 fn selects(selector: &str, field: &str, value: &str) -> bool {
     let demands = |term: &str| {
         let exact = term.split_once("==").or_else(|| term.split_once('='));
@@ -368,23 +377,27 @@ fn selects(selector: &str, field: &str, value: &str) -> bool {
     !selector.contains('\\') && selector.split(',').any(demands)
 }
 
-fn refusal(user: &User, asked: &Attributes, note: &str) -> Failure {
-    let slash = if asked.subresource.is_empty() {
+fn refusal(user: &User, request: &RequestAttributes, note: &str) -> StatusError {
+    let slash = if request.subresource.is_empty() {
         ""
     } else {
         "/"
     };
-    let resource = format!("{}{slash}{}", asked.resource, asked.subresource);
-    let place = match asked.namespace.as_str() {
+    let resource = format!("{}{slash}{}", request.resource, request.subresource);
+    let place = match request.namespace.as_str() {
         "" => "at the cluster scope".to_owned(),
         namespace => format!("in the namespace \"{namespace}\""),
     };
     let colon = if note.is_empty() { "" } else { ": " };
     let text = format!(
         "User \"{}\" cannot {} resource \"{resource}\" in API group \"{}\" {place}{colon}{note}",
-        user.name, asked.verb, asked.group
+        user.name, request.verb, request.group
     );
-    Failure::forbidden(&Gr::new(&asked.group, &asked.resource), &asked.name, &text)
+    StatusError::forbidden(
+        &GroupResource::new(&request.group, &request.resource),
+        &request.name,
+        &text,
+    )
 }
 
 #[cfg(test)]

@@ -1,12 +1,13 @@
-//! Checks snapshots of a cluster, and makes the data directories of a new cluster from one, or from
-//! the data of a server whose majority is lost. No server runs on these directories meanwhile.
-//! `edge/snapshot.rs` sends a snapshot of a running cluster.
+//! Backup and restore: verifies snapshot files, and creates the data directories of a new cluster
+//! from a snapshot or from a server that has lost its quorum. No server may be running on these
+//! directories. `edge/snapshot.rs` serves snapshots of a running cluster.
 
 use std::path::{Path, PathBuf};
 
 use store::backup::RestoreOptions;
 pub use store::backup::{
-    Damage, REVISION_BUMP, RecoverError, Recovered, RestoreError, Summary, Survivor,
+    ArchiveCorruption, BackupSummary, REVISION_BUMP, RecoverError, RecoveredCluster, RestoreError,
+    SurvivingMember,
 };
 
 /// The path at which a running server sends a snapshot to administrators.
@@ -14,33 +15,33 @@ pub const PATH: &str = "/stoa/v1/snapshot";
 
 /// One replica of the new cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Restore {
-    /// The server's data directory. It must not contain a store yet. Keys and certificates in it
-    /// stay.
+pub struct RestoreTarget {
+    /// The server's data directory. It must not contain a store yet. Existing keys and certificates
+    /// are kept.
     pub data_dir: PathBuf,
     /// The replica's name.
     pub name: String,
     /// All replicas by name and peer `host:port`, including this one.
     pub initial: Vec<(String, String)>,
-    /// Distinguishes clusters that are made from the same file with the same members.
+    /// Distinguishes clusters that are restored from the same file with the same members.
     pub token: String,
 }
 
-/// Reads and checks the whole file, and summarises it. Blocks.
+/// Reads and verifies the whole file and returns a summary. Blocks.
 ///
 /// # Errors
-/// The file cannot be read, or is damaged at the given place.
-pub fn verify(file: &Path) -> Result<Summary, Damage> {
+/// The file cannot be read, or is corrupt; the error says where.
+pub fn verify(file: &Path) -> Result<BackupSummary, ArchiveCorruption> {
     store::backup::verify(file)
 }
 
-/// Makes one replica of a new cluster. All replicas must be made from the same file, with the same
-/// list and token. Blocks.
+/// Restores one replica of a new cluster. All replicas must be restored from the same file, with
+/// the same member list and token. Blocks.
 ///
 /// # Errors
-/// As [`verify`]; or the data directory already contains a store, or cannot be written.
-pub fn restore(file: &Path, to: &Restore) -> Result<Summary, RestoreError> {
-    // A replica announces the address of its API when it starts. Until then any text will do.
+/// As for [`verify`]; or the data directory already contains a store or cannot be written.
+pub fn restore(file: &Path, to: &RestoreTarget) -> Result<BackupSummary, RestoreError> {
+    // A replica publishes its API address when it starts. Until then, any placeholder will do.
     let member = |(name, peer): &(String, String)| (name.clone(), peer.clone(), peer.clone());
     let members: Vec<_> = to.initial.iter().map(member).collect();
     let found = verify(file).map_err(RestoreError::Damaged)?;
@@ -54,11 +55,11 @@ pub fn restore(file: &Path, to: &Restore) -> Result<Summary, RestoreError> {
     store::backup::restore(file, &options)
 }
 
-/// Reads everything that a server has, from the data directory that it was started with. The server
-/// must not run. `Survivor::found` then makes a new cluster of it alone.
+/// Opens the data directory of a stopped server for disaster recovery. The result can start a new
+/// single-replica cluster from that data.
 ///
 /// # Errors
-/// The server runs, its data is missing or damaged, or it needs no recovery.
-pub async fn survivor(data_dir: &Path) -> Result<Survivor, RecoverError> {
-    Survivor::open(&data_dir.join("store")).await
+/// The server is running, its data is missing or corrupt, or it needs no recovery.
+pub async fn survivor(data_dir: &Path) -> Result<SurvivingMember, RecoverError> {
+    SurvivingMember::open(&data_dir.join("store")).await
 }

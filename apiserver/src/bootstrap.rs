@@ -1,22 +1,22 @@
-//! The objects that every cluster has from the start: our definitions, the usual namespaces, and
-//! roles.
+//! The objects that every cluster starts with: Stoa's CustomResourceDefinitions, the standard
+//! namespaces, and the default roles.
 
 pub mod roles;
 
 use jiff::Timestamp;
-use objects::body::{Body, Media};
+use objects::body::{Media, RawBody};
 use objects::params::Params;
 use objects::registry::builtin::DEFINITIONS;
-use objects::status::Failure;
+use objects::status::StatusError;
 use objects::user::User;
 use objects::{keys, object};
 use serde_json::{Value, json};
 
-use crate::call::{Annotations, Reply, TransactionCall};
-use crate::engine::Engine;
+use crate::call::{Annotations, EngineReply, TransactionCall};
+use crate::engine::ApiEngine;
 use crate::rbac::GROUP;
-use crate::read::At;
-use crate::special::namespace::KEPT;
+use crate::read::ReadRevision;
+use crate::special::namespace::PROTECTED;
 
 /// Creates missing objects and updates our definitions in one transaction. A new leader calls this;
 /// repeating it changes nothing.
@@ -24,18 +24,18 @@ use crate::special::namespace::KEPT;
 /// # Errors
 /// The store cannot commit.
 pub async fn ensure_system_objects(
-    engine: &Engine,
+    engine: &ApiEngine,
     now: Timestamp,
     seed: u128,
-) -> Result<(), Failure> {
-    let namespaces = KEPT
+) -> Result<(), StatusError> {
+    let namespaces = PROTECTED
         .iter()
         .map(|name| operation("v1", "namespaces", name, &namespace(name)));
     let definitions = manifests::kinds::definitions()
         .into_iter()
         .map(|definition| {
-            let body =
-                serde_json::to_value(&definition).expect("a definition is plain data and encodes");
+            let body = serde_json::to_value(&definition)
+                .expect("a definition is plain data and always serializes");
             let name = body["metadata"]["name"]
                 .as_str()
                 .unwrap_or_default()
@@ -43,7 +43,7 @@ pub async fn ensure_system_objects(
             operation("apiextensions.k8s.io/v1", DEFINITIONS, &name, &body)
         });
     // A stale view could undo additions to a role.
-    let view = engine.view(At::Latest).await?;
+    let view = engine.view(ReadRevision::Latest).await?;
     let roles = roles::objects()
         .into_iter()
         .filter_map(|(plural, name, ours)| {
@@ -58,7 +58,7 @@ pub async fn ensure_system_objects(
     });
     let call = TransactionCall {
         user: User::controllers(),
-        body: Body {
+        body: RawBody {
             bytes: bundle.to_string().into(),
             media: Media::Json,
         },
@@ -67,7 +67,7 @@ pub async fn ensure_system_objects(
         seed,
         annotations: Annotations::default(),
     };
-    let _objects: Reply = engine.transaction(call).await?;
+    let _objects: EngineReply = engine.transaction(call).await?;
     Ok(())
 }
 
@@ -79,10 +79,10 @@ fn namespace(name: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}})
 }
 
-/// The name of the Service by which programs recognise a cluster. It is in the namespace `default`.
+/// The name of the Service in `default` by which clients recognize a Kubernetes cluster.
 pub(crate) const KUBERNETES: &str = "kubernetes";
 
-/// The Service `kubernetes`. Nothing answers at its address.
+/// The Service `kubernetes`. It is a placeholder with no endpoints.
 pub(crate) fn service() -> Value {
     json!({
         "apiVersion": "v1", "kind": "Service",

@@ -1,21 +1,21 @@
-//! Requests to the engine and their answers, independent of HTTP.
+//! Engine requests and responses, independent of HTTP.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use jiff::Timestamp;
-use objects::body::Body;
-use objects::object::Form;
+use objects::body::RawBody;
+use objects::object::ResponseObject;
 use objects::params::Params;
-use objects::registry::Descriptor;
+use objects::registry::ResourceDescriptor;
 use objects::user::User;
 use serde_json::Value;
-use store::Item;
+use store::KvItem;
 
 /// The verb of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verb {
+pub enum RequestVerb {
     /// GET of a name.
     Get,
     /// GET of a collection.
@@ -32,7 +32,7 @@ pub enum Verb {
     DeleteCollection,
 }
 
-impl Verb {
+impl RequestVerb {
     /// The verb's name in discovery and authorisation.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
@@ -71,11 +71,11 @@ impl Annotations {
 
 /// A request on a resource, with any verb but watch.
 #[derive(Clone, Debug)]
-pub struct Call {
+pub struct ResourceCall {
     /// Its verb.
-    pub verb: Verb,
+    pub verb: RequestVerb,
     /// Its resource.
-    pub resource: Arc<Descriptor>,
+    pub resource: Arc<ResourceDescriptor>,
     /// Its namespace; none for a cluster-scoped resource or all namespaces.
     pub namespace: Option<String>,
     /// The object's name.
@@ -87,10 +87,11 @@ pub struct Call {
     /// The user.
     pub user: User,
     /// The body.
-    pub body: Body,
+    pub body: RawBody,
     /// The wall clock when the request arrived.
     pub now: Timestamp,
-    /// A random number from the edge. uid, name suffix and request id are derived from it.
+    /// A random number from the HTTP layer. The uid, name suffix and request id are derived from
+    /// it.
     pub seed: u128,
     /// Filled when the call ends.
     pub annotations: Annotations,
@@ -102,39 +103,39 @@ pub struct TransactionCall {
     /// The user.
     pub user: User,
     /// The body, `manifests::bundle::Transaction`.
-    pub body: Body,
+    pub body: RawBody,
     /// `dryRun=All`, `fieldValidation`.
     pub params: Params,
     /// The wall clock when the request arrived.
     pub now: Timestamp,
-    /// A random number from the edge.
+    /// A random number from the HTTP layer.
     pub seed: u128,
     /// Filled when the call ends.
     pub annotations: Annotations,
 }
 
-/// An answer. The edge encodes it as JSON, YAML, Table or PartialObjectMetadata.
+/// The engine's response. The HTTP layer encodes it as JSON, YAML, Table or PartialObjectMetadata.
 #[derive(Clone, Debug)]
-pub enum Reply {
+pub enum EngineReply {
     /// One object.
     Object {
         /// 200 or 201.
         code: u16,
         /// The object.
-        object: Form,
+        object: ResponseObject,
         /// For `Warning: 299 - "..."` headers.
         warnings: Vec<String>,
     },
     /// Many objects.
-    List(List),
-    /// A `Status`, or another object that is no resource.
+    List(ListPage),
+    /// A `Status`, or another object that is not a resource.
     Status {
         /// HTTP status.
         code: u16,
         /// The object.
         status: Value,
     },
-    /// Finished JSON.
+    /// Pre-encoded JSON.
     Encoded {
         /// HTTP status.
         code: u16,
@@ -147,13 +148,13 @@ pub enum Reply {
 
 /// A page of objects.
 #[derive(Clone, Debug, Default)]
-pub struct List {
+pub struct ListPage {
     /// In key order.
-    pub items: Vec<Item>,
+    pub items: Vec<KvItem>,
     /// The list's resourceVersion.
     pub revision: u64,
     /// Token for the next page.
     pub continue_: Option<String>,
-    /// The number of further objects. Unknown with selectors.
+    /// The number of remaining objects. Unknown when a selector is used.
     pub remaining: Option<u64>,
 }

@@ -1,51 +1,51 @@
-//! The engine answers every verb except watch, for every kind, from the store.
+//! The engine serves every verb except watch, for every kind, from the store.
 //!
-//! Every write goes through the loop in `write.rs`. A read takes a view of this replica; if the client asks
-//! for the latest state, the leader confirms the view first. Any replica can compute; only the leader
-//! orders commits.
+//! Every write goes through the loop in `write.rs`. A read takes a view of this replica; if the
+//! client requests the latest state, the leader confirms the view first. Any replica can plan a
+//! write; only the leader orders commits.
 
 pub(crate) mod write;
 
 mod commit;
 
-pub mod settled;
+pub mod results;
 
-mod shown;
+mod version_conversion;
 
-pub mod sealed;
+pub mod data_keys;
 
-pub mod shelves;
+pub mod field_indexes;
 
-pub mod turns;
+pub mod quota_locks;
 
 pub(crate) mod webhooks;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use objects::body::{self, Body, Input};
+use objects::body::{self, ParsedBody, RawBody};
 use objects::derived::Derived;
 use objects::keys;
-use objects::object::Form;
+use objects::object::ResponseObject;
 use objects::params::{FieldValidation, Params};
-use objects::registry::Registry;
+use objects::registry::ResourceRegistry;
 use objects::selector::Selector;
-use objects::status::Failure;
-use store::{Store, View};
+use objects::status::StatusError;
+use store::{ReplicatedStore, StoreView};
 
-use crate::admission::snapshot::Snapshot;
-use crate::authn::revoked::Revoked;
-use crate::authorize::{Authorizer, Policy};
-use crate::call::{Call, Reply, TransactionCall, Verb};
+use crate::admission::snapshot::AdmissionSnapshot;
+use crate::authn::revoked::RevocationList;
+use crate::authorize::{AuthorizationMode, Authorizer};
+use crate::call::{EngineReply, RequestVerb, ResourceCall, TransactionCall};
 use crate::ids;
-use crate::rbac::Rules;
-use crate::read::{self, At};
+use crate::rbac::RbacIndex;
+use crate::read::{self, ReadRevision};
+use crate::staged_txn::StagedTxn;
 use crate::vault::Vault;
 use crate::verbs::{self, apply, collection, patch, scale, transaction};
-use crate::world::World;
-use crate::write::{Action, Context, Options, Write, check_own};
-use settled::Final;
-use write::Request;
+use crate::write::{ObjectWrite, Options, WriteAction, WriteContext, check_own};
+use results::CommittedResult;
+use write::WriteRequest;
 
 /// Longest wait for a revision that this replica has not reached yet. Kubernetes waits as long.
 const WAIT: Duration = Duration::from_secs(3);
@@ -56,25 +56,25 @@ pub const BODY_BYTES_MAX: usize = 3 << 20;
 /// Largest body of a transaction.
 pub const TRANSACTION_BYTES_MAX: usize = 16 << 20;
 
-/// Answers calls. Cloning is cheap.
+/// Serves resource calls. Cloning is cheap.
 #[derive(Clone, Debug)]
-pub struct Engine {
-    store: Store,
-    policy: Policy,
+pub struct ApiEngine {
+    store: ReplicatedStore,
+    policy: AuthorizationMode,
     vault: Arc<Vault>,
-    served: Arc<Derived<Registry>>,
-    hooks: Arc<Derived<Snapshot>>,
-    granted: Arc<Derived<Rules>>,
-    revoked: Arc<Derived<Revoked>>,
-    shelves: Arc<shelves::Shelves>,
-    turns: Arc<turns::Turns>,
-    webhooks: webhooks::Caller,
+    served: Arc<Derived<ResourceRegistry>>,
+    hooks: Arc<Derived<AdmissionSnapshot>>,
+    granted: Arc<Derived<RbacIndex>>,
+    revoked: Arc<Derived<RevocationList>>,
+    field_indexes: Arc<field_indexes::FieldIndexCache>,
+    quota_locks: Arc<quota_locks::QuotaLocks>,
+    webhooks: webhooks::WebhookClient,
 }
 
-impl Engine {
+impl ApiEngine {
     /// An engine over a store.
     #[must_use]
-    pub fn new(store: Store, policy: Policy) -> Self {
+    pub fn new(store: ReplicatedStore, policy: AuthorizationMode) -> Self {
         Self {
             store,
             policy,
@@ -83,19 +83,19 @@ impl Engine {
             hooks: Arc::default(),
             granted: Arc::default(),
             revoked: Arc::default(),
-            shelves: Arc::default(),
-            turns: Arc::default(),
-            webhooks: webhooks::Caller::default(),
+            field_indexes: Arc::default(),
+            quota_locks: Arc::default(),
+            webhooks: webhooks::WebhookClient::default(),
         }
     }
 
-    /// The engine with a vault that seals Secrets. Without one, the store holds them in clear.
+    /// Sets the vault that encrypts Secrets at rest. Without one, they are stored in plaintext.
     #[must_use]
     pub fn with_vault(self, vault: Arc<Vault>) -> Self {
         Self { vault, ..self }
     }
 
-    /// The vault, which seals and opens Secrets.
+    /// Returns the vault, which encrypts and decrypts Secrets.
     #[must_use]
     pub fn vault(&self) -> &Arc<Vault> {
         &self.vault
@@ -103,47 +103,47 @@ impl Engine {
 
     /// The resources that this replica serves now.
     #[must_use]
-    pub fn registry(&self) -> Arc<Registry> {
+    pub fn registry(&self) -> Arc<ResourceRegistry> {
         self.served.at(&self.store.view())
     }
 
-    /// The policy as it is now.
+    /// Returns the authorizer for the current state.
     #[must_use]
     pub fn authorizer(&self) -> Authorizer {
         self.authorizer_at(&self.store.view())
     }
 
-    fn authorizer_at(&self, view: &View) -> Authorizer {
+    fn authorizer_at(&self, view: &StoreView) -> Authorizer {
         match self.policy {
-            Policy::Open => Authorizer::open(),
-            Policy::Closed => Authorizer::at(Arc::clone(&self.granted), view.clone()),
+            AuthorizationMode::Open => Authorizer::open(),
+            AuthorizationMode::Closed => Authorizer::at(Arc::clone(&self.granted), view.clone()),
         }
     }
 
     /// The rules that the roles and bindings of a view grant.
-    pub(crate) fn rules(&self, view: &View) -> Arc<Rules> {
+    pub(crate) fn rules(&self, view: &StoreView) -> Arc<RbacIndex> {
         self.granted.at(view)
     }
 
     /// The credentials that are revoked now.
     #[must_use]
-    pub fn revoked(&self) -> Arc<Revoked> {
+    pub fn revoked(&self) -> Arc<RevocationList> {
         self.revoked.at(&self.store.view())
     }
 
-    /// The store below.
+    /// Returns the underlying store.
     #[must_use]
-    pub fn store(&self) -> &Store {
+    pub fn store(&self) -> &ReplicatedStore {
         &self.store
     }
 
-    /// Answers one call.
+    /// Handles one call.
     ///
     /// # Errors
-    /// The client's mistake, or what kept the server from answering.
-    pub async fn call(&self, call: Call) -> Result<Reply, Failure> {
-        let mut reply = self.answer(&call).await?;
-        if let (Reply::Object { warnings, .. }, Some(text)) =
+    /// A client error, or a server-side failure.
+    pub async fn call(&self, call: ResourceCall) -> Result<EngineReply, StatusError> {
+        let mut reply = self.dispatch(&call).await?;
+        if let (EngineReply::Object { warnings, .. }, Some(text)) =
             (&mut reply, &call.resource.deprecation)
         {
             warnings.push(text.clone());
@@ -151,61 +151,78 @@ impl Engine {
         Ok(reply)
     }
 
-    async fn answer(&self, call: &Call) -> Result<Reply, Failure> {
+    async fn dispatch(&self, call: &ResourceCall) -> Result<EngineReply, StatusError> {
         match call.verb {
-            Verb::Get => self.get(call).await,
-            Verb::List => self.list(call).await,
-            Verb::DeleteCollection => self.delete_collection(call).await,
-            Verb::Create | Verb::Update | Verb::Patch | Verb::Delete => self.write_one(call).await,
+            RequestVerb::Get => self.get(call).await,
+            RequestVerb::List => self.list(call).await,
+            RequestVerb::DeleteCollection => self.delete_collection(call).await,
+            RequestVerb::Create
+            | RequestVerb::Update
+            | RequestVerb::Patch
+            | RequestVerb::Delete => self.write_one(call).await,
         }
     }
 
-    async fn get(&self, call: &Call) -> Result<Reply, Failure> {
+    async fn get(&self, call: &ResourceCall) -> Result<EngineReply, StatusError> {
         let (resource, name) = (&call.resource, call.name.as_deref().unwrap_or_default());
         if !resource.serves("get") {
-            return Err(Failure::method_not_allowed(&resource.gr(), "get"));
+            return Err(StatusError::method_not_allowed(
+                &resource.group_resource(),
+                "get",
+            ));
         }
         let view = self.view(read::at(&call.params)?).await?;
         let item = view.get(&keys::of(resource, call.namespace.as_deref(), name));
-        let item = item.ok_or_else(|| Failure::not_found(&resource.gr(), name))?;
-        let object = Form::Stored(self.vault.open(item));
+        let item = item.ok_or_else(|| StatusError::not_found(&resource.group_resource(), name))?;
+        let object = ResponseObject::Stored(self.vault.open(item));
         if call.user.is_in(objects::user::AGENTS) {
             check_own(&self.authorizer(), &call.user, resource, &object.to_value())?;
         }
         let object = match object {
-            Form::Stored(item) if resource.family.is_some() => {
-                let shown = self.show(resource, vec![item]).await?.pop();
-                Form::Stored(shown.ok_or_else(|| Failure::internal("an object was lost"))?)
+            ResponseObject::Stored(item) if resource.crd_versions.is_some() => {
+                let shown = self.convert_items(resource, vec![item]).await?.pop();
+                ResponseObject::Stored(
+                    shown.ok_or_else(|| StatusError::internal("an object was lost"))?,
+                )
             }
-            other @ (Form::Stored(_) | Form::Value(_)) => other,
+            other @ (ResponseObject::Stored(_) | ResponseObject::Value(_)) => other,
         };
         let object = match call.subresource.as_deref().unwrap_or_default() {
             "" => object,
             sub @ ("status" | "approval") if resource.has_subresource(sub) => object,
-            "scale" => Form::Value(scale::read(resource, &object.to_value())?),
+            "scale" => ResponseObject::Value(scale::read(resource, &object.to_value())?),
             other if resource.has_subresource(other) => {
-                return Err(Failure::method_not_allowed(&resource.gr(), "get"));
+                return Err(StatusError::method_not_allowed(
+                    &resource.group_resource(),
+                    "get",
+                ));
             }
-            _ => return Err(Failure::no_such_resource()),
+            _ => return Err(StatusError::no_such_resource()),
         };
-        Ok(Reply::Object {
+        Ok(EngineReply::Object {
             code: 200,
             object,
             warnings: Vec::new(),
         })
     }
 
-    async fn list(&self, call: &Call) -> Result<Reply, Failure> {
+    async fn list(&self, call: &ResourceCall) -> Result<EngineReply, StatusError> {
         let resource = &call.resource;
         if !resource.serves("list") {
-            return Err(Failure::method_not_allowed(&resource.gr(), "list"));
+            return Err(StatusError::method_not_allowed(
+                &resource.group_resource(),
+                "list",
+            ));
         }
         let params = &call.params;
         let selector = Selector::parse(&params.label_selector, &params.field_selector, resource)?;
-        let wanted = read::wanted(params)?;
+        let wanted = read::list_request(params)?;
         let view = match self.view(wanted.at).await {
             Err(failure) if wanted.continued && failure.code() == 410 => {
-                return Err(Failure::expired_continue(read::token(None, &wanted.start)));
+                return Err(StatusError::expired_continue(read::token(
+                    None,
+                    &wanted.start,
+                )));
             }
             other => other?,
         };
@@ -213,81 +230,83 @@ impl Engine {
         let among = self.candidates(&view, place, &selector);
         let opened = (&view, &*self.vault);
         let mut list = read::list(opened, place, &selector, &wanted, among.as_deref());
-        list.items = self.show(resource, list.items).await?;
-        Ok(Reply::List(list))
+        list.items = self.convert_items(resource, list.items).await?;
+        Ok(EngineReply::List(list))
     }
 
-    /// The view that a read asks for. Waits until this replica has it.
+    /// Returns the view that a read requests, waiting until this replica has it.
     ///
     /// # Errors
-    /// 410 when the history no longer has it, 504 when this replica does not reach it in time, 503 without a
+    /// 410 if it has been compacted, 504 if this replica does not reach it in time, 503 without a
     /// leader.
-    pub async fn view(&self, at: At) -> Result<View, Failure> {
+    pub async fn view(&self, at: ReadRevision) -> Result<StoreView, StatusError> {
         match at {
-            At::Any => Ok(self.store.view()),
-            At::Latest => {
+            ReadRevision::Any => Ok(self.store.view()),
+            ReadRevision::Latest => {
                 self.store.barrier().await?;
                 Ok(self.store.view())
             }
-            At::NotOlderThan(revision) => self.reach(revision).await,
-            At::Exact(revision) => {
+            ReadRevision::NotOlderThan(revision) => self.reach(revision).await,
+            ReadRevision::Exact(revision) => {
                 self.reach(revision).await?;
                 let view = self.store.view_at(revision);
-                view.map_err(|compacted| Failure::expired(revision, compacted.oldest))
+                view.map_err(|compacted| StatusError::expired(revision, compacted.oldest))
             }
         }
     }
 
-    async fn reach(&self, revision: u64) -> Result<View, Failure> {
+    async fn reach(&self, revision: u64) -> Result<StoreView, StatusError> {
         let view = self.store.wait_revision(revision, WAIT).await;
-        view.map_err(|too_new| Failure::timeout_too_new(revision, too_new.current))
+        view.map_err(|too_new| StatusError::timeout_too_new(revision, too_new.current))
     }
 
-    async fn write_one(&self, call: &Call) -> Result<Reply, Failure> {
+    async fn write_one(&self, call: &ResourceCall) -> Result<EngineReply, StatusError> {
         let write = parse(call)?;
-        let request = Request {
+        let request = WriteRequest {
             dry_run: call.params.dry_run || is_dry_run(&write.action),
             writes: std::slice::from_ref(&write),
-            ..Request::of(call)
+            ..WriteRequest::of(call)
         };
-        let plan = |world: &mut World, context: &mut Context<'_>| {
-            verbs::run(world, &write, context).map(|answer| vec![answer])
+        let plan = |staged: &mut StagedTxn, context: &mut WriteContext<'_>| {
+            verbs::run(staged, &write, context).map(|result| vec![result])
         };
         let settled = self.write(&request, &plan).await?;
-        let one = settled.answers.into_iter().next();
-        one.map(Final::reply)
-            .ok_or_else(|| Failure::internal("a write has no answer"))
+        let one = settled.results.into_iter().next();
+        one.map(CommittedResult::reply)
+            .ok_or_else(|| StatusError::internal("a write has no result"))
     }
 
-    async fn delete_collection(&self, call: &Call) -> Result<Reply, Failure> {
+    async fn delete_collection(&self, call: &ResourceCall) -> Result<EngineReply, StatusError> {
         let params = &call.params;
         let resource = Arc::clone(&call.resource);
         let input = parse_body(&call.body, BODY_BYTES_MAX)?;
-        let wanted = collection::Collection {
+        let wanted = collection::DeleteCollectionRequest {
             selector: Selector::parse(&params.label_selector, &params.field_selector, &resource)?,
             options: Options::of(&input.value, params)?,
             namespace: call.namespace.clone(),
             resource,
         };
-        let request = Request {
+        let request = WriteRequest {
             dry_run: params.dry_run || wanted.options.is_dry_run(),
-            ..Request::of(call)
+            ..WriteRequest::of(call)
         };
-        let plan =
-            |world: &mut World, context: &mut Context<'_>| collection::run(world, &wanted, context);
+        let plan = |staged: &mut StagedTxn, context: &mut WriteContext<'_>| {
+            collection::run(staged, &wanted, context)
+        };
         let settled = self.write(&request, &plan).await?;
         Ok(settled.list(&wanted.resource))
     }
 
-    /// Answers a transaction.
+    /// Handles a transaction.
     ///
     /// # Errors
-    /// As `call`; `details.causes[].field` names the operation or guard.
-    pub async fn transaction(&self, call: TransactionCall) -> Result<Reply, Failure> {
+    /// As for `call`; `details.causes[].field` names the operation or guard.
+    pub async fn transaction(&self, call: TransactionCall) -> Result<EngineReply, StatusError> {
         let input = parse_body(&call.body, TRANSACTION_BYTES_MAX)?;
         let has_id = input.value["requestId"].is_string();
         let named = has_id.then(|| ids::seed_of(&call.user.name, &input.value));
-        let bundle: manifests::bundle::Transaction = body::shaped(input.value, "a transaction")?;
+        let bundle: manifests::bundle::Transaction =
+            body::deserialize(input.value, "a transaction")?;
         let registry = self.registry();
         let validation = call.params.field_validation;
         let parsed = transaction::plan(
@@ -297,63 +316,73 @@ impl Engine {
             &call.user,
             &self.authorizer(),
         )?;
-        let request = Request {
+        let request = WriteRequest {
             seed: named.unwrap_or(call.seed),
-            named: named.is_some(),
+            has_request_id: named.is_some(),
             writes: &parsed.writes,
-            ..Request::of_transaction(&call)
+            ..WriteRequest::of_transaction(&call)
         };
-        let plan = |world: &mut World, context: &mut Context<'_>| {
-            transaction::run(world, &parsed, context)
+        let plan = |staged: &mut StagedTxn, context: &mut WriteContext<'_>| {
+            transaction::run(staged, &parsed, context)
         };
         let settled = self.write(&request, &plan).await?;
         Ok(settled.transaction_result())
     }
 }
 
-fn is_dry_run(action: &Action) -> bool {
+fn is_dry_run(action: &WriteAction) -> bool {
     match action {
-        Action::Delete(options) => options.is_dry_run(),
-        Action::Create | Action::Update | Action::Patch(_) | Action::Apply => false,
+        WriteAction::Delete(options) => options.is_dry_run(),
+        WriteAction::Create | WriteAction::Update | WriteAction::Patch(_) | WriteAction::Apply => {
+            false
+        }
     }
 }
 
-fn parse_body(body: &Body, bytes_max: usize) -> Result<Input, Failure> {
+fn parse_body(body: &RawBody, bytes_max: usize) -> Result<ParsedBody, StatusError> {
     if body.bytes.len() > bytes_max {
         let text = format!("Request entity too large: limit is {bytes_max}");
-        return Err(Failure::too_large(text));
+        return Err(StatusError::too_large(text));
     }
     body::parse(body)
 }
 
-fn parse(call: &Call) -> Result<Write, Failure> {
-    let mut write = Write {
-        action: Action::Create,
+fn parse(call: &ResourceCall) -> Result<ObjectWrite, StatusError> {
+    let mut write = ObjectWrite {
+        action: WriteAction::Create,
         resource: Arc::clone(&call.resource),
         namespace: call.namespace.clone().filter(|_| call.resource.namespaced),
         name: call.name.clone().unwrap_or_default(),
         subresource: call.subresource.clone().unwrap_or_default(),
-        input: Input::default(),
+        input: ParsedBody::default(),
         validation: call.params.field_validation,
     };
-    if call.verb == Verb::Patch {
+    if call.verb == RequestVerb::Patch {
         patch::check_media(&write, call.body.media)?;
         apply::check_options(&call.params, call.body.media)?;
     }
     write.input = parse_body(&call.body, BODY_BYTES_MAX)?;
     write.action = action(call.verb, &call.body, &write.input, &call.params)?;
-    if matches!(write.action, Action::Delete(_)) {
+    if matches!(write.action, WriteAction::Delete(_)) {
         write.validation = FieldValidation::Ignore;
     }
     Ok(write)
 }
 
-fn action(verb: Verb, body: &Body, input: &Input, params: &Params) -> Result<Action, Failure> {
+fn action(
+    verb: RequestVerb,
+    body: &RawBody,
+    input: &ParsedBody,
+    params: &Params,
+) -> Result<WriteAction, StatusError> {
     Ok(match verb {
-        Verb::Update => Action::Update,
-        Verb::Patch => Action::Patch(body.media),
-        Verb::Delete => Action::Delete(Options::of(&input.value, params)?),
-        Verb::Create | Verb::Get | Verb::List | Verb::DeleteCollection => Action::Create,
+        RequestVerb::Update => WriteAction::Update,
+        RequestVerb::Patch => WriteAction::Patch(body.media),
+        RequestVerb::Delete => WriteAction::Delete(Options::of(&input.value, params)?),
+        RequestVerb::Create
+        | RequestVerb::Get
+        | RequestVerb::List
+        | RequestVerb::DeleteCollection => WriteAction::Create,
     })
 }
 

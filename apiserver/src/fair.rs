@@ -1,62 +1,64 @@
-//! Fair queueing: which requests may run now, and which comes next. A user who sends many requests
-//! fills only their own queue, and others are served in turn.
+//! Fair queueing: decides which requests may run now and which runs next. A user who sends many
+//! requests fills only their own queue.
 //!
-//! A flow is a user. All flows share the seats, but no flow may take all of them. A free seat goes
-//! to the waiting flows in turn (round robin), and within a flow to its first request.
+//! A flow is a user. All flows share the concurrency permits, but no flow may take all of them. A
+//! free permit goes to the waiting flows in round-robin order, and within a flow to its oldest
+//! request.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-/// The limits.
+/// The limits of a fair queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shape {
-    /// Most running requests.
-    pub seats: usize,
-    /// Most running requests of one flow.
-    pub flow_seats: usize,
-    /// Most waiting requests.
+pub struct FairQueueLimits {
+    /// Maximum number of running requests.
+    pub permits: usize,
+    /// Maximum number of running requests per flow.
+    pub flow_permits: usize,
+    /// Maximum number of waiting requests.
     pub waiting: usize,
-    /// Most waiting requests of one flow.
+    /// Maximum number of waiting requests per flow.
     pub flow_waiting: usize,
 }
 
-/// A place in a queue.
+/// Identifies a waiting request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Ticket(u64);
+pub struct FairQueueTicket(u64);
 
-/// The answer to a new request.
+/// The decision for a new request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    /// It has a seat.
+pub enum FairQueueDecision {
+    /// It has a permit.
     Run,
-    /// It waits for its ticket to be called.
-    Wait(Ticket),
+    /// It waits until its ticket is granted a permit.
+    Wait(FairQueueTicket),
     /// The queue is full.
     Refuse,
 }
 
-/// Seats and queues. The caller must call `leave` once for every `Run` and every called ticket.
+/// Permits and per-flow queues. The caller must call `leave` once for every `Run` and every granted
+/// ticket.
 #[derive(Debug)]
-pub struct Fair {
-    shape: Shape,
+pub struct FairQueue {
+    shape: FairQueueLimits,
     working: usize,
     waiting: usize,
-    flows: HashMap<Arc<str>, Flow>,
-    /// Flows with waiting requests, each once, in the order of their turns.
+    flows: HashMap<Arc<str>, FairQueueFlow>,
+    /// Flows with waiting requests, each once, in round-robin order.
     turn: VecDeque<Arc<str>>,
     next: u64,
 }
 
 #[derive(Debug, Default)]
-struct Flow {
+struct FairQueueFlow {
     working: usize,
-    queue: VecDeque<Ticket>,
+    queue: VecDeque<FairQueueTicket>,
 }
 
-impl Fair {
-    /// Starts with free seats and empty queues.
+impl FairQueue {
+    /// Starts with all permits free and all queues empty.
     #[must_use]
-    pub fn new(shape: Shape) -> Self {
+    pub fn new(shape: FairQueueLimits) -> Self {
         Self {
             shape,
             working: 0,
@@ -67,44 +69,44 @@ impl Fair {
         }
     }
 
-    /// A new request of this flow.
-    pub fn arrive(&mut self, name: &str) -> Verdict {
+    /// Admits, queues or rejects a new request of this flow.
+    pub fn arrive(&mut self, name: &str) -> FairQueueDecision {
         let shape = self.shape;
         let (working, queued) = self
             .flows
             .get(name)
             .map_or((0, 0), |flow| (flow.working, flow.queue.len()));
-        if queued == 0 && self.working < shape.seats && working < shape.flow_seats {
+        if queued == 0 && self.working < shape.permits && working < shape.flow_permits {
             self.working += 1;
             self.flow(name).working += 1;
-            return Verdict::Run;
+            return FairQueueDecision::Run;
         }
         if self.waiting >= shape.waiting || queued >= shape.flow_waiting {
-            return Verdict::Refuse;
+            return FairQueueDecision::Refuse;
         }
-        let ticket = Ticket(self.next);
+        let ticket = FairQueueTicket(self.next);
         self.next += 1;
         self.waiting += 1;
         self.flow(name).queue.push_back(ticket);
         if queued == 0 {
             self.turn.push_back(name.into());
         }
-        Verdict::Wait(ticket)
+        FairQueueDecision::Wait(ticket)
     }
 
-    /// A running request has ended. Answers the ticket that gets its seat.
-    pub fn leave(&mut self, name: &str) -> Option<Ticket> {
+    /// Releases the permit of a finished request. Returns the ticket that gets it.
+    pub fn leave(&mut self, name: &str) -> Option<FairQueueTicket> {
         self.working = self.working.saturating_sub(1);
         if let Some(flow) = self.flows.get_mut(name) {
             flow.working = flow.working.saturating_sub(1);
         }
         self.forget(name);
-        self.call()
+        self.grant_next()
     }
 
-    /// A waiting request has gone. Answers false if its ticket was called meanwhile; then the
-    /// caller must call `leave`.
-    pub fn abandon(&mut self, name: &str, ticket: Ticket) -> bool {
+    /// Removes a cancelled request from its queue. Returns false if its ticket has already been
+    /// granted; the caller must then call `leave`.
+    pub fn abandon(&mut self, name: &str, ticket: FairQueueTicket) -> bool {
         let Some(flow) = self.flows.get_mut(name) else {
             return false;
         };
@@ -126,18 +128,18 @@ impl Fair {
         (self.working, self.waiting)
     }
 
-    fn flow(&mut self, name: &str) -> &mut Flow {
+    fn flow(&mut self, name: &str) -> &mut FairQueueFlow {
         self.flows.entry(name.into()).or_default()
     }
 
-    fn call(&mut self) -> Option<Ticket> {
-        if self.working >= self.shape.seats {
+    fn grant_next(&mut self) -> Option<FairQueueTicket> {
+        if self.working >= self.shape.permits {
             return None;
         }
         for _ in 0..self.turn.len() {
             let name = self.turn.pop_front()?;
             let flow = self.flows.get_mut(&name)?;
-            if flow.working >= self.shape.flow_seats {
+            if flow.working >= self.shape.flow_permits {
                 self.turn.push_back(name);
                 continue;
             }
@@ -154,7 +156,7 @@ impl Fair {
     }
 
     fn forget(&mut self, name: &str) {
-        let idle = |flow: &Flow| flow.working == 0 && flow.queue.is_empty();
+        let idle = |flow: &FairQueueFlow| flow.working == 0 && flow.queue.is_empty();
         if self.flows.get(name).is_some_and(idle) {
             self.flows.remove(name);
         }
@@ -165,12 +167,12 @@ impl Fair {
 mod tests {
     use super::*;
 
-    /// `+a` arrives, `-a` leaves, `!a3` goes away with ticket 3. Returns each answer.
+    /// `+a` arrives, `-a` leaves, `!a3` cancels ticket 3. Returns the result of each step.
     fn play(shape: [usize; 4], script: &str) -> String {
-        let [seats, flow_seats, waiting, flow_waiting] = shape;
-        let mut fair = Fair::new(Shape {
-            seats,
-            flow_seats,
+        let [permits, flow_permits, waiting, flow_waiting] = shape;
+        let mut fair = FairQueue::new(FairQueueLimits {
+            permits,
+            flow_permits,
             waiting,
             flow_waiting,
         });
@@ -179,16 +181,16 @@ mod tests {
             let (what, name) = step.split_at(1);
             said.push(match what {
                 "+" => match fair.arrive(name) {
-                    Verdict::Run => "run".to_owned(),
-                    Verdict::Wait(Ticket(n)) => n.to_string(),
-                    Verdict::Refuse => "no".to_owned(),
+                    FairQueueDecision::Run => "run".to_owned(),
+                    FairQueueDecision::Wait(FairQueueTicket(n)) => n.to_string(),
+                    FairQueueDecision::Refuse => "no".to_owned(),
                 },
                 "-" => fair
                     .leave(name)
-                    .map_or("-".to_owned(), |Ticket(n)| format!(">{n}")),
+                    .map_or("-".to_owned(), |FairQueueTicket(n)| format!(">{n}")),
                 _ => {
                     let (name, ticket) = name.split_at(1);
-                    let gone = fair.abandon(name, Ticket(ticket.parse().unwrap()));
+                    let gone = fair.abandon(name, FairQueueTicket(ticket.parse().unwrap()));
                     if gone { "gone" } else { "late" }.to_owned()
                 }
             });
@@ -200,21 +202,21 @@ mod tests {
     #[test]
     fn turns() {
         for (shape, script, expected) in [
-            // There is room.
+            // There is free capacity.
             ([2, 2, 9, 9], "+a +b -a -b", "run run - -"),
-            // A flow with many requests does not get every free seat.
+            // A flow with many requests does not get every free permit.
             (
                 [1, 1, 9, 9],
                 "+a +a +a +b +c -a -b -c -a",
                 "run 0 1 2 3 >0 >2 >3 >1",
             ),
-            // Nor may it take all seats, so another flow is served at once.
+            // Nor may it take all permits, so another flow is served immediately.
             ([3, 2, 9, 9], "+a +a +a +b -a -b", "run run 0 run >0 -"),
-            // A flow whose own seats are full is passed over, and gets its turn later.
+            // A flow at its own limit is skipped, and served later.
             ([2, 1, 9, 9], "+a +a +b +b -b -a", "run 0 run 1 >1 >0"),
-            // Queues have bounds.
+            // Queues are bounded.
             ([1, 1, 2, 1], "+a +a +a +b +c", "run 0 no 1 no"),
-            // A request that goes away leaves no gap.
+            // A cancelled request leaves no gap.
             ([1, 1, 9, 9], "+a +b +c !b0 -a", "run 0 1 gone >1"),
             ([1, 1, 9, 9], "+a +b -a !b0 -b", "run 0 >0 late -"),
         ] {
@@ -224,9 +226,9 @@ mod tests {
 
     #[test]
     fn nothing_is_kept_of_who_has_left() {
-        let mut fair = Fair::new(Shape {
-            seats: 1,
-            flow_seats: 1,
+        let mut fair = FairQueue::new(FairQueueLimits {
+            permits: 1,
+            flow_permits: 1,
             waiting: 9,
             flow_waiting: 9,
         });

@@ -1,22 +1,23 @@
-//! The time of each agent's last heartbeat. Only the leader's memory has it: heartbeats are too
-//! frequent for the log, which gets only the changes of state that follow from them.
+//! The time of each agent's last heartbeat. It is kept only in the leader's memory: heartbeats are
+//! too frequent for the Raft log, which records only the state changes that follow from them.
 
 use std::collections::BTreeMap;
 
 use manifests::wire::{HeartbeatAge, HeartbeatAges};
 use serde::{Deserialize, Serialize};
 
-/// Most agents in the table. Each needs a certificate, so no real cluster has as many.
+/// Maximum number of agents in the table. Each needs a certificate, so no real cluster has this
+/// many.
 const AGENTS_MAX: usize = 200_000;
 
-/// The controllers of a leader ask for the ages every second. After a longer pause, this replica was cut off
-/// from the others or did not run, and heard no agent.
-const DEAF_MS: u64 = 5_000;
+/// The leader's controllers read the ages every second. After a longer gap, this replica was
+/// partitioned or not running, and could not have received heartbeats.
+const GAP_MS_MAX: u64 = 5_000;
 
-/// A question from another replica to the leader.
+/// A request from another replica to the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Ask {
+pub enum LeaderRequest {
     /// An agent's heartbeat.
     #[serde(rename_all = "camelCase")]
     Beat {
@@ -25,26 +26,27 @@ pub enum Ask {
         /// The `bootId` it sent.
         boot_id: String,
     },
-    /// Asks for the ages of all heartbeats.
+    /// Requests the ages of all heartbeats.
     Ages,
 }
 
-/// The heartbeats during one leadership.
+/// The heartbeats received during one leadership epoch.
 #[derive(Clone, Debug, Default)]
 pub struct Heartbeats {
     epoch: u64,
     since_ms: u64,
-    /// When somebody beat or asked last.
+    /// When the table was last updated or read.
     used_ms: u64,
     last: BTreeMap<String, (u64, String)>,
 }
 
 impl Heartbeats {
-    /// Call this before each use. It empties the table when a new leadership begins, because older
-    /// heartbeats are outdated. It does the same when the present one goes on after a cut: agents are not
-    /// to blame for a silence in which nobody could hear them. `now_ms` comes from any monotonic clock.
+    /// Call this before each use. It clears the table when a new leadership epoch starts, because
+    /// older heartbeats are stale. It also clears it after a partition within one epoch, so that
+    /// agents are not penalized for heartbeats that could not be received. `now_ms` comes from any
+    /// monotonic clock.
     pub fn enter(&mut self, epoch: u64, now_ms: u64) {
-        if self.epoch != epoch || now_ms.saturating_sub(self.used_ms) > DEAF_MS {
+        if self.epoch != epoch || now_ms.saturating_sub(self.used_ms) > GAP_MS_MAX {
             *self = Self {
                 epoch,
                 since_ms: now_ms,
@@ -54,7 +56,7 @@ impl Heartbeats {
         self.used_ms = self.used_ms.max(now_ms);
     }
 
-    /// Notes a heartbeat.
+    /// Records a heartbeat.
     pub fn beat(&mut self, agent: &str, boot_id: &str, now_ms: u64) {
         if self.last.len() < AGENTS_MAX || self.last.contains_key(agent) {
             self.last
@@ -108,7 +110,7 @@ mod tests {
 
     #[test]
     fn nobody_is_silent_while_the_leader_is_deaf() {
-        for (pause_ms, known, leading_ms) in [(DEAF_MS, 1, DEAF_MS), (DEAF_MS + 1, 0, 0)] {
+        for (pause_ms, known, leading_ms) in [(GAP_MS_MAX, 1, GAP_MS_MAX), (GAP_MS_MAX + 1, 0, 0)] {
             let mut table = Heartbeats::default();
             table.enter(3, 100);
             table.beat("a1", "b1", 100);

@@ -1,9 +1,9 @@
-//! Distributes changes to watches. One task follows the store and puts every change into the queues
-//! of the watches that it concerns.
+//! The watch hub (watch cache fan-out). One task tails the store and puts every change into the
+//! queues of the watches that it matches.
 //!
-//! A watch joins at a known revision (`Joined::at`). Later changes come through its queue, and
-//! earlier ones are replayed, so none is lost or repeated. Queues are bounded: a watch with a full
-//! queue is cut, and its client resumes from the last version that it saw.
+//! A watch subscribes at a known revision (`HubSubscription::at`). Later changes arrive through its
+//! queue and earlier ones are replayed, so none is lost or repeated. Queues are bounded: a watch
+//! with a full queue is closed, and its client resumes from the last resourceVersion that it saw.
 
 pub mod event;
 pub mod index;
@@ -14,40 +14,41 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use store::{Compacted, Revision, Store};
+use store::{Compacted, ReplicatedStore, Revision};
 
 use crate::vault::Vault;
-pub use event::{Event, Kind};
-pub use index::{Index, Interest};
-pub use mailbox::Cut;
+pub use event::{Event, WatchEventType};
+pub use index::{WatchFilter, WatchIndex};
+pub use mailbox::WatchCloseReason;
 
-use mailbox::Mailbox;
+use mailbox::WatchMailbox;
 
 /// Recent events that are kept in memory. When a server fails, its watches reconnect to others at
 /// once and share these decoded events, instead of each reading the store's history.
 const RECENT: usize = 256;
 
-/// How long to collect changes after a batch that no watch needed. The next changes probably
-/// concern no watch either. If one does, its watch gets it this much later.
-const REST: Duration = Duration::from_millis(5);
+/// How long to collect changes after a batch that woke no watch. The next changes probably match no
+/// watch either. If one does, it is delayed by this much.
+const IDLE_DELAY: Duration = Duration::from_millis(5);
 
 /// Changes that are distributed under one lock.
 const BATCH: usize = 64;
 
-/// Changes that are distributed in one turn while the feeder is behind. Writers add hundreds in each of their turns, and
-/// a feeder that falls out of the store's history ends every watch of the server. Half a queue leaves readers room.
-const HURRIED: usize = mailbox::QUEUE / 2;
+/// How many changes are distributed between yields while the feeder is behind. Writers add hundreds
+/// each time they run, and a feeder that falls out of the store's history ends every watch on the
+/// server. Half a queue leaves readers some headroom.
+const CATCH_UP_BATCH: usize = mailbox::QUEUE / 2;
 
-/// The hub. Cloning is cheap.
+/// Distributes changes to watches. Cloning is cheap.
 #[derive(Clone, Debug)]
-pub struct Hub {
-    state: Arc<Mutex<State>>,
+pub struct WatchHub {
+    state: Arc<Mutex<WatchHubState>>,
     vault: Arc<Vault>,
 }
 
 #[derive(Debug)]
-struct State {
-    index: Index<Arc<Watcher>>,
+struct WatchHubState {
+    index: WatchIndex<Arc<HubWatcher>>,
     /// All changes up to this revision are distributed.
     dispatched: Revision,
     recent: VecDeque<Arc<Event>>,
@@ -56,42 +57,42 @@ struct State {
 }
 
 #[derive(Debug)]
-struct Watcher {
-    interest: Interest,
-    mailbox: Mailbox,
+struct HubWatcher {
+    interest: WatchFilter,
+    mailbox: WatchMailbox,
 }
 
-/// A watch's end of its queue. Dropping it leaves the hub.
+/// The receiving end of a watch's queue. Dropping it unsubscribes.
 #[derive(Debug)]
-pub struct Joined {
+pub struct HubSubscription {
     /// Later changes come through the queue.
     pub at: Revision,
-    /// Changes up to `at` that are still in memory and concern the watch. None: read them from the
+    /// The matching changes up to `at`, if they are still in memory. If `None`, read them from the
     /// store's history.
     pub replay: Option<VecDeque<Arc<Event>>>,
-    watcher: Arc<Watcher>,
+    watcher: Arc<HubWatcher>,
     id: u64,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<WatchHubState>>,
 }
 
 /// Follows the store and feeds the hub.
 #[derive(Debug)]
-pub struct Feeder {
-    state: Arc<Mutex<State>>,
-    store: Store,
+pub struct WatchHubFeeder {
+    state: Arc<Mutex<WatchHubState>>,
+    store: ReplicatedStore,
     vault: Arc<Vault>,
 }
 
 /// Readers to wake after the lock is released, when all queues are filled.
-type Sleepers = Vec<Waker>;
+type PendingWakers = Vec<Waker>;
 
-impl Hub {
+impl WatchHub {
     /// A hub that starts at the store's present revision. The feeder must run.
     #[must_use]
-    pub fn new(store: Store, vault: Arc<Vault>) -> (Self, Feeder) {
-        let state = State::at(store.view().revision());
+    pub fn new(store: ReplicatedStore, vault: Arc<Vault>) -> (Self, WatchHubFeeder) {
+        let state = WatchHubState::at(store.view().revision());
         let state = Arc::new(Mutex::new(state));
-        let feeder = Feeder {
+        let feeder = WatchHubFeeder {
             state: Arc::clone(&state),
             store,
             vault: Arc::clone(&vault),
@@ -99,7 +100,7 @@ impl Hub {
         (Self { state, vault }, feeder)
     }
 
-    /// Opens sealed objects for watches that read the store themselves.
+    /// Returns the vault, for watches that read encrypted objects from the store themselves.
     #[must_use]
     pub fn vault(&self) -> &Arc<Vault> {
         &self.vault
@@ -107,10 +108,10 @@ impl Hub {
 
     /// Adds a watch. With `after`, later changes are replayed from memory if possible.
     #[must_use]
-    pub fn join(&self, interest: Interest, after: Option<Revision>) -> Joined {
-        let watcher = Arc::new(Watcher {
+    pub fn subscribe(&self, interest: WatchFilter, after: Option<Revision>) -> HubSubscription {
+        let watcher = Arc::new(HubWatcher {
             interest,
-            mailbox: Mailbox::default(),
+            mailbox: WatchMailbox::default(),
         });
         let mut state = lock(&self.state);
         let replay = after.and_then(|after| state.since(after, &watcher.interest));
@@ -118,9 +119,9 @@ impl Hub {
         let (at, closed) = (state.dispatched, state.closed);
         drop(state);
         if closed {
-            watcher.mailbox.end(Cut::Resume);
+            watcher.mailbox.end(WatchCloseReason::Resume);
         }
-        Joined {
+        HubSubscription {
             at,
             replay,
             watcher,
@@ -144,25 +145,25 @@ impl Hub {
 
     /// Ends all present and future watches.
     pub fn close(&self) {
-        let mut sleepers = Sleepers::new();
+        let mut wakers = PendingWakers::new();
         let mut state = lock(&self.state);
         state.closed = true;
-        state.cut_all(Cut::Resume, &mut sleepers);
+        state.cut_all(WatchCloseReason::Resume, &mut wakers);
         drop(state);
-        wake(sleepers);
+        wake(wakers);
     }
 }
 
-impl Joined {
-    /// Moves the waiting events to the end of `into`. Waits for at least one.
+impl HubSubscription {
+    /// Moves the queued events to the end of `into`, waiting for at least one.
     ///
     /// # Errors
-    /// Why the watch was cut, after its last event.
+    /// The reason why the watch was closed, after its last event.
     pub fn poll_take(
         &mut self,
         cx: &mut Context<'_>,
         into: &mut VecDeque<Arc<Event>>,
-    ) -> Poll<Result<(), Cut>> {
+    ) -> Poll<Result<(), WatchCloseReason>> {
         self.watcher.mailbox.poll_take(cx, into)
     }
 
@@ -173,12 +174,12 @@ impl Joined {
 
     /// What this watch covers.
     #[must_use]
-    pub fn interest(&self) -> &Interest {
+    pub fn interest(&self) -> &WatchFilter {
         &self.watcher.interest
     }
 }
 
-impl Drop for Joined {
+impl Drop for HubSubscription {
     fn drop(&mut self) {
         lock(&self.state)
             .index
@@ -186,19 +187,19 @@ impl Drop for Joined {
     }
 }
 
-impl State {
+impl WatchHubState {
     fn at(dispatched: Revision) -> Self {
         Self {
-            index: Index::default(),
+            index: WatchIndex::default(),
             dispatched,
             recent: VecDeque::new(),
             closed: false,
         }
     }
 
-    /// Changes in `(after, dispatched]` that concern the watch; none if some are no longer in
-    /// memory.
-    fn since(&self, after: Revision, interest: &Interest) -> Option<VecDeque<Arc<Event>>> {
+    /// Returns the changes in `(after, dispatched]` that match the watch, or `None` if some are no
+    /// longer in memory.
+    fn since(&self, after: Revision, interest: &WatchFilter) -> Option<VecDeque<Arc<Event>>> {
         let missing = usize::try_from(self.dispatched.saturating_sub(after)).ok()?;
         let skip = self.recent.len().checked_sub(missing)?;
         let wanted = self
@@ -209,11 +210,11 @@ impl State {
         Some(wanted.cloned().collect())
     }
 
-    fn dispatch(&mut self, event: Arc<Event>, sleepers: &mut Sleepers) {
+    fn dispatch(&mut self, event: Arc<Event>, wakers: &mut PendingWakers) {
         let mut cut = Vec::new();
         for (id, watcher) in self.index.route(&event) {
             match watcher.mailbox.put(Arc::clone(&event)) {
-                Ok(sleeper) => sleepers.extend(sleeper),
+                Ok(sleeper) => wakers.extend(sleeper),
                 Err(_full) => cut.push((id, Arc::clone(watcher))),
             }
         }
@@ -221,7 +222,7 @@ impl State {
             let orphans = self.index.of_resource(&group, &plural);
             cut.extend(orphans.map(|(id, watcher)| (id, Arc::clone(watcher))));
         }
-        self.cut(cut, Cut::Resume, sleepers);
+        self.cut(cut, WatchCloseReason::Resume, wakers);
         self.dispatched = event.revision();
         self.recent.push_back(event);
         if self.recent.len() > RECENT {
@@ -229,23 +230,28 @@ impl State {
         }
     }
 
-    /// Ends some queues. Their remaining events are still delivered.
-    fn cut(&mut self, whom: Vec<(u64, Arc<Watcher>)>, why: Cut, sleepers: &mut Sleepers) {
+    /// Closes some queues. Their remaining events are still delivered.
+    fn cut(
+        &mut self,
+        whom: Vec<(u64, Arc<HubWatcher>)>,
+        why: WatchCloseReason,
+        wakers: &mut PendingWakers,
+    ) {
         for (id, watcher) in whom {
             self.index.remove(&watcher.interest, id);
-            sleepers.extend(watcher.mailbox.end(why));
+            wakers.extend(watcher.mailbox.end(why));
         }
     }
 
-    fn cut_all(&mut self, why: Cut, sleepers: &mut Sleepers) {
+    fn cut_all(&mut self, why: WatchCloseReason, wakers: &mut PendingWakers) {
         let all = self.index.iter();
         let all = all.map(|(id, watcher)| (id, Arc::clone(watcher))).collect();
-        self.cut(all, why, sleepers);
+        self.cut(all, why, wakers);
     }
 }
 
-fn wake(sleepers: Sleepers) {
-    sleepers.into_iter().for_each(Waker::wake);
+fn wake(wakers: PendingWakers) {
+    wakers.into_iter().for_each(Waker::wake);
 }
 
 /// The resource of a deleted definition, whose name is `plural.group`.
@@ -257,23 +263,27 @@ fn removed_resource(event: &Event) -> Option<(String, String)> {
     Some((group.to_owned(), plural.to_owned()))
 }
 
-impl Feeder {
-    /// Follows the store for ever.
+impl WatchHubFeeder {
+    /// Tails the store forever.
     pub async fn run(self) {
         loop {
             let from = lock(&self.state).dispatched;
             let Compacted { oldest } = self.follow(from).await;
             // A snapshot replaced the store, so this replica does not know the changes before it.
             let from = lock(&self.state).dispatched;
-            tracing::info!(from, oldest, "watches start over: history was replaced");
-            let mut sleepers = Sleepers::new();
+            tracing::info!(
+                from,
+                oldest,
+                "restarting all watches: the history was replaced"
+            );
+            let mut wakers = PendingWakers::new();
             {
                 let mut state = lock(&self.state);
-                state.cut_all(Cut::Expired, &mut sleepers);
+                state.cut_all(WatchCloseReason::Expired, &mut wakers);
                 state.recent.clear();
                 state.dispatched = self.store.view().revision().max(oldest);
             }
-            wake(sleepers);
+            wake(wakers);
         }
     }
 
@@ -287,7 +297,7 @@ impl Feeder {
                 Ok(changes) => {
                     let is_few = changes.len() < BATCH;
                     if !self.dispatch(changes).await && is_few {
-                        tokio::time::sleep(REST).await;
+                        tokio::time::sleep(IDLE_DELAY).await;
                     }
                 }
                 Err(compacted) => return compacted,
@@ -295,23 +305,23 @@ impl Feeder {
         }
     }
 
-    /// Distributes changes in small batches, because joining watches wait for the lock, and other
-    /// tasks for this thread. Answers whether a watch needed one of them.
-    async fn dispatch(&self, changes: Vec<Arc<store::Change>>) -> bool {
+    /// Distributes changes in small batches, because new watches wait for the lock and other tasks
+    /// wait for this thread. Returns true if any watch was woken.
+    async fn dispatch(&self, changes: Vec<Arc<store::KeyChange>>) -> bool {
         let mut waited = false;
-        let is_behind = changes.len() > HURRIED;
-        for turn in changes.chunks(if is_behind { HURRIED } else { BATCH }) {
+        let is_behind = changes.len() > CATCH_UP_BATCH;
+        for turn in changes.chunks(if is_behind { CATCH_UP_BATCH } else { BATCH }) {
             for some in turn.chunks(BATCH) {
-                let mut sleepers = Sleepers::new();
+                let mut wakers = PendingWakers::new();
                 {
                     let mut state = lock(&self.state);
                     for change in some {
                         let change = self.vault.opened(Arc::clone(change));
-                        state.dispatch(Arc::new(Event::new(change)), &mut sleepers);
+                        state.dispatch(Arc::new(Event::new(change)), &mut wakers);
                     }
                 }
-                waited |= !sleepers.is_empty();
-                wake(sleepers);
+                waited |= !wakers.is_empty();
+                wake(wakers);
             }
             tokio::task::yield_now().await;
         }
@@ -321,7 +331,7 @@ impl Feeder {
 
 /// After a panic under the lock the index is still usable: at worst it has an entry for a watch
 /// that is gone.
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
+fn lock(state: &Mutex<WatchHubState>) -> MutexGuard<'_, WatchHubState> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -329,33 +339,33 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
 mod tests {
     use bytes::Bytes;
     use serde_json::json;
-    use store::{Change, Item};
+    use store::{KeyChange, KvItem};
 
     use super::*;
     use objects::object;
-    use objects::registry::Descriptor;
+    use objects::registry::ResourceDescriptor;
     use objects::selector::Selector;
 
-    fn hub() -> Hub {
-        Hub {
-            state: Arc::new(Mutex::new(State::at(0))),
+    fn hub() -> WatchHub {
+        WatchHub {
+            state: Arc::new(Mutex::new(WatchHubState::at(0))),
             vault: Arc::default(),
         }
     }
 
     /// The revisions of the next events, or why the queue ended.
-    async fn next(joined: &mut Joined) -> Result<Vec<u64>, Cut> {
+    async fn next(joined: &mut HubSubscription) -> Result<Vec<u64>, WatchCloseReason> {
         let mut events = VecDeque::new();
         std::future::poll_fn(|cx| joined.poll_take(cx, &mut events)).await?;
         Ok(events.iter().map(|event| event.revision()).collect())
     }
 
-    fn agent(name: &str) -> Interest {
-        let resource = Descriptor {
+    fn agent(name: &str) -> WatchFilter {
+        let resource = ResourceDescriptor {
             selectable: vec!["spec.agent".into()],
-            ..Descriptor::default()
+            ..ResourceDescriptor::default()
         };
-        Interest {
+        WatchFilter {
             group: "stoa.dev".into(),
             plural: "tasks".into(),
             namespace: None,
@@ -363,13 +373,13 @@ mod tests {
         }
     }
 
-    fn dispatch(hub: &Hub, key: &str, revisions: std::ops::RangeInclusive<u64>, new: bool) {
+    fn dispatch(hub: &WatchHub, key: &str, revisions: std::ops::RangeInclusive<u64>, new: bool) {
         let key = Bytes::from(key.to_owned());
         let value = object::encode(&json!({
             "kind": "Task", "apiVersion": "stoa.dev/v1", "metadata": {"name": "x"}, "spec": {"agent": "a1"},
         }));
         for revision in revisions {
-            let item = Item {
+            let item = KvItem {
                 key: key.clone(),
                 value: value.clone(),
                 create_revision: 1,
@@ -381,17 +391,17 @@ mod tests {
             } else {
                 (Some(item), None)
             };
-            let change = Change {
+            let change = KeyChange {
                 revision,
                 key: key.clone(),
                 new,
                 old,
                 stamp_ms: 0,
             };
-            let mut sleepers = Sleepers::new();
+            let mut wakers = PendingWakers::new();
             let event = Arc::new(Event::new(Arc::new(change)));
-            lock(&hub.state).dispatch(event, &mut sleepers);
-            wake(sleepers);
+            lock(&hub.state).dispatch(event, &mut wakers);
+            wake(wakers);
         }
     }
 
@@ -400,24 +410,27 @@ mod tests {
     #[tokio::test]
     async fn a_slow_watcher_is_cut_and_its_neighbour_hears_nothing() {
         let hub = hub();
-        let (mut slow, mut idle) = (hub.join(agent("a1"), None), hub.join(agent("a2"), None));
+        let (mut slow, mut idle) = (
+            hub.subscribe(agent("a1"), None),
+            hub.subscribe(agent("a2"), None),
+        );
         let queue = mailbox::QUEUE as u64;
         dispatch(&hub, TASK, 1..=queue + 1, true);
         assert_eq!(hub.watchers(), 1, "the slow one is out");
         let all: Vec<u64> = (1..=queue).collect();
         assert_eq!(next(&mut slow).await, Ok(all), "in order, without a gap");
-        assert_eq!(next(&mut slow).await, Err(Cut::Resume));
+        assert_eq!(next(&mut slow).await, Err(WatchCloseReason::Resume));
         let mut nothing = VecDeque::new();
         idle.take(&mut nothing);
         assert!(nothing.is_empty());
-        lock(&hub.state).cut_all(Cut::Expired, &mut Sleepers::new());
-        assert_eq!(next(&mut idle).await, Err(Cut::Expired));
+        lock(&hub.state).cut_all(WatchCloseReason::Expired, &mut PendingWakers::new());
+        assert_eq!(next(&mut idle).await, Err(WatchCloseReason::Expired));
     }
 
     #[tokio::test]
     async fn who_waits_is_woken_by_events_and_by_the_end() {
         let hub = hub();
-        let mut joined = hub.join(agent("a1"), None);
+        let mut joined = hub.subscribe(agent("a1"), None);
         let reader = tokio::spawn(async move {
             let first = next(&mut joined).await;
             (first, next(&mut joined).await)
@@ -426,9 +439,12 @@ mod tests {
         dispatch(&hub, TASK, 1..=1, true);
         tokio::task::yield_now().await;
         hub.close();
-        assert_eq!(reader.await.unwrap(), (Ok(vec![1]), Err(Cut::Resume)));
-        let mut late = hub.join(agent("a1"), None);
-        assert_eq!(next(&mut late).await, Err(Cut::Resume));
+        assert_eq!(
+            reader.await.unwrap(),
+            (Ok(vec![1]), Err(WatchCloseReason::Resume))
+        );
+        let mut late = hub.subscribe(agent("a1"), None);
+        assert_eq!(next(&mut late).await, Err(WatchCloseReason::Resume));
     }
 
     #[test]
@@ -443,7 +459,7 @@ mod tests {
             (10, Some(RECENT)),
             (9, None),
         ] {
-            let joined = hub.join(agent("a1"), Some(after));
+            let joined = hub.subscribe(agent("a1"), Some(after));
             assert_eq!(joined.at, recent + 10);
             assert_eq!(
                 joined.replay.as_ref().map(VecDeque::len),
@@ -457,11 +473,11 @@ mod tests {
     #[tokio::test]
     async fn watches_end_with_their_definition() {
         let hub = hub();
-        let mut joined = hub.join(agent("a1"), None);
+        let mut joined = hub.subscribe(agent("a1"), None);
         let key = "/apiextensions.k8s.io/customresourcedefinitions/-/tasks.stoa.dev";
         dispatch(&hub, key, 1..=1, true);
         assert_eq!(hub.watchers(), 1);
         dispatch(&hub, key, 2..=2, false);
-        assert_eq!(next(&mut joined).await, Err(Cut::Resume));
+        assert_eq!(next(&mut joined).await, Err(WatchCloseReason::Resume));
     }
 }

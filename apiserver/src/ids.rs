@@ -1,20 +1,20 @@
-//! Ids and names derived from one random seed. A request that is computed twice thus uses the same
-//! ones, so that a retry after a conflict or a lost answer cannot create a second object.
+//! Ids and names derived from one random seed. A request that is planned twice gets the same ones,
+//! so a retry after a conflict or a lost response cannot create a second object.
 
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-/// The characters of names that Kubernetes generates: no vowels, no similar ones.
+/// The alphabet of names that Kubernetes generates: no vowels and no easily confused characters.
 const LETTERS: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
 
 /// A sequence of ids.
 #[derive(Clone, Debug)]
-pub struct Ids {
+pub struct IdSequence {
     seed: u128,
     drawn: u32,
 }
 
-impl Ids {
+impl IdSequence {
     /// The sequence for a seed.
     #[must_use]
     pub fn new(seed: u128) -> Self {
@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     fn streams() {
-        let (mut one, mut two) = (Ids::new(7), Ids::new(7));
+        let (mut one, mut two) = (IdSequence::new(7), IdSequence::new(7));
         assert_eq!(one.uid(), two.uid());
         assert_ne!(one.uid(), one.uid());
         assert_ne!(one.request(0), one.request(1));

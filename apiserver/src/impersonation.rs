@@ -1,12 +1,12 @@
-//! Impersonation headers: the requested user, and the permissions that it needs. Rules follow
-//! `filters/impersonation.go` of k8s.io/apiserver.
+//! Impersonation headers: the user to impersonate, and the permissions that this requires. Rules
+//! follow `filters/impersonation.go` of k8s.io/apiserver.
 
 use std::fmt;
 
 use http::HeaderMap;
-use objects::status::Failure;
+use objects::status::StatusError;
 use objects::user::{
-    ANONYMOUS, AUTHENTICATED, Attributes, SERVICE_ACCOUNTS, UNAUTHENTICATED, User,
+    ANONYMOUS, AUTHENTICATED, RequestAttributes, SERVICE_ACCOUNTS, UNAUTHENTICATED, User,
 };
 
 use crate::rbac::as_service_account;
@@ -17,63 +17,65 @@ const AUTHENTICATION: &str = "authentication.k8s.io";
 
 /// A requested impersonation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wanted {
+pub struct Impersonation {
     /// The user to act as.
     pub user: User,
     /// The permissions that the caller needs, all of them.
-    pub needs: Vec<Attributes>,
+    pub needs: Vec<RequestAttributes>,
 }
 
-/// The impersonation that the headers request, if any.
+/// Returns the impersonation that the headers request, if any.
 ///
 /// # Errors
-/// 400 for a value that is no text; 403 for an unknown header, because ignoring it would use the
-/// caller's own, perhaps greater permissions; 500, as in Kubernetes, for groups and the like
-/// without a user.
-pub fn wanted(headers: &HeaderMap) -> Result<Option<Wanted>, Failure> {
-    let mut asks = Vec::new();
+/// 400 for a value that is not ASCII; 403 for an unknown header, because ignoring it would use the
+/// caller's own, possibly greater, permissions; 500, as in Kubernetes, for groups or extras without
+/// a user.
+pub fn parse(headers: &HeaderMap) -> Result<Option<Impersonation>, StatusError> {
+    let mut parsed = Vec::new();
     for (name, value) in headers {
         let name = name.as_str();
         if name.starts_with(PREFIX) {
             let value = value.to_str().map_err(|_bytes| {
-                Failure::bad_request(format!("the header {name:?} must be plain text"))
+                StatusError::bad_request(format!("the header {name:?} must be plain text"))
             })?;
-            asks.extend(ask(name, value)?);
+            parsed.extend(parse_header(name, value)?);
         }
     }
-    if asks.is_empty() {
+    if parsed.is_empty() {
         return Ok(None);
     }
-    let name = asks.iter().find_map(Ask::user);
-    let name = name.map(str::to_owned).ok_or_else(|| homeless(&asks))?;
-    Ok(Some(Wanted {
-        needs: asks.iter().map(Ask::need).collect(),
-        user: user(name, asks),
+    let name = parsed.iter().find_map(ImpersonationHeader::user);
+    let name = name
+        .map(str::to_owned)
+        .ok_or_else(|| missing_user(&parsed))?;
+    Ok(Some(Impersonation {
+        needs: parsed.iter().map(ImpersonationHeader::need).collect(),
+        user: user(name, parsed),
     }))
 }
 
 /// One header.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Ask {
+enum ImpersonationHeader {
     User(String),
     Group(String),
     Uid(String),
     Extra(String, String),
 }
 
-fn ask(name: &str, value: &str) -> Result<Option<Ask>, Failure> {
+fn parse_header(name: &str, value: &str) -> Result<Option<ImpersonationHeader>, StatusError> {
     let value = value.to_owned();
     Ok(match name {
         "impersonate-user" if value.is_empty() => None,
-        "impersonate-user" => Some(Ask::User(value)),
-        "impersonate-group" => Some(Ask::Group(value)),
+        "impersonate-user" => Some(ImpersonationHeader::User(value)),
+        "impersonate-group" => Some(ImpersonationHeader::Group(value)),
         "impersonate-uid" if value.is_empty() => None,
-        "impersonate-uid" => Some(Ask::Uid(value)),
+        "impersonate-uid" => Some(ImpersonationHeader::Uid(value)),
         other => match other.strip_prefix(EXTRA) {
-            Some(key) => Some(Ask::Extra(unescape(key), value)),
+            Some(key) => Some(ImpersonationHeader::Extra(unescape(key), value)),
             None => {
-                let text = format!("impersonation by the header {other:?} is not served here");
-                return Err(Failure::forbidden_text(text));
+                let text = format!("the impersonation header {other:?} is not supported");
+                return Err(StatusError::forbidden_text(text));
             }
         },
     })
@@ -100,7 +102,7 @@ fn unescape(key: &str) -> String {
     String::from_utf8(plain).unwrap_or_else(|_bytes| key.to_owned())
 }
 
-impl Ask {
+impl ImpersonationHeader {
     fn user(&self) -> Option<&str> {
         match self {
             Self::User(name) => Some(name),
@@ -108,7 +110,7 @@ impl Ask {
         }
     }
 
-    fn need(&self) -> Attributes {
+    fn need(&self) -> RequestAttributes {
         let (group, resource, subresource, namespace, name) = match self {
             Self::User(name) => match as_service_account(name) {
                 Some((namespace, name)) => ("", "serviceaccounts", "", namespace, name),
@@ -124,7 +126,7 @@ impl Ask {
                 value.as_str(),
             ),
         };
-        Attributes {
+        RequestAttributes {
             verb: "impersonate".to_owned(),
             group: group.to_owned(),
             version: "v1".to_owned(),
@@ -137,17 +139,19 @@ impl Ask {
     }
 }
 
-fn user(name: String, asks: Vec<Ask>) -> User {
+fn user(name: String, parsed: Vec<ImpersonationHeader>) -> User {
     let mut user = User {
         name,
         ..User::default()
     };
-    for ask in asks {
-        match ask {
-            Ask::User(_) => {}
-            Ask::Group(group) => user.groups.push(group),
-            Ask::Uid(uid) => user.uid = uid,
-            Ask::Extra(key, value) => user.extra.entry(key).or_default().push(value),
+    for header in parsed {
+        match header {
+            ImpersonationHeader::User(_) => {}
+            ImpersonationHeader::Group(group) => user.groups.push(group),
+            ImpersonationHeader::Uid(uid) => user.uid = uid,
+            ImpersonationHeader::Extra(key, value) => {
+                user.extra.entry(key).or_default().push(value)
+            }
         }
     }
     if user.groups.is_empty()
@@ -166,7 +170,7 @@ fn user(name: String, asks: Vec<Ask>) -> User {
     user
 }
 
-impl fmt::Display for Ask {
+impl fmt::Display for ImpersonationHeader {
     /// As Go prints an object reference.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -180,10 +184,10 @@ impl fmt::Display for Ask {
     }
 }
 
-fn homeless(asks: &[Ask]) -> Failure {
-    let asks: Vec<String> = asks.iter().map(Ask::to_string).collect();
-    let asks = asks.join(" ");
-    Failure::internal(format!("requested [{asks}] without impersonating a user"))
+fn missing_user(parsed: &[ImpersonationHeader]) -> StatusError {
+    let parsed: Vec<String> = parsed.iter().map(ImpersonationHeader::to_string).collect();
+    let parsed = parsed.join(" ");
+    StatusError::internal(format!("requested [{parsed}] without impersonating a user"))
 }
 
 #[cfg(test)]
@@ -192,7 +196,7 @@ mod tests {
 
     use super::*;
 
-    fn read(lines: &[(&str, &str)]) -> Result<Option<Wanted>, Failure> {
+    fn read(lines: &[(&str, &str)]) -> Result<Option<Impersonation>, StatusError> {
         let pairs = lines.iter().map(|(name, value)| {
             let name: HeaderName = name.parse().unwrap();
             (name, HeaderValue::from_str(value).unwrap())
@@ -201,12 +205,12 @@ mod tests {
         for (name, value) in pairs {
             headers.append(name, value);
         }
-        wanted(&headers)
+        parse(&headers)
     }
 
-    fn needs(wanted: &Wanted) -> Vec<String> {
+    fn needs(wanted: &Impersonation) -> Vec<String> {
         let needs = wanted.needs.iter().map(|need| {
-            let Attributes {
+            let RequestAttributes {
                 group,
                 resource,
                 subresource,

@@ -1,16 +1,17 @@
-//! The API server: the Kubernetes resource API over the store. All kinds, including users'
-//! CustomResourceDefinitions, use one engine.
+//! The API server: the Kubernetes resource API on top of the store. All kinds, including
+//! CustomResourceDefinitions, share one engine.
 //!
-//! It never schedules, and never decides what a task does next: it checks, orders and stores the
-//! decisions of others, and sends them to watches. Apart from heartbeats, all its state is in the
-//! store.
+//! It never schedules and never decides what a task does next. It validates, orders and stores what
+//! other components decide, and sends the changes to watches. Apart from heartbeats, all its state
+//! is in the store.
 //!
-//! Start with `call.rs` (a request without HTTP), then `engine/write.rs` (what every write does), then
-//! `verbs/`, one file each, `reconcilers.rs` (what the leader does after commits) and `hub.rs`
-//! (watches). `edge/` is HTTP and TLS. The crates `cel`, `http2` and `objects` lie below this one.
+//! Start with `call.rs` (a request, independent of HTTP), then `engine/write.rs` (the steps common
+//! to all writes), then `verbs/` (one file per verb), `reconcilers.rs` (the leader's control loops)
+//! and `hub.rs` (watches). `edge/` is HTTP and TLS. This crate depends on the crates `cel`, `http2`
+//! and `objects`.
 //!
-//! Unit tests check policy, tables and the like; `engine/tests` runs the engine over a real store
-//! with one replica; and `tests/` uses unmodified clients over TLS.
+//! Unit tests cover authorization, tables and the like; `engine/tests` runs the engine on a real
+//! single-replica store; `tests/` uses unmodified clients over TLS.
 #![cfg_attr(
     test,
     allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")
@@ -34,7 +35,7 @@ pub mod read;
 
 mod scope;
 
-pub mod world;
+pub mod staged_txn;
 
 pub mod admission;
 
@@ -66,7 +67,7 @@ pub mod hub;
 
 pub mod heartbeats;
 
-mod figures;
+mod cluster_counts;
 
 pub mod members;
 
@@ -80,8 +81,8 @@ pub mod service;
 
 pub mod backup;
 
-pub use edge::extras::CLUSTER_ROUTES;
+pub use edge::stoa_routes::CLUSTER_ROUTES;
 pub use service::{
-    AuditOptions, Bootstrap, EnlistError, Handle, Leadership, Limits, Options, RunError, Service,
-    StartError,
+    ApiLimits, AuditOptions, Handle, Options, ServerBootstrap, ServerJoinError, ServerLeadership,
+    ServerRunError, ServerStartError, Service,
 };

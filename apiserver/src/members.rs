@@ -1,17 +1,17 @@
 //! The list of replicas as the API shows it.
 
-use objects::status::{Failure, Gr};
+use objects::status::{GroupResource, StatusError};
 use serde_json::{Value, json};
-use store::{Member, Role};
+use store::{RaftMember, RaftRole};
 
 /// `GET /apis/stoa.dev/v1/members`.
 #[must_use]
-pub fn list(members: &[Member]) -> Value {
+pub fn list(members: &[RaftMember]) -> Value {
     let items: Vec<Value> = members.iter().map(member).collect();
     json!({"kind": "MemberList", "apiVersion": "stoa.dev/v1", "metadata": {}, "items": items})
 }
 
-fn member(member: &Member) -> Value {
+fn member(member: &RaftMember) -> Value {
     json!({
         "id": member.id, "name": member.name, "role": role(member.role),
         "peerAddress": member.peer_addr, "apiAddress": member.api_addr,
@@ -21,14 +21,14 @@ fn member(member: &Member) -> Value {
     })
 }
 
-fn role(role: Role) -> &'static str {
+fn role(role: RaftRole) -> &'static str {
     match role {
-        Role::Leader => "Leader",
-        Role::Follower => "Follower",
-        Role::Candidate => "Candidate",
-        Role::Learner => "Learner",
-        Role::Stopped => "Stopped",
-        Role::Unreachable => "Unreachable",
+        RaftRole::Leader => "Leader",
+        RaftRole::Follower => "Follower",
+        RaftRole::Candidate => "Candidate",
+        RaftRole::Learner => "Learner",
+        RaftRole::Stopped => "Stopped",
+        RaftRole::Unreachable => "Unreachable",
     }
 }
 
@@ -36,14 +36,14 @@ fn role(role: Role) -> &'static str {
 ///
 /// # Errors
 /// 404 if there is none.
-pub fn find<'a>(members: &'a [Member], name: &str) -> Result<&'a Member, Failure> {
+pub fn find<'a>(members: &'a [RaftMember], name: &str) -> Result<&'a RaftMember, StatusError> {
     let found = members.iter().find(|member| member.name == name);
-    found.ok_or_else(|| Failure::not_found(&Gr::new("stoa.dev", "members"), name))
+    found.ok_or_else(|| StatusError::not_found(&GroupResource::new("stoa.dev", "members"), name))
 }
 
 /// `https://host:port` of every replica's API.
 #[must_use]
-pub fn urls(members: &[Member]) -> Vec<String> {
+pub fn urls(members: &[RaftMember]) -> Vec<String> {
     let known = members.iter().filter(|member| !member.api_addr.is_empty());
     known
         .map(|member| format!("https://{}", member.api_addr))

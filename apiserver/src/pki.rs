@@ -1,31 +1,31 @@
-//! The cluster's certificate authority, which is created at the first start, and the certificates
-//! that it signs. `succession.rs` says how another authority takes its place.
+//! The cluster's CA, which is created at the first start, and the certificates that it signs.
+//! `rotation.rs` describes CA rotation.
 //!
-//! `now_s` is always an argument. Only `files.rs` and `papers.rs` use the disk, and only the cryptography
-//! library draws random numbers, for new keys.
+//! `now_s` is always an argument. Only `files.rs` and `credential_files.rs` use the disk, and only
+//! the cryptography library draws random numbers, for new keys.
 
-mod authorities;
-mod authority;
+mod ca;
+mod ca_set;
 mod client;
+mod credential_files;
 mod dates;
 mod files;
 mod kubeconfig;
-mod live;
-mod papers;
-mod succession;
+mod reloadable_tls;
+mod rotation;
 pub(crate) mod tls;
 mod verifier;
 
-pub use self::client::{Request, check_certificates};
-pub use authorities::Authorities;
-pub use authority::{Authority, Pair, Subject, Usage};
+pub use self::client::{CsrSubject, check_certificates};
+pub use ca::{CertAndKey, CertSubject, CertUsage, ClusterCa};
+pub use ca_set::CaSet;
+pub use credential_files::{CredentialFiles, token_lifetime_s};
 pub use files::write_secret;
 pub use kubeconfig::{SERVERS, kubeconfig, with_servers};
-pub use live::Live;
-pub use papers::{Papers, lasts_s};
-pub use succession::{Stage, Standing, Succession, Trust, missing};
+pub use reloadable_tls::ReloadableTls;
+pub use rotation::{CaRotation, CaRotationProgress, CaRotationStage, TrustState, lagging_servers};
 pub use tls::{
-    Certified, agent_client, api_server, certified, peer_client, peer_server, serial_of,
+    CertIdentity, agent_client, api_server, certified, peer_client, peer_server, serial_of,
     serial_of_pem, user_of,
 };
 
@@ -40,10 +40,10 @@ pub enum PkiError {
         /// The cause.
         source: rcgen::Error,
     },
-    /// A TLS configuration was refused.
+    /// rustls rejected a TLS configuration.
     #[error("cannot use the certificates for TLS")]
     Tls(#[from] rustls::Error),
-    /// The verifier of client certificates was refused.
+    /// rustls rejected the client certificate verifier.
     #[error("cannot build the verifier of client certificates")]
     Verifier(#[from] rustls::server::VerifierBuilderError),
     /// A PEM text holds no certificate or key.
@@ -60,15 +60,16 @@ pub enum PkiError {
         /// The cause.
         source: std::io::Error,
     },
-    /// The clock cannot be right.
+    /// The system clock is clearly wrong.
     #[error(
-        "this machine's clock says {0}: set it first, or the cluster's certificates end before they are used"
+        "this host's clock says {0}: set it first, or the cluster's certificates will expire \
+         before they are used"
     )]
     Clock(jiff::Timestamp),
-    /// Only one of the authority's two files exists.
+    /// Only one of the CA's two files exists.
     #[error("{0} holds only one of ca.crt and ca.key: restore the other from another server")]
-    Half(std::path::PathBuf),
+    IncompleteCa(std::path::PathBuf),
     /// A certificate cannot contain this name.
-    #[error("`{0}` is no usable name: lower case letters, digits, `-` and `.`, at most 253")]
+    #[error("`{0}` is not a valid name: use at most 253 lower case letters, digits, `-` and `.`")]
     Name(String),
 }

@@ -7,35 +7,35 @@ const BUCKETS: usize = 4_096;
 
 /// The limits for a user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rate {
-    /// Requests per second in the long run.
+pub struct RateLimit {
+    /// The sustained rate, in requests per second.
     pub per_second: u32,
-    /// Requests at once after a pause.
+    /// The burst size.
     pub burst: u32,
 }
 
 /// The buckets of users with recent requests.
 #[derive(Debug)]
-pub struct Buckets {
-    rate: Rate,
-    known: HashMap<String, Bucket>,
+pub struct UserTokenBuckets {
+    rate: RateLimit,
+    known: HashMap<String, UserTokenBucket>,
 }
 
 /// Counted in thousandths of a token, so that each millisecond adds `per_second` of them.
 #[derive(Clone, Copy, Debug)]
-struct Bucket {
+struct UserTokenBucket {
     tokens: u64,
     at_ms: u64,
 }
 
 const TOKEN: u64 = 1_000;
 
-impl Buckets {
+impl UserTokenBuckets {
     /// Starts with full buckets.
     #[must_use]
-    pub fn new(rate: Rate) -> Self {
+    pub fn new(rate: RateLimit) -> Self {
         Self {
-            rate: Rate {
+            rate: RateLimit {
                 per_second: rate.per_second.max(1),
                 burst: rate.burst.max(1),
             },
@@ -55,30 +55,30 @@ impl Buckets {
         if self.known.len() >= BUCKETS {
             self.known.retain(|_, bucket| !bucket.is_full(rate, now_ms));
         }
-        let mut bucket = Bucket {
+        let mut bucket = UserTokenBucket {
             tokens: u64::from(rate.burst) * TOKEN,
             at_ms: now_ms,
         };
-        let answer = bucket.take(rate, now_ms);
+        let result = bucket.take(rate, now_ms);
         self.known.insert(user.to_owned(), bucket);
-        answer
+        result
     }
 }
 
-impl Bucket {
-    fn fill(&mut self, rate: Rate, now_ms: u64) {
+impl UserTokenBucket {
+    fn fill(&mut self, rate: RateLimit, now_ms: u64) {
         let passed = now_ms.saturating_sub(self.at_ms);
         let gained = passed.saturating_mul(rate.per_second.into());
         self.tokens = (self.tokens.saturating_add(gained)).min(u64::from(rate.burst) * TOKEN);
         self.at_ms = now_ms.max(self.at_ms);
     }
 
-    fn is_full(mut self, rate: Rate, now_ms: u64) -> bool {
+    fn is_full(mut self, rate: RateLimit, now_ms: u64) -> bool {
         self.fill(rate, now_ms);
         self.tokens == u64::from(rate.burst) * TOKEN
     }
 
-    fn take(&mut self, rate: Rate, now_ms: u64) -> Result<(), u64> {
+    fn take(&mut self, rate: RateLimit, now_ms: u64) -> Result<(), u64> {
         self.fill(rate, now_ms);
         match self.tokens.checked_sub(TOKEN) {
             Some(left) => {
@@ -96,7 +96,7 @@ mod tests {
 
     #[test]
     fn a_user_is_slowed_down_alone() {
-        let mut buckets = Buckets::new(Rate {
+        let mut buckets = UserTokenBuckets::new(RateLimit {
             per_second: 10,
             burst: 2,
         });
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn buckets_that_are_full_again_are_not_kept() {
-        let mut buckets = Buckets::new(Rate {
+        let mut buckets = UserTokenBuckets::new(RateLimit {
             per_second: 1_000,
             burst: 1,
         });

@@ -1,6 +1,6 @@
-//! Roles and bindings: their rules, who has them, and whether some rules cover others. All of it
-//! depends on stored objects alone. `authorize.rs` uses it after the hard-wired rules,
-//! `special/rbac.rs` checks the objects, and `verbs/escalation.rs` checks who may write them.
+//! RBAC: the rules of roles and bindings, who has them, and whether some rules cover others. All of
+//! it depends only on stored objects. `authorize.rs` consults it after the hard-wired rules,
+//! `special/rbac.rs` validates the objects, and `verbs/escalation.rs` checks who may write them.
 //!
 //! Rules follow `plugin/pkg/auth/authorizer/rbac` and `pkg/registry/rbac` of Kubernetes.
 
@@ -8,7 +8,7 @@ pub mod rule;
 
 pub mod cover;
 
-pub mod piece;
+pub mod parse;
 
 pub mod aggregate;
 
@@ -16,9 +16,9 @@ pub mod grants;
 
 mod granted;
 
-pub use grants::{Held, Rules};
+pub use grants::{BindingGrant, RbacIndex};
 pub use objects::registry::builtin::rbac::GROUP;
-pub use rule::Rule;
+pub use rule::PolicyRule;
 
 /// Prefix of service accounts' user names.
 const SERVICE_ACCOUNT: &str = "system:serviceaccount:";

@@ -1,9 +1,9 @@
-//! What the leader does after commits. Each reconciler looks after one thing: the counts of quotas, the end of
-//! deleted definitions, the service account of each namespace.
+//! The control loops that run inside the leader's API server. Each reconciler has one job, such as
+//! quota usage, finalizing deleted definitions, or the default service account of each namespace.
 //!
-//! No write calls them. They follow the changes of the store. A change only tells a reconciler which object to
-//! look at; what it does depends on the present state alone. So it recovers from a change of leader, a failure
-//! and a gap in the history in the same way: it looks at everything again.
+//! No write calls them: they tail the store. They are level-triggered: a change only says which
+//! object to reconcile, and what they do depends on the current state alone. So they recover from a
+//! leader change, a failure or a gap in the history in the same way, with a full resync.
 
 mod certificates;
 
@@ -21,65 +21,66 @@ mod roles;
 
 mod tokens;
 
-mod trouble;
+mod failure_log;
 
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
-use objects::body::{Body, Media};
-use objects::keys::{self, Parts};
+use objects::body::{Media, RawBody};
+use objects::keys::{self, ObjectKeyParts};
 use objects::metadata;
 use objects::params::Params;
-use objects::status::Failure;
+use objects::status::StatusError;
 use objects::user::User;
 use serde_json::Value;
-use store::{Change, View};
+use store::{KeyChange, StoreView};
 
 use crate::ambient;
 use crate::authn::issuer::Issuer;
-use crate::call::{Annotations, Call, Verb};
-use crate::engine::Engine;
-use crate::engine::write::Request;
-use crate::pki::Authorities;
-use queue::Queue;
-use trouble::Trouble;
+use crate::call::{Annotations, RequestVerb, ResourceCall};
+use crate::engine::ApiEngine;
+use crate::engine::write::WriteRequest;
+use crate::pki::CaSet;
+use failure_log::ReconcileFailureLog;
+use queue::ReconcilerQueue;
 
-/// Pause between two looks at the history. Most changes concern no reconciler, so it reads many at once.
-const REST: Duration = Duration::from_millis(20);
+/// Delay between two reads of the change history. Most changes affect no reconciler, so they are
+/// read in batches.
+const INTERVAL: Duration = Duration::from_millis(20);
 
-/// Pause before something that failed is reconciled again.
+/// Backoff before a failed key is reconciled again.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Brings stored objects of one sort into the state they should have.
-pub(crate) trait Reconciler: Send + Sync {
-    /// Its subject, for the log.
+/// Drives one kind of stored object towards its desired state.
+pub(crate) trait StoreReconciler: Send + Sync {
+    /// Its name, for the log.
     fn name(&self) -> &'static str;
 
-    /// What to reconcile after this change, if anything.
-    fn concerned<'a>(&self, seen: &Seen<'a>) -> Option<Cow<'a, str>>;
+    /// Maps a change to the key to reconcile, if any.
+    fn key_for<'a>(&self, seen: &ObservedChange<'a>) -> Option<Cow<'a, str>>;
 
-    /// Everything that there is to reconcile.
-    fn all(&self, view: &View) -> Vec<String>;
+    /// Returns all keys, for a full resync.
+    fn all(&self, view: &StoreView) -> Vec<String>;
 
-    /// Reconciles one thing. A second call changes nothing.
-    fn reconcile<'a>(&'a self, engine: &'a Engine, thing: &'a str) -> Reconciled<'a>;
+    /// Reconciles one key. Idempotent.
+    fn reconcile<'a>(&'a self, engine: &'a ApiEngine, item: &'a str) -> ReconcileFuture<'a>;
 
-    /// Pause between two rounds, so that a burst of changes takes few.
-    fn rest(&self) -> Duration {
-        REST
+    /// Delay between two rounds, so that a burst of changes is handled in few rounds.
+    fn interval(&self) -> Duration {
+        INTERVAL
     }
 }
 
 /// The outcome of `reconcile`. After a failure it is called again.
-pub(crate) type Reconciled<'a> = BoxFuture<'a, Result<(), Failure>>;
+pub(crate) type ReconcileFuture<'a> = BoxFuture<'a, Result<(), StatusError>>;
 
 /// A change of an object.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Seen<'a> {
+pub(crate) struct ObservedChange<'a> {
     /// The object.
-    parts: Parts<'a>,
+    parts: ObjectKeyParts<'a>,
     /// It was created.
     is_new: bool,
     /// It was removed.
@@ -87,38 +88,38 @@ pub(crate) struct Seen<'a> {
 }
 
 /// All reconcilers. Each has its own queue, so none waits for another.
-pub(crate) struct Reconcilers {
-    engine: Engine,
-    all: Vec<(Box<dyn Reconciler>, Queue)>,
+pub(crate) struct StoreReconcilers {
+    engine: ApiEngine,
+    all: Vec<(Box<dyn StoreReconciler>, ReconcilerQueue)>,
 }
 
-impl Reconcilers {
-    /// The reconcilers of a server. A new one takes a file and a line here.
-    pub(crate) fn new(engine: Engine, authority: Authorities, issuer: Arc<Issuer>) -> Self {
-        let all: Vec<Box<dyn Reconciler>> = vec![
-            Box::new(definitions::Definitions::default()),
-            Box::new(names::Names),
-            Box::new(roles::Roles),
-            Box::new(quotas::Quotas::default()),
-            Box::new(namespaces::Namespaces(authority.clone())),
-            Box::new(tokens::Tokens {
-                authority: authority.clone(),
+impl StoreReconcilers {
+    /// Creates the reconcilers of a server. To add one, write its file and list it here.
+    pub(crate) fn new(engine: ApiEngine, ca: CaSet, issuer: Arc<Issuer>) -> Self {
+        let all: Vec<Box<dyn StoreReconciler>> = vec![
+            Box::new(definitions::DefinitionFinalizer::default()),
+            Box::new(names::DefinitionNamingReconciler),
+            Box::new(roles::RoleAggregationReconciler),
+            Box::new(quotas::QuotaReconciler::default()),
+            Box::new(namespaces::NamespaceDefaultsReconciler(ca.clone())),
+            Box::new(tokens::TokenReconciler {
+                cas: ca.clone(),
                 issuer,
             }),
-            Box::new(certificates::Certificates(authority)),
+            Box::new(certificates::CsrSigner(ca)),
         ];
         Self::of(engine, all)
     }
 
-    fn of(engine: Engine, all: Vec<Box<dyn Reconciler>>) -> Self {
-        let queued = all.into_iter().map(|one| (one, Queue::default()));
+    fn of(engine: ApiEngine, all: Vec<Box<dyn StoreReconciler>>) -> Self {
+        let queued = all.into_iter().map(|one| (one, ReconcilerQueue::default()));
         Self {
             engine,
             all: queued.collect(),
         }
     }
 
-    /// Runs for ever. Only the leader needs it, but two at once do no harm.
+    /// Runs forever. Only the leader needs to run it, but two instances at once do no harm.
     pub(crate) async fn run(&self) {
         let work = self.all.iter().map(|(one, queue)| self.work(&**one, queue));
         futures::join!(self.follow(), join_all(work));
@@ -132,70 +133,75 @@ impl Reconcilers {
             for (one, queue) in &self.all {
                 one.all(&view)
                     .into_iter()
-                    .for_each(|thing| queue.add(thing.into()));
+                    .for_each(|item| queue.add(item.into()));
             }
             if let Ok(mut cursor) = store.changes(view.revision()) {
                 while let Ok(changes) = cursor.next().await {
-                    changes.iter().for_each(|change| self.see(change));
-                    tokio::time::sleep(REST).await;
+                    changes.iter().for_each(|change| self.enqueue(change));
+                    tokio::time::sleep(INTERVAL).await;
                 }
             }
-            tokio::time::sleep(REST).await;
+            tokio::time::sleep(INTERVAL).await;
         }
     }
 
-    fn see(&self, change: &Change) {
+    fn enqueue(&self, change: &KeyChange) {
         let Some(parts) = keys::parse(&change.key) else {
             return;
         };
-        let seen = Seen {
+        let seen = ObservedChange {
             parts,
             is_new: change.old.is_none(),
             is_gone: change.new.is_none(),
         };
         for (one, queue) in &self.all {
-            if let Some(thing) = one.concerned(&seen) {
-                queue.add(thing);
+            if let Some(item) = one.key_for(&seen) {
+                queue.add(item);
             }
         }
     }
 
-    async fn work(&self, one: &dyn Reconciler, queue: &Queue) {
-        let failed = Queue::default();
+    async fn work(&self, one: &dyn StoreReconciler, queue: &ReconcilerQueue) {
+        let failed = ReconcilerQueue::default();
         futures::join!(self.reconcile(one, queue, &failed), retry(&failed, queue));
     }
 
-    async fn reconcile(&self, one: &dyn Reconciler, queue: &Queue, failed: &Queue) {
-        let mut trouble = Trouble::default();
+    async fn reconcile(
+        &self,
+        one: &dyn StoreReconciler,
+        queue: &ReconcilerQueue,
+        failed: &ReconcilerQueue,
+    ) {
+        let mut failure_log = ReconcileFailureLog::default();
         loop {
-            for thing in queue.take().await {
-                let outcome = one.reconcile(&self.engine, &thing).await;
-                trouble.note(one.name(), &thing, outcome.as_ref().err());
+            for item in queue.take().await {
+                let outcome = one.reconcile(&self.engine, &item).await;
+                failure_log.record(one.name(), &item, outcome.as_ref().err());
                 if outcome.is_err() {
-                    failed.add(thing.into());
+                    failed.add(item.into());
                 }
             }
-            tokio::time::sleep(one.rest()).await;
+            tokio::time::sleep(one.interval()).await;
         }
     }
 }
 
-/// Puts everything that failed back into the queue after a pause. Other things do not wait for it.
-async fn retry(failed: &Queue, queue: &Queue) {
+/// Requeues failed keys after a backoff, without delaying the others.
+async fn retry(failed: &ReconcilerQueue, queue: &ReconcilerQueue) {
     loop {
-        let things = failed.take().await;
+        let items = failed.take().await;
         tokio::time::sleep(RETRY).await;
-        things.into_iter().for_each(|thing| queue.add(thing.into()));
+        items.into_iter().for_each(|item| queue.add(item.into()));
     }
 }
 
-/// The terms of a reconciler's own write.
-fn own() -> Request<'static> {
-    Request::own(ambient::now(), ambient::seed())
+/// The write options for a reconciler's own writes.
+fn own() -> WriteRequest<'static> {
+    WriteRequest::own(ambient::now(), ambient::seed())
 }
 
 /// The names of all objects of a cluster-scoped resource.
-fn names_of(view: &View, group: &str, plural: &str) -> Vec<String> {
+fn names_of(view: &StoreView, group: &str, plural: &str) -> Vec<String> {
     let prefix = keys::resource(group, plural);
     let name = |key: &[u8]| Some(keys::parse(key)?.name.to_owned());
     view.keys(&prefix)
@@ -205,23 +211,23 @@ fn names_of(view: &View, group: &str, plural: &str) -> Vec<String> {
 
 /// Creates or replaces an object through the API's verbs.
 pub(crate) async fn put(
-    engine: &Engine,
-    verb: Verb,
+    engine: &ApiEngine,
+    verb: RequestVerb,
     (group, plural, subresource): (&str, &str, Option<&str>),
     namespace: Option<&str>,
     object: &Value,
-) -> Result<(), Failure> {
+) -> Result<(), StatusError> {
     let registry = engine.registry();
     let resource = registry.by_plural(group, plural);
-    let call = Call {
+    let call = ResourceCall {
         verb,
-        resource: resource.ok_or_else(Failure::no_such_resource)?,
+        resource: resource.ok_or_else(StatusError::no_such_resource)?,
         namespace: namespace.map(str::to_owned),
-        name: (verb == Verb::Update).then(|| metadata::text(object, "name").to_owned()),
+        name: (verb == RequestVerb::Update).then(|| metadata::text(object, "name").to_owned()),
         subresource: subresource.map(str::to_owned),
         params: Params::default(),
         user: User::controllers(),
-        body: Body {
+        body: RawBody {
             bytes: object.to_string().into(),
             media: Media::Json,
         },

@@ -1,20 +1,20 @@
-//! Encodes answers as JSON. Stored text is copied, never parsed.
+//! Encodes responses as JSON. Stored text is copied, never parsed.
 
 use std::mem;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use objects::object::{self, Form};
+use objects::object::{self, ResponseObject};
 use objects::order;
-use objects::registry::Descriptor;
+use objects::registry::ResourceDescriptor;
 use serde_json::{Map, Value, json};
-use store::Item;
+use store::KvItem;
 
-use crate::call::List;
+use crate::call::ListPage;
 
-/// One object as JSON. Answers end with a line end, as Go's encoder ends them.
+/// Encodes one object as JSON, with a trailing newline like Go's encoder.
 #[must_use]
-pub fn object(resource: &Descriptor, form: &Form) -> Bytes {
+pub fn object(resource: &ResourceDescriptor, form: &ResponseObject) -> Bytes {
     let mut out = Vec::new();
     append(&mut out, resource, form);
     out.push(b'\n');
@@ -22,52 +22,52 @@ pub fn object(resource: &Descriptor, form: &Form) -> Bytes {
 }
 
 /// Appends one object as JSON, in the requested version.
-pub fn append(out: &mut Vec<u8>, resource: &Descriptor, form: &Form) {
+pub fn append(out: &mut Vec<u8>, resource: &ResourceDescriptor, form: &ResponseObject) {
     match form {
-        Form::Stored(item) if is_plain(resource, item) => object::append_to(out, item),
-        Form::Stored(item) if resource.view.is_some() => {
+        ResponseObject::Stored(item) if is_plain(resource, item) => object::append_to(out, item),
+        ResponseObject::Stored(item) if resource.view.is_some() => {
             let mut value = object::decode(item);
-            resource.to_shown(&mut value);
+            resource.to_view(&mut value);
             object::append_value(out, &value);
         }
-        Form::Stored(item) => {
+        ResponseObject::Stored(item) => {
             object::append_as(out, item, &resource.kind, &resource.api_version());
         }
-        Form::Value(value) if resource.view.is_some() => {
+        ResponseObject::Value(value) if resource.view.is_some() => {
             let mut value = value.clone();
-            resource.to_shown(&mut value);
+            resource.to_view(&mut value);
             object::append_value(out, &value);
         }
-        Form::Value(value) => object::append_value(out, value),
+        ResponseObject::Value(value) => object::append_value(out, value),
     }
 }
 
-/// True if the stored text can be sent unchanged. `Descriptor::shows` was checked before.
-fn is_plain(resource: &Descriptor, item: &Item) -> bool {
-    match &resource.family {
+/// True if the stored text can be sent unchanged. `ResourceDescriptor::shows` was checked before.
+fn is_plain(resource: &ResourceDescriptor, item: &KvItem) -> bool {
+    match &resource.crd_versions {
         None => resource.is_as_stored(),
         Some(_) => object::is_of(item, &resource.kind, &resource.group, &resource.version),
     }
 }
 
-/// Bytes per piece of a list.
+/// Bytes per chunk of a list.
 const PIECE: usize = 64 << 10;
 
-/// A list as JSON, encoded piece by piece while it is sent. A large one is never in memory as a
-/// whole.
+/// A list encoded as JSON chunk by chunk while it is sent, so that a large one is never in memory
+/// as a whole.
 #[derive(Debug)]
-pub struct Pieces {
-    resource: Arc<Descriptor>,
-    items: std::vec::IntoIter<Item>,
-    /// The beginning of the next piece.
+pub struct ListChunks {
+    resource: Arc<ResourceDescriptor>,
+    items: std::vec::IntoIter<KvItem>,
+    /// The start of the next chunk.
     piece: Vec<u8>,
     is_over: bool,
 }
 
-impl Pieces {
-    /// The pieces of a list.
+impl ListChunks {
+    /// Starts encoding a list.
     #[must_use]
-    pub fn new(resource: &Arc<Descriptor>, list: List) -> Self {
+    pub fn new(resource: &Arc<ResourceDescriptor>, list: ListPage) -> Self {
         let mut piece = Vec::with_capacity(PIECE.min(256 + 2 * size(&list)));
         open_list(
             &mut piece,
@@ -84,7 +84,7 @@ impl Pieces {
     }
 }
 
-impl Iterator for Pieces {
+impl Iterator for ListChunks {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
@@ -98,7 +98,7 @@ impl Iterator for Pieces {
                 self.is_over = true;
                 return Some(piece.into());
             };
-            append(&mut piece, &self.resource, &Form::Stored(item));
+            append(&mut piece, &self.resource, &ResponseObject::Stored(item));
             if self.items.len() > 0 {
                 piece.push(b',');
             }
@@ -110,20 +110,20 @@ impl Iterator for Pieces {
 
 /// The approximate size of a list's objects in bytes.
 #[must_use]
-pub fn size(list: &List) -> usize {
+pub fn size(list: &ListPage) -> usize {
     list.items.iter().map(|item| item.value.len() + 48).sum()
 }
 
-/// A list as JSON, in one piece.
+/// Encodes a list as JSON in one buffer.
 #[must_use]
-pub fn list(resource: &Descriptor, list: &List) -> Bytes {
+pub fn list(resource: &ResourceDescriptor, list: &ListPage) -> Bytes {
     let mut out = Vec::with_capacity(size(list) + 256);
     open_list(&mut out, &resource.list_kind, &resource.api_version(), list);
     for (n, item) in list.items.iter().enumerate() {
         if n > 0 {
             out.push(b',');
         }
-        append(&mut out, resource, &Form::Stored(item.clone()));
+        append(&mut out, resource, &ResponseObject::Stored(item.clone()));
     }
     out.extend_from_slice(b"]}\n");
     out.into()
@@ -131,7 +131,7 @@ pub fn list(resource: &Descriptor, list: &List) -> Bytes {
 
 /// A list as a PartialObjectMetadataList.
 #[must_use]
-pub fn partial_list(list: &List) -> Bytes {
+pub fn partial_list(list: &ListPage) -> Bytes {
     let mut out = Vec::new();
     open_list(
         &mut out,
@@ -151,15 +151,15 @@ pub fn partial_list(list: &List) -> Bytes {
 
 /// One object as PartialObjectMetadata.
 #[must_use]
-pub fn partial(form: &Form) -> Bytes {
+pub fn partial(form: &ResponseObject) -> Bytes {
     match form {
-        Form::Stored(item) => {
+        ResponseObject::Stored(item) => {
             let mut out = Vec::new();
             object::append_partial(&mut out, item);
             out.push(b'\n');
             out.into()
         }
-        Form::Value(value) => order::line(&partial_value(value)),
+        ResponseObject::Value(value) => order::line(&partial_value(value)),
     }
 }
 
@@ -170,7 +170,7 @@ pub(crate) fn partial_value(object: &Value) -> Value {
     })
 }
 
-fn open_list(out: &mut Vec<u8>, kind: &str, api_version: &str, list: &List) {
+fn open_list(out: &mut Vec<u8>, kind: &str, api_version: &str, list: &ListPage) {
     let metadata = list_metadata(list);
     let head = format!(
         "{{\"kind\":{},\"apiVersion\":{},\"metadata\":{},\"items\":[",
@@ -181,7 +181,7 @@ fn open_list(out: &mut Vec<u8>, kind: &str, api_version: &str, list: &List) {
     out.extend_from_slice(head.as_bytes());
 }
 
-pub(crate) fn list_metadata(list: &List) -> Map<String, Value> {
+pub(crate) fn list_metadata(list: &ListPage) -> Map<String, Value> {
     let mut metadata = Map::new();
     metadata.insert("resourceVersion".into(), list.revision.to_string().into());
     if let Some(token) = &list.continue_ {
@@ -199,12 +199,12 @@ mod tests {
 
     #[test]
     fn pieces_make_the_whole() {
-        let resource = Arc::new(Descriptor::default());
+        let resource = Arc::new(ResourceDescriptor::default());
         for count in [0, 1, 63, 64, 65, 500] {
             let item = |n: usize| {
                 let object =
                     json!({"metadata": {"name": format!("x{n}")}, "data": "d".repeat(1_000)});
-                Item {
+                KvItem {
                     key: Bytes::from(n.to_string()),
                     value: object::encode(&object),
                     create_revision: 1,
@@ -212,13 +212,13 @@ mod tests {
                     version: 1,
                 }
             };
-            let found = List {
+            let found = ListPage {
                 items: (0..count).map(item).collect(),
                 revision: 9,
-                ..List::default()
+                ..ListPage::default()
             };
             let whole = list(&resource, &found);
-            let pieces: Vec<Bytes> = Pieces::new(&resource, found).collect();
+            let pieces: Vec<Bytes> = ListChunks::new(&resource, found).collect();
             assert!(pieces.concat() == whole, "{count}");
             assert!(pieces.iter().all(|piece| piece.len() < 2 * PIECE));
             assert!(serde_json::from_slice::<Value>(&whole).is_ok());

@@ -1,26 +1,27 @@
-//! Answers access reviews with the policy that authorises requests.
+//! Evaluates access reviews (SubjectAccessReview and its variants) with the same authorizer as
+//! requests.
 
 use std::collections::BTreeMap;
 
-use objects::registry::Descriptor;
-use objects::status::{Cause, Failure};
-use objects::user::{Attributes, User};
+use objects::registry::ResourceDescriptor;
+use objects::status::{StatusCause, StatusError};
+use objects::user::{RequestAttributes, User};
 use objects::{body, metadata};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use crate::authorize::Authorizer;
-use crate::rbac::Rule;
+use crate::rbac::PolicyRule;
 
-/// A review, and the policy that answers it.
+/// An access review, and the authorizer that evaluates it.
 #[derive(Debug)]
-pub struct Question<'a> {
-    /// The policy.
+pub struct AccessReview<'a> {
+    /// The authorizer.
     pub authorizer: &'a Authorizer,
-    /// The user who asks.
+    /// The user who sent the review.
     pub user: &'a User,
     /// The kind of the review.
-    pub resource: &'a Descriptor,
+    pub resource: &'a ResourceDescriptor,
     /// The namespace of the URL.
     pub namespace: Option<&'a str>,
     /// The review, valid by its schema.
@@ -29,18 +30,18 @@ pub struct Question<'a> {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Spec {
+struct AccessReviewSpec {
     user: String,
     uid: String,
     groups: Vec<String>,
     extra: BTreeMap<String, Vec<String>>,
-    resource_attributes: Option<OnResource>,
-    non_resource_attributes: Option<OnPath>,
+    resource_attributes: Option<ReviewResourceAttributes>,
+    non_resource_attributes: Option<ReviewNonResourceAttributes>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct OnResource {
+struct ReviewResourceAttributes {
     namespace: String,
     verb: String,
     group: String,
@@ -48,80 +49,80 @@ struct OnResource {
     resource: String,
     subresource: String,
     name: String,
-    field_selector: Option<Selected>,
+    field_selector: Option<ReviewFieldSelector>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Selected {
+struct ReviewFieldSelector {
     raw_selector: String,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct OnPath {
+struct ReviewNonResourceAttributes {
     path: String,
     verb: String,
 }
 
-/// The status of a SubjectAccessReview, about any user.
+/// Returns the status of a SubjectAccessReview, about any user.
 ///
 /// # Errors
-/// 422 for an invalid question.
-pub fn access(question: &Question<'_>) -> Result<Value, Failure> {
-    let spec = spec(question)?;
-    let mut causes: Vec<Cause> = one_of(&spec, question.object).into_iter().collect();
+/// 422 for an invalid review.
+pub fn access(review: &AccessReview<'_>) -> Result<Value, StatusError> {
+    let spec = spec(review)?;
+    let mut causes: Vec<StatusCause> = one_of(&spec, review.object).into_iter().collect();
     causes.extend(named(&spec));
-    causes.extend(bare(question.object, false));
-    refuse(question, causes)?;
+    causes.extend(bare(review.object, false));
+    refuse(review, causes)?;
     let user = subject(&spec);
-    Ok(judge(question.authorizer, &user, spec))
+    Ok(evaluate(review.authorizer, &user, spec))
 }
 
-/// The status of a SelfSubjectAccessReview, about the user who asks.
+/// Returns the status of a SelfSubjectAccessReview, about the caller.
 ///
 /// # Errors
-/// 422 for an invalid question.
-pub fn own_access(question: &Question<'_>) -> Result<Value, Failure> {
-    let spec = spec(question)?;
-    let mut causes: Vec<Cause> = one_of(&spec, question.object).into_iter().collect();
-    causes.extend(bare(question.object, false));
-    refuse(question, causes)?;
-    Ok(judge(question.authorizer, question.user, spec))
+/// 422 for an invalid review.
+pub fn own_access(review: &AccessReview<'_>) -> Result<Value, StatusError> {
+    let spec = spec(review)?;
+    let mut causes: Vec<StatusCause> = one_of(&spec, review.object).into_iter().collect();
+    causes.extend(bare(review.object, false));
+    refuse(review, causes)?;
+    Ok(evaluate(review.authorizer, review.user, spec))
 }
 
-/// The status of a LocalSubjectAccessReview, about any user, in the namespace of the URL.
+/// Returns the status of a LocalSubjectAccessReview, about any user, in the namespace of the URL.
 ///
 /// # Errors
-/// 422 for an invalid question, or one about another namespace.
-pub fn local_access(question: &Question<'_>) -> Result<Value, Failure> {
-    let spec = spec(question)?;
-    let mut causes: Vec<Cause> = one_of(&spec, question.object).into_iter().collect();
+/// 422 for an invalid review, or one about another namespace.
+pub fn local_access(review: &AccessReview<'_>) -> Result<Value, StatusError> {
+    let spec = spec(review)?;
+    let mut causes: Vec<StatusCause> = one_of(&spec, review.object).into_iter().collect();
     causes.extend(named(&spec));
-    causes.extend(bare(question.object, true));
-    causes.extend(local(question, &spec));
-    refuse(question, causes)?;
+    causes.extend(bare(review.object, true));
+    causes.extend(local(review, &spec));
+    refuse(review, causes)?;
     let user = subject(&spec);
-    Ok(judge(question.authorizer, &user, spec))
+    Ok(evaluate(review.authorizer, &user, spec))
 }
 
-/// The status of a SelfSubjectRulesReview: the permissions of the user who asks in a namespace, as
-/// far as roles grant them.
+/// Returns the status of a SelfSubjectRulesReview: the permissions that roles grant the caller in a
+/// namespace.
 ///
 /// # Errors
 /// 400 without a namespace.
-pub fn own_rules(question: &Question<'_>) -> Result<Value, Failure> {
-    let namespace = question.object.pointer("/spec/namespace");
+pub fn own_rules(review: &AccessReview<'_>) -> Result<Value, StatusError> {
+    let namespace = review.object.pointer("/spec/namespace");
     let namespace = namespace.and_then(Value::as_str).unwrap_or_default();
     if namespace.is_empty() {
-        return Err(Failure::bad_request("no namespace on request"));
+        return Err(StatusError::bad_request("no namespace on request"));
     }
-    let held = question.authorizer.rules(question.user, namespace);
+    let held = review.authorizer.rules(review.user, namespace);
     let rules = || held.iter().flat_map(|rules| rules.iter());
     let on_resources = rules()
         .filter(|rule| !rule.resources.is_empty())
         .map(|rule| {
-            let rule = Rule {
+            let rule = PolicyRule {
                 non_resource_urls: Vec::new(),
                 ..rule.clone()
             };
@@ -133,36 +134,36 @@ pub fn own_rules(question: &Question<'_>) -> Result<Value, Failure> {
     Ok(json!({
         "resourceRules": on_resources.collect::<Vec<_>>(),
         "nonResourceRules": on_paths.collect::<Vec<_>>(),
-        "incomplete": Authorizer::is_hard_wired(question.user),
+        "incomplete": Authorizer::is_hard_wired(review.user),
     }))
 }
 
-fn spec(question: &Question<'_>) -> Result<Spec, Failure> {
-    let spec = &question.object["spec"];
+fn spec(review: &AccessReview<'_>) -> Result<AccessReviewSpec, StatusError> {
+    let spec = &review.object["spec"];
     if spec.is_null() {
-        return Ok(Spec::default());
+        return Ok(AccessReviewSpec::default());
     }
-    body::shaped(spec.clone(), "spec")
+    body::deserialize(spec.clone(), "spec")
 }
 
-fn refuse(question: &Question<'_>, causes: Vec<Cause>) -> Result<(), Failure> {
+fn refuse(review: &AccessReview<'_>, causes: Vec<StatusCause>) -> Result<(), StatusError> {
     if causes.is_empty() {
         return Ok(());
     }
-    let Descriptor { group, kind, .. } = question.resource;
-    Err(Failure::invalid(group, kind, "", causes))
+    let ResourceDescriptor { group, kind, .. } = review.resource;
+    Err(StatusError::invalid(group, kind, "", causes))
 }
 
-/// Checks that the question is about either a resource or a path.
-fn one_of(spec: &Spec, object: &Value) -> Option<Cause> {
+/// Checks that the review is about either a resource or a path.
+fn one_of(spec: &AccessReviewSpec, object: &Value) -> Option<StatusCause> {
     let value = &object["spec"]["nonResourceAttributes"];
     match (&spec.resource_attributes, &spec.non_resource_attributes) {
-        (Some(_), Some(_)) => Some(Cause::invalid(
+        (Some(_), Some(_)) => Some(StatusCause::invalid(
             "spec.nonResourceAttributes",
             value,
             "cannot be specified in combination with resourceAttributes",
         )),
-        (None, None) => Some(Cause::invalid(
+        (None, None) => Some(StatusCause::invalid(
             "spec.resourceAttributes",
             value,
             "exactly one of nonResourceAttributes or resourceAttributes must be specified",
@@ -171,15 +172,15 @@ fn one_of(spec: &Spec, object: &Value) -> Option<Cause> {
     }
 }
 
-fn named(spec: &Spec) -> Option<Cause> {
+fn named(spec: &AccessReviewSpec) -> Option<StatusCause> {
     (spec.user.is_empty() && spec.groups.is_empty()).then(|| {
         let text = "at least one of user or group must be specified";
-        Cause::invalid("spec.user", &"".into(), text)
+        StatusCause::invalid("spec.user", &"".into(), text)
     })
 }
 
 /// Checks that the review has no metadata, because it is not stored.
-fn bare(object: &Value, local: bool) -> Option<Cause> {
+fn bare(object: &Value, local: bool) -> Option<StatusCause> {
     let (skipped, text) = if local {
         ("namespace", "must be empty except for namespace")
     } else {
@@ -189,28 +190,32 @@ fn bare(object: &Value, local: bool) -> Option<Cause> {
     let mut fields = metadata.into_iter().flatten();
     fields
         .any(|(field, _)| field != skipped)
-        .then(|| Cause::invalid("metadata", &object["metadata"], text))
+        .then(|| StatusCause::invalid("metadata", &object["metadata"], text))
 }
 
-fn local(question: &Question<'_>, spec: &Spec) -> Vec<Cause> {
+fn local(review: &AccessReview<'_>, spec: &AccessReviewSpec) -> Vec<StatusCause> {
     let mut causes = Vec::new();
-    let namespace = metadata::text(question.object, "namespace");
-    if let Some(asked) = &spec.resource_attributes
-        && asked.namespace != namespace
+    let namespace = metadata::text(review.object, "namespace");
+    if let Some(attrs) = &spec.resource_attributes
+        && attrs.namespace != namespace
     {
-        let (field, value) = ("spec.resourceAttributes.namespace", &asked.namespace);
+        let (field, value) = ("spec.resourceAttributes.namespace", &attrs.namespace);
         let text = "must match metadata.namespace";
-        causes.push(Cause::invalid(field, &value.as_str().into(), text));
+        causes.push(StatusCause::invalid(field, &value.as_str().into(), text));
     }
     if spec.non_resource_attributes.is_some() {
-        let value = &question.object["spec"]["nonResourceAttributes"];
+        let value = &review.object["spec"]["nonResourceAttributes"];
         let text = "disallowed on this kind of request";
-        causes.push(Cause::invalid("spec.nonResourceAttributes", value, text));
+        causes.push(StatusCause::invalid(
+            "spec.nonResourceAttributes",
+            value,
+            text,
+        ));
     }
     causes
 }
 
-fn subject(spec: &Spec) -> User {
+fn subject(spec: &AccessReviewSpec) -> User {
     User {
         name: spec.user.clone(),
         groups: spec.groups.clone(),
@@ -219,12 +224,12 @@ fn subject(spec: &Spec) -> User {
     }
 }
 
-fn judge(authorizer: &Authorizer, user: &User, spec: Spec) -> Value {
+fn evaluate(authorizer: &Authorizer, user: &User, spec: AccessReviewSpec) -> Value {
     let namespace = spec.resource_attributes.as_ref();
-    let namespace = namespace.map_or(String::new(), |asked| asked.namespace.clone());
+    let namespace = namespace.map_or(String::new(), |attrs| attrs.namespace.clone());
     let why = match (spec.resource_attributes, spec.non_resource_attributes) {
-        (Some(asked), _) => authorizer.why(user, &attributes(asked)),
-        (None, Some(asked)) => authorizer.why_path(user, &asked.verb, &asked.path),
+        (Some(attrs), _) => authorizer.why(user, &attributes(attrs)),
+        (None, Some(attrs)) => authorizer.why_path(user, &attrs.verb, &attrs.path),
         (None, None) => None,
     };
     let mut status = Map::new();
@@ -236,16 +241,16 @@ fn judge(authorizer: &Authorizer, user: &User, spec: Spec) -> Value {
     status.into()
 }
 
-fn attributes(asked: OnResource) -> Attributes {
-    Attributes {
-        verb: asked.verb,
-        group: asked.group,
-        version: asked.version,
-        resource: asked.resource,
-        subresource: asked.subresource,
-        namespace: asked.namespace,
-        name: asked.name,
-        field_selector: asked.field_selector.unwrap_or_default().raw_selector,
+fn attributes(attrs: ReviewResourceAttributes) -> RequestAttributes {
+    RequestAttributes {
+        verb: attrs.verb,
+        group: attrs.group,
+        version: attrs.version,
+        resource: attrs.resource,
+        subresource: attrs.subresource,
+        namespace: attrs.namespace,
+        name: attrs.name,
+        field_selector: attrs.field_selector.unwrap_or_default().raw_selector,
     }
 }
 
@@ -255,7 +260,7 @@ mod tests {
     use objects::registry::builtin;
     use objects::user::{AGENTS, MASTERS};
 
-    fn ask(kind: &str, object: &Value) -> Result<Value, Failure> {
+    fn run_review(kind: &str, object: &Value) -> Result<Value, StatusError> {
         let all = builtin::descriptors();
         let resource = all.iter().find(|one| one.kind == kind).unwrap();
         let judge = match kind {
@@ -263,7 +268,7 @@ mod tests {
             "SelfSubjectAccessReview" => own_access,
             _ => local_access,
         };
-        judge(&Question {
+        judge(&AccessReview {
             authorizer: &Authorizer::default(),
             user: &User::new("admin", MASTERS),
             resource,
@@ -273,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn answers() {
+    fn review_results() {
         let delete = json!({"verb": "delete", "resource": "secrets", "namespace": "a"});
         let own = json!({"group": "stoa.dev", "verb": "get", "resource": "agents", "name": "a1"});
         for (kind, spec, allowed) in [
@@ -307,7 +312,7 @@ mod tests {
                 "LocalSubjectAccessReview" => json!({"namespace": "a"}),
                 _ => json!({}),
             };
-            let status = ask(kind, &json!({"metadata": metadata, "spec": spec})).unwrap();
+            let status = run_review(kind, &json!({"metadata": metadata, "spec": spec})).unwrap();
             assert_eq!(status, json!({"allowed": allowed}), "{kind} {spec}");
         }
     }
@@ -346,7 +351,7 @@ mod tests {
                 "must match metadata.namespace",
             ),
         ] {
-            let failure = ask(kind, &object).unwrap_err();
+            let failure = run_review(kind, &object).unwrap_err();
             assert_eq!(failure.code(), 422);
             let found = failure.message();
             assert!(found.contains(message), "{found}");

@@ -4,24 +4,24 @@
 //! find candidates. Each candidate must lie within that scope, so that a fault in one of them cannot disclose it.
 
 use objects::keys;
-use objects::object::Form;
-use objects::registry::Descriptor;
-use objects::status::Failure;
-use objects::user::Attributes;
+use objects::object::ResponseObject;
+use objects::registry::ResourceDescriptor;
+use objects::status::StatusError;
+use objects::user::RequestAttributes;
 
-use crate::call::Reply;
+use crate::call::EngineReply;
 
 /// The objects that a read is authorised for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Scope {
-    /// What their keys begin with: the resource, and the namespace if there is one.
+pub(crate) struct ReadScope {
+    /// The key prefix: the resource, and the namespace if there is one.
     prefix: bytes::Bytes,
     name: Option<String>,
 }
 
-impl Scope {
+impl ReadScope {
     /// The scope of a request that the authoriser has allowed with these attributes.
-    pub(crate) fn of(resource: &Descriptor, allowed: &Attributes) -> Self {
+    pub(crate) fn of(resource: &ResourceDescriptor, allowed: &RequestAttributes) -> Self {
         let namespace = Some(allowed.namespace.as_str());
         let namespace = namespace.filter(|own| resource.namespaced && !own.is_empty());
         Self {
@@ -40,16 +40,18 @@ impl Scope {
     ///
     /// # Errors
     /// 500 if the single object of the response is outside it.
-    pub(crate) fn restrict(&self, mut reply: Reply) -> Result<Reply, Failure> {
+    pub(crate) fn restrict(&self, mut reply: EngineReply) -> Result<EngineReply, StatusError> {
         match &mut reply {
-            Reply::List(list) => list.items.retain(|item| self.contains(&item.key)),
-            Reply::Object {
-                object: Form::Stored(item),
+            EngineReply::List(list) => list.items.retain(|item| self.contains(&item.key)),
+            EngineReply::Object {
+                object: ResponseObject::Stored(item),
                 ..
             } if !self.contains(&item.key) => {
-                return Err(Failure::internal("the object is not the requested one"));
+                return Err(StatusError::internal("the object is not the requested one"));
             }
-            Reply::Object { .. } | Reply::Status { .. } | Reply::Encoded { .. } => {}
+            EngineReply::Object { .. }
+            | EngineReply::Status { .. }
+            | EngineReply::Encoded { .. } => {}
         }
         Ok(reply)
     }
@@ -61,10 +63,10 @@ mod tests {
 
     #[test]
     fn contains_only_the_authorised_namespace_and_name() {
-        let secrets = Descriptor {
+        let secrets = ResourceDescriptor {
             plural: "secrets".into(),
             namespaced: true,
-            ..Descriptor::default()
+            ..ResourceDescriptor::default()
         };
         let stored = [
             ("secrets", "a", "x"),
@@ -78,12 +80,12 @@ mod tests {
             ("", "x", [true, false, true, false]),
             ("a", "x", [true, false, false, false]),
         ] {
-            let allowed = Attributes {
+            let allowed = RequestAttributes {
                 namespace: namespace.into(),
                 name: name.into(),
-                ..Attributes::default()
+                ..RequestAttributes::default()
             };
-            let scope = Scope::of(&secrets, &allowed);
+            let scope = ReadScope::of(&secrets, &allowed);
             let found = stored.map(|(plural, namespace, name)| {
                 scope.contains(&keys::object("", plural, Some(namespace), name))
             });

@@ -1,85 +1,85 @@
-//! A server replica: certificates, store, API. `Options` → `Service::run` → `Handle`.
+//! An API server replica: certificates, store and API. `Options` → `Service::run` → `Handle`.
 
 mod boot;
-mod endings;
-mod lead;
-mod seat;
+mod expiry_events;
+mod leadership;
+mod promotion;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use manifests::token::JoinRole;
-use objects::user::{Attributes, User};
+use objects::user::{RequestAttributes, User};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::edge::audit::Audit;
 pub use crate::edge::audit::Options as AuditOptions;
-pub use crate::edge::context::Limits;
-use crate::edge::context::{Context, leader_handler};
-use crate::edge::custody::Custody;
-pub use crate::edge::enlist::EnlistError;
-use crate::edge::front::Front;
-use crate::edge::listener::Listener;
-use crate::edge::local::Local;
-use crate::engine::Engine;
-use crate::hub::{Feeder, Hub};
-use crate::pki::{Authorities, PkiError};
-use crate::reconcilers::Reconcilers;
+use crate::edge::cert_rotation::CertRotator;
+pub use crate::edge::context::ApiLimits;
+use crate::edge::context::{ApiContext, leader_handler};
+use crate::edge::in_process_client::InProcessClient;
+pub use crate::edge::join_client::ServerJoinError;
+use crate::edge::listener::ApiListener;
+use crate::edge::pipeline::ApiHandler;
+use crate::engine::ApiEngine;
+use crate::hub::{WatchHub, WatchHubFeeder};
+use crate::pki::{CaSet, PkiError};
+use crate::reconcilers::StoreReconcilers;
 use crate::{ambient, authorize};
-pub use lead::Leadership;
+pub use leadership::ServerLeadership;
 
 /// How an empty replica finds its cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Bootstrap {
+pub enum ServerBootstrap {
     /// It is the whole cluster; others may join later.
     #[default]
     Alone,
-    /// A new cluster of these members: names and peer `host:port`, this one among them.
+    /// A new cluster of these members, as names and peer `host:port`, including this one.
     Initial(Vec<(String, String)>),
     /// Join the cluster of a running server.
     Join {
         /// Its API, e.g. `https://host:7443`.
         url: String,
-        /// A join token of the role server.
+        /// A join token with the role `server`.
         token: String,
     },
 }
 
-/// Everything a server needs.
+/// The configuration of a server.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Unique name of the replica.
     pub name: String,
-    /// Where it keeps everything.
+    /// The data directory.
     pub data_dir: PathBuf,
-    /// Where the shared authority is; `<data_dir>/pki` if none.
+    /// The directory of the shared CA; `<data_dir>/pki` by default.
     pub pki_dir: Option<PathBuf>,
-    /// Address of the API; port 0 takes any.
+    /// The API's listen address; port 0 picks a free port.
     pub listen: SocketAddr,
-    /// Address for other replicas; port 0 takes any.
+    /// The listen address for other replicas; port 0 picks a free port.
     pub peer_listen: SocketAddr,
-    /// `host[:port]` others reach this machine at, if not at `listen`.
+    /// The `host[:port]` at which others reach this host, if it differs from `listen`.
     pub advertise: Option<String>,
     /// What to do with an empty data directory.
-    pub bootstrap: Bootstrap,
-    /// A server that joins stays without a vote.
+    pub bootstrap: ServerBootstrap,
+    /// If true, a joining server stays a Raft learner.
     pub learner: bool,
-    /// Further names for the server's certificate.
+    /// Additional subject alternative names for the server's certificate.
     pub extra_sans: Vec<String>,
     /// A file of static tokens, as `kube-apiserver --token-auth-file` reads it.
     pub token_auth_file: Option<PathBuf>,
-    /// Who signs service accounts' tokens, by a URL; the same on all replicas.
+    /// The issuer URL of service account tokens; must be the same on all replicas.
     pub service_account_issuer: String,
-    /// The audit log; none: nothing is noted.
+    /// The audit log; `None` disables it.
     pub audit: Option<AuditOptions>,
-    /// Plurals of the core kinds that are sealed when they are stored.
+    /// Plurals of the core kinds that are encrypted at rest.
     pub sealed: Vec<String>,
-    /// Sizes and times of the API.
-    pub limits: Limits,
-    /// Sizes and times of the store.
-    pub store_limits: store::Limits,
+    /// Size and time limits of the API.
+    pub limits: ApiLimits,
+    /// Size and time limits of the store.
+    pub store_limits: store::StoreLimits,
 }
 
 impl Default for Options {
@@ -92,41 +92,41 @@ impl Default for Options {
             listen: loopback(7443),
             peer_listen: loopback(7444),
             advertise: None,
-            bootstrap: Bootstrap::Alone,
+            bootstrap: ServerBootstrap::Alone,
             learner: false,
             extra_sans: Vec::new(),
             token_auth_file: None,
             service_account_issuer: crate::authn::issuer::DEFAULT_URL.to_owned(),
             sealed: vec!["secrets".to_owned()],
             audit: None,
-            limits: Limits::default(),
-            store_limits: store::Limits::default(),
+            limits: ApiLimits::default(),
+            store_limits: store::StoreLimits::default(),
         }
     }
 }
 
 /// Why a server cannot start.
 #[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// Several replicas start together without a common authority.
+pub enum ServerStartError {
+    /// Several replicas start together without a shared CA.
     #[error(
         "{0} holds no CA: several replicas that start together need the same one. Give all of them one \
          --pki-dir that holds ca.crt and ca.key, or start one server alone and let the others --join it"
     )]
-    NoAuthority(PathBuf),
-    /// The options contradict themselves.
+    NoCa(PathBuf),
+    /// The options are invalid or inconsistent.
     #[error("{0}")]
     Invalid(String),
     /// A certificate cannot be made, read or written.
     #[error("the server's certificates cannot be prepared")]
     Pki(#[from] PkiError),
-    /// A running cluster does not take this server in.
+    /// Joining a running cluster failed.
     #[error("the server cannot join")]
-    Enlist(#[from] EnlistError),
-    /// What seals Secrets in the store cannot be used here.
+    Join(#[from] ServerJoinError),
+    /// The keys that encrypt the stored Secrets are missing.
     #[error(
-        "{problem}. Secrets could not be read: put the ca.key or the encryption.keys of the cluster they were \
-         stored in back into {dir}"
+        "{problem}. Secrets would be unreadable: restore the ca.key or encryption.keys of the \
+         cluster that stored them to {dir}"
     )]
     Sealed {
         /// Where the keys are looked for.
@@ -155,15 +155,16 @@ pub enum StartError {
     Store(#[from] store::StartError),
 }
 
-impl StartError {
-    /// True if this server no longer belongs to its cluster: another start on the same data fails in
-    /// the same way.
+impl ServerStartError {
+    /// Returns true if this server is no longer a member of its cluster. Starting again on the same
+    /// data fails in the same way.
     #[must_use]
     pub fn has_left(&self) -> bool {
         matches!(self, Self::Store(store::StartError::Left { .. }))
     }
 
-    /// `host:port` of the API of the cluster that this server has to join, instead of founding one.
+    /// Returns the API `host:port` of the existing cluster that this server must join instead of
+    /// creating a new one.
     #[must_use]
     pub fn existing(&self) -> Option<&str> {
         if let Self::Store(store::StartError::ClusterExists { api, .. }) = self {
@@ -176,16 +177,16 @@ impl StartError {
 
 /// Why a server stopped by itself.
 #[derive(Debug, thiserror::Error)]
-pub enum RunError {
-    /// The store failed; it says why and what to do.
+pub enum ServerRunError {
+    /// The store failed; its error says why and what to do.
     #[error("the store failed")]
     Store(#[source] store::TxnError),
-    /// A task of ours broke.
-    #[error("a part of the server broke: {0}")]
+    /// A background task panicked or was cancelled.
+    #[error("a background task of the server failed: {0}")]
     Broken(String),
 }
 
-impl RunError {
+impl ServerRunError {
     /// True if this server no longer belongs to its cluster.
     #[must_use]
     pub fn has_left(&self) -> bool {
@@ -196,44 +197,45 @@ impl RunError {
 /// A started server; it serves once `run` is called.
 #[derive(Debug)]
 pub struct Service {
-    context: Arc<Context>,
-    listener: Listener,
+    context: Arc<ApiContext>,
+    listener: ApiListener,
     store: store::Service,
-    feeder: Feeder,
-    lead: lead::Lead,
-    leadership: watch::Receiver<Leadership>,
+    feeder: WatchHubFeeder,
+    lead: leadership::LeadershipPublisher,
+    leadership: watch::Receiver<ServerLeadership>,
     data_dir: PathBuf,
-    custody: Custody,
+    cert_rotator: CertRotator,
 }
 
-/// What the process needs of its server. Cloning is cheap.
+/// The handle through which the rest of the process uses the server. Cloning is cheap.
 #[derive(Clone, Debug)]
 pub struct Handle {
-    front: Front,
-    leadership: watch::Receiver<Leadership>,
+    api: ApiHandler,
+    leadership: watch::Receiver<ServerLeadership>,
     address: SocketAddr,
     url: String,
     kubeconfig: PathBuf,
-    authority: Authorities,
+    cas: CaSet,
     tls: Arc<rustls::ServerConfig>,
 }
 
 impl Service {
-    /// Prepares certificates and store, and binds the listeners.
+    /// Prepares the certificates and the store, and binds the listeners.
     ///
     /// # Errors
-    /// Anything that keeps the server from serving; the message says what to do.
-    pub async fn start(options: Options) -> Result<(Service, Handle), StartError> {
+    /// Anything that prevents the server from serving; the message says what to do.
+    pub async fn start(options: Options) -> Result<(Service, Handle), ServerStartError> {
         let mut bound = boot::bind(&options).await?;
         let identity = boot::identity(&options, &bound).await?;
         let (store, store_service) = boot::store(&options, &mut bound, &identity).await?;
-        let vault = Arc::new(boot::vault(&options, &identity.trust.shown, &store)?);
-        let engine = Engine::new(store.clone(), authorize::policy()).with_vault(Arc::clone(&vault));
-        let (hub, feeder) = Hub::new(store.clone(), vault);
+        let vault = Arc::new(boot::vault(&options, &identity.trust.serving, &store)?);
+        let engine =
+            ApiEngine::new(store.clone(), authorize::policy()).with_vault(Arc::clone(&vault));
+        let (hub, feeder) = WatchHub::new(store.clone(), vault);
         store.set_leader_handler(leader_handler(store.cluster_id(), store.leadership()));
-        let agents = crate::edge::running::Agents::new(identity.live.client()?);
+        let agents = crate::edge::agent_proxy::AgentProxy::new(identity.live.client()?);
         let audit = options.audit.clone().map(audit).transpose()?;
-        let context = Context::new(
+        let context = ApiContext::new(
             engine.clone(),
             hub,
             boot::identities(&options, &identity.trust)?,
@@ -243,33 +245,33 @@ impl Service {
             audit,
         );
         let context = Arc::new(context.in_dir(options.data_dir.clone()));
-        let front = Front::new(Arc::clone(&context));
-        let (lead, leadership) = lead::Lead::new(engine, options.name.clone());
+        let api = ApiHandler::new(Arc::clone(&context));
+        let (lead, leadership) = leadership::LeadershipPublisher::new(engine, options.name.clone());
         let address = bound.api.local_addr();
-        let address = address.map_err(|source| StartError::Listen {
+        let address = address.map_err(|source| ServerStartError::Listen {
             address: options.listen,
             source,
         })?;
         let tls = Arc::new(identity.live.api_server()?);
-        let custody = Custody::new(
+        let cert_rotator = CertRotator::new(
             Arc::clone(&context),
-            identity.papers,
+            identity.files,
             identity.live,
             &identity.server,
         );
-        let listener = Listener {
+        let listener = ApiListener {
             tcp: bound.api,
             tls: Arc::clone(&tls),
-            front: front.clone(),
+            api: api.clone(),
             limits: options.limits,
         };
         let handle = Handle {
-            front,
+            api,
             leadership: leadership.clone(),
             address,
             url: format!("https://{}", bound.api_address),
             kubeconfig: options.data_dir.join("kubeconfig"),
-            authority: context.authority.clone(),
+            cas: context.cas.clone(),
             tls,
         };
         Ok((
@@ -281,35 +283,36 @@ impl Service {
                 lead,
                 leadership,
                 data_dir: options.data_dir,
-                custody,
+                cert_rotator,
             },
             handle,
         ))
     }
 
-    /// Serves until `shutdown`: then watches end, open requests finish, leadership is handed over,
+    /// Serves until `shutdown`. Then watches end, open requests finish, leadership is transferred,
     /// and the store stops.
     ///
     /// # Errors
-    /// The store failed, or a part of the server broke.
-    pub async fn run(self, shutdown: CancellationToken) -> Result<(), RunError> {
+    /// The store or a background task failed.
+    pub async fn run(self, shutdown: CancellationToken) -> Result<(), ServerRunError> {
         let stop = self.context.shutdown.clone();
         let store_stop = CancellationToken::new();
         let feeder = tokio::spawn(self.feeder.run());
         let lead = tokio::spawn(self.lead.run());
-        let seat = seat::take(self.context.engine.store().clone(), self.data_dir);
-        let seat = tokio::spawn(seat);
-        let (engine, authority) = (&self.context.engine, &self.context.authority);
+        let promotion = promotion::run(self.context.engine.store().clone(), self.data_dir);
+        let promotion = tokio::spawn(promotion);
+        let (engine, ca) = (&self.context.engine, &self.context.cas);
         let issuer = Arc::clone(&self.context.identities.issuer);
-        let reconcilers = Reconcilers::new(engine.clone(), authority.clone(), issuer);
-        let changes = authority.changes();
-        let reconcilers = tokio::spawn(lead::reconcile(reconcilers, self.leadership, changes));
-        let endings = tokio::spawn(endings::keep(engine.clone(), authority.clone()));
-        let custody = tokio::spawn(self.custody.run());
-        let warden = self.context.warden.clone();
-        let warden = tokio::spawn(warden.run(Arc::clone(&self.context)));
-        let levels = self.context.counts.levels.clone();
-        let levels = tokio::spawn(levels.keep(self.context.store().clone()));
+        let reconcilers = StoreReconcilers::new(engine.clone(), ca.clone(), issuer);
+        let changes = ca.changes();
+        let reconcilers =
+            tokio::spawn(leadership::reconcile(reconcilers, self.leadership, changes));
+        let expiry_events = tokio::spawn(expiry_events::run(engine.clone(), ca.clone()));
+        let cert_rotator = tokio::spawn(self.cert_rotator.run());
+        let reauthorizer = self.context.reauthorizer.clone();
+        let reauthorizer = tokio::spawn(reauthorizer.run(Arc::clone(&self.context)));
+        let cluster_metrics = self.context.counts.cluster.clone();
+        let cluster_metrics = tokio::spawn(cluster_metrics.run(self.context.store().clone()));
         let mut listener = tokio::spawn(self.listener.run(stop.clone()));
         let mut store = tokio::spawn(self.store.run(store_stop.clone()));
         let early = tokio::select! {
@@ -320,12 +323,12 @@ impl Service {
         self.context.hub.close();
         let _drained = (&mut listener).await;
         lead.abort();
-        seat.abort();
+        promotion.abort();
         reconcilers.abort();
-        custody.abort();
-        endings.abort();
-        warden.abort();
-        levels.abort();
+        cert_rotator.abort();
+        expiry_events.abort();
+        reauthorizer.abort();
+        cluster_metrics.abort();
         if let Some(audit) = &self.context.audit {
             audit.flush().await;
         }
@@ -338,25 +341,25 @@ impl Service {
         };
         feeder.abort();
         match ended {
-            Ok(outcome) => outcome.map_err(RunError::Store),
-            Err(broken) => Err(RunError::Broken(broken.to_string())),
+            Ok(outcome) => outcome.map_err(ServerRunError::Store),
+            Err(broken) => Err(ServerRunError::Broken(broken.to_string())),
         }
     }
 }
 
-fn audit(options: AuditOptions) -> Result<Arc<Audit>, StartError> {
+fn audit(options: AuditOptions) -> Result<Arc<Audit>, ServerStartError> {
     let path = options.path.clone();
-    Audit::start(options).map_err(|source| StartError::Io { path, source })
+    Audit::start(options).map_err(|source| ServerStartError::Io { path, source })
 }
 
 impl Handle {
     /// A client inside the process, without socket or TLS, that acts as the controllers.
     #[must_use]
     pub fn client(&self) -> kube::Client {
-        Local::client(self.front.clone(), User::controllers())
+        InProcessClient::client(self.api.clone(), User::controllers())
     }
 
-    /// A client inside the process that acts as this user, in these groups: their rights apply.
+    /// Returns an in-process client that acts as this user in these groups, with their permissions.
     #[must_use]
     pub fn acting(&self, name: &str, groups: &[String]) -> kube::Client {
         let user = User {
@@ -364,7 +367,7 @@ impl Handle {
             groups: groups.to_vec(),
             ..User::default()
         };
-        Local::client(self.front.clone(), user.authenticated())
+        InProcessClient::client(self.api.clone(), user.authenticated())
     }
 
     /// Whether a user in these groups may use `verb` on objects of `stoa.dev`, by the roles that this replica knows
@@ -383,21 +386,21 @@ impl Handle {
             groups: groups.to_vec(),
             ..User::default()
         };
-        let attributes = Attributes {
+        let attributes = RequestAttributes {
             verb: verb.to_owned(),
             group: manifests::kinds::GROUP.to_owned(),
             resource: plural.to_owned(),
             namespace: namespace.to_owned(),
             name: name.to_owned(),
-            ..Attributes::default()
+            ..RequestAttributes::default()
         };
-        let authorizer = self.front.authorizer();
+        let authorizer = self.api.authorizer();
         authorizer.why(&user.authenticated(), &attributes).is_some()
     }
 
-    /// Who leads, as far as this replica knows.
+    /// Subscribes to the leadership as this replica knows it.
     #[must_use]
-    pub fn leadership(&self) -> watch::Receiver<Leadership> {
+    pub fn leadership(&self) -> watch::Receiver<ServerLeadership> {
         self.leadership.clone()
     }
 
@@ -430,12 +433,12 @@ impl Handle {
     /// A join token for agents.
     #[must_use]
     pub fn agent_token(&self) -> String {
-        boot::mint(&self.authority, JoinRole::Agent, ambient::now_s())
+        boot::mint(&self.cas, JoinRole::Agent, ambient::now_s())
     }
 
     /// A join token for servers.
     #[must_use]
     pub fn server_token(&self) -> String {
-        boot::mint(&self.authority, JoinRole::Server, ambient::now_s())
+        boot::mint(&self.cas, JoinRole::Server, ambient::now_s())
     }
 }

@@ -1,4 +1,4 @@
-//! Rules in code for single kinds, one file each.
+//! Kind-specific defaulting and validation (Kubernetes' registry strategies), one file per kind.
 
 pub mod account;
 
@@ -38,81 +38,91 @@ pub mod time;
 
 pub mod token;
 
-use objects::registry::{Descriptor, Special};
-use objects::status::{Cause, Failure};
+use objects::registry::{ResourceDescriptor, SpecialKind};
+use objects::status::{StatusCause, StatusError};
 use objects::user::User;
 use serde_json::{Value, json};
 
-/// Completes an object before its creation.
+/// Applies kind-specific defaults to an object before it is created.
 ///
 /// # Errors
-/// The kind forbids it.
-pub fn on_create(resource: &Descriptor, object: &mut Value, user: &User) -> Result<(), Failure> {
+/// The kind's rules reject the object.
+pub fn on_create(
+    resource: &ResourceDescriptor,
+    object: &mut Value,
+    user: &User,
+) -> Result<(), StatusError> {
     match resource.special {
-        Special::Namespace => namespace::on_create(object),
-        Special::Account => account::complete(object),
-        Special::ConfigMap | Special::Secret => config::complete(object)?,
-        Special::Task => task::on_create(resource, object, user)?,
+        SpecialKind::Namespace => namespace::on_create(object),
+        SpecialKind::Account => account::complete(object),
+        SpecialKind::ConfigMap | SpecialKind::Secret => config::complete(object)?,
+        SpecialKind::Task => task::on_create(resource, object, user)?,
         // Without a phase, field selectors on it could not find the offer.
-        Special::Offer => object["status"] = json!({"phase": "Open"}),
-        Special::Definition => definition::complete(object, user)?,
-        Special::Rbac => rbac::complete(object),
-        Special::Admission => admission::complete(resource, object),
-        Special::Event => event::complete(object)?,
-        Special::Lease => lease::complete(object)?,
-        Special::Service => service::complete(object),
-        Special::Csr => csr::on_create(resource, object, user)?,
-        Special::None | Special::Review => {}
+        SpecialKind::Offer => object["status"] = json!({"phase": "Open"}),
+        SpecialKind::Definition => definition::complete(object, user)?,
+        SpecialKind::Rbac => rbac::complete(object),
+        SpecialKind::Admission => admission::complete(resource, object),
+        SpecialKind::Event => event::complete(object)?,
+        SpecialKind::Lease => lease::complete(object)?,
+        SpecialKind::Service => service::complete(object),
+        SpecialKind::Csr => csr::on_create(resource, object, user)?,
+        SpecialKind::None | SpecialKind::Review => {}
     }
     Ok(())
 }
 
-/// Completes an object before it replaces another.
+/// Applies kind-specific defaults to an object before it replaces another.
 ///
 /// # Errors
-/// The kind forbids it.
+/// The kind's rules reject the update.
 pub fn on_update(
-    resource: &Descriptor,
+    resource: &ResourceDescriptor,
     object: &mut Value,
     old: &Value,
     user: &User,
-) -> Result<(), Failure> {
+) -> Result<(), StatusError> {
     match resource.special {
-        Special::Namespace => namespace::on_update(object, old, user),
-        Special::Account => account::complete(object),
-        Special::ConfigMap | Special::Secret => config::complete(object)?,
-        Special::Task => task::on_update(resource, object, old, user)?,
-        Special::Definition => definition::complete(object, user)?,
-        Special::Rbac => rbac::complete(object),
-        Special::Admission => admission::complete(resource, object),
-        Special::Event => event::complete(object)?,
-        Special::Lease => lease::complete(object)?,
-        Special::Service => service::on_update(object, old),
-        Special::Csr => csr::on_update(object, old),
-        Special::None | Special::Offer | Special::Review => {}
+        SpecialKind::Namespace => namespace::on_update(object, old, user),
+        SpecialKind::Account => account::complete(object),
+        SpecialKind::ConfigMap | SpecialKind::Secret => config::complete(object)?,
+        SpecialKind::Task => task::on_update(resource, object, old, user)?,
+        SpecialKind::Definition => definition::complete(object, user)?,
+        SpecialKind::Rbac => rbac::complete(object),
+        SpecialKind::Admission => admission::complete(resource, object),
+        SpecialKind::Event => event::complete(object)?,
+        SpecialKind::Lease => lease::complete(object)?,
+        SpecialKind::Service => service::on_update(object, old),
+        SpecialKind::Csr => csr::on_update(object, old),
+        SpecialKind::None | SpecialKind::Offer | SpecialKind::Review => {}
     }
     Ok(())
 }
 
-/// Checks an object by its kind's own rules.
+/// Validates an object by its kind's own rules.
 #[must_use]
-pub fn check(resource: &Descriptor, object: &Value, old: Option<&Value>) -> Vec<Cause> {
+pub fn check(
+    resource: &ResourceDescriptor,
+    object: &Value,
+    old: Option<&Value>,
+) -> Vec<StatusCause> {
     match resource.special {
-        Special::ConfigMap | Special::Secret => config::check(object, old),
-        Special::Definition => definition::check(object, old),
-        Special::Rbac => rbac::check(resource, object, old),
-        Special::Admission => admission::check(resource, object),
-        Special::Event => event::check(resource, object, old),
-        Special::Namespace => [
+        SpecialKind::ConfigMap | SpecialKind::Secret => config::check(object, old),
+        SpecialKind::Definition => definition::check(object, old),
+        SpecialKind::Rbac => rbac::check(resource, object, old),
+        SpecialKind::Admission => admission::check(resource, object),
+        SpecialKind::Event => event::check(resource, object, old),
+        SpecialKind::Namespace => [
             namespace::check(object),
-            task::level::check_labels(object, old),
+            task::pod_security::check_labels(object, old),
         ]
         .concat(),
-        Special::Lease => lease::check(object),
-        Special::Service => service::check(object, old),
-        Special::Csr => csr::check(object, old),
-        Special::None | Special::Account | Special::Task | Special::Offer | Special::Review => {
-            Vec::new()
-        }
+        SpecialKind::Lease => lease::check(object),
+        SpecialKind::Service => service::check(object, old),
+        SpecialKind::Csr => csr::check(object, old),
+        SpecialKind::None
+        | SpecialKind::Account
+        | SpecialKind::Task
+        | SpecialKind::Offer
+        | SpecialKind::Review => Vec::new(),
     }
 }

@@ -1,18 +1,18 @@
 //! Tables for `kubectl get`, which the server computes (`as=Table`).
 
 use jiff::Timestamp;
-use manifests::jsonpath::Path;
-use objects::object::Form;
-use objects::registry::{Column, Descriptor, Source};
+use manifests::jsonpath::JsonPathExpr;
+use objects::object::ResponseObject;
+use objects::registry::{Column, ColumnSource, ResourceDescriptor};
 use serde_json::{Map, Value, json};
 
-use crate::call::List;
+use crate::call::ListPage;
 use crate::render;
 use crate::special::{csr, rbac, service};
 
 /// How much of each object a row contains.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Include {
+pub enum IncludeObject {
     /// Nothing.
     None,
     /// Its PartialObjectMetadata.
@@ -22,7 +22,7 @@ pub enum Include {
     Object,
 }
 
-impl Include {
+impl IncludeObject {
     /// From the query parameter `includeObject`, which `Params` has checked.
     #[must_use]
     pub fn of(parameter: &str) -> Self {
@@ -36,9 +36,14 @@ impl Include {
 
 /// A list as a Table.
 #[must_use]
-pub fn list(resource: &Descriptor, list: &List, include: Include, now: Timestamp) -> Value {
+pub fn list(
+    resource: &ResourceDescriptor,
+    list: &ListPage,
+    include: IncludeObject,
+    now: Timestamp,
+) -> Value {
     let rows = list.items.iter().map(|item| {
-        let object = Form::Stored(item.clone()).to_value();
+        let object = ResponseObject::Stored(item.clone()).to_value();
         row(resource, object, include, now)
     });
     let rows: Vec<Value> = rows.collect();
@@ -48,9 +53,9 @@ pub fn list(resource: &Descriptor, list: &List, include: Include, now: Timestamp
 /// One object as a Table with one row. A watch sends the columns only with its first event.
 #[must_use]
 pub fn single(
-    resource: &Descriptor,
+    resource: &ResourceDescriptor,
     object: Value,
-    include: Include,
+    include: IncludeObject,
     with_columns: bool,
     now: Timestamp,
 ) -> Value {
@@ -62,14 +67,18 @@ pub fn single(
     table(&metadata, with_columns.then_some(resource), &rows)
 }
 
-fn table(metadata: &Map<String, Value>, columns: Option<&Descriptor>, rows: &[Value]) -> Value {
+fn table(
+    metadata: &Map<String, Value>,
+    columns: Option<&ResourceDescriptor>,
+    rows: &[Value],
+) -> Value {
     json!({
         "kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": metadata,
         "columnDefinitions": columns.map(definitions).unwrap_or_default(), "rows": rows,
     })
 }
 
-fn definitions(resource: &Descriptor) -> Vec<Value> {
+fn definitions(resource: &ResourceDescriptor) -> Vec<Value> {
     let name = json!({
         "name": "Name", "type": "string", "format": "name", "priority": 0,
         "description": "Name must be unique within a namespace.",
@@ -83,7 +92,12 @@ fn definitions(resource: &Descriptor) -> Vec<Value> {
     std::iter::once(name).chain(others).collect()
 }
 
-fn row(resource: &Descriptor, object: Value, include: Include, now: Timestamp) -> Value {
+fn row(
+    resource: &ResourceDescriptor,
+    object: Value,
+    include: IncludeObject,
+    now: Timestamp,
+) -> Value {
     let name = object
         .pointer("/metadata/name")
         .cloned()
@@ -94,11 +108,11 @@ fn row(resource: &Descriptor, object: Value, include: Include, now: Timestamp) -
         .map(|column| cell(column, &object, now));
     let cells: Vec<Value> = std::iter::once(name).chain(others).collect();
     let shown = match include {
-        Include::None => return json!({ "cells": cells }),
-        Include::Metadata => render::partial_value(&object),
-        Include::Object => {
+        IncludeObject::None => return json!({ "cells": cells }),
+        IncludeObject::Metadata => render::partial_value(&object),
+        IncludeObject::Object => {
             let mut object = object;
-            resource.to_shown(&mut object);
+            resource.to_view(&mut object);
             object
         }
     };
@@ -107,24 +121,24 @@ fn row(resource: &Descriptor, object: Value, include: Include, now: Timestamp) -
 
 fn cell(column: &Column, object: &Value, now: Timestamp) -> Value {
     match &column.source {
-        Source::First(paths) => {
+        ColumnSource::First(paths) => {
             let mut found = paths.iter().filter_map(|path| path.first(object));
             found
                 .find(|value| !value.is_null())
                 .map_or(Value::Null, |value| typed(column, value, now))
         }
-        Source::Count(path) => count(path, object).into(),
-        Source::Reference(path) => path.first(object).map(reference).into(),
-        Source::Span(path) => span(path, object).into(),
-        Source::Signing => csr::shown(object).into(),
-        Source::Service(facet) => service::shown(object, *facet).into(),
-        Source::Role => rbac::shown_role(object).into(),
-        Source::Subjects(kind) => rbac::shown_subjects(object, kind).into(),
-        Source::Usage { limits } => usage(object, *limits).into(),
+        ColumnSource::Count(path) => count(path, object).into(),
+        ColumnSource::Reference(path) => path.first(object).map(reference).into(),
+        ColumnSource::Duration(path) => span(path, object).into(),
+        ColumnSource::CsrCondition => csr::shown(object).into(),
+        ColumnSource::Service(facet) => service::shown(object, *facet).into(),
+        ColumnSource::Role => rbac::shown_role(object).into(),
+        ColumnSource::Subjects(kind) => rbac::shown_subjects(object, kind).into(),
+        ColumnSource::Usage { limits } => usage(object, *limits).into(),
     }
 }
 
-fn count(path: &Path, object: &Value) -> usize {
+fn count(path: &JsonPathExpr, object: &Value) -> usize {
     match path.first(object) {
         Some(Value::Object(map)) => map.len(),
         Some(Value::Array(list)) => list.len(),
@@ -132,7 +146,7 @@ fn count(path: &Path, object: &Value) -> usize {
     }
 }
 
-fn span(path: &Path, object: &Value) -> String {
+fn span(path: &JsonPathExpr, object: &Value) -> String {
     let seconds = path.first(object).and_then(Value::as_i64);
     seconds.map_or_else(|| "<none>".to_owned(), human)
 }
@@ -248,14 +262,14 @@ mod tests {
 
     #[test]
     fn rows() {
-        let path = |text: &str| Source::First(vec![Path::parse(text).unwrap()]);
+        let path = |text: &str| ColumnSource::First(vec![JsonPathExpr::parse(text).unwrap()]);
         let column = |name: &str, type_: &str, source| Column {
             name: name.into(),
             type_: type_.into(),
             source,
             ..Column::default()
         };
-        let resource = Descriptor {
+        let resource = ResourceDescriptor {
             columns: vec![
                 column("State", "string", path(".status.state")),
                 column("Exit", "integer", path(".status.exitCode")),
@@ -263,17 +277,17 @@ mod tests {
                 column(
                     "Data",
                     "integer",
-                    Source::Count(Path::parse(".data").unwrap()),
+                    ColumnSource::Count(JsonPathExpr::parse(".data").unwrap()),
                 ),
             ],
-            ..Descriptor::default()
+            ..ResourceDescriptor::default()
         };
         let object = json!({
             "metadata": {"name": "x", "creationTimestamp": "2026-01-01T00:00:00Z", "resourceVersion": "7"},
             "data": {"a": 1, "b": 2},
         });
         let now = "2026-01-01T00:05:00Z".parse().unwrap();
-        let table = single(&resource, object, Include::Metadata, true, now);
+        let table = single(&resource, object, IncludeObject::Metadata, true, now);
         assert_eq!(table["rows"][0]["cells"], json!(["x", null, null, "5m", 2]));
         assert_eq!(table["columnDefinitions"].as_array().unwrap().len(), 5);
         assert_eq!(table["metadata"]["resourceVersion"], "7");

@@ -1,9 +1,9 @@
-//! Encrypts objects at rest. Objects of some kinds are sealed before they are stored and opened
-//! when they are read. Log, state files, snapshots and replication contain only the sealed form;
-//! the API uses the plain layout of `object.rs`.
+//! Encryption at rest. Objects of some kinds are encrypted (sealed) before they are stored and
+//! decrypted (opened) when they are read. The Raft log, state files, snapshots and replication
+//! contain only ciphertext; the API uses the plain layout of `object.rs`.
 //!
-//! For other kinds a read costs the comparison of one byte, and a write that of one prefix. Random
-//! numbers are drawn only for new data keys, here.
+//! For other kinds, a read costs one byte comparison and a write one prefix comparison. Random
+//! numbers are drawn only here, for new data keys.
 
 pub mod ring;
 
@@ -16,31 +16,31 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use ::ring::rand::{SecureRandom, SystemRandom};
 use bytes::Bytes;
-use store::{Change, Item, Store, View};
+use store::{KeyChange, KvItem, ReplicatedStore, StoreView};
 
 use objects::keys;
-use objects::status::Failure;
-use ring::Ring;
-use roots::Roots;
+use objects::status::StatusError;
+use ring::KeyRing;
+use roots::RootKeys;
 use seal::{DataKey, SECRET_BYTES};
 
-/// Kinds that can be sealed. All their readers use this module.
+/// Kinds that can be encrypted. All their readers go through this module.
 pub const KINDS: [&str; 2] = ["secrets", "configmaps"];
 
-/// Seals and opens objects. The store contains its data keys, wrapped by root keys that only
-/// replicas have.
+/// Encrypts and decrypts objects (envelope encryption). The store contains the data keys, wrapped
+/// by root keys that only replicas have.
 #[derive(Debug, Default)]
 pub struct Vault {
-    store: Option<Store>,
-    roots: Roots,
-    /// Key prefixes of the sealed kinds.
+    store: Option<ReplicatedStore>,
+    roots: RootKeys,
+    /// Key prefixes of the encrypted kinds.
     prefixes: Vec<Bytes>,
-    known: RwLock<Known>,
+    known: RwLock<UnwrappedKeys>,
 }
 
 /// The data keys from the latest ring.
 #[derive(Debug, Default)]
-struct Known {
+struct UnwrappedKeys {
     revision: u64,
     primary: u32,
     keys: BTreeMap<u32, Arc<DataKey>>,
@@ -54,7 +54,7 @@ pub struct MissingRoot(pub String);
 impl Vault {
     /// A vault for kinds of the core group, given by their plurals.
     #[must_use]
-    pub fn new(store: Store, roots: Roots, plurals: &[String]) -> Self {
+    pub fn new(store: ReplicatedStore, roots: RootKeys, plurals: &[String]) -> Self {
         let prefixes = plurals.iter().map(|plural| keys::resource("", plural));
         Self {
             store: Some(store),
@@ -64,13 +64,13 @@ impl Vault {
         }
     }
 
-    /// True if the object with this key is sealed when it is written.
+    /// Returns true if the object with this key is encrypted when it is written.
     #[must_use]
     pub fn covers(&self, key: &[u8]) -> bool {
         self.prefixes.iter().any(|prefix| key.starts_with(prefix))
     }
 
-    /// The key prefixes of the sealed kinds.
+    /// The key prefixes of the encrypted kinds.
     #[must_use]
     pub fn prefixes(&self) -> &[Bytes] {
         &self.prefixes
@@ -78,7 +78,7 @@ impl Vault {
 
     /// The root keys, which a joining server also gets.
     #[must_use]
-    pub fn roots(&self) -> &Roots {
+    pub fn roots(&self) -> &RootKeys {
         &self.roots
     }
 
@@ -86,19 +86,19 @@ impl Vault {
     ///
     /// # Errors
     /// The missing root key.
-    pub fn check(&self, view: &View) -> Result<(), MissingRoot> {
+    pub fn check(&self, view: &StoreView) -> Result<(), MissingRoot> {
         let Some(item) = view.get(&keys::data_keys()) else {
             return Ok(());
         };
-        let ring = Ring::parse(&item.value).unwrap_or_default();
+        let ring = KeyRing::parse(&item.value).unwrap_or_default();
         ring.unwrap(&self.roots)
             .map(|_keys| ())
             .map_err(MissingRoot)
     }
 
-    /// The object in its plain layout.
+    /// Decrypts an object. One that is not encrypted is returned unchanged.
     #[must_use]
-    pub fn open(&self, item: Item) -> Item {
+    pub fn open(&self, item: KvItem) -> KvItem {
         if item.value.first() != Some(&seal::LAYOUT) {
             return item;
         }
@@ -106,19 +106,19 @@ impl Vault {
             .and_then(|id| self.key(id))
             .and_then(|key| key.open(&item.key, &item.value));
         match opened {
-            Some(value) => Item { value, ..item },
+            Some(value) => KvItem { value, ..item },
             None => {
                 let key = String::from_utf8_lossy(&item.key).into_owned();
-                tracing::error!(%key, "a sealed object cannot be opened: its data key is not here, or it is damaged");
+                tracing::error!(%key, "cannot decrypt an object: its data key is missing, or it is corrupt");
                 item
             }
         }
     }
 
-    /// The change with its objects in their plain layout.
+    /// Returns the change with its objects decrypted.
     #[must_use]
-    pub fn opened(&self, change: Arc<Change>) -> Arc<Change> {
-        let sealed = |item: &Option<Item>| {
+    pub fn opened(&self, change: Arc<KeyChange>) -> Arc<KeyChange> {
+        let sealed = |item: &Option<KvItem>| {
             item.as_ref()
                 .is_some_and(|item| item.value.first() == Some(&seal::LAYOUT))
         };
@@ -135,8 +135,8 @@ impl Vault {
     ///
     /// # Errors
     /// 500 if this replica cannot unwrap it.
-    pub fn primary(&self, ring: &Item) -> Result<Arc<DataKey>, Failure> {
-        let found = |known: &Known| known.keys.get(&known.primary).cloned();
+    pub fn primary(&self, ring: &KvItem) -> Result<Arc<DataKey>, StatusError> {
+        let found = |known: &UnwrappedKeys| known.keys.get(&known.primary).cloned();
         {
             let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
             if let Some(key) = found(&known).filter(|_| known.revision == ring.mod_revision) {
@@ -146,28 +146,30 @@ impl Vault {
         let fresh = self.unwrap(ring)?;
         let key = found(&fresh);
         self.learn(fresh);
-        key.ok_or_else(|| Failure::internal("the ring of data keys has no primary key"))
+        key.ok_or_else(|| StatusError::internal("the ring of data keys has no primary key"))
     }
 
-    /// The ring with a new key in front. Without a ring, the first one of the cluster.
+    /// Returns the ring with a new primary key, or the cluster's first ring if there is none.
     ///
     /// # Errors
-    /// 500 if there is no randomness, or the present ring cannot be unwrapped.
-    pub fn next_ring(&self, present: Option<&Item>) -> Result<Ring, Failure> {
+    /// 500 if the random source fails, or the current ring cannot be unwrapped.
+    pub fn next_ring(&self, present: Option<&KvItem>) -> Result<KeyRing, StatusError> {
         let mut secret = [0; SECRET_BYTES];
-        let no_dice = |_unspecified| Failure::internal("no randomness for a data key");
-        SystemRandom::new().fill(&mut secret).map_err(no_dice)?;
-        let ring = present.map(|item| Ring::parse(&item.value));
+        let no_randomness = |_unspecified| StatusError::internal("no randomness for a data key");
+        SystemRandom::new()
+            .fill(&mut secret)
+            .map_err(no_randomness)?;
+        let ring = present.map(|item| KeyRing::parse(&item.value));
         let ring = match ring {
-            None => Ring::default(),
+            None => KeyRing::default(),
             Some(Some(ring)) => ring,
-            Some(None) => return Err(Failure::internal("the ring of data keys is damaged")),
+            Some(None) => return Err(StatusError::internal("the ring of data keys is damaged")),
         };
         ring.with_new(&secret, &self.roots)
-            .map_err(|root| Failure::internal(MissingRoot(root)))
+            .map_err(|root| StatusError::internal(MissingRoot(root)))
     }
 
-    /// True unless this key has sealed the stored value.
+    /// Returns true unless the stored value is encrypted with this key.
     #[must_use]
     pub fn is_stale(&self, value: &[u8], primary: &DataKey) -> bool {
         value.first() != Some(&seal::LAYOUT) || seal::key_id(value) != Some(primary.id())
@@ -181,7 +183,7 @@ impl Vault {
         if let Some(key) = known(self) {
             return Some(key);
         }
-        // A data key is stored before anything that it seals.
+        // A data key is always stored before anything that it encrypts.
         let ring = self.store.as_ref()?.view().get(&keys::data_keys())?;
         match self.unwrap(&ring) {
             Ok(fresh) => self.learn(fresh),
@@ -190,13 +192,13 @@ impl Vault {
         known(self)
     }
 
-    fn unwrap(&self, item: &Item) -> Result<Known, Failure> {
-        let ring = Ring::parse(&item.value)
-            .ok_or_else(|| Failure::internal("the ring of data keys is damaged"))?;
+    fn unwrap(&self, item: &KvItem) -> Result<UnwrappedKeys, StatusError> {
+        let ring = KeyRing::parse(&item.value)
+            .ok_or_else(|| StatusError::internal("the ring of data keys is damaged"))?;
         let keys = ring
             .unwrap(&self.roots)
-            .map_err(|root| Failure::internal(MissingRoot(root)))?;
-        Ok(Known {
+            .map_err(|root| StatusError::internal(MissingRoot(root)))?;
+        Ok(UnwrappedKeys {
             revision: item.mod_revision,
             primary: ring.primary(),
             keys: keys
@@ -206,7 +208,7 @@ impl Vault {
         })
     }
 
-    fn learn(&self, fresh: Known) {
+    fn learn(&self, fresh: UnwrappedKeys) {
         let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
         if fresh.revision >= known.revision {
             *known = fresh;

@@ -1,7 +1,7 @@
-//! The verbs that write, one file each. A verb plans its changes on a [`World`] and returns its
-//! answer. It never waits, reads a clock or calls the store.
+//! The write verbs, one file each. A verb plans its changes on a [`StagedTxn`] and returns its
+//! result. It never waits, reads a clock or calls the store.
 
-pub mod judge;
+pub mod validation;
 
 pub mod hooks;
 
@@ -41,30 +41,30 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use objects::body::Media;
-use objects::registry::{Descriptor, Special};
-use objects::status::Failure;
+use objects::registry::{ResourceDescriptor, SpecialKind};
+use objects::status::StatusError;
 use serde_json::Value;
 
 use crate::special::author;
-use crate::world::World;
-use crate::write::{Action, Context, Write};
+use crate::staged_txn::StagedTxn;
+use crate::write::{ObjectWrite, WriteAction, WriteContext};
 
-/// The planned answer to a write.
+/// The planned result of a write.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct PlannedResult {
     /// HTTP status.
     pub code: u16,
-    /// Its content.
-    pub shown: Shown,
+    /// What the response will contain.
+    pub body: ResultBody,
     /// The resource of the object in it.
-    pub resource: Arc<Descriptor>,
+    pub resource: Arc<ResourceDescriptor>,
     /// Warnings for the client.
     pub warnings: Vec<String>,
 }
 
-/// The content of an answer after the commit.
+/// The source of a response's body after the commit.
 #[derive(Clone, Debug)]
-pub enum Shown {
+pub enum ResultBody {
     /// The object stored under a key.
     Stored(Bytes),
     /// The last state of an object that was removed.
@@ -73,71 +73,85 @@ pub enum Shown {
     Value(Value),
 }
 
-impl Answer {
-    fn stored(write: &Write, code: u16, key: Bytes, warnings: Vec<String>) -> Self {
+impl PlannedResult {
+    fn stored(write: &ObjectWrite, code: u16, key: Bytes, warnings: Vec<String>) -> Self {
         Self {
             code,
-            shown: Shown::Stored(key),
+            body: ResultBody::Stored(key),
             resource: Arc::clone(&write.resource),
             warnings,
         }
     }
 }
 
-/// Computes one write.
+/// Plans one write.
 ///
 /// # Errors
-/// The request is not valid in the present state.
-pub fn run(world: &mut World, write: &Write, context: &mut Context<'_>) -> Result<Answer, Failure> {
-    let result = decide(world, write, context);
-    redact::redact(world, write, result)
+/// The request is not valid in the current state.
+pub fn run(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &mut WriteContext<'_>,
+) -> Result<PlannedResult, StatusError> {
+    let result = decide(staged, write, context);
+    redact::redact(staged, write, result)
 }
 
-fn decide(world: &mut World, write: &Write, context: &mut Context<'_>) -> Result<Answer, Failure> {
-    let anew;
+fn decide(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &mut WriteContext<'_>,
+) -> Result<PlannedResult, StatusError> {
+    let refreshed;
     let write = match context.is_redefined {
         true => {
-            anew = write.looked_up(context.registry)?;
-            &anew
+            refreshed = write.looked_up(context.registry)?;
+            &refreshed
         }
         false => write,
     };
-    context.on_behalf_of = author::of_member(world, write, context.user);
-    let answer = match write.resource.special == Special::Rbac {
-        true => escalation::run(world, write, context)?,
-        false => compute(world, write, context)?,
+    context.on_behalf_of = author::of_member(staged, write, context.user);
+    let result = match write.resource.special == SpecialKind::Rbac {
+        true => escalation::run(staged, write, context)?,
+        false => compute(staged, write, context)?,
     };
-    if answer.code == 201 && write.action != Action::Create {
+    if result.code == 201 && write.action != WriteAction::Create {
         context.may_create(&write.resource, write.namespace.as_deref(), &write.name)?;
     }
-    Ok(answer)
+    Ok(result)
 }
 
-fn compute(world: &mut World, write: &Write, context: &mut Context<'_>) -> Result<Answer, Failure> {
+fn compute(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &mut WriteContext<'_>,
+) -> Result<PlannedResult, StatusError> {
     let subresource = write.subresource.as_str();
     if !subresource.is_empty() && !write.resource.has_subresource(subresource) {
-        return Err(Failure::no_such_resource());
+        return Err(StatusError::no_such_resource());
     }
     match (&write.action, subresource) {
-        (Action::Create, "") => create::run(world, write, context),
-        (Action::Create, "accept") => accept::accept(world, write, context),
-        (Action::Create, "binding") => accept::binding::bind(world, write, context),
-        (Action::Create, "decline") => accept::decline(world, write, context),
-        (Action::Update | Action::Patch(_), "scale") => scale::write(world, write, context),
-        (Action::Update, "" | "status" | "finalize" | "approval") => {
-            update::run(world, write, context)
+        (WriteAction::Create, "") => create::run(staged, write, context),
+        (WriteAction::Create, "accept") => accept::accept(staged, write, context),
+        (WriteAction::Create, "binding") => accept::binding::bind(staged, write, context),
+        (WriteAction::Create, "decline") => accept::decline(staged, write, context),
+        (WriteAction::Update | WriteAction::Patch(_), "scale") => {
+            scale::write(staged, write, context)
         }
-        (Action::Patch(Media::Apply), "" | "status" | "approval") => {
-            apply::run(world, write, context)
+        (WriteAction::Update, "" | "status" | "finalize" | "approval") => {
+            update::run(staged, write, context)
         }
-        (Action::Patch(media), "" | "status" | "approval") => {
-            patch::run(world, write, *media, context)
+        (WriteAction::Patch(Media::Apply), "" | "status" | "approval") => {
+            apply::run(staged, write, context)
         }
-        (Action::Apply, "" | "status") => patch::apply(world, write, context),
-        (Action::Delete(options), "") => delete::run(world, write, options, context),
-        (Action::Create, _) => Err(write.not_allowed("create")),
-        (Action::Update, _) => Err(write.not_allowed("update")),
-        (Action::Patch(_) | Action::Apply, _) => Err(write.not_allowed("patch")),
-        (Action::Delete(_), _) => Err(write.not_allowed("delete")),
+        (WriteAction::Patch(media), "" | "status" | "approval") => {
+            patch::run(staged, write, *media, context)
+        }
+        (WriteAction::Apply, "" | "status") => patch::apply(staged, write, context),
+        (WriteAction::Delete(options), "") => delete::run(staged, write, options, context),
+        (WriteAction::Create, _) => Err(write.not_allowed("create")),
+        (WriteAction::Update, _) => Err(write.not_allowed("update")),
+        (WriteAction::Patch(_) | WriteAction::Apply, _) => Err(write.not_allowed("patch")),
+        (WriteAction::Delete(_), _) => Err(write.not_allowed("delete")),
     }
 }

@@ -1,24 +1,24 @@
-//! One write as the verbs see it: the request, and what they may know beside the stored objects.
+//! One write as the verbs see it: the request, and its context apart from the stored objects.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use jiff::Timestamp;
 use manifests::kinds::GROUP;
-use objects::body::{Input, Media, shaped};
-use objects::managed::author::Author;
+use objects::body::{Media, ParsedBody, deserialize};
+use objects::managed::field_manager::FieldManager;
 use objects::params::{FieldValidation, Params, unknown_propagation};
-use objects::registry::{Descriptor, Registry, Special};
-use objects::status::Failure;
-use objects::user::{AGENTS, Attributes, User};
+use objects::registry::{ResourceDescriptor, ResourceRegistry, SpecialKind};
+use objects::status::StatusError;
+use objects::user::{AGENTS, RequestAttributes, User};
 use objects::{keys, metadata};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::admission::rulings::Desk;
+use crate::admission::webhook_calls::AdmissionContext;
 use crate::authorize::{self, Authorizer};
-use crate::ids::Ids;
-use crate::world::World;
+use crate::ids::IdSequence;
+use crate::staged_txn::StagedTxn;
 
 /// Finalizer that makes the garbage collector strip owner references first.
 pub(crate) const ORPHAN: &str = "orphan";
@@ -28,7 +28,7 @@ pub(crate) const FOREGROUND: &str = "foregroundDeletion";
 
 /// The verb of a write.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Action {
+pub enum WriteAction {
     /// POST.
     Create,
     /// PUT.
@@ -43,11 +43,11 @@ pub enum Action {
 
 /// One parsed write of one object.
 #[derive(Clone, Debug)]
-pub struct Write {
+pub struct ObjectWrite {
     /// Its verb.
-    pub action: Action,
+    pub action: WriteAction,
     /// Its resource.
-    pub resource: Arc<Descriptor>,
+    pub resource: Arc<ResourceDescriptor>,
     /// Its namespace.
     pub namespace: Option<String>,
     /// The name in the URL; empty when creating.
@@ -55,22 +55,26 @@ pub struct Write {
     /// Empty for the object itself.
     pub subresource: String,
     /// The body.
-    pub input: Input,
+    pub input: ParsedBody,
     /// How unknown fields are treated.
     pub validation: FieldValidation,
 }
 
-impl Write {
+impl ObjectWrite {
     /// The deletion of one object, whatever its state.
     #[must_use]
-    pub fn deletion(resource: &Arc<Descriptor>, namespace: Option<&str>, name: &str) -> Self {
+    pub fn deletion(
+        resource: &Arc<ResourceDescriptor>,
+        namespace: Option<&str>,
+        name: &str,
+    ) -> Self {
         Self {
-            action: Action::Delete(Options::default()),
+            action: WriteAction::Delete(Options::default()),
             resource: Arc::clone(resource),
             namespace: namespace.map(String::from),
             name: name.to_owned(),
             subresource: String::new(),
-            input: Input::default(),
+            input: ParsedBody::default(),
             validation: FieldValidation::Ignore,
         }
     }
@@ -84,15 +88,15 @@ impl Write {
     /// True for a write of a Task itself, not of a subresource.
     #[must_use]
     pub fn is_task(&self) -> bool {
-        self.resource.special == Special::Task && self.subresource.is_empty()
+        self.resource.special == SpecialKind::Task && self.subresource.is_empty()
     }
 
     /// The same write, for the resource as it is served now.
     ///
     /// # Errors
     /// 404 when the resource is no longer served.
-    pub fn looked_up(&self, registry: &Registry) -> Result<Self, Failure> {
-        let Descriptor {
+    pub fn looked_up(&self, registry: &ResourceRegistry) -> Result<Self, StatusError> {
+        let ResourceDescriptor {
             group,
             version,
             plural,
@@ -100,42 +104,42 @@ impl Write {
         } = &*self.resource;
         let resource = registry.lookup(group, version, plural);
         Ok(Self {
-            resource: resource.ok_or_else(Failure::no_such_resource)?,
+            resource: resource.ok_or_else(StatusError::no_such_resource)?,
             ..self.clone()
         })
     }
 
     /// The failure for a verb that this resource does not have.
     #[must_use]
-    pub fn not_allowed(&self, verb: &str) -> Failure {
-        Failure::method_not_allowed(&self.resource.gr(), verb)
+    pub fn not_allowed(&self, verb: &str) -> StatusError {
+        StatusError::method_not_allowed(&self.resource.group_resource(), verb)
     }
 }
 
-/// What a verb may know beside the world.
+/// The context of a write, apart from the stored objects.
 #[derive(Debug)]
-pub struct Context<'a> {
+pub struct WriteContext<'a> {
     /// The user.
     pub user: &'a User,
     /// The user for whom a controller makes the present write, if it does.
     pub on_behalf_of: Option<User>,
-    /// The policy that decides what users may do.
+    /// The authorizer.
     pub authorizer: Authorizer,
     /// The time at which the request arrived.
     pub now: Timestamp,
-    /// Makes uids and names.
-    pub ids: Ids,
+    /// Generates uids and names.
+    pub ids: IdSequence,
     /// The served resources.
-    pub registry: &'a Registry,
+    pub registry: &'a ResourceRegistry,
     /// The definition of a kind changed after the request arrived, so each write looks its resource up again.
     pub is_redefined: bool,
     /// The field manager.
-    pub author: Author<'a>,
+    pub author: FieldManager<'a>,
     /// Webhooks and policies.
-    pub desk: Desk<'a>,
+    pub admission: AdmissionContext<'a>,
 }
 
-impl Context<'_> {
+impl WriteContext<'_> {
     /// The user whose permissions count in admission, and whom policies and webhooks see.
     #[must_use]
     pub fn requester(&self) -> &User {
@@ -148,68 +152,75 @@ impl Context<'_> {
     /// 403.
     pub fn may_create(
         &self,
-        resource: &Descriptor,
+        resource: &ResourceDescriptor,
         namespace: Option<&str>,
         name: &str,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), StatusError> {
         let namespace = namespace.filter(|_| resource.namespaced);
-        let asked = Attributes {
+        let attrs = RequestAttributes {
             verb: "create".to_owned(),
             group: resource.group.clone(),
             version: resource.version.clone(),
             resource: resource.plural.clone(),
             namespace: namespace.unwrap_or_default().to_owned(),
             name: name.to_owned(),
-            ..Attributes::default()
+            ..RequestAttributes::default()
         };
-        self.authorizer.authorize(self.user, &asked)
+        self.authorizer.authorize(self.user, &attrs)
     }
 
-    /// Checks that an agent only reaches objects that belong to it.
+    /// Checks that an agent accesses only objects that belong to it.
     ///
     /// # Errors
     /// 403.
     pub fn check_owner(
         &self,
-        world: &mut World,
-        resource: &Descriptor,
+        staged: &mut StagedTxn,
+        resource: &ResourceDescriptor,
         object: &Value,
-    ) -> Result<(), Failure> {
-        let owns = |world| match resource.special == Special::Event {
-            true => self.owns_event(world, object),
+    ) -> Result<(), StatusError> {
+        let owns = |staged| match resource.special == SpecialKind::Event {
+            true => self.owns_event(staged, object),
             false => self.authorizer.owns(self.user, object),
         };
-        if !self.user.is_in(AGENTS) || owns(world) {
+        if !self.user.is_in(AGENTS) || owns(staged) {
             return Ok(());
         }
         Err(not_own(self.user, resource, object))
     }
 }
 
-/// As [`Context::check_owner`], for an object that is only read.
+/// Like [`WriteContext::check_owner`], for an object that is only read.
 ///
 /// # Errors
 /// 403.
 pub fn check_own(
     authorizer: &Authorizer,
     user: &User,
-    resource: &Descriptor,
+    resource: &ResourceDescriptor,
     object: &Value,
-) -> Result<(), Failure> {
+) -> Result<(), StatusError> {
     match !user.is_in(AGENTS) || authorizer.owns(user, object) {
         true => Ok(()),
         false => Err(not_own(user, resource, object)),
     }
 }
 
-fn not_own(user: &User, resource: &Descriptor, object: &Value) -> Failure {
-    let text = format!("agent {:?} may only reach what is bound to it", user.name);
-    Failure::forbidden(&resource.gr(), metadata::text(object, "name"), &text)
+fn not_own(user: &User, resource: &ResourceDescriptor, object: &Value) -> StatusError {
+    let text = format!(
+        "agent {:?} may only access objects that are bound to it",
+        user.name
+    );
+    StatusError::forbidden(
+        &resource.group_resource(),
+        metadata::text(object, "name"),
+        &text,
+    )
 }
 
-impl Context<'_> {
+impl WriteContext<'_> {
     /// True if the agent reports this event itself, about itself or a task that is bound to it.
-    fn owns_event(&self, world: &mut World, event: &Value) -> bool {
+    fn owns_event(&self, staged: &mut StagedTxn, event: &Value) -> bool {
         if self.authorizer.is_open() {
             return true;
         }
@@ -224,7 +235,7 @@ impl Context<'_> {
             "Agent" => reports && ours && about("name") == agent,
             "Task" if reports && ours => {
                 let key = keys::object(GROUP, "tasks", Some(about("namespace")), about("name"));
-                let task = world.read(&key);
+                let task = staged.read(&key);
                 task.is_some_and(|task| {
                     let same = ["", metadata::text(&task, "uid")].contains(&about("uid"));
                     same && self.authorizer.owns(self.user, &task)
@@ -251,7 +262,7 @@ pub struct Options {
     pub dry_run: Option<Vec<String>>,
 }
 
-/// Conditions on an object.
+/// The preconditions of a deletion.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Preconditions {
@@ -266,10 +277,10 @@ impl Options {
     ///
     /// # Errors
     /// 400 if the body does not decode, 422 for an unknown propagation policy.
-    pub fn of(body: &Value, params: &Params) -> Result<Self, Failure> {
+    pub fn of(body: &Value, params: &Params) -> Result<Self, StatusError> {
         let given = !body.is_null();
         let mut options = if given {
-            shaped(body.clone(), "DeleteOptions")?
+            deserialize(body.clone(), "DeleteOptions")?
         } else {
             Self::default()
         };
@@ -298,8 +309,8 @@ impl Options {
         self.orphan_dependents.is_some() || named.is_some_and(|named| !named.is_empty())
     }
 
-    /// The finalizer that the policy asks for.
-    pub(crate) fn holder(&self) -> Option<&'static str> {
+    /// Returns the finalizer that the propagation policy requires.
+    pub(crate) fn finalizer(&self) -> Option<&'static str> {
         match self.propagation_policy.as_deref() {
             Some("Orphan") => Some(ORPHAN),
             Some("Foreground") => Some(FOREGROUND),

@@ -1,15 +1,15 @@
-//! `stoa agent`: one machine that offers its resources and runs tasks.
+//! `stoa agent`: offers this host's resources and runs tasks.
 
 use std::path::PathBuf;
 
-use ::agent::task::Kept;
+use ::agent::task::LogRotation;
 use ::agent::{NetworkOptions, Subnet};
 use manifests::duration::Span;
 use manifests::kinds::Reserved;
 use manifests::resources::{GPUS, Milli, ResourceList, Resources};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::exit::{Failure, Outcome};
+use crate::exit::{CliError, CliResult};
 use crate::resident;
 use crate::runtime::{self, Logging};
 use crate::server::address;
@@ -20,7 +20,7 @@ pub(crate) struct Args {
     /// Unique name of this agent [default: the host name]
     #[arg(long, env = "STOA_NAME", value_name = "NAME")]
     name: Option<String>,
-    /// Where it keeps everything: keys, the state of runs, sandboxes
+    /// Directory for the agent's keys, run state and sandboxes
     #[arg(
         long,
         env = "STOA_DATA_DIR",
@@ -28,7 +28,7 @@ pub(crate) struct Args {
         value_name = "DIR"
     )]
     data_dir: PathBuf,
-    /// API servers, any one of which is enough
+    /// API server URLs; one reachable server is enough
     #[arg(
         long = "server",
         env = "STOA_SERVER",
@@ -37,19 +37,21 @@ pub(crate) struct Args {
         value_name = "URL"
     )]
     server: Vec<String>,
-    /// Join token of the role agent; needed at the first start
+    /// Join token with the agent role; required on first start
     #[arg(long, env = "STOA_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     token: Option<String>,
-    /// What it offers, e.g. 'cpus=8;mem=16Gi;ports=[31000-32000]' [default: what the machine has]
-    #[arg(long, env = "STOA_RESOURCES", value_name = "RESOURCES", value_parser = named)]
-    resources: Option<Named>,
-    /// An attribute for constraints, e.g. rack=r1; may be repeated
+    /// Resources to offer, e.g. 'cpus=8;mem=16Gi;ports=[31000-32000]' [default: detected from the
+    /// host]
+    #[arg(long, env = "STOA_RESOURCES", value_name = "RESOURCES", value_parser = declared_resources)]
+    resources: Option<DeclaredResources>,
+    /// Attribute for placement constraints, e.g. rack=r1; may be repeated
     #[arg(long = "attribute", env = "STOA_ATTRIBUTE", value_delimiter = ',', value_parser = attribute, value_name = "NAME=VALUE")]
     attribute: Vec<(String, String)>,
-    /// Hold resources for a pool and those below it, e.g. eng.web:cpus=2,mem=4Gi; may be repeated
+    /// Reserve resources for a pool and its descendants, e.g. eng.web:cpus=2,mem=4Gi; may be
+    /// repeated
     #[arg(long = "reserve", env = "STOA_RESERVE", value_delimiter = ';', value_parser = reserved, value_name = "POOL:RESOURCES")]
     reserve: Vec<Reserved>,
-    /// Address of the agent's own endpoint, where servers read logs
+    /// Listen address of the agent's API, from which servers read logs
     #[arg(
         long,
         env = "STOA_LISTEN",
@@ -57,7 +59,7 @@ pub(crate) struct Args {
         value_name = "HOST:PORT"
     )]
     listen: String,
-    /// Where servers reach that endpoint, when that is not the listening address
+    /// Address at which servers reach the agent's API, if it differs from --listen
     #[arg(long, env = "STOA_ADVERTISE", value_name = "HOST[:PORT]")]
     advertise: Option<String>,
     /// Time between heartbeats
@@ -68,7 +70,7 @@ pub(crate) struct Args {
         value_name = "TIME"
     )]
     heartbeat: Span,
-    /// The size at which an output of a task goes on in a new file
+    /// Size at which a task's log file is rotated
     #[arg(
         long,
         env = "STOA_LOG_FILE_SIZE",
@@ -77,7 +79,7 @@ pub(crate) struct Args {
         value_parser = file_size
     )]
     log_file_size: u64,
-    /// How many files are kept of each output of a task; the oldest goes first
+    /// Number of log files to keep per output stream of a task; the oldest is deleted first
     #[arg(
         long,
         env = "STOA_LOG_FILES",
@@ -86,7 +88,8 @@ pub(crate) struct Args {
         value_parser = clap::value_parser!(u32).range(1..=10_000)
     )]
     log_files: u32,
-    /// Disk space to keep free, at most a tenth of the disk: with less, it takes no new tasks
+    /// Minimum free disk space, capped at a tenth of the disk; below it the agent accepts no new
+    /// tasks
     #[arg(
         long,
         env = "STOA_KEEP_FREE",
@@ -95,7 +98,7 @@ pub(crate) struct Args {
         value_parser = bytes
     )]
     keep_free: u64,
-    /// A registry of images that may be spoken to over plain HTTP; may be repeated
+    /// Image registry that may be accessed over plain HTTP; may be repeated
     #[arg(
         long,
         env = "STOA_PLAIN_REGISTRY",
@@ -103,39 +106,40 @@ pub(crate) struct Args {
         value_name = "HOST[:PORT]"
     )]
     plain_registry: Vec<String>,
-    /// Addresses for tasks with a network of their own; each agent of a machine takes a block of it
+    /// Subnet for tasks with their own network; each agent on a host takes one block of it
     #[arg(long, env = "STOA_TASK_SUBNET", default_value_t, value_name = "CIDR")]
     task_subnet: Subnet,
-    /// Kill the tasks when the agent stops; without it they run on and are taken up again
+    /// Kill tasks when the agent stops; by default they keep running and the agent recovers them on
+    /// restart
     #[arg(long, env = "STOA_KILL_TASKS_ON_EXIT")]
     kill_tasks_on_exit: bool,
-    /// Flags from a YAML file, behind the command line and the environment
+    /// Read flags from a YAML file; the command line and environment variables take precedence
     #[arg(long, env = "STOA_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Stop when standard input ends
+    /// Exit when standard input is closed
     #[arg(long, hide = true)]
     exit_with_parent: bool,
     #[command(flatten)]
     logging: Logging,
 }
 
-/// What the operator says that the machine has.
+/// The parsed value of `--resources`.
 #[derive(Clone, Debug)]
-struct Named {
+struct DeclaredResources {
     amounts: Resources,
-    /// True if GPUs are named, perhaps as none.
+    /// True if the flag mentions GPUs, even with a count of zero.
     has_gpus: bool,
 }
 
-fn named(text: &str) -> Result<Named, String> {
+fn declared_resources(text: &str) -> Result<DeclaredResources, String> {
     let list: Result<ResourceList, _> = text.parse();
-    Ok(Named {
+    Ok(DeclaredResources {
         amounts: resources(text)?,
         has_gpus: list.is_ok_and(|list| list.get(GPUS).is_some()),
     })
 }
 
-/// Reads `cpus=8;mem=16Gi`.
+/// Parses a resource list such as `cpus=8;mem=16Gi`.
 pub(crate) fn resources(text: &str) -> Result<Resources, String> {
     let list: ResourceList = text.parse().map_err(|e| format!("{e}"))?;
     list.exact().map_err(|problems| {
@@ -144,16 +148,16 @@ pub(crate) fn resources(text: &str) -> Result<Resources, String> {
     })
 }
 
-/// Reads `10Mi`.
+/// Parses a size such as `10Mi`.
 fn bytes(text: &str) -> Result<u64, String> {
     let amount: Milli = text.parse().map_err(|e| format!("{e}"))?;
     Ok(amount.floor())
 }
 
-/// Reads the size of a file that has some lines at least.
+/// Parses a log file size, which must be large enough for several lines.
 fn file_size(text: &str) -> Result<u64, String> {
     match bytes(text)? {
-        0..4_096 => Err("the least is 4Ki".to_owned()),
+        0..4_096 => Err("must be at least 4Ki".to_owned()),
         size => Ok(size),
     }
 }
@@ -161,22 +165,22 @@ fn file_size(text: &str) -> Result<u64, String> {
 fn attribute(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
-        Some(_) | None => Err("write NAME=VALUE, e.g. rack=r1".to_owned()),
+        Some(_) | None => Err("expected NAME=VALUE, e.g. rack=r1".to_owned()),
     }
 }
 
-/// Reads `eng.web:cpus=2,mem=4Gi`.
+/// Parses a reservation such as `eng.web:cpus=2,mem=4Gi`.
 fn reserved(text: &str) -> Result<Reserved, String> {
     let pair = text.split_once(':').filter(|(pool, _)| !pool.is_empty());
     let (pool, amounts) =
-        pair.ok_or_else(|| "write POOL:RESOURCES, e.g. eng.web:cpus=2,mem=4Gi".to_owned())?;
+        pair.ok_or_else(|| "expected POOL:RESOURCES, e.g. eng.web:cpus=2,mem=4Gi".to_owned())?;
     let held = resources(&amounts.replace(',', ";"))?;
     if !held.ports().is_empty() {
-        return Err("amounts are reserved, and ports are not counted".to_owned());
+        return Err("ports cannot be reserved, only scalar resources".to_owned());
     }
     if held.is_zero() {
         return Err(format!(
-            "name what is held for pool {pool}, e.g. {pool}:cpus=2"
+            "specify the resources to reserve for pool {pool}, e.g. {pool}:cpus=2"
         ));
     }
     Ok(Reserved {
@@ -185,8 +189,8 @@ fn reserved(text: &str) -> Result<Reserved, String> {
     })
 }
 
-/// Refuses to hold more than the machine is said to have.
-fn check(held: &[Reserved], has: Option<&Named>) -> Outcome {
+/// Rejects reservations that exceed `--resources`.
+fn validate_reservations(held: &[Reserved], has: Option<&DeclaredResources>) -> CliResult {
     let Some(has) = has else { return Ok(()) };
     let mut left = has.amounts.clone();
     for one in held {
@@ -194,36 +198,37 @@ fn check(held: &[Reserved], has: Option<&Named>) -> Outcome {
         if let Err(shorts) = wanted.fits_in(&left) {
             let why: Vec<String> = shorts.iter().map(ToString::to_string).collect();
             let text = format!("--reserve for pool {}: {}", one.pool, why.join("; "));
-            return Err(Failure::usage(text).hint("hold less, or offer more with --resources"));
+            return Err(CliError::usage(text).hint("reserve less, or offer more with --resources"));
         }
         left = left.saturating_sub(&wanted);
     }
     Ok(())
 }
 
-/// Runs the agent until it is told to stop.
-pub(crate) async fn run(args: Args) -> Outcome {
+/// Runs the agent until it receives a shutdown signal.
+pub(crate) async fn run(args: Args) -> CliResult {
     args.logging.start()?;
     let shutdown = runtime::shutdown(args.exit_with_parent)?;
     let options = options(args)?;
     let name = options.name.clone();
     let failed = |e: Box<dyn std::error::Error + Send + Sync>| {
-        Failure::new(format!("agent {name} cannot run")).because(e)
+        CliError::new(format!("agent {name} cannot run")).because(e)
     };
     let (service, _handle) = ::agent::Service::start(options)
         .await
         .map_err(|e| failed(Box::new(e)))?;
     tracing::info!(name, pid = std::process::id(), "running");
-    let _small = AbortOnDropHandle::new(tokio::spawn(resident::keep_small()));
+    let _small = AbortOnDropHandle::new(tokio::spawn(resident::release_text_periodically()));
     let outcome = service.run(shutdown).await.map_err(|e| failed(Box::new(e)));
     tracing::info!("stopped");
     outcome
 }
 
-fn options(args: Args) -> Outcome<::agent::Options> {
-    let program = std::env::current_exe()
-        .map_err(|e| Failure::new("the path of this program is not known").because(e))?;
-    check(&args.reserve, args.resources.as_ref())?;
+fn options(args: Args) -> CliResult<::agent::Options> {
+    let program = std::env::current_exe().map_err(|e| {
+        CliError::new("cannot determine the path of the stoa executable").because(e)
+    })?;
+    validate_reservations(&args.reserve, args.resources.as_ref())?;
     let name = args.name.map_or_else(host_name, Ok)?;
     Ok(::agent::Options {
         name,
@@ -238,7 +243,7 @@ fn options(args: Args) -> Outcome<::agent::Options> {
         advertise: args.advertise,
         supervisor: vec![program.display().to_string(), "supervise".to_owned()],
         heartbeat_ms: args.heartbeat.ms(),
-        kept: Kept {
+        kept: LogRotation {
             file_bytes: args.log_file_size,
             files: args.log_files,
         },
@@ -253,8 +258,8 @@ fn options(args: Args) -> Outcome<::agent::Options> {
     })
 }
 
-/// The host name as an object's name: lower case, and only its first label.
-fn host_name() -> Outcome<String> {
+/// Returns the first label of the host name, normalized to a valid object name.
+fn host_name() -> CliResult<String> {
     let host = rustix::system::uname()
         .nodename()
         .to_string_lossy()
@@ -268,9 +273,7 @@ fn host_name() -> Outcome<String> {
         .collect();
     let label = label.trim_matches('-').to_owned();
     if label.is_empty() {
-        return Err(
-            Failure::usage("this machine has no host name").hint("name the agent with --name")
-        );
+        return Err(CliError::usage("the host name is empty").hint("name the agent with --name"));
     }
     Ok(label)
 }
@@ -286,8 +289,8 @@ mod tests {
             ("eng", Err("POOL:RESOURCES")),
             (":cpus=2", Err("POOL:RESOURCES")),
             ("eng:", Err("")),
-            ("eng:cpus=0", Err("name what is held")),
-            ("eng:ports=[1-2]", Err("ports are not counted")),
+            ("eng:cpus=0", Err("specify the resources to reserve")),
+            ("eng:ports=[1-2]", Err("ports cannot be reserved")),
         ] {
             match (reserved(text), expected) {
                 (Ok(held), Ok(pool)) => assert_eq!(held.pool, pool),
@@ -297,7 +300,7 @@ mod tests {
         }
         let held = [reserved("a:cpus=2").unwrap(), reserved("b:cpus=3").unwrap()];
         for (has, fits) in [("cpus=5", true), ("cpus=4", false)] {
-            let outcome = check(&held, Some(&named(has).unwrap()));
+            let outcome = validate_reservations(&held, Some(&declared_resources(has).unwrap()));
             assert_eq!(outcome.is_ok(), fits, "{has}");
         }
     }

@@ -1,27 +1,27 @@
-//! The clock and the dice: the one place where commands meet either.
+//! The wall clock and randomness. Commands access them only through this module.
 #![expect(
     clippy::disallowed_methods,
-    reason = "this is the edge that reads clock and dice"
+    reason = "this module is the CLI's only source of time and randomness"
 )]
 
 use jiff::Timestamp;
 
-/// Now.
+/// Returns the current time.
 pub(crate) fn now() -> Timestamp {
     Timestamp::now()
 }
 
-/// Milliseconds since 1970.
+/// Returns milliseconds since the Unix epoch.
 pub(crate) fn now_ms() -> u64 {
     u64::try_from(now().as_millisecond()).unwrap_or(0)
 }
 
-/// Seconds since 1970.
+/// Returns seconds since the Unix epoch.
 pub(crate) fn now_s() -> u64 {
     now_ms() / 1_000
 }
 
-/// Random bits.
+/// Returns 128 random bits.
 pub(crate) fn random() -> u128 {
     rand::random()
 }

@@ -1,64 +1,68 @@
-//! Makes the cluster hold what manifests say: create what is missing, patch what differs.
+//! Applies manifests: creates missing objects and patches those that differ.
 
 mod atomic;
 
-mod handover;
+mod managed_fields;
 
-mod one;
+mod single;
 
 mod server;
 
 use futures::StreamExt;
-use manifests::kinds::{Row, STAGE_LAST};
+use manifests::kinds::{STAGE_LAST, StoaKindInfo};
 use serde_json::Value;
 
-use crate::cluster::Cluster;
-use crate::effect::{self, Mood};
-use crate::exit::{Failure, Outcome};
-use crate::kinds::{Kind, Kinds};
-use crate::source::{Given, Validation};
+use crate::cluster::ClusterConnection;
+use crate::effect::{self, WriteMode};
+use crate::exit::{CliError, CliResult};
+use crate::kinds::{DiscoveredKind, Kinds};
+use crate::source::{FieldValidationArg, ManifestObject};
 
-pub(crate) use one::MERGE;
+pub(crate) use single::MERGE;
 
-/// Requests in flight at once: enough for the server to commit them in groups.
-const AT_ONCE: usize = 16;
+/// Maximum concurrent requests: enough for the server to batch them in group commits.
+const CONCURRENCY: usize = 16;
 
-/// How to apply.
+/// Options for applying manifests.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Options {
     /// All or nothing, in one transaction.
     pub(crate) atomic: bool,
-    /// The server merges, and keeps who set which field.
+    /// Use server-side apply, which tracks field ownership.
     pub(crate) server_side: bool,
-    /// With `server_side`: fields of other managers are taken over.
+    /// With `server_side`: take ownership of fields that other managers own.
     pub(crate) force_conflicts: bool,
-    /// Only ask the server what would happen.
+    /// Do a server-side dry run.
     pub(crate) dry_run: bool,
-    /// What the server does about unknown fields.
-    pub(crate) validation: Validation,
-    /// The namespace was given on the command line: objects of another are refused.
+    /// How the server handles unknown fields.
+    pub(crate) validation: FieldValidationArg,
+    /// The namespace was given on the command line, so objects in other namespaces are rejected.
     pub(crate) namespace_is_fixed: bool,
 }
 
 impl Options {
-    const fn mood(self) -> Mood {
-        if self.dry_run { Mood::Dry } else { Mood::Real }
+    const fn mood(self) -> WriteMode {
+        if self.dry_run {
+            WriteMode::Dry
+        } else {
+            WriteMode::Real
+        }
     }
 }
 
-/// What became of an object.
+/// The effect of an apply on one object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Change {
-    /// It is new.
+pub(crate) enum ApplyAction {
+    /// The object was created.
     Created,
-    /// It was changed.
+    /// The object was updated.
     Configured,
-    /// It was as it should be.
+    /// The object already matched the manifest.
     Unchanged,
 }
 
-impl Change {
-    /// kubectl's word.
+impl ApplyAction {
+    /// Returns the word that kubectl prints for this action.
     pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::Created => "created",
@@ -71,26 +75,27 @@ impl Change {
 /// An applied object.
 #[derive(Clone, Debug)]
 pub(crate) struct Applied {
-    /// Its kind.
-    pub(crate) kind: Kind,
-    /// What became of it.
-    pub(crate) change: Change,
-    /// As the server holds it now.
+    /// The object's kind.
+    pub(crate) kind: DiscoveredKind,
+    /// Whether the object was created, updated or unchanged.
+    pub(crate) change: ApplyAction,
+    /// The object as now stored.
     pub(crate) object: Value,
-    /// What follows for what runs; none if nothing does.
+    /// The effect on running tasks, if any.
     pub(crate) effect: Option<String>,
 }
 
 impl Applied {
-    /// What the server made of an object that was there before, or was not.
+    /// Builds the result from the server's response. `before` is the previous object, if there was
+    /// one.
     fn new(
-        ready: &Ready,
+        ready: &PreparedObject,
         before: Option<&Value>,
-        change: Change,
+        change: ApplyAction,
         object: Value,
-        mood: Mood,
+        mood: WriteMode,
     ) -> Self {
-        let before = before.filter(|_| change == Change::Configured);
+        let before = before.filter(|_| change == ApplyAction::Configured);
         Self {
             kind: ready.kind.clone(),
             change,
@@ -99,7 +104,8 @@ impl Applied {
         }
     }
 
-    /// `task.stoa.dev/x configured; its process is replaced`. Scripts read the first two words.
+    /// Returns a line such as `task.stoa.dev/x configured; its process is replaced`. Scripts parse
+    /// the first two words.
     pub(crate) fn line(&self, suffix: &str) -> String {
         let line = format!("{} {}{suffix}", self.label(), self.change.as_str());
         match &self.effect {
@@ -108,7 +114,7 @@ impl Applied {
         }
     }
 
-    /// `task.stoa.dev/x`.
+    /// Returns a label such as `task.stoa.dev/x`.
     pub(crate) fn label(&self) -> String {
         format!("{}/{}", self.kind.label(), self.name())
     }
@@ -128,30 +134,30 @@ impl Applied {
 
 /// An object that is ready to be sent.
 #[derive(Clone, Debug)]
-struct Ready {
-    kind: Kind,
+struct PreparedObject {
+    kind: DiscoveredKind,
     namespace: String,
     name: String,
     object: Value,
-    place: String,
+    location: String,
 }
 
-/// Applies objects in an order in which each finds what it needs; `told` hears of each result as it
-/// comes. What fails does not keep the others from being tried, except under `atomic`.
+/// Applies objects in dependency order, and calls `on_applied` for each result. A failure does not
+/// stop the remaining objects, except with `atomic`.
 pub(crate) async fn all(
-    cluster: &Cluster,
-    objects: Vec<Given>,
+    cluster: &ClusterConnection,
+    objects: Vec<ManifestObject>,
     options: Options,
-    told: &mut (dyn FnMut(&Applied) -> Outcome + Send),
-) -> Outcome<Vec<Applied>> {
+    on_applied: &mut (dyn FnMut(&Applied) -> CliResult + Send),
+) -> CliResult<Vec<Applied>> {
     let mut kinds = Kinds::of(cluster).await?;
     if options.atomic {
         let ready = ordered(objects).into_iter().flatten();
         let ready: Vec<_> = ready
             .map(|given| prepare(&kinds, cluster, given, options))
-            .collect::<Outcome<_>>()?;
+            .collect::<CliResult<_>>()?;
         let applied = atomic::apply(cluster, &ready, options).await?;
-        applied.iter().try_for_each(told)?;
+        applied.iter().try_for_each(on_applied)?;
         return Ok(applied);
     }
     let mut applied = Vec::new();
@@ -166,16 +172,16 @@ pub(crate) async fn all(
         }
         let known = &kinds;
         let results = futures::stream::iter(stage)
-            .map(async |given: Given| {
+            .map(async |given: ManifestObject| {
                 let ready = prepare(known, cluster, given, options)?;
-                one::apply(cluster, &ready, options).await
+                single::apply(cluster, &ready, options).await
             })
-            .buffered(AT_ONCE);
+            .buffered(CONCURRENCY);
         let mut results = std::pin::pin!(results);
         while let Some(result) = results.next().await {
             match result {
                 Ok(one) => {
-                    told(&one)?;
+                    on_applied(&one)?;
                     applied.push(one);
                 }
                 Err(failure) => failures.push(failure),
@@ -185,13 +191,13 @@ pub(crate) async fn all(
     failure(&failures).map_or(Ok(applied), Err)
 }
 
-/// One failure that says what all of them say.
-fn failure(failures: &[Failure]) -> Option<Failure> {
+/// Combines several errors into one.
+fn failure(failures: &[CliError]) -> Option<CliError> {
     let code = failures.first()?.code();
-    let texts: Vec<_> = failures.iter().map(Failure::text).collect();
+    let texts: Vec<_> = failures.iter().map(CliError::text).collect();
     Some(match texts.as_slice() {
-        [one] => Failure::new(one).with_code(code),
-        all => Failure::new(format!(
+        [one] => CliError::new(one).with_code(code),
+        all => CliError::new(format!(
             "{} objects were not applied:\n{}",
             all.len(),
             all.join("\n")
@@ -199,9 +205,9 @@ fn failure(failures: &[Failure]) -> Option<Failure> {
     })
 }
 
-/// Objects in stages: each stage may lean on the ones before it.
-fn ordered(objects: Vec<Given>) -> Vec<Vec<Given>> {
-    let mut stages: [Vec<Given>; STAGE_LAST + 1] = Default::default();
+/// Groups objects into stages. Each stage may depend on earlier ones.
+fn ordered(objects: Vec<ManifestObject>) -> Vec<Vec<ManifestObject>> {
+    let mut stages: [Vec<ManifestObject>; STAGE_LAST + 1] = Default::default();
     for given in objects {
         stages[stage(given.object["kind"].as_str().unwrap_or_default())].push(given);
     }
@@ -216,24 +222,39 @@ fn stage(kind: &str) -> usize {
         "Namespace" => 0,
         "CustomResourceDefinition" => 1,
         "ConfigMap" | "Secret" | "ServiceAccount" => 2,
-        _ => Row::of(kind).map_or(STAGE_LAST, |row| row.stage),
+        _ => StoaKindInfo::of(kind).map_or(STAGE_LAST, |row| row.stage),
     }
 }
 
-fn prepare(kinds: &Kinds, cluster: &Cluster, given: Given, options: Options) -> Outcome<Ready> {
-    let Given { mut object, place } = given;
+fn prepare(
+    kinds: &Kinds,
+    cluster: &ClusterConnection,
+    given: ManifestObject,
+    options: Options,
+) -> CliResult<PreparedObject> {
+    let ManifestObject {
+        mut object,
+        location,
+    } = given;
     let Some(kind) = kinds.of_object(&object) else {
         let (version, kind) = (&object["apiVersion"], &object["kind"]);
-        return Err(Failure::new(format!("{place}: the server knows no kind {kind} in {version}"))
-            .hint("check apiVersion and kind against `stoa api-resources`, or apply its CustomResourceDefinition first"));
+        return Err(CliError::new(format!(
+            "{location}: the server does not recognize kind {kind} in {version}"
+        ))
+        .hint(
+            "check apiVersion and kind against `stoa api-resources`, or apply its \
+                 CustomResourceDefinition first",
+        ));
     };
     let name = object["metadata"]["name"]
         .as_str()
         .unwrap_or_default()
         .to_owned();
     if name.is_empty() {
-        return Err(Failure::new(format!("{place}: metadata.name is missing"))
-            .hint("apply needs a name; `stoa create` accepts metadata.generateName"));
+        return Err(
+            CliError::new(format!("{location}: metadata.name is missing"))
+                .hint("apply needs a name; `stoa create` accepts metadata.generateName"),
+        );
     }
     let mut namespace = String::new();
     if kind.namespaced {
@@ -242,19 +263,19 @@ fn prepare(kinds: &Kinds, cluster: &Cluster, given: Given, options: Options) -> 
             .unwrap_or(&cluster.namespace)
             .to_owned();
         if options.namespace_is_fixed && namespace != cluster.namespace {
-            return Err(Failure::new(format!(
-                "{place}: metadata.namespace is {namespace:?}, but --namespace says {:?}",
+            return Err(CliError::new(format!(
+                "{location}: metadata.namespace is {namespace:?}, but --namespace is {:?}",
                 cluster.namespace
             )));
         }
         object["metadata"]["namespace"] = Value::String(namespace.clone());
     }
-    Ok(Ready {
+    Ok(PreparedObject {
         kind: kind.clone(),
         namespace,
         name,
         object,
-        place,
+        location,
     })
 }
 
@@ -274,9 +295,9 @@ mod tests {
             "TaskGroup",
             "Reservation",
         ];
-        let given = kinds.map(|kind| Given {
+        let given = kinds.map(|kind| ManifestObject {
             object: json!({"kind": kind}),
-            place: String::new(),
+            location: String::new(),
         });
         let stages = ordered(given.to_vec());
         let words: Vec<Vec<_>> = stages

@@ -1,16 +1,17 @@
-//! Everything that can be typed. Unfinished commands are not here.
+//! The command-line interface. Unfinished commands are not listed.
 
 use clap::{Parser, Subcommand};
 
 use crate::command::{
     apply, attach, auth, completion, cordon, cp, create, defrag, delete, describe, diff, drain,
-    edit, events, exec, explain, forward, get, logs, man, mark, member, patch, replace, resources,
+    edit, events, exec, explain, forward, get, label, logs, man, member, patch, replace, resources,
     run, scale, secrets, simulate, snapshot, token, top, version, wait, why,
 };
-use crate::connect::Connect;
+use crate::connect::ConnectionFlags;
 use crate::{agent, server, up};
 
-/// A cluster manager in one binary: two-level scheduling behind the Kubernetes API, state in Raft.
+/// A single-binary cluster manager: two-level scheduling behind the Kubernetes API, with state in
+/// Raft.
 #[derive(Debug, Parser)]
 #[command(
     name = "stoa",
@@ -18,99 +19,99 @@ use crate::{agent, server, up};
     propagate_version = true,
     arg_required_else_help = true,
     max_term_width = 100,
-    after_help = "Exit codes: 0 it worked, 1 it did not, 2 wrong command line, 3 no such object, 124 a wait ran out of time."
+    after_help = "Exit codes: 0 success, 1 failure, 2 usage error, 3 object not found, 124 timed out."
 )]
 pub(crate) struct Cli {
-    /// Where the cluster is, when said before the command.
+    /// Connection flags given before the subcommand.
     #[command(flatten)]
-    pub(crate) connect: Connect,
-    /// What to do.
+    pub(crate) connect: ConnectionFlags,
+    /// The subcommand.
     #[command(subcommand)]
-    pub(crate) command: Command,
+    pub(crate) command: CliCommand,
 }
 
-/// The commands, in the order in which a newcomer meets them.
+/// The subcommands, in the order in which a new user needs them.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Command {
-    /// Run a whole cluster on this machine: servers, agents, and the manifests given with -f
+pub(crate) enum CliCommand {
+    /// Run a whole cluster on this host: servers, agents, and the manifests given with -f
     Up(Box<up::Args>),
-    /// Run one command, in an image if you like, and print what it writes
+    /// Run a command as a task, optionally in an image, and print its output
     Run(Box<run::Args>),
-    /// Make the cluster hold what manifests say
+    /// Create or update objects from manifests
     Apply(Box<apply::Args>),
-    /// Show what applying manifests would change (exit code 1: there are differences)
+    /// Show what applying manifests would change (exit code 1 if there are differences)
     Diff(diff::Args),
-    /// Create objects that must not exist yet
+    /// Create objects; fails if they already exist
     Create(create::Args),
-    /// Show objects
+    /// List or show objects
     Get(get::Args),
-    /// Show everything about an object: spec, status, conditions, why it waits, its events
+    /// Show details of an object: spec, status, conditions, why it is pending, and events
     Describe(describe::Args),
-    /// Say why an object is as it is, e.g. why a task waits
+    /// Explain the state of an object, e.g. why a task is pending
     Why(why::Args),
-    /// Print what a task wrote
+    /// Print the logs of a task
     Logs(logs::Args),
-    /// Run a command beside a task's process, such as a shell: `stoa exec -it TASK -- sh`
+    /// Run a command in a task's container, e.g. `stoa exec -it TASK -- sh`
     Exec(exec::Args),
-    /// Watch what a task writes from now on, and type what it reads
+    /// Attach to the input and output of a running task
     Attach(attach::Args),
-    /// Copy files from a task or into it
+    /// Copy files to or from a task
     Cp(cp::Args),
-    /// Reach ports of a task from this machine
+    /// Forward local ports to a task
     PortForward(forward::Args),
-    /// Show how much processor time, memory and disk traffic agents or tasks use
+    /// Show CPU, memory and disk I/O usage of agents or tasks
     Top(top::Args),
     /// Show events, oldest first
     Events(events::Args),
-    /// Wait until objects are as wished
+    /// Wait for a condition on objects
     Wait(wait::Args),
-    /// Say what the fields of a kind mean
+    /// Show the documentation of a kind and its fields
     Explain(explain::Args),
-    /// Change fields of an object
+    /// Update fields of an object
     Patch(patch::Args),
-    /// Change an object in an editor
+    /// Edit an object in your editor
     Edit(edit::Args),
-    /// Put objects in the place of those that are there
+    /// Replace existing objects from manifests
     Replace(replace::Args),
     /// Set and remove labels
-    Label(mark::Args),
+    Label(label::Args),
     /// Set and remove annotations
-    Annotate(mark::Args),
-    /// Set how many replicas an object has
+    Annotate(label::Args),
+    /// Set the number of replicas of an object
     Scale(scale::Args),
     /// Delete objects
     Delete(delete::Args),
-    /// Place no new tasks on an agent
+    /// Mark an agent as unschedulable
     Cordon(cordon::Args),
-    /// Move the tasks of an agent elsewhere, and place no new ones there
+    /// Cordon an agent and move its tasks to other agents
     Drain(drain::Args),
-    /// Place tasks on an agent again; a drain ends with it
+    /// Mark an agent as schedulable, and cancel any drain
     Uncordon(cordon::Args),
     /// Show which tasks would have to move so that larger ones fit
     Defrag(defrag::Args),
-    /// Play a day's tasks, or a trace, on machines that need not exist, and show who waits how long
+    /// Simulate scheduling a synthetic workload or a trace on virtual agents, and show wait times
     Simulate(simulate::Args),
-    /// Look after the replicas
+    /// Manage the Raft members (replicas)
     Member(member::Args),
-    /// Save the whole cluster's objects into a file, or make a new cluster from one
+    /// Back up all objects to a file, or restore a new cluster from one
     Snapshot(snapshot::Args),
-    /// Look after what is encrypted in the store
+    /// Manage encryption at rest
     Secrets(secrets::Args),
-    /// List the kinds the server knows
+    /// List the kinds that the server supports
     ApiResources(resources::Args),
-    /// Run one replica: the API, the store and, while it leads, the controllers
+    /// Run one replica: the API server, the store and, on the leader, the controllers
     Server(Box<server::Args>),
-    /// Run an agent: it offers this machine's resources and runs tasks
+    /// Run an agent, which offers this host's resources and runs tasks
     Agent(Box<agent::Args>),
-    /// Say what one may do and who one is, and make tokens for service accounts
+    /// Check permissions and identity, and manage credentials
     Auth(auth::Args),
-    /// Make join tokens
+    /// Create join tokens
     Token(token::Args),
-    /// Print a completion script for a shell
+    /// Print a shell completion script
     Completion(completion::Args),
-    /// Print the manual page, or write those of all commands into a folder
+    /// Print the man page, or write the pages of all commands to a directory
     Man(man::Args),
-    /// Show the versions of this program and of the server
+    /// Show the client and server versions
     Version(version::Args),
 }
 

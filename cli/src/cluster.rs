@@ -1,15 +1,15 @@
-//! One connection to the API: requests in, JSON or a plain account of what went wrong out.
+//! The CLI's API client: sends requests, and returns JSON or a user-facing error.
 
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use client::clock::{Validity, trouble};
+use client::clock::{Validity, explain_validity_error};
 use client::edge::exchange;
-use client::edge::failover::{self, Way};
+use client::edge::failover::{self, ServerEndpoint};
 use client::proxy::Proxy;
-use client::{Denial, Refused};
+use client::{ApiRequestError, FailureStatus};
 use futures::{AsyncBufReadExt, StreamExt, TryStreamExt};
 use http::{HeaderValue, Method, Request, Response};
 use http_body_util::BodyExt;
@@ -21,57 +21,57 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::ambient;
-use crate::exit::{Code, Failure, Outcome};
+use crate::exit::{CliError, CliExitCode, CliResult};
 
-/// Media type of a server-side table, with plain JSON for servers or kinds that have none.
+/// Accept header for a server-side table, falling back to plain JSON.
 pub(crate) const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
 
 /// Media type of plain objects.
 pub(crate) const JSON: &str = "application/json";
 
-/// Longest time to establish a connection: a dead address is told in seconds, not minutes.
-const CONNECT_LIMIT: Duration = Duration::from_secs(5);
+/// Connect timeout, so that an unreachable address fails in seconds, not minutes.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The same where another server may answer.
-const CONNECT_LIMIT_OF_SEVERAL: Duration = Duration::from_secs(2);
+/// Connect timeout when there are other servers to fail over to.
+const FAILOVER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A cluster, as one user in one namespace.
+/// An API client for one cluster, user and namespace.
 #[derive(Clone, Debug)]
-pub(crate) struct Cluster {
-    client: Client,
-    /// Namespace of namespaced objects unless said otherwise.
+pub(crate) struct ClusterConnection {
+    client: DebugKubeClient,
+    /// The namespace for namespaced objects that specify none.
     pub(crate) namespace: String,
-    /// The namespace of commands that name none.
-    pub(crate) home: String,
-    /// The server that is asked first.
+    /// The kubeconfig's default namespace, used without `--namespace`.
+    pub(crate) default_namespace: String,
+    /// The server that is tried first.
     server: String,
     origin: String,
     proxy: Option<Proxy>,
-    /// When the user's own certificate holds.
-    own: Option<Validity>,
+    /// Validity period of the user's client certificate.
+    cert_validity: Option<Validity>,
 }
 
-/// `kube::Client` without a Debug of its own.
+/// Wraps `kube::DebugKubeClient` to implement `Debug`.
 #[derive(Clone)]
-struct Client(kube::Client);
+struct DebugKubeClient(kube::Client);
 
-impl std::fmt::Debug for Client {
+impl std::fmt::Debug for DebugKubeClient {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("kube::Client")
     }
 }
 
-/// One request.
+/// An API request.
 #[derive(Clone, Debug)]
-pub(crate) struct Ask {
+pub(crate) struct CliRequest {
     method: Method,
     path: String,
     accept: &'static str,
     body: Option<(&'static str, Vec<u8>)>,
 }
 
-impl Ask {
-    /// GET of a path with its query.
+impl CliRequest {
+    /// Builds a GET request. `path` includes the query.
     pub(crate) fn get(path: impl Into<String>) -> Self {
         Self {
             method: Method::GET,
@@ -81,22 +81,22 @@ impl Ask {
         }
     }
 
-    /// POST of a JSON document.
+    /// Builds a POST request with a JSON body.
     pub(crate) fn post(path: impl Into<String>, body: &Value) -> Self {
         Self::with_body(Method::POST, path, JSON, body)
     }
 
-    /// PUT of a JSON document.
+    /// Builds a PUT request with a JSON body.
     pub(crate) fn put(path: impl Into<String>, body: &Value) -> Self {
         Self::with_body(Method::PUT, path, JSON, body)
     }
 
-    /// DELETE with DeleteOptions.
+    /// Builds a DELETE request with DeleteOptions as its body.
     pub(crate) fn delete(path: impl Into<String>, body: &Value) -> Self {
         Self::with_body(Method::DELETE, path, JSON, body)
     }
 
-    /// PATCH; `media` says of which type.
+    /// Builds a PATCH request with the content type `media`.
     pub(crate) fn patch(path: impl Into<String>, media: &'static str, body: &Value) -> Self {
         Self::with_body(Method::PATCH, path, media, body)
     }
@@ -116,77 +116,78 @@ impl Ask {
         }
     }
 
-    /// Asks for another form of the answer.
+    /// Sets the `Accept` header.
     pub(crate) const fn accept(mut self, accept: &'static str) -> Self {
         self.accept = accept;
         self
     }
 }
 
-/// A good answer.
+/// A successful API response.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Answer {
-    /// The body; null when it was empty.
+pub(crate) struct CliResponse {
+    /// The body, or null if it was empty.
     pub(crate) value: Value,
     /// Texts of `Warning` headers.
     pub(crate) warnings: Vec<String>,
 }
 
-/// Events of a watch, each one line of JSON.
-type Events = futures::stream::BoxStream<'static, Result<Value, Refused>>;
+/// A stream of watch events, each parsed from one line of JSON.
+type JsonWatchStream = futures::stream::BoxStream<'static, Result<Value, ApiRequestError>>;
 
-impl Cluster {
-    /// A connection to the servers of one cluster, of which the first is asked first. `origin` names
-    /// the file that describes them.
-    pub(crate) fn through(mut ways: Vec<Way>, origin: String) -> Outcome<Self> {
-        let limit = match ways.len() {
-            0 | 1 => CONNECT_LIMIT,
-            _ => CONNECT_LIMIT_OF_SEVERAL,
+impl ClusterConnection {
+    /// Creates a client that tries the given servers in order. `origin` names the kubeconfig that
+    /// lists them.
+    pub(crate) fn new(mut endpoints: Vec<ServerEndpoint>, origin: String) -> CliResult<Self> {
+        let limit = match endpoints.len() {
+            0 | 1 => CONNECT_TIMEOUT,
+            _ => FAILOVER_CONNECT_TIMEOUT,
         };
-        for Way { config, .. } in &mut ways {
+        for ServerEndpoint { config, .. } in &mut endpoints {
             config.connect_timeout = Some(limit);
-            // A command answers at once; who wants to wait says so with --wait.
+            // Commands fail fast. Users opt in to waiting with --wait.
             config.default_retry = false;
-            let agent = HeaderValue::from_static(AGENT);
+            let agent = HeaderValue::from_static(USER_AGENT);
             config.headers.push((http::header::USER_AGENT, agent));
         }
-        let Some(Way { config, proxy }) = ways.first() else {
-            return Err(Failure::new(format!("{origin} names no server")));
+        let Some(ServerEndpoint { config, proxy }) = endpoints.first() else {
+            return Err(CliError::new(format!("{origin} does not specify a server")));
         };
         let (namespace, proxy) = (config.default_namespace.clone(), proxy.clone());
         let server = config.cluster_url.to_string();
-        let own = own_validity(&config.auth_info);
-        let client = failover::client(ways).map_err(|e| {
-            Failure::new(format!("the credentials of {origin} cannot be used")).because(e)
+        let cert_validity = client_cert_validity(&config.auth_info);
+        let client = failover::client(endpoints).map_err(|e| {
+            CliError::new(format!("cannot use the credentials in {origin}")).because(e)
         })?;
         Ok(Self {
-            client: Client(client),
-            home: namespace.clone(),
+            client: DebugKubeClient(client),
+            default_namespace: namespace.clone(),
             namespace,
             server,
             origin,
             proxy,
-            own,
+            cert_validity,
         })
     }
 
-    /// What a command needs besides an object's name to find it: ` -n NAME`, or nothing.
-    pub(crate) fn aside(&self, namespace: &str) -> String {
-        if namespace.is_empty() || namespace == self.home {
+    /// Returns the ` -n NAME` that a suggested command needs for this namespace, or an empty string
+    /// for the default one.
+    pub(crate) fn namespace_flag(&self, namespace: &str) -> String {
+        if namespace.is_empty() || namespace == self.default_namespace {
             String::new()
         } else {
             format!(" -n {namespace}")
         }
     }
 
-    /// What sends the requests.
+    /// Returns the underlying client.
     pub(crate) const fn client(&self) -> &kube::Client {
         &self.client.0
     }
 
-    /// Sends a request and reads the whole answer.
-    pub(crate) async fn send(&self, ask: Ask) -> Result<Answer, Refused> {
-        let response = self.open(ask).await?;
+    /// Sends a request and reads the whole response.
+    pub(crate) async fn send(&self, request: CliRequest) -> Result<CliResponse, ApiRequestError> {
+        let response = self.open(request).await?;
         let warnings = warnings(&response);
         let bytes = exchange::read(response).await?;
         let value = match serde_json::from_slice(&bytes) {
@@ -194,29 +195,33 @@ impl Cluster {
             Err(_) if bytes.is_empty() => Value::Null,
             Err(_) => Value::String(String::from_utf8_lossy(&bytes).into_owned()),
         };
-        Ok(Answer { value, warnings })
+        Ok(CliResponse { value, warnings })
     }
 
-    /// Sends a request whose answer is only of interest when it is good.
-    pub(crate) async fn fetch(&self, ask: Ask) -> Outcome<Value> {
-        self.send(ask)
+    /// Sends a request and returns the response body, or a user-facing error.
+    pub(crate) async fn fetch(&self, request: CliRequest) -> CliResult<Value> {
+        self.send(request)
             .await
-            .map(|answer| answer.value)
+            .map(|response| response.value)
             .map_err(|e| self.explain(e))
     }
 
-    /// The object at `path`, or none.
-    pub(crate) async fn find(&self, path: &str) -> Outcome<Option<Value>> {
-        match self.send(Ask::get(path)).await {
-            Ok(answer) => Ok(Some(answer.value)),
+    /// Returns the object at `path`, or `None` if it does not exist.
+    pub(crate) async fn find(&self, path: &str) -> CliResult<Option<Value>> {
+        match self.send(CliRequest::get(path)).await {
+            Ok(response) => Ok(Some(response.value)),
             Err(e) if e.is_not_found() => Ok(None),
             Err(e) => Err(self.explain(e)),
         }
     }
 
-    /// Opens a watch; `path` carries its query.
-    pub(crate) async fn watch(&self, path: &str, accept: &'static str) -> Result<Events, Refused> {
-        let response = self.open(Ask::get(path).accept(accept)).await?;
+    /// Opens a watch. `path` includes the query.
+    pub(crate) async fn watch(
+        &self,
+        path: &str,
+        accept: &'static str,
+    ) -> Result<JsonWatchStream, ApiRequestError> {
+        let response = self.open(CliRequest::get(path).accept(accept)).await?;
         let bytes = response
             .into_body()
             .into_data_stream()
@@ -229,12 +234,13 @@ impl Cluster {
         Ok(events.boxed())
     }
 
-    /// Opens an answer that is read as it comes.
+    /// Sends a GET request and streams the response body.
     pub(crate) async fn stream(
         &self,
         path: &str,
-    ) -> Result<futures::stream::BoxStream<'static, Result<Bytes, std::io::Error>>, Refused> {
-        let response = self.open(Ask::get(path).accept("*/*")).await?;
+    ) -> Result<futures::stream::BoxStream<'static, Result<Bytes, std::io::Error>>, ApiRequestError>
+    {
+        let response = self.open(CliRequest::get(path).accept("*/*")).await?;
         Ok(response
             .into_body()
             .into_data_stream()
@@ -242,29 +248,32 @@ impl Cluster {
             .boxed())
     }
 
-    async fn open(&self, ask: Ask) -> Result<Response<Body>, Refused> {
-        exchange::open(&self.client.0, request(ask)?).await
+    async fn open(&self, query: CliRequest) -> Result<Response<Body>, ApiRequestError> {
+        exchange::open(&self.client.0, request(query)?).await
     }
 
-    /// What the clocks have to do with a refusal, if anything: certificates hold from one time to another.
-    pub(crate) fn clock_trouble(&self, refused: &Refused) -> Option<String> {
+    /// Returns a hint if the error may be caused by clock skew or by a certificate outside its
+    /// validity period.
+    pub(crate) fn clock_skew_hint(&self, refused: &ApiRequestError) -> Option<String> {
         let now_s = i64::try_from(ambient::now_s()).ok();
-        trouble(refused, self.own, now_s)
+        explain_validity_error(refused, self.cert_validity, now_s)
     }
 
-    /// Turns a refusal into what the user reads.
-    pub(crate) fn explain(&self, refused: Refused) -> Failure {
-        let clock = self.clock_trouble(&refused);
+    /// Converts a request error into a user-facing error.
+    pub(crate) fn explain(&self, refused: ApiRequestError) -> CliError {
+        let clock = self.clock_skew_hint(&refused);
         let cause = match refused {
-            Refused::Status(denial) => return explain_denial(&denial),
-            Refused::Unreached(cause) => cause,
+            ApiRequestError::Status(denial) => return explain_denial(&denial),
+            ApiRequestError::NoResponse(cause) => cause,
         };
-        let failure = match failover::silence(&*cause) {
-            // It names each server that was asked.
-            Some(silent) => Failure::new("the cluster did not answer").because(silent.to_string()),
+        let failure = match failover::find_no_response(&*cause) {
+            // The cause lists each server that was tried.
+            Some(silent) => {
+                CliError::new("the cluster did not respond").because(silent.to_string())
+            }
             None => {
-                let text = format!("the API server at {} did not answer", self.server);
-                Failure::new(text).because(*cause)
+                let text = format!("the API server at {} did not respond", self.server);
+                CliError::new(text).because(*cause)
             }
         };
         if let Some(clock) = clock {
@@ -272,8 +281,8 @@ impl Cluster {
         }
         failure.hint(match &self.proxy {
             Some(proxy) => format!(
-                "the way there leads through the proxy {proxy}, which proxy-url in {} or HTTPS_PROXY names; \
-                 NO_PROXY names servers that are reached without it",
+                "the request went through the proxy {proxy}, set by proxy-url in {} or by \
+                 HTTPS_PROXY; add the server to NO_PROXY to bypass it",
                 self.origin
             ),
             None => format!(
@@ -284,8 +293,8 @@ impl Cluster {
     }
 }
 
-/// When the certificate holds that the user shows; none if there is none.
-fn own_validity(user: &AuthInfo) -> Option<Validity> {
+/// Returns the validity period of the user's client certificate, if there is one.
+fn client_cert_validity(user: &AuthInfo) -> Option<Validity> {
     let pem = match (&user.client_certificate_data, &user.client_certificate) {
         (Some(data), _) => STANDARD.decode(data.trim()).ok()?,
         (None, Some(file)) => std::fs::read(file).ok()?,
@@ -294,37 +303,44 @@ fn own_validity(user: &AuthInfo) -> Option<Validity> {
     Validity::of(&CertificateDer::from_pem_slice(&pem).ok()?)
 }
 
-fn explain_denial(denial: &Denial) -> Failure {
-    let failure = Failure::new(format!("{} ({})", denial.message, denial.reason));
+fn explain_denial(denial: &FailureStatus) -> CliError {
+    let failure = CliError::new(format!("{} ({})", denial.message, denial.reason));
     match denial.code {
-        401 => failure.hint("the kubeconfig's credentials are not of this cluster; use the kubeconfig that the cluster wrote"),
-        404 => failure.with_code(Code::NotFound),
-        409 if denial.message.starts_with("Apply failed with ") => failure.hint(
-            "leave those fields out, set them as they are, or take them with --force-conflicts",
+        401 => failure.hint(
+            "this cluster does not accept the kubeconfig's credentials; use the kubeconfig that \
+             the cluster generated",
         ),
-        // The message says what to do.
+        404 => failure.with_code(CliExitCode::NotFound),
+        409 if denial.message.starts_with("Apply failed with ") => failure.hint(
+            "remove those fields from the manifest, set them to their current values, or take \
+             ownership with --force-conflicts",
+        ),
+        // The message already says what to do.
         409 if denial.message.contains("`stoa auth rotate-ca") => failure,
-        409 if denial.reason == "Conflict" => failure.hint("the object changed meanwhile; read it again and repeat"),
-        503 => failure.hint("the servers have no leader for the moment; try again, or look at `stoa member list`"),
+        409 if denial.reason == "Conflict" => {
+            failure.hint("the object was modified concurrently; get it again and retry")
+        }
+        503 => failure
+            .hint("the cluster currently has no leader; try again, or check `stoa member list`"),
         _ => failure,
     }
 }
 
-/// For the audit log, and for `managedFields` where no command is named.
-const AGENT: &str = concat!("stoa/", env!("CARGO_PKG_VERSION"));
+/// Recorded in the audit log, and in `managedFields` if the request sets no field manager.
+const USER_AGENT: &str = concat!("stoa/", env!("CARGO_PKG_VERSION"));
 
-fn request(ask: Ask) -> Result<Request<Body>, Refused> {
-    let (media, bytes) = ask.body.unwrap_or((JSON, Vec::new()));
+fn request(request: CliRequest) -> Result<Request<Body>, ApiRequestError> {
+    let (media, bytes) = request.body.unwrap_or((JSON, Vec::new()));
     Request::builder()
-        .method(ask.method)
-        .uri(ask.path)
-        .header(http::header::ACCEPT, ask.accept)
+        .method(request.method)
+        .uri(request.path)
+        .header(http::header::ACCEPT, request.accept)
         .header(http::header::CONTENT_TYPE, media)
         .body(Body::from(bytes))
         .map_err(|e| kube::Error::HttpError(e).into())
 }
 
-/// `299 - "text"` becomes `text`.
+/// Returns the texts of the `Warning` headers: `299 - "text"` becomes `text`.
 fn warnings(response: &Response<Body>) -> Vec<String> {
     let headers = response.headers().get_all(http::header::WARNING).iter();
     let texts = headers.filter_map(|value| value.to_str().ok());
@@ -336,7 +352,8 @@ fn warnings(response: &Response<Body>) -> Vec<String> {
         .collect()
 }
 
-/// The objects of a list. One of a later release may not be understood; the others tell enough.
+/// Returns the items of a list. Skips those that fail to decode, such as objects from a newer
+/// release.
 pub(crate) fn items<K: DeserializeOwned>(mut list: Value) -> Vec<K> {
     let items = list.get_mut("items").and_then(Value::as_array_mut);
     let items = items.map(std::mem::take).unwrap_or_default().into_iter();
@@ -368,18 +385,21 @@ mod tests {
     use std::net::TcpListener;
     use std::sync::Arc;
 
-    use apiserver::pki::{self, Authority, Subject};
+    use apiserver::pki::{self, CertSubject, ClusterCa};
 
     use super::*;
-    use crate::connect::Connect;
+    use crate::connect::ConnectionFlags;
 
     #[tokio::test]
     async fn a_certificate_that_does_not_hold_yet_is_a_matter_of_clocks() {
         let later_s = ambient::now_s() + 5 * 365 * 86_400;
-        let authority = Authority::create(later_s).unwrap();
-        let issue = |subject, names: &[String]| authority.issue(&subject, names, later_s).unwrap();
-        let server = issue(Subject::Server("s1".to_owned()), &["127.0.0.1".to_owned()]);
-        let tls = Arc::new(pki::api_server(&authority, &server).unwrap());
+        let ca = ClusterCa::create(later_s).unwrap();
+        let issue = |subject, names: &[String]| ca.issue(&subject, names, later_s).unwrap();
+        let server = issue(
+            CertSubject::Server("s1".to_owned()),
+            &["127.0.0.1".to_owned()],
+        );
+        let tls = Arc::new(pki::api_server(&ca, &server).unwrap());
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("https://{}", listener.local_addr().unwrap());
         let serve = std::thread::spawn(move || {
@@ -387,20 +407,23 @@ mod tests {
             let mut session = rustls::ServerConnection::new(tls).unwrap();
             session.complete_io(&mut stream).unwrap_err()
         });
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("kubeconfig");
-        let text = pki::kubeconfig(&authority, &issue(Subject::Admin, &[]), &url);
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("kubeconfig");
+        let text = pki::kubeconfig(&ca, &issue(CertSubject::Admin, &[]), &url);
         std::fs::write(&file, text).unwrap();
-        let connect = Connect {
+        let connect = ConnectionFlags {
             kubeconfig: Some(file),
-            ..Connect::default()
+            ..ConnectionFlags::default()
         };
         let cluster = connect.cluster().await.unwrap();
-        assert!(cluster.own.is_some(), "the user's certificate is read");
-        let refused = cluster.send(Ask::get("/version")).await.unwrap_err();
-        assert!(cluster.clock_trouble(&refused).is_some());
+        assert!(
+            cluster.cert_validity.is_some(),
+            "the user's certificate is read"
+        );
+        let refused = cluster.send(CliRequest::get("/version")).await.unwrap_err();
+        assert!(cluster.clock_skew_hint(&refused).is_some());
         let text = cluster.explain(refused).text();
-        assert!(text.contains("this machine's clock says"), "{text}");
+        assert!(text.contains("this host's clock says"), "{text}");
         serve.join().unwrap();
     }
 

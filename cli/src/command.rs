@@ -1,4 +1,4 @@
-//! What each command does, one file each.
+//! The subcommands, one per file.
 
 pub(crate) mod apply;
 
@@ -14,7 +14,7 @@ pub(crate) mod why;
 
 pub(crate) mod logs;
 
-mod inside;
+mod task_stream;
 
 pub(crate) mod exec;
 
@@ -36,7 +36,7 @@ pub(crate) mod edit;
 
 pub(crate) mod replace;
 
-pub(crate) mod mark;
+pub(crate) mod label;
 
 pub(crate) mod scale;
 
@@ -72,54 +72,58 @@ pub(crate) mod man;
 
 pub(crate) mod version;
 
-use crate::args::{Cli, Command};
-use crate::exit::Outcome;
+use crate::args::{Cli, CliCommand};
+use crate::exit::CliResult;
 use crate::{agent, server, up};
 
-/// Runs what was typed.
-pub(crate) async fn run(cli: Cli) -> Outcome {
+/// Runs the parsed command.
+pub(crate) async fn run(cli: Cli) -> CliResult {
     let outer = cli.connect;
-    // Each future is boxed: the largest command must not size the frame of all of them.
+    // Box each future, so that this function's future is not as large as the largest command.
     match cli.command {
-        Command::Up(args) => Box::pin(up::run(*args)).await,
-        Command::Apply(args) => Box::pin(apply::run(*args, &outer)).await,
-        Command::Run(args) => Box::pin(run::run(*args, &outer)).await,
-        Command::Create(args) => Box::pin(create::run(args, &outer)).await,
-        Command::Get(args) => Box::pin(get::run(args, &outer)).await,
-        Command::Describe(args) => Box::pin(describe::run(args, &outer)).await,
-        Command::Why(args) => Box::pin(why::run(args, &outer)).await,
-        Command::Logs(args) => Box::pin(logs::run(args, &outer)).await,
-        Command::Exec(args) => Box::pin(exec::run(args, &outer)).await,
-        Command::Attach(args) => Box::pin(attach::run(args, &outer)).await,
-        Command::Cp(args) => Box::pin(cp::run(args, &outer)).await,
-        Command::PortForward(args) => Box::pin(forward::run(args, &outer)).await,
-        Command::Top(args) => Box::pin(top::run(args, &outer)).await,
-        Command::Events(args) => Box::pin(events::run(args, &outer)).await,
-        Command::Wait(args) => Box::pin(wait::run(args, &outer)).await,
-        Command::Patch(args) => Box::pin(patch::run(args, &outer)).await,
-        Command::Diff(args) => Box::pin(diff::run(args, &outer)).await,
-        Command::Explain(args) => Box::pin(explain::run(args, &outer)).await,
-        Command::Edit(args) => Box::pin(edit::run(args, &outer)).await,
-        Command::Replace(args) => Box::pin(replace::run(args, &outer)).await,
-        Command::Label(args) => Box::pin(mark::run(args, &outer, mark::Mark::Label)).await,
-        Command::Annotate(args) => Box::pin(mark::run(args, &outer, mark::Mark::Annotation)).await,
-        Command::Scale(args) => Box::pin(scale::run(args, &outer)).await,
-        Command::Auth(args) => Box::pin(auth::run(args, &outer)).await,
-        Command::Delete(args) => Box::pin(delete::run(args, &outer)).await,
-        Command::Cordon(args) => Box::pin(cordon::run(args, &outer, true)).await,
-        Command::Drain(args) => Box::pin(drain::run(args, &outer)).await,
-        Command::Uncordon(args) => Box::pin(cordon::run(args, &outer, false)).await,
-        Command::Defrag(args) => Box::pin(defrag::run(args, &outer)).await,
-        Command::Simulate(args) => simulate::run(&args),
-        Command::Member(args) => Box::pin(member::run(args, &outer)).await,
-        Command::Snapshot(args) => Box::pin(snapshot::run(args, &outer)).await,
-        Command::Secrets(args) => Box::pin(secrets::run(args, &outer)).await,
-        Command::ApiResources(args) => Box::pin(resources::run(args, &outer)).await,
-        Command::Server(args) => Box::pin(server::run(*args)).await,
-        Command::Agent(args) => Box::pin(agent::run(*args)).await,
-        Command::Token(args) => Box::pin(token::run(args, &outer)).await,
-        Command::Completion(args) => completion::run(&args),
-        Command::Man(args) => man::run(&args),
-        Command::Version(args) => Box::pin(version::run(args, &outer)).await,
+        CliCommand::Up(args) => Box::pin(up::run(*args)).await,
+        CliCommand::Apply(args) => Box::pin(apply::run(*args, &outer)).await,
+        CliCommand::Run(args) => Box::pin(run::run(*args, &outer)).await,
+        CliCommand::Create(args) => Box::pin(create::run(args, &outer)).await,
+        CliCommand::Get(args) => Box::pin(get::run(args, &outer)).await,
+        CliCommand::Describe(args) => Box::pin(describe::run(args, &outer)).await,
+        CliCommand::Why(args) => Box::pin(why::run(args, &outer)).await,
+        CliCommand::Logs(args) => Box::pin(logs::run(args, &outer)).await,
+        CliCommand::Exec(args) => Box::pin(exec::run(args, &outer)).await,
+        CliCommand::Attach(args) => Box::pin(attach::run(args, &outer)).await,
+        CliCommand::Cp(args) => Box::pin(cp::run(args, &outer)).await,
+        CliCommand::PortForward(args) => Box::pin(forward::run(args, &outer)).await,
+        CliCommand::Top(args) => Box::pin(top::run(args, &outer)).await,
+        CliCommand::Events(args) => Box::pin(events::run(args, &outer)).await,
+        CliCommand::Wait(args) => Box::pin(wait::run(args, &outer)).await,
+        CliCommand::Patch(args) => Box::pin(patch::run(args, &outer)).await,
+        CliCommand::Diff(args) => Box::pin(diff::run(args, &outer)).await,
+        CliCommand::Explain(args) => Box::pin(explain::run(args, &outer)).await,
+        CliCommand::Edit(args) => Box::pin(edit::run(args, &outer)).await,
+        CliCommand::Replace(args) => Box::pin(replace::run(args, &outer)).await,
+        CliCommand::Label(args) => {
+            Box::pin(label::run(args, &outer, label::MetadataField::Label)).await
+        }
+        CliCommand::Annotate(args) => {
+            Box::pin(label::run(args, &outer, label::MetadataField::Annotation)).await
+        }
+        CliCommand::Scale(args) => Box::pin(scale::run(args, &outer)).await,
+        CliCommand::Auth(args) => Box::pin(auth::run(args, &outer)).await,
+        CliCommand::Delete(args) => Box::pin(delete::run(args, &outer)).await,
+        CliCommand::Cordon(args) => Box::pin(cordon::run(args, &outer, true)).await,
+        CliCommand::Drain(args) => Box::pin(drain::run(args, &outer)).await,
+        CliCommand::Uncordon(args) => Box::pin(cordon::run(args, &outer, false)).await,
+        CliCommand::Defrag(args) => Box::pin(defrag::run(args, &outer)).await,
+        CliCommand::Simulate(args) => simulate::run(&args),
+        CliCommand::Member(args) => Box::pin(member::run(args, &outer)).await,
+        CliCommand::Snapshot(args) => Box::pin(snapshot::run(args, &outer)).await,
+        CliCommand::Secrets(args) => Box::pin(secrets::run(args, &outer)).await,
+        CliCommand::ApiResources(args) => Box::pin(resources::run(args, &outer)).await,
+        CliCommand::Server(args) => Box::pin(server::run(*args)).await,
+        CliCommand::Agent(args) => Box::pin(agent::run(*args)).await,
+        CliCommand::Token(args) => Box::pin(token::run(args, &outer)).await,
+        CliCommand::Completion(args) => completion::run(&args),
+        CliCommand::Man(args) => man::run(&args),
+        CliCommand::Version(args) => Box::pin(version::run(args, &outer)).await,
     }
 }

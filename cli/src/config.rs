@@ -1,8 +1,8 @@
-//! `--config FILE`: flags of `server` and `agent` from a YAML file. The command line and the
-//! environment go first.
+//! `--config FILE`: reads the flags of `server` and `agent` from a YAML file. The command line and
+//! environment variables take precedence.
 //!
-//! A key is a flag without its dashes. A list repeats the flag, a mapping gives `key=value` pairs,
-//! and `true` gives a flag that takes no value.
+//! Each key is a flag name without the dashes. A list repeats the flag, a mapping becomes
+//! `key=value` pairs, and `true` sets a flag that takes no value.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -11,10 +11,14 @@ use clap::ArgMatches;
 use clap::parser::ValueSource;
 use serde_json::{Map, Value};
 
-use crate::exit::{Failure, Outcome};
+use crate::exit::{CliError, CliResult};
 
-/// The command line with the flags of its configuration file added; none when it names no file.
-pub(crate) fn amended(words: &[OsString], matches: &ArgMatches) -> Outcome<Option<Vec<OsString>>> {
+/// Returns the command line with the flags from its configuration file appended, or `None` if there
+/// is no `--config`.
+pub(crate) fn amended(
+    words: &[OsString],
+    matches: &ArgMatches,
+) -> CliResult<Option<Vec<OsString>>> {
     let Some((command, inner)) = matches.subcommand() else {
         return Ok(None);
     };
@@ -25,7 +29,7 @@ pub(crate) fn amended(words: &[OsString], matches: &ArgMatches) -> Outcome<Optio
         return Ok(None);
     };
     let given = |id: &str| {
-        // clap panics on the source of a flag it does not know; it refuses such a flag later.
+        // `value_source` panics on an unknown flag. clap rejects such a flag later.
         inner.try_contains_id(id).is_ok()
             && matches!(
                 inner.value_source(id),
@@ -41,15 +45,15 @@ pub(crate) fn amended(words: &[OsString], matches: &ArgMatches) -> Outcome<Optio
     Ok(Some(words))
 }
 
-fn read(file: &Path) -> Outcome<Map<String, Value>> {
+fn read(file: &Path) -> CliResult<Map<String, Value>> {
     let unusable = || {
-        Failure::usage(format!(
+        CliError::usage(format!(
             "the configuration file {} cannot be used",
             file.display()
         ))
     };
     let text = std::fs::read(file).map_err(|e| unusable().because(e))?;
-    let hint = "write flags without their dashes, e.g. `data-dir: /var/lib/stoa`";
+    let hint = "use flag names without the dashes as keys, e.g. `data-dir: /var/lib/stoa`";
     match manifests::decode::value(&text) {
         Ok(Value::Object(flags)) => Ok(flags),
         Ok(Value::Null) => Ok(Map::new()),
@@ -58,7 +62,7 @@ fn read(file: &Path) -> Outcome<Map<String, Value>> {
     }
 }
 
-/// The flags one entry stands for.
+/// Converts one entry to flags.
 fn flags(key: &str, value: &Value) -> Vec<String> {
     match value {
         Value::Null | Value::Bool(false) => Vec::new(),
@@ -84,9 +88,9 @@ mod tests {
 
     #[test]
     fn the_file_fills_what_the_command_line_leaves_open() {
-        let folder = std::env::temp_dir().join(format!("stoa-config-{}", std::process::id()));
-        std::fs::create_dir_all(&folder).unwrap();
-        let file = folder.join("agent.yaml");
+        let dir = std::env::temp_dir().join(format!("stoa-config-{}", std::process::id()));
+        std::fs::create_dir_all(&dir).unwrap();
+        let file = dir.join("agent.yaml");
         let text = "name: a9\ndata-dir: /var/a9\nattribute: {rack: r1}\nserver: [https://x:1, https://y:2]\n";
         std::fs::write(&file, text).unwrap();
         let line = format!("stoa agent --name a1 --config {}", file.display());
@@ -106,6 +110,6 @@ mod tests {
         let mut added = added.clone();
         added.sort_unstable();
         assert_eq!(added, expected);
-        std::fs::remove_dir_all(&folder).unwrap();
+        std::fs::remove_dir_all(&dir).unwrap();
     }
 }

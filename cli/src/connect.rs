@@ -1,45 +1,44 @@
-//! Finds the cluster a command speaks to, and the way there: kubeconfig files in order, the flags that
-//! override, and proxies.
+//! Connection settings: kubeconfig lookup, flags that override it, and proxies.
 
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use client::edge::failover::Way;
+use client::edge::failover::ServerEndpoint;
 use client::edge::proxy::of_environment;
 use client::proxy::Proxy;
 use http::Uri;
 use kube::config::KubeConfigOptions;
 
-use crate::cluster::Cluster;
-use crate::exit::{Failure, Outcome};
-use crate::kubeconfig::{self, Found};
+use crate::cluster::ClusterConnection;
+use crate::exit::{CliError, CliResult};
+use crate::kubeconfig::{self, LoadedKubeconfig};
 
-/// Where the cluster is and on whose behalf to speak.
+/// Flags that select the cluster and the user.
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Connection")]
-pub(crate) struct Connect {
+pub(crate) struct ConnectionFlags {
     /// Kubeconfig file [default: $STOA_KUBECONFIG, $KUBECONFIG, ./stoa-data/kubeconfig, ~/.kube/config]
     #[arg(long, value_name = "FILE")]
     pub(crate) kubeconfig: Option<PathBuf>,
-    /// Context of the kubeconfig
+    /// Kubeconfig context to use
     #[arg(long, value_name = "NAME")]
     pub(crate) context: Option<String>,
-    /// API servers, in place of the kubeconfig's; where one is out of reach, the next is asked
+    /// API server URLs, overriding the kubeconfig; tried in order until one is reachable
     #[arg(short, long = "server", value_name = "URL", value_delimiter = ',')]
     pub(crate) servers: Vec<String>,
     /// Namespace [default: the context's, or `default`]
     #[arg(short, long, value_name = "NAME")]
     pub(crate) namespace: Option<String>,
-    /// Act as this user, as far as one may
+    /// User to impersonate
     #[arg(long = "as", value_name = "USER")]
     pub(crate) acting: Option<String>,
-    /// And as a member of this group; may be repeated
+    /// Group to impersonate; may be repeated
     #[arg(long = "as-group", value_name = "GROUP", requires = "acting")]
     pub(crate) acting_groups: Vec<String>,
 }
 
-impl Connect {
-    /// Flags given to the command itself win over those given before it.
+impl ConnectionFlags {
+    /// Merges two sets of flags. Those after the subcommand override those before it.
     pub(crate) fn or(self, outer: &Self) -> Self {
         Self {
             kubeconfig: self.kubeconfig.or_else(|| outer.kubeconfig.clone()),
@@ -60,8 +59,8 @@ impl Connect {
     }
 
     /// Reads the kubeconfig and builds a client. Nothing is sent yet.
-    pub(crate) async fn cluster(&self) -> Outcome<Cluster> {
-        let Found {
+    pub(crate) async fn cluster(&self) -> CliResult<ClusterConnection> {
+        let LoadedKubeconfig {
             origin,
             mut kubeconfig,
         } = self.kubeconfig()?;
@@ -69,11 +68,11 @@ impl Connect {
             context: self.context.clone(),
             ..Default::default()
         };
-        let unusable = || Failure::new(format!("the kubeconfig {origin} cannot be used"));
+        let unusable = || CliError::new(format!("the kubeconfig {origin} cannot be used"));
         let known = kubeconfig::servers(&kubeconfig, self.context.as_deref());
         let proxy = kubeconfig::take_proxy(&mut kubeconfig, self.context.as_deref());
         let proxy = proxy.map(|url| Proxy::parse(&url)).transpose();
-        let proxy = proxy.map_err(|e| unusable().because(format!("its proxy-url: {e}")))?;
+        let proxy = proxy.map_err(|e| unusable().because(format!("invalid proxy-url: {e}")))?;
         let mut config = kube::Config::from_custom_kubeconfig(kubeconfig, &options)
             .await
             .map_err(|e| unusable().because(e))?;
@@ -91,37 +90,38 @@ impl Connect {
             let proxy = proxy.clone().or_else(|| of_environment(&server));
             let mut config = config.clone();
             config.cluster_url = server;
-            Way { config, proxy }
+            ServerEndpoint { config, proxy }
         });
-        let mut cluster = Cluster::through(ways.collect(), origin)?;
-        cluster.home = home;
+        let mut cluster = ClusterConnection::new(ways.collect(), origin)?;
+        cluster.default_namespace = home;
         Ok(cluster)
     }
 
-    /// The servers in the order in which they are asked: those of the command line, or else the
-    /// kubeconfig's own and then the others that it knows.
-    fn servers(&self, own: &Uri, known: &[String]) -> Outcome<Vec<Uri>> {
+    /// Returns the servers in the order to try: those on the command line, or else the kubeconfig's
+    /// server followed by its alternates.
+    fn servers(&self, own: &Uri, known: &[String]) -> CliResult<Vec<Uri>> {
         if !self.servers.is_empty() {
             let parsed = self.servers.iter().map(|server| {
-                server
-                    .parse::<Uri>()
-                    .map_err(|e| Failure::usage(format!("--server {server} is no URL")).because(e))
+                server.parse::<Uri>().map_err(|e| {
+                    CliError::usage(format!("--server {server} is not a valid URL")).because(e)
+                })
             });
             return parsed.collect();
         }
-        // A kubeconfig from elsewhere may hold anything. Its own server is enough to go on.
+        // Ignore invalid alternates: the kubeconfig may come from anywhere, and its main server is
+        // enough.
         let others = known.iter().filter_map(|url| url.parse::<Uri>().ok());
         let others = others.filter(|url| url != own && url.scheme() == own.scheme());
         Ok(std::iter::once(own.clone()).chain(others).collect())
     }
 
-    fn kubeconfig(&self) -> Outcome<Found> {
+    fn kubeconfig(&self) -> CliResult<LoadedKubeconfig> {
         if let Some(file) = &self.kubeconfig {
             return kubeconfig::read(file);
         }
         for variable in ["STOA_KUBECONFIG", "KUBECONFIG"] {
             let value = std::env::var_os(variable).unwrap_or_default();
-            // `stoa up` names its one file by the first variable if a colon is in its path.
+            // `stoa up` uses this variable for a single file whose path contains a colon.
             if variable == "STOA_KUBECONFIG" && Path::new(&value).is_file() {
                 return kubeconfig::read(Path::new(&value));
             }
@@ -132,12 +132,12 @@ impl Connect {
         let home = std::env::home_dir().map(|home| home.join(".kube/config"));
         let usual = std::iter::once(PathBuf::from(crate::up::DATA_DIR).join("kubeconfig"));
         let found = usual.chain(home).find(|file| file.is_file());
-        found.map_or_else(|| Err(nowhere()), |file| kubeconfig::read(&file))
+        found.map_or_else(|| Err(no_kubeconfig()), |file| kubeconfig::read(&file))
     }
 }
 
-fn nowhere() -> Failure {
-    Failure::new("no cluster is known: there is no kubeconfig").hint(
-        "start a cluster here with `stoa up`, or name one with --kubeconfig FILE or $STOA_KUBECONFIG",
+fn no_kubeconfig() -> CliError {
+    CliError::new("no kubeconfig found").hint(
+        "start a local cluster with `stoa up`, or select one with --kubeconfig FILE or $STOA_KUBECONFIG",
     )
 }

@@ -1,5 +1,5 @@
-//! What a write does to what runs. `apply`, `edit`, `patch` and `replace` say it; `diff` and dry runs say what
-//! it would do.
+//! Describes how a write affects running tasks. Printed by `apply`, `edit`, `patch` and `replace`,
+//! and in the conditional by `diff` and dry runs.
 
 use std::collections::BTreeMap;
 
@@ -8,17 +8,17 @@ use manifests::lifecycle::{TaskState, bound, is_outdated, should_retry};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-/// Whether the write took place.
+/// Whether a write was real or a dry run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Mood {
-    /// It did.
+pub(crate) enum WriteMode {
+    /// The write was persisted.
     Real,
-    /// It was a dry run.
+    /// The write was a dry run.
     Dry,
 }
 
-impl Mood {
-    /// `real` after a write, `dry` after a dry run.
+impl WriteMode {
+    /// Returns `real` for a real write and `dry` for a dry run.
     const fn pick<'a>(self, real: &'a str, dry: &'a str) -> &'a str {
         match self {
             Self::Real => real,
@@ -27,19 +27,19 @@ impl Mood {
     }
 }
 
-/// What follows from a write that made `after` of `before`, in words; none if nothing that runs is
-/// concerned.
-pub(crate) fn of(kind: &str, before: &Value, after: &Value, mood: Mood) -> Option<String> {
+/// Describes the effect of changing `before` to `after`. Returns `None` if no running task is
+/// affected.
+pub(crate) fn of(kind: &str, before: &Value, after: &Value, mode: WriteMode) -> Option<String> {
     match kind {
-        "Task" => task(&read(before)?, &read(after)?, mood).map(str::to_owned),
-        "TaskGroup" => group(&read(before)?, &read(after)?, mood),
+        "Task" => task(&read(before)?, &read(after)?, mode).map(str::to_owned),
+        "TaskGroup" => group(&read(before)?, &read(after)?, mode),
         _ => None,
     }
 }
 
-/// The same, to be put behind what a command says of the object: `; its process is replaced`.
-pub(crate) fn suffix(kind: &str, before: &Value, after: &Value, mood: Mood) -> String {
-    let effect = of(kind, before, after, mood);
+/// Returns the effect as a suffix for a result line, such as `; its process is replaced`.
+pub(crate) fn suffix(kind: &str, before: &Value, after: &Value, mode: WriteMode) -> String {
+    let effect = of(kind, before, after, mode);
     effect.map_or_else(String::new, |effect| format!("; {effect}"))
 }
 
@@ -47,21 +47,21 @@ fn read<K: DeserializeOwned>(object: &Value) -> Option<K> {
     serde_json::from_value(object.clone()).ok()
 }
 
-fn task(before: &Task, after: &Task, mood: Mood) -> Option<&'static str> {
+fn task(before: &Task, after: &Task, mode: WriteMode) -> Option<&'static str> {
     let status = after.status.as_ref()?;
     let is_active = status.state.is_active();
-    // What was so before this write is told again only if the write is about it.
-    let told = |so: fn(&Task) -> bool| {
-        so(after) && (!so(before) || is_reshaped(&before.spec, &after.spec))
+    // Report an effect that was already pending only if this write changes the process again.
+    let is_caused = |so: fn(&Task) -> bool| {
+        so(after) && (!so(before) || process_differs(&before.spec, &after.spec))
     };
     if is_active && after.spec.killed {
         let stops = !before.spec.killed && status.state != TaskState::Killing;
-        stops.then(|| mood.pick("it is stopped", "it would be stopped"))
+        stops.then(|| mode.pick("it is stopped", "it would be stopped"))
     } else if is_active {
-        told(is_replaced)
-            .then(|| mood.pick("its process is replaced", "its process would be replaced"))
+        is_caused(is_replaced)
+            .then(|| mode.pick("its process is replaced", "its process would be replaced"))
     } else {
-        told(runs_again).then(|| mood.pick("it runs again", "it would run again"))
+        is_caused(runs_again).then(|| mode.pick("it runs again", "it would run again"))
     }
 }
 
@@ -70,19 +70,19 @@ fn is_replaced(task: &Task) -> bool {
     status.is_some_and(|status| is_outdated(&task.spec, status))
 }
 
-/// Whether there is another run does not depend on the time.
+/// The current time affects only when a retry happens, not whether it does.
 fn runs_again(task: &Task) -> bool {
     let status = task.status.as_ref();
     status.is_some_and(|status| should_retry(&task.spec, status, 0).is_some())
 }
 
-/// True if the two ask for different processes.
-fn is_reshaped(before: &TaskSpec, after: &TaskSpec) -> bool {
+/// Returns true if the two specs describe different processes.
+fn process_differs(before: &TaskSpec, after: &TaskSpec) -> bool {
     let shape = |spec| bound(spec, &TaskStatus::default()).digest;
     shape(before) != shape(after)
 }
 
-fn group(before: &TaskGroup, after: &TaskGroup, mood: Mood) -> Option<String> {
+fn group(before: &TaskGroup, after: &TaskGroup, mode: WriteMode) -> Option<String> {
     let phase = after.status.as_ref()?.phase.as_deref()?;
     if phase == "Pending" {
         return None;
@@ -96,29 +96,29 @@ fn group(before: &TaskGroup, after: &TaskGroup, mood: Mood) -> Option<String> {
     let (was, is) = (members(before), members(after));
     let changed = is.iter().filter(|(name, spec)| {
         was.get(*name)
-            .is_some_and(|before| is_reshaped(before, spec))
+            .is_some_and(|before| process_differs(before, spec))
     });
     let added = is.keys().filter(|name| !was.contains_key(*name));
     let removed = was.keys().filter(|name| !is.contains_key(*name));
-    let told = [
+    let changes = [
         (
             changed.map(|(name, _)| name.as_str()).collect::<Vec<_>>(),
-            mood.pick("tasks that run anew", "tasks that would run anew"),
+            mode.pick("restarted tasks", "tasks that would be restarted"),
         ),
         (
             added.map(String::as_str).collect(),
-            mood.pick("new tasks", "tasks that would be new"),
+            mode.pick("new tasks", "tasks that would be created"),
         ),
         (
             removed.map(String::as_str).collect(),
-            mood.pick("deleted tasks", "tasks that would be deleted"),
+            mode.pick("deleted tasks", "tasks that would be deleted"),
         ),
     ];
-    let told = told.into_iter().filter(|(names, _)| !names.is_empty());
-    let told: Vec<_> = told
+    let changes = changes.into_iter().filter(|(names, _)| !names.is_empty());
+    let changes: Vec<_> = changes
         .map(|(names, what)| format!("{what}: {}", names.join(", ")))
         .collect();
-    (!told.is_empty()).then(|| told.join("; "))
+    (!changes.is_empty()).then(|| changes.join("; "))
 }
 
 #[cfg(test)]
@@ -159,20 +159,20 @@ mod tests {
             ("Failed", &same, &retried, "it runs again"),
             ("Failed", &retried, &retried, ""),
             ("Pending", &same, &mended, ""),
-            // Back to what still runs.
+            // The spec is reverted to the one that is still running.
             ("Running", &mended, &same, ""),
-            // The process is replaced already; this write is about something else.
+            // The process is already being replaced, and this write does not affect it.
             ("Running", &mended, &mended, ""),
         ];
         for (state, before, after, expected) in table {
             let (before, after) = (task(state, before), task(state, after));
-            let told = of("Task", &before, &after, Mood::Real);
-            assert_eq!(told.unwrap_or_default(), expected, "{state}: {after}");
+            let reported = of("Task", &before, &after, WriteMode::Real);
+            assert_eq!(reported.unwrap_or_default(), expected, "{state}: {after}");
         }
         let (before, after) = (task("Running", &same), task("Running", &mended));
-        let told = suffix("Task", &before, &after, Mood::Dry);
-        assert_eq!(told, "; its process would be replaced");
-        assert_eq!(suffix("ConfigMap", &before, &after, Mood::Real), "");
+        let reported = suffix("Task", &before, &after, WriteMode::Dry);
+        assert_eq!(reported, "; its process would be replaced");
+        assert_eq!(suffix("ConfigMap", &before, &after, WriteMode::Real), "");
     }
 
     #[test]
@@ -189,13 +189,13 @@ mod tests {
         };
         let old = [("a", "1"), ("b", "1"), ("c", "1")];
         let new = [("a", "1"), ("b", "2"), ("d", "1")];
-        let told = |phase: &str, new: &[(&str, &str)]| {
+        let reported = |phase: &str, new: &[(&str, &str)]| {
             let (before, after) = (group(phase, &old), group(phase, new));
-            of("TaskGroup", &before, &after, Mood::Real)
+            of("TaskGroup", &before, &after, WriteMode::Real)
         };
-        let expected = "tasks that run anew: b; new tasks: d; deleted tasks: c";
-        assert_eq!(told("Running", &new).as_deref(), Some(expected));
-        assert_eq!(told("Pending", &new), None);
-        assert_eq!(told("Running", &old), None);
+        let expected = "restarted tasks: b; new tasks: d; deleted tasks: c";
+        assert_eq!(reported("Running", &new).as_deref(), Some(expected));
+        assert_eq!(reported("Pending", &new), None);
+        assert_eq!(reported("Running", &old), None);
     }
 }

@@ -1,42 +1,43 @@
-//! How a command ends: exit codes scripts can use, and the one function that prints an error.
+//! Exit codes, the CLI's error type, and error printing.
 
 use std::error::Error;
 use std::fmt;
 use std::process::ExitCode;
 
-/// What the exit code says. `docs/cli.md` lists them for users.
+/// The exit codes. `docs/cli.md` documents them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Code {
-    /// It did not work.
+pub(crate) enum CliExitCode {
+    /// The command failed.
     Failure = 1,
-    /// The command line itself is wrong. clap uses the same number.
+    /// Invalid command line. clap uses the same code.
     Usage = 2,
     /// A named object does not exist.
     NotFound = 3,
-    /// A server no longer belongs to its cluster: it was removed, or its cluster was given up.
+    /// A server no longer belongs to its cluster: it was removed, or the cluster was abandoned by a
+    /// recovery.
     Left = 4,
-    /// A wait reached its `--timeout`; the number is that of timeout(1).
+    /// A wait reached its `--timeout`. timeout(1) uses the same code.
     Timeout = 124,
 }
 
-/// Why a command ends with an error: what was wrong, the cause, and what to do next.
+/// A command's error: the message, its cause, and a hint on what to do.
 #[derive(Debug)]
-pub(crate) struct Failure {
-    code: Code,
-    what: String,
+pub(crate) struct CliError {
+    code: CliExitCode,
+    message: String,
     cause: Option<Box<dyn Error + Send + Sync>>,
     hint: Option<String>,
     quiet: bool,
-    /// In place of the code's own number.
+    /// Overrides the numeric value of `code`.
     status: Option<u8>,
 }
 
-impl Failure {
-    /// A failure with exit code 1.
+impl CliError {
+    /// Creates an error with exit code 1.
     pub(crate) fn new(what: impl Into<String>) -> Self {
         Self {
-            code: Code::Failure,
-            what: what.into(),
+            code: CliExitCode::Failure,
+            message: what.into(),
             cause: None,
             hint: None,
             quiet: false,
@@ -44,21 +45,21 @@ impl Failure {
         }
     }
 
-    /// Ends as a command in a task has ended, which has printed everything.
+    /// Exits silently with the exit code of a remote command, which has printed its own output.
     pub(crate) fn exit(status: u8) -> Self {
         Self {
             status: Some(status),
-            ..Self::silent(Code::Failure)
+            ..Self::silent(CliExitCode::Failure)
         }
     }
 
-    /// A command line that asks for something impossible; exit code 2.
+    /// Creates a usage error, with exit code 2.
     pub(crate) fn usage(what: impl Into<String>) -> Self {
-        Self::new(what).with_code(Code::Usage)
+        Self::new(what).with_code(CliExitCode::Usage)
     }
 
-    /// Ends with this exit code and prints nothing, because the command has printed everything.
-    pub(crate) fn silent(code: Code) -> Self {
+    /// Exits with this code and prints nothing, because the command has already reported the error.
+    pub(crate) fn silent(code: CliExitCode) -> Self {
         Self {
             quiet: true,
             ..Self::new("").with_code(code)
@@ -66,25 +67,25 @@ impl Failure {
     }
 
     /// Sets the exit code.
-    pub(crate) const fn with_code(mut self, code: Code) -> Self {
+    pub(crate) const fn with_code(mut self, code: CliExitCode) -> Self {
         self.code = code;
         self
     }
 
-    /// Adds the error underneath.
+    /// Sets the underlying cause.
     pub(crate) fn because(mut self, cause: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         self.cause = Some(cause.into());
         self
     }
 
-    /// Adds what the user can do next.
+    /// Adds a hint on what the user can do.
     pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
     }
 
-    /// The exit code.
-    pub(crate) const fn code(&self) -> Code {
+    /// Returns the exit code.
+    pub(crate) const fn code(&self) -> CliExitCode {
         self.code
     }
 
@@ -96,9 +97,9 @@ impl Failure {
         ExitCode::from(self.status.unwrap_or(self.code as u8))
     }
 
-    /// What was wrong, its causes, and what to do next, each cause once.
+    /// Returns the message, its causes without duplicates, and the hint.
     pub(crate) fn text(&self) -> String {
-        let mut text = self.what.clone();
+        let mut text = self.message.clone();
         let mut next: Option<&dyn Error> = self.cause.as_ref().map(|c| c.as_ref() as &dyn Error);
         while let Some(cause) = next {
             let words = cause.to_string();
@@ -117,25 +118,25 @@ impl Failure {
     }
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for CliError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text())
     }
 }
 
-impl From<std::io::Error> for Failure {
+impl From<std::io::Error> for CliError {
     fn from(error: std::io::Error) -> Self {
-        // The reader of our output has seen enough (`stoa get ... | head`).
+        // The reader closed the pipe, as in `stoa get ... | head`.
         let quiet = error.kind() == std::io::ErrorKind::BrokenPipe;
         Self {
             quiet,
-            ..Self::new("input or output failed").because(error)
+            ..Self::new("I/O error").because(error)
         }
     }
 }
 
-/// What every command returns.
-pub(crate) type Outcome<T = ()> = Result<T, Failure>;
+/// The result of every command.
+pub(crate) type CliResult<T = ()> = Result<T, CliError>;
 
 #[cfg(test)]
 mod tests {
@@ -144,14 +145,14 @@ mod tests {
     #[test]
     fn a_failure_prints_each_cause_once_and_what_to_do() {
         let io = std::io::Error::other("disk on fire");
-        let failure = Failure::new("cannot write x")
+        let failure = CliError::new("cannot write x")
             .because(io)
             .hint("use another disk");
         assert_eq!(
             failure.text(),
             "cannot write x: disk on fire\n  use another disk"
         );
-        let repeated = Failure::new("a: b").because("b");
+        let repeated = CliError::new("a: b").because("b");
         assert_eq!(repeated.text(), "a: b");
     }
 }

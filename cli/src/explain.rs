@@ -1,21 +1,21 @@
-//! Why an object is as it is, in sentences. `stoa why`, `describe` and the progress of `up` print
-//! them.
+//! Human-readable explanations of an object's state, for `stoa why`, `describe` and the progress
+//! output of `up`.
 //!
-//! For a waiting task these are the scheduler's own words (`status.waiting`), not a second opinion.
+//! For a pending task they come from the scheduler (`status.waiting`) and are not recomputed.
 
-pub(crate) mod held;
-pub(crate) mod line;
-pub(crate) mod machine;
+pub(crate) mod agent;
+pub(crate) mod deletion;
 pub(crate) mod pool;
+pub(crate) mod queue;
 
 use manifests::explain::{Explanation, Refused};
 use manifests::kinds::{RestartPolicy, Task, TaskStatus};
 use manifests::lifecycle::{TaskState, is_outdated, should_retry};
 use serde_json::Value;
 
-use crate::kinds::Kind;
+use crate::kinds::DiscoveredKind;
 
-/// Lines about a task, the shortest true answer first.
+/// Explains a task, starting with a one-line summary.
 pub(crate) fn task(task: &Task) -> Vec<String> {
     let none = TaskStatus::default();
     let status = task.status.as_ref().unwrap_or(&none);
@@ -43,19 +43,19 @@ fn headline(task: &Task, status: &TaskStatus) -> String {
         .unwrap_or("no agent");
     match status.state {
         TaskState::Pending => match &status.waiting {
-            Some(waiting) => format!("waits: {}", waiting.summary),
-            None => "waits: the scheduler has not looked at it yet".to_owned(),
+            Some(waiting) => format!("is pending: {}", waiting.summary),
+            None => "is pending: the scheduler has not considered it yet".to_owned(),
         },
-        TaskState::Staging => format!("is bound to agent {agent}, which has not answered yet"),
+        TaskState::Staging => format!("is bound to agent {agent}, which has not responded yet"),
         TaskState::Starting => format!("is being prepared by agent {agent}"),
         TaskState::Running => {
-            let another = another(task, status).unwrap_or_default();
-            format!("runs on agent {agent}{}{another}", attempt(status))
+            let another = restart_note(task, status).unwrap_or_default();
+            format!("is running on agent {agent}{}{another}", attempt(status))
         }
         TaskState::Killing => format!("is being stopped on agent {agent}"),
         TaskState::Finished => {
-            let another = another(task, status).unwrap_or_default();
-            format!("ended well on agent {agent}{}{another}", attempt(status))
+            let another = restart_note(task, status).unwrap_or_default();
+            format!("succeeded on agent {agent}{}{another}", attempt(status))
         }
         TaskState::Unreachable => {
             format!("is Unreachable on agent {agent}{}", because(status))
@@ -90,47 +90,53 @@ fn what_next(task: &Task, status: &TaskStatus) -> String {
         0 => String::new(),
         earlier => format!(" after {} attempts", earlier + 1),
     };
-    let next = match (another(task, status), task.spec.restart_policy) {
+    let next = match (restart_note(task, status), task.spec.restart_policy) {
         (Some(another), _) => another,
-        (None, RestartPolicy::Never) => "; restartPolicy Never: it is not run again",
-        (None, RestartPolicy::OnFailure | RestartPolicy::Always) => "; it is not run again",
+        (None, RestartPolicy::Never) => "; it will not be restarted (restartPolicy Never)",
+        (None, RestartPolicy::OnFailure | RestartPolicy::Always) => "; it will not be restarted",
     };
     format!("{attempts}{next}")
 }
 
-/// That another run follows, and why.
-fn another(task: &Task, status: &TaskStatus) -> Option<&'static str> {
+/// Returns a suffix that says why the task will run again, if it will.
+fn restart_note(task: &Task, status: &TaskStatus) -> Option<&'static str> {
     let outdated = is_outdated(&task.spec, status);
     if status.state.is_active() {
-        return outdated.then_some("; the task was changed, so another process follows");
+        return outdated.then_some("; the task was changed, so its process will be replaced");
     }
-    // Whether there is another run does not depend on the time.
+    // The current time affects only when a retry happens, not whether it does.
     should_retry(&task.spec, status, 0)?;
     Some(if outdated {
-        "; the task was changed, so it runs again"
+        "; the task was changed, so it will run again"
     } else {
-        "; it runs again"
+        "; it will be restarted"
     })
 }
 
-/// What to do about an object that has ended otherwise than it was to. `aside` leads to its namespace.
-pub(crate) fn again(kind: &Kind, name: &str, aside: &str) -> String {
+/// Returns a hint for an object that has failed. `namespace_flag` is the ` -n NAME` for the
+/// suggested command.
+pub(crate) fn failure_hint(kind: &DiscoveredKind, name: &str, namespace_flag: &str) -> String {
     if kind.kind == "Task" {
-        format!("`stoa logs {name}{aside}` shows what it wrote; mend it and apply it again")
+        format!(
+            "check its output with `stoa logs {name}{namespace_flag}`, then fix it and apply it again"
+        )
     } else {
-        format!("`stoa why {}/{name}{aside}` says more", kind.singular)
+        format!(
+            "see `stoa why {}/{name}{namespace_flag}` for details",
+            kind.singular
+        )
     }
 }
 
-/// The conditions of an object that say what is amiss: `Ready=False Reason message`.
-pub(crate) fn amiss(object: &Value) -> Vec<String> {
+/// Formats the object's conditions whose status is `False`.
+pub(crate) fn false_conditions(object: &Value) -> Vec<String> {
     let conditions = object["status"]["conditions"].as_array();
     let conditions = conditions.into_iter().flatten();
     let amiss = conditions.filter(|condition| condition["status"] == "False");
     amiss.map(condition).collect()
 }
 
-/// `Ready=False Reason message`.
+/// Formats a condition as `Ready=False Reason message`.
 pub(crate) fn condition(condition: &Value) -> String {
     let text = |key: &str| condition[key].as_str().unwrap_or_default();
     let line = format!(
@@ -143,9 +149,9 @@ pub(crate) fn condition(condition: &Value) -> String {
     line.trim_end().to_owned()
 }
 
-/// `: Reason, message, exit code N` of what is known.
+/// Formats the known parts of `: Reason, message, exit code N`.
 pub(crate) fn because(status: &TaskStatus) -> String {
-    // The message often tells the exit code already.
+    // The message often includes the exit code already.
     let message = status.message.clone().unwrap_or_default();
     let exit = status.exit_code.map(|code| format!("code {code}"));
     let exit = exit
@@ -164,10 +170,10 @@ pub(crate) fn because(status: &TaskStatus) -> String {
     }
 }
 
-/// What an explanation adds to its summary.
+/// Returns the lines of an explanation that follow its summary.
 pub(crate) fn details(waiting: &Explanation) -> Vec<String> {
     let refusals = waiting.refusals.iter().map(|refused| {
-        // Nothing to do with any agent: the summary has said it.
+        // The cause is not specific to an agent, and the summary already has the detail.
         if refused.agents == 0 && refused.detail == waiting.summary {
             return format!("cause: {:?}", refused.cause);
         }
@@ -188,7 +194,7 @@ fn refusal(refused: &Refused) -> String {
         detail,
     } = refused;
     if *agents == 0 {
-        // An obstacle that no agent is to blame for, such as a quota.
+        // The cause is not specific to an agent, e.g. a quota.
         return format!("{cause:?}: {detail}");
     }
     let noun = if *agents == 1 { "agent" } else { "agents" };
@@ -237,7 +243,7 @@ mod tests {
         assert_eq!(
             lines,
             [
-                "task/t waits: needs 1000 cpus, the largest agent has 8",
+                "task/t is pending: needs 1000 cpus, the largest agent has 8",
                 "5 agents (a1, a2, ...): TooLarge: needs 1000 cpus, 8 there",
                 "waits for: a larger agent",
             ]
@@ -245,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn every_state_has_an_answer_of_its_own() {
+    fn every_state_has_its_own_explanation() {
         for state in TaskState::ALL {
             let lines = in_state(state, |_| {});
             assert!(
@@ -261,7 +267,8 @@ mod tests {
         assert_eq!(
             failed,
             [
-                "task/t is Failed: Exited, command ended with exit code 3; restartPolicy Never: it is not run again"
+                "task/t is Failed: Exited, command ended with exit code 3; it will not be \
+                 restarted (restartPolicy Never)"
             ]
         );
     }

@@ -1,74 +1,75 @@
-//! Collections that a command follows: a list, then each change as it comes.
+//! List-and-watch of a collection for CLI commands, with failover between servers.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use client::edge::follow::{Events, Source};
-use client::follow::{Event, Page};
-use client::{Backoff, Change, Denial, Follow, Refused};
+use client::edge::list_watch::{ListWatchSource, WatchEventStream};
+use client::list_watch::{Event, ListedPage};
+use client::{ApiRequestError, Backoff, FailureStatus, ListWatchUpdate, ListWatcher};
 use futures::StreamExt;
 use serde_json::Value;
 
-use crate::cluster::{Ask, Cluster, query};
-use crate::exit::Outcome;
+use crate::cluster::{CliRequest, ClusterConnection, query};
+use crate::exit::CliResult;
 
-/// Pause after a failure: an election takes about this long.
-const PAUSE_MS: u64 = 300;
+/// Retry interval after a failure: about the duration of an election.
+const RETRY_INTERVAL_MS: u64 = 300;
 
-/// Failures in a row after which a server counts as gone: half a minute, ample for an election.
+/// Consecutive failures before giving up: half a minute, which is ample for an election.
 const OUTAGES_MAX: u32 = 100;
 
-/// Objects asked for at a time.
+/// Page size for lists.
 const PAGE: &str = "500";
 
-/// A collection of objects, reached through any of several servers of one cluster.
+/// A collection of objects, read through any of the servers of one cluster.
 #[derive(Debug)]
-pub(crate) struct Collection {
-    clusters: Vec<Cluster>,
-    /// Counts on; modulo the number of servers it is the one in use.
+pub(crate) struct FailoverCollection {
+    clusters: Vec<ClusterConnection>,
+    /// Index of the server in use, modulo the number of servers.
     current: AtomicUsize,
-    /// With its selectors.
+    /// The collection's path, including selectors.
     path: String,
     accept: &'static str,
 }
 
-impl Collection {
-    /// Follows what is at `path`. Asked for tables, it sees one for each page and each change.
+impl FailoverCollection {
+    /// Lists and watches `path`. If `accept` requests tables, yields one table per page and per
+    /// change.
     pub(crate) fn follow(
-        clusters: Vec<Cluster>,
+        clusters: Vec<ClusterConnection>,
         path: String,
         accept: &'static str,
-    ) -> Follow<Self> {
+    ) -> ListWatcher<Self> {
         let collection = Self {
             clusters,
             current: AtomicUsize::new(0),
             path,
             accept,
         };
-        Follow::new(collection, Backoff::steady(PAUSE_MS))
+        ListWatcher::new(collection, Backoff::steady(RETRY_INTERVAL_MS))
     }
 
-    /// The server in use.
-    fn server(&self) -> &Cluster {
+    /// Returns the server in use.
+    fn server(&self) -> &ClusterConnection {
         &self.clusters[self.current.load(Ordering::Relaxed) % self.clusters.len()]
     }
 }
 
-impl Source for Collection {
+impl ListWatchSource for FailoverCollection {
     type Item = Value;
 
     fn name(&self) -> &str {
         &self.path
     }
 
-    async fn list(&self, token: Option<&str>) -> Result<Page<Value>, Refused> {
+    async fn list(&self, token: Option<&str>) -> Result<ListedPage<Value>, ApiRequestError> {
         let token = token.map(|token| ("continue", token));
         let pairs: Vec<_> = std::iter::once(("limit", PAGE)).chain(token).collect();
-        let ask = Ask::get(query(&self.path, &pairs)).accept(self.accept);
-        let answer = self.server().send(ask).await;
-        if answer.is_err() {
+        let request = CliRequest::get(query(&self.path, &pairs)).accept(self.accept);
+        let response = self.server().send(request).await;
+        if response.is_err() {
             self.current.fetch_add(1, Ordering::Relaxed);
         }
-        let mut list = answer?.value;
+        let mut list = response?.value;
         let text = |name: &str| {
             list["metadata"][name]
                 .as_str()
@@ -80,14 +81,14 @@ impl Source for Collection {
             Some(items) => std::mem::take(items),
             None => vec![list],
         };
-        Ok(Page {
+        Ok(ListedPage {
             items,
             version,
             next: Some(next).filter(|next| !next.is_empty()),
         })
     }
 
-    async fn watch(&self, version: &str) -> Result<Events<Value>, Refused> {
+    async fn watch(&self, version: &str) -> Result<WatchEventStream<Value>, ApiRequestError> {
         let seconds = client::edge::objects::WATCH_S.to_string();
         let pairs = [
             ("watch", "1"),
@@ -97,22 +98,24 @@ impl Source for Collection {
         ];
         let path = query(&self.path, &pairs);
         let events = self.server().watch(&path, self.accept).await;
-        // However this watch ends, another server has the next one: this one may hang.
+        // Use another server for the next watch, in case this one hangs.
         self.current.fetch_add(1, Ordering::Relaxed);
         Ok(events?.map(|event| interpret(event?)).boxed())
     }
 }
 
-fn interpret(mut event: Value) -> Result<Event<Value>, Refused> {
+fn interpret(mut event: Value) -> Result<Event<Value>, ApiRequestError> {
     let object = event["object"].take();
     let change = match event["type"].as_str() {
-        Some("ADDED" | "MODIFIED") => Some(Change::Item as fn(Value) -> Change<Value>),
-        Some("DELETED") => Some(Change::Gone as fn(Value) -> Change<Value>),
+        Some("ADDED" | "MODIFIED") => {
+            Some(ListWatchUpdate::Item as fn(Value) -> ListWatchUpdate<Value>)
+        }
+        Some("DELETED") => Some(ListWatchUpdate::Deleted as fn(Value) -> ListWatchUpdate<Value>),
         Some("ERROR") => {
             let code = object["code"]
                 .as_u64()
                 .and_then(|code| u16::try_from(code).ok());
-            let denial = Denial::read(code.unwrap_or(500), object.to_string().as_bytes());
+            let denial = FailureStatus::read(code.unwrap_or(500), object.to_string().as_bytes());
             return Err(denial.into());
         }
         Some(_) | None => None,
@@ -127,43 +130,43 @@ fn interpret(mut event: Value) -> Result<Event<Value>, Refused> {
     })
 }
 
-/// What one server's collection tells a person who waits.
+/// A list-and-watch stream for interactive commands, with user-facing errors.
 #[derive(Debug)]
-pub(crate) struct Feed {
-    follow: Follow<Collection>,
-    cluster: Cluster,
-    /// Failures in a row after which the server counts as gone.
+pub(crate) struct ChangeFeed {
+    follow: ListWatcher<FailoverCollection>,
+    cluster: ClusterConnection,
+    /// Consecutive failures before giving up.
     outages_max: u32,
     listed: bool,
 }
 
-impl Feed {
-    /// Follows what is at `path`.
-    pub(crate) fn new(cluster: &Cluster, path: String, accept: &'static str) -> Self {
+impl ChangeFeed {
+    /// Lists and watches `path`.
+    pub(crate) fn new(cluster: &ClusterConnection, path: String, accept: &'static str) -> Self {
         Self {
-            follow: Collection::follow(vec![cluster.clone()], path, accept),
+            follow: FailoverCollection::follow(vec![cluster.clone()], path, accept),
             cluster: cluster.clone(),
             outages_max: OUTAGES_MAX,
             listed: false,
         }
     }
 
-    /// Waits for a server for as long as it takes.
-    pub(crate) const fn patient(mut self) -> Self {
+    /// Retries indefinitely during server outages.
+    pub(crate) const fn retry_forever(mut self) -> Self {
         self.outages_max = u32::MAX;
         self
     }
 
-    /// The next change. Once a list was read, an outage of the server is waited out.
-    pub(crate) async fn next(&mut self) -> Outcome<Change<Value>> {
+    /// Returns the next change. After the first successful list, retries during server outages.
+    pub(crate) async fn next(&mut self) -> CliResult<ListWatchUpdate<Value>> {
         loop {
             match self.follow.next().await {
                 Ok(change) => {
-                    self.listed |= matches!(change, Change::Synced(_));
+                    self.listed |= matches!(change, ListWatchUpdate::Synced(_));
                     return Ok(change);
                 }
                 Err(refused) => {
-                    let outage = self.listed && refused.is_passing();
+                    let outage = self.listed && refused.is_transient();
                     if !outage || self.follow.failures() > self.outages_max {
                         return Err(self.cluster.explain(refused));
                     }

@@ -1,19 +1,20 @@
-//! What kinds the server knows, and how the words people type lead to them.
+//! API discovery: the kinds that the server supports, and the resolution of names, short names and
+//! categories.
 
 use std::collections::BTreeSet;
 
 use manifests::kinds::definitions;
 use serde_json::Value;
 
-use crate::cluster::{Ask, Cluster};
-use crate::exit::{Failure, Outcome};
+use crate::cluster::{CliRequest, ClusterConnection};
+use crate::exit::{CliError, CliResult};
 
 const AGGREGATED: &str =
     "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json";
 
-/// One resource of the API.
+/// An API resource type, as reported by discovery.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Kind {
+pub(crate) struct DiscoveredKind {
     /// Empty for the core group.
     pub(crate) group: String,
     /// E.g. `v1`.
@@ -30,12 +31,12 @@ pub(crate) struct Kind {
     pub(crate) categories: Vec<String>,
     /// False for cluster-scoped kinds.
     pub(crate) namespaced: bool,
-    /// What can be done with it.
+    /// The supported verbs.
     pub(crate) verbs: Vec<String>,
 }
 
-impl Kind {
-    /// `group/version`, or `v1`.
+impl DiscoveredKind {
+    /// Returns `group/version`, or `v1`.
     pub(crate) fn api_version(&self) -> String {
         if self.group.is_empty() {
             self.version.clone()
@@ -44,7 +45,7 @@ impl Kind {
         }
     }
 
-    /// Path of the collection; no namespace means all of them.
+    /// Returns the collection path, across all namespaces if `namespace` is `None`.
     pub(crate) fn path(&self, namespace: Option<&str>) -> String {
         let root = if self.group.is_empty() {
             "/api"
@@ -58,12 +59,12 @@ impl Kind {
         }
     }
 
-    /// Path of one object.
+    /// Returns the path of one object.
     pub(crate) fn object(&self, namespace: &str, name: &str) -> String {
         format!("{}/{name}", self.path(Some(namespace)))
     }
 
-    /// As in `task.stoa.dev/x`.
+    /// Returns the `task.stoa.dev` in `task.stoa.dev/x`.
     pub(crate) fn label(&self) -> String {
         if self.group.is_empty() {
             self.singular.clone()
@@ -72,7 +73,8 @@ impl Kind {
         }
     }
 
-    /// True when `word` names this kind: plural, singular, short name or kind, with the group or not.
+    /// Returns true if `word` is this kind's plural, singular, short name or kind, with or without
+    /// the group.
     fn is_called(&self, word: &str) -> bool {
         let (name, group) = word
             .split_once('.')
@@ -92,25 +94,29 @@ impl Kind {
     }
 }
 
-/// Every kind the server knows, core group first.
+/// All kinds that the server supports, core group first.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Kinds(pub(crate) Vec<Kind>);
+pub(crate) struct Kinds(pub(crate) Vec<DiscoveredKind>);
 
 impl Kinds {
-    /// Asks the server.
-    pub(crate) async fn of(cluster: &Cluster) -> Outcome<Self> {
-        let core = cluster.fetch(Ask::get("/api").accept(AGGREGATED)).await?;
-        let groups = cluster.fetch(Ask::get("/apis").accept(AGGREGATED)).await?;
+    /// Fetches the kinds through API discovery.
+    pub(crate) async fn of(cluster: &ClusterConnection) -> CliResult<Self> {
+        let core = cluster
+            .fetch(CliRequest::get("/api").accept(AGGREGATED))
+            .await?;
+        let groups = cluster
+            .fetch(CliRequest::get("/apis").accept(AGGREGATED))
+            .await?;
         let mut kinds = read(&core);
         kinds.extend(read(&groups));
         Ok(Self(kinds))
     }
 
-    /// What is known without a server: our own kinds and the core ones the server always has.
+    /// Returns the built-in kinds, without contacting a server.
     pub(crate) fn offline() -> Self {
         let ours = definitions().into_iter().map(|definition| {
             let (spec, names) = (definition.spec.clone(), definition.spec.names);
-            Kind {
+            DiscoveredKind {
                 group: spec.group,
                 version: manifests::kinds::VERSION.to_owned(),
                 kind: names.kind,
@@ -125,22 +131,22 @@ impl Kinds {
         Self(core().into_iter().chain(ours).collect())
     }
 
-    /// The kind that `word` names.
-    pub(crate) fn resolve(&self, word: &str) -> Outcome<&Kind> {
+    /// Returns the kind that `word` names.
+    pub(crate) fn resolve(&self, word: &str) -> CliResult<&DiscoveredKind> {
         self.0
             .iter()
             .find(|kind| kind.is_called(word))
             .ok_or_else(|| {
-                Failure::new(format!("the server has no kind {word:?}"))
+                CliError::new(format!("the server has no kind {word:?}"))
                     .hint("`stoa api-resources` lists them")
             })
     }
 
-    /// The kinds a comma list of words names; a category stands for its members.
-    pub(crate) fn resolve_all(&self, words: &str) -> Outcome<Vec<&Kind>> {
-        let mut found: Vec<&Kind> = Vec::new();
+    /// Resolves a comma-separated list of kinds, expanding categories.
+    pub(crate) fn resolve_all(&self, words: &str) -> CliResult<Vec<&DiscoveredKind>> {
+        let mut found: Vec<&DiscoveredKind> = Vec::new();
         for word in words.split(',').filter(|word| !word.is_empty()) {
-            let of_category = |kind: &&Kind| kind.categories.iter().any(|c| c == word);
+            let of_category = |kind: &&DiscoveredKind| kind.categories.iter().any(|c| c == word);
             let members: Vec<_> = self.0.iter().filter(of_category).collect();
             let named = if members.is_empty() {
                 vec![self.resolve(word)?]
@@ -154,8 +160,8 @@ impl Kinds {
         Ok(found)
     }
 
-    /// The kind of an object with this `apiVersion` and `kind`.
-    pub(crate) fn of_object(&self, object: &Value) -> Option<&Kind> {
+    /// Returns the kind that matches the object's `apiVersion` and `kind`.
+    pub(crate) fn of_object(&self, object: &Value) -> Option<&DiscoveredKind> {
         let (version, kind) = (object["apiVersion"].as_str()?, object["kind"].as_str()?);
         self.0
             .iter()
@@ -164,17 +170,18 @@ impl Kinds {
 }
 
 /// The core kinds every Stoa server has.
-fn core() -> Vec<Kind> {
-    let row = |group: &str, kind: &str, plural: &str, short: &str, namespaced: bool| Kind {
-        group: group.to_owned(),
-        version: "v1".to_owned(),
-        kind: kind.to_owned(),
-        plural: plural.to_owned(),
-        singular: kind.to_lowercase(),
-        short_names: vec![short.to_owned()],
-        namespaced,
-        ..Kind::default()
-    };
+fn core() -> Vec<DiscoveredKind> {
+    let row =
+        |group: &str, kind: &str, plural: &str, short: &str, namespaced: bool| DiscoveredKind {
+            group: group.to_owned(),
+            version: "v1".to_owned(),
+            kind: kind.to_owned(),
+            plural: plural.to_owned(),
+            singular: kind.to_lowercase(),
+            short_names: vec![short.to_owned()],
+            namespaced,
+            ..DiscoveredKind::default()
+        };
     let definitions = "customresourcedefinitions";
     vec![
         row("", "Namespace", "namespaces", "ns", false),
@@ -194,7 +201,7 @@ fn core() -> Vec<Kind> {
 }
 
 /// Reads an `APIGroupDiscoveryList`; the first version of a group is the preferred one.
-fn read(list: &Value) -> Vec<Kind> {
+fn read(list: &Value) -> Vec<DiscoveredKind> {
     let mut kinds = Vec::new();
     for group in array(&list["items"]) {
         let name = text(&group["metadata"]["name"]);
@@ -210,11 +217,11 @@ fn read(list: &Value) -> Vec<Kind> {
     kinds
 }
 
-fn read_resource(group: &str, version: &str, resource: &Value) -> Kind {
+fn read_resource(group: &str, version: &str, resource: &Value) -> DiscoveredKind {
     let words = |key: &str| array(&resource[key]).iter().map(text).collect();
     let kind = text(&resource["responseKind"]["kind"]);
     let singular = text(&resource["singularResource"]);
-    Kind {
+    DiscoveredKind {
         group: group.to_owned(),
         version: version.to_owned(),
         plural: text(&resource["resource"]),

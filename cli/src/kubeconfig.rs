@@ -1,4 +1,4 @@
-//! The kubeconfig files of a command: which there are, and how several become one, as with kubectl.
+//! Loads kubeconfig files and merges them as kubectl does.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -8,36 +8,36 @@ use std::path::{Path, PathBuf};
 use apiserver::pki::SERVERS;
 use kube::config::{Kubeconfig, KubeconfigError};
 
-use crate::exit::{Failure, Outcome};
+use crate::exit::{CliError, CliResult};
 
-/// Stands for a proxy where there is none. Without it kube asks the environment by rules of its own.
+/// Placeholder proxy URL. Without one, kube reads the proxy environment variables by its own rules.
 const NO_PROXY: &str = "http://none";
 
-/// A kubeconfig, and what to call it in messages.
+/// A kubeconfig and where it came from.
 #[derive(Debug)]
-pub(crate) struct Found {
-    /// The file, or the variable that names several.
+pub(crate) struct LoadedKubeconfig {
+    /// The file, or the environment variable that lists the files. Used in messages.
     pub(crate) origin: String,
-    /// What is in it.
+    /// The parsed contents.
     pub(crate) kubeconfig: Kubeconfig,
 }
 
-/// Reads the one file that was asked for.
-pub(crate) fn read(file: &Path) -> Outcome<Found> {
+/// Reads one kubeconfig file.
+pub(crate) fn read(file: &Path) -> CliResult<LoadedKubeconfig> {
     let kubeconfig = Kubeconfig::read_from(file).map_err(|e| unreadable(file).because(e))?;
-    Ok(Found {
+    Ok(LoadedKubeconfig {
         origin: file.display().to_string(),
         kubeconfig,
     })
 }
 
-fn unreadable(file: &Path) -> Failure {
-    Failure::new(format!("the kubeconfig {} cannot be read", file.display()))
+fn unreadable(file: &Path) -> CliError {
+    CliError::new(format!("the kubeconfig {} cannot be read", file.display()))
 }
 
-/// Reads the files that a variable lists, separated by colons. None if it lists no file. Files that
-/// are not there are left out, but one has to be.
-pub(crate) fn listed(variable: &str, value: &OsStr) -> Outcome<Option<Found>> {
+/// Reads and merges the colon-separated files in an environment variable. Returns `None` if it is
+/// empty. Skips missing files, but at least one must exist.
+pub(crate) fn listed(variable: &str, value: &OsStr) -> CliResult<Option<LoadedKubeconfig>> {
     let mut seen = BTreeSet::new();
     let paths: Vec<PathBuf> = std::env::split_paths(value)
         .filter(|path| !path.as_os_str().is_empty() && seen.insert(path.clone()))
@@ -58,34 +58,34 @@ pub(crate) fn listed(variable: &str, value: &OsStr) -> Outcome<Option<Found>> {
             .iter()
             .map(|path| path.display().to_string())
             .collect();
-        return Err(Failure::new(format!(
-            "no file of ${variable} exists: {}",
+        return Err(CliError::new(format!(
+            "none of the files in ${variable} exists: {}",
             names.join(", ")
         ))
         .hint(format!(
             "correct it, or `unset {variable}` to use ./stoa-data/kubeconfig or ~/.kube/config"
         )));
     }
-    Ok(Some(Found {
+    Ok(Some(LoadedKubeconfig {
         origin: format!("${variable}"),
         kubeconfig: merged(found).map_err(|e| {
-            Failure::new(format!("the files of ${variable} do not fit together")).because(e)
+            CliError::new(format!("cannot merge the files in ${variable}")).because(e)
         })?,
     }))
 }
 
-/// One of several: of each cluster, user and context the first counts, and so does the first current
-/// context that is named.
+/// Merges kubeconfigs. The first definition of each cluster, user and context wins, as does the
+/// first current context.
 fn merged(all: Vec<Kubeconfig>) -> Result<Kubeconfig, KubeconfigError> {
     all.into_iter()
         .try_fold(Kubeconfig::default(), |merged, mut next| {
-            // `current-context: ""`, as kubectl writes it, names none.
+            // kubectl writes `current-context: ""` when none is set.
             next.current_context = next.current_context.filter(|name| !name.is_empty());
             merged.merge(next)
         })
 }
 
-/// The name of the cluster that the context leads to.
+/// Returns the name of the context's cluster.
 fn cluster<'a>(kubeconfig: &'a Kubeconfig, context: Option<&str>) -> Option<&'a str> {
     let context = context.or(kubeconfig.current_context.as_deref())?;
     let mut contexts = kubeconfig.contexts.iter();
@@ -93,8 +93,8 @@ fn cluster<'a>(kubeconfig: &'a Kubeconfig, context: Option<&str>) -> Option<&'a 
     Some(&context.context.as_ref()?.cluster)
 }
 
-/// All servers of the cluster that the context leads to, as far as its kubeconfig names them. They
-/// are in an extension, which kubectl leaves alone.
+/// Returns all server URLs of the context's cluster. They are stored in a kubeconfig extension,
+/// which kubectl preserves.
 pub(crate) fn servers(kubeconfig: &Kubeconfig, context: Option<&str>) -> Vec<String> {
     let extension = || {
         let name = cluster(kubeconfig, context)?;
@@ -112,7 +112,7 @@ pub(crate) fn servers(kubeconfig: &Kubeconfig, context: Option<&str>) -> Vec<Str
         .collect()
 }
 
-/// Takes out the `proxy-url` of the cluster that the context leads to.
+/// Removes and returns the `proxy-url` of the context's cluster.
 pub(crate) fn take_proxy(kubeconfig: &mut Kubeconfig, context: Option<&str>) -> Option<String> {
     let cluster = cluster(kubeconfig, context)?.to_owned();
     let mut clusters = kubeconfig.clusters.iter_mut();
@@ -138,19 +138,19 @@ mod tests {
         )
     }
 
-    /// The value of a variable that names these files of a folder.
-    fn variable(folder: &Path, names: &[&str]) -> std::ffi::OsString {
+    /// Returns a `KUBECONFIG` value that lists these files.
+    fn variable(dir: &Path, names: &[&str]) -> std::ffi::OsString {
         let paths = names.iter().map(|name| match *name {
             "" => PathBuf::new(),
-            name => folder.join(name),
+            name => dir.join(name),
         });
         std::env::join_paths(paths).unwrap()
     }
 
     #[test]
     fn the_first_of_several_files_counts() {
-        let folder = tempfile::tempdir().unwrap();
-        let inner = folder.path().join("inner");
+        let dir = tempfile::tempdir().unwrap();
+        let inner = dir.path().join("inner");
         std::fs::create_dir(&inner).unwrap();
         for (path, text) in [
             ("one", file("a", "https://one", "current-context: ''")),
@@ -158,10 +158,10 @@ mod tests {
             ("three", file("a", "https://three", "current-context: a")),
             ("empty", String::new()),
         ] {
-            std::fs::write(folder.path().join(path), text).unwrap();
+            std::fs::write(dir.path().join(path), text).unwrap();
         }
         let names = ["", "gone", "one", "empty", "inner/two", "one", "three"];
-        let found = listed("V", &variable(folder.path(), &names)).unwrap();
+        let found = listed("V", &variable(dir.path(), &names)).unwrap();
         let merged = found.unwrap().kubeconfig;
         assert_eq!(merged.current_context.as_deref(), Some("b"));
         let clusters: Vec<_> = merged
@@ -176,11 +176,11 @@ mod tests {
                 )
             })
             .collect();
-        let ca = |folder: &Path| folder.join("ca.crt").display().to_string();
+        let ca = |dir: &Path| dir.join("ca.crt").display().to_string();
         assert_eq!(
             clusters,
             [
-                ("a".into(), "https://one".into(), ca(folder.path())),
+                ("a".into(), "https://one".into(), ca(dir.path())),
                 ("b".into(), "https://two".into(), ca(&inner)),
             ]
         );
@@ -188,10 +188,10 @@ mod tests {
 
     #[test]
     fn files_that_are_missing_or_wrong_are_named() {
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::write(folder.path().join("bad"), "clusters: 7\n").unwrap();
-        std::fs::write(folder.path().join("good"), file("a", "https://a", "")).unwrap();
-        let read = |names: &[&str]| listed("V", &variable(folder.path(), names));
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("bad"), "clusters: 7\n").unwrap();
+        std::fs::write(dir.path().join("good"), file("a", "https://a", "")).unwrap();
+        let read = |names: &[&str]| listed("V", &variable(dir.path(), names));
         assert!(read(&[""]).unwrap().is_none() && read(&["", ""]).unwrap().is_none());
         let missing = read(&["x", "y"]).unwrap_err().text();
         assert!(

@@ -1,13 +1,13 @@
-//! The binary `stoa`: server, agent, a whole cluster at once, and every command that a person
-//! types.
+//! The `stoa` binary: the server, the agent, `stoa up` and all client commands.
 //!
-//! It starts the processes of the other crates and uses nothing of their insides. Its commands know
-//! the cluster only through the API, as any other client does.
+//! It starts the other crates' services and does not use their internals. Client commands access
+//! the cluster only through the API.
 //!
-//! Start reading at `args.rs` (what can be typed), then `command.rs` (what it does), then `up.rs`.
+//! Start reading at `args.rs` (the command line), then `command.rs` (the subcommands), then
+//! `up.rs`.
 //!
-//! Tests: what decides (merging, matching, progress, explaining) is plain functions with tables;
-//! `tests/cli.rs` runs the binary itself.
+//! Tests: the logic (merging, matching, progress, explanations) is pure functions with table tests.
+//! `tests/cli.rs` runs the binary.
 #![cfg_attr(
     test,
     allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")
@@ -15,7 +15,7 @@
 
 use std::process::ExitCode;
 
-/// A server's memory grows and shrinks in small objects on many threads
+/// A server allocates and frees many small objects on many threads
 /// (docs/decisions/013-allocator.md).
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -52,7 +52,7 @@ mod source;
 
 mod merge;
 
-mod ending;
+mod final_state;
 
 mod effect;
 
@@ -76,12 +76,13 @@ mod up;
 
 fn main() -> ExitCode {
     let mut words = std::env::args_os();
-    // The supervisor of a task outlives everything else and must stay small: no runtime, no parser.
+    // A task's supervisor is long-lived and must stay small, so it starts no runtime and no
+    // argument parser.
     if words.nth(1).is_some_and(|word| word == "supervise") {
         return ::agent::supervise(words);
     }
-    // Called before any allocation that stays. The supervisor allows huge pages again for tasks.
-    resident::small_pages();
+    // Must run before any long-lived allocation. The supervisor re-enables huge pages for tasks.
+    resident::disable_huge_pages();
     ::agent::unblock_signals();
     runtime::main()
 }

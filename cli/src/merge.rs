@@ -1,17 +1,17 @@
-//! The three-way merge of `apply`: the object as last applied, as it is now, and as it should be.
+//! The three-way merge of client-side apply, between the last-applied, live and desired object.
 //!
-//! The rules are those of `kubectl apply` with JSON merge patches. A field that was applied last
-//! time and is missing now is removed. Fields that others set stay. Lists are replaced whole.
+//! Follows `kubectl apply` with JSON merge patches: a field that was applied last time and is now
+//! missing is removed, fields set by others are kept, and lists are replaced as a whole.
 
 use serde_json::{Map, Value};
 
-/// Annotation that keeps what was applied last, shared with kubectl.
+/// The last-applied annotation, shared with kubectl.
 pub(crate) const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-/// Largest size of all annotations of an object, as in Kubernetes.
+/// Maximum total size of an object's annotations, as in Kubernetes.
 const ANNOTATIONS_MAX: usize = 256 << 10;
 
-/// The object with [`LAST_APPLIED`] set to itself, as it is sent.
+/// Returns the object with [`LAST_APPLIED`] set to a copy of itself.
 pub(crate) fn annotated(object: &Value) -> Value {
     let record = format!("{}\n", without_record(object));
     let mut object = object.clone();
@@ -28,10 +28,12 @@ fn entry<'a>(map: &'a mut Map<String, Value>, key: &str) -> &'a mut Map<String, 
     if !slot.is_object() {
         *slot = Value::Object(Map::new());
     }
-    slot.as_object_mut().expect("made an object above")
+    slot.as_object_mut()
+        .expect("the slot was just set to an object")
 }
 
-/// kubectl leaves an empty `annotations` in the record, so that its own comparison holds.
+/// Removes the last-applied annotation. Like kubectl, leaves an empty `annotations` map, so that
+/// kubectl's comparison still matches.
 fn without_record(object: &Value) -> Value {
     let mut object = object.clone();
     if let Some(root) = object.as_object_mut() {
@@ -41,14 +43,15 @@ fn without_record(object: &Value) -> Value {
     object
 }
 
-/// What was applied last to a live object, if an apply made it.
+/// Returns the last-applied configuration of a live object, if it has one.
 pub(crate) fn last_applied(live: &Value) -> Option<Value> {
     let text = live["metadata"]["annotations"][LAST_APPLIED].as_str()?;
     serde_json::from_str(text).ok()
 }
 
-/// True if the annotations that the object will have may be stored. `wanted` is the [`annotated`] form.
-pub(crate) fn has_room(wanted: &Value, live: Option<&Value>) -> bool {
+/// Returns true if the resulting annotations are within the size limit. `wanted` is the
+/// [`annotated`] form.
+pub(crate) fn annotations_fit(wanted: &Value, live: Option<&Value>) -> bool {
     let annotations = |object: &Value| {
         let annotations = object["metadata"]["annotations"].as_object();
         annotations.cloned().unwrap_or_default()
@@ -61,8 +64,9 @@ pub(crate) fn has_room(wanted: &Value, live: Option<&Value>) -> bool {
     sizes.sum::<usize>() <= ANNOTATIONS_MAX
 }
 
-/// A patch of [`patch`] that removes the record in place of writing it; none if nothing else is left.
-pub(crate) fn unrecorded(mut patch: Value, live: &Value) -> Option<Value> {
+/// Changes a result of [`patch`] to remove the last-applied annotation instead of writing it.
+/// Returns `None` if the patch has no other changes.
+pub(crate) fn strip_last_applied(mut patch: Value, live: &Value) -> Option<Value> {
     if is_record_alone(&patch) {
         return None;
     }
@@ -76,8 +80,8 @@ pub(crate) fn unrecorded(mut patch: Value, live: &Value) -> Option<Value> {
     Some(patch)
 }
 
-/// The merge patch that makes `live` what `wanted` says; none when nothing needs to change.
-/// `wanted` is the [`annotated`] form.
+/// Returns the merge patch from `live` to `wanted`, or `None` if nothing changes. `wanted` is the
+/// [`annotated`] form.
 pub(crate) fn patch(last: Option<&Value>, live: &Value, wanted: &Value) -> Option<Value> {
     let last = last.unwrap_or(&Value::Null);
     let mut patch = difference(last, live, wanted);
@@ -95,7 +99,7 @@ pub(crate) fn patch(last: Option<&Value>, live: &Value, wanted: &Value) -> Optio
     (!patch.as_object().is_none_or(Map::is_empty)).then_some(patch)
 }
 
-/// True when the record differs in spelling alone (key order, a newline).
+/// Returns true if the last-applied annotations differ only in formatting (key order, newline).
 fn same_record(live: &Value, wanted: &Value) -> bool {
     match (last_applied(live), last_applied(wanted)) {
         (Some(a), Some(b)) => without_record(&a) == without_record(&b),
@@ -115,8 +119,8 @@ fn is_record_alone(patch: &Value) -> bool {
             .is_some_and(|a| a.len() == 1 && a.contains_key(LAST_APPLIED))
 }
 
-/// A merge patch of the members of `wanted` that differ from `live`, and a null for each member of
-/// `last` that is live and not wanted.
+/// Returns a merge patch with the fields of `wanted` that differ from `live`, and a null for each
+/// field that is in `last` and `live` but not in `wanted`.
 fn difference(last: &Value, live: &Value, wanted: &Value) -> Value {
     let mut patch = Map::new();
     let empty = Map::new();
@@ -151,7 +155,8 @@ mod tests {
 
     use super::*;
 
-    /// Applies `first`, lets somebody else merge `others`, and returns the patch of applying `second`.
+    /// Applies `first`, merges `others` as another client, and returns the patch for applying
+    /// `second`.
     fn after(first: &Value, others: &Value, second: &Value) -> Option<Value> {
         let mut live = annotated(first);
         merge(&mut live, others);
@@ -180,7 +185,7 @@ mod tests {
     fn three_ways_meet() {
         let nothing = json!({});
         let table = [
-            // the same again
+            // no change
             (
                 json!({"spec": {"a": 1}}),
                 &nothing,
@@ -194,14 +199,14 @@ mod tests {
                 json!({"spec": {"a": 2}}),
                 Some(json!({"spec": {"a": 2}})),
             ),
-            // a field left out goes
+            // an omitted field is removed
             (
                 json!({"spec": {"a": 1, "b": 1}}),
                 &nothing,
                 json!({"spec": {"a": 1}}),
                 Some(json!({"spec": {"b": null}})),
             ),
-            // a whole branch left out goes
+            // an omitted subtree is removed
             (
                 json!({"spec": {"a": {"x": 1}}}),
                 &nothing,
@@ -256,13 +261,16 @@ mod tests {
     }
 
     #[test]
-    fn a_record_that_has_no_room_is_left_out() {
+    fn an_oversized_last_applied_annotation_is_omitted() {
         let large = json!({"data": {"a": "x".repeat(200 << 10)}});
         let wanted = annotated(&large);
-        assert!(has_room(&wanted, None));
+        assert!(annotations_fit(&wanted, None));
         let other = json!({"metadata": {"annotations": {"b": "x".repeat(60 << 10)}}});
-        assert!(!has_room(&wanted, Some(&other)));
-        assert!(has_room(&wanted, Some(&wanted)), "the record is replaced");
+        assert!(!annotations_fit(&wanted, Some(&other)));
+        assert!(
+            annotations_fit(&wanted, Some(&wanted)),
+            "the record is replaced"
+        );
 
         let live = annotated(&json!({"data": {"a": "1", "b": "2"}}));
         let wanted = annotated(&json!({"data": {"a": "3"}}));
@@ -271,10 +279,10 @@ mod tests {
             "data": {"a": "3", "b": null},
             "metadata": {"annotations": {LAST_APPLIED: null}},
         });
-        assert_eq!(unrecorded(whole, &live), Some(expected));
+        assert_eq!(strip_last_applied(whole, &live), Some(expected));
         let bare = json!({"data": {"a": "3"}});
         let record = patch(None, &bare, &wanted).unwrap();
-        assert_eq!(unrecorded(record, &bare), None);
+        assert_eq!(strip_last_applied(record, &bare), None);
     }
 
     #[test]

@@ -1,6 +1,6 @@
-//! What commands print: aligned tables, server-side tables, objects in the form `-o` asks for.
+//! Command output: aligned tables, server-side tables, and the `-o` formats.
 
-pub(crate) mod form;
+pub(crate) mod format;
 
 pub(crate) mod grid;
 
@@ -8,20 +8,20 @@ pub(crate) mod table;
 
 use std::io::{self, Write};
 
-use crate::exit::Outcome;
+use crate::exit::CliResult;
 
-pub(crate) use form::Form;
+pub(crate) use format::OutputFormat;
 pub(crate) use grid::Grid;
 
 /// Prints one line on standard output.
-pub(crate) fn line(text: &str) -> Outcome {
+pub(crate) fn line(text: &str) -> CliResult {
     let mut out = io::stdout().lock();
     writeln!(out, "{text}")?;
     Ok(out.flush()?)
 }
 
-/// Prints text as it is on standard output.
-pub(crate) fn raw(bytes: &[u8]) -> Outcome {
+/// Writes bytes to standard output unchanged.
+pub(crate) fn raw(bytes: &[u8]) -> CliResult {
     let mut out = io::stdout().lock();
     out.write_all(bytes)?;
     Ok(out.flush()?)

@@ -1,6 +1,6 @@
-//! Watches applied tasks until each has come to its end, and shows how they get there.
+//! Progress display: watches applied tasks until all have reached a final state.
 
-pub(crate) mod board;
+pub(crate) mod tracker;
 
 mod feed;
 
@@ -13,107 +13,108 @@ use tokio::sync::mpsc::Receiver;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use crate::ambient::now_ms;
-use crate::cluster::Cluster;
+use crate::cluster::ClusterConnection;
 use crate::output::Grid;
 
-pub(crate) use board::{Board, Ended, Event, Goal, Key};
-use feed::News;
+use feed::ProgressUpdate;
 use screen::Screen;
+pub(crate) use tracker::{Event, FailedWorkload, ProgressTarget, ProgressTracker, TrackedKey};
 
-/// How often a live display moves on by itself: ages are shown in tenths of a second.
+/// Redraw interval of the live display, which shows ages in tenths of a second.
 const TICK: Duration = Duration::from_millis(200);
 
-/// The board, what feeds it and what shows it.
+/// Connects the task watch, the tracker and the screen.
 #[derive(Debug)]
-pub(crate) struct Progress {
-    board: Board,
-    news: Receiver<News>,
+pub(crate) struct ProgressDisplay {
+    tracker: ProgressTracker,
+    updates: Receiver<ProgressUpdate>,
     screen: Screen,
     tick: Interval,
 }
 
-impl Progress {
-    /// Follows `goals` over any of the `clusters` (several servers of one cluster).
-    pub(crate) fn start(clusters: Vec<Cluster>, goals: Vec<Goal>) -> Self {
-        let with_groups = goals.iter().any(|goal| matches!(goal, Goal::Group(..)));
-        // Whoever may see one namespace alone can follow what is in it.
+impl ProgressDisplay {
+    /// Starts following `goals`. `clusters` has one client for each server of the cluster.
+    pub(crate) fn start(clusters: Vec<ClusterConnection>, goals: Vec<ProgressTarget>) -> Self {
+        let with_groups = goals
+            .iter()
+            .any(|goal| matches!(goal, ProgressTarget::Group(..)));
+        // Watch a single namespace if possible, so that namespace-scoped permissions suffice.
         let mut namespaces = goals.iter().map(|goal| goal.key().namespace.clone());
         let first = namespaces.next();
         let namespace = first.filter(|first| namespaces.all(|other| other == *first));
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self {
-            board: Board::new(goals),
-            news: feed::start(clusters, namespace.as_deref(), with_groups),
+            tracker: ProgressTracker::new(goals),
+            updates: feed::start(clusters, namespace.as_deref(), with_groups),
             screen: Screen::detect(),
             tick,
         }
     }
 
-    /// Waits until the tasks that exist already are known, so that none of what happens from now on
-    /// is missed.
+    /// Waits for the initial list of tasks, so that no later transition is missed.
     pub(crate) async fn first_list(&mut self, limit: Duration) {
         let listed = async {
-            while let Some(news) = self.news.recv().await {
-                let is_all = matches!(news, News::All(_));
-                self.take(news);
+            while let Some(update) = self.updates.recv().await {
+                let is_all = matches!(update, ProgressUpdate::All(_));
+                self.handle_update(update);
                 if is_all {
                     return;
                 }
             }
         };
         if tokio::time::timeout(limit, listed).await.is_err() {
-            tracing::debug!("the tasks are not known yet");
+            tracing::debug!("timed out waiting for the initial list of tasks");
         }
     }
 
-    /// Takes in what a write has made of an object, before the news of it comes.
-    pub(crate) fn learn(&mut self, object: Value) {
+    /// Records an object from a write response, ahead of its watch event.
+    pub(crate) fn observe_write(&mut self, object: Value) {
         if object["kind"] == "Task"
             && let Ok(task) = serde_json::from_value(object)
         {
-            let lines = self.board.observe(Event::Seen(Box::new(task)), now_ms());
+            let lines = self.tracker.observe(Event::Seen(Box::new(task)), now_ms());
             self.screen.print(&lines);
         }
     }
 
-    fn take(&mut self, news: News) {
+    fn handle_update(&mut self, update: ProgressUpdate) {
         let now = now_ms();
-        let lines = news
+        let lines = update
             .into_events()
             .into_iter()
-            .flat_map(|e| self.board.observe(e, now));
+            .flat_map(|e| self.tracker.observe(e, now));
         self.screen.print(&lines.collect::<Vec<_>>());
     }
 
-    /// Takes in the next piece of news or the next tick. True when every task came to its end.
-    /// Dropping the future loses nothing.
+    /// Handles the next update or tick. Returns true once every task has reached a final state.
+    /// Cancel-safe.
     pub(crate) async fn step(&mut self) -> bool {
         tokio::select! {
-            news = self.news.recv() => if let Some(news) = news {
-                self.take(news);
+            update = self.updates.recv() => if let Some(update) = update {
+                self.handle_update(update);
             },
             _ = self.tick.tick() => {
-                let lines = self.board.tick(now_ms());
+                let lines = self.tracker.tick(now_ms());
                 self.screen.print(&lines);
                 self.draw();
             }
         }
-        let done = self.board.done();
+        let done = self.tracker.done();
         if done {
             self.screen.clear();
         }
         done
     }
 
-    /// True when every task has come to its end.
+    /// Returns true if every task has reached a final state.
     pub(crate) fn is_done(&self) -> bool {
-        self.board.done()
+        self.tracker.done()
     }
 
-    /// Prints a line that is no task's, above a live display.
-    pub(crate) fn say(&mut self, text: &str) {
-        self.screen.say(text);
+    /// Prints a message above the live display.
+    pub(crate) fn print_message(&mut self, text: &str) {
+        self.screen.print_line(text);
     }
 
     /// Removes the live display.
@@ -121,29 +122,29 @@ impl Progress {
         self.screen.clear();
     }
 
-    /// Tasks that ended badly.
-    pub(crate) fn failures(&self) -> Vec<Ended> {
-        self.board.failures()
+    /// Returns the tasks and groups that failed.
+    pub(crate) fn failures(&self) -> Vec<FailedWorkload> {
+        self.tracker.failures()
     }
 
-    /// Tasks that have not ended, with what is known of each.
+    /// Returns a status line for each unfinished task.
     pub(crate) fn unfinished(&self) -> Vec<String> {
-        self.board.unfinished()
+        self.tracker.unfinished()
     }
 
-    /// `3 tasks: 2 Finished, 1 Failed`.
+    /// Returns a summary such as `3 tasks: 2 Finished, 1 Failed`.
     pub(crate) fn summary(&self) -> String {
-        self.board.summary()
+        self.tracker.summary()
     }
 
     fn draw(&mut self) {
-        let rows = self.board.rows(now_ms());
+        let rows = self.tracker.rows(now_ms());
         if rows.is_empty() {
             return self.screen.clear();
         }
         let mut grid = Grid::new(&["TASK", "STATE", "AGENT", "SINCE", ""]);
         rows.into_iter().for_each(|row| grid.row(row));
-        let mut lines = vec![self.board.summary()];
+        let mut lines = vec![self.tracker.summary()];
         lines.extend(grid.drain());
         self.screen.draw(&lines);
     }

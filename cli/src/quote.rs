@@ -1,9 +1,9 @@
-//! Words of commands that a person copies into a shell.
+//! Shell quoting for commands that the user copies.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
-/// The word as a shell has to be given it: as it is where that is safe, otherwise in quotes.
+/// Quotes a word for a shell, if it needs quoting.
 pub(crate) fn quoted(word: impl AsRef<OsStr>) -> String {
     let word = word.as_ref();
     match word.to_str() {
@@ -15,13 +15,13 @@ pub(crate) fn quoted(word: impl AsRef<OsStr>) -> String {
     }
 }
 
-/// True when no shell sees more in the word than its letters.
+/// Returns true if the word has no shell metacharacters.
 fn is_plain(text: &str) -> bool {
     let safe = |c: char| c.is_alphanumeric() || "%+,-./:@_".contains(c);
     !text.is_empty() && text.chars().all(safe)
 }
 
-/// `$'...'`, which bash, zsh and ksh read, for what no terminal shows.
+/// Quotes unprintable bytes as `$'...'`, which bash, zsh and ksh support.
 fn escaped(bytes: &[u8]) -> String {
     let letters = bytes.iter().map(|&byte| match byte {
         b'\'' | b'\\' => format!("\\{}", char::from(byte)),

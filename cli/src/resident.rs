@@ -1,37 +1,38 @@
-//! Gives back the pages of program text that only a start needs.
+//! Reduces resident memory (RSS) by unmapping program text that only startup needs.
 //!
-//! The kernel maps sixteen pages around each one touched, so a start leaves most of the program
-//! mapped: two thirds of an idle agent's resident memory. Dropping the mappings costs nothing but
-//! a minor fault for each window that is really used again; the file stays in the page cache.
+//! The kernel's fault-around maps 16 pages for each one touched, so startup leaves most of the
+//! binary mapped: two thirds of an idle agent's RSS. Dropping the mappings costs only a minor fault
+//! for each window that is used again, because the file stays in the page cache.
 
 use std::ffi::c_void;
 use std::path::Path;
 use std::time::Duration;
 
-/// A start is over by then: registered, watching, first heartbeat sent.
-const FIRST: Duration = Duration::from_secs(3);
+/// Delay before the first release. By then the process has registered, started its watches and sent
+/// a heartbeat.
+const FIRST_RELEASE_DELAY: Duration = Duration::from_secs(3);
 
-/// After work the text used by it is given back as well.
-const AGAIN: Duration = Duration::from_secs(60);
+/// Interval between releases, which drop the text that later work has touched.
+const RELEASE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Makes the kernel back this process's memory with small pages. With huge pages, an idle server
-/// takes tens of megabytes that it never touched, and so does its allocator. Child processes
-/// inherit this; the supervisor of a task undoes it before the command starts.
-pub(crate) fn small_pages() {
-    // A kernel without huge pages refuses, and nothing is lost.
+/// Disables transparent huge pages for this process. With them, an idle server and its allocator
+/// hold tens of megabytes that they never touched. Child processes inherit the setting, so a task's
+/// supervisor reverts it before starting the command.
+pub(crate) fn disable_huge_pages() {
+    // This fails harmlessly on a kernel without huge pages.
     rustix::thread::disable_transparent_huge_pages(true).ok();
 }
 
-/// Gives unused program text back now and then, for as long as the runtime lives.
-pub(crate) async fn keep_small() {
-    tokio::time::sleep(FIRST).await;
+/// Periodically releases unused program text. Never returns.
+pub(crate) async fn release_text_periodically() {
+    tokio::time::sleep(FIRST_RELEASE_DELAY).await;
     loop {
-        give_back();
-        tokio::time::sleep(AGAIN).await;
+        release_text();
+        tokio::time::sleep(RELEASE_INTERVAL).await;
     }
 }
 
-fn give_back() {
+fn release_text() {
     let (Ok(program), Ok(maps)) = (
         std::fs::read_link("/proc/self/exe"),
         std::fs::read_to_string("/proc/self/smaps"),
@@ -39,14 +40,14 @@ fn give_back() {
         return;
     };
     for (start, length) in unwritten(&maps, &program) {
-        if let Err(error) = forget(start, length) {
-            tracing::debug!(%error, "program text cannot be given back");
+        if let Err(error) = madvise_dontneed(start, length) {
+            tracing::debug!(%error, "cannot release program text");
         }
     }
 }
 
-/// Start and length of the program's mappings that cannot be written and never were. The data that
-/// the loader relocated and then protected is unwritable too, but has anonymous pages.
+/// Returns the start and length of the binary's read-only mappings that have no anonymous pages.
+/// This excludes RELRO data, which the loader wrote before protecting it.
 fn unwritten(smaps: &str, program: &Path) -> Vec<(usize, usize)> {
     let mut found = Vec::new();
     let mut current = None;
@@ -65,7 +66,7 @@ fn unwritten(smaps: &str, program: &Path) -> Vec<(usize, usize)> {
     found
 }
 
-/// Reads the heading of a mapping; `None` if it is another file's or may be written.
+/// Parses the header line of a mapping. Returns `None` if it is writable or maps another file.
 fn mapping(heading: &str, program: &Path) -> Option<(usize, usize)> {
     let mut words = heading.split_whitespace();
     let (range, permissions) = (words.next()?, words.next()?);
@@ -83,10 +84,10 @@ fn mapping(heading: &str, program: &Path) -> Option<(usize, usize)> {
     unsafe_code,
     reason = "madvise takes an address; there is no safe form of it"
 )]
-fn forget(start: usize, length: usize) -> rustix::io::Result<()> {
+fn madvise_dontneed(start: usize, length: usize) -> rustix::io::Result<()> {
     let address = std::ptr::with_exposed_provenance_mut::<c_void>(start);
-    // SAFETY: the range is a private mapping of this program's file that cannot be written and has
-    // no page that differs from the file, so each is read from there when it is next used.
+    // SAFETY: the range is a private, read-only mapping of this program's file with no modified
+    // pages, so each page is read back from the file on its next use.
     unsafe { rustix::mm::madvise(address, length, rustix::mm::Advice::LinuxDontNeed) }
 }
 
@@ -122,7 +123,7 @@ Anonymous:             0 kB
 
     #[test]
     fn what_is_given_back_still_runs() {
-        give_back();
+        release_text();
         assert_eq!(unwritten(SMAPS, Path::new("/usr/bin/stoa")).len(), 2);
     }
 }

@@ -1,65 +1,68 @@
-//! A log that is followed goes on where a server broke off.
+//! Resumes a followed log after the connection to a server drops.
 
 use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::Refused;
+use client::ApiRequestError;
 use futures::{Stream, StreamExt};
 use tokio::time::sleep;
 
-use crate::cluster::Cluster;
-use crate::exit::Outcome;
+use crate::cluster::ClusterConnection;
+use crate::exit::CliResult;
 
-/// Pause before a log that broke off is asked for again.
-const PAUSE: Duration = Duration::from_secs(1);
+/// Delay before reconnecting.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// After so many questions without a new byte, it is given up. An election of a leader takes two seconds.
-const VAIN_MAX: u32 = 5;
+/// Give up after this many consecutive attempts without new data. A leader election takes two
+/// seconds.
+const RETRIES_MAX: u32 = 5;
 
-/// Why a log was not read to its end.
+/// Why a log could not be read to its end.
 #[derive(Debug)]
-pub(crate) enum Gap {
-    /// A server refuses it.
-    Refused(Refused),
-    /// No server has more of it, though it had not ended.
+pub(crate) enum LogStreamError {
+    /// A server rejected the request.
+    Refused(ApiRequestError),
+    /// The stream broke, and retries returned no more data.
     Broken(String),
 }
 
-/// Prints a log to its end. Where a server breaks off, the next one is asked for it, and what was printed is left out.
-/// So the path must mean the same bytes each time.
+/// Prints a log to its end. If the connection drops, requests it again from the next server and
+/// skips the bytes already printed. `path` must therefore return the same bytes every time.
 pub(crate) async fn copy(
-    cluster: &Cluster,
+    cluster: &ClusterConnection,
     path: &str,
-    write: impl Fn(&[u8]) -> Outcome,
-) -> Outcome<Option<Gap>> {
-    let (mut printed, mut vain) = (0, 0);
+    write: impl Fn(&[u8]) -> CliResult,
+) -> CliResult<Option<LogStreamError>> {
+    let (mut printed, mut retries) = (0, 0);
     loop {
         let before = printed;
         let why = match cluster.stream(path).await {
-            Ok(bytes) => match pass(bytes, &mut printed, &write).await? {
+            Ok(bytes) => match print_remaining(bytes, &mut printed, &write).await? {
                 Some(error) => error.to_string(),
                 None => return Ok(None),
             },
-            Err(Refused::Status(denial)) if denial.code < 500 => {
-                return Ok(Some(Gap::Refused(Refused::Status(denial))));
+            Err(ApiRequestError::Status(denial)) if denial.code < 500 => {
+                return Ok(Some(LogStreamError::Refused(ApiRequestError::Status(
+                    denial,
+                ))));
             }
             Err(refused) => cluster.explain(refused).text(),
         };
-        vain = if printed > before { 0 } else { vain + 1 };
-        if vain > VAIN_MAX {
-            return Ok(Some(Gap::Broken(why)));
+        retries = if printed > before { 0 } else { retries + 1 };
+        if retries > RETRIES_MAX {
+            return Ok(Some(LogStreamError::Broken(why)));
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
-/// Prints a log from the byte on that was not printed yet. Answers with why it broke off, if it did.
-async fn pass(
+/// Prints a log, skipping the bytes already printed. Returns the error if the stream broke.
+async fn print_remaining(
     mut bytes: impl Stream<Item = io::Result<Bytes>> + Unpin,
     printed: &mut usize,
-    write: &impl Fn(&[u8]) -> Outcome,
-) -> Outcome<Option<io::Error>> {
+    write: &impl Fn(&[u8]) -> CliResult,
+) -> CliResult<Option<io::Error>> {
     let mut known = *printed;
     while let Some(chunk) = bytes.next().await {
         let chunk = match chunk {
@@ -68,9 +71,9 @@ async fn pass(
         };
         let old = known.min(chunk.len());
         known -= old;
-        let news = chunk.get(old..).unwrap_or_default();
-        write(news)?;
-        *printed += news.len();
+        let fresh = chunk.get(old..).unwrap_or_default();
+        write(fresh)?;
+        *printed += fresh.len();
     }
     Ok(None)
 }
@@ -95,7 +98,7 @@ mod tests {
             (vec![Ok("one"), Ok("\ntwo\n")], false, "one\ntwo\n"),
         ] {
             let chunks = chunks.into_iter().map(|chunk| chunk.map(Bytes::from));
-            let broke = pass(futures::stream::iter(chunks), &mut printed, &write).await;
+            let broke = print_remaining(futures::stream::iter(chunks), &mut printed, &write).await;
             assert_eq!(broke.unwrap().is_some(), is_broken);
             assert_eq!(*shown.borrow(), expected.as_bytes());
         }

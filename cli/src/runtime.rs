@@ -1,4 +1,4 @@
-//! From the command line to a running command: parsing, the runtime, logging, signals.
+//! Process startup: argument parsing, the Tokio runtime, logging and signals.
 
 use std::future::Future;
 use std::process::ExitCode;
@@ -10,20 +10,20 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 
-use crate::args::{Cli, Command};
-use crate::exit::{Failure, Outcome};
+use crate::args::{Cli, CliCommand};
+use crate::exit::{CliError, CliResult};
 use crate::{command, config};
 
-/// Threads of an agent: one to watch and report, one for files that are slow to sync.
+/// Worker threads of an agent: one for watches and status reports, one for slow fsyncs.
 const AGENT_THREADS: usize = 2;
 
-/// Exit code after a second Ctrl-C: 128 and the number of SIGINT, as shells have it.
+/// Exit code after a second Ctrl-C: 128 + SIGINT, as in shells.
 const INTERRUPTED: i32 = 130;
 
-/// Libraries whose information is of no use to an operator. Only their warnings are logged.
+/// Libraries whose info logs are of no use to operators. Only their warnings are logged.
 const QUIET: &str = "openraft=warn,hyper=warn,kube=warn";
 
-/// How a process logs, on standard error.
+/// Logging flags. Logs go to standard error.
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Logging")]
 pub(crate) struct Logging {
@@ -35,47 +35,47 @@ pub(crate) struct Logging {
         value_name = "FILTER"
     )]
     log_level: String,
-    /// Lines for people or for programs
+    /// Log format
     #[arg(long, env = "STOA_LOG_FORMAT", default_value = "text")]
-    log_format: Format,
+    log_format: LogFormatArg,
 }
 
-/// The form of a log line.
+/// The log format.
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum Format {
+enum LogFormatArg {
     Text,
     Json,
 }
 
 impl Logging {
-    /// Starts logging. `RUST_LOG` wins over the flags, as in other Rust programs.
-    pub(crate) fn start(&self) -> Outcome {
+    /// Initializes logging. `RUST_LOG` overrides the flags, as in other Rust programs.
+    pub(crate) fn start(&self) -> CliResult {
         let filter = match std::env::var("RUST_LOG") {
             Ok(text) if !text.is_empty() => text,
             Ok(_) | Err(_) => self.log_level.clone(),
         };
-        // A bare level is about Stoa. These libraries report their details at `info`.
+        // A bare level applies to Stoa only, because these libraries are verbose at `info`.
         let bare = !filter.contains(['=', ',']) && filter != "debug" && filter != "trace";
         let filter = if bare {
             format!("{filter},{QUIET}")
         } else {
             filter
         };
-        let filter: EnvFilter = filter.parse().map_err(|e| {
-            Failure::usage(format!("the log filter {filter:?} is not understood")).because(e)
-        })?;
+        let filter: EnvFilter = filter
+            .parse()
+            .map_err(|e| CliError::usage(format!("invalid log filter {filter:?}")).because(e))?;
         let log = tracing_subscriber::fmt()
             .with_env_filter(filter)
             .with_writer(std::io::stderr);
         match self.log_format {
-            Format::Text => log.with_ansi(false).init(),
-            Format::Json => log.json().init(),
+            LogFormatArg::Text => log.with_ansi(false).init(),
+            LogFormatArg::Json => log.json().init(),
         }
         Ok(())
     }
 }
 
-/// The whole program except the supervisor.
+/// The entry point for everything except the supervisor.
 pub(crate) fn main() -> ExitCode {
     match parse().and_then(run) {
         Ok(()) => ExitCode::SUCCESS,
@@ -83,74 +83,74 @@ pub(crate) fn main() -> ExitCode {
     }
 }
 
-/// Parses the command line; a usage error prints itself and ends the process with 2.
-fn parse() -> Outcome<Cli> {
+/// Parses the command line. On a usage error, prints it and exits with code 2.
+fn parse() -> CliResult<Cli> {
     let words: Vec<_> = std::env::args_os().collect();
     let matches = Cli::command().get_matches_from(&words);
     match config::amended(&words, &matches)? {
-        None => Cli::from_arg_matches(&matches).map_err(|e| Failure::usage(e.to_string())),
+        None => Cli::from_arg_matches(&matches).map_err(|e| CliError::usage(e.to_string())),
         Some(words) => Ok(Cli::parse_from(words)),
     }
 }
 
-fn run(cli: Cli) -> Outcome {
-    // Whatever else links rustls: one provider, ring.
+fn run(cli: Cli) -> CliResult {
+    // Use ring as the only rustls provider, whatever else is linked.
     if rustls::crypto::ring::default_provider()
         .install_default()
         .is_err()
     {
-        tracing::debug!("a TLS provider was installed already");
+        tracing::debug!("a TLS provider is already installed");
     }
     let runtime = runtime(&cli.command)
-        .map_err(|e| Failure::new("the runtime cannot be started").because(e))?;
+        .map_err(|e| CliError::new("cannot start the async runtime").because(e))?;
     let outcome = runtime.block_on(command::run(cli));
     // A read of standard input cannot be cancelled; do not wait for it.
     runtime.shutdown_background();
     outcome
 }
 
-fn runtime(command: &Command) -> std::io::Result<Runtime> {
+fn runtime(command: &CliCommand) -> std::io::Result<Runtime> {
     let threads = match command {
-        Command::Server(_) => std::thread::available_parallelism().map_or(2, usize::from),
-        Command::Agent(_) => AGENT_THREADS,
-        Command::Up(_)
-        | Command::Run(_)
-        | Command::Apply(_)
-        | Command::Create(_)
-        | Command::Get(_)
-        | Command::Describe(_)
-        | Command::Why(_)
-        | Command::Logs(_)
-        | Command::Exec(_)
-        | Command::Attach(_)
-        | Command::Cp(_)
-        | Command::PortForward(_)
-        | Command::Top(_)
-        | Command::Events(_)
-        | Command::Wait(_)
-        | Command::Patch(_)
-        | Command::Diff(_)
-        | Command::Explain(_)
-        | Command::Edit(_)
-        | Command::Replace(_)
-        | Command::Label(_)
-        | Command::Annotate(_)
-        | Command::Scale(_)
-        | Command::Auth(_)
-        | Command::Delete(_)
-        | Command::Cordon(_)
-        | Command::Defrag(_)
-        | Command::Drain(_)
-        | Command::Simulate(_)
-        | Command::Uncordon(_)
-        | Command::Member(_)
-        | Command::ApiResources(_)
-        | Command::Secrets(_)
-        | Command::Token(_)
-        | Command::Completion(_)
-        | Command::Man(_)
-        | Command::Snapshot(_)
-        | Command::Version(_) => return Builder::new_current_thread().enable_all().build(),
+        CliCommand::Server(_) => std::thread::available_parallelism().map_or(2, usize::from),
+        CliCommand::Agent(_) => AGENT_THREADS,
+        CliCommand::Up(_)
+        | CliCommand::Run(_)
+        | CliCommand::Apply(_)
+        | CliCommand::Create(_)
+        | CliCommand::Get(_)
+        | CliCommand::Describe(_)
+        | CliCommand::Why(_)
+        | CliCommand::Logs(_)
+        | CliCommand::Exec(_)
+        | CliCommand::Attach(_)
+        | CliCommand::Cp(_)
+        | CliCommand::PortForward(_)
+        | CliCommand::Top(_)
+        | CliCommand::Events(_)
+        | CliCommand::Wait(_)
+        | CliCommand::Patch(_)
+        | CliCommand::Diff(_)
+        | CliCommand::Explain(_)
+        | CliCommand::Edit(_)
+        | CliCommand::Replace(_)
+        | CliCommand::Label(_)
+        | CliCommand::Annotate(_)
+        | CliCommand::Scale(_)
+        | CliCommand::Auth(_)
+        | CliCommand::Delete(_)
+        | CliCommand::Cordon(_)
+        | CliCommand::Defrag(_)
+        | CliCommand::Drain(_)
+        | CliCommand::Simulate(_)
+        | CliCommand::Uncordon(_)
+        | CliCommand::Member(_)
+        | CliCommand::ApiResources(_)
+        | CliCommand::Secrets(_)
+        | CliCommand::Token(_)
+        | CliCommand::Completion(_)
+        | CliCommand::Man(_)
+        | CliCommand::Snapshot(_)
+        | CliCommand::Version(_) => return Builder::new_current_thread().enable_all().build(),
     };
     Builder::new_multi_thread()
         .worker_threads(threads.max(2))
@@ -158,9 +158,9 @@ fn runtime(command: &Command) -> std::io::Result<Runtime> {
         .build()
 }
 
-/// A token that SIGTERM, SIGINT and, if asked, the end of standard input cancel. `stoa up` holds
-/// the other end of that pipe, so no child outlives it, however it dies.
-pub(crate) fn shutdown(with_parent: bool) -> Outcome<CancellationToken> {
+/// Returns a token that is cancelled by SIGTERM, SIGINT and, if `with_parent` is set, EOF on
+/// standard input. `stoa up` holds the other end of that pipe, so its children never outlive it.
+pub(crate) fn shutdown(with_parent: bool) -> CliResult<CancellationToken> {
     let token = CancellationToken::new();
     for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
         let mut signal = signal(kind)?;
@@ -168,18 +168,18 @@ pub(crate) fn shutdown(with_parent: bool) -> Outcome<CancellationToken> {
         spawn(async move {
             signal.recv().await;
             token.cancel();
-            // A second signal ends the process at once. Its children notice that their pipe ends.
+            // A second signal exits immediately. Child processes then see EOF on their pipes.
             signal.recv().await;
             std::process::exit(INTERRUPTED);
         });
     }
     if with_parent {
         let token = token.clone();
-        // A thread of its own: it sits in read(2) for as long as the process lives.
+        // Use a dedicated thread, which blocks in read(2) for the life of the process.
         std::thread::spawn(move || {
             let mut stdin = std::io::stdin().lock();
             let ended = std::io::copy(&mut stdin, &mut std::io::sink());
-            tracing::info!(?ended, "the parent process has gone");
+            tracing::info!(?ended, "the parent process has exited");
             token.cancel();
         });
     }
@@ -190,15 +190,15 @@ fn spawn(future: impl Future<Output = ()> + Send + 'static) {
     tokio::spawn(future);
 }
 
-/// Allows this process as many open files as it may have. Each client and each agent takes some of a server's,
-/// and the usual limit of 1,024 is for programs that cannot cope with more.
-pub(crate) fn many_files() {
+/// Raises the soft limit on file descriptors to the hard limit. Each client and agent uses several
+/// on a server, so the default of 1,024 is too low.
+pub(crate) fn raise_nofile_limit() {
     let now = getrlimit(Resource::Nofile);
     let most = Rlimit {
         current: now.maximum.or(now.current),
         maximum: now.maximum,
     };
     if let Err(error) = setrlimit(Resource::Nofile, most) {
-        tracing::warn!(%error, "cannot allow this process more open files");
+        tracing::warn!(%error, "cannot raise the limit on open files");
     }
 }

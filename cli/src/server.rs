@@ -1,5 +1,5 @@
-//! `stoa server`: one replica. It connects the API server to the controllers. These run only while
-//! this replica leads, and the epoch of that leadership guards their writes.
+//! `stoa server`: runs one replica, with its API server and controllers. The controllers run only
+//! while this replica is the leader, and the leadership epoch fences their writes.
 
 mod audit;
 mod mesos;
@@ -8,22 +8,22 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use apiserver::rate::Rate;
-use apiserver::{Bootstrap, Handle, Leadership};
-use lasting::Lasting;
+use apiserver::rate::RateLimit;
+use apiserver::{Handle, ServerBootstrap, ServerLeadership};
+use log_throttle::LogThrottle;
 use manifests::duration::Span;
 use manifests::resources::canonical;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::exit::{Code, Failure, Outcome};
+use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::quote::quoted;
 use crate::resident;
 use crate::runtime::{self, Logging};
 
-/// Pause before failed controllers start again under the same leadership.
-const PAUSE: Duration = Duration::from_secs(1);
+/// Delay before failed controllers are restarted within the same epoch.
+const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 /// Flags of `server`.
 #[derive(Debug, clap::Args)]
@@ -31,7 +31,7 @@ pub(crate) struct Args {
     /// Unique name of this replica
     #[arg(long, env = "STOA_NAME", default_value = "s1", value_name = "NAME")]
     name: String,
-    /// Where it keeps everything: store, keys, tokens, kubeconfig
+    /// Directory for the store, keys, tokens and kubeconfig
     #[arg(
         long,
         env = "STOA_DATA_DIR",
@@ -39,10 +39,11 @@ pub(crate) struct Args {
         value_name = "DIR"
     )]
     data_dir: PathBuf,
-    /// Folder of the cluster CA (ca.crt, ca.key), shared by replicas that start together [default: DATA_DIR/pki]
+    /// Directory of the cluster CA (ca.crt, ca.key), shared by replicas that start together
+    /// [default: DATA_DIR/pki]
     #[arg(long, env = "STOA_PKI_DIR", value_name = "DIR")]
     pki_dir: Option<PathBuf>,
-    /// Address of the API
+    /// Listen address of the API
     #[arg(
         long,
         env = "STOA_LISTEN",
@@ -50,7 +51,7 @@ pub(crate) struct Args {
         value_name = "HOST:PORT"
     )]
     listen: String,
-    /// Address for other replicas
+    /// Listen address for other replicas
     #[arg(
         long,
         env = "STOA_PEER_LISTEN",
@@ -58,10 +59,10 @@ pub(crate) struct Args {
         value_name = "HOST:PORT"
     )]
     peer_listen: String,
-    /// Address for frameworks and tools of Apache Mesos, in plain HTTP; without it there is none
+    /// Listen address for Apache Mesos frameworks and tools, in plain HTTP [default: disabled]
     #[arg(long, env = "STOA_MESOS_LISTEN", value_name = "HOST:PORT")]
     mesos_listen: Option<String>,
-    /// Address at which frameworks with a zk:// address find this server, as they found Mesos's master
+    /// Listen address for ZooKeeper-style master discovery, for frameworks with a zk:// URL
     #[arg(
         long,
         env = "STOA_MESOS_ZK_LISTEN",
@@ -69,13 +70,13 @@ pub(crate) struct Args {
         value_name = "HOST:PORT"
     )]
     mesos_zk_listen: Option<String>,
-    /// Serve them over HTTPS, with this server's certificate
+    /// Serve the Mesos API over HTTPS, with this server's certificate
     #[arg(long, env = "STOA_MESOS_TLS", requires = "mesos_listen")]
     mesos_tls: bool,
-    /// Where others reach this machine, when that is not the listening address
+    /// Address at which others reach this server, if it differs from the listen address
     #[arg(long, env = "STOA_ADVERTISE", value_name = "HOST[:PORT]")]
     advertise: Option<String>,
-    /// Further host names or addresses for the server's certificate
+    /// Additional host names or IP addresses for the server's certificate
     #[arg(
         long = "san",
         env = "STOA_SAN",
@@ -83,10 +84,10 @@ pub(crate) struct Args {
         value_name = "NAME"
     )]
     sans: Vec<String>,
-    /// File of static tokens, one a line: token,user,uid[,"group1,group2"]; read again when it changes
+    /// Static token file, one per line: token,user,uid[,"group1,group2"]; reloaded when it changes
     #[arg(long, env = "STOA_TOKEN_AUTH_FILE", value_name = "FILE")]
     token_auth_file: Option<PathBuf>,
-    /// Who signs service accounts' tokens, and whom they address unless they say otherwise; the same on all replicas
+    /// Issuer and default audience of service account tokens; must be the same on all replicas
     #[arg(
         long,
         env = "STOA_SERVICE_ACCOUNT_ISSUER",
@@ -94,7 +95,7 @@ pub(crate) struct Args {
         value_name = "URL"
     )]
     service_account_issuer: String,
-    /// Core kinds that are encrypted when they are stored: secrets, configmaps
+    /// Core resources to encrypt at rest: secrets, configmaps
     #[arg(
         long = "seal",
         env = "STOA_SEAL",
@@ -103,7 +104,8 @@ pub(crate) struct Args {
         value_name = "RESOURCE"
     )]
     sealed: Vec<String>,
-    /// All replicas of a new cluster by name and peer address, this one included: a=HOST:PORT,b=HOST:PORT,...
+    /// Names and peer addresses of all replicas of a new cluster, including this one:
+    /// a=HOST:PORT,b=HOST:PORT,...
     #[arg(
         long,
         env = "STOA_INITIAL_CLUSTER",
@@ -115,13 +117,14 @@ pub(crate) struct Args {
     /// Join the cluster of this API server
     #[arg(long, env = "STOA_JOIN", requires = "token", value_name = "URL")]
     join: Option<String>,
-    /// Stay without a vote after --join: a copy of the data that does not count for majorities
+    /// With --join: stay a learner, which replicates the data but does not count towards quorum
     #[arg(long, env = "STOA_LEARNER", requires = "join")]
     learner: bool,
-    /// Join token of the role server, from DATA_DIR/tokens/server of a member or `stoa token create`
+    /// Join token with the server role, from a member's DATA_DIR/tokens/server or from `stoa token
+    /// create`
     #[arg(long, env = "STOA_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     token: Option<String>,
-    /// An agent that is silent for longer is unreachable
+    /// Mark an agent as unreachable after this long without a heartbeat
     #[arg(
         long,
         env = "STOA_AGENT_TIMEOUT",
@@ -129,7 +132,8 @@ pub(crate) struct Args {
         value_name = "TIME"
     )]
     agent_timeout: Span,
-    /// An offer to an external framework stands for this long, unless the framework says otherwise
+    /// How long an offer to an external framework stays outstanding, unless the framework overrides
+    /// it
     #[arg(
         long,
         env = "STOA_OFFER_TIMEOUT",
@@ -137,7 +141,7 @@ pub(crate) struct Args {
         value_name = "TIME"
     )]
     offer_timeout: Span,
-    /// Resources that do not count when shares of pools and frameworks are compared, e.g. gpus
+    /// Resources to exclude from the fair shares of pools and frameworks, e.g. gpus
     #[arg(
         long,
         env = "STOA_UNSHARED",
@@ -145,60 +149,65 @@ pub(crate) struct Args {
         value_name = "RESOURCE"
     )]
     unshared: Vec<String>,
-    /// Pause between a leader's heartbeats [default: 100ms]
+    /// Interval between Raft heartbeats [default: 100ms]
     #[arg(long, env = "STOA_HEARTBEAT", value_name = "TIME")]
     heartbeat: Option<Span>,
-    /// Scales the patience with a silent leader: others elect a new one after 2.5 to 3 times this
+    /// Base of the election timeout: followers elect a new leader after 2.5 to 3 times this
     /// [default: after 1.5 to 2s]
     #[arg(long, env = "STOA_ELECTION", value_name = "TIME")]
     election: Option<Span>,
-    /// How long a change can be watched from and read back [default: 5m]
+    /// How long to keep change history for watches and reads at older revisions [default: 5m]
     #[arg(long, env = "STOA_HISTORY_AGE", value_name = "TIME")]
     history_age: Option<Span>,
-    /// Memory for those changes at most, whatever their age [default: 50331648]
+    /// Memory limit for the change history, regardless of age [default: 50331648]
     #[arg(long, env = "STOA_HISTORY_BYTES", value_name = "BYTES")]
     history_bytes: Option<usize>,
-    /// Memory for objects; values that it has no room for are read from the checkpoints' files [default: 67108864]
+    /// Memory budget for objects; values that do not fit are read from checkpoint files [default:
+    /// 67108864]
     #[arg(long, env = "STOA_RESIDENT_BYTES", value_name = "BYTES")]
     resident_bytes: Option<u64>,
-    /// Do not keep processors awake between lone writes: saves processor time, makes such writes
-    /// slower
+    /// Do not busy-poll between sequential writes: saves CPU time, but makes those writes slower
     #[arg(long, env = "STOA_NO_IDLE_POLL")]
     no_idle_poll: bool,
     #[command(flatten)]
     audit: audit::Args,
-    /// Requests one user may make for each second in the long run, and twice as many at once [default: no limit]
+    /// Sustained request rate limit per user; bursts may be twice as large [default: no limit]
     #[arg(long, env = "STOA_MAX_REQUESTS_PER_SECOND", value_name = "N")]
     max_requests_per_second: Option<u32>,
-    /// Connections of one address that have not shown yet who they are; further ones are closed [default: 4096]
+    /// Maximum unauthenticated connections per client address; further ones are closed [default:
+    /// 4096]
     #[arg(long, env = "STOA_MAX_CONNECTIONS_PER_ADDRESS", value_name = "N")]
     max_connections_per_address: Option<usize>,
-    /// Flags from a YAML file, behind the command line and the environment
+    /// Read flags from a YAML file; the command line and environment variables take precedence
     #[arg(long, env = "STOA_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Stop when standard input ends
+    /// Exit when standard input is closed
     #[arg(long, hide = true)]
     exit_with_parent: bool,
     #[command(flatten)]
     logging: Logging,
 }
 
-/// Runs the replica until it is told to stop.
-pub(crate) async fn run(args: Args) -> Outcome {
+/// Runs the replica until it receives a shutdown signal.
+pub(crate) async fn run(args: Args) -> CliResult {
     args.logging.start()?;
     let shutdown = runtime::shutdown(args.exit_with_parent)?;
-    let _small = AbortOnDropHandle::new(tokio::spawn(resident::keep_small()));
-    runtime::many_files();
+    let _small = AbortOnDropHandle::new(tokio::spawn(resident::release_text_periodically()));
+    runtime::raise_nofile_limit();
     let options = options(&args)?;
     let failed = |has_left: bool, e: Box<dyn std::error::Error + Send + Sync>| {
-        let code = if has_left { Code::Left } else { Code::Failure };
-        let failure = Failure::new(format!("server {} cannot run", args.name)).because(e);
+        let code = if has_left {
+            CliExitCode::Left
+        } else {
+            CliExitCode::Failure
+        };
+        let failure = CliError::new(format!("server {} cannot run", args.name)).because(e);
         failure.with_code(code)
     };
     let (service, handle) = apiserver::Service::start(options).await.map_err(|e| {
-        let right = e.existing().map(|api| joining(&args, api));
+        let rejoin = e.existing().map(|api| join_command(&args, api));
         let failure = failed(e.has_left(), Box::new(e));
-        match right {
+        match rejoin {
             Some(command) => failure.hint(command),
             None => failure,
         }
@@ -223,7 +232,11 @@ pub(crate) async fn run(args: Args) -> Outcome {
             .collect(),
         ..controllers::Options::new(handle.client(), 0)
     };
-    let controllers = tokio::spawn(lead(handle, controllers, shutdown.clone()));
+    let controllers = tokio::spawn(run_controllers_while_leader(
+        handle,
+        controllers,
+        shutdown.clone(),
+    ));
     let outcome = service
         .run(shutdown.clone())
         .await
@@ -232,17 +245,17 @@ pub(crate) async fn run(args: Args) -> Outcome {
     if let Some(frameworks) = frameworks
         && let Err(error) = frameworks.await
     {
-        tracing::error!(%error, "the task of the Mesos API broke");
+        tracing::error!(%error, "the Mesos API task panicked");
     }
     if let Err(error) = controllers.await {
-        tracing::error!(%error, "the controllers' task broke");
+        tracing::error!(%error, "the controller task panicked");
     }
     tracing::info!("stopped");
     outcome
 }
 
-/// The command with which this server joins the cluster that it was a member of.
-fn joining(args: &Args, api: &str) -> String {
+/// Returns the command that rejoins this server to its former cluster.
+fn join_command(args: &Args, api: &str) -> String {
     let data_dir = args.data_dir.display().to_string();
     let pki_dir = args.pki_dir.as_ref().map(|dir| dir.display().to_string());
     let url = format!("https://{api}");
@@ -265,7 +278,7 @@ fn joining(args: &Args, api: &str) -> String {
     )
 }
 
-fn options(args: &Args) -> Outcome<apiserver::Options> {
+fn options(args: &Args) -> CliResult<apiserver::Options> {
     let mut options = apiserver::Options {
         name: args.name.clone(),
         data_dir: args.data_dir.clone(),
@@ -282,12 +295,12 @@ fn options(args: &Args) -> Outcome<apiserver::Options> {
         audit: args.audit.options(&args.data_dir)?,
         ..apiserver::Options::default()
     };
-    options.limits.rate = args.max_requests_per_second.map(|per_second| Rate {
+    options.limits.rate = args.max_requests_per_second.map(|per_second| RateLimit {
         per_second,
         burst: per_second.saturating_mul(2),
     });
     let strangers = args.max_connections_per_address;
-    options.limits.strangers = strangers.unwrap_or(options.limits.strangers);
+    options.limits.unauthenticated = strangers.unwrap_or(options.limits.unauthenticated);
     let limits = &mut options.store_limits;
     limits.heartbeat_ms = args.heartbeat.map_or(limits.heartbeat_ms, Span::ms);
     limits.history_age_ms = args.history_age.map_or(limits.history_age_ms, Span::ms);
@@ -295,32 +308,32 @@ fn options(args: &Args) -> Outcome<apiserver::Options> {
     limits.resident_bytes = args.resident_bytes.unwrap_or(limits.resident_bytes);
     limits.idle_poll = !args.no_idle_poll;
     if let Some(shortest) = args.election.map(Span::ms) {
-        // The spread keeps two candidates from asking at the same time.
+        // Randomize the timeout, so that two candidates do not request votes at the same time.
         limits.election_ms = (shortest, shortest + shortest / 2);
     }
     Ok(options)
 }
 
-fn bootstrap(args: &Args) -> Outcome<Bootstrap> {
+fn bootstrap(args: &Args) -> CliResult<ServerBootstrap> {
     if let (Some(url), Some(token)) = (&args.join, &args.token) {
-        return Ok(Bootstrap::Join {
+        return Ok(ServerBootstrap::Join {
             url: url.clone(),
             token: token.clone(),
         });
     }
     if args.initial_cluster.is_empty() {
-        return Ok(Bootstrap::Alone);
+        return Ok(ServerBootstrap::Alone);
     }
-    members(&args.initial_cluster, &args.name).map(Bootstrap::Initial)
+    members(&args.initial_cluster, &args.name).map(ServerBootstrap::Initial)
 }
 
-/// The replicas of `--initial-cluster`, among which `name` must be.
-pub(crate) fn members(initial_cluster: &[String], name: &str) -> Outcome<Vec<(String, String)>> {
+/// Parses `--initial-cluster`, which must include `name`.
+pub(crate) fn members(initial_cluster: &[String], name: &str) -> CliResult<Vec<(String, String)>> {
     let initial = initial_cluster.iter().map(|member| peer(member));
-    let initial = initial.collect::<Outcome<Vec<_>>>()?;
+    let initial = initial.collect::<CliResult<Vec<_>>>()?;
     if !initial.iter().any(|(known, _)| *known == *name) {
         return Err(
-            Failure::usage(format!("--initial-cluster does not name {name}")).hint(
+            CliError::usage(format!("--initial-cluster does not name {name}")).hint(
                 "list every replica, this one included, under the names they are started with",
             ),
         );
@@ -328,10 +341,10 @@ pub(crate) fn members(initial_cluster: &[String], name: &str) -> Outcome<Vec<(St
     Ok(initial)
 }
 
-/// `name=host:port`, with or without a scheme in front of the host.
-fn peer(text: &str) -> Outcome<(String, String)> {
+/// Parses `name=host:port`. A scheme before the host is ignored.
+fn peer(text: &str) -> CliResult<(String, String)> {
     let wrong = || {
-        Failure::usage(format!("--initial-cluster: {text:?} is not NAME=HOST:PORT"))
+        CliError::usage(format!("--initial-cluster: {text:?} is not NAME=HOST:PORT"))
             .hint("e.g. --initial-cluster a=10.0.0.1:7444,b=10.0.0.2:7444,c=10.0.0.3:7444")
     };
     let (name, address) = text.split_once('=').ok_or_else(wrong)?;
@@ -343,31 +356,37 @@ fn peer(text: &str) -> Outcome<(String, String)> {
     Ok((name.to_owned(), address.to_owned()))
 }
 
-/// Reads a listening address; host names are looked up.
-pub(crate) fn address(flag: &str, text: &str) -> Outcome<SocketAddr> {
+/// Parses a listen address, resolving host names.
+pub(crate) fn address(flag: &str, text: &str) -> CliResult<SocketAddr> {
     let found = text.to_socket_addrs().map_err(|e| {
-        Failure::usage(format!("{flag} {text:?} is not HOST:PORT of this machine")).because(e)
+        CliError::usage(format!("{flag} {text:?} is not a valid HOST:PORT")).because(e)
     })?;
     found
         .into_iter()
         .next()
-        .ok_or_else(|| Failure::usage(format!("{flag} {text:?} has no address")))
+        .ok_or_else(|| CliError::usage(format!("{flag} {text:?} does not resolve to an address")))
 }
 
-/// Runs the controllers whenever this replica leads.
-async fn lead(handle: Handle, options: controllers::Options, shutdown: CancellationToken) {
+/// Runs the controllers whenever this replica is the leader.
+async fn run_controllers_while_leader(
+    handle: Handle,
+    options: controllers::Options,
+    shutdown: CancellationToken,
+) {
     let mut leadership = handle.leadership();
     while !shutdown.is_cancelled() {
         let now = leadership.borrow_and_update().clone();
         if now.local {
             let stop = shutdown.child_token();
-            let mut reign = std::pin::pin!(reign(&handle, &options, now.epoch, stop.clone()));
+            let mut controllers =
+                std::pin::pin!(run_epoch(&handle, &options, now.epoch, stop.clone()));
             tokio::select! {
-                () = &mut reign => {}
-                () = ended(&mut leadership, now.epoch) => {
+                () = &mut controllers => {}
+                () = wait_for_leadership_loss(&mut leadership, now.epoch) => {
                     stop.cancel();
-                    // They finish what is in flight; the epoch guard refuses what comes too late.
-                    reign.await;
+                    // Let in-flight requests finish. The epoch guard rejects those that arrive too
+                    // late.
+                    controllers.await;
                 }
             }
         } else {
@@ -379,48 +398,51 @@ async fn lead(handle: Handle, options: controllers::Options, shutdown: Cancellat
     }
 }
 
-/// One leadership: controllers, restarted should they fail, until `stop`.
-async fn reign(
+/// Runs the controllers for one epoch until `stop`, restarting them if they fail.
+async fn run_epoch(
     handle: &Handle,
     options: &controllers::Options,
     epoch: u64,
     stop: CancellationToken,
 ) {
-    tracing::info!(epoch, "leading: controllers start");
-    let mut fails = Lasting::new();
+    tracing::info!(epoch, "became leader; starting controllers");
+    let mut fails = LogThrottle::new();
     while !stop.is_cancelled() {
         let options = controllers::Options {
             client: handle.client(),
             epoch,
             ..options.clone()
         };
-        // A task of its own: a panic in a controller must not end the server.
+        // Use a separate task, so that a controller panic does not stop the server.
         let run = tokio::spawn(controllers::Service::new(options).run(stop.clone()));
         match run.await {
             Ok(Ok(())) => tracing::info!(epoch, "controllers stopped"),
             Ok(Err(error)) => {
-                if fails.holds((), Instant::now().into_std()).is_some() {
+                if fails.observe((), Instant::now().into_std()).is_some() {
                     tracing::warn!(
                         epoch,
                         error = &error as &dyn std::error::Error,
-                        "controllers failed; they are started again every second"
+                        "controllers failed; restarting them every second"
                     );
                 }
             }
-            Err(error) => tracing::error!(epoch, %error, "controllers broke"),
+            Err(error) => tracing::error!(epoch, %error, "controllers panicked"),
         }
         tokio::select! {
-            () = tokio::time::sleep(PAUSE) => {}
+            () = tokio::time::sleep(RESTART_DELAY) => {}
             () = stop.cancelled() => {}
         }
     }
 }
 
-async fn ended(leadership: &mut tokio::sync::watch::Receiver<Leadership>, epoch: u64) {
-    let still = |now: &Leadership| now.local && now.epoch == epoch;
-    // An error means that the server is stopping, which `stop` tells as well.
+async fn wait_for_leadership_loss(
+    leadership: &mut tokio::sync::watch::Receiver<ServerLeadership>,
+    epoch: u64,
+) {
+    let still = |now: &ServerLeadership| now.local && now.epoch == epoch;
+    // An error means that the server is stopping, which also cancels `stop`.
     let ended = leadership.wait_for(|now| !still(now)).await.is_ok();
-    tracing::info!(epoch, ended, "not leading any more");
+    tracing::info!(epoch, ended, "no longer the leader");
 }
 
 #[cfg(test)]

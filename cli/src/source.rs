@@ -1,5 +1,5 @@
-//! Reads manifests from files, folders, standard input and the web, with every problem there is and
-//! its place.
+//! Loads manifests from files, directories, standard input and URLs, and reports every problem with
+//! its location.
 
 mod web;
 
@@ -9,38 +9,39 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
-use manifests::decode::{self, Document, Problem};
+use manifests::decode::{self, ManifestDocument, ManifestProblem};
 use serde_json::Value;
 
-use crate::exit::{Failure, Outcome};
+use crate::exit::{CliError, CliResult};
 
-/// Where manifests come from.
+/// Flags that select manifests.
 #[derive(Args, Clone, Debug, Default)]
-pub(crate) struct Files {
-    /// Manifest file, folder of *.yaml, *.yml and *.json, URL, or - for standard input; may be repeated
+pub(crate) struct ManifestFlags {
+    /// Manifest file, directory of *.yaml, *.yml and *.json files, URL, or - for standard input;
+    /// may be repeated
     #[arg(short, long = "filename", value_name = "FILE|DIR|URL|-")]
     pub(crate) files: Vec<PathBuf>,
-    /// Folders with everything below them
+    /// Read directories recursively
     #[arg(short = 'R', long)]
     pub(crate) recursive: bool,
 }
 
-/// What to do about fields that no schema names.
+/// How to handle fields that are not in the schema.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Validation {
-    /// Refuse them.
+pub(crate) enum FieldValidationArg {
+    /// Reject the object.
     #[default]
     #[value(alias = "true")]
     Strict,
-    /// Apply without them and say so.
+    /// Drop them with a warning.
     Warn,
-    /// Apply without them.
+    /// Drop them silently.
     #[value(alias = "false")]
     Ignore,
 }
 
-impl Validation {
-    /// The value of the `fieldValidation` parameter.
+impl FieldValidationArg {
+    /// Returns the value of the `fieldValidation` parameter.
     pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::Strict => "Strict",
@@ -50,34 +51,36 @@ impl Validation {
     }
 }
 
-/// One object and where it was written.
+/// An object from a manifest, with its location.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Given {
+pub(crate) struct ManifestObject {
     /// The object.
     pub(crate) object: Value,
     /// `FILE: document 2 (line 7)`.
-    pub(crate) place: String,
+    pub(crate) location: String,
 }
 
-/// What was read.
+/// The result of loading manifests.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Loaded {
-    /// Good objects, in the order in which they were written.
-    pub(crate) objects: Vec<Given>,
-    /// Why others are not among them.
+pub(crate) struct LoadedManifests {
+    /// The valid objects, in input order.
+    pub(crate) objects: Vec<ManifestObject>,
+    /// Errors of the invalid documents.
     pub(crate) problems: Vec<String>,
-    /// Remarks on the good ones.
+    /// Warnings about the valid ones.
     pub(crate) warnings: Vec<String>,
 }
 
-impl Files {
-    /// Reads everything. An unreadable file is an error; a bad document is a problem of [`Loaded`].
-    pub(crate) fn load(&self, validation: Validation) -> Outcome<Loaded> {
+impl ManifestFlags {
+    /// Loads all manifests. An unreadable file is an error, while invalid documents are reported in
+    /// [`LoadedManifests`].
+    pub(crate) fn load(&self, validation: FieldValidationArg) -> CliResult<LoadedManifests> {
         if self.files.is_empty() {
-            return Err(Failure::usage("no manifest was named")
-                .hint("name one with -f FILE, -f DIR or -f -"));
+            return Err(
+                CliError::usage("no manifest specified").hint("pass -f FILE, -f DIR or -f -")
+            );
         }
-        let mut loaded = Loaded::default();
+        let mut loaded = LoadedManifests::default();
         for (name, text) in self.texts()? {
             loaded.read(&name, &text, validation);
         }
@@ -85,7 +88,7 @@ impl Files {
         Ok(loaded)
     }
 
-    fn texts(&self) -> Outcome<Vec<(String, Vec<u8>)>> {
+    fn texts(&self) -> CliResult<Vec<(String, Vec<u8>)>> {
         let mut texts = Vec::new();
         for file in self.files.iter().flat_map(|file| named(file)) {
             if let Some(address) = web::address(&file) {
@@ -107,7 +110,7 @@ impl Files {
     }
 }
 
-/// The files in one flag: kubectl takes several with commas between them.
+/// Splits one flag value into files. Like kubectl, accepts a comma-separated list.
 fn named(file: &Path) -> Vec<PathBuf> {
     let several = file
         .to_str()
@@ -123,14 +126,14 @@ fn named(file: &Path) -> Vec<PathBuf> {
 
 fn is_manifest(path: &Path) -> bool {
     let extension = path.extension().unwrap_or_default();
-    // Windows writes them in capitals.
+    // Extensions may be upper case on Windows.
     ["yaml", "yml", "json"]
         .iter()
         .any(|known| extension.eq_ignore_ascii_case(known))
 }
 
-/// The manifest files a path stands for, in the order of their names.
-fn expand(path: &Path, recursive: bool) -> Outcome<Vec<PathBuf>> {
+/// Expands a path to its manifest files, sorted by name.
+fn expand(path: &Path, recursive: bool) -> CliResult<Vec<PathBuf>> {
     if !path.is_dir() {
         return Ok(vec![path.to_path_buf()]);
     }
@@ -148,21 +151,21 @@ fn expand(path: &Path, recursive: bool) -> Outcome<Vec<PathBuf>> {
         }
     }
     if found.is_empty() && !recursive {
-        return Err(Failure::new(format!(
-            "{} holds no *.yaml, *.yml or *.json",
+        return Err(CliError::new(format!(
+            "{} contains no *.yaml, *.yml or *.json files",
             path.display()
         ))
-        .hint("with -R folders below it are read too"));
+        .hint("pass -R to include subdirectories"));
     }
     Ok(found)
 }
 
-fn unreadable(path: &Path) -> Failure {
-    Failure::new(format!("{} cannot be read", path.display()))
+fn unreadable(path: &Path) -> CliError {
+    CliError::new(format!("{} cannot be read", path.display()))
 }
 
-impl Loaded {
-    fn read(&mut self, name: &str, text: &[u8], validation: Validation) {
+impl LoadedManifests {
+    fn read(&mut self, name: &str, text: &[u8], validation: FieldValidationArg) {
         let decoded = decode::decode(text);
         let mut problems = decoded.problems;
         for document in decoded.documents {
@@ -177,18 +180,18 @@ impl Loaded {
             let text = describe(name, problem);
             match (is_bad(problem, validation), validation) {
                 (true, _) => self.problems.push(text),
-                (false, Validation::Ignore) if is_unknown_field(problem) => {}
+                (false, FieldValidationArg::Ignore) if is_unknown_field(problem) => {}
                 (false, _) => self.warnings.push(text),
             }
         }
     }
 
-    /// An object that is written twice has no one meaning, whichever files it is in.
+    /// Rejects objects that are defined twice, even in different files.
     fn refuse_duplicates(&mut self) {
         let mut first: BTreeMap<[String; 4], String> = BTreeMap::new();
         let mut problems = Vec::new();
         self.objects.retain(|given| {
-            let Some(before) = first.insert(identity(&given.object), given.place.clone()) else {
+            let Some(before) = first.insert(identity(&given.object), given.location.clone()) else {
                 return true;
             };
             let name = given.object["metadata"]["name"]
@@ -198,9 +201,9 @@ impl Loaded {
                 return true;
             }
             let kind = given.object["kind"].as_str().unwrap_or_default();
-            let place = &given.place;
+            let place = &given.location;
             problems.push(format!(
-                "{place}: {kind} {name} is written before, in {before}"
+                "{place}: {kind} {name} is already defined in {before}"
             ));
             false
         });
@@ -208,12 +211,12 @@ impl Loaded {
     }
 }
 
-/// True when the document is not to be applied because of this.
-fn is_bad(problem: &Problem, validation: Validation) -> bool {
-    !problem.warning && (validation == Validation::Strict || !is_unknown_field(problem))
+/// Returns true if this problem prevents the document from being applied.
+fn is_bad(problem: &ManifestProblem, validation: FieldValidationArg) -> bool {
+    !problem.warning && (validation == FieldValidationArg::Strict || !is_unknown_field(problem))
 }
 
-fn is_unknown_field(problem: &Problem) -> bool {
+fn is_unknown_field(problem: &ManifestProblem) -> bool {
     problem.message.contains("unknown field")
 }
 
@@ -228,20 +231,20 @@ fn identity(object: &Value) -> [String; 4] {
     ]
 }
 
-fn given(name: &str, document: Document) -> Given {
-    let place = format!(
+fn given(name: &str, document: ManifestDocument) -> ManifestObject {
+    let location = format!(
         "{name}: document {} (line {})",
         document.index, document.line
     );
-    Given {
+    ManifestObject {
         object: document.object,
-        place,
+        location,
     }
 }
 
-/// `FILE: document 2, line 7: spec.resources.cpus: what is wrong`.
-fn describe(name: &str, problem: &Problem) -> String {
-    let Problem {
+/// Formats a problem as `FILE: document 2, line 7: spec.resources.cpus: message`.
+fn describe(name: &str, problem: &ManifestProblem) -> String {
+    let ManifestProblem {
         document,
         line,
         path,
@@ -263,21 +266,25 @@ mod tests {
     const TASK: &str = "apiVersion: stoa.dev/v1\nkind: Task\nmetadata: {name: NAME}\n\
         spec: {framework: f, command: [\"true\"], resources: {cpus: \"1\"}}\n";
 
-    fn load(files: &[(&str, String)], recursive: bool, validation: Validation) -> Loaded {
-        let folder = tempfile::tempdir().unwrap();
+    fn load(
+        files: &[(&str, String)],
+        recursive: bool,
+        validation: FieldValidationArg,
+    ) -> LoadedManifests {
+        let dir = tempfile::tempdir().unwrap();
         for (name, text) in files {
-            let path = folder.path().join(name);
+            let path = dir.path().join(name);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         }
-        let files = Files {
-            files: vec![folder.path().to_path_buf()],
+        let files = ManifestFlags {
+            files: vec![dir.path().to_path_buf()],
             recursive,
         };
         files.load(validation).unwrap()
     }
 
-    fn names(loaded: &Loaded) -> Vec<&str> {
+    fn names(loaded: &LoadedManifests) -> Vec<&str> {
         loaded
             .objects
             .iter()
@@ -290,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn folders_are_read_in_order_and_deep_when_asked() {
+    fn directories_are_read_in_order_and_optionally_recursively() {
         let shallow = [
             ("b.yaml", task("b")),
             ("a.yml", task("a")),
@@ -298,17 +305,20 @@ mod tests {
             ("d/e.json", "x".into()),
         ];
         assert_eq!(
-            names(&load(&shallow, false, Validation::Strict)),
+            names(&load(&shallow, false, FieldValidationArg::Strict)),
             ["a", "b"]
         );
         let deep = [("b.yaml", task("b")), ("d/e.yaml", task("e"))];
-        assert_eq!(names(&load(&deep, true, Validation::Strict)), ["b", "e"]);
+        assert_eq!(
+            names(&load(&deep, true, FieldValidationArg::Strict)),
+            ["b", "e"]
+        );
     }
 
     #[test]
     fn one_flag_may_name_several_files() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = |name: &str| folder.path().join(name).display().to_string();
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name).display().to_string();
         for name in ["a.yaml", "b.YAML", "c,d.yaml"] {
             let task = task(&name[..1]);
             fs::write(path(name), task).unwrap();
@@ -321,18 +331,21 @@ mod tests {
             (path("c,d.yaml"), vec!["c"]),
             (path(""), vec!["a", "b", "c"]),
         ] {
-            let files = Files {
+            let files = ManifestFlags {
                 files: vec![flag.into()],
                 recursive: false,
             };
-            assert_eq!(names(&files.load(Validation::Strict).unwrap()), expected);
+            assert_eq!(
+                names(&files.load(FieldValidationArg::Strict).unwrap()),
+                expected
+            );
         }
     }
 
     #[test]
     fn what_is_written_twice_is_refused_across_files() {
         let files = [("a.yaml", task("x")), ("b.yaml", task("x"))];
-        let loaded = load(&files, false, Validation::Strict);
+        let loaded = load(&files, false, FieldValidationArg::Strict);
         assert_eq!(names(&loaded), ["x"]);
         assert!(
             loaded.problems[0].contains("b.yaml: document 1"),
@@ -347,12 +360,12 @@ mod tests {
     }
 
     #[test]
-    fn unknown_fields_are_judged_as_asked() {
+    fn unknown_fields_follow_the_validation_mode() {
         let text = task("x").replace("spec: {", "spec: {colour: red, ");
         let table = [
-            (Validation::Strict, 1, 0),
-            (Validation::Warn, 0, 1),
-            (Validation::Ignore, 0, 0),
+            (FieldValidationArg::Strict, 1, 0),
+            (FieldValidationArg::Warn, 0, 1),
+            (FieldValidationArg::Ignore, 0, 0),
         ];
         for (validation, problems, warnings) in table {
             let loaded = load(&[("a.yaml", text.clone())], false, validation);

@@ -1,25 +1,26 @@
-//! Which objects a command line names: `KIND NAME...`, `KIND/NAME ...`, a whole kind, or those of manifests.
+//! Resolves command-line arguments to objects: `KIND NAME...`, `KIND/NAME ...`, a whole kind, or
+//! manifests.
 
 use serde_json::Value;
 
-use crate::cluster::{Ask, Cluster, query};
-use crate::exit::{Failure, Outcome};
-use crate::kinds::{Kind, Kinds};
+use crate::cluster::{CliRequest, ClusterConnection, query};
+use crate::exit::{CliError, CliResult};
+use crate::kinds::{DiscoveredKind, Kinds};
 
-/// Objects of one kind, as named on the command line.
+/// A kind and an optional name from the command line.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Target {
-    /// Of this kind.
-    pub(crate) kind: Kind,
-    /// This one; none: all that a selector leaves.
+pub(crate) struct ResourceArg {
+    /// The kind.
+    pub(crate) kind: DiscoveredKind,
+    /// The name, or `None` for all objects that match the selector.
     pub(crate) name: Option<String>,
 }
 
-/// Reads `KIND[,KIND...] [NAME...]` or `KIND/NAME...`.
-pub(crate) fn parse(kinds: &Kinds, words: &[String]) -> Outcome<Vec<Target>> {
+/// Parses `KIND[,KIND...] [NAME...]` or `KIND/NAME...`.
+pub(crate) fn parse(kinds: &Kinds, words: &[String]) -> CliResult<Vec<ResourceArg>> {
     let Some(first) = words.first() else {
         return Err(
-            Failure::usage("no kind was named").hint("e.g. `tasks`, `task NAME` or `task/NAME`")
+            CliError::usage("no kind specified").hint("e.g. `tasks`, `task NAME` or `task/NAME`")
         );
     };
     if first.contains('/') {
@@ -28,22 +29,22 @@ pub(crate) fn parse(kinds: &Kinds, words: &[String]) -> Outcome<Vec<Target>> {
     let found = kinds.resolve_all(first)?;
     let names = &words[1..];
     if let Some(word) = names.iter().find(|name| name.contains('/')) {
-        return Err(
-            Failure::usage(format!("{first} and {word} mix two ways of naming"))
-                .hint("write KIND NAME NAME..., or KIND/NAME KIND/NAME..."),
-        );
+        return Err(CliError::usage(format!(
+            "cannot mix the forms KIND NAME ({first}) and KIND/NAME ({word})"
+        ))
+        .hint("use KIND NAME NAME..., or KIND/NAME KIND/NAME..."));
     }
     if names.is_empty() {
         return Ok(found
             .into_iter()
-            .map(|kind| Target {
+            .map(|kind| ResourceArg {
                 kind: kind.clone(),
                 name: None,
             })
             .collect());
     }
     let all = found.into_iter().flat_map(|kind| {
-        names.iter().map(|name| Target {
+        names.iter().map(|name| ResourceArg {
             kind: kind.clone(),
             name: Some(name.clone()),
         })
@@ -51,48 +52,52 @@ pub(crate) fn parse(kinds: &Kinds, words: &[String]) -> Outcome<Vec<Target>> {
     Ok(all.collect())
 }
 
-/// Reads one `KIND/NAME`.
-pub(crate) fn pair(kinds: &Kinds, word: &str) -> Outcome<Target> {
+/// Parses one `KIND/NAME`.
+pub(crate) fn pair(kinds: &Kinds, word: &str) -> CliResult<ResourceArg> {
     match word.split_once('/') {
-        Some((kind, name)) if !name.is_empty() && !name.contains('/') => Ok(Target {
+        Some((kind, name)) if !name.is_empty() && !name.contains('/') => Ok(ResourceArg {
             kind: kinds.resolve(kind)?.clone(),
             name: Some(name.to_owned()),
         }),
-        Some(_) | None => Err(Failure::usage(format!("{word:?} does not name an object"))
-            .hint("write KIND/NAME, e.g. task/count-words")),
+        Some(_) | None => Err(CliError::usage(format!("{word:?} does not name an object"))
+            .hint("use KIND/NAME, e.g. task/count-words")),
     }
 }
 
-/// The objects of [`parse`], each with a name.
-pub(crate) fn named(kinds: &Kinds, words: &[String]) -> Outcome<Vec<(Kind, String)>> {
+/// Like [`parse`], but requires a name for every target.
+pub(crate) fn named(kinds: &Kinds, words: &[String]) -> CliResult<Vec<(DiscoveredKind, String)>> {
     let targets = parse(kinds, words)?;
     let named = targets.into_iter().map(|target| match target.name {
         Some(name) => Ok((target.kind, name)),
         None => Err(
-            Failure::usage(format!("which {}? no name was given", target.kind.singular))
-                .hint(format!("write {}/NAME", target.kind.singular)),
+            CliError::usage(format!("no {} name specified", target.kind.singular))
+                .hint(format!("use {}/NAME", target.kind.singular)),
         ),
     });
     named.collect()
 }
 
-/// One object.
+/// A reference to one object.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct One {
+pub(crate) struct TargetObject {
     /// Its kind.
-    pub(crate) kind: Kind,
-    /// Its namespace; anything for an object that has none.
+    pub(crate) kind: DiscoveredKind,
+    /// Its namespace. Ignored for cluster-scoped kinds.
     pub(crate) namespace: String,
     /// Its name.
     pub(crate) name: String,
 }
 
-impl One {
-    /// The object that a manifest is about.
-    pub(crate) fn written(cluster: &Cluster, kinds: &Kinds, object: &Value) -> Outcome<Self> {
+impl TargetObject {
+    /// Returns a reference to the object that a manifest defines.
+    pub(crate) fn from_manifest(
+        cluster: &ClusterConnection,
+        kinds: &Kinds,
+        object: &Value,
+    ) -> CliResult<Self> {
         let kind = kinds.of_object(object).cloned().ok_or_else(|| {
-            Failure::new(format!(
-                "the server knows no kind {} in {}",
+            CliError::new(format!(
+                "the server does not recognize kind {} in {}",
                 object["kind"], object["apiVersion"]
             ))
         })?;
@@ -104,21 +109,25 @@ impl One {
         })
     }
 
-    /// Path of the object.
+    /// Returns the object's API path.
     pub(crate) fn path(&self) -> String {
         self.kind.object(&self.namespace, &self.name)
     }
 
-    /// `task.stoa.dev/x`.
+    /// Returns a label such as `task.stoa.dev/x`.
     pub(crate) fn label(&self) -> String {
         format!("{}/{}", self.kind.label(), self.name)
     }
 }
 
-/// The objects that are named, in the namespace of the command.
-pub(crate) fn here(cluster: &Cluster, kinds: &Kinds, words: &[String]) -> Outcome<Vec<One>> {
+/// Returns the named objects in the command's namespace.
+pub(crate) fn by_name(
+    cluster: &ClusterConnection,
+    kinds: &Kinds,
+    words: &[String],
+) -> CliResult<Vec<TargetObject>> {
     let named = named(kinds, words)?.into_iter();
-    let named = named.map(|(kind, name)| One {
+    let named = named.map(|(kind, name)| TargetObject {
         kind,
         namespace: cluster.namespace.clone(),
         name,
@@ -126,23 +135,23 @@ pub(crate) fn here(cluster: &Cluster, kinds: &Kinds, words: &[String]) -> Outcom
     Ok(named.collect())
 }
 
-/// All objects of the kinds that are named, or those with certain labels.
-pub(crate) async fn chosen(
-    cluster: &Cluster,
+/// Lists all objects of the named kinds, optionally filtered by a label selector.
+pub(crate) async fn by_selector(
+    cluster: &ClusterConnection,
     kinds: &Kinds,
     words: &[String],
     selector: Option<&str>,
-) -> Outcome<Vec<One>> {
+) -> CliResult<Vec<TargetObject>> {
     let mut found = Vec::new();
     for target in parse(kinds, words)? {
         let mut path = target.kind.path(Some(&cluster.namespace));
         if let Some(selector) = selector {
             path = query(&path, &[("labelSelector", selector)]);
         }
-        let list = cluster.fetch(Ask::get(path)).await?;
+        let list = cluster.fetch(CliRequest::get(path)).await?;
         let items = list["items"].as_array().into_iter().flatten();
         let names = items.filter_map(|item| item["metadata"]["name"].as_str());
-        found.extend(names.map(|name| One {
+        found.extend(names.map(|name| TargetObject {
             kind: target.kind.clone(),
             namespace: cluster.namespace.clone(),
             name: name.to_owned(),

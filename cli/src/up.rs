@@ -1,10 +1,10 @@
-//! `stoa up`: a whole cluster on this machine, of real processes, with its manifests applied and followed.
+//! `stoa up`: starts a local cluster of real processes, applies manifests and follows their tasks.
 
 mod agents;
 
 mod child;
 
-mod fleet;
+mod processes;
 
 mod layout;
 
@@ -12,166 +12,174 @@ mod plan;
 
 mod ports;
 
-mod verdict;
+mod report;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use apiserver::pki::Authority;
+use apiserver::pki::ClusterCa;
 use manifests::duration::Span;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::apply::{self, Applied};
-use crate::cluster::{Ask, Cluster};
-use crate::command::apply::{self as command, judge};
-use crate::connect::Connect;
-use crate::exit::{Code, Failure, Outcome};
-use crate::progress::{Goal, Progress};
+use crate::cluster::{CliRequest, ClusterConnection};
+use crate::command::apply::{self as command, check_manifests};
+use crate::connect::ConnectionFlags;
+use crate::exit::{CliError, CliExitCode, CliResult};
+use crate::progress::{ProgressDisplay, ProgressTarget};
 use crate::quote::quoted;
 use crate::runtime;
-use crate::source::{Files, Loaded, Validation};
+use crate::source::{FieldValidationArg, LoadedManifests, ManifestFlags};
 use crate::{ambient, output};
-use fleet::{Fleet, News};
-use layout::Layout;
-use plan::Plan;
-use ports::Ports;
+use layout::UpDataDir;
+use plan::LocalClusterPlan;
+use ports::LocalPortLocks;
+use processes::{ChildEvent, LocalProcesses};
 
-/// Default data folder of a cluster that is there to stay. Commands look for a kubeconfig in it.
+/// Default data directory of a persistent cluster. Other commands look for a kubeconfig in it.
 pub(crate) const DATA_DIR: &str = "stoa-data";
 
-/// Longest start of the servers: the slow part is syncing the disk for the first log entries.
-const START_LIMIT: Duration = Duration::from_secs(60);
+/// Startup timeout for the servers. The slow part is the fsync of the first log entries.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Stands for no bound: a year.
+/// Effectively no timeout.
 const FOREVER: Duration = Duration::from_secs(365 * 86_400);
 
-/// Pause between two questions whether the servers are ready.
+/// Interval between readiness checks.
 const POLL: Duration = Duration::from_millis(50);
 
 /// Flags of `up`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    manifests: Files,
-    /// Number of server replicas [default: 1, or as many as the data folder remembers]
+    manifests: ManifestFlags,
+    /// Number of server replicas [default: 1, or the number saved in the data directory]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=9))]
     replicas: Option<u16>,
-    /// Number of agents, all of them on this machine [default: 1, or as many as the data folder remembers]
+    /// Number of agents, all on this host [default: 1, or the number saved in the data directory]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(0..=99))]
     agents: Option<u16>,
-    /// Where the cluster lives; started again on the same folder it goes on [default: stoa-data, or a fresh
-    /// temporary folder with --exit-when-done]
+    /// Data directory; an existing cluster in it is resumed [default: stoa-data, or a new temporary
+    /// directory with --exit-when-done]
     #[arg(long, env = "STOA_UP_DATA_DIR", value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// End when all applied tasks have ended; the exit code says whether they ended well
+    /// Exit when all applied tasks have finished; the exit code shows whether they succeeded
     #[arg(long)]
     exit_when_done: bool,
     /// With --exit-when-done: give up after this time (exit code 124)
     #[arg(long, value_name = "TIME", requires = "exit_when_done")]
     timeout: Option<Span>,
-    /// What each agent offers, e.g. 'cpus=4;mem=8Gi' [default: each offers all that this machine has]
+    /// Resources that each agent offers, e.g. 'cpus=4;mem=8Gi' [default: each offers the whole
+    /// host]
     #[arg(long, value_name = "RESOURCES", value_parser = checked_resources)]
     agent_resources: Option<String>,
-    /// An agent that is silent for longer is unreachable
+    /// Mark an agent as unreachable after this long without a heartbeat
     #[arg(long, value_name = "TIME", default_value = "75s")]
     agent_timeout: Span,
-    /// What to do about unknown fields
+    /// How to handle unknown fields
     #[arg(long, default_value = "strict", value_name = "HOW")]
-    validate: Validation,
+    validate: FieldValidationArg,
 }
 
-/// The text stays text (agents parse it themselves), but a mistake is told before anything starts.
+/// Validates the flag before anything starts. Returns the text, which the agents parse themselves.
 fn checked_resources(text: &str) -> Result<String, String> {
     crate::agent::resources(text).map(|_| text.to_owned())
 }
 
 /// Runs `up`.
-pub(crate) async fn run(args: Args) -> Outcome {
-    // Bad manifests are told before anything is started.
+pub(crate) async fn run(args: Args) -> CliResult {
+    // Validate the manifests before starting anything.
     let loaded = if args.manifests.files.is_empty() {
-        Loaded::default()
+        LoadedManifests::default()
     } else {
         let loaded = args.manifests.load(args.validate)?;
-        judge(&loaded, false)?;
+        check_manifests(&loaded, false)?;
         loaded
     };
-    let layout = Layout::new(&data_dir(&args)?)?;
+    let layout = UpDataDir::new(&data_dir(&args)?)?;
     let _lock = layout.lock()?;
-    // Held until the end: the ports are ours although nobody listens on them yet.
-    let mut ports = Ports::default();
+    // Keep the ports locked until exit, since no process listens on them yet.
+    let mut ports = LocalPortLocks::default();
     let plan = plan(&args, &layout, &mut ports)?;
     let interrupted = runtime::shutdown(false)?;
     announce(&layout, &plan)?;
-    let mut fleet = Fleet::new(
+    let mut processes = LocalProcesses::new(
         layout.clone(),
         plan.clone(),
-        fleet::Settings {
+        processes::ChildSettings {
             resources: args.agent_resources.clone(),
             agent_timeout: args.agent_timeout.to_string(),
         },
     );
-    let session = Session {
+    let session = UpSession {
         args: &args,
         layout: &layout,
         plan: &plan,
         interrupted,
     };
-    let outcome = session.run(&mut fleet, loaded).await;
-    fleet.stop().await;
+    let outcome = session.run(&mut processes, loaded).await;
+    processes.stop().await;
     outcome
 }
 
-/// The library that frameworks on the JVM load, if it lies beside this program.
+/// Returns the path of `libmesos.so` for JVM frameworks, if it is next to this executable.
 fn library() -> Option<PathBuf> {
     let program = std::env::current_exe().ok()?;
     Some(program.with_file_name("libmesos.so")).filter(|library| library.is_file())
 }
 
-fn data_dir(args: &Args) -> Outcome<PathBuf> {
-    if let Some(folder) = &args.data_dir {
-        return Ok(folder.clone());
+fn data_dir(args: &Args) -> CliResult<PathBuf> {
+    if let Some(dir) = &args.data_dir {
+        return Ok(dir.clone());
     }
     if !args.exit_when_done {
         return Ok(PathBuf::from(DATA_DIR));
     }
-    // A fresh folder for each run: what an earlier run left must not pass for the result of this one.
+    // Use a new directory for each run, so that leftovers are not mistaken for this run's results.
     let parent = std::env::temp_dir();
     for _ in 0..16 {
-        let folder = parent.join(format!("stoa-up-{:08x}", ambient::random() >> 96));
-        if fs::create_dir(&folder).is_ok() {
-            return Ok(folder);
+        let dir = parent.join(format!("stoa-up-{:08x}", ambient::random() >> 96));
+        if fs::create_dir(&dir).is_ok() {
+            return Ok(dir);
         }
     }
     Err(
-        Failure::new(format!("no folder can be made in {}", parent.display()))
-            .hint("name one with --data-dir"),
+        CliError::new(format!("cannot create a directory in {}", parent.display()))
+            .hint("specify one with --data-dir"),
     )
 }
 
-fn plan(args: &Args, layout: &Layout, ports: &mut Ports) -> Outcome<Plan> {
-    let remembered = layout.remembered()?;
-    let plan = Plan::make(remembered, args.replicas, args.agents, |wish, taken| {
-        ports.pick(wish, taken)
-    })?;
-    layout.remember(&plan)?;
-    // The replicas start together, so they must find a common CA.
-    let authority = Authority::load_or_create(&layout.pki(), ambient::now_s()).map_err(|e| {
-        Failure::new(format!(
-            "the cluster CA in {} cannot be made",
+fn plan(
+    args: &Args,
+    layout: &UpDataDir,
+    ports: &mut LocalPortLocks,
+) -> CliResult<LocalClusterPlan> {
+    let remembered = layout.load_plan()?;
+    let plan = LocalClusterPlan::make(
+        remembered,
+        args.replicas,
+        args.agents,
+        |preferred, taken| ports.pick(preferred, taken),
+    )?;
+    layout.save_plan(&plan)?;
+    // The replicas start together, so they need a shared CA beforehand.
+    let ca = ClusterCa::load_or_create(&layout.pki(), ambient::now_s()).map_err(|e| {
+        CliError::new(format!(
+            "cannot create the cluster CA in {}",
             layout.pki().display()
         ))
         .because(e)
     })?;
-    if let Some(problem) = authority.clock_problem(ambient::now_s()) {
+    if let Some(problem) = ca.clock_problem(ambient::now_s()) {
         eprintln!("warning: {problem}");
     }
     Ok(plan)
 }
 
-fn announce(layout: &Layout, plan: &Plan) -> Outcome {
+fn announce(layout: &UpDataDir, plan: &LocalClusterPlan) -> CliResult {
     let count = |n: usize, noun: &str| format!("{n} {noun}{}", if n == 1 { "" } else { "s" });
     let (servers, agents) = (plan.replicas.len(), plan.agents.len());
     output::line(&format!(
@@ -184,8 +192,8 @@ fn announce(layout: &Layout, plan: &Plan) -> Outcome {
     output::line(&format!("  kubeconfig  {}", layout.kubeconfig().display()))
 }
 
-/// The tasks and groups that the manifests ask for.
-fn goals(cluster: &Cluster, loaded: &Loaded) -> Vec<Goal> {
+/// Returns the tasks and groups that the manifests define.
+fn goals(cluster: &ClusterConnection, loaded: &LoadedManifests) -> Vec<ProgressTarget> {
     let each = loaded.objects.iter().filter_map(|given| {
         let namespace = given.object["metadata"]["namespace"].as_str();
         command::goal(&given.object, namespace.unwrap_or(&cluster.namespace))
@@ -196,30 +204,30 @@ fn goals(cluster: &Cluster, loaded: &Loaded) -> Vec<Goal> {
 /// Why a server is not ready.
 struct NotReady {
     text: String,
-    /// True if waiting does not help: a certificate begins hours later.
-    is_lasting: bool,
+    /// True if waiting will not help, e.g. a certificate only becomes valid hours later.
+    is_permanent: bool,
 }
 
-/// One run of `up`, from the first process to the verdict.
-struct Session<'a> {
+/// One run of `up`, from starting the processes to printing the results.
+struct UpSession<'a> {
     args: &'a Args,
-    layout: &'a Layout,
-    plan: &'a Plan,
+    layout: &'a UpDataDir,
+    plan: &'a LocalClusterPlan,
     interrupted: CancellationToken,
 }
 
-impl Session<'_> {
-    async fn run(&self, fleet: &mut Fleet, loaded: Loaded) -> Outcome {
-        fleet.start_servers()?;
+impl UpSession<'_> {
+    async fn run(&self, processes: &mut LocalProcesses, loaded: LoadedManifests) -> CliResult {
+        processes.start_servers()?;
         let clusters = tokio::select! {
             clusters = self.ready() => clusters?,
-            failure = self.hopeless(fleet) => return Err(failure),
+            failure = self.fatal_error(processes) => return Err(failure),
             () = self.interrupted.cancelled() => return Ok(()),
         };
-        fleet.start_agents()?;
+        processes.start_agents()?;
         let missing = tokio::select! {
             missing = agents::missing(&clusters[0], self.plan) => missing,
-            failure = self.hopeless(fleet) => return Err(failure),
+            failure = self.fatal_error(processes) => return Err(failure),
             () = self.interrupted.cancelled() => return Ok(()),
         };
         output::line(&format!("ready at {}", self.plan.url(0)))?;
@@ -234,38 +242,38 @@ impl Session<'_> {
             let log = self.layout.log(&name);
             let last = layout::tail(&log, 1);
             eprintln!(
-                "warning: agent {name} is not ready yet; its log is {}\n  it ends with: {last}",
+                "warning: agent {name} is not ready yet; its log is {}\n  last line: {last}",
                 log.display()
             );
         }
         tokio::select! {
-            outcome = self.follow(fleet, clusters, loaded) => outcome,
+            outcome = self.follow(processes, clusters, loaded) => outcome,
             never = self.layout.refresh_kubeconfig(self.plan) => match never {},
         }
     }
 
-    /// Waits until every server answers; one client for each.
-    async fn ready(&self) -> Outcome<Vec<Cluster>> {
-        let deadline = Instant::now() + START_LIMIT;
+    /// Waits until every server is ready, and returns a client for each.
+    async fn ready(&self) -> CliResult<Vec<ClusterConnection>> {
+        let deadline = Instant::now() + START_TIMEOUT;
         let mut clusters = Vec::new();
         for (index, replica) in self.plan.replicas.iter().enumerate() {
             let source = self.layout.data(&replica.name).join("kubeconfig");
-            let mut was_lasting = false;
+            let mut was_permanent = false;
             clusters.push(loop {
-                let why = match self.ask(index, &source).await {
+                let why = match self.check_ready(index, &source).await {
                     Ok(cluster) => break cluster,
                     Err(why) => why,
                 };
-                // The first time it may be the certificate of an earlier start, read just before the server
-                // wrote a new one.
-                if (why.is_lasting && was_lasting) || Instant::now() > deadline {
+                // Require the error twice: the first may come from an old certificate that the
+                // server was about to replace.
+                if (why.is_permanent && was_permanent) || Instant::now() > deadline {
                     let log = self.layout.log(&replica.name);
-                    let text = format!("server {} does not become ready", replica.name);
-                    return Err(Failure::new(text)
+                    let text = format!("server {} did not become ready", replica.name);
+                    return Err(CliError::new(text)
                         .because(why.text)
                         .hint(format!("its log is {}", log.display())));
                 }
-                was_lasting = why.is_lasting;
+                was_permanent = why.is_permanent;
                 tokio::time::sleep(POLL).await;
             });
         }
@@ -273,70 +281,85 @@ impl Session<'_> {
         Ok(clusters)
     }
 
-    /// The server with this index, if it is ready.
-    async fn ask(&self, index: usize, kubeconfig: &Path) -> Result<Cluster, NotReady> {
-        let passing = |text: String| NotReady {
+    /// Returns a client for the server with this index, if it is ready.
+    async fn check_ready(
+        &self,
+        index: usize,
+        kubeconfig: &Path,
+    ) -> Result<ClusterConnection, NotReady> {
+        let transient = |text: String| NotReady {
             text,
-            is_lasting: false,
+            is_permanent: false,
         };
         if !kubeconfig.is_file() {
-            return Err(passing("it has written no kubeconfig".to_owned()));
+            return Err(transient("it has not written a kubeconfig".to_owned()));
         }
-        let connect = Connect {
+        let connect = ConnectionFlags {
             kubeconfig: Some(kubeconfig.to_path_buf()),
-            // This one alone: another would answer in its place.
+            // Use only this server, so that the client does not fail over to another.
             servers: vec![self.plan.url(index)],
-            ..Connect::default()
+            ..ConnectionFlags::default()
         };
         let cluster = connect.cluster().await;
-        let cluster = cluster.map_err(|failure| passing(failure.text()))?;
-        match cluster.send(Ask::get("/readyz")).await {
+        let cluster = cluster.map_err(|failure| transient(failure.text()))?;
+        match cluster.send(CliRequest::get("/readyz")).await {
             Ok(_) => Ok(cluster),
             Err(refused) => Err(NotReady {
-                is_lasting: cluster.clock_trouble(&refused).is_some(),
+                is_permanent: cluster.clock_skew_hint(&refused).is_some(),
                 text: cluster.explain(refused).text(),
             }),
         }
     }
 
-    /// Resolves only when a process cannot run at all.
-    async fn hopeless(&self, fleet: &mut Fleet) -> Failure {
+    /// Completes only if a child process fails to start.
+    async fn fatal_error(&self, processes: &mut LocalProcesses) -> CliError {
         loop {
-            match fleet.news().await {
-                News::Hopeless(failure) => return failure,
-                News::Said(text) => eprintln!("{text}"),
+            match processes.next_event().await {
+                ChildEvent::Fatal(failure) => return failure,
+                ChildEvent::Message(text) => eprintln!("{text}"),
             }
         }
     }
 
-    /// Applies the manifests while the display already follows their tasks from the first state on.
-    async fn apply(&self, cluster: &Cluster, loaded: Loaded, progress: &mut Progress) -> Outcome {
+    /// Applies the manifests while the progress display is running, so that it sees every task
+    /// state.
+    async fn apply(
+        &self,
+        cluster: &ClusterConnection,
+        loaded: LoadedManifests,
+        progress: &mut ProgressDisplay,
+    ) -> CliResult {
         let options = apply::Options {
             validation: self.args.validate,
             ..apply::Options::default()
         };
         let (sender, mut results) = mpsc::unbounded_channel();
-        let mut told = |one: &Applied| {
+        let mut on_applied = |one: &Applied| {
             sender
                 .send((one.line(""), one.object.clone()))
-                .map_err(|e| Failure::new("the display has gone").because(e))
+                .map_err(|e| CliError::new("the progress display has stopped").because(e))
         };
-        let mut applying = std::pin::pin!(apply::all(cluster, loaded.objects, options, &mut told));
+        let mut applying = std::pin::pin!(apply::all(
+            cluster,
+            loaded.objects,
+            options,
+            &mut on_applied
+        ));
         let outcome = loop {
             tokio::select! {
                 biased;
                 Some((line, object)) = results.recv() => {
-                    progress.say(&line);
-                    progress.learn(object);
+                    progress.print_message(&line);
+                    progress.observe_write(object);
                 }
                 outcome = &mut applying => break outcome,
-                () = self.interrupted.cancelled() => break Err(Failure::new("interrupted while applying")),
+                () = self.interrupted.cancelled() => break Err(CliError::new("interrupted while applying")),
                 _ = progress.step() => {}
             }
         };
         while let Ok((line, object)) = results.try_recv() {
-            progress.say(&line);
-            progress.learn(object);
+            progress.print_message(&line);
+            progress.observe_write(object);
         }
         if outcome.is_err() {
             progress.stop();
@@ -344,21 +367,26 @@ impl Session<'_> {
         outcome.map(|_| ())
     }
 
-    /// Applies, and shows how the tasks fare until they have ended (if that is to be the end), or
-    /// until Ctrl-C.
-    async fn follow(&self, fleet: &mut Fleet, clusters: Vec<Cluster>, loaded: Loaded) -> Outcome {
+    /// Applies the manifests and shows task progress until Ctrl-C or, with `--exit-when-done`,
+    /// until all tasks have finished.
+    async fn follow(
+        &self,
+        processes: &mut LocalProcesses,
+        clusters: Vec<ClusterConnection>,
+        loaded: LoadedManifests,
+    ) -> CliResult {
         if self.args.exit_when_done {
-            verdict::make_room(&clusters[0], &loaded.objects).await?;
+            report::delete_finished(&clusters[0], &loaded.objects).await?;
         }
         let goals = goals(&clusters[0], &loaded);
         let mut open = !goals.is_empty();
-        let mut progress = Progress::start(clusters.clone(), goals);
+        let mut progress = ProgressDisplay::start(clusters.clone(), goals);
         if !loaded.objects.is_empty() {
-            progress.first_list(START_LIMIT).await;
+            progress.first_list(START_TIMEOUT).await;
             self.apply(&clusters[0], loaded, &mut progress).await?;
         }
         if !self.args.exit_when_done {
-            progress.say(&format!(
+            progress.print_message(&format!(
                 "running until Ctrl-C; in another terminal: {}",
                 self.layout.export()
             ));
@@ -370,17 +398,17 @@ impl Session<'_> {
                 done = progress.step(), if open => {
                     open = !done;
                     if done {
-                        progress.say(&format!("all ended: {}", progress.summary()));
+                        progress.print_message(&format!("all tasks done: {}", progress.summary()));
                     }
                 }
-                news = fleet.news() => match news {
-                    News::Said(text) => progress.say(&text),
-                    News::Hopeless(failure) => return Err(failure),
+                event = processes.next_event() => match event {
+                    ChildEvent::Message(text) => progress.print_message(&text),
+                    ChildEvent::Fatal(failure) => return Err(failure),
                 },
                 () = tokio::time::sleep_until(deadline) => {
                     progress.stop();
-                    return Err(Failure::new(format!("not done in time; {}", progress.summary()))
-                        .with_code(Code::Timeout)
+                    return Err(CliError::new(format!("timed out; {}", progress.summary()))
+                        .with_code(CliExitCode::Timeout)
                         .hint(progress.unfinished().join("\n")));
                 }
                 () = self.interrupted.cancelled() => {
@@ -389,19 +417,20 @@ impl Session<'_> {
                 }
             }
         }
-        verdict::print(&clusters, &progress, self.layout).await
+        report::print(&clusters, &progress, self.layout).await
     }
 
-    /// Ctrl-C ends a cluster that is there to stay; it cuts short a run that was to end by itself.
-    fn interruption(&self, progress: &mut Progress, open: bool) -> Outcome {
+    /// Handles Ctrl-C. It is the normal way to stop a persistent cluster, but an error for an
+    /// unfinished `--exit-when-done` run.
+    fn interruption(&self, progress: &mut ProgressDisplay, open: bool) -> CliResult {
         if self.args.exit_when_done && open {
             let unfinished = progress.unfinished().join("\n");
             return Err(
-                Failure::new(format!("interrupted; {}", progress.summary())).hint(unfinished)
+                CliError::new(format!("interrupted; {}", progress.summary())).hint(unfinished),
             );
         }
-        // Whoever read our output may be gone; that is no failure any more.
-        progress.say("stopping");
+        // Stdout may be closed by now, which is not an error.
+        progress.print_message("stopping");
         Ok(())
     }
 }

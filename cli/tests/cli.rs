@@ -1,4 +1,4 @@
-//! The binary as a person meets it: help, mistakes, completion, and a whole cluster that comes and goes.
+//! End-to-end tests of the binary: help, usage errors, completion, and a whole cluster's lifecycle.
 #![allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")]
 #![allow(
     clippy::disallowed_methods,
@@ -15,10 +15,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-/// Longest wait for what follows by itself.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Timeout for asynchronous effects.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Every command with an own help page.
+/// Every command that has its own help page.
 const COMMANDS: &[&str] = &[
     "up",
     "run",
@@ -55,40 +55,40 @@ const COMMANDS: &[&str] = &[
     "version",
 ];
 
-/// The program with no cluster in sight: neither the user's nor that of another test.
-fn stoa(folder: &Path, line: &str) -> Command {
+/// Returns a `stoa` command that is isolated from the user's cluster and from other tests.
+fn stoa(dir: &Path, line: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_stoa"));
     command
         .args(line.split_whitespace())
-        .current_dir(folder)
-        .env("HOME", folder);
+        .current_dir(dir)
+        .env("HOME", dir);
     for name in ["KUBECONFIG", "STOA_KUBECONFIG", "RUST_LOG"] {
         command.env_remove(name);
     }
     command
 }
 
-struct Said {
+struct CliOutput {
     code: Option<i32>,
     out: String,
     err: String,
 }
 
-fn run(folder: &Path, line: &str) -> Said {
-    said(&stoa(folder, line).stdin(Stdio::null()).output().unwrap())
+fn run(dir: &Path, line: &str) -> CliOutput {
+    captured(&stoa(dir, line).stdin(Stdio::null()).output().unwrap())
 }
 
-fn said(output: &Output) -> Said {
+fn captured(output: &Output) -> CliOutput {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    Said {
+    CliOutput {
         code: output.status.code(),
         out: text(&output.stdout),
         err: text(&output.stderr),
     }
 }
 
-fn piped(folder: &Path, line: &str, input: &str) -> Said {
-    let mut command = stoa(folder, line);
+fn piped(dir: &Path, line: &str, input: &str) -> CliOutput {
+    let mut command = stoa(dir, line);
     command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -100,7 +100,7 @@ fn piped(folder: &Path, line: &str, input: &str) -> Said {
         .unwrap()
         .write_all(input.as_bytes())
         .unwrap();
-    said(&child.wait_with_output().unwrap())
+    captured(&child.wait_with_output().unwrap())
 }
 
 fn example(name: &str) -> PathBuf {
@@ -111,10 +111,10 @@ fn example(name: &str) -> PathBuf {
 
 #[test]
 fn every_command_explains_itself() {
-    let folder = tempfile::tempdir().unwrap();
-    let overview = run(folder.path(), "--help");
+    let dir = tempfile::tempdir().unwrap();
+    let overview = run(dir.path(), "--help");
     for command in COMMANDS {
-        let said = run(folder.path(), &format!("{command} --help"));
+        let said = run(dir.path(), &format!("{command} --help"));
         assert_eq!(said.code, Some(0), "{command}: {}", said.err);
         assert!(said.out.contains("Usage: stoa "), "{command}: {}", said.out);
         let first = command.split(' ').next().unwrap();
@@ -127,7 +127,7 @@ fn every_command_explains_itself() {
 
 #[test]
 fn a_wrong_command_line_ends_with_2() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let lines = [
         "",
         "frobnicate",
@@ -148,7 +148,7 @@ fn a_wrong_command_line_ends_with_2() {
         "logs agent/x --kubeconfig no-such-file",
     ];
     for line in lines {
-        let said = run(folder.path(), line);
+        let said = run(dir.path(), line);
         let expected = if line.starts_with("logs") { 1 } else { 2 };
         assert_eq!(
             said.code,
@@ -163,9 +163,9 @@ fn a_wrong_command_line_ends_with_2() {
 
 #[test]
 fn completion_knows_the_commands() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
-        let said = run(folder.path(), &format!("completion {shell}"));
+        let said = run(dir.path(), &format!("completion {shell}"));
         assert_eq!(said.code, Some(0), "{shell}: {}", said.err);
         assert!(said.out.contains("describe"), "{shell}");
     }
@@ -173,25 +173,25 @@ fn completion_knows_the_commands() {
 
 #[test]
 fn without_a_cluster_it_says_how_to_get_one() {
-    let folder = tempfile::tempdir().unwrap();
-    let nowhere = run(folder.path(), "get tasks");
+    let dir = tempfile::tempdir().unwrap();
+    let nowhere = run(dir.path(), "get tasks");
     assert_eq!(nowhere.code, Some(1));
     assert!(nowhere.err.contains("stoa up"), "{}", nowhere.err);
     let config = "apiVersion: v1\nkind: Config\ncurrent-context: c\n\
         contexts: [{name: c, context: {cluster: c, user: u}}]\n\
         clusters: [{name: c, cluster: {server: 'https://127.0.0.1:1'}}]\nusers: [{name: u, user: {}}]\n";
-    std::fs::write(folder.path().join("config"), config).unwrap();
-    let dead = run(folder.path(), "get tasks --kubeconfig config");
+    std::fs::write(dir.path().join("config"), config).unwrap();
+    let dead = run(dir.path(), "get tasks --kubeconfig config");
     assert_eq!(dead.code, Some(1));
     for word in ["127.0.0.1:1", "config", "stoa up"] {
         assert!(dead.err.contains(word), "{word}: {}", dead.err);
     }
-    assert_eq!(run(folder.path(), "version --client").code, Some(0));
+    assert_eq!(run(dir.path(), "version --client").code, Some(0));
 }
 
 #[test]
-fn bad_manifests_are_told_with_their_places_and_need_no_server() {
-    let folder = tempfile::tempdir().unwrap();
+fn bad_manifests_are_reported_with_locations_and_need_no_server() {
+    let dir = tempfile::tempdir().unwrap();
     let good = "apiVersion: stoa.dev/v1\nkind: Task\nmetadata: {name: good}\n\
         spec: {framework: f, command: [\"true\"], resources: {cpus: \"1\"}}\n";
     let bad = good.replace("good", "bad").replace("command", "comand");
@@ -199,7 +199,7 @@ fn bad_manifests_are_told_with_their_places_and_need_no_server() {
         "{good}---\n{bad}---\n: [\n---\n{}",
         good.replace("good", "fine")
     );
-    let said = piped(folder.path(), "apply -f - --dry-run=client", &text);
+    let said = piped(dir.path(), "apply -f - --dry-run=client", &text);
     assert_eq!(said.code, Some(1), "{}{}", said.out, said.err);
     for word in [
         "document 2",
@@ -213,7 +213,7 @@ fn bad_manifests_are_told_with_their_places_and_need_no_server() {
     }
     assert!(said.out.is_empty(), "{}", said.out);
     let line = "apply -f - --dry-run=client --continue-on-error";
-    let said = piped(folder.path(), line, &text);
+    let said = piped(dir.path(), line, &text);
     assert_eq!(said.code, Some(1));
     assert!(said.out.contains("task.stoa.dev/good") && said.out.contains("task.stoa.dev/fine"));
     assert!(!said.out.contains("bad"), "{}", said.out);
@@ -221,29 +221,29 @@ fn bad_manifests_are_told_with_their_places_and_need_no_server() {
 
 #[test]
 fn a_cluster_comes_runs_the_quickstart_and_goes() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let line = format!(
         "up -f {} --exit-when-done --data-dir data --timeout 120s",
         example("quickstart.yaml").display()
     );
-    let said = run(folder.path(), &line);
+    let said = run(dir.path(), &line);
     assert_eq!(said.code, Some(0), "{}{}", said.out, said.err);
     for word in ["Pending", "Finished", "kubeconfig", "logs"] {
         assert!(said.out.contains(word), "{word} is not in: {}", said.out);
     }
-    assert!(folder.path().join("data/kubeconfig").is_file());
+    assert!(dir.path().join("data/kubeconfig").is_file());
 }
 
-/// `stoa up` in a folder, ready for commands; stopped by Ctrl-C.
-struct Up {
+/// A running `stoa up` in a directory, ready for commands. Stopped with Ctrl-C.
+struct UpProcess {
     child: Child,
-    /// What it says once it is ready.
+    /// Its output up to the point where it is ready.
     line: String,
 }
 
-impl Up {
-    fn start(folder: &Path) -> Self {
-        Self::of(&mut stoa(folder, "up"))
+impl UpProcess {
+    fn start(dir: &Path) -> Self {
+        Self::of(&mut stoa(dir, "up"))
     }
 
     fn of(command: &mut Command) -> Self {
@@ -268,23 +268,23 @@ impl Up {
     }
 }
 
-/// A test that fails leaves no cluster behind: servers and agents end with their parent.
-impl Drop for Up {
+/// A failing test leaves no cluster behind, because servers and agents exit with their parent.
+impl Drop for UpProcess {
     fn drop(&mut self) {
         let _has_ended = self.child.kill();
         let _is_reaped = self.child.wait();
     }
 }
 
-/// Runs the command until its output has the word.
-fn eventually(folder: &Path, line: &str, word: &str) {
+/// Runs the command until its output contains `word`.
+fn eventually(dir: &Path, line: &str, word: &str) {
     let start = Instant::now();
     loop {
-        let said = run(folder, line);
+        let said = run(dir, line);
         if said.out.contains(word) {
             return;
         }
-        let in_time = start.elapsed() < PATIENCE;
+        let in_time = start.elapsed() < TIMEOUT;
         assert!(
             in_time,
             "{line}: {word:?} is not in: {}{}",
@@ -293,9 +293,9 @@ fn eventually(folder: &Path, line: &str, word: &str) {
     }
 }
 
-/// Processes whose command line names the folder.
-fn leftovers(folder: &Path) -> Vec<String> {
-    let name = folder.display().to_string();
+/// Returns the processes whose command line contains the directory.
+fn leftovers(dir: &Path) -> Vec<String> {
+    let name = dir.display().to_string();
     let entries = std::fs::read_dir("/proc").unwrap().flatten();
     let lines = entries.filter_map(|e| std::fs::read_to_string(e.path().join("cmdline")).ok());
     lines.filter(|line| line.contains(&name)).collect()
@@ -322,9 +322,9 @@ metadata: {name: long, labels: {app: test}}
 spec: {framework: f, command: [sleep, \"600\"], resources: {cpus: \"0.1\"}}
 ";
 
-/// Command, exit code, and what is said.
+/// The command, its exit code, and the expected output.
 const WORK: &[(&str, i32, &str)] = &[
-    // `up` says that it is ready when its agents are.
+    // `up` reports ready once its agents are.
     ("get agent a1 -o jsonpath={.status.phase}", 0, "Ready"),
     ("get pools", 0, "No resources"),
     ("apply -f o.yaml --atomic", 0, "task.stoa.dev/t created"),
@@ -362,7 +362,7 @@ const WORK: &[(&str, i32, &str)] = &[
         "does not exist",
     ),
     ("wait task/nobody --for=delete --timeout 0s", 0, "deleted"),
-    // Each is told.
+    // Each one is reported.
     (
         "wait task/t task/long --for=condition=Complete --timeout 0s",
         124,
@@ -402,7 +402,7 @@ const WORK: &[(&str, i32, &str)] = &[
     ("get frobs", 1, "api-resources"),
     ("describe task t", 0, "Complete"),
     ("why task/large", 0, "5000 cpus"),
-    ("why task/t agent/a1", 0, "ended well"),
+    ("why task/t agent/a1", 0, "succeeded"),
     ("logs t", 0, "out\nerr"),
     ("logs task/t --stream stderr", 0, "err"),
     ("logs nobody", 3, "not found"),
@@ -430,8 +430,8 @@ const WORK: &[(&str, i32, &str)] = &[
     ("snapshot save s.stoa", 0, "saved: revision"),
     ("snapshot save s.stoa", 1, "--overwrite"),
     ("snapshot save s.stoa --overwrite", 0, "saved: revision"),
-    ("snapshot verify s.stoa", 0, "is whole: revision"),
-    ("snapshot verify o.yaml", 1, "is not a good snapshot"),
+    ("snapshot verify s.stoa", 0, "is valid: revision"),
+    ("snapshot verify o.yaml", 1, "is not a valid snapshot"),
     (
         "snapshot restore s.stoa --data-dir new --name a --initial-cluster b=h:1",
         2,
@@ -457,26 +457,22 @@ const WORK: &[(&str, i32, &str)] = &[
 
 #[test]
 fn a_person_works_with_a_cluster() {
-    let folder = tempfile::tempdir().unwrap();
-    std::fs::write(folder.path().join("o.yaml"), OBJECTS).unwrap();
-    let up = Up::start(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("o.yaml"), OBJECTS).unwrap();
+    let up = UpProcess::start(dir.path());
     for (line, code, word) in WORK {
         if *line == "cordon a1" {
-            // A wait is told once, with the reason that it has then.
-            eventually(folder.path(), "events --for task/large", "5000 cpus");
+            // A pending reason is printed once, as of that moment.
+            eventually(dir.path(), "events --for task/large", "5000 cpus");
         }
-        let said = run(folder.path(), line);
+        let said = run(dir.path(), line);
         assert_eq!(said.code, Some(*code), "{line}: {}{}", said.out, said.err);
         let all = format!("{}{}", said.out, said.err);
         assert!(all.contains(word), "{line}: {word:?} is not in: {all}");
     }
-    // Events follow what they tell of, and outlive it.
-    eventually(folder.path(), "events --for task/t", "Finished");
-    eventually(folder.path(), "events --for task/large", "5000 cpus");
+    // Events are written after what they describe, and outlive the object.
+    eventually(dir.path(), "events --for task/t", "Finished");
+    eventually(dir.path(), "events --for task/large", "5000 cpus");
     assert_eq!(up.interrupt(), Some(0));
-    assert_eq!(
-        leftovers(folder.path()),
-        Vec::<String>::new(),
-        "left running"
-    );
+    assert_eq!(leftovers(dir.path()), Vec::<String>::new(), "left running");
 }

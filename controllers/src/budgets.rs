@@ -1,5 +1,5 @@
-//! Disruption budgets: how many tasks with certain labels may be stopped at a time, as policy/v1
-//! PodDisruptionBudgets say. A task that several budgets choose needs the consent of all.
+//! Disruption budgets (policy/v1 PodDisruptionBudget): how many tasks with given labels may be
+//! evicted at a time. If several budgets select a task, all of them must allow the eviction.
 
 mod rule;
 
@@ -9,77 +9,79 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use manifests::lifecycle::TaskState;
 
 use crate::evict::is_stopping;
-use crate::model::{Key, Name, Task, Whole};
-use crate::world::{Stopping, World};
-use rule::Rule;
+use crate::model::{CachedTask, ObjectKey, ObjectName, RawObject};
+use crate::object_cache::{AssumedEvictions, ObjectCache};
+use rule::BudgetRule;
 
-/// All budgets, counted at one moment. Make one for each look: counting goes through the tasks of each namespace that
-/// has budgets, and costs nothing where there are none.
+/// A snapshot of all disruption budgets. Build a new one for each pass: it scans the tasks of each
+/// namespace that has budgets, and is free if there are none.
 #[derive(Debug, Default)]
-pub struct Budgets {
-    spaces: BTreeMap<Name, Vec<Budget>>,
-    stopping: Stopping,
+pub struct DisruptionBudgets {
+    by_namespace: BTreeMap<ObjectName, Vec<DisruptionBudget>>,
+    stopping: AssumedEvictions,
 }
 
-/// One budget, and how its tasks are.
+/// One disruption budget and the counts of the tasks it selects.
 #[derive(Debug)]
-pub struct Budget {
-    key: Key,
-    rule: Rule,
-    /// Tasks that should run.
+pub struct DisruptionBudget {
+    key: ObjectKey,
+    rule: BudgetRule,
+    /// Number of tasks that should be running.
     pub expected: i32,
-    /// Tasks that run, are ready, and are not being stopped.
+    /// Number of tasks that are running, ready and not being stopped.
     pub healthy: i32,
 }
 
-impl Budget {
-    fn new(of: &Whole<PodDisruptionBudget>) -> Self {
+impl DisruptionBudget {
+    fn new(of: &RawObject<PodDisruptionBudget>) -> Self {
         Self {
             key: of.key.clone(),
-            rule: Rule::of(of.kind.spec.as_ref()),
+            rule: BudgetRule::of(of.kind.spec.as_ref()),
             expected: 0,
             healthy: 0,
         }
     }
 
-    /// How many have to be healthy.
+    /// Returns the minimum number of healthy tasks.
     #[must_use]
     pub fn desired(&self) -> i32 {
         self.rule.desired(self.expected)
     }
 
-    /// How many healthy ones may be stopped now.
+    /// Returns how many healthy tasks may be evicted now.
     #[must_use]
     pub fn allowed(&self) -> i32 {
         (self.healthy - self.desired()).max(0)
     }
 
-    /// Whether this one may be stopped beside `hurt` healthy ones. One that runs and is not ready does no harm unless
-    /// the others are too few already, as in Kubernetes.
-    fn permits(&self, task: &Task, hurt: i32) -> bool {
+    /// Whether `task` may be evicted as part of an eviction of `disrupted` healthy tasks. As in
+    /// Kubernetes, a running but unready task may be evicted unless the budget is already violated.
+    fn permits(&self, task: &CachedTask, disrupted: i32) -> bool {
         let unready = task.state == TaskState::Running && !task.ready;
         let enough = self.healthy >= self.desired();
-        hurt <= self.allowed() && (!unready || self.rule.spares_unready() || enough)
+        disrupted <= self.allowed() && (!unready || self.rule.always_allows_unready() || enough)
     }
 }
 
-impl Budgets {
+impl DisruptionBudgets {
     /// Counts the tasks of every budget.
     #[must_use]
-    pub fn of(world: &World) -> Self {
-        let stopping = world.stopping.clone();
-        stopping.refresh(world);
-        let mut spaces: BTreeMap<Name, Vec<Budget>> = BTreeMap::new();
-        for budget in world.budgets.iter() {
-            let space = spaces.entry(budget.key.namespace.clone()).or_default();
-            space.push(Budget::new(budget));
+    pub fn of(cache: &ObjectCache) -> Self {
+        let stopping = cache.stopping.clone();
+        stopping.refresh(cache);
+        let mut by_namespace: BTreeMap<ObjectName, Vec<DisruptionBudget>> = BTreeMap::new();
+        for budget in cache.budgets.iter() {
+            let space = by_namespace
+                .entry(budget.key.namespace.clone())
+                .or_default();
+            space.push(DisruptionBudget::new(budget));
         }
-        for (namespace, budgets) in &mut spaces {
-            let first = Key {
+        for (namespace, budgets) in &mut by_namespace {
+            let first = ObjectKey {
                 namespace: namespace.clone(),
                 name: "".into(),
             };
-            let tasks = world.tasks.since(&first);
+            let tasks = cache.tasks.since(&first);
             for task in tasks.take_while(|task| task.key.namespace == *namespace) {
                 let (counts, healthy) = (is_expected(task), is_healthy(task, &stopping));
                 for budget in budgets.iter_mut().filter(|b| b.rule.selects(&task.labels)) {
@@ -88,37 +90,40 @@ impl Budgets {
                 }
             }
         }
-        Self { spaces, stopping }
+        Self {
+            by_namespace,
+            stopping,
+        }
     }
 
-    /// The budget of this name.
+    /// Returns the budget with this key.
     #[must_use]
-    pub fn get(&self, key: &Key) -> Option<&Budget> {
-        let mut budgets = self.spaces.get(&key.namespace)?.iter();
+    pub fn get(&self, key: &ObjectKey) -> Option<&DisruptionBudget> {
+        let mut budgets = self.by_namespace.get(&key.namespace)?.iter();
         budgets.find(|budget| budget.key == *key)
     }
 
-    /// Whether the task may be stopped now.
+    /// Checks whether the task may be evicted now.
     ///
     /// # Errors
-    /// The budget that forbids it.
-    pub fn may_stop(&self, task: &Task) -> Result<(), Key> {
+    /// Returns the key of the budget that forbids the eviction.
+    pub fn may_stop(&self, task: &CachedTask) -> Result<(), ObjectKey> {
         self.may_stop_all(&[task])
     }
 
-    /// Whether all of these may be stopped at the same time.
+    /// Checks whether all of these tasks may be evicted at the same time.
     ///
     /// # Errors
-    /// The budget that forbids it.
-    pub fn may_stop_all(&self, tasks: &[&Task]) -> Result<(), Key> {
+    /// Returns the key of the budget that forbids the eviction.
+    pub fn may_stop_all(&self, tasks: &[&CachedTask]) -> Result<(), ObjectKey> {
         for task in tasks {
-            for budget in self.chosen(task) {
+            for budget in self.selecting(task) {
                 let others = tasks.iter().filter(|other| {
                     other.key.namespace == task.key.namespace && budget.rule.selects(&other.labels)
                 });
-                let hurt = others.filter(|other| is_healthy(other, &self.stopping));
-                let hurt = i32::try_from(hurt.count()).unwrap_or(i32::MAX);
-                if !budget.permits(task, hurt) {
+                let disrupted = others.filter(|other| is_healthy(other, &self.stopping));
+                let disrupted = i32::try_from(disrupted.count()).unwrap_or(i32::MAX);
+                if !budget.permits(task, disrupted) {
                     return Err(budget.key.clone());
                 }
             }
@@ -126,11 +131,12 @@ impl Budgets {
         Ok(())
     }
 
-    /// The task is being stopped. That counts at once, and for all who ask later, until it is seen in the world.
-    pub fn spend(&mut self, task: &Task) {
+    /// Records that the task is being evicted. The eviction counts immediately, also in later
+    /// snapshots, until the cache shows it.
+    pub fn record_eviction(&mut self, task: &CachedTask) {
         let healthy = is_healthy(task, &self.stopping);
         self.stopping.note(task);
-        let budgets = self.spaces.get_mut(&task.key.namespace);
+        let budgets = self.by_namespace.get_mut(&task.key.namespace);
         for budget in budgets.into_iter().flatten() {
             if healthy && budget.rule.selects(&task.labels) {
                 budget.healthy -= 1;
@@ -138,27 +144,28 @@ impl Budgets {
         }
     }
 
-    fn chosen(&self, task: &Task) -> impl Iterator<Item = &Budget> {
-        let budgets = self.spaces.get(&task.key.namespace);
+    fn selecting(&self, task: &CachedTask) -> impl Iterator<Item = &DisruptionBudget> {
+        let budgets = self.by_namespace.get(&task.key.namespace);
         let budgets = budgets.into_iter().flatten();
         budgets.filter(|budget| budget.rule.selects(&task.labels))
     }
 }
 
-/// Whether a budget chooses a task with these labels.
+/// Whether the budget's selector matches the task.
 #[must_use]
-pub fn chooses(budget: &PodDisruptionBudget, task: &Task) -> bool {
+pub fn selects_task(budget: &PodDisruptionBudget, task: &CachedTask) -> bool {
     let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
     selector.is_some_and(|selector| rule::selects(selector, &task.labels))
 }
 
-/// True for a task that should run: its end is not meant to last.
-fn is_expected(task: &Task) -> bool {
+/// Whether the task should be running: it has not terminated permanently and is not being killed or
+/// deleted.
+fn is_expected(task: &CachedTask) -> bool {
     let over = task.state.is_terminal() && task.retry_at_ms.is_none();
     !over && !task.killed && !task.meta.deleting
 }
 
-fn is_healthy(task: &Task, stopping: &Stopping) -> bool {
+fn is_healthy(task: &CachedTask, stopping: &AssumedEvictions) -> bool {
     let runs = task.state == TaskState::Running && task.ready;
     runs && !is_stopping(task) && !stopping.has(task)
 }

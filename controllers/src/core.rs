@@ -1,177 +1,179 @@
-//! `Core`: takes events, and returns effects for the edge to perform. It is pure: the edge tells it
-//! the time, and it says when it wants to be called again.
+//! `ControllerCore`: takes events and returns effects for the I/O layer (`edge`) to perform. It is
+//! pure: the caller passes in the time, and each step returns when the next one is due.
 //!
-//! An event changes the world and marks what depends on the change. A step then looks at the
-//! present state and plans, so a change, a timer and a restart take the same path. Offers and their
-//! acceptance are the hot path and lie here; the reconcilers do everything else, one after the
-//! other.
+//! An event updates the object cache and marks its dependents dirty. A step then plans from the
+//! current state, so a change, a timer and a restart all take the same path. Offers and their
+//! acceptance are the hot path and are handled here. The reconcilers do everything else, in
+//! sequence.
 
 mod observe;
-mod settle;
+mod write_results;
 
-use crate::effect::{Effect, Lane, Record, Token, Write};
+use crate::effect::{Effect, EventRecord, QueuedWrite, WriteLane, WriteTag};
 use crate::event::Event;
-use crate::explain::Waits;
+use crate::explain::Explainer;
+use crate::object_cache::{ListWatchEvent, ObjectCache, WatchedEvent};
 use crate::offers::Allocator;
-use crate::outbox::Outbox;
+use crate::outbox::WriteOutbox;
 use crate::preempt::Preemptor;
-use crate::queue::Queue;
-use crate::reconcile::restored::Restored;
-use crate::reconcile::{self, Cluster, Reconciler};
-use crate::recorder::Recorder;
-use crate::world::{Seen, Watched, World};
+use crate::queue::SchedulingQueue;
+use crate::reconcile::restored::RestoreGate;
+use crate::reconcile::{self, ReconcileContext, Reconciler};
+use crate::recorder::EventRecorder;
 
-/// A task whose binding was refused is tried again after this: by then its present version has
-/// been seen.
-const BOUNCE_MS: u64 = 50;
+/// Delay before a task whose binding was rejected is retried. By then the cache should have its
+/// current version.
+const BIND_RETRY_MS: u64 = 50;
 
-/// Room that was given back after the round (a promise for which nobody waits any more) is looked at after this.
+/// Delay before a new round for capacity that was released after the last one, such as an abandoned
+/// nomination.
 const LEFTOVER_MS: u64 = 250;
 
-/// Settings of the core.
+/// Settings of the controller core.
 #[derive(Clone, Copy, Debug)]
-pub struct Settings {
+pub struct CoreSettings {
     /// Leadership epoch; part of the names of offers.
     pub epoch: u64,
-    /// Distinguishes this run from others of the same epoch, in the names of offers too: an offer
-    /// of an earlier run must not be taken for one of ours.
+    /// Distinguishes controller runs within one epoch. Part of offer names, so that an offer from
+    /// an earlier run is not mistaken for one from this run.
     pub run: u64,
-    /// Silence after which an agent is unreachable.
+    /// Time without a heartbeat after which an agent is unreachable.
     pub agent_timeout_ms: u64,
-    /// How long offers stand where the framework does not say.
+    /// Offer timeout for frameworks that do not set one.
     pub offer_timeout_ms: u64,
 }
 
-/// Everything that the controllers know and decide.
+/// The state and decision logic of all controllers.
 #[derive(Debug)]
-pub struct Core {
-    /// Every object as last seen.
-    pub world: World,
-    /// Makes offers, and charges agents for them.
+pub struct ControllerCore {
+    /// The latest observed version of every object.
+    pub cache: ObjectCache,
+    /// Makes offers and charges them to the agents' accounts.
     pub allocator: Allocator,
-    /// Tasks that wait to be placed.
-    pub queue: Queue,
+    /// Pending tasks.
+    pub queue: SchedulingQueue,
     preemptor: Preemptor,
-    waits: Waits,
-    restored: Restored,
+    waits: Explainer,
+    restored: RestoreGate,
     reconcilers: Vec<Box<dyn Reconciler>>,
-    outbox: Outbox,
-    recorder: Recorder,
-    /// True after the first step in which every kind was listed.
+    outbox: WriteOutbox,
+    recorder: EventRecorder,
+    /// Set by the first step after the initial list of every kind.
     complete: bool,
 }
 
-/// What the edge has to do after a step.
+/// The result of one step, for the I/O layer to act on.
 #[derive(Debug, Default)]
-pub struct Step {
-    /// Do these now.
+pub struct StepOutput {
+    /// Effects to perform now.
     pub effects: Vec<Effect>,
-    /// Call the next step at this time, or earlier if an event comes.
+    /// When to run the next step, unless an event arrives earlier.
     pub wake_ms: Option<u64>,
 }
 
-impl Core {
-    /// A core that knows nothing yet.
+impl ControllerCore {
+    /// Creates a core with an empty cache.
     #[must_use]
-    pub fn new(settings: Settings) -> Self {
+    pub fn new(settings: CoreSettings) -> Self {
         Self {
-            world: World::default(),
+            cache: ObjectCache::default(),
             allocator: Allocator::new(settings.epoch, settings.run, settings.offer_timeout_ms),
-            queue: Queue::default(),
+            queue: SchedulingQueue::default(),
             preemptor: Preemptor::default(),
-            waits: Waits::default(),
-            restored: Restored::new(settings.agent_timeout_ms),
+            waits: Explainer::default(),
+            restored: RestoreGate::new(settings.agent_timeout_ms),
             reconcilers: reconcile::all(settings.agent_timeout_ms),
-            outbox: Outbox::default(),
-            recorder: Recorder::new(settings.run),
+            outbox: WriteOutbox::default(),
+            recorder: EventRecorder::new(settings.run),
             complete: false,
         }
     }
 
-    /// True when no write waits or is under way.
+    /// Whether no write is queued or in flight.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.outbox.is_idle()
     }
 
-    /// Takes an event in. [`Core::step`] decides what follows from it.
+    /// Applies an event. [`ControllerCore::step`] then decides what to do about it.
     pub fn handle(&mut self, event: Event, now_ms: u64) {
         match event {
             Event::Watched(watched) => {
-                let offers_listed = matches!(watched, Watched::Offer(Seen::Synced(_)));
-                for change in self.world.apply(watched, now_ms) {
+                let offers_listed =
+                    matches!(watched, WatchedEvent::Offer(ListWatchEvent::Synced(_)));
+                for change in self.cache.apply(watched, now_ms) {
                     self.observe(&change, now_ms);
                 }
                 if offers_listed {
-                    self.allocator.offers_listed(&self.world);
+                    self.allocator.offers_listed(&self.cache);
                 }
             }
-            Event::Done(batch, answer) => {
-                for settled in self.outbox.settle(batch, answer) {
-                    self.settled(settled, now_ms);
+            Event::Done(batch, response) => {
+                for settled in self.outbox.settle(batch, response) {
+                    self.on_write_result(settled, now_ms);
                 }
             }
             event @ (Event::Heartbeats(_)
-            | Event::Emptied(..)
-            | Event::Sorts(_)
-            | Event::Head(..)
+            | Event::NamespacePurged(..)
+            | Event::ResourceTypes(_)
+            | Event::Metadata(..)
             | Event::Verified(_)) => {
                 if let Event::Heartbeats(beats) = &event {
-                    self.restored.hear(beats);
+                    self.restored.observe_heartbeats(beats);
                 }
                 for reconciler in &mut self.reconcilers {
-                    reconciler.hear(&event, &self.world, now_ms);
+                    reconciler.handle_event(&event, &self.cache, now_ms);
                 }
             }
             Event::Tick => {}
         }
     }
 
-    fn push(&mut self, writes: impl IntoIterator<Item = Write>) {
+    fn push(&mut self, writes: impl IntoIterator<Item = QueuedWrite>) {
         for write in writes {
             self.outbox.push(write);
         }
     }
 
-    fn tell(&mut self, records: impl IntoIterator<Item = Record>, now_ms: u64) {
+    fn record_events(&mut self, records: impl IntoIterator<Item = EventRecord>, now_ms: u64) {
         for record in records {
             self.recorder.note(record, now_ms);
         }
     }
 
-    /// Puts tasks back in the queue whose binding came to nothing.
-    fn spare(&mut self, now_ms: u64) {
-        for task in std::mem::take(&mut self.allocator.spared) {
+    /// Requeues tasks whose binding failed.
+    fn requeue_unbound(&mut self, now_ms: u64) {
+        for task in std::mem::take(&mut self.allocator.to_requeue) {
             self.queue
-                .release(&self.world, &task, now_ms, now_ms + BOUNCE_MS);
+                .release(&self.cache, &task, now_ms, now_ms + BIND_RETRY_MS);
             self.allocator.dirty = true;
         }
     }
 
-    /// Looks at the present state and plans. It costs little when nothing has changed.
-    pub fn step(&mut self, now_ms: u64) -> Step {
-        let writes = self.allocator.reckon(&self.world);
+    /// Plans from the current state. Cheap if nothing has changed.
+    pub fn step(&mut self, now_ms: u64) -> StepOutput {
+        let writes = self.allocator.recharge_changed(&self.cache);
         self.push(writes);
-        if !self.world.is_complete() {
-            return Step::default();
+        if !self.cache.is_complete() {
+            return StepOutput::default();
         }
         if !std::mem::replace(&mut self.complete, true) {
             self.allocator.freed = true;
         }
-        self.restored.look(&self.world, now_ms);
-        self.waits.hold(self.restored.obstacle());
+        self.restored.update(&self.cache, now_ms);
+        self.waits.set_suspended(self.restored.obstacle());
         self.allocate(now_ms);
-        let mut step = self.tend(now_ms);
-        let (writes, records) = self.waits.look(
-            &self.world,
+        let mut step = self.run_reconcilers(now_ms);
+        let (writes, records) = self.waits.run_pass(
+            &self.cache,
             &self.allocator,
             &self.preemptor,
             &self.queue,
             now_ms,
         );
         self.push(writes);
-        self.tell(records, now_ms);
-        let writes = self.recorder.flush(&self.world, now_ms);
+        self.record_events(records, now_ms);
+        let writes = self.recorder.flush(&self.cache, now_ms);
         self.push(writes);
         step.effects.extend(self.outbox.flush());
         let wake_ms = [step.wake_ms, self.wake_ms(), self.round_ms(now_ms)];
@@ -179,71 +181,76 @@ impl Core {
         step
     }
 
-    /// False while bindings or offers wait to be written: whatever arrives joins the next round.
+    /// False while bindings or offers are queued for writing. Anything that arrives meanwhile joins
+    /// the next round.
     fn may_place(&self) -> bool {
-        let is_free = |lane| self.outbox.has_room(lane);
-        self.restored.until_ms().is_none() && is_free(Lane::Offer) && is_free(Lane::Bind)
+        let is_free = |lane| self.outbox.has_capacity(lane);
+        self.restored.until_ms().is_none() && is_free(WriteLane::Offer) && is_free(WriteLane::Bind)
     }
 
-    /// The hot path: expiry, and rounds that bind tasks and make offers.
+    /// The hot path: expires offers, then runs a round that binds tasks and makes offers.
     fn allocate(&mut self, now_ms: u64) {
-        self.spare(now_ms);
-        self.queue.wake(&self.world, now_ms);
+        self.requeue_unbound(now_ms);
+        self.queue.wake(&self.cache, now_ms);
         let writes = self.allocator.expire(now_ms);
         self.push(writes);
-        let news =
-            self.allocator.dirty || self.allocator.has_news() || self.preemptor.is_due(now_ms);
-        let due = news || self.queue.contenders().next().is_some();
+        let has_changes = self.allocator.dirty
+            || self.allocator.has_freed_capacity()
+            || self.preemptor.is_due(now_ms);
+        let due = has_changes || self.queue.active_frameworks().next().is_some();
         if due && self.may_place() {
             let ledger = &mut self.allocator.ledger;
-            let ripe = self.preemptor.ripe(&self.world, ledger, now_ms);
+            let ripe = self.preemptor.take_ready(&self.cache, ledger, now_ms);
             let writes = self
                 .allocator
-                .round(&self.world, &mut self.queue, &ripe, now_ms);
+                .round(&self.cache, &mut self.queue, &ripe, now_ms);
             for promise in &ripe {
-                let flights = &self.allocator.flights;
+                let pending_bindings = &self.allocator.pending_bindings;
                 let mut tasks = promise.unit.tasks.iter();
-                if !tasks.any(|task| flights.get(&task.key).is_some()) {
-                    self.preemptor.disappoint(promise, now_ms);
+                if !tasks.any(|task| pending_bindings.get(&task.key).is_some()) {
+                    self.preemptor.record_failed_nomination(promise, now_ms);
                 }
             }
             self.push(writes);
-            let writes = self.allocator.contest(&self.world, &self.queue, now_ms);
+            let writes = self
+                .allocator
+                .rescind_for_starved(&self.cache, &self.queue, now_ms);
             self.push(writes);
             let Allocator { ledger, shares, .. } = &mut self.allocator;
             let (writes, records) =
                 self.preemptor
-                    .look(&self.world, ledger, shares, &self.queue, now_ms);
+                    .run_pass(&self.cache, ledger, shares, &self.queue, now_ms);
             self.push(writes);
-            self.tell(records, now_ms);
+            self.record_events(records, now_ms);
         }
     }
 
-    /// Asks every reconciler what it wants done.
-    fn tend(&mut self, now_ms: u64) -> Step {
-        let mut step = Step::default();
+    /// Runs every reconciler and queues its writes.
+    fn run_reconcilers(&mut self, now_ms: u64) -> StepOutput {
+        let mut step = StepOutput::default();
         for (index, reconciler) in self.reconcilers.iter_mut().enumerate() {
-            let cluster = Cluster {
-                world: &self.world,
+            let cluster = ReconcileContext {
+                cache: &self.cache,
                 ledger: &mut self.allocator.ledger,
                 usage: &self.allocator.shares,
                 filters: &self.allocator.filters,
             };
-            let tended = reconciler.tend(cluster, now_ms);
-            for write in tended.writes {
-                let token = Token::Reconciler(index, write.about);
-                self.outbox.push(Write::cold(token, write.operations));
+            let result = reconciler.reconcile(cluster, now_ms);
+            for write in result.writes {
+                let token = WriteTag::Reconciler(index, write.about);
+                self.outbox
+                    .push(QueuedWrite::background(token, write.operations));
             }
-            for record in tended.records {
+            for record in result.records {
                 self.recorder.note(record, now_ms);
             }
-            step.effects.extend(tended.effects);
-            step.wake_ms = [step.wake_ms, tended.wake_ms].into_iter().flatten().min();
+            step.effects.extend(result.effects);
+            step.wake_ms = [step.wake_ms, result.wake_ms].into_iter().flatten().min();
         }
         step
     }
 
-    /// When the hot path, an explanation or an event for people needs the next step.
+    /// Returns when the hot path, the explainer or the event recorder next needs a step.
     fn wake_ms(&self) -> Option<u64> {
         let times = [
             self.queue.next_ms(),
@@ -255,13 +262,16 @@ impl Core {
         times.into_iter().flatten().min()
     }
 
-    /// When time alone makes a round due. While none may be made, the answer that is awaited wakes the core, and a time
-    /// that is over must not.
+    /// Returns when a timer makes the next round due. Returns `None` while rounds are blocked: the
+    /// awaited response will wake the core, and an expired timer would make it spin.
     fn round_ms(&self, now_ms: u64) -> Option<u64> {
         if !self.may_place() {
             return None;
         }
-        let leftover = self.allocator.has_news().then_some(now_ms + LEFTOVER_MS);
+        let leftover = self
+            .allocator
+            .has_freed_capacity()
+            .then_some(now_ms + LEFTOVER_MS);
         [leftover, self.preemptor.next_ms()]
             .into_iter()
             .flatten()

@@ -1,8 +1,10 @@
-//! Which tasks would have to move so that a larger one fits, which waits because free room is scattered.
+//! Defragmentation: finds tasks to move so that a larger task fits, which is pending because free
+//! capacity is fragmented.
 //!
-//! Only tasks move that run again elsewhere and whose disruption budgets allow it, each has a place to go to before any
-//! is stopped, and together they are never larger than the one that they make room for. It changes nothing:
-//! `reconcile/defrag.rs` carries a plan out, and `stoa defrag` prints it.
+//! A task is moved only if it restarts elsewhere and its disruption budgets allow it. Every task
+//! has a destination before any is evicted, and together they are never larger than the pending
+//! task. This module only plans: `reconcile/defrag.rs` executes a plan, and `stoa defrag` prints
+//! it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,90 +13,91 @@ use manifests::kinds::{Scheduler, Strategy};
 use manifests::lifecycle::TaskState;
 use manifests::resources::{Ratio, Resources};
 
-use crate::budgets::Budgets;
+use crate::budgets::DisruptionBudgets;
 use crate::evict::is_stopping;
 use crate::fairness::Shares;
-use crate::ledger::{Account, Ledger, lineage};
-use crate::model::{Name, Task, plus};
-use crate::placement::{Ask, choose, judge};
-use crate::world::World;
+use crate::ledger::{AgentAccount, Ledger, lineage};
+use crate::model::{CachedTask, ObjectName, plus};
+use crate::object_cache::ObjectCache;
+use crate::placement::{PlacementRequest, check_fit, choose};
 
-/// Waiting tasks for which a search is made, the oldest of each kind.
+/// Maximum number of pending tasks to plan for: the oldest of each framework and shape.
 const WAITING_MAX: usize = 16;
 
-/// The least loaded agents: where room is nearly large enough, and where others can go.
+/// Number of least-loaded agents to consider, both as agents to clear and as destinations.
 const AGENTS_MAX: usize = 64;
 
-/// Tasks of an agent that are looked at, the smallest first.
+/// Maximum number of tasks to consider per agent, smallest first.
 const TASKS_MAX: usize = 32;
 
-/// A task that would go elsewhere.
+/// A task that the plan moves to another agent.
 #[derive(Clone, Debug)]
-pub struct Move {
-    /// The task, where it is now.
-    pub task: Arc<Task>,
-    /// An agent that has room for it. The scheduler may choose another.
-    pub to: Name,
-    /// A pool of it says that its tasks may be moved (`defragment`).
+pub struct DefragMove {
+    /// The task, still bound to its current agent.
+    pub task: Arc<CachedTask>,
+    /// An agent with enough free capacity for it. The scheduler may choose another.
+    pub to: ObjectName,
+    /// Whether the task's pool or an ancestor allows moves (`defragment`).
     pub is_allowed: bool,
 }
 
-/// What has to move, and for whom.
+/// The moves that let one pending task fit.
 #[derive(Clone, Debug)]
-pub struct Plan {
-    /// The task that waits.
-    pub waiting: Arc<Task>,
-    /// Where it fits afterwards.
-    pub agent: Name,
-    /// What moves, at least one.
-    pub moves: Vec<Move>,
+pub struct DefragPlan {
+    /// The pending task.
+    pub waiting: Arc<CachedTask>,
+    /// The agent on which it fits after the moves.
+    pub agent: ObjectName,
+    /// The moves; never empty.
+    pub moves: Vec<DefragMove>,
 }
 
-/// A search.
+/// A search for defragmentation plans.
 #[derive(Debug)]
-pub struct Search<'a> {
-    world: &'a World,
+pub struct DefragSearch<'a> {
+    cache: &'a ObjectCache,
     ledger: &'a Ledger,
     shares: &'a Shares,
-    budgets: Budgets,
-    /// Tasks of pools that do not allow it count, too.
-    whatever_pools_say: bool,
+    budgets: DisruptionBudgets,
+    /// Also consider tasks of pools that have not enabled `defragment`.
+    ignore_opt_in: bool,
     now_ms: u64,
 }
 
-impl<'a> Search<'a> {
-    /// A search over the cluster as it is. `whatever_pools_say`: for people who want to know what could be won.
+impl<'a> DefragSearch<'a> {
+    /// Creates a search over the current cluster state. Set `ignore_opt_in` to show what could be
+    /// gained if every pool allowed moves.
     #[must_use]
     pub fn new(
-        world: &'a World,
+        cache: &'a ObjectCache,
         ledger: &'a Ledger,
         shares: &'a Shares,
-        whatever_pools_say: bool,
+        ignore_opt_in: bool,
         now_ms: u64,
     ) -> Self {
         Self {
-            world,
+            cache,
             ledger,
             shares,
-            budgets: Budgets::of(world),
-            whatever_pools_say,
+            budgets: DisruptionBudgets::of(cache),
+            ignore_opt_in,
             now_ms,
         }
     }
 
-    /// A plan for each kind of task that waits and could be helped, the longest wait first. Each is made as if it were
-    /// the only one.
-    pub fn plans(&self) -> impl Iterator<Item = Plan> {
+    /// Returns a plan for each class of pending task that moves would help, longest wait first. The
+    /// plans are independent of each other.
+    pub fn plans(&self) -> impl Iterator<Item = DefragPlan> {
         let waiting = self.waiting().into_iter();
-        waiting.filter_map(move |task| self.help(task))
+        waiting.filter_map(move |task| self.plan_for(task))
     }
 
-    fn waiting(&self) -> Vec<&'a Arc<Task>> {
-        let alone = |task: &&Arc<Task>| {
+    fn waiting(&self) -> Vec<&'a Arc<CachedTask>> {
+        let alone = |task: &&Arc<CachedTask>| {
             task.is_waiting() && task.group.is_none() && task.not_before_ms <= self.now_ms
         };
-        let tasks = self.world.tasks.iter().filter(alone);
-        let mut first: BTreeMap<_, &'a Arc<Task>> = BTreeMap::new();
+        let tasks = self.cache.tasks.iter().filter(alone);
+        let mut first: BTreeMap<_, &'a Arc<CachedTask>> = BTreeMap::new();
         for task in tasks {
             let kind = (&task.framework, task.shape.id);
             let known = first.entry(kind).or_insert(task);
@@ -102,30 +105,30 @@ impl<'a> Search<'a> {
                 *known = task;
             }
         }
-        let mut oldest: Vec<&'a Arc<Task>> = first.into_values().collect();
+        let mut oldest: Vec<&'a Arc<CachedTask>> = first.into_values().collect();
         oldest.sort_by_key(|task| task.meta.created_ms);
         oldest.truncate(WAITING_MAX);
         oldest
     }
 
-    /// The plan with the fewest moves, if room is all that the task lacks.
-    fn help(&self, waiting: &'a Arc<Task>) -> Option<Plan> {
-        let framework = self.world.frameworks.get(&waiting.framework)?;
-        let ask = self.ask(waiting)?;
+    /// Returns the plan with the fewest moves, if free capacity is all that the task lacks.
+    fn plan_for(&self, waiting: &'a Arc<CachedTask>) -> Option<DefragPlan> {
+        let framework = self.cache.frameworks.get(&waiting.framework)?;
+        let request = self.placement_request(waiting)?;
         let is_ours = framework.scheduler == Scheduler::Builtin;
         let is_within = self
             .shares
-            .within_limits_with_reserved(self.ledger, ask.pool, None, ask.resources)
+            .within_limits_with_reserved(self.ledger, request.pool, None, request.resources)
             .is_ok();
         if !is_ours || !is_within {
             return None;
         }
-        if choose(self.world, self.ledger, &ask, None, self.now_ms).is_some() {
+        if choose(self.cache, self.ledger, &request, None, self.now_ms).is_some() {
             return None;
         }
         let plans = self.agents().filter_map(|agent| {
-            let moves = self.clear(agent, waiting, &ask)?;
-            Some(Plan {
+            let moves = self.clear(agent, waiting, &request)?;
+            Some(DefragPlan {
                 waiting: Arc::clone(waiting),
                 agent: agent.clone(),
                 moves,
@@ -134,64 +137,82 @@ impl<'a> Search<'a> {
         plans.min_by_key(|plan| plan.moves.len())
     }
 
-    fn agents(&self) -> impl Iterator<Item = &'a Name> {
+    fn agents(&self) -> impl Iterator<Item = &'a ObjectName> {
         let agents = self.ledger.by_load().map(|(_, agent)| agent);
         agents.take(AGENTS_MAX)
     }
 
-    /// What has to leave the agent, each with a place elsewhere.
-    fn clear(&self, agent: &Name, waiting: &Task, ask: &Ask<'_>) -> Option<Vec<Move>> {
+    /// Returns the tasks that must leave the agent, each with a destination.
+    fn clear(
+        &self,
+        agent: &ObjectName,
+        waiting: &CachedTask,
+        request: &PlacementRequest<'_>,
+    ) -> Option<Vec<DefragMove>> {
         let account = self.ledger.get(agent)?;
-        let machine = self.world.agents.get(agent)?;
+        let agent_object = self.cache.agents.get(agent)?;
         let most = self.share(&waiting.shape.resources);
-        let here = self.world.tasks_on(agent);
-        let here = here.filter(|task| self.may_move(task) && self.share(task.taken()) < most);
-        let mut here: Vec<&Arc<Task>> = here.collect();
-        here.sort_by_key(|task| self.share(task.taken()));
+        let here = self.cache.tasks_on(agent);
+        let here =
+            here.filter(|task| self.may_move(task) && self.share(task.charged_resources()) < most);
+        let mut here: Vec<&Arc<CachedTask>> = here.collect();
+        here.sort_by_key(|task| self.share(task.charged_resources()));
         here.truncate(TASKS_MAX);
-        let fits = |gone: &[&Arc<Task>]| {
-            let books = account.without(gone.iter().map(|task| &***task));
-            judge(self.world, machine, &books, ask, self.now_ms).is_ok()
+        let fits = |gone: &[&Arc<CachedTask>]| {
+            let trial_account = account.without(gone.iter().map(|task| &***task));
+            check_fit(
+                self.cache,
+                agent_object,
+                &trial_account,
+                request,
+                self.now_ms,
+            )
+            .is_ok()
         };
         if !fits(&here) {
             return None;
         }
-        let mut leaving: Vec<&Arc<Task>> = Vec::new();
+        let mut leaving: Vec<&Arc<CachedTask>> = Vec::new();
         while !fits(&leaving) {
-            // The smallest one that is enough, or else the largest of all.
+            // Take the smallest task that frees enough, or else the largest.
             let enough = here.iter().position(|task| {
-                let with: Vec<&Arc<Task>> = leaving.iter().copied().chain([*task]).collect();
+                let with: Vec<&Arc<CachedTask>> = leaving.iter().copied().chain([*task]).collect();
                 fits(&with)
             });
             let at = enough.or_else(|| here.len().checked_sub(1))?;
             leaving.push(here.remove(at));
         }
         let all = leaving.iter().fold(Resources::default(), |sum, task| {
-            plus(&sum, &task.taken().without_ports())
+            plus(&sum, &task.charged_resources().without_ports())
         });
-        let stopped: Vec<&Task> = leaving.iter().map(|task| &***task).collect();
+        let stopped: Vec<&CachedTask> = leaving.iter().map(|task| &***task).collect();
         if self.share(&all) > most || self.budgets.may_stop_all(&stopped).is_err() {
             return None;
         }
-        let moves = self.elsewhere(agent, &leaving)?;
+        let moves = self.find_destinations(agent, &leaving)?;
         (!moves.is_empty()).then_some(moves)
     }
 
-    /// A place for each of these tasks beside the others.
-    fn elsewhere(&self, but: &Name, tasks: &[&Arc<Task>]) -> Option<Vec<Move>> {
-        let mut books: BTreeMap<&Name, Account> = BTreeMap::new();
+    /// Finds a destination for each task such that all of them fit together.
+    fn find_destinations(
+        &self,
+        but: &ObjectName,
+        tasks: &[&Arc<CachedTask>],
+    ) -> Option<Vec<DefragMove>> {
+        let mut accounts: BTreeMap<&ObjectName, AgentAccount> = BTreeMap::new();
         let mut moves = Vec::new();
         for task in tasks {
-            let ask = self.ask(task)?;
+            let request = self.placement_request(task)?;
             let mut others = self.agents().filter(|agent| *agent != but);
             let (to, account) = others.find_map(|agent| {
-                let account = books.get(agent).or_else(|| self.ledger.get(agent))?;
-                let machine = self.world.agents.get(agent)?;
-                let source = judge(self.world, machine, account, &ask, self.now_ms).ok()?;
+                let account = accounts.get(agent).or_else(|| self.ledger.get(agent))?;
+                let agent_object = self.cache.agents.get(agent)?;
+                let source =
+                    check_fit(self.cache, agent_object, account, &request, self.now_ms).ok()?;
                 Some((agent, account.with(task, &source)))
             })?;
-            books.insert(to, account);
-            moves.push(Move {
+            accounts.insert(to, account);
+            moves.push(DefragMove {
                 task: Arc::clone(task),
                 to: to.clone(),
                 is_allowed: self.is_allowed(task),
@@ -200,13 +221,13 @@ impl<'a> Search<'a> {
         Some(moves)
     }
 
-    fn ask<'t>(&self, task: &'t Task) -> Option<Ask<'t>>
+    fn placement_request<'t>(&self, task: &'t CachedTask) -> Option<PlacementRequest<'t>>
     where
         'a: 't,
     {
         let pool = self.pool(task)?;
-        let strategy = self.world.pools.get(pool).map(|pool| pool.placement);
-        Some(Ask {
+        let strategy = self.cache.pools.get(pool).map(|pool| pool.placement);
+        Some(PlacementRequest {
             shapes: vec![&*task.shape],
             resources: &task.shape.resources,
             ports: &task.shape.ports,
@@ -217,16 +238,16 @@ impl<'a> Search<'a> {
         })
     }
 
-    /// The pool that pays.
-    fn pool<'t>(&self, task: &'t Task) -> Option<&'t Name>
+    /// Returns the pool that is charged for the task.
+    fn pool<'t>(&self, task: &'t CachedTask) -> Option<&'t ObjectName>
     where
         'a: 't,
     {
-        let world: &'a World = self.world;
+        let cache: &'a ObjectCache = self.cache;
         let first = || {
             Some(
-                &world
-                    .home_pool(world.frameworks.get(&task.framework)?)?
+                &cache
+                    .scheduling_pool(cache.frameworks.get(&task.framework)?)?
                     .name,
             )
         };
@@ -238,8 +259,8 @@ impl<'a> Search<'a> {
         share.map_or(Ratio::ZERO, |(_, share)| share)
     }
 
-    /// Whether the task runs again if it is stopped here, and nobody minds.
-    fn may_move(&self, task: &Task) -> bool {
+    /// Whether the task would restart after an eviction and nothing forbids moving it.
+    fn may_move(&self, task: &CachedTask) -> bool {
         task.state == TaskState::Running
             && task.restarts
             && task.mesos.is_none()
@@ -247,19 +268,20 @@ impl<'a> Search<'a> {
             && task.reservation.is_none()
             && !is_stopping(task)
             && self.may_return(task)
-            && (self.whatever_pools_say || self.is_allowed(task))
+            && (self.ignore_opt_in || self.is_allowed(task))
     }
 
-    /// False if its framework is gone, or has no pool left that it may use: the task would wait permanently.
-    fn may_return(&self, task: &Task) -> bool {
-        let framework = self.world.frameworks.get(&task.framework);
-        framework.is_some_and(|of| self.world.home_pool(of).is_some())
+    /// False if the task's framework is gone or has no usable pool left: the task would stay
+    /// pending forever.
+    fn may_return(&self, task: &CachedTask) -> bool {
+        let framework = self.cache.frameworks.get(&task.framework);
+        framework.is_some_and(|of| self.cache.scheduling_pool(of).is_some())
     }
 
-    fn is_allowed(&self, task: &Task) -> bool {
+    fn is_allowed(&self, task: &CachedTask) -> bool {
         let mut levels = self.pool(task).into_iter().flat_map(|pool| lineage(pool));
         levels.any(|level| {
-            let pool = self.world.pools.get(level);
+            let pool = self.cache.pools.get(level);
             pool.is_some_and(|pool| pool.defragments)
         })
     }

@@ -1,11 +1,11 @@
-//! The edge: watches in, transactions out, a clock and a timer. It decides nothing.
+//! The I/O layer: watches, transactions, the clock and the timer. It makes no decisions.
 
-mod beats;
 mod clock;
-mod empty;
 mod expire;
 mod fence;
-mod heads;
+mod heartbeats;
+mod metadata_watch;
+mod purge_namespace;
 mod send;
 mod service;
 mod watch;

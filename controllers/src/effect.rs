@@ -1,99 +1,99 @@
-//! Effects: what the core wants done, as plain values. The edge performs them.
+//! Effects: actions that the core requests, as plain values. The I/O layer performs them.
 
-use manifests::bundle::Operation;
+use manifests::bundle::TransactionOperation;
 use serde_json::Value;
 
-use crate::model::{Key, Owner, Thing};
+use crate::model::{ObjectKey, ObjectRef, OwnerRef};
 
-/// Number of a transaction.
+/// Sequence number of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Batch(pub u64);
+pub struct BatchId(pub u64);
 
-/// Which queue a write waits in; each has its own bound on transactions under way.
+/// The outbox queue for a write. Each queue has its own limit on in-flight transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Lane {
+pub enum WriteLane {
     /// New offers.
     Offer,
-    /// What binds tasks.
+    /// Task bindings.
     Bind,
-    /// Everything that may wait a moment.
-    Cold,
-    /// Events for people.
-    Told,
+    /// Writes that are not latency-sensitive.
+    Background,
+    /// core/v1 Events.
+    Events,
 }
 
-/// Names a write, so that the core knows to whom its outcome matters.
+/// Identifies a write, so that the core can route its result.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Token {
-    /// An offer's creation.
-    Create(Key),
-    /// The binding of tasks that start together or not at all.
-    Bind(Vec<Key>),
-    /// The withdrawal of an offer that stands.
-    Withdraw(Key),
-    /// The removal of an offer that was answered.
-    Remove(Key),
-    /// An explanation; names the task.
-    Explain(Key),
-    /// The eviction of a task, for which others wait.
-    Evict(Key),
-    /// An event for people: uid of the object it is about, and its reason.
-    Told(String, &'static str),
-    /// A write of a reconciler: its place in the list, and the object that the write is about.
-    Reconciler(usize, Thing),
+pub enum WriteTag {
+    /// Creates an offer.
+    Create(ObjectKey),
+    /// Binds a set of tasks atomically.
+    Bind(Vec<ObjectKey>),
+    /// Rescinds an outstanding offer.
+    Withdraw(ObjectKey),
+    /// Deletes an offer that was accepted or declined.
+    Remove(ObjectKey),
+    /// Writes why this task is pending.
+    Explain(ObjectKey),
+    /// Evicts a task to free capacity for others.
+    Evict(ObjectKey),
+    /// Writes a core/v1 Event: the uid of the involved object, and the reason.
+    Event(String, &'static str),
+    /// A reconciler's write: the reconciler's index, and the object concerned.
+    Reconciler(usize, ObjectRef),
 }
 
-/// A write: all of it or nothing.
+/// A set of operations that is applied atomically.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Write {
-    /// Its name.
-    pub token: Token,
-    /// The queue it waits in.
-    pub lane: Lane,
+pub struct QueuedWrite {
+    /// Identifies the write when its result arrives.
+    pub token: WriteTag,
+    /// The outbox queue to use.
+    pub lane: WriteLane,
     /// What to write.
-    pub operations: Vec<Operation>,
+    pub operations: Vec<TransactionOperation>,
 }
 
-impl Write {
-    /// A write that may wait a moment.
+impl QueuedWrite {
+    /// Creates a write that is not latency-sensitive.
     #[must_use]
-    pub fn cold(token: Token, operations: Vec<Operation>) -> Self {
+    pub fn background(token: WriteTag, operations: Vec<TransactionOperation>) -> Self {
         Self {
             token,
-            lane: Lane::Cold,
+            lane: WriteLane::Background,
             operations,
         }
     }
 }
 
-/// How a transaction was answered. There is no "perhaps": the edge asks again with the same
-/// request id until it knows.
+/// The server's response to a transaction. The outcome is never unknown: the I/O layer retries with
+/// the same request id until it gets one.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Answer {
-    /// Applied; the objects that resulted, by operation.
+pub enum BatchResponse {
+    /// Applied. Holds the resulting objects, one per operation.
     Applied(Vec<Value>),
-    /// Refused as a whole, nothing changed.
-    Refused(Refusal),
+    /// Rejected as a whole; nothing changed.
+    Refused(WriteRejection),
 }
 
-/// Why a transaction was refused.
+/// Why a transaction was rejected.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Refusal {
+pub struct WriteRejection {
     /// HTTP status.
     pub code: u16,
-    /// What the server said.
+    /// The server's error message.
     pub message: String,
-    /// Which operation, where the server named one.
+    /// Index of the failed operation, if the server reported one.
     pub at: Option<usize>,
 }
 
-/// How one write ended: the objects that resulted, or why it was refused.
-pub type Outcome = Result<Vec<Value>, Refusal>;
+/// The result of one write: the resulting objects, or the rejection.
+pub type WriteOutcome = Result<Vec<Value>, WriteRejection>;
 
-/// Something a person should be able to read later, as a core/v1 Event.
+/// A core/v1 Event to be recorded.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
-    /// Kind of the object it is about.
+pub struct EventRecord {
+    /// Kind of the involved object.
     pub kind: &'static str,
     /// Its namespace; empty for a cluster-scoped object.
     pub namespace: String,
@@ -101,26 +101,26 @@ pub struct Record {
     pub name: String,
     /// Its uid.
     pub uid: String,
-    /// When there are too many events, this framework gets one that sums them up. `None`: the event
-    /// is not part of a sum.
-    pub framework: Option<Key>,
-    /// True: `Warning`.
+    /// The framework that gets a summary Event if there are too many Events. `None`: never
+    /// summarised.
+    pub framework: Option<ObjectKey>,
+    /// Whether the type is `Warning` instead of `Normal`.
     pub warning: bool,
     /// One CamelCase word.
     pub reason: &'static str,
-    /// A sentence.
+    /// Human-readable message.
     pub message: String,
 }
 
-/// One thing that the edge has to do.
+/// An action for the I/O layer to perform.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
-    /// Send these operations as one transaction, and answer with `Event::Done`.
-    Submit(Batch, Vec<Operation>),
-    /// See which of these owners still exist, and answer with `Event::Verified`.
-    Verify(Vec<Owner>),
-    /// Delete everything in a namespace, and answer with `Event::Emptied`.
-    Empty(String),
-    /// Ask for heartbeats this often from now on, in ms.
-    Listen(u64),
+    /// Submit these operations as one transaction, and reply with `Event::Done`.
+    Submit(BatchId, Vec<TransactionOperation>),
+    /// Check which of these owners still exist, and reply with `Event::Verified`.
+    Verify(Vec<OwnerRef>),
+    /// Delete everything in a namespace, and reply with `Event::NamespacePurged`.
+    PurgeNamespace(String),
+    /// Set the heartbeat polling interval, in ms.
+    SetHeartbeatInterval(u64),
 }

@@ -1,31 +1,31 @@
-//! Events: everything that the core hears of.
+//! Events: all inputs to the controller core.
 
 use std::sync::Arc;
 
 use kube::core::PartialObjectMeta;
 use manifests::wire::HeartbeatAges;
 
-use crate::effect::{Answer, Batch};
-use crate::model::{Left, Owner, Sort};
-use crate::world::{Seen, Watched};
+use crate::effect::{BatchId, BatchResponse};
+use crate::model::{NamespaceContents, OwnerRef, ResourceType};
+use crate::object_cache::{ListWatchEvent, WatchedEvent};
 
-/// Something that happened.
+/// An input to the controller core.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// The watch of a kind of the world saw something.
-    Watched(Watched),
-    /// When each agent was last heard from, as the leader's memory has it.
+    /// A watch event for a cached kind.
+    Watched(WatchedEvent),
+    /// The age of each agent's last heartbeat, from the leader's memory.
     Heartbeats(HeartbeatAges),
-    /// A transaction was answered.
-    Done(Batch, Answer),
-    /// The edge has emptied a namespace that is being deleted, as far as it could.
-    Emptied(String, Left),
-    /// Every resource that the API serves now.
-    Sorts(Vec<Arc<Sort>>),
-    /// The head of an object of a kind that the world does not keep.
-    Head(Arc<Sort>, Seen<PartialObjectMeta>),
-    /// The edge has looked owners up: whether each exists, `None` if the server did not say.
-    Verified(Vec<(Owner, Option<bool>)>),
-    /// The time has come at which the last step wanted the next.
+    /// The response to a transaction.
+    Done(BatchId, BatchResponse),
+    /// A purge of a terminating namespace finished. Holds what remains in it.
+    NamespacePurged(String, NamespaceContents),
+    /// All resource types that the API currently serves.
+    ResourceTypes(Vec<Arc<ResourceType>>),
+    /// A metadata-only watch event for a kind that is not cached.
+    Metadata(Arc<ResourceType>, ListWatchEvent<PartialObjectMeta>),
+    /// The result of an owner lookup: whether each owner exists, or `None` if the request failed.
+    Verified(Vec<(OwnerRef, Option<bool>)>),
+    /// The wake-up time requested by the last step has arrived.
     Tick,
 }

@@ -1,37 +1,39 @@
-//! Stopping a run though nothing is wrong with its task: others need the room, or the agent is being emptied.
+//! Eviction: stopping the run of a healthy task, because other tasks need the capacity or its agent
+//! is being drained.
 //!
-//! The mark is on the run, not on the spec, so that `spec.killed` stays what a person wishes. Every agent stops a run
-//! that was made from another spec than the present one, and the mark looks like that. The run is not counted
-//! against `retry.maxAttempts`, and the next one has no pause (`manifests::lifecycle`).
+//! The eviction is recorded on the run and not in the spec, so that `spec.killed` reflects only the
+//! user's intent. An agent stops any run that was started from an outdated spec, and an eviction
+//! makes the run look outdated. The run does not count against `retry.maxAttempts`, and the next
+//! one starts without backoff (`manifests::lifecycle`).
 
 use std::sync::Arc;
 
-use manifests::bundle::Operation;
+use manifests::bundle::TransactionOperation;
 use manifests::kinds::GroupPlacement;
 use manifests::lifecycle::EVICTED;
 use serde_json::json;
 
-use crate::model::Task;
+use crate::model::CachedTask;
+use crate::object_cache::ObjectCache;
 use crate::ops;
-use crate::world::World;
 
-/// Why a healthy run is stopped.
+/// Why a task is evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Why {
-    /// A task of a higher priority needs the room.
+pub enum EvictionCause {
+    /// A higher-priority task needs the capacity.
     Preempted,
-    /// A pool needs what it is guaranteed and had lent.
+    /// A pool reclaims guaranteed resources that it had lent.
     Reclaimed,
-    /// Its agent is being emptied.
+    /// The agent is being drained.
     Drained,
-    /// It is to run elsewhere, so that something else fits.
+    /// Defragmentation moves the task so that another one fits.
     Moved,
 }
 
-impl Why {
-    /// The word for `status.eviction.reason`, and for events.
+impl EvictionCause {
+    /// Returns the value for `status.eviction.reason` and for Events.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Preempted => "Preempted",
             Self::Reclaimed => "Reclaimed",
@@ -41,18 +43,24 @@ impl Why {
     }
 }
 
-/// The writes that stop a run though nothing is wrong with the task; none if it does not run. They are refused if the
-/// task has changed since it was looked at.
+/// Returns the operations that evict a task, or none if it is not active. The server rejects them
+/// if the task has changed since it was read.
 ///
-/// It runs again elsewhere if its restart policy is not Never, or if its command was never started. A task of a Mesos
-/// framework is killed, and its framework decides what follows: an executor heeds nothing but `spec.killed`.
+/// The task restarts elsewhere unless its restart policy is Never and its command was already
+/// started. A task of a Mesos framework is killed instead, because executors only honour
+/// `spec.killed`; its framework decides what happens next.
 #[must_use]
-pub fn evict(task: &Task, why: Why, message: &str, now_ms: u64) -> Vec<Operation> {
+pub fn evict(
+    task: &CachedTask,
+    why: EvictionCause,
+    message: &str,
+    now_ms: u64,
+) -> Vec<TransactionOperation> {
     if !task.is_active() || is_stopping(task) {
         return Vec::new();
     }
     let eviction = json!({
-        "reason": why.word(), "message": message, "attempt": task.attempt, "at": ops::micro_time(now_ms),
+        "reason": why.as_str(), "message": message, "attempt": task.attempt, "at": ops::micro_time(now_ms),
     });
     if task.mesos.is_some() {
         let spec = json!({ "metadata": ops::guarded(task), "spec": { "killed": true } });
@@ -64,31 +72,35 @@ pub fn evict(task: &Task, why: Why, message: &str, now_ms: u64) -> Vec<Operation
         ];
     }
     let mut process = json!({ "digest": EVICTED });
-    if !task.noted {
-        // A run of a release that did not note what it is charged for.
-        process["resources"] = json!(task.taken().to_list());
+    if !task.has_process_status {
+        // The run was started by an older release that did not record its charged resources.
+        process["resources"] = json!(task.charged_resources().to_list());
     }
     let status = json!({ "process": process, "eviction": eviction });
     let body = json!({ "metadata": ops::guarded(task), "status": status });
     vec![ops::patch_status("tasks", &task.key, body)]
 }
 
-/// True once somebody has asked for the end of the present run.
+/// Whether the current run is being killed, deleted or evicted.
 #[must_use]
-pub fn is_stopping(task: &Task) -> bool {
+pub fn is_stopping(task: &CachedTask) -> bool {
     let evicted = task.eviction.as_ref();
     task.killed
         || task.meta.deleting
         || evicted.is_some_and(|eviction| eviction.attempt == task.attempt)
 }
 
-/// The task, and all that have to move with it: members of a group that has to be on one agent.
+/// Returns the task and all tasks that must move with it: the active members of its `SameAgent`
+/// group.
 #[must_use]
-pub fn company<'a>(world: &'a World, task: &'a Arc<Task>) -> Vec<&'a Arc<Task>> {
-    let group = world.group_of(task);
+pub fn colocated_tasks<'a>(
+    cache: &'a ObjectCache,
+    task: &'a Arc<CachedTask>,
+) -> Vec<&'a Arc<CachedTask>> {
+    let group = cache.group_of(task);
     match group.filter(|group| group.placement == GroupPlacement::SameAgent) {
         Some(group) => {
-            let members = world.members_of(&group.key);
+            let members = cache.members_of(&group.key);
             members.filter(|member| member.is_active()).collect()
         }
         None => vec![task],

@@ -1,33 +1,34 @@
-//! Which core/v1 Events to delete: those last seen an hour ago, as in Kubernetes, and the oldest
-//! when there are too many, because the store keeps them in memory.
+//! Event retention: deletes core/v1 Events last seen over an hour ago, as in Kubernetes. Also
+//! deletes the oldest if there are too many, because the store keeps them in memory.
 
 use k8s_openapi::api::core::v1::Event;
-use manifests::bundle::Operation;
+use manifests::bundle::TransactionOperation;
 
-use crate::model::Key;
+use crate::model::ObjectKey;
 use crate::ops;
 
 /// How long an event is kept.
 const KEEP_MS: i64 = 3_600_000;
 
-/// Events kept at most: some 20 MB.
+/// Maximum number of Events to keep, about 20 MB.
 const COUNT_MAX: usize = 20_000;
 
-/// What decides when an event is deleted. The oldest sorts first.
+/// The fields that determine when an Event expires. Sorts oldest first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Aged {
-    /// When it was last seen, ms since 1970.
+pub struct EventAge {
+    /// When the Event was last seen, in Unix milliseconds.
     pub seen_ms: i64,
-    /// Its name.
-    pub key: Key,
-    /// Its identity.
+    /// Namespace and name of the Event.
+    pub key: ObjectKey,
+    /// The Event's uid.
     pub uid: String,
-    /// Its version. If the event has a newer one by then, it was seen again and stays.
+    /// The resourceVersion, used as a delete precondition: an Event that recurred in the meantime
+    /// is kept.
     pub version: u64,
 }
 
-impl Aged {
-    /// Reads an event, whoever wrote it.
+impl EventAge {
+    /// Extracts the fields from an Event written by any client.
     #[must_use]
     pub fn of(event: &Event) -> Self {
         let meta = &event.metadata;
@@ -45,16 +46,16 @@ impl Aged {
         let text = |text: &Option<String>| text.clone().unwrap_or_default();
         Self {
             seen_ms: last.map_or(0, jiff::Timestamp::as_millisecond),
-            key: Key::new(&text(&meta.namespace), &text(&meta.name)),
+            key: ObjectKey::new(&text(&meta.namespace), &text(&meta.name)),
             uid: text(&meta.uid),
             version: text(&meta.resource_version).parse().unwrap_or(0),
         }
     }
 }
 
-/// The deletions that are due, the oldest event first.
+/// Returns delete operations for the expired Events, oldest first.
 #[must_use]
-pub fn due(mut events: Vec<Aged>, now_ms: u64) -> Vec<Operation> {
+pub fn due(mut events: Vec<EventAge>, now_ms: u64) -> Vec<TransactionOperation> {
     events.sort();
     let now_ms = i64::try_from(now_ms).unwrap_or(i64::MAX);
     let old = events.partition_point(|event| event.seen_ms < now_ms - KEEP_MS);
@@ -71,10 +72,10 @@ pub fn due(mut events: Vec<Aged>, now_ms: u64) -> Vec<Operation> {
 mod tests {
     use super::*;
 
-    fn aged(name: usize, seen_ms: i64) -> Aged {
-        Aged {
+    fn aged(name: usize, seen_ms: i64) -> EventAge {
+        EventAge {
             seen_ms,
-            key: Key::new("default", &name.to_string()),
+            key: ObjectKey::new("default", &name.to_string()),
             uid: "u".to_owned(),
             version: 1,
         }

@@ -1,20 +1,21 @@
-//! Explanations: why a task waits, from the very checks that placed it nowhere, and the writes that
-//! tell it. Nothing that decides asks here.
+//! Explains why a task is pending (`stoa why`), using the same checks that failed to place it, and
+//! writes the result to its status. No scheduling decision depends on this module.
 //!
-//! Tasks that want the same wait for the same. So each class of tasks has one explanation (`topics.rs`), made of what is in
-//! the way of the whole class (`reasons.rs`) and of what is in the way on each agent (`survey.rs`). `waits.rs` says who is
-//! looked at, and when.
+//! Tasks with identical requests are pending for the same reason, so each class of tasks has one
+//! explanation (`class_explanations.rs`). It combines obstacles for the whole class (`reasons.rs`)
+//! with those on each agent (`agent_scan.rs`). `explainer.rs` decides which tasks are examined, and
+//! when.
 
+mod agent_scan;
+mod class_explanations;
+mod explainer;
+mod obstacle_text;
 mod offered;
 mod reasons;
 mod summary;
-mod survey;
-mod topics;
-mod waits;
-mod words;
 
+pub use explainer::Explainer;
 pub use offered::offered;
-pub use waits::Waits;
 
 #[cfg(test)]
 mod tests;

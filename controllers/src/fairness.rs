@@ -1,16 +1,19 @@
-//! Fairness: what each framework and pool has, whose turn it is, which limits bind them, and what has to be left free for
-//! pools that were promised more than they have. It knows shares, not agents.
+//! Fair sharing: tracks the allocation of each framework and pool, who is served next, quota
+//! limits, and the capacity held back for unmet guarantees. It works on totals and knows nothing
+//! about individual agents.
 //!
-//! The rules, level by level from the root of the tree of pools (hierarchical weighted DRF: Ghodsi et al., NSDI 2011):
-//! 1. A pool is served first while it, or one below it that wants something, has less of everything than it was promised,
-//!    and a smaller share than that promise is.
-//! 2. Then the one with the smallest dominant share for its weight is served; among equals that of the higher
-//!    priority, then the first by name. A pool's own frameworks compete with its children as one that weighs 1.
-//! 3. No pool has more, with everything below it, than any limit on its way to the root.
-//! 4. What a pool is promised and has not stays free of others, unless it lends. Of nested promises the larger counts once.
+//! The rules apply level by level from the root of the pool tree (hierarchical weighted DRF: Ghodsi
+//! et al., NSDI 2011):
+//! 1. A pool goes first while it, or a descendant with demand, is below its guarantee in every
+//!    guaranteed resource and in dominant share.
+//! 2. Otherwise the smallest weighted dominant share goes first. Ties go to the higher priority,
+//!    then by name. A pool's own frameworks compete with its child pools as one child of weight 1.
+//! 3. A pool's subtree never exceeds any limit on the path to the root.
+//! 4. The unused part of a guarantee is withheld from other pools, unless the pool lends it. Of
+//!    nested guarantees, only the larger counts.
 //!
-//! `Shares` is changed with every charge, and a change costs its way to the root. `order.rs` says why a new total costs
-//! nothing.
+//! `Shares` is updated on every charge, in time proportional to the pool's depth. `order.rs`
+//! explains why a change of the cluster total needs no re-sort.
 
 mod node;
 mod order;
@@ -25,53 +28,54 @@ use std::sync::Arc;
 
 use manifests::resources::{Ratio, Resources};
 
-pub use quota::LimitHit;
+pub use quota::LimitExceeded;
 
-use crate::ledger::{Place, lineage};
-use crate::model::{Key, Name, Pool};
-use node::Node;
-use order::{Claim, Rank, Scale};
-use sum::Sum;
+use crate::ledger::{ChargeTarget, lineage};
+use crate::model::{CachedPool, ObjectKey, ObjectName};
+use node::PoolNode;
+use order::{DrfClaim, DrfRank, ShareBasis};
+use sum::ExactSum;
 
-/// Who is served before a pool.
+/// A pool's position in DRF order.
 #[derive(Clone, Debug)]
-pub struct Turn {
-    /// The pool, or the one above it that is not served yet, and its share per weight.
-    pub who: (Name, Ratio),
-    /// Its siblings that are served before it, the first of them first.
-    pub ahead: Vec<(Name, Ratio)>,
+pub struct DrfPosition {
+    /// The pool, or its ancestor that has siblings ahead of it, and its weighted share.
+    pub pool: (ObjectName, Ratio),
+    /// The siblings that are served before it, in order.
+    pub ahead: Vec<(ObjectName, Ratio)>,
 }
 
-/// What each framework and each pool has, and who is next. Scalars only.
+/// The allocation of each framework and pool, and the DRF order. Tracks scalar resources only.
 #[derive(Debug, Default)]
 pub struct Shares {
-    frameworks: BTreeMap<Key, Member>,
-    /// By name; the root has none. All names above a pool are here, whether such pools exist or not.
-    pools: BTreeMap<Name, Node>,
-    scale: Scale,
-    /// Pools that have less of anything than they were promised.
+    frameworks: BTreeMap<ObjectKey, FrameworkShare>,
+    /// By name; the root's name is empty. Every ancestor name has a node, even if no such pool
+    /// exists.
+    pools: BTreeMap<ObjectName, PoolNode>,
+    scale: ShareBasis,
+    /// Number of pools that are below their guarantee in any resource.
     unmet: usize,
 }
 
-/// A framework.
+/// The allocation and demand of one framework.
 #[derive(Debug, Default)]
-struct Member {
-    /// Its first pool; `None`: it does not exist.
-    home: Option<Name>,
-    /// By the pool that is charged; `None`: its first, whichever that is.
-    parts: BTreeMap<Option<Name>, Sum>,
-    /// Pools in which it wants something.
-    seats: BTreeSet<Name>,
+struct FrameworkShare {
+    /// The framework's default pool, or `None` if the framework does not exist.
+    default_pool: Option<ObjectName>,
+    /// Allocation by charged pool. `None` stands for the current default pool.
+    parts: BTreeMap<Option<ObjectName>, ExactSum>,
+    /// Pools in which the framework has demand.
+    active_pools: BTreeSet<ObjectName>,
 }
 
-impl Member {
-    /// The pool that pays for what is charged under this name.
-    fn payer<'a>(&'a self, named: Option<&'a Name>) -> Option<&'a Name> {
-        named.or(self.home.as_ref())
+impl FrameworkShare {
+    /// Returns the pool that is charged: `named`, or else the default pool.
+    fn payer<'a>(&'a self, named: Option<&'a ObjectName>) -> Option<&'a ObjectName> {
+        named.or(self.default_pool.as_ref())
     }
 
-    fn within(&self, pool: &Name) -> Sum {
-        let mut sum = Sum::default();
+    fn within(&self, pool: &ObjectName) -> ExactSum {
+        let mut sum = ExactSum::default();
         for (named, part) in &self.parts {
             if self.payer(named.as_ref()) == Some(pool) {
                 sum.grow(part);
@@ -81,21 +85,21 @@ impl Member {
     }
 
     fn is_idle(&self) -> bool {
-        self.home.is_none() && self.parts.is_empty() && self.seats.is_empty()
+        self.default_pool.is_none() && self.parts.is_empty() && self.active_pools.is_empty()
     }
 }
 
-/// The name above a pool's: empty for the root, which has none above it.
-fn above(pool: &str) -> Option<&str> {
+/// Returns the parent's name, which is empty for a top-level pool, or `None` for the root.
+fn parent_of(pool: &str) -> Option<&str> {
     let parent = || pool.rsplit_once('.').map_or("", |(parent, _)| parent);
     (!pool.is_empty()).then(parent)
 }
 
 impl Shares {
-    /// What a framework has.
+    /// Returns a framework's total allocation.
     #[must_use]
-    pub fn framework(&self, key: &Key) -> Resources {
-        let mut sum = Sum::default();
+    pub fn framework(&self, key: &ObjectKey) -> Resources {
+        let mut sum = ExactSum::default();
         for part in self
             .frameworks
             .get(key)
@@ -107,175 +111,180 @@ impl Shares {
         sum.resources()
     }
 
-    /// What a framework has in one of its pools.
+    /// Returns a framework's allocation in one pool.
     #[must_use]
-    pub fn within(&self, framework: &Key, pool: &Name) -> Resources {
+    pub fn within(&self, framework: &ObjectKey, pool: &ObjectName) -> Resources {
         self.part(framework, pool).resources()
     }
 
-    /// What a pool and everything below it have. A pool that does not exist counts for none above it.
+    /// Returns the allocation of a pool and its descendants. Charges to a pool that does not exist
+    /// do not count towards its ancestors.
     #[must_use]
     pub fn subtree(&self, pool: &str) -> Resources {
         let node = self.pools.get(pool);
         node.map_or_else(Resources::default, |node| node.subtree.resources())
     }
 
-    /// What a pool's own frameworks have.
+    /// Returns the allocation of a pool's own frameworks, excluding child pools.
     #[must_use]
     pub fn direct(&self, pool: &str) -> Resources {
         let node = self.pools.get(pool);
         node.map_or_else(Resources::default, |node| node.direct.resources())
     }
 
-    /// The largest fraction that the pool and everything below it have of what all agents have, for people.
+    /// Returns the unweighted dominant share of the pool's subtree, for display.
     #[must_use]
     pub fn share(&self, pool: &str) -> Ratio {
         let node = self.pools.get(pool);
         node.map_or(Ratio::ZERO, |node| self.scale.share(&node.subtree))
     }
 
-    /// Charges the framework and the pool of this place.
-    pub fn add(&mut self, place: &Place, amount: &Resources) {
+    /// Charges `amount` to the target's framework and pool.
+    pub fn add(&mut self, place: &ChargeTarget, amount: &Resources) {
         self.change(place, amount, true);
     }
 
-    /// Takes a charge back.
-    pub fn sub(&mut self, place: &Place, amount: &Resources) {
+    /// Releases a charge.
+    pub fn sub(&mut self, place: &ChargeTarget, amount: &Resources) {
         self.change(place, amount, false);
     }
 
-    /// This is the framework's first pool from now on; `None`: the framework does not exist. Then it has no seat, and
-    /// only what names its pool stays charged.
-    pub fn settle(&mut self, framework: &Key, home: Option<&Name>) {
+    /// Sets the framework's default pool. `None` means that the framework no longer exists: it is
+    /// deactivated, and only charges that name a pool explicitly remain.
+    pub fn set_default_pool(&mut self, framework: &ObjectKey, home: Option<&ObjectName>) {
         let known = self.frameworks.get(framework);
-        if known.and_then(|member| member.home.as_ref()) == home {
+        if known.and_then(|member| member.default_pool.as_ref()) == home {
             return;
         }
         self.charge_all(framework, false);
         let member = self.frameworks.entry(framework.clone()).or_default();
-        member.home = home.cloned();
-        let seats = member.seats.clone();
+        member.default_pool = home.cloned();
+        let active_pools = member.active_pools.clone();
         self.charge_all(framework, true);
-        for pool in &seats {
+        for pool in &active_pools {
             match home {
-                Some(_) => self.rate(framework, pool),
-                None => self.unseat(framework, pool),
+                Some(_) => self.rerank(framework, pool),
+                None => self.deactivate(framework, pool),
             }
         }
         self.forget(framework);
     }
 
-    /// The pool is like this from now on; `None`: it does not exist.
-    pub fn establish(&mut self, name: &Name, pool: Option<&Arc<Pool>>) {
+    /// Updates a pool, or removes it if `pool` is `None`.
+    pub fn set_pool(&mut self, name: &ObjectName, pool: Option<&Arc<CachedPool>>) {
         if pool.is_none() && !self.pools.contains_key(name) {
             return;
         }
         let node = self.ensure(name);
         let existed = node.pool.is_some();
         let has = node.direct.clone();
-        node.establish(pool.cloned());
+        node.set_pool(pool.cloned());
         if existed != pool.is_some() {
-            self.charge_line(name, &has, pool.is_some());
+            self.charge_ancestors(name, &has, pool.is_some());
         }
-        self.report(name);
+        self.propagate(name);
     }
 
-    /// Shares are fractions of this from now on: what all agents have. Another total costs a look at all promises.
+    /// Sets the cluster total that shares are relative to. A change re-evaluates every guarantee.
     pub fn resize(&mut self, total: &Resources) {
         if self.scale.resize(total) {
             self.review();
         }
     }
 
-    /// These resources count for no share, as with Mesos' `--fair_sharing_excluded_resource_names`.
-    pub fn leave_out(&mut self, resources: BTreeSet<String>) {
-        self.scale.leave_out(resources);
+    /// Excludes these resources from shares, like Mesos's `--fair_sharing_excluded_resource_names`.
+    pub fn exclude(&mut self, resources: BTreeSet<String>) {
+        self.scale.exclude(resources);
         self.review();
     }
 
-    /// Shares are others than before, and with them who is owed something.
+    /// Re-evaluates which pools are below their guarantee after the shares changed.
     fn review(&mut self) {
         let all = self.pools.values();
-        let turned = all.filter(|node| node.is_short(&self.scale) != node.owed);
-        let turned: Vec<Name> = turned.map(|node| node.name.clone()).collect();
+        let turned =
+            all.filter(|node| node.is_under_guarantee(&self.scale) != node.under_guarantee);
+        let turned: Vec<ObjectName> = turned.map(|node| node.name.clone()).collect();
         for pool in &turned {
-            self.report(pool);
+            self.propagate(pool);
         }
     }
 
-    /// The framework wants something in this pool, and is served when its turn comes.
-    pub fn seat(&mut self, framework: &Key, pool: &Name) {
-        if self.is_seated(framework, pool) {
+    /// Marks the framework as having demand in this pool, which adds it to the DRF order.
+    pub fn activate(&mut self, framework: &ObjectKey, pool: &ObjectName) {
+        if self.is_active(framework, pool) {
             return;
         }
         let member = self.frameworks.entry(framework.clone()).or_default();
-        member.seats.insert(pool.clone());
+        member.active_pools.insert(pool.clone());
         let claim = of_framework(member.within(pool));
         self.ensure(pool);
         if let Some(node) = self.pools.get_mut(pool) {
             node.frameworks.set(framework, Some(claim), &self.scale);
         }
-        self.report(pool);
+        self.propagate(pool);
     }
 
-    /// The framework wants nothing more in this pool, or can have nothing more.
-    pub fn unseat(&mut self, framework: &Key, pool: &Name) {
+    /// Removes the framework from the pool's DRF order, because it has no demand or cannot get
+    /// more.
+    pub fn deactivate(&mut self, framework: &ObjectKey, pool: &ObjectName) {
         let member = self.frameworks.get_mut(framework);
-        if !member.is_some_and(|member| member.seats.remove(pool)) {
+        if !member.is_some_and(|member| member.active_pools.remove(pool)) {
             return;
         }
         if let Some(node) = self.pools.get_mut(pool) {
             node.frameworks.set(framework, None, &self.scale);
         }
-        self.report(pool);
+        self.propagate(pool);
         self.forget(framework);
     }
 
-    /// Whether the framework wants something in this pool.
+    /// Whether the framework has demand in this pool.
     #[must_use]
-    pub fn is_seated(&self, framework: &Key, pool: &Name) -> bool {
+    pub fn is_active(&self, framework: &ObjectKey, pool: &ObjectName) -> bool {
         let member = self.frameworks.get(framework);
-        member.is_some_and(|member| member.seats.contains(pool))
+        member.is_some_and(|member| member.active_pools.contains(pool))
     }
 
-    /// The framework whose turn it is, and the pool in which it is. It stays first until it is given something or unseated.
+    /// Returns the framework to serve next, and its pool. The result stays the same until that
+    /// framework is charged or deactivated.
     #[expect(
         clippy::should_implement_trait,
-        reason = "the same answer comes again until something changes, so it is no iterator"
+        reason = "not an iterator: it returns the same value until the state changes"
     )]
-    pub fn next(&mut self) -> Option<(Key, Name)> {
-        let mut at = Name::from("");
+    pub fn next(&mut self) -> Option<(ObjectKey, ObjectName)> {
+        let mut at = ObjectName::from("");
         loop {
             let node = self.pools.get_mut(&at)?;
             let own = node.frameworks.first(&self.scale);
             let child = node.pools.first(&self.scale);
             let direct = node.direct_share(&self.scale);
             at = match (own, child) {
-                (Some(own), None) => return Some((own.who, at)),
-                (Some(own), Some(child)) if !child.owed.0 && direct <= child.share => {
-                    return Some((own.who, at));
+                (Some(own), None) => return Some((own.client, at)),
+                (Some(own), Some(child)) if !child.under_guarantee.0 && direct <= child.share => {
+                    return Some((own.client, at));
                 }
-                (Some(_) | None, Some(child)) => child.who,
+                (Some(_) | None, Some(child)) => child.client,
                 (None, None) => return None,
             };
         }
     }
 
-    /// Who is served before the pool, at the highest level where anybody is.
+    /// Returns the pools that are ahead of `pool`, at the highest tree level where there are any.
     #[must_use]
-    pub fn turn(&self, pool: &str) -> Turn {
-        let mut turn = Turn {
-            who: (pool.into(), Ratio::ZERO),
+    pub fn position(&self, pool: &str) -> DrfPosition {
+        let mut turn = DrfPosition {
+            pool: (pool.into(), Ratio::ZERO),
             ahead: Vec::new(),
         };
         for (above, node) in self.levels(pool) {
-            let own = node.place(&self.scale);
-            let mut ahead: Vec<Rank<Name>> = above.pools.before(&own, &self.scale).collect();
+            let own = node.rank(&self.scale);
+            let mut ahead: Vec<DrfRank<ObjectName>> =
+                above.pools.before(&own, &self.scale).collect();
             ahead.sort();
-            let shown = |rank: Rank<Name>| (rank.who, rank.share);
-            turn = Turn {
+            let shown = |rank: DrfRank<ObjectName>| (rank.client, rank.share);
+            turn = DrfPosition {
                 ahead: ahead.into_iter().map(shown).collect(),
-                who: shown(own),
+                pool: shown(own),
             };
             if !turn.ahead.is_empty() {
                 break;
@@ -284,58 +293,64 @@ impl Shares {
         turn
     }
 
-    /// Whether a framework would be served before another, each in one of its pools, if only these two wanted something.
+    /// Whether `own` would be served before `other` if only these two had demand. Each is a
+    /// framework and one of its pools.
     #[must_use]
-    pub fn goes_before(&self, own: (&Key, &Name), other: (&Key, &Name)) -> bool {
+    pub fn goes_before(
+        &self,
+        own: (&ObjectKey, &ObjectName),
+        other: (&ObjectKey, &ObjectName),
+    ) -> bool {
         let (ours, theirs) = (self.levels(own.1), self.levels(other.1));
         let mut levels = ours.iter().zip(&theirs);
         if let Some(((_, our), (_, their))) = levels.find(|(a, b)| !std::ptr::eq(a.1, b.1)) {
-            return our.place(&self.scale) < their.place(&self.scale);
+            return our.rank(&self.scale) < their.rank(&self.scale);
         }
-        let direct = |levels: &[(&Node, &Node)]| {
+        let direct = |levels: &[(&PoolNode, &PoolNode)]| {
             let last = levels.last();
             last.map_or(Ratio::ZERO, |(_, node)| node.direct_share(&self.scale))
         };
-        let child = |levels: &[(&Node, &Node)], at: usize| {
+        let child = |levels: &[(&PoolNode, &PoolNode)], at: usize| {
             let node = levels.get(at);
-            node.map_or(Ratio::ZERO, |(_, node)| node.place(&self.scale).share)
+            node.map_or(Ratio::ZERO, |(_, node)| node.rank(&self.scale).share)
         };
         match ours.len().cmp(&theirs.len()) {
             Ordering::Less => direct(&ours) <= child(&theirs, ours.len()),
             Ordering::Greater => child(&ours, theirs.len()) < direct(&theirs),
             Ordering::Equal => {
-                let share = |of: (&Key, &Name)| self.scale.share(&self.part(of.0, of.1));
+                let share =
+                    |of: (&ObjectKey, &ObjectName)| self.scale.share(&self.part(of.0, of.1));
                 (share(own), own.0) < (share(other), other.0)
             }
         }
     }
 
-    /// Whether somebody else who wants something has less for its weight, at any level: what the pool is offered
-    /// could go there.
+    /// Whether, at any tree level, a sibling with demand has a smaller weighted share and so could
+    /// use what this pool is offered.
     #[must_use]
     pub fn overserved(&self, pool: &str) -> bool {
         self.levels(pool).iter().any(|(above, node)| {
-            let own = node.place(&self.scale);
+            let own = node.rank(&self.scale);
             let mut ahead = above.pools.before(&own, &self.scale);
             ahead.any(|other| other.share < own.share)
         })
     }
 
-    /// The pool and all above it, from the top, each with the node that it is right below.
-    fn levels(&self, pool: &str) -> Vec<(&Node, &Node)> {
-        let level = |name| Some((self.pools.get(above(name)?)?, self.pools.get(name)?));
+    /// Returns the (parent, node) pairs on the path from the root to the pool.
+    fn levels(&self, pool: &str) -> Vec<(&PoolNode, &PoolNode)> {
+        let level = |name| Some((self.pools.get(parent_of(name)?)?, self.pools.get(name)?));
         let mut levels: Vec<_> = lineage(pool).filter_map(level).collect();
         levels.reverse();
         levels
     }
 
-    fn part(&self, framework: &Key, pool: &Name) -> Sum {
+    fn part(&self, framework: &ObjectKey, pool: &ObjectName) -> ExactSum {
         let member = self.frameworks.get(framework);
-        member.map_or_else(Sum::default, |member| member.within(pool))
+        member.map_or_else(ExactSum::default, |member| member.within(pool))
     }
 
-    fn change(&mut self, place: &Place, amount: &Resources, grows: bool) {
-        let (framework, amount) = (&place.framework, Sum::of(amount));
+    fn change(&mut self, place: &ChargeTarget, amount: &Resources, grows: bool) {
+        let (framework, amount) = (&place.framework, ExactSum::of(amount));
         let member = self.frameworks.entry(framework.clone()).or_default();
         let part = member.parts.entry(place.pool.clone()).or_default();
         part.shift(&amount, grows);
@@ -343,14 +358,14 @@ impl Shares {
             member.parts.remove(&place.pool);
         }
         if let Some(pool) = member.payer(place.pool.as_ref()).cloned() {
-            self.rate(framework, &pool);
+            self.rerank(framework, &pool);
             self.charge(&pool, &amount, grows);
         }
         self.forget(framework);
     }
 
-    /// Charges the pools for everything that the framework has.
-    fn charge_all(&mut self, framework: &Key, grows: bool) {
+    /// Adds or removes all of the framework's charges in its pools.
+    fn charge_all(&mut self, framework: &ObjectKey, grows: bool) {
         let Some(member) = self.frameworks.get(framework) else {
             return;
         };
@@ -358,22 +373,22 @@ impl Shares {
             let pool = member.payer(named.as_ref())?;
             Some((pool.clone(), part.clone()))
         });
-        let paid: Vec<(Name, Sum)> = paid.collect();
+        let paid: Vec<(ObjectName, ExactSum)> = paid.collect();
         for (pool, part) in paid {
             self.charge(&pool, &part, grows);
         }
     }
 
-    fn charge(&mut self, pool: &Name, amount: &Sum, grows: bool) {
+    fn charge(&mut self, pool: &ObjectName, amount: &ExactSum, grows: bool) {
         let node = self.ensure(pool);
         node.direct.shift(amount, grows);
         if node.pool.is_some() {
-            self.charge_line(pool, amount, grows);
+            self.charge_ancestors(pool, amount, grows);
         }
-        self.report(pool);
+        self.propagate(pool);
     }
 
-    fn charge_line(&mut self, pool: &str, amount: &Sum, grows: bool) {
+    fn charge_ancestors(&mut self, pool: &str, amount: &ExactSum, grows: bool) {
         for name in lineage(pool) {
             if let Some(node) = self.pools.get_mut(name) {
                 node.subtree.shift(amount, grows);
@@ -381,8 +396,8 @@ impl Shares {
         }
     }
 
-    /// A seated framework has more or less than before.
-    fn rate(&mut self, framework: &Key, pool: &Name) {
+    /// Updates an active framework's position after its allocation changed.
+    fn rerank(&mut self, framework: &ObjectKey, pool: &ObjectName) {
         let has = self.part(framework, pool);
         if let Some(node) = self.pools.get_mut(pool)
             && node.frameworks.contains(framework)
@@ -392,10 +407,10 @@ impl Shares {
         }
     }
 
-    /// The pool changed: all above it hear of it, and nodes that are no use any more go.
-    fn report(&mut self, pool: &str) {
+    /// Propagates a pool's change to its ancestors, and removes unused nodes.
+    fn propagate(&mut self, pool: &str) {
         for name in lineage(pool) {
-            let Some(parent) = above(name) else { break };
+            let Some(parent) = parent_of(name) else { break };
             let Some(node) = self.pools.get_mut(name) else {
                 continue;
             };
@@ -403,7 +418,7 @@ impl Shares {
             let (is_met, idle) = (node.missing.is_empty(), node.is_idle());
             self.unmet = (self.unmet + usize::from(!is_met)) - usize::from(!was_met);
             if let Some(above) = self.pools.get_mut(parent) {
-                above.hear(report, &self.scale);
+                above.apply_child_update(report, &self.scale);
                 above.children -= usize::from(idle);
             }
             if idle {
@@ -412,30 +427,34 @@ impl Shares {
         }
     }
 
-    /// The node of a pool, made with all those above it.
-    fn ensure(&mut self, pool: &Name) -> &mut Node {
+    /// Returns the pool's node, creating it and its ancestors if needed.
+    fn ensure(&mut self, pool: &ObjectName) -> &mut PoolNode {
         if !self.pools.contains_key(pool)
-            && let Some(parent) = above(pool)
+            && let Some(parent) = parent_of(pool)
         {
             self.ensure(&parent.into()).children += 1;
         }
         let node = self.pools.entry(pool.clone());
-        node.or_insert_with(|| Node::new(pool.clone()))
+        node.or_insert_with(|| PoolNode::new(pool.clone()))
     }
 
-    /// Forgets a framework that does not exist and has nothing.
-    fn forget(&mut self, framework: &Key) {
-        if self.frameworks.get(framework).is_some_and(Member::is_idle) {
+    /// Drops the entry of a deleted framework once it has no charges.
+    fn forget(&mut self, framework: &ObjectKey) {
+        if self
+            .frameworks
+            .get(framework)
+            .is_some_and(FrameworkShare::is_idle)
+        {
             self.frameworks.remove(framework);
         }
     }
 }
 
-/// Frameworks of one pool weigh the same.
-fn of_framework(has: Sum) -> Claim {
-    Claim {
-        owed: false,
-        has,
+/// Builds a framework's claim. All frameworks in a pool have the same weight.
+fn of_framework(allocated: ExactSum) -> DrfClaim {
+    DrfClaim {
+        under_guarantee: false,
+        allocated,
         weight_milli: 1_000,
         priority: 0,
     }

@@ -1,126 +1,143 @@
-//! The ledger: what each agent has and what is charged there, what all of them have together, and which of them are
-//! least loaded. It knows amounts, and neither offers nor whose turn it is.
+//! The resource ledger: each agent's capacity and charges, the cluster totals, and the agents
+//! ordered by load. It tracks amounts only, not offers or fairness.
 //!
-//! Everything is kept as accounts change, so that reading it costs no walk over the agents.
+//! All aggregates are updated incrementally, so reads never scan the agents.
 
 mod account;
-mod census;
-mod crowd;
+mod affinity_index;
 mod journal;
-mod order;
+mod load_index;
 mod reserved;
 mod sum;
-mod trial;
+mod topology_counts;
+mod what_if;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use manifests::resources::{Ratio, Resources};
 
-pub use account::{Account, Payer};
-pub use census::Bar;
-pub(crate) use census::Census;
-pub(crate) use order::Level;
+pub use account::{AgentAccount, ChargeOwner};
+pub(crate) use load_index::LoadBucket;
+pub use topology_counts::AffinityViolation;
+pub(crate) use topology_counts::TopologyCounts;
 
 pub use crate::model::is_within;
 pub(crate) use crate::model::lineage;
 
-use crate::model::{Held, Key, Name, Shape, Task};
-use crate::world::World;
-use crowd::Crowd;
-use journal::Journal;
-use order::Order;
-use reserved::Reserved;
-use sum::Sum;
+use crate::model::{CachedTask, ObjectKey, ObjectName, ReservationHold, TaskShape};
+use crate::object_cache::ObjectCache;
+use affinity_index::AffinityIndex;
+use journal::CapacityJournal;
+use load_index::LoadIndex;
+use reserved::UnusedReservations;
+use sum::ClusterTotal;
 
-/// Where resources are taken from: a reservation, or what nobody reserved.
-pub type Source = Option<Key>;
+/// Where resources are drawn from: a reservation, or `None` for unreserved resources.
+pub type ResourceSource = Option<ObjectKey>;
 
-/// Who takes what from where.
+/// The framework, pool, agent and reservation that a charge applies to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct ChargeTarget {
     /// The framework that is charged.
-    pub framework: Key,
-    /// The pool that is charged; `None`: the framework's first.
-    pub pool: Option<Name>,
+    pub framework: ObjectKey,
+    /// The pool that is charged. `None` means the framework's default pool.
+    pub pool: Option<ObjectName>,
     /// The agent that has the resources.
-    pub agent: Name,
-    /// The reservation they are taken from.
-    pub source: Source,
+    pub agent: ObjectName,
+    /// The reservation that the resources are drawn from, if any.
+    pub source: ResourceSource,
 }
 
 /// The accounts of all agents.
 #[derive(Debug, Default)]
 pub struct Ledger {
-    accounts: BTreeMap<Name, Account>,
-    total: Sum,
-    free: Sum,
-    reserved: Reserved,
-    order: Order,
-    journal: Journal,
-    crowd: Arc<Crowd>,
-    /// That of every agent that has nothing and is charged for nothing: none is kept for those that are gone.
-    blank: Account,
+    accounts: BTreeMap<ObjectName, AgentAccount>,
+    total: ClusterTotal,
+    free: ClusterTotal,
+    reserved: UnusedReservations,
+    order: LoadIndex,
+    journal: CapacityJournal,
+    affinity: Arc<AffinityIndex>,
+    /// The shared empty account, returned for unknown agents so that removed agents need no entry.
+    blank: AgentAccount,
 }
 
 impl Ledger {
-    /// The account of an agent, for reading.
+    /// Returns the account of an agent.
     #[must_use]
-    pub fn get(&self, agent: &str) -> Option<&Account> {
+    pub fn get(&self, agent: &str) -> Option<&AgentAccount> {
         self.accounts.get(agent)
     }
 
-    /// The account of an agent; an empty and closed one when there is none, because a task or an offer may be seen
-    /// before its agent.
+    /// Returns the account of an agent, or an empty closed one, because a task or offer may be
+    /// observed before its agent.
     #[must_use]
-    pub fn account(&self, agent: &Name) -> &Account {
+    pub fn account(&self, agent: &ObjectName) -> &AgentAccount {
         self.accounts.get(agent).unwrap_or(&self.blank)
     }
 
     /// All accounts, by agent.
-    pub fn iter(&self) -> impl Iterator<Item = (&Name, &Account)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&ObjectName, &AgentAccount)> {
         self.accounts.iter()
     }
 
-    /// Scalars of all agents together: what shares are fractions of.
+    /// Returns the total scalar resources of all agents, which shares are relative to.
     #[must_use]
     pub fn total(&self) -> &Resources {
-        self.total.shown()
+        self.total.saturated()
     }
 
-    /// Scalars free on all open agents together, reserved ones left out.
+    /// Returns the total free unreserved scalars of all open agents.
     #[must_use]
     pub fn free(&self) -> &Resources {
-        self.free.shown()
+        self.free.saturated()
     }
 
-    /// Sets what an agent has. Also says that the agent has changed, so that those who wait look at it again: it may
-    /// have other attributes or taints by now.
-    pub fn resize(&mut self, agent: &Name, total: Resources) {
+    /// Sets an agent's capacity. Also marks the agent as changed, so that pending tasks recheck it:
+    /// its attributes or taints may have changed too.
+    pub fn resize(&mut self, agent: &ObjectName, total: Resources) {
         let known = self.accounts.get(agent);
         let none = Resources::default();
         self.total
-            .exchange(known.map_or(&none, Account::total), &total);
+            .exchange(known.map_or(&none, AgentAccount::total), &total);
         self.change(agent, true, |account| account.resize(total));
     }
 
-    /// Charges a payer. A payer with ports is charged at most once at a time.
-    pub fn charge(&mut self, agent: &Name, payer: &Payer, source: &Source, amount: &Resources) {
+    /// Charges a task or offer. A payer with ports may have only one charge at a time.
+    pub fn charge(
+        &mut self,
+        agent: &ObjectName,
+        payer: &ChargeOwner,
+        source: &ResourceSource,
+        amount: &Resources,
+    ) {
         self.change(agent, false, |account| {
             account.charge(payer, source, amount);
         });
     }
 
-    /// Takes a charge back.
-    pub fn release(&mut self, agent: &Name, payer: &Payer, source: &Source, amount: &Resources) {
+    /// Releases a charge.
+    pub fn release(
+        &mut self,
+        agent: &ObjectName,
+        payer: &ChargeOwner,
+        source: &ResourceSource,
+        amount: &Resources,
+    ) {
         self.change(agent, true, |account| {
             account.release(payer, source, amount);
         });
     }
 
-    /// A reservation holds this on the agent from now on; `None`: nothing any more. What an agent holds for a pool by
-    /// its own word has a key without a namespace, which no Reservation has.
-    pub fn hold(&mut self, agent: &Name, reservation: &Key, held: Option<Held>) {
+    /// Sets what a reservation holds on the agent, or clears it. An agent's static reservations use
+    /// keys with an empty namespace, which no Reservation object has.
+    pub fn hold(
+        &mut self,
+        agent: &ObjectName,
+        reservation: &ObjectKey,
+        held: Option<ReservationHold>,
+    ) {
         let known = self.accounts.get(agent);
         if known.and_then(|account| account.holds().get(reservation)) != held.as_ref() {
             self.change(agent, true, |account| account.hold(reservation, held));
@@ -128,112 +145,121 @@ impl Ledger {
     }
 
     /// Opens or closes an agent for tasks and offers.
-    pub fn open(&mut self, agent: &Name, open: bool) {
+    pub fn open(&mut self, agent: &ObjectName, open: bool) {
         if self.account(agent).is_open() != open {
             self.change(agent, open, |account| account.open(open));
         }
     }
 
-    /// Changes an account, and all that is kept of it. `gives`: somebody may have room by it.
-    fn change(&mut self, agent: &Name, gives: bool, act: impl FnOnce(&mut Account)) {
-        let crowd = &self.crowd;
+    /// Modifies an account and updates all aggregates. Set `gives` if the change may free capacity.
+    fn change(&mut self, agent: &ObjectName, gives: bool, act: impl FnOnce(&mut AgentAccount)) {
+        let crowd = &self.affinity;
         let entry = self.accounts.entry(agent.clone());
-        let account = entry.or_insert_with(|| Account::among(Arc::clone(crowd)));
+        let account = entry.or_insert_with(|| AgentAccount::new(Arc::clone(crowd)));
         let was_open = account.is_open();
         let mut loose = None;
         if was_open {
-            loose = self.order.leave(agent, account.load, &account.lenders());
+            loose = self
+                .order
+                .leave(agent, account.load, &account.reserved_pools());
         }
         self.reserved.remove(account);
         act(account);
-        let before = account.settle();
+        let before = account.recompute_free();
         self.reserved.add(account);
         let none = Resources::default();
         let old = if was_open { &before } else { &none };
         let new = if account.is_open() {
-            account.common_left()
+            account.free_unreserved()
         } else {
             &none
         };
         self.free.exchange(old, new);
         if account.is_open() {
-            let (brim, pools) = (account.brim(), account.lenders());
+            let (brim, pools) = (account.free_upper_bound(), account.reserved_pools());
             self.order.enter(agent, account.load, &brim, &pools);
         }
         if gives && account.is_open() {
-            account.noted = self.journal.note(agent, account.noted);
+            account.journal_stamp = self.journal.note(agent, account.journal_stamp);
         }
         let is_blank = account.is_blank();
         if let Some(percent) = loose {
-            self.order.measure(percent, &self.accounts);
+            self.order.recompute_ceiling(percent, &self.accounts);
         }
         if is_blank && let Some(gone) = self.accounts.remove(agent) {
-            self.journal.forget(gone.noted);
+            self.journal.forget(gone.journal_stamp);
         }
     }
 
-    /// Grows with every change that may give somebody room.
+    /// Returns a counter that increases with every change that may free capacity.
     #[must_use]
     pub fn stamp(&self) -> u64 {
         self.journal.stamp()
     }
 
-    /// Agents on which room may have appeared after that stamp, each once; `None`: too many to name, look at all.
+    /// Returns the agents that may have gained free capacity after `stamp`, each once. `None` means
+    /// that the journal overflowed and the caller must check all agents.
     #[must_use]
-    pub fn roomier_since(&self, stamp: u64) -> Option<impl Iterator<Item = &Name>> {
+    pub fn freed_since(&self, stamp: u64) -> Option<impl Iterator<Item = &ObjectName>> {
         self.journal.since(stamp)
     }
 
-    /// Open agents from the least loaded on, by the largest share of a resource that is charged or held there. Of
-    /// those equally loaded, the first by name is first.
-    pub fn by_load(&self) -> impl DoubleEndedIterator<Item = (Ratio, &Name)> {
-        let ranks = self.order.levels().flat_map(Level::rising);
+    /// Returns the open agents, least loaded first, then by name. Load is the largest fraction of
+    /// any resource that is charged or reserved.
+    pub fn by_load(&self) -> impl DoubleEndedIterator<Item = (Ratio, &ObjectName)> {
+        let ranks = self.order.levels().flat_map(LoadBucket::rising);
         ranks.map(|(load, agent)| (*load, agent))
     }
 
-    /// The same in steps of a percent, the least loaded first.
-    pub(crate) fn levels(&self) -> impl DoubleEndedIterator<Item = &Level> {
+    /// Returns the open agents in buckets of one percent of load, least loaded first.
+    pub(crate) fn levels(&self) -> impl DoubleEndedIterator<Item = &LoadBucket> {
         self.order.levels()
     }
 
-    /// Open agents where reservations for exactly this pool have something left, from the least or the most loaded on.
-    pub(crate) fn lenders(&self, pool: &str, least_first: bool) -> impl Iterator<Item = &Name> {
-        let ranks = self.order.lenders(pool, least_first);
+    /// Returns the open agents with unused reservations for exactly this pool, least or most loaded
+    /// first.
+    pub(crate) fn reserved_agents(
+        &self,
+        pool: &str,
+        least_first: bool,
+    ) -> impl Iterator<Item = &ObjectName> {
+        let ranks = self.order.reserved_agents(pool, least_first);
         ranks.map(|(_, agent)| agent)
     }
 
-    /// A task has its place on this agent, or will have: it counts for those who want to be near to or far from it.
-    /// To say it twice changes nothing.
-    pub fn guest(&mut self, agent: &Name, task: &Task) {
-        if self.crowd.arrive(agent, task) {
-            self.stir(agent);
+    /// Records that a task is, or is being, bound to this agent, for inter-task affinity and
+    /// topology spread. Idempotent.
+    pub fn add_task(&mut self, agent: &ObjectName, task: &CachedTask) {
+        if self.affinity.add(agent, task) {
+            self.mark_changed(agent);
         }
     }
 
-    /// The task of this uid is no longer there.
-    pub fn leave(&mut self, agent: &Name, uid: &str) {
-        if self.crowd.leave(agent, uid) {
-            self.stir(agent);
+    /// Removes the task with this uid from the affinity index.
+    pub fn remove_task(&mut self, agent: &ObjectName, uid: &str) {
+        if self.affinity.leave(agent, uid) {
+            self.mark_changed(agent);
         }
     }
 
-    /// Looks at who is where, as far as it matters to the shape; `None` if nobody does.
-    pub(crate) fn consult<R>(
+    /// Calls `look` with the shape's topology counts. Returns `None` if no other task affects the
+    /// shape.
+    pub(crate) fn with_topology_counts<R>(
         &self,
-        world: &World,
-        shape: &Shape,
-        look: impl FnOnce(&Census) -> R,
+        cache: &ObjectCache,
+        shape: &TaskShape,
+        look: impl FnOnce(&TopologyCounts) -> R,
     ) -> Option<R> {
-        self.crowd.consult(world, shape, look)
+        self.affinity.with_topology_counts(cache, shape, look)
     }
 
-    /// Somebody may have a place on the agent by now, though it has no more room. Those who want company, or none, look
-    /// at all agents then.
-    pub(crate) fn stir(&mut self, agent: &Name) {
-        let last = self.account(agent).noted;
+    /// Marks the agent as changed although it gained no capacity, so that tasks with affinity rules
+    /// recheck all agents.
+    pub(crate) fn mark_changed(&mut self, agent: &ObjectName) {
+        let last = self.account(agent).journal_stamp;
         let noted = self.journal.note(agent, last);
         if let Some(account) = self.accounts.get_mut(agent) {
-            account.noted = noted;
+            account.journal_stamp = noted;
         }
     }
 }

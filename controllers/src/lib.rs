@@ -1,17 +1,19 @@
-//! The controllers: they compare what objects ask for with what there is, and write the difference.
-//! The allocator offers resources to frameworks, the scheduler binds tasks to agents, and a list of
-//! reconcilers does the rest: reservations, liveness, retries, garbage and more.
+//! The controllers: they compare each object's spec with the observed state and write the
+//! difference. The allocator offers resources to frameworks, the scheduler binds tasks to agents,
+//! and a list of reconcilers does the rest: reservations, agent liveness, retries, garbage
+//! collection and more.
 //!
-//! The crate never links the store or the API server: it speaks the wire API through
-//! `kube::Client`. Every write is guarded by the epoch of the present leader, and the next leader
-//! can rebuild all that is held here from lists.
+//! The crate never links the store or the API server: it uses the HTTP API through `kube::Client`.
+//! Every write is fenced by the current leader's epoch, and the next leader can rebuild all
+//! in-memory state from list requests.
 //!
-//! Start reading at `core.rs`, then `reconcile.rs`, `offers/round.rs`, `offers/entry.rs`, `placement.rs`.
-//! `docs/adding-a-kind.md` shows how a new kind gets a controller.
-//! Everything outside `edge/` is pure: events and `now` in, effects out.
+//! Start reading at `core.rs`, then `reconcile.rs`, `offers/round.rs`, `offers/entry.rs`,
+//! `placement.rs`. `docs/adding-a-kind.md` shows how to add a controller for a new kind. Everything
+//! outside `edge/` is pure: it takes events and `now`, and returns effects.
 //!
-//! Tests are scenarios (`tests/scenarios`) in the language of `sim.rs`, against a model of the server,
-//! with the books audited after every step, and random orders of events over them.
+//! Tests are scenarios (`tests/scenarios`) in the language of `sim.rs`. They run against a model of
+//! the API server, audit the resource accounting after every step, and also run with events in
+//! random order.
 #![cfg_attr(
     test,
     allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")
@@ -23,7 +25,7 @@ pub mod event;
 
 pub mod effect;
 
-pub mod world;
+pub mod object_cache;
 
 pub mod model;
 
@@ -51,7 +53,7 @@ pub mod preempt;
 
 pub mod reconcile;
 
-pub mod story;
+pub mod task_events;
 
 pub mod recorder;
 

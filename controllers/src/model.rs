@@ -1,15 +1,16 @@
-//! What the cores know of each object: parsed once, exact, and small enough to keep them all.
+//! The cached form of each object: parsed once, with exact amounts, and small enough to keep all
+//! objects in memory.
 
 mod amount;
 mod framework;
 mod from;
 mod key;
-mod left;
+mod namespace_contents;
 mod object;
+mod object_ref;
 mod pool_tree;
+mod raw_object;
 mod shape;
-mod thing;
-mod whole;
 
 use std::fmt::Debug;
 
@@ -17,40 +18,43 @@ use kube::Resource;
 use serde::de::DeserializeOwned;
 
 pub(crate) use amount::plus;
-pub use framework::{Appetite, Framework, Terms};
-pub use key::{Address, Key, Name};
-pub use left::{Heap, Left};
-pub use object::{Agent, Group, Heard, Held, Meta, Offer, Pool, Reservation, Task};
+pub use framework::{CachedFramework, OfferDemand, OfferRequirements};
+pub use key::{CacheKey, ObjectKey, ObjectName};
+pub use namespace_contents::{NamespaceContents, RemainingObjects};
+pub use object::{
+    CachedAgent, CachedGroup, CachedMeta, CachedOffer, CachedPool, CachedReservation, CachedTask,
+    MesosAckState, ReservationHold,
+};
+pub use object_ref::{ObjectRef, OwnerRef, PartialObject, ResourceType, group};
 pub use pool_tree::is_within;
 pub(crate) use pool_tree::lineage;
-pub use shape::{Shape, Shapes, Wishes};
-pub use thing::{Head, Owner, Sort, Thing, group};
-pub use whole::Whole;
+pub use raw_object::RawObject;
+pub use shape::{PlacementRules, ShapeInterner, TaskShape};
 
-/// Finalizer on a bound task: its agent has to speak before the object may go.
+/// Finalizer on a bound task. The task is not deleted until its agent has reported.
 pub const AGENT_FINALIZER: &str = "stoa.dev/agent";
 
-/// Finalizer of a foreground deletion: dependents go first.
+/// Finalizer for foreground deletion: dependents are deleted first.
 pub const FOREGROUND_FINALIZER: &str = "foregroundDeletion";
 
-/// Finalizer of an orphaning deletion: dependents are set free first.
+/// Finalizer for orphaning deletion: the dependents' owner references are removed first.
 pub const ORPHAN_FINALIZER: &str = "orphan";
 
-/// Anything with a name and metadata.
-pub trait Object: Debug {
-    /// `Key` in a namespace, `Name` outside.
-    type Key: Address;
+/// An object with a key and metadata.
+pub trait HasMeta: Debug {
+    /// `ObjectKey` for namespaced kinds, `ObjectName` for cluster-scoped ones.
+    type Key: CacheKey;
 
-    /// Its name.
+    /// Returns the object's key.
     fn key(&self) -> &Self::Key;
 
-    /// The common part.
-    fn meta(&self) -> &Meta;
+    /// Returns the object's metadata.
+    fn meta(&self) -> &CachedMeta;
 }
 
-/// An object of a kind that the controllers follow, as they keep it.
-pub trait Kept: Object + Sized {
-    /// The same as the API serves it.
+/// The cached form of a kind that the controllers watch.
+pub trait Cacheable: HasMeta + Sized {
+    /// The API type that it is parsed from.
     type Kind: Resource<DynamicType = (), Scope: 'static>
         + Clone
         + Debug
@@ -58,10 +62,10 @@ pub trait Kept: Object + Sized {
         + Send
         + 'static;
 
-    /// The object to keep; `now_ms` dates what depends on time (a retry's pause).
+    /// Parses an API object. `now_ms` is the base for time-dependent fields, such as retry backoff.
     fn parse(kind: Self::Kind, now_ms: u64) -> Self;
 
-    /// Shares with others what is alike in many, and settles what depends on the past; `known` is the
-    /// object as it was.
-    fn share(&mut self, _known: Option<&Self>, _shapes: &mut Shapes) {}
+    /// Interns data that many objects share, and fills in fields that depend on the previous
+    /// version, `known`.
+    fn intern(&mut self, _known: Option<&Self>, _shapes: &mut ShapeInterner) {}
 }

@@ -1,78 +1,79 @@
-//! Offers: the allocator. In rounds it offers the resources of agents to external frameworks, and binds the tasks
-//! of built-in ones. Every offer stays charged until the tasks it launched are seen, and so does every binding.
+//! The allocator. In rounds, it offers agent resources to external frameworks and binds the tasks
+//! of built-in ones. An offer or binding stays charged until the watch shows its tasks as bound.
 //!
-//! What holds after every step, and `sim/audit.rs` adds up from the objects: on each agent the charges
-//! of tasks and offers, and what reservations hold, never exceed what it has.
+//! Invariant after every step, which `sim/audit.rs` verifies from the objects: on each agent, task
+//! charges, offer charges and reservations together never exceed its capacity.
 //!
-//! Read `round.rs` first, then `flights.rs` for built-in frameworks, `entry.rs` and `life.rs` for external ones.
+//! Read `round.rs` first, then `pending_bindings.rs` for built-in frameworks, and `entry.rs` and
+//! `lifecycle.rs` for external ones.
 
-mod answers;
-mod book;
-mod contest;
+mod binding;
 mod draft;
 mod entry;
 mod externals;
 mod filters;
-mod flights;
 mod grant;
-mod life;
+mod lifecycle;
 mod observe;
+mod offer_index;
+mod pending_bindings;
+mod rescind;
 mod round;
-mod seat;
 mod shared;
+mod write_results;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::resources::Resources;
 
-pub use book::Book;
-pub use entry::{Entry, Phase};
-pub use filters::{Addressee, Filters};
-pub use flights::{Flight, Flights};
+pub use entry::{OfferState, TrackedOffer};
+pub use filters::{DeclineFilters, FilterKey};
+pub use offer_index::OfferIndex;
+pub use pending_bindings::{PendingBinding, PendingBindings};
 
-use self::externals::Guests;
+use self::externals::ExternalOfferState;
 use crate::fairness::Shares;
-use crate::ledger::{Ledger, Payer, Place};
-use crate::model::Key;
-use crate::queue::Class;
+use crate::ledger::{ChargeOwner, ChargeTarget, Ledger};
+use crate::model::ObjectKey;
+use crate::queue::TaskClass;
 
-/// The allocator's memory. The next leader rebuilds it from lists.
+/// The allocator's in-memory state. A new leader rebuilds it from list requests.
 #[derive(Debug, Default)]
 pub struct Allocator {
-    /// Agent by agent: what is there, charged, held and free.
+    /// Each agent's capacity, charges, reservations and free resources.
     pub ledger: Ledger,
-    /// What each framework and pool has, and whose turn it is.
+    /// The allocation of each framework and pool, and the DRF order.
     pub shares: Shares,
-    /// The offers, ours and our predecessors'.
-    pub book: Book,
-    /// Tasks of built-in frameworks on their way to an agent.
-    pub flights: Flights,
-    /// What was declined of late.
-    pub filters: Filters,
-    /// Frameworks with schedulers of their own.
-    pub externals: BTreeSet<Key>,
-    /// Those of them that share their offers.
-    sharers: BTreeSet<Key>,
-    guests: Guests,
-    /// Frameworks whose offers are refused by the server: not before this time.
-    resting: BTreeMap<Key, u64>,
-    /// Offers that are withdrawn for a built-in framework that starves.
-    contested: BTreeMap<Key, Key>,
-    /// The class for which such an offer was looked for last, if there are more behind it.
-    contender: Option<(Key, Class)>,
-    /// Answered offers that the server refused to remove: not again before this time.
-    unremoved: BTreeMap<Key, u64>,
+    /// All tracked offers, including those of earlier leaders.
+    pub offers: OfferIndex,
+    /// Bindings of built-in frameworks' tasks that the watch has not confirmed yet.
+    pub pending_bindings: PendingBindings,
+    /// Active decline filters.
+    pub filters: DeclineFilters,
+    /// Frameworks with an external scheduler.
+    pub externals: BTreeSet<ObjectKey>,
+    /// External frameworks that opted in to shared offers.
+    sharers: BTreeSet<ObjectKey>,
+    external_state: ExternalOfferState,
+    /// Frameworks whose offers the server rejected, and when their backoff ends.
+    backoff_until: BTreeMap<ObjectKey, u64>,
+    /// Offers being rescinded, and the starved built-in framework that each is rescinded for.
+    rescinding_for: BTreeMap<ObjectKey, ObjectKey>,
+    /// The last class examined by `rescind_for_starved`, if the scan must resume after it.
+    rescind_cursor: Option<(ObjectKey, TaskClass)>,
+    /// Finished offers whose deletion was rejected, and when to retry it.
+    removal_retries: BTreeMap<ObjectKey, u64>,
     /// Accepted offers whose tasks have changed since the last step.
-    changed: BTreeSet<Key>,
-    /// Tasks whose binding came to nothing: they wait again.
-    pub spared: Vec<Key>,
-    /// Limits, guarantees or pools have changed since the last round, or somebody has less than before.
+    changed: BTreeSet<ObjectKey>,
+    /// Tasks whose binding failed and that must be requeued.
+    pub to_requeue: Vec<ObjectKey>,
+    /// Set if limits, guarantees or pools changed since the last round, or a charge was released.
     pub freed: bool,
-    /// The state of the ledger in the last round.
-    stirred: u64,
-    /// What was free on all agents together after it.
+    /// The ledger stamp at the end of the last round.
+    last_stamp: u64,
+    /// The cluster's free resources at the end of the last round.
     free: Resources,
-    /// A round is worth making.
+    /// Whether another round is needed.
     pub dirty: bool,
     prefix: String,
     sequence: u64,
@@ -80,8 +81,8 @@ pub struct Allocator {
 }
 
 impl Allocator {
-    /// An allocator for one run in one term of leadership. Its offers are named after both, so that
-    /// no two runs ever make offers of the same name.
+    /// Creates the allocator for one controller run in one epoch. Offer names include both, so they
+    /// are unique across runs.
     #[must_use]
     pub fn new(epoch: u64, run: u64, offer_timeout_ms: u64) -> Self {
         let prefix = format!("offer-{epoch}-{:x}-", run & 0xffff_ffff);
@@ -92,48 +93,51 @@ impl Allocator {
         }
     }
 
-    /// When the next offer, filter or pause ends.
+    /// Returns when the next offer, filter or backoff expires.
     #[must_use]
     pub fn next_ms(&self) -> Option<u64> {
-        let pauses = self.resting.values().chain(self.unremoved.values());
+        let pauses = self
+            .backoff_until
+            .values()
+            .chain(self.removal_retries.values());
         let paused = pauses.min().copied();
         let times = [
-            self.book.next_ms(),
+            self.offers.next_ms(),
             self.filters.next_ms(),
-            self.guests.next_ms(),
+            self.external_state.next_ms(),
             paused,
         ];
         times.into_iter().flatten().min()
     }
 
-    /// True when room has appeared since the last round.
+    /// Whether capacity may have been freed since the last round.
     #[must_use]
-    pub fn has_news(&self) -> bool {
-        self.freed || self.stirred < self.ledger.stamp()
+    pub fn has_freed_capacity(&self) -> bool {
+        self.freed || self.last_stamp < self.ledger.stamp()
     }
 
-    fn charge(&mut self, place: &Place, payer: &Payer, amount: &Resources) {
+    fn charge(&mut self, place: &ChargeTarget, payer: &ChargeOwner, amount: &Resources) {
         self.ledger
             .charge(&place.agent, payer, &place.source, amount);
         self.shares.add(place, amount);
     }
 
-    fn release(&mut self, place: &Place, payer: &Payer, amount: &Resources) {
+    fn release(&mut self, place: &ChargeTarget, payer: &ChargeOwner, amount: &Resources) {
         self.ledger
             .release(&place.agent, payer, &place.source, amount);
         self.shares.sub(place, amount);
         self.freed = true;
     }
 
-    /// An offer is charged for this from now on, and for nothing else.
-    fn charge_offer(&mut self, key: &Key, due: &Resources) {
-        let Some(entry) = self.book.get_mut(key).filter(|e| e.charged != *due) else {
+    /// Sets an offer's charge to `due`, replacing the previous charge.
+    fn charge_offer(&mut self, key: &ObjectKey, due: &Resources) {
+        let Some(entry) = self.offers.get_mut(key).filter(|e| e.charged != *due) else {
             return;
         };
         let before = std::mem::replace(&mut entry.charged, due.clone());
-        let (place, payer) = (entry.place.clone(), Payer::Offer(key.clone()));
+        let (place, payer) = (entry.place.clone(), ChargeOwner::Offer(key.clone()));
         let freed = self.freed || !due.contains(&before);
-        // Most offers are charged once and released once, each time whole.
+        // Most offers are charged once and released once, in full.
         if !before.is_zero() {
             self.release(&place, &payer, &before);
         }

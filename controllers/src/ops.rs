@@ -1,16 +1,16 @@
 //! Builds the operations of transactions.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use manifests::bundle::{Operation, Target, Verb};
+use manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
 use manifests::kinds::API_VERSION;
 use manifests::resources::Ranges;
 use serde_json::{Value, json};
 
-use crate::model::{Key, Meta, Name, Task, Thing};
+use crate::model::{CachedMeta, CachedTask, ObjectKey, ObjectName, ObjectRef};
 
-/// An object of `stoa.dev/v1`.
-fn target(resource: &str, namespace: Option<&str>, name: &str) -> Target {
-    Target {
+/// Returns the target for a `stoa.dev/v1` object.
+fn target(resource: &str, namespace: Option<&str>, name: &str) -> TransactionTarget {
+    TransactionTarget {
         api_version: API_VERSION.to_owned(),
         resource: resource.to_owned(),
         namespace: namespace.map(ToOwned::to_owned),
@@ -18,73 +18,81 @@ fn target(resource: &str, namespace: Option<&str>, name: &str) -> Target {
     }
 }
 
-/// An object of core/v1 in a namespace.
-pub(crate) fn core(resource: &str, key: &Key) -> Target {
-    Target {
+/// Returns the target for a namespaced core/v1 object.
+pub(crate) fn core(resource: &str, key: &ObjectKey) -> TransactionTarget {
+    TransactionTarget {
         api_version: "v1".to_owned(),
         ..target(resource, Some(&key.namespace), &key.name)
     }
 }
 
-/// Any object.
-pub(crate) fn thing(thing: &Thing) -> Target {
-    let namespace = thing.sort.namespaced.then_some(&*thing.key.namespace);
-    Target {
-        api_version: thing.sort.api_version.clone(),
-        ..target(&thing.sort.plural, namespace, &thing.key.name)
+/// Returns the target for an object of any kind.
+pub(crate) fn object_target(object: &ObjectRef) -> TransactionTarget {
+    let namespace = object
+        .resource_type
+        .namespaced
+        .then_some(&*object.key.namespace);
+    TransactionTarget {
+        api_version: object.resource_type.api_version.clone(),
+        ..target(&object.resource_type.plural, namespace, &object.key.name)
     }
 }
 
 /// POST of a whole object.
-pub(crate) fn create(resource: &str, key: &Key, body: Value) -> Operation {
+pub(crate) fn create(resource: &str, key: &ObjectKey, body: Value) -> TransactionOperation {
     let target = target(resource, Some(&key.namespace), &key.name);
-    Operation {
+    TransactionOperation {
         target,
         subresource: None,
-        verb: Verb::Create,
+        verb: TransactionVerb::Create,
         body,
     }
 }
 
 /// Merge patch of an object in a namespace.
-pub(crate) fn patch(resource: &str, key: &Key, body: Value) -> Operation {
+pub(crate) fn patch(resource: &str, key: &ObjectKey, body: Value) -> TransactionOperation {
     let target = target(resource, Some(&key.namespace), &key.name);
-    Operation {
+    TransactionOperation {
         target,
         subresource: None,
-        verb: Verb::Patch,
+        verb: TransactionVerb::Patch,
         body,
     }
 }
 
 /// Merge patch of the status of an object in a namespace.
-pub(crate) fn patch_status(resource: &str, key: &Key, body: Value) -> Operation {
-    Operation {
+pub(crate) fn patch_status(resource: &str, key: &ObjectKey, body: Value) -> TransactionOperation {
+    TransactionOperation {
         subresource: Some("status".to_owned()),
         ..patch(resource, key, body)
     }
 }
 
 /// Merge patch of any object.
-pub(crate) fn patch_thing(of: &Thing, body: Value) -> Operation {
-    Operation {
-        target: thing(of),
+pub(crate) fn patch_object(of: &ObjectRef, body: Value) -> TransactionOperation {
+    TransactionOperation {
+        target: object_target(of),
         subresource: None,
-        verb: Verb::Patch,
+        verb: TransactionVerb::Patch,
         body,
     }
 }
 
 /// Merge patch of the status of any object.
-pub(crate) fn status(of: &Thing, body: Value) -> Operation {
-    Operation {
+pub(crate) fn status(of: &ObjectRef, body: Value) -> TransactionOperation {
+    TransactionOperation {
         subresource: Some("status".to_owned()),
-        ..patch_thing(of, body)
+        ..patch_object(of, body)
     }
 }
 
-/// DELETE, refused unless the object still is who and (with `version`) what we think it is.
-pub(crate) fn delete(resource: &str, key: &Key, uid: &str, version: Option<u64>) -> Operation {
+/// DELETE with preconditions on the uid and, if given, the resourceVersion.
+pub(crate) fn delete(
+    resource: &str,
+    key: &ObjectKey,
+    uid: &str,
+    version: Option<u64>,
+) -> TransactionOperation {
     delete_of(
         target(resource, Some(&key.namespace), &key.name),
         uid,
@@ -92,8 +100,12 @@ pub(crate) fn delete(resource: &str, key: &Key, uid: &str, version: Option<u64>)
     )
 }
 
-/// DELETE of a target under preconditions.
-pub(crate) fn delete_of(target: Target, uid: &str, version: Option<u64>) -> Operation {
+/// Like `delete`, for any target.
+pub(crate) fn delete_of(
+    target: TransactionTarget,
+    uid: &str,
+    version: Option<u64>,
+) -> TransactionOperation {
     let mut preconditions = json!({});
     if !uid.is_empty() {
         preconditions["uid"] = uid.into();
@@ -107,72 +119,72 @@ pub(crate) fn delete_of(target: Target, uid: &str, version: Option<u64>) -> Oper
         "preconditions": preconditions,
         "propagationPolicy": "Background",
     });
-    Operation {
+    TransactionOperation {
         target,
         subresource: None,
-        verb: Verb::Delete,
+        verb: TransactionVerb::Delete,
         body,
     }
 }
 
-/// Where a task is bound.
+/// The parameters of a task binding.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Seat<'a> {
+pub(crate) struct BindingSpec<'a> {
     /// The agent.
-    pub(crate) agent: &'a Name,
+    pub(crate) agent: &'a ObjectName,
     /// The pool that is charged.
-    pub(crate) pool: Option<&'a Name>,
+    pub(crate) pool: Option<&'a ObjectName>,
     /// The reservation whose resources it uses.
-    pub(crate) reservation: Option<&'a Key>,
-    /// The agent's ports that it gets.
+    pub(crate) reservation: Option<&'a ObjectKey>,
+    /// The host ports assigned to the task.
     pub(crate) ports: &'a Ranges,
 }
 
-/// Binds a task to an agent, unless it has changed since it was judged.
-pub(crate) fn bind(task: &Task, seat: Seat<'_>) -> Operation {
+/// Binds a task to an agent, on condition that its resourceVersion is unchanged.
+pub(crate) fn bind(task: &CachedTask, binding: BindingSpec<'_>) -> TransactionOperation {
     let mut body = json!({
-        "agent": &**seat.agent,
+        "agent": &**binding.agent,
         "resourceVersion": task.meta.version.to_string(),
     });
-    if let Some(pool) = seat.pool {
+    if let Some(pool) = binding.pool {
         body["pool"] = (**pool).into();
     }
-    if let Some(reservation) = seat.reservation {
+    if let Some(reservation) = binding.reservation {
         body["reservation"] = reservation.to_string().into();
     }
-    if !seat.ports.is_empty() {
-        body["ports"] = seat.ports.to_string().into();
+    if !binding.ports.is_empty() {
+        body["ports"] = binding.ports.to_string().into();
     }
     let target = target("tasks", Some(&task.key.namespace), &task.key.name);
-    Operation {
+    TransactionOperation {
         target,
         subresource: Some("binding".to_owned()),
-        verb: Verb::Create,
+        verb: TransactionVerb::Create,
         body,
     }
 }
 
-/// The metadata part of a patch that is refused unless the task is still as judged.
-pub(crate) fn guarded(task: &Task) -> Value {
+/// Returns patch metadata that makes the patch fail if the task has changed.
+pub(crate) fn guarded(task: &CachedTask) -> Value {
     unchanged(&task.meta)
 }
 
-/// The metadata part of a patch that is refused if the object has changed since.
-pub(crate) fn unchanged(meta: &Meta) -> Value {
+/// Returns patch metadata that makes the patch fail if the object has changed.
+pub(crate) fn unchanged(meta: &CachedMeta) -> Value {
     json!({ "uid": meta.uid, "resourceVersion": meta.version.to_string() })
 }
 
-/// An RFC 3339 time with microseconds, as `MicroTime` is written.
+/// Formats a `MicroTime`: RFC 3339 with microseconds.
 pub(crate) fn micro_time(ms: u64) -> String {
     stamp(ms).strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string()
 }
 
-/// An RFC 3339 time in whole seconds, as `Time` is written.
+/// Formats a `Time`: RFC 3339 in whole seconds.
 pub(crate) fn time(ms: u64) -> String {
     stamp(ms).strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
-/// The same as conditions have it.
+/// Returns a `Time` truncated to whole seconds, as used in conditions.
 pub(crate) fn moment(ms: u64) -> Time {
     Time(stamp(ms / 1_000 * 1_000))
 }

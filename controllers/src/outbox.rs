@@ -1,62 +1,64 @@
-//! `Outbox`: gathers writes into transactions. When the server refuses a transaction, the outbox
-//! splits it until only the write that is at fault fails.
+//! `WriteOutbox`: batches writes into transactions. If the server rejects a transaction, the outbox
+//! splits it until only the offending write fails.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use serde_json::Value;
 
-use crate::effect::{Answer, Batch, Effect, Lane, Outcome, Refusal, Token, Write};
+use crate::effect::{
+    BatchId, BatchResponse, Effect, QueuedWrite, WriteLane, WriteOutcome, WriteRejection, WriteTag,
+};
 
-/// Operations in one transaction. The server allows 10,000; few keep each transaction short. Events
-/// for people get even fewer, so that other writes do not wait long behind them.
-fn operations_max(lane: Lane) -> usize {
+/// Maximum operations per transaction. The server allows 10,000, but small transactions keep
+/// latency low. Event batches are smaller still, so that they do not delay other writes.
+fn operations_max(lane: WriteLane) -> usize {
     match lane {
-        Lane::Offer | Lane::Bind | Lane::Cold => 512,
-        Lane::Told => 256,
+        WriteLane::Offer | WriteLane::Bind | WriteLane::Background => 512,
+        WriteLane::Events => 256,
     }
 }
 
-/// What is left of a refused transaction stays together up to so many writes.
+/// The rest of a rejected transaction is resent unsplit if it has at most this many writes.
 const TOGETHER_MAX: usize = 16;
 
-/// Writes waiting or under way. Every write ends in exactly one [`Settled`].
+/// Queued and in-flight writes. Every write produces exactly one [`CompletedWrite`].
 #[derive(Debug, Default)]
-pub struct Outbox {
+pub struct WriteOutbox {
     next: u64,
-    lanes: BTreeMap<Lane, Queue>,
-    under_way: BTreeMap<Batch, (Lane, Vec<Write>)>,
+    lanes: BTreeMap<WriteLane, LaneQueue>,
+    in_flight: BTreeMap<BatchId, (WriteLane, Vec<QueuedWrite>)>,
 }
 
 #[derive(Debug, Default)]
-struct Queue {
-    waiting: VecDeque<Write>,
-    /// Parts of a refused transaction. They are sent as they are, before anything else.
-    parts: VecDeque<Vec<Write>>,
-    flying: usize,
+struct LaneQueue {
+    waiting: VecDeque<QueuedWrite>,
+    /// Parts of a rejected transaction. They are resent unchanged, ahead of new writes.
+    parts: VecDeque<Vec<QueuedWrite>>,
+    in_flight: usize,
 }
 
-/// How one write ended.
+/// The result of one write.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Settled {
-    /// Its name.
-    pub token: Token,
-    /// Its outcome.
-    pub result: Outcome,
+pub struct CompletedWrite {
+    /// Identifies the write.
+    pub token: WriteTag,
+    /// The resulting objects, or the rejection.
+    pub result: WriteOutcome,
 }
 
-/// Transactions of a lane under way at once. Two of each keep the log busy while answers travel;
-/// more would only make smaller batches.
-fn flights_max(lane: Lane) -> usize {
+/// Maximum in-flight transactions per lane. About two keep the Raft log busy during round trips;
+/// more would only shrink the batches.
+fn in_flight_max(lane: WriteLane) -> usize {
     match lane {
-        Lane::Offer | Lane::Cold => 2,
-        Lane::Bind => 3,
-        Lane::Told => 1,
+        WriteLane::Offer | WriteLane::Background => 2,
+        WriteLane::Bind => 3,
+        WriteLane::Events => 1,
     }
 }
 
-impl Outbox {
+impl WriteOutbox {
     /// Queues a write.
-    pub fn push(&mut self, write: Write) {
+    pub fn push(&mut self, write: QueuedWrite) {
         self.lanes
             .entry(write.lane)
             .or_default()
@@ -64,68 +66,70 @@ impl Outbox {
             .push_back(write);
     }
 
-    /// True when another transaction of the lane could start at once.
+    /// Whether the lane could start another transaction immediately.
     #[must_use]
-    pub fn has_room(&self, lane: Lane) -> bool {
+    pub fn has_capacity(&self, lane: WriteLane) -> bool {
         self.lanes.get(&lane).is_none_or(|queue| {
-            queue.waiting.is_empty() && queue.parts.is_empty() && queue.flying < flights_max(lane)
+            queue.waiting.is_empty()
+                && queue.parts.is_empty()
+                && queue.in_flight < in_flight_max(lane)
         })
     }
 
-    /// Writes that wait in the lane.
+    /// Returns the number of queued writes in the lane.
     #[must_use]
-    pub fn backlog(&self, lane: Lane) -> usize {
+    pub fn backlog(&self, lane: WriteLane) -> usize {
         self.lanes.get(&lane).map_or(0, |queue| queue.waiting.len())
     }
 
-    /// True when nothing waits and nothing is under way.
+    /// Whether no write is queued or in flight.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.under_way.is_empty() && self.lanes.values().all(Queue::is_idle)
+        self.in_flight.is_empty() && self.lanes.values().all(LaneQueue::is_idle)
     }
 
-    /// The transactions that may start now.
+    /// Returns the transactions that can start now.
     pub fn flush(&mut self) -> Vec<Effect> {
         let mut effects = Vec::new();
         for (lane, queue) in &mut self.lanes {
-            while queue.flying < flights_max(*lane) {
+            while queue.in_flight < in_flight_max(*lane) {
                 let Some(writes) = queue.next(operations_max(*lane)) else {
                     break;
                 };
                 self.next += 1;
-                let batch = Batch(self.next);
+                let batch = BatchId(self.next);
                 let operations = writes
                     .iter()
                     .flat_map(|write| write.operations.iter().cloned())
                     .collect();
                 effects.push(Effect::Submit(batch, operations));
-                queue.flying += 1;
-                self.under_way.insert(batch, (*lane, writes));
+                queue.in_flight += 1;
+                self.in_flight.insert(batch, (*lane, writes));
             }
         }
         effects
     }
 
-    /// Takes an answer; returns the writes that ended with it.
-    pub fn settle(&mut self, batch: Batch, answer: Answer) -> Vec<Settled> {
-        let Some((lane, writes)) = self.under_way.remove(&batch) else {
+    /// Handles a transaction's response. Returns the writes that it completes.
+    pub fn settle(&mut self, batch: BatchId, response: BatchResponse) -> Vec<CompletedWrite> {
+        let Some((lane, writes)) = self.in_flight.remove(&batch) else {
             return Vec::new();
         };
         let queue = self.lanes.entry(lane).or_default();
-        queue.flying -= 1;
-        match answer {
-            Answer::Applied(results) => applied(writes, results),
-            Answer::Refused(refusal) => queue.refused(writes, refusal),
+        queue.in_flight -= 1;
+        match response {
+            BatchResponse::Applied(results) => applied(writes, results),
+            BatchResponse::Refused(refusal) => queue.refused(writes, refusal),
         }
     }
 }
 
-impl Queue {
+impl LaneQueue {
     fn is_idle(&self) -> bool {
         self.waiting.is_empty() && self.parts.is_empty()
     }
 
-    fn next(&mut self, operations_max: usize) -> Option<Vec<Write>> {
+    fn next(&mut self, operations_max: usize) -> Option<Vec<QueuedWrite>> {
         if let Some(part) = self.parts.pop_front() {
             return Some(part);
         }
@@ -141,13 +145,17 @@ impl Queue {
         Some(writes)
     }
 
-    /// A write that was alone in its transaction has failed. Of several, the one that the server
-    /// named has, and the others are sent again; if it named none, each half is sent on its own.
-    fn refused(&mut self, mut writes: Vec<Write>, refusal: Refusal) -> Vec<Settled> {
+    /// Handles a rejection. A lone write fails. In a batch, the write that the server identified
+    /// fails and the rest are resent; if it identified none, the batch is bisected.
+    fn refused(
+        &mut self,
+        mut writes: Vec<QueuedWrite>,
+        refusal: WriteRejection,
+    ) -> Vec<CompletedWrite> {
         if writes.len() == 1 {
             return writes
                 .pop()
-                .map(|w| Settled {
+                .map(|w| CompletedWrite {
                     token: w.token,
                     result: Err(refusal),
                 })
@@ -160,14 +168,14 @@ impl Queue {
                 if writes.len() <= TOGETHER_MAX {
                     self.parts.push_back(writes);
                 } else {
-                    // The server names only the first write that fails. Stale ones come in hundreds, and all the
-                    // others would be sent again for each of them.
+                    // The server reports only the first failing write. Stale writes come in
+                    // hundreds, so split the rest instead of resending all of it for each one.
                     let mut unjudged = writes.split_off(guilty);
                     let last = unjudged.split_off(unjudged.len() / 2);
                     let parts = [writes, unjudged, last].into_iter();
                     self.parts.extend(parts.filter(|part| !part.is_empty()));
                 }
-                vec![Settled {
+                vec![CompletedWrite {
                     token,
                     result: Err(refusal),
                 }]
@@ -182,8 +190,8 @@ impl Queue {
     }
 }
 
-/// Which write holds the operation.
-fn holder(writes: &[Write], operation: usize) -> Option<usize> {
+/// Returns the index of the write that contains the operation.
+fn holder(writes: &[QueuedWrite], operation: usize) -> Option<usize> {
     let mut end = 0;
     writes.iter().position(|write| {
         end += write.operations.len();
@@ -191,11 +199,11 @@ fn holder(writes: &[Write], operation: usize) -> Option<usize> {
     })
 }
 
-fn applied(writes: Vec<Write>, results: Vec<Value>) -> Vec<Settled> {
+fn applied(writes: Vec<QueuedWrite>, results: Vec<Value>) -> Vec<CompletedWrite> {
     let mut results = results.into_iter();
-    let settled = |write: Write| {
+    let settled = |write: QueuedWrite| {
         let mine = results.by_ref().take(write.operations.len()).collect();
-        Settled {
+        CompletedWrite {
             token: write.token,
             result: Ok(mine),
         }
@@ -205,30 +213,30 @@ fn applied(writes: Vec<Write>, results: Vec<Value>) -> Vec<Settled> {
 
 #[cfg(test)]
 mod tests {
-    use manifests::bundle::{Operation, Target, Verb};
+    use manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
 
     use super::*;
-    use crate::model::Key;
+    use crate::model::ObjectKey;
 
-    fn token(name: &str) -> Token {
-        Token::Explain(Key::new("default", name))
+    fn token(name: &str) -> WriteTag {
+        WriteTag::Explain(ObjectKey::new("default", name))
     }
 
-    fn write(name: &str, operations: usize) -> Write {
-        let target = Target {
+    fn write(name: &str, operations: usize) -> QueuedWrite {
+        let target = TransactionTarget {
             name: name.to_owned(),
-            ..Target::default()
+            ..TransactionTarget::default()
         };
-        let operation = Operation {
+        let operation = TransactionOperation {
             target,
             subresource: None,
-            verb: Verb::Patch,
+            verb: TransactionVerb::Patch,
             body: Value::Null,
         };
-        Write::cold(token(name), vec![operation; operations])
+        QueuedWrite::background(token(name), vec![operation; operations])
     }
 
-    fn only(effects: &[Effect]) -> (Batch, usize) {
+    fn only(effects: &[Effect]) -> (BatchId, usize) {
         match effects {
             [Effect::Submit(batch, operations)] => (*batch, operations.len()),
             other => panic!("one transaction expected, got {other:?}"),
@@ -237,47 +245,48 @@ mod tests {
 
     #[test]
     fn the_named_write_is_refused_and_the_others_try_again() {
-        let mut outbox = Outbox::default();
+        let mut outbox = WriteOutbox::default();
         for name in ["a", "b", "c"] {
             outbox.push(write(name, 2));
         }
         let (batch, operations) = only(&outbox.flush());
         assert_eq!(operations, 6);
-        let refusal = Refusal {
+        let refusal = WriteRejection {
             code: 409,
             message: String::new(),
             at: Some(3),
         };
-        let settled = outbox.settle(batch, Answer::Refused(refusal));
+        let settled = outbox.settle(batch, BatchResponse::Refused(refusal));
         assert_eq!(settled.len(), 1);
         assert_eq!(settled[0].token, token("b"));
         let (batch, operations) = only(&outbox.flush());
         assert_eq!(operations, 4);
-        let settled = outbox.settle(batch, Answer::Applied(vec![Value::Bool(true); 4]));
+        let settled = outbox.settle(batch, BatchResponse::Applied(vec![Value::Bool(true); 4]));
         assert_eq!(settled.len(), 2);
         assert!(outbox.is_idle());
     }
 
     #[test]
     fn many_refusals_do_not_have_everything_sent_again_for_each() {
-        let mut outbox = Outbox::default();
+        let mut outbox = WriteOutbox::default();
         for index in 0..512 {
             outbox.push(write(&index.to_string(), 1));
         }
         let (mut sent, mut ended) = (0, Vec::new());
-        let mut flights = outbox.flush();
-        while let Some(Effect::Submit(batch, operations)) = flights.pop() {
+        let mut pending_bindings = outbox.flush();
+        while let Some(Effect::Submit(batch, operations)) = pending_bindings.pop() {
             sent += operations.len();
-            let is_stale = |one: &Operation| one.target.name.ends_with(['1', '3', '5', '7', '9']);
-            let answer = match operations.iter().position(is_stale) {
-                None => Answer::Applied(vec![Value::Null; operations.len()]),
-                at => Answer::Refused(Refusal {
+            let is_stale =
+                |one: &TransactionOperation| one.target.name.ends_with(['1', '3', '5', '7', '9']);
+            let response = match operations.iter().position(is_stale) {
+                None => BatchResponse::Applied(vec![Value::Null; operations.len()]),
+                at => BatchResponse::Refused(WriteRejection {
                     at,
-                    ..Refusal::default()
+                    ..WriteRejection::default()
                 }),
             };
-            ended.extend(outbox.settle(batch, answer));
-            flights.extend(outbox.flush());
+            ended.extend(outbox.settle(batch, response));
+            pending_bindings.extend(outbox.flush());
         }
         let applied = ended.iter().filter(|one| one.result.is_ok()).count();
         assert_eq!((ended.len(), applied), (512, 256));
@@ -286,20 +295,20 @@ mod tests {
 
     #[test]
     fn without_a_name_the_halves_are_tried_until_one_stands_alone() {
-        let mut outbox = Outbox::default();
+        let mut outbox = WriteOutbox::default();
         for index in 0..8 {
             outbox.push(write(&index.to_string(), 1));
         }
         let (mut refused, mut applied) = (Vec::new(), Vec::new());
-        let mut flights = outbox.flush();
-        while let Some(Effect::Submit(batch, operations)) = flights.pop() {
+        let mut pending_bindings = outbox.flush();
+        while let Some(Effect::Submit(batch, operations)) = pending_bindings.pop() {
             let guilty = operations.iter().any(|o| o.target.name == "5");
-            let answer = if guilty {
-                Answer::Refused(Refusal::default())
+            let response = if guilty {
+                BatchResponse::Refused(WriteRejection::default())
             } else {
-                Answer::Applied(vec![Value::Null; operations.len()])
+                BatchResponse::Applied(vec![Value::Null; operations.len()])
             };
-            for settled in outbox.settle(batch, answer) {
+            for settled in outbox.settle(batch, response) {
                 let list = if settled.result.is_ok() {
                     &mut applied
                 } else {
@@ -307,7 +316,7 @@ mod tests {
                 };
                 list.push(settled.token);
             }
-            flights.extend(outbox.flush());
+            pending_bindings.extend(outbox.flush());
         }
         assert_eq!(refused, [token("5")]);
         assert_eq!(applied.len(), 7);
@@ -316,7 +325,7 @@ mod tests {
 
     #[test]
     fn a_transaction_is_bounded() {
-        let mut outbox = Outbox::default();
+        let mut outbox = WriteOutbox::default();
         for index in 0..600 {
             outbox.push(write(&index.to_string(), 1));
         }
@@ -325,10 +334,12 @@ mod tests {
             .iter()
             .map(|effect| match effect {
                 Effect::Submit(_, operations) => operations.len(),
-                Effect::Verify(_) | Effect::Empty(_) | Effect::Listen(_) => 0,
+                Effect::Verify(_) | Effect::PurgeNamespace(_) | Effect::SetHeartbeatInterval(_) => {
+                    0
+                }
             })
             .collect();
         assert_eq!(sizes, [512, 88]);
-        assert!(!outbox.has_room(Lane::Cold));
+        assert!(!outbox.has_capacity(WriteLane::Background));
     }
 }

@@ -1,66 +1,68 @@
-//! Placement: whether an agent can take what is asked, from which reservation, and which agent is
-//! best. It changes nothing, and knows neither queues nor shares.
+//! Placement: whether a request fits on an agent, from which reservation, and which agent is best.
+//! It is read-only, and independent of queues and fair sharing.
 
 mod choose;
-mod taste;
+mod scoring;
 
 use k8s_openapi::api::core::v1::{Taint, Toleration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::kinds::{Ability, AgentPhase, Constraint, Strategy};
-use manifests::ports::Wish;
-use manifests::resources::{PORTS, Ranges, Resources, Short};
+use manifests::ports::HostPortRequest;
+use manifests::resources::{PORTS, Ranges, ResourceShortfall, Resources};
 
 pub use choose::choose;
 
-use crate::ledger::{Account, Bar, Source, is_within};
-use crate::model::{Agent, Key, Name, Shape};
-use crate::select::{includes, required, tolerates};
-use crate::world::World;
+use crate::ledger::{AffinityViolation, AgentAccount, ResourceSource, is_within};
+use crate::model::{CachedAgent, ObjectKey, ObjectName, TaskShape};
+use crate::object_cache::ObjectCache;
+use crate::select::{matches_agent, required, tolerates};
 
-/// What is asked of an agent.
+/// A request for resources on one agent.
 #[derive(Clone, Debug)]
-pub struct Ask<'a> {
-    /// The shapes of the tasks that go to one agent together; one as a rule. What they want of the place all holds.
-    pub shapes: Vec<&'a Shape>,
-    /// How much they ask for together.
+pub struct PlacementRequest<'a> {
+    /// The shapes of the tasks that must share the agent, usually one. The rules of all of them
+    /// apply.
+    pub shapes: Vec<&'a TaskShape>,
+    /// Their total resources.
     pub resources: &'a Resources,
-    /// Which ports in addition.
-    pub ports: &'a Wish,
-    /// For whom.
+    /// Additional host ports.
+    pub ports: &'a HostPortRequest,
+    /// The pool to charge.
     pub pool: &'a str,
-    /// On no other agent.
-    pub pin: Option<&'a Name>,
-    /// Which of the agents with room.
+    /// If set, the only agent allowed.
+    pub pin: Option<&'a ObjectName>,
+    /// How to choose among the agents that fit.
     pub strategy: Strategy,
-    /// How long it is expected to stay; `None`: nobody knows.
+    /// Expected run time, if known.
     pub expected_ms: Option<u64>,
 }
 
-impl<'a> Ask<'a> {
+impl<'a> PlacementRequest<'a> {
     fn constraints(&self) -> impl Iterator<Item = &'a Constraint> {
         let shapes = self.shapes.iter().copied();
         shapes.flat_map(|shape| &shape.constraints)
     }
 
-    /// Whether this holds what is asked for. Ports that are named need not be among those that an agent offers.
-    fn fits(&self, room: &Resources) -> bool {
-        room.contains(self.resources)
-            && (self.ports.any == 0 || self.spare(room.ports()) >= self.ports.any)
+    /// Whether the request fits in these resources. Static ports need not be in the agent's
+    /// advertised range.
+    fn fits(&self, capacity: &Resources) -> bool {
+        capacity.contains(self.resources)
+            && (self.ports.any == 0 || self.spare(capacity.ports()) >= self.ports.any)
     }
 
-    /// How many of these ports may be given to it as any.
+    /// Returns how many of the `free` ports can be assigned dynamically.
     fn spare(&self, free: &Ranges) -> u32 {
         let named = self.resources.ports().union(&self.ports.named);
         free.difference(&named).count()
     }
 
-    /// Everything of which this room has too little.
+    /// Returns each resource that is insufficient for the request.
     #[must_use]
-    pub fn shorts(&self, room: &Resources) -> Vec<Short> {
-        let mut shorts = self.resources.fits_in(room).err().unwrap_or_default();
-        let spare = self.spare(room.ports());
+    pub fn shorts(&self, capacity: &Resources) -> Vec<ResourceShortfall> {
+        let mut shorts = self.resources.fits_in(capacity).err().unwrap_or_default();
+        let spare = self.spare(capacity.ports());
         if spare < self.ports.any {
-            shorts.push(Short {
+            shorts.push(ResourceShortfall {
                 resource: PORTS.to_owned(),
                 need: self.ports.any.to_string(),
                 have: spare.to_string(),
@@ -70,56 +72,58 @@ impl<'a> Ask<'a> {
     }
 }
 
-/// Why an agent cannot take it. The order is that of the checks.
+/// Why a request cannot be placed on an agent. Variants are in the order of the checks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Obstacle {
-    /// Not heard from.
+pub enum PlacementObstacle {
+    /// The agent is not ready.
     NotReady,
-    /// Its disk is nearly full.
-    Pressed,
-    /// Cordoned, or its offers are being settled after a change of leader.
+    /// The agent is under disk pressure.
+    DiskPressure,
+    /// The agent is cordoned, or still has offers from a previous leader.
     Closed,
     /// The rest of the group is on another agent.
-    Elsewhere,
-    /// A constraint does not hold.
+    GroupElsewhere,
+    /// An attribute constraint is not met.
     Constraint(Constraint),
-    /// The agent cannot do what it needs.
-    Unable(Ability),
-    /// None of the terms of its node affinity holds.
+    /// The agent lacks a required feature.
+    MissingAbility(Ability),
+    /// No node affinity term matches.
     Affinity,
-    /// A taint keeps it away, as `key=value:effect`.
+    /// The agent has an untolerated taint, given as `key=value:effect`.
     Tainted(String),
-    /// The machine is away now, or will be before the task is expected to end; in words.
+    /// The agent is in maintenance, or will be before the task is expected to finish. Holds the
+    /// message.
     Maintenance(String),
-    /// Even empty it could not.
+    /// The request exceeds the agent's total capacity.
     TooLarge,
-    /// Another task, or an offer, has these ports, which are asked for by number.
+    /// These static ports are in use by another task or an offer.
     PortTaken(Ranges),
-    /// A reservation keeps it for another pool.
-    Reserved(Key, Name),
-    /// Others use it.
+    /// A reservation holds the resources for another pool.
+    Reserved(ObjectKey, ObjectName),
+    /// The agent has too little free capacity.
     Insufficient,
-    /// It has to be near to or far from other tasks, or they from it.
-    Company(Bar),
+    /// An inter-task affinity or topology spread rule is violated.
+    InterTaskAffinity(AffinityViolation),
 }
 
-impl Obstacle {
-    /// What is to be said of the agent, for what placement alone knows: `has the taint gpu:NoSchedule, which it does
-    /// not tolerate`. `None` where amounts, reservations or the state of the agent are in the way.
+impl PlacementObstacle {
+    /// Returns a phrase about the agent, such as `has the taint gpu:NoSchedule, which it does not
+    /// tolerate`. Returns `None` for the obstacles that the explainer describes itself: amounts,
+    /// reservations and agent state.
     #[must_use]
-    pub fn told(&self) -> Option<String> {
+    pub fn message(&self) -> Option<String> {
         match self {
-            Self::Unable(ability) => Some(format!("cannot {ability}")),
+            Self::MissingAbility(ability) => Some(format!("cannot {ability}")),
             Self::Affinity => Some("meets none of the terms of its node affinity".to_owned()),
             Self::Tainted(taint) => {
                 Some(format!("has the taint {taint}, which it does not tolerate"))
             }
             Self::Maintenance(when) => Some(when.clone()),
-            Self::Company(bar) => Some(bar.to_string()),
+            Self::InterTaskAffinity(bar) => Some(bar.to_string()),
             Self::NotReady
-            | Self::Pressed
+            | Self::DiskPressure
             | Self::Closed
-            | Self::Elsewhere
+            | Self::GroupElsewhere
             | Self::Constraint(_)
             | Self::TooLarge
             | Self::PortTaken(_)
@@ -129,86 +133,95 @@ impl Obstacle {
     }
 }
 
-/// Whether the agent can take it, and from which source: a reservation of the pool first, so that
-/// what is held is used before what is common.
+/// Checks whether the request fits on the agent and returns the source to use. The pool's
+/// reservations are preferred over unreserved resources.
 ///
 /// # Errors
-/// What stands in the way.
-pub fn judge(
-    world: &World,
-    agent: &Agent,
-    account: &Account,
-    ask: &Ask<'_>,
+/// Returns the first obstacle.
+pub fn check_fit(
+    cache: &ObjectCache,
+    agent: &CachedAgent,
+    account: &AgentAccount,
+    request: &PlacementRequest<'_>,
     now_ms: u64,
-) -> Result<Source, Obstacle> {
+) -> Result<ResourceSource, PlacementObstacle> {
     if agent.phase != AgentPhase::Ready {
-        return Err(Obstacle::NotReady);
+        return Err(PlacementObstacle::NotReady);
     }
     if !account.is_open() {
-        let pressed = agent.is_pressed();
+        let pressed = agent.has_disk_pressure();
         return Err(if pressed {
-            Obstacle::Pressed
+            PlacementObstacle::DiskPressure
         } else {
-            Obstacle::Closed
+            PlacementObstacle::Closed
         });
     }
-    if ask.pin.is_some_and(|pin| *pin != agent.name) {
-        return Err(Obstacle::Elsewhere);
+    if request.pin.is_some_and(|pin| *pin != agent.name) {
+        return Err(PlacementObstacle::GroupElsewhere);
     }
-    suits(agent, ask)?;
-    if let Some(when) = absence(agent, ask.expected_ms, now_ms) {
-        return Err(Obstacle::Maintenance(when));
+    check_agent_properties(agent, request)?;
+    if let Some(when) = maintenance_conflict(agent, request.expected_ms, now_ms) {
+        return Err(PlacementObstacle::Maintenance(when));
     }
-    if !ask.fits(account.total()) {
-        return Err(Obstacle::TooLarge);
+    if !request.fits(account.total()) {
+        return Err(PlacementObstacle::TooLarge);
     }
-    let taken = account.taken(&ask.ports.named);
+    let taken = account.taken(&request.ports.named);
     if !taken.is_empty() {
-        return Err(Obstacle::PortTaken(taken));
+        return Err(PlacementObstacle::PortTaken(taken));
     }
-    if let Some((reservation, pool)) = account.closed_to(ask.pool) {
-        return Err(Obstacle::Reserved(reservation.clone(), pool.clone()));
+    if let Some((reservation, pool)) = account.closed_to(request.pool) {
+        return Err(PlacementObstacle::Reserved(
+            reservation.clone(),
+            pool.clone(),
+        ));
     }
-    let source = room(account, ask)?;
-    // Last, because it costs most.
-    for shape in &ask.shapes {
-        let admitted = account.consult(world, shape, |census| census.admits(agent));
-        admitted.unwrap_or(Ok(())).map_err(Obstacle::Company)?;
+    let source = find_source(account, request)?;
+    // Checked last because it is the most expensive.
+    for shape in &request.shapes {
+        let admitted = account.with_topology_counts(cache, shape, |census| census.admits(agent));
+        admitted
+            .unwrap_or(Ok(()))
+            .map_err(PlacementObstacle::InterTaskAffinity)?;
     }
     Ok(source)
 }
 
-/// Whether the machine itself will do, whoever is there.
-fn suits(agent: &Agent, ask: &Ask<'_>) -> Result<(), Obstacle> {
-    let mut constraints = ask.constraints();
+/// Checks the agent's own properties: attributes, features, node affinity and taints.
+fn check_agent_properties(
+    agent: &CachedAgent,
+    request: &PlacementRequest<'_>,
+) -> Result<(), PlacementObstacle> {
+    let mut constraints = request.constraints();
     if let Some(broken) = constraints.find(|one| !one.holds(&agent.name, &agent.attributes)) {
-        return Err(Obstacle::Constraint(broken.clone()));
+        return Err(PlacementObstacle::Constraint(broken.clone()));
     }
-    for shape in &ask.shapes {
-        if let Some(ability) = shape.needs.beyond(agent.abilities) {
-            return Err(Obstacle::Unable(ability));
+    for shape in &request.shapes {
+        if let Some(ability) = shape.needs.first_missing_from(agent.abilities) {
+            return Err(PlacementObstacle::MissingAbility(ability));
         }
-        let terms = shape.wishes.as_deref().and_then(required);
-        if terms.is_some_and(|terms| !terms.iter().any(|term| includes(term, agent))) {
-            return Err(Obstacle::Affinity);
+        let terms = shape.rules.as_deref().and_then(required);
+        if terms.is_some_and(|terms| !terms.iter().any(|term| matches_agent(term, agent))) {
+            return Err(PlacementObstacle::Affinity);
         }
         let mut taints = agent.taints.iter();
-        let keeps =
-            |taint: &&Taint| taint.effect != taste::PREFER && !tolerates(tolerations(shape), taint);
+        let keeps = |taint: &&Taint| {
+            taint.effect != scoring::PREFER && !tolerates(tolerations(shape), taint)
+        };
         if let Some(taint) = taints.find(keeps) {
-            return Err(Obstacle::Tainted(text(taint)));
+            return Err(PlacementObstacle::Tainted(text(taint)));
         }
     }
     Ok(())
 }
 
-fn tolerations(shape: &Shape) -> &[Toleration] {
-    let wishes = shape.wishes.as_deref();
-    let tolerations = wishes.map(|wishes| wishes.tolerations.as_slice());
+fn tolerations(shape: &TaskShape) -> &[Toleration] {
+    let rules = shape.rules.as_deref();
+    let tolerations = rules.map(|rules| rules.tolerations.as_slice());
     tolerations.unwrap_or_default()
 }
 
-/// A taint as kubectl writes it.
+/// Formats a taint as kubectl does.
 fn text(taint: &Taint) -> String {
     let Taint {
         key, value, effect, ..
@@ -219,9 +232,13 @@ fn text(taint: &Taint) -> String {
     }
 }
 
-/// Why the machine's maintenance keeps it from a task, if it does. A task of which nobody knows how long it stays may
-/// come until the machine goes.
-fn absence(agent: &Agent, expected_ms: Option<u64>, now_ms: u64) -> Option<String> {
+/// Returns a message if a maintenance window excludes the task. A task without an expected duration
+/// may be placed until the window starts.
+fn maintenance_conflict(
+    agent: &CachedAgent,
+    expected_ms: Option<u64>,
+    now_ms: u64,
+) -> Option<String> {
     let ms = |time: &Time| u64::try_from(time.0.as_millisecond()).unwrap_or(0);
     agent.maintenance.iter().find_map(|window| {
         let from = window.from.as_ref().map_or(0, ms);
@@ -231,40 +248,46 @@ fn absence(agent: &Agent, expected_ms: Option<u64>, now_ms: u64) -> Option<Strin
         }
         if from <= now_ms {
             return Some(match &window.until {
-                Some(until) => format!("is away for maintenance until {}", until.0),
-                None => "is away for maintenance".to_owned(),
+                Some(until) => format!("is down for maintenance until {}", until.0),
+                None => "is down for maintenance".to_owned(),
             });
         }
         let stays = expected_ms.is_some_and(|stay| now_ms.saturating_add(stay) > from);
         let from = window.from.as_ref().filter(|_| stays)?;
         let from = from.0;
         Some(format!(
-            "will be away for maintenance from {from} on, before the task is expected to end"
+            "goes down for maintenance at {from}, before the task is expected to finish"
         ))
     })
 }
 
-fn room(account: &Account, ask: &Ask<'_>) -> Result<Source, Obstacle> {
-    let within = |pool: &str| is_within(ask.pool, pool);
-    let own: Vec<Key> = account
+fn find_source(
+    account: &AgentAccount,
+    request: &PlacementRequest<'_>,
+) -> Result<ResourceSource, PlacementObstacle> {
+    let within = |pool: &str| is_within(request.pool, pool);
+    let own: Vec<ObjectKey> = account
         .holds()
         .iter()
         .filter(|(_, held)| within(&held.pool))
         .map(|(key, _)| key.clone())
         .collect();
     for source in own.into_iter().map(Some).chain([None]) {
-        if ask.fits(&account.open_to(&source, ask.ports)) {
+        if request.fits(&account.available_for(&source, request.ports)) {
             return Ok(source);
         }
     }
-    // Would it fit if others' reservations were not there?
+    // Report a reservation if the request would fit without other pools' reservations.
     let others = account.holds().iter().find(|(_, held)| !within(&held.pool));
     if let Some((reservation, held)) = others
-        && ask.fits(&account.idle())
+        && request.fits(&account.idle())
     {
-        return Err(Obstacle::Reserved(reservation.clone(), held.pool.clone()));
+        return Err(PlacementObstacle::Reserved(
+            reservation.clone(),
+            held.pool.clone(),
+        ));
     }
-    Err(Obstacle::Insufficient)
+    Err(PlacementObstacle::Insufficient)
 }
 
 #[cfg(test)]

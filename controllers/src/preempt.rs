@@ -1,131 +1,138 @@
-//! `Preemptor`: stops tasks so that others which wait for room can run: those of a lower priority, those on borrowed
-//! guarantees, and first of all revocable ones.
+//! `Preemptor`: evicts tasks so that pending ones can run. Victims are revocable tasks first, then
+//! lower-priority tasks and tasks on borrowed guarantees.
 //!
-//! It looks at units that rest because agents are short, never at those that wait for a limit or their turn. Victims
-//! are named only if the agent could take the unit without them. Their room is promised: the ledger holds it until the
-//! unit is placed. A promise that comes to nothing costs the victims a run, and nobody else anything; the next leader
-//! knows of none, and looks anew.
+//! It considers only units that are blocked by capacity, never by a limit or by fair sharing.
+//! Victims are chosen only if the unit would fit without them. Their capacity is then nominated:
+//! the ledger holds it until the unit is placed. A failed nomination costs only the victims' runs.
+//! Nominations are not persisted, so a new leader searches again.
 
-mod deal;
-mod hunt;
-mod pledge;
-mod rights;
-mod tell;
+mod candidate;
+mod messages;
+mod nomination;
+mod victim_policy;
+mod victim_search;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::kinds::{Preemption, Scheduler};
 
-use crate::budgets::Budgets;
-use crate::effect::{Record, Token, Write};
+use crate::budgets::DisruptionBudgets;
+use crate::effect::{EventRecord, QueuedWrite, WriteTag};
 use crate::evict::evict;
 use crate::fairness::Shares;
 use crate::ledger::Ledger;
-use crate::model::{Framework, Key, Name, Pool, plus};
-use crate::queue::{Class, Queue, Unit};
-use crate::world::World;
-use hunt::{Find, Hunt, Plan};
-use pledge::{Pledge, Stand};
-use rights::{Promised, Rights};
+use crate::model::{CachedFramework, CachedPool, ObjectKey, ObjectName, plus};
+use crate::object_cache::ObjectCache;
+use crate::queue::{SchedulingQueue, SchedulingUnit, TaskClass};
+use nomination::{Nomination, NominationState};
+use victim_policy::{NominatedByPool, VictimPolicy};
+use victim_search::{PreemptionPlan, VictimSearch, VictimSearchResult};
 
-/// Between two looks: what was just placed or has just ended is seen by then.
+/// Minimum interval between passes, long enough for recent bindings and terminations to reach the
+/// cache.
 const EVERY_MS: u64 = 250;
 
-/// Searches in one look. Each goes through a bounded number of agents, so a look takes a few milliseconds.
+/// Maximum victim searches per pass. Each visits a bounded number of agents, so a pass takes a few
+/// milliseconds.
 const SEARCHES_MAX: usize = 16;
 
-/// Tasks that are being stopped at once: enough to free a rack, and few enough that a mistake in a priority can still be
-/// taken back.
+/// Maximum concurrent victims: enough to free a rack, but few enough that a wrong priority can
+/// still be corrected.
 const VICTIMS_MAX: usize = 128;
 
-/// Promises to one class at once.
-const PROMISES_MAX: usize = 16;
+/// Maximum concurrent nominations per class.
+const NOMINATIONS_MAX: usize = 16;
 
-/// A class for which nobody can be stopped is looked at again after this, twice as long each time.
-const PAUSE_MS: u64 = 1_000;
+/// Initial backoff for a class with no eligible victims. It doubles after each failed search.
+const BACKOFF_MS: u64 = 1_000;
 
-/// The longest such pause.
-const PAUSE_MAX_MS: u64 = 60_000;
+/// Maximum backoff.
+const BACKOFF_MAX_MS: u64 = 60_000;
 
-/// Room that victims have left, for one unit.
+/// A nomination whose victims have terminated, so that its unit can be placed.
 #[derive(Clone, Debug)]
-pub struct Promise {
-    /// The framework that waits.
-    pub framework: Key,
-    /// Its tasks, as they were when the room was promised.
-    pub unit: Unit,
-    /// Where.
-    pub agents: BTreeSet<Name>,
+pub struct ReadyNomination {
+    /// The framework of the pending unit.
+    pub framework: ObjectKey,
+    /// The unit, as of the nomination.
+    pub unit: SchedulingUnit,
+    /// The nominated agents.
+    pub agents: BTreeSet<ObjectName>,
 }
 
-/// Stops tasks for others, and keeps their room.
+/// Evicts tasks for pending units and holds the freed capacity for them.
 #[derive(Debug, Default)]
 pub struct Preemptor {
     sequence: u64,
-    pledges: BTreeMap<Key, Pledge>,
-    /// Classes for which nobody could be stopped.
-    vain: BTreeMap<(Key, Class), Vain>,
-    /// The framework with which the next look begins.
-    from: Option<Key>,
-    next_look_ms: u64,
-    /// A look is due then, though nothing may happen until then.
+    nominations: BTreeMap<ObjectKey, Nomination>,
+    /// Classes whose last search found no victims.
+    failed: BTreeMap<(ObjectKey, TaskClass), FailedSearch>,
+    /// The framework at which the next pass starts.
+    from: Option<ObjectKey>,
+    next_pass_ms: u64,
+    /// When a pass is due even if no event arrives.
     due_ms: Option<u64>,
 }
 
-/// A search that found nobody.
+/// Backoff state after a search that found no victims.
 #[derive(Debug)]
-struct Vain {
-    /// How everything stood. While it does, another search finds nobody either.
-    print: (u64, u64),
+struct FailedSearch {
+    /// The ledger stamp and task turnover at the time. While both are unchanged, a new search would
+    /// fail too.
+    fingerprint: (u64, u64),
     until_ms: u64,
-    pause_ms: u64,
+    backoff_ms: u64,
 }
 
-/// What a look may still do, and what it has done.
-struct Look<'a> {
-    world: &'a World,
+/// The inputs, remaining budget and outputs of one pass.
+struct PreemptionPass<'a> {
+    cache: &'a ObjectCache,
     shares: &'a Shares,
-    queue: &'a Queue,
+    queue: &'a SchedulingQueue,
     now_ms: u64,
-    /// Counted when somebody may have to be stopped.
-    budgets: Option<Budgets>,
+    /// Computed lazily, on the first search.
+    budgets: Option<DisruptionBudgets>,
     searches: usize,
-    writes: Vec<Write>,
-    records: Vec<Record>,
+    writes: Vec<QueuedWrite>,
+    records: Vec<EventRecord>,
 }
 
-/// True for what the ledger holds for a promise and not for a reservation.
+/// Whether a ledger hold belongs to a preemption nomination instead of a reservation.
 #[must_use]
-pub fn is_promise(hold: &Key) -> bool {
+pub fn is_nomination(hold: &ObjectKey) -> bool {
     hold.namespace.is_empty() && hold.name.starts_with("promise-")
 }
 
 impl Preemptor {
-    /// Looks for tasks to stop, for units that rest because agents are short. Returns evictions and events.
-    pub fn look(
+    /// Runs one pass, searching for victims for units that are blocked by capacity. Returns the
+    /// evictions and Events.
+    pub fn run_pass(
         &mut self,
-        world: &World,
+        cache: &ObjectCache,
         ledger: &mut Ledger,
         shares: &Shares,
-        queue: &Queue,
+        queue: &SchedulingQueue,
         now_ms: u64,
-    ) -> (Vec<Write>, Vec<Record>) {
-        if now_ms < self.next_look_ms {
-            self.due_ms = Some(self.next_look_ms);
+    ) -> (Vec<QueuedWrite>, Vec<EventRecord>) {
+        if now_ms < self.next_pass_ms {
+            self.due_ms = Some(self.next_pass_ms);
             return (Vec::new(), Vec::new());
         }
-        self.next_look_ms = now_ms + EVERY_MS;
+        self.next_pass_ms = now_ms + EVERY_MS;
         self.due_ms = None;
-        self.release_idle(world, ledger, queue);
-        let revocable = world.by_rank().next().is_some_and(|(rank, _)| !rank.firm);
-        if !revocable && !world.pools.iter().any(|pool| may_stop(pool)) {
-            self.vain.clear();
+        self.release_idle(cache, ledger, queue);
+        let revocable = cache
+            .by_rank()
+            .next()
+            .is_some_and(|(rank, _)| !rank.non_revocable);
+        if !revocable && !cache.pools.iter().any(|pool| may_preempt(pool)) {
+            self.failed.clear();
             return (Vec::new(), Vec::new());
         }
-        let oldest_ms = now_ms.saturating_sub(PAUSE_MAX_MS);
-        self.vain.retain(|_, vain| vain.until_ms > oldest_ms);
-        let mut look = Look {
-            world,
+        let oldest_ms = now_ms.saturating_sub(BACKOFF_MAX_MS);
+        self.failed.retain(|_, vain| vain.until_ms > oldest_ms);
+        let mut pass = PreemptionPass {
+            cache,
             shares,
             queue,
             now_ms,
@@ -134,64 +141,70 @@ impl Preemptor {
             writes: Vec::new(),
             records: Vec::new(),
         };
-        let first = self.from.take().unwrap_or_else(|| Key::new("", ""));
-        let later = world.frameworks.since(&first);
-        let earlier = world.frameworks.iter().take_while(|f| f.key < first);
+        let first = self.from.take().unwrap_or_else(|| ObjectKey::new("", ""));
+        let later = cache.frameworks.since(&first);
+        let earlier = cache.frameworks.iter().take_while(|f| f.key < first);
         for framework in later.chain(earlier) {
-            let known = world.home_pool(framework);
+            let known = cache.scheduling_pool(framework);
             let pool = known.filter(|pool| {
                 let builtin = framework.scheduler == Scheduler::Builtin;
                 builtin
                     && (revocable
                         || pool.preemption != Preemption::Never
-                        || shares.is_owed(&pool.name))
+                        || shares.is_under_guarantee(&pool.name))
             });
             if let Some(pool) = pool
-                && !self.serve(&mut look, ledger, framework, pool)
+                && !self.serve(&mut pass, ledger, framework, pool)
             {
                 self.from = Some(framework.key.clone());
-                self.wake(self.next_look_ms);
+                self.wake(self.next_pass_ms);
                 break;
             }
         }
-        (look.writes, look.records)
+        (pass.writes, pass.records)
     }
 
-    /// Looks at every class of the framework that is short of agents. False: this look has done enough.
+    /// Searches for each class of the framework that is blocked by capacity. Returns false if the
+    /// pass has used up its budget.
     fn serve(
         &mut self,
-        look: &mut Look<'_>,
+        pass: &mut PreemptionPass<'_>,
         ledger: &mut Ledger,
-        framework: &Framework,
-        pool: &Pool,
+        framework: &CachedFramework,
+        pool: &CachedPool,
     ) -> bool {
-        let queue = look.queue;
-        for (class, waiting) in queue.short(&framework.key, PROMISES_MAX) {
+        let queue = pass.queue;
+        for (class, waiting) in queue.blocked_by_capacity(&framework.key, NOMINATIONS_MAX) {
             let id = (framework.key.clone(), class.clone());
-            let print = (ledger.stamp(), look.world.turnover());
-            if !self.is_worth_it(&id, print, look.now_ms) {
+            let fingerprint = (ledger.stamp(), pass.cache.turnover());
+            if !self.should_search(&id, fingerprint, pass.now_ms) {
                 continue;
             }
-            let Some(unit) = queue.sample(look.world, &framework.key, class) else {
+            let Some(unit) = queue.sample(pass.cache, &framework.key, class) else {
                 continue;
             };
             let units = if unit.tasks.len() > 1 { 1 } else { waiting };
-            let pledged = self.pledges.values().filter(|pledge| pledge.is_for(&id));
-            for _ in pledged.count()..units {
-                if look.searches == 0 || self.victims() >= VICTIMS_MAX {
+            let nominated = self
+                .nominations
+                .values()
+                .filter(|nomination| nomination.is_for(&id));
+            for _ in nominated.count()..units {
+                if pass.searches == 0 || self.victims() >= VICTIMS_MAX {
                     return false;
                 }
-                look.searches -= 1;
+                pass.searches -= 1;
                 let (stopped, promised) = (self.stopped(), self.promised());
-                match search(look, ledger, &stopped, promised, pool, &unit) {
-                    Find::Plan(plan) => self.promise(look, ledger, &id, &pool.name, &unit, plan),
-                    // It may have to wait a moment, and nobody need be stopped.
-                    Find::Coming => {
-                        self.wake(look.now_ms + PAUSE_MS);
+                match search_victims(pass, ledger, &stopped, promised, pool, &unit) {
+                    VictimSearchResult::Plan(plan) => {
+                        self.nominate(pass, ledger, &id, &pool.name, &unit, plan)
+                    }
+                    // The unit will fit shortly without any eviction.
+                    VictimSearchResult::FitsSoon => {
+                        self.wake(pass.now_ms + BACKOFF_MS);
                         break;
                     }
-                    Find::Nobody => {
-                        self.give_up(id.clone(), print, look.now_ms);
+                    VictimSearchResult::NoVictims => {
+                        self.give_up(id.clone(), fingerprint, pass.now_ms);
                         break;
                     }
                 }
@@ -200,12 +213,17 @@ impl Preemptor {
         true
     }
 
-    /// False while another search would find nobody either, or comes too soon after the last.
-    fn is_worth_it(&mut self, id: &(Key, Class), print: (u64, u64), now_ms: u64) -> bool {
-        let Some(vain) = self.vain.get(id) else {
+    /// False if nothing changed since the last failed search, or its backoff has not expired.
+    fn should_search(
+        &mut self,
+        id: &(ObjectKey, TaskClass),
+        fingerprint: (u64, u64),
+        now_ms: u64,
+    ) -> bool {
+        let Some(vain) = self.failed.get(id) else {
             return true;
         };
-        if vain.print == print {
+        if vain.fingerprint == fingerprint {
             return false;
         }
         let until_ms = vain.until_ms;
@@ -215,125 +233,138 @@ impl Preemptor {
         now_ms >= until_ms
     }
 
-    /// The room was free, and the unit had no place there after all: nobody else is stopped for its class for a while.
-    pub fn disappoint(&mut self, promise: &Promise, now_ms: u64) {
-        let id = (promise.framework.clone(), promise.unit.class.clone());
+    /// Backs off preemption for the class, because its unit did not fit in the freed capacity after
+    /// all.
+    pub fn record_failed_nomination(&mut self, nomination: &ReadyNomination, now_ms: u64) {
+        let id = (nomination.framework.clone(), nomination.unit.class.clone());
         self.give_up(id, (0, 0), now_ms);
     }
 
-    fn give_up(&mut self, id: (Key, Class), print: (u64, u64), now_ms: u64) {
-        let last = self.vain.get(&id);
-        let pause_ms = last.map_or(PAUSE_MS, |last| (last.pause_ms * 2).min(PAUSE_MAX_MS));
-        let vain = Vain {
-            print,
-            until_ms: now_ms + pause_ms,
-            pause_ms,
+    fn give_up(&mut self, id: (ObjectKey, TaskClass), fingerprint: (u64, u64), now_ms: u64) {
+        let last = self.failed.get(&id);
+        let backoff_ms = last.map_or(BACKOFF_MS, |last| (last.backoff_ms * 2).min(BACKOFF_MAX_MS));
+        let vain = FailedSearch {
+            fingerprint,
+            until_ms: now_ms + backoff_ms,
+            backoff_ms,
         };
-        self.vain.insert(id, vain);
+        self.failed.insert(id, vain);
     }
 
-    /// Stops the victims, and has their room kept.
-    fn promise(
+    /// Evicts the victims and holds their capacity in the ledger.
+    fn nominate(
         &mut self,
-        look: &mut Look<'_>,
+        pass: &mut PreemptionPass<'_>,
         ledger: &mut Ledger,
-        id: &(Key, Class),
-        pool: &Name,
-        unit: &Unit,
-        plan: Plan,
+        id: &(ObjectKey, TaskClass),
+        pool: &ObjectName,
+        unit: &SchedulingUnit,
+        plan: PreemptionPlan,
     ) {
         self.sequence += 1;
-        let hold = Key::new("", &format!("promise-{}", self.sequence));
-        let budgets = look.budgets.get_or_insert_with(|| Budgets::of(look.world));
+        let hold = ObjectKey::new("", &format!("promise-{}", self.sequence));
+        let budgets = pass
+            .budgets
+            .get_or_insert_with(|| DisruptionBudgets::of(pass.cache));
         for (victim, why) in &plan.victims {
-            let message = tell::reason(unit, victim, *why);
-            let operations = evict(victim, *why, &message, look.now_ms);
-            budgets.spend(victim);
-            let token = Token::Evict(victim.key.clone());
-            look.writes.push(Write::cold(token, operations));
-            look.records.push(tell::stopped(victim, *why, &message));
+            let message = messages::reason(unit, victim, *why);
+            let operations = evict(victim, *why, &message, pass.now_ms);
+            budgets.record_eviction(victim);
+            let token = WriteTag::Evict(victim.key.clone());
+            pass.writes.push(QueuedWrite::background(token, operations));
+            pass.records.push(messages::stopped(victim, *why, &message));
         }
-        look.records.extend(tell::waits(unit, &plan));
-        let pledge = Pledge::new(id, pool, unit, plan, look.now_ms);
-        pledge.hold(&hold, ledger);
-        self.pledges.insert(hold, pledge);
+        pass.records.extend(messages::waits(unit, &plan));
+        let nomination = Nomination::new(id, pool, unit, plan, pass.now_ms);
+        nomination.hold(&hold, ledger);
+        self.nominations.insert(hold, nomination);
     }
 
-    /// Promises whose room is free now. The ledger no longer holds it: whoever places the units does so before anybody
-    /// else is given anything.
-    pub fn ripe(&mut self, world: &World, ledger: &mut Ledger, now_ms: u64) -> Vec<Promise> {
+    /// Returns the nominations whose capacity is now free, and releases their holds. The caller
+    /// must place these units before allocating anything else.
+    pub fn take_ready(
+        &mut self,
+        cache: &ObjectCache,
+        ledger: &mut Ledger,
+        now_ms: u64,
+    ) -> Vec<ReadyNomination> {
         let mut ripe = Vec::new();
-        self.pledges.retain(|hold, pledge| {
-            let stand = pledge.stand(hold, world, ledger, now_ms);
-            if stand == Stand::Waits {
+        self.nominations.retain(|hold, nomination| {
+            let stand = nomination.update_state(hold, cache, ledger, now_ms);
+            if stand == NominationState::Waiting {
                 return true;
             }
-            pledge.release(hold, ledger);
-            ripe.extend((stand == Stand::Ripe).then(|| pledge.promise()));
+            nomination.release(hold, ledger);
+            ripe.extend((stand == NominationState::Ready).then(|| nomination.to_ready()));
             false
         });
         ripe
     }
 
-    /// The server has answered an eviction. A victim that has changed meanwhile runs on, and the promise is void.
-    pub fn settled(&mut self, token: &Token, ok: bool) {
-        if let Token::Evict(victim) = token
+    /// Handles the result of an eviction. If it was rejected, the victim keeps running and the
+    /// nomination fails.
+    pub fn settled(&mut self, token: &WriteTag, ok: bool) {
+        if let WriteTag::Evict(victim) = token
             && !ok
         {
-            for pledge in self.pledges.values_mut() {
-                pledge.miss(victim);
+            for nomination in self.nominations.values_mut() {
+                nomination.record_rejection(victim);
             }
         }
     }
 
-    /// When a look is due, or a promise ends, though nothing may happen until then.
+    /// Returns when the next pass is due or a nomination expires.
     #[must_use]
     pub fn next_ms(&self) -> Option<u64> {
-        let ends = self.pledges.values().map(Pledge::next_ms);
+        let ends = self.nominations.values().map(Nomination::next_ms);
         ends.chain(self.due_ms).min()
     }
 
-    /// True if time alone has brought something to do.
+    /// Whether a timer has expired.
     #[must_use]
     pub fn is_due(&self, now_ms: u64) -> bool {
         self.next_ms().is_some_and(|at| at <= now_ms)
     }
 
-    /// Tasks that are being stopped for this class: its explanation names them.
-    pub fn victims_of(&self, framework: &Key, class: &Class) -> impl Iterator<Item = &Key> {
-        let pledges = self.pledges.values();
-        let own = pledges.filter(move |pledge| pledge.is_of(framework, class));
-        own.flat_map(Pledge::victims)
+    /// Returns the tasks being evicted for this class, for its explanation.
+    pub fn victims_of(
+        &self,
+        framework: &ObjectKey,
+        class: &TaskClass,
+    ) -> impl Iterator<Item = &ObjectKey> {
+        let nominations = self.nominations.values();
+        let own = nominations.filter(move |nomination| nomination.is_of(framework, class));
+        own.flat_map(Nomination::victims)
     }
 
-    /// Gives room back for which nobody waits any more.
-    fn release_idle(&mut self, world: &World, ledger: &mut Ledger, queue: &Queue) {
-        self.pledges.retain(|hold, pledge| {
-            let waits = pledge.waits(world, queue);
+    /// Releases the nominations whose class has no pending task left.
+    fn release_idle(&mut self, cache: &ObjectCache, ledger: &mut Ledger, queue: &SchedulingQueue) {
+        self.nominations.retain(|hold, nomination| {
+            let waits = nomination.waits(cache, queue);
             if !waits {
-                pledge.release(hold, ledger);
+                nomination.release(hold, ledger);
             }
             waits
         });
     }
 
-    fn stopped(&self) -> BTreeSet<Key> {
-        let victims = self.pledges.values().flat_map(Pledge::victims);
+    fn stopped(&self) -> BTreeSet<ObjectKey> {
+        let victims = self.nominations.values().flat_map(Nomination::victims);
         victims.cloned().collect()
     }
 
-    /// What is promised, by pool.
-    fn promised(&self) -> Promised {
-        let mut promised = Promised::new();
-        for pledge in self.pledges.values() {
-            let sum = promised.entry(pledge.pool.clone()).or_default();
-            *sum = plus(sum, &pledge.amount());
+    /// Returns the nominated resources by pool.
+    fn promised(&self) -> NominatedByPool {
+        let mut promised = NominatedByPool::new();
+        for nomination in self.nominations.values() {
+            let sum = promised.entry(nomination.pool.clone()).or_default();
+            *sum = plus(sum, &nomination.amount());
         }
         promised
     }
 
     fn victims(&self) -> usize {
-        self.pledges.values().map(|p| p.victims().count()).sum()
+        self.nominations.values().map(|p| p.victims().count()).sum()
     }
 
     fn wake(&mut self, at_ms: u64) {
@@ -342,23 +373,25 @@ impl Preemptor {
     }
 }
 
-/// Whether tasks may be stopped for those of this pool, at some time.
-fn may_stop(pool: &Pool) -> bool {
+/// Whether the pool can ever cause preemption: by priority, or to reclaim a guarantee.
+fn may_preempt(pool: &CachedPool) -> bool {
     pool.preemption != Preemption::Never || !pool.guarantees.is_zero()
 }
 
-fn search(
-    look: &mut Look<'_>,
+fn search_victims(
+    pass: &mut PreemptionPass<'_>,
     ledger: &Ledger,
-    stopped: &BTreeSet<Key>,
-    promised: Promised,
-    pool: &Pool,
-    unit: &Unit,
-) -> Find {
-    let Some(rights) = Rights::of(look.world, look.shares, pool, unit, promised) else {
-        return Find::Nobody;
+    stopped: &BTreeSet<ObjectKey>,
+    promised: NominatedByPool,
+    pool: &CachedPool,
+    unit: &SchedulingUnit,
+) -> VictimSearchResult {
+    let Some(policy) = VictimPolicy::of(pass.cache, pass.shares, pool, unit, promised) else {
+        return VictimSearchResult::NoVictims;
     };
-    let (world, now_ms) = (look.world, look.now_ms);
-    let budgets = look.budgets.get_or_insert_with(|| Budgets::of(world));
-    Hunt::new(world, ledger, budgets, rights, stopped, now_ms).run(unit)
+    let (cache, now_ms) = (pass.cache, pass.now_ms);
+    let budgets = pass
+        .budgets
+        .get_or_insert_with(|| DisruptionBudgets::of(cache));
+    VictimSearch::new(cache, ledger, budgets, policy, stopped, now_ms).run(unit)
 }

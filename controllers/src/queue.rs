@@ -1,108 +1,110 @@
-//! `Queue`: the waiting tasks of built-in frameworks, by framework and class.
+//! `SchedulingQueue`: the pending tasks of built-in frameworks, by framework and class.
 //!
-//! Tasks of one class want the same; when one cannot be placed, none can, and the class rests. What it lacked decides
-//! when it comes back: room on some agent, which is then looked for on those agents alone, or anything else. So a
-//! round costs as many looks as there are classes, not tasks, and a task too large for the cluster holds up nobody
-//! behind it. `queue/rank.rs` has the order in which tasks leave.
+//! All tasks of a class have the same request, so if one cannot be placed, the whole class is
+//! marked blocked. A class blocked by capacity is retried when an agent frees some, and only on
+//! those agents. Any other block ends on a broader change. A round therefore costs one attempt per
+//! class, not per task, and an oversized task causes no head-of-line blocking. `queue/rank.rs`
+//! defines the order.
 //!
-//! A gang leaves whole or not at all, so that no two of them can each hold half of what both need. One that does not
-//! fit rests like any other class. So that small tasks do not take all room from it for ever, [`Queue::patient`] names
-//! those for which room should be kept.
+//! A gang is dequeued all-or-nothing, so two gangs cannot deadlock by each holding half of what
+//! they need. A gang that does not fit is blocked like any other class. To keep small tasks from
+//! starving it, [`SchedulingQueue::starved_classes`] returns the classes for which capacity should
+//! be held.
 
-mod line;
-mod patience;
-mod purses;
+mod framework_queue;
+mod pool_choice;
+mod queries;
 mod rank;
-mod standing;
+mod starvation;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use line::{Line, Spot};
+use framework_queue::{FrameworkClass, FrameworkQueue};
 use manifests::kinds::GroupPlacement;
 use manifests::resources::Resources;
-pub use patience::Patient;
-use rank::{Order, Rank};
-pub use standing::Standing;
+pub use queries::QueuePosition;
+use rank::{QueueOrder, TaskRank};
+pub use starvation::StarvedClass;
 
-use crate::model::{Group, Key, Name, Task};
-use crate::world::{Delta, World};
+use crate::model::{CachedGroup, CachedTask, ObjectKey, ObjectName};
+use crate::object_cache::{ObjectCache, ObjectDelta};
 
 /// One hour, in milliseconds.
 const HOUR_MS: u64 = 3_600_000;
 
-/// The pause of a task that is claimed in vain doubles so often: from 50 ms to some 13 s.
-const BOUNCES_MAX: u32 = 8;
+/// Maximum doublings of the backoff after a failed binding: from 50 ms to about 13 s.
+const BACKOFF_DOUBLINGS_MAX: u32 = 8;
 
-/// What distinguishes tasks for placement.
+/// An equivalence class of tasks for placement.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Class {
-    /// Alone, by what it wants.
+pub enum TaskClass {
+    /// Independent tasks with the same request.
     Shape(u64),
-    /// The whole group, at its start.
-    Gang(Key),
-    /// One member of a running group that has to stay on one agent.
-    Pinned(Key, u64),
+    /// All tasks of a group that has not started yet.
+    Gang(ObjectKey),
+    /// Members of a running group that must stay on one agent.
+    Pinned(ObjectKey, u64),
 }
 
-/// What leaves the queue at once: a task, or all tasks of a group.
+/// The unit of scheduling: one task, or all tasks of a gang.
 #[derive(Clone, Debug)]
-pub struct Unit {
+pub struct SchedulingUnit {
     /// Its class.
-    pub class: Class,
+    pub class: TaskClass,
     /// The tasks.
-    pub tasks: Vec<Arc<Task>>,
-    /// All on one agent.
+    pub tasks: Vec<Arc<CachedTask>>,
+    /// Whether all tasks must share one agent.
     pub together: bool,
-    /// On this agent, where the rest of the group is.
-    pub pin: Option<Name>,
+    /// The agent that runs the rest of the group, if the unit must go there.
+    pub pin: Option<ObjectName>,
 }
 
-/// The waiting tasks of built-in frameworks.
+/// The pending tasks of built-in frameworks.
 #[derive(Debug, Default)]
-pub struct Queue {
-    lines: BTreeMap<Key, Line>,
-    entries: BTreeMap<Key, Entry>,
-    /// Frameworks with a class that does not rest.
-    awake: BTreeSet<Key>,
-    parked: BTreeSet<(u64, Key)>,
+pub struct SchedulingQueue {
+    frameworks: BTreeMap<ObjectKey, FrameworkQueue>,
+    entries: BTreeMap<ObjectKey, QueuedTask>,
+    /// Frameworks with at least one class that is not blocked.
+    active: BTreeSet<ObjectKey>,
+    parked: BTreeSet<(u64, ObjectKey)>,
     claimed: usize,
-    /// What all agents have: the measure of what bidders ask for.
+    /// Total resources of all agents, used to compare the requests of bidding tasks.
     total: Resources,
     sequence: u64,
-    /// The time that the queue was told last.
+    /// The most recent time passed to the queue.
     now_ms: u64,
 }
 
-/// A task that waits.
+/// The queue's state for one pending task.
 #[derive(Debug)]
-struct Entry {
-    /// Counts the tasks in the order in which the queue saw them first.
+struct QueuedTask {
+    /// Sequence number in the order in which the queue first saw the tasks.
     arrival: u64,
-    /// Not to be tried earlier, whatever the task says.
-    held_ms: u64,
-    /// How often it was claimed in vain.
-    bounces: u32,
-    stand: Stand,
+    /// End of the binding backoff. It applies in addition to the task's own `notBefore`.
+    backoff_until_ms: u64,
+    /// Number of failed bindings.
+    failed_bindings: u32,
+    state: QueueEntryState,
 }
 
-/// Where a task stands.
+/// The state of a task within the queue.
 #[derive(Debug)]
-enum Stand {
-    /// Nowhere: on its way from one place to another.
-    Apart,
-    InLine(Arc<Spot>, Rank),
-    /// Until this time.
+enum QueueEntryState {
+    /// Temporarily in no structure, while being moved.
+    Detached,
+    Queued(Arc<FrameworkClass>, TaskRank),
+    /// Delayed until this time.
     Parked(u64),
-    /// It is on its way to an agent.
+    /// Dequeued, with a pending binding.
     Claimed,
 }
 
-impl Queue {
-    /// A task changed: in or out of the queue.
-    pub fn observe(&mut self, world: &World, delta: &Delta<Task>, now_ms: u64) {
+impl SchedulingQueue {
+    /// Handles a task change by adding, requeueing or removing the task.
+    pub fn observe(&mut self, cache: &ObjectCache, delta: &ObjectDelta<CachedTask>, now_ms: u64) {
         let (old, new) = (delta.old.as_deref(), delta.new.as_deref());
         let Some(task) = new.filter(|task| task.is_waiting()) else {
             if let Some(gone) = old.or(new) {
@@ -120,310 +122,326 @@ impl Queue {
         }
         if !self.is_claimed(&task.key) {
             self.withdraw(&task.key);
-            self.enter(world, task, now_ms);
+            self.enter(cache, task, now_ms);
         }
     }
 
-    fn forget(&mut self, task: &Task) {
+    fn forget(&mut self, task: &CachedTask) {
         let claimed = self.is_claimed(&task.key);
         self.withdraw(&task.key);
         self.entries.remove(&task.key);
         if claimed {
-            self.wake_mates(task);
+            self.wake_colocated(task);
         }
     }
 
-    /// The task's entry; a new one for a task that was not known.
-    fn entry(&mut self, key: &Key) -> &mut Entry {
+    /// Returns the task's entry, creating it if needed.
+    fn entry(&mut self, key: &ObjectKey) -> &mut QueuedTask {
         let sequence = &mut self.sequence;
         self.entries.entry(key.clone()).or_insert_with(|| {
             *sequence += 1;
-            Entry {
+            QueuedTask {
                 arrival: *sequence,
-                held_ms: 0,
-                bounces: 0,
-                stand: Stand::Apart,
+                backoff_until_ms: 0,
+                failed_bindings: 0,
+                state: QueueEntryState::Detached,
             }
         })
     }
 
-    /// Puts a waiting task in line, or parks it until its time.
-    fn enter(&mut self, world: &World, task: &Task, now_ms: u64) {
+    /// Enqueues a pending task, or parks it until its earliest start time.
+    fn enter(&mut self, cache: &ObjectCache, task: &CachedTask, now_ms: u64) {
         self.now_ms = now_ms;
         let entry = self.entry(&task.key);
-        let not_before = task.not_before_ms.max(entry.held_ms);
+        let not_before = task.not_before_ms.max(entry.backoff_until_ms);
         if not_before > now_ms {
-            entry.stand = Stand::Parked(not_before);
+            entry.state = QueueEntryState::Parked(not_before);
             self.parked.insert((not_before, task.key.clone()));
             return;
         }
-        entry.held_ms = 0;
+        entry.backoff_until_ms = 0;
         let arrival = entry.arrival;
         let line = self
-            .lines
+            .frameworks
             .entry(task.framework.clone())
-            .or_insert_with(|| Line::new(Order::of(world, &task.framework)));
-        let class = class(world, task);
+            .or_insert_with(|| FrameworkQueue::new(QueueOrder::of(cache, &task.framework)));
+        let class = class(cache, task);
         let (spot, rank) = line.insert(&class, task, arrival, &self.total, now_ms);
-        self.entry(&task.key).stand = Stand::InLine(spot, rank);
-        self.settle(&task.framework);
+        self.entry(&task.key).state = QueueEntryState::Queued(spot, rank);
+        self.refresh_framework(&task.framework);
     }
 
-    /// Takes a task from where it stands. Its entry stays.
-    fn withdraw(&mut self, key: &Key) {
+    /// Detaches a task from its current position but keeps its entry.
+    fn withdraw(&mut self, key: &ObjectKey) {
         let Some(entry) = self.entries.get_mut(key) else {
             return;
         };
-        let stand = std::mem::replace(&mut entry.stand, Stand::Apart);
-        match stand {
-            Stand::Apart => {}
-            Stand::Claimed => self.claimed = self.claimed.saturating_sub(1),
-            Stand::Parked(at_ms) => {
+        let state = std::mem::replace(&mut entry.state, QueueEntryState::Detached);
+        match state {
+            QueueEntryState::Detached => {}
+            QueueEntryState::Claimed => self.claimed = self.claimed.saturating_sub(1),
+            QueueEntryState::Parked(at_ms) => {
                 self.parked.remove(&(at_ms, key.clone()));
             }
-            Stand::InLine(spot, rank) => {
-                if let Some(line) = self.lines.get_mut(&spot.framework) {
+            QueueEntryState::Queued(spot, rank) => {
+                if let Some(line) = self.frameworks.get_mut(&spot.framework) {
                     line.remove(&spot.class, rank, self.now_ms);
                 }
-                self.settle(&spot.framework);
+                self.refresh_framework(&spot.framework);
             }
         }
     }
 
-    /// Keeps what is known of a framework's line to what is in it.
-    fn settle(&mut self, framework: &Key) {
-        let line = self.lines.get(framework);
-        if line.is_some_and(Line::is_awake) {
-            self.awake.insert(framework.clone());
+    /// Updates the `active` set for a framework, and drops its queue if empty.
+    fn refresh_framework(&mut self, framework: &ObjectKey) {
+        let line = self.frameworks.get(framework);
+        if line.is_some_and(FrameworkQueue::has_active_class) {
+            self.active.insert(framework.clone());
         } else {
-            self.awake.remove(framework);
+            self.active.remove(framework);
         }
-        if line.is_some_and(Line::is_empty) {
-            self.lines.remove(framework);
+        if line.is_some_and(FrameworkQueue::is_empty) {
+            self.frameworks.remove(framework);
         }
     }
 
-    /// Frameworks with something that may be placeable.
-    pub fn contenders(&self) -> impl Iterator<Item = &Key> {
-        self.awake.iter()
+    /// Returns the frameworks that have a class worth trying.
+    pub fn active_frameworks(&self) -> impl Iterator<Item = &ObjectKey> {
+        self.active.iter()
     }
 
-    /// The framework is none of those until one of its tasks comes or goes, or classes are stirred.
-    pub fn dismiss(&mut self, framework: &Key) {
-        self.awake.remove(framework);
+    /// Deactivates the framework until one of its tasks is added or removed, or classes are
+    /// unblocked.
+    pub fn deactivate(&mut self, framework: &ObjectKey) {
+        self.active.remove(framework);
     }
 
-    /// Who is next in the framework, classes at rest left out.
-    pub fn head(&mut self, world: &World, framework: &Key) -> Option<Unit> {
-        let line = self.lines.get_mut(framework)?;
-        while let Some(spot) = line.foremost() {
-            let unit = line.unit(world, &spot.class);
-            if let Some(unit) = unit.filter(|unit| !is_early(world, &self.entries, unit)) {
+    /// Returns the framework's next unit, skipping blocked classes.
+    pub fn head(&mut self, cache: &ObjectCache, framework: &ObjectKey) -> Option<SchedulingUnit> {
+        let line = self.frameworks.get_mut(framework)?;
+        while let Some(spot) = line.first_active() {
+            let unit = line.unit(cache, &spot.class);
+            if let Some(unit) = unit.filter(|unit| !is_early(cache, &self.entries, unit)) {
                 return Some(unit);
             }
-            line.rest(&spot.class, None);
+            line.block(&spot.class, None);
         }
-        self.awake.remove(framework);
+        self.active.remove(framework);
         None
     }
 
-    /// Nothing had a place for the class at this stamp of the ledger: it rests. `room`: only agents were short, so
-    /// that it comes back as soon as one has new room. Otherwise a limit, a guarantee or the like was in the way.
-    pub fn rest(&mut self, framework: &Key, class: &Class, stamp: u64, room: bool) {
-        if let Some(line) = self.lines.get_mut(framework) {
-            line.rest(class, room.then_some(stamp));
-            self.settle(framework);
+    /// Marks the class as blocked at this ledger stamp. If `lacked_capacity`, it is retried as soon
+    /// as an agent frees capacity. Otherwise it was blocked by a limit, a guarantee or similar.
+    pub fn block(
+        &mut self,
+        framework: &ObjectKey,
+        class: &TaskClass,
+        stamp: u64,
+        lacked_capacity: bool,
+    ) {
+        if let Some(line) = self.frameworks.get_mut(framework) {
+            line.block(class, lacked_capacity.then_some(stamp));
+            self.refresh_framework(framework);
         }
     }
 
-    /// The stamp at which the class was last tried in vain, if only agents were short: it needs a look at those agents
-    /// alone that got room since.
+    /// Returns the ledger stamp at which the class last failed for lack of capacity. Only agents
+    /// that freed capacity since then need checking.
     #[must_use]
-    pub fn tried(&self, framework: &Key, class: &Class) -> Option<u64> {
-        self.lines.get(framework)?.tried(class)
+    pub fn tried(&self, framework: &ObjectKey, class: &TaskClass) -> Option<u64> {
+        self.frameworks.get(framework)?.tried(class)
     }
 
-    /// Classes that rest may try again. `room_only`: nothing changed but that some agent has new room.
-    pub fn stir(&mut self, room_only: bool) {
-        for (framework, line) in &mut self.lines {
-            line.stir(room_only);
-            if line.is_awake() {
-                self.awake.insert(framework.clone());
+    /// Unblocks all classes, or with `capacity_only` just those that were blocked by capacity.
+    pub fn unblock(&mut self, capacity_only: bool) {
+        for (framework, line) in &mut self.frameworks {
+            line.unblock(capacity_only);
+            if line.has_active_class() {
+                self.active.insert(framework.clone());
             }
         }
     }
 
-    /// What all agents have together. Bidders are compared by what share of it they ask for.
-    pub fn measure(&mut self, total: &Resources) {
+    /// Sets the cluster total. Bidding tasks are compared by the share of it that they request.
+    pub fn set_total(&mut self, total: &Resources) {
         if self.total != *total {
             self.total = total.clone();
-            for line in self.lines.values_mut() {
-                line.measure(total);
+            for line in self.frameworks.values_mut() {
+                line.set_total(total);
             }
         }
     }
 
-    /// Where a claimed task has gone is known, or that it waits again: members of its group that have to be
-    /// on the same agent may try.
-    fn wake_mates(&mut self, task: &Task) {
+    /// Unblocks the task's colocated group members, after its pending binding was confirmed or
+    /// failed.
+    fn wake_colocated(&mut self, task: &CachedTask) {
         let Some(group) = &task.group else { return };
-        if let Some(line) = self.lines.get_mut(&task.framework) {
-            line.wake_mates(group);
-            self.settle(&task.framework);
+        if let Some(line) = self.frameworks.get_mut(&task.framework) {
+            line.wake_colocated(group);
+            self.refresh_framework(&task.framework);
         }
     }
 
-    /// The task is on its way to an agent: it leaves the queue.
-    pub fn claim(&mut self, task: &Task) {
+    /// Dequeues a task that is being bound.
+    pub fn claim(&mut self, task: &CachedTask) {
         self.withdraw(&task.key);
-        self.entry(&task.key).stand = Stand::Claimed;
+        self.entry(&task.key).state = QueueEntryState::Claimed;
         self.claimed += 1;
     }
 
-    fn is_claimed(&self, key: &Key) -> bool {
+    fn is_claimed(&self, key: &ObjectKey) -> bool {
         is_claimed(&self.entries, key)
     }
 
-    /// True when nobody waits, in line or for a time.
+    /// Whether no task is queued or parked.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.lines.is_empty() && self.parked.is_empty()
+        self.frameworks.is_empty() && self.parked.is_empty()
     }
 
-    /// How many tasks are taken and not seen bound yet.
+    /// Returns the number of dequeued tasks that have not been observed as bound.
     #[must_use]
     pub fn claimed(&self) -> usize {
         self.claimed
     }
 
-    /// A claimed task was not bound: it waits again, from `until_ms` on. Each further time the pause is twice as long:
-    /// what refuses it, as a webhook does, may do so for ever.
-    pub fn release(&mut self, world: &World, key: &Key, now_ms: u64, until_ms: u64) {
+    /// Requeues a task whose binding failed, not before `until_ms`. The backoff doubles with each
+    /// failure, since a webhook may reject the binding forever.
+    pub fn release(&mut self, cache: &ObjectCache, key: &ObjectKey, now_ms: u64, until_ms: u64) {
         if !self.is_claimed(key) {
             return;
         }
         self.withdraw(key);
-        let Some(task) = world.tasks.get(key).filter(|task| task.is_waiting()) else {
+        let Some(task) = cache.tasks.get(key).filter(|task| task.is_waiting()) else {
             self.entries.remove(key);
             return;
         };
-        self.wake_mates(task);
+        self.wake_colocated(task);
         let entry = self.entry(key);
-        let pause_ms = until_ms.saturating_sub(now_ms) << entry.bounces.min(BOUNCES_MAX);
-        entry.held_ms = now_ms.saturating_add(pause_ms);
-        entry.bounces = entry.bounces.saturating_add(1);
-        self.enter(world, task, now_ms);
+        let pause_ms =
+            until_ms.saturating_sub(now_ms) << entry.failed_bindings.min(BACKOFF_DOUBLINGS_MAX);
+        entry.backoff_until_ms = now_ms.saturating_add(pause_ms);
+        entry.failed_bindings = entry.failed_bindings.saturating_add(1);
+        self.enter(cache, task, now_ms);
     }
 
-    /// Those whose time has come join the line.
-    pub fn wake(&mut self, world: &World, now_ms: u64) {
+    /// Enqueues the parked tasks that are due.
+    pub fn wake(&mut self, cache: &ObjectCache, now_ms: u64) {
         self.now_ms = now_ms;
         while self.next_ms().is_some_and(|at_ms| at_ms <= now_ms) {
             let Some((_, key)) = self.parked.pop_first() else {
                 return;
             };
             self.withdraw(&key);
-            self.enter_again(world, &key, now_ms);
+            self.enter_again(cache, &key, now_ms);
         }
     }
 
-    /// When the next parked task joins.
+    /// Returns when the next parked task is due.
     #[must_use]
     pub fn next_ms(&self) -> Option<u64> {
         self.parked.first().map(|(at, _)| *at)
     }
 
-    /// A pool or a framework changed: if that asks for another order, the framework's tasks are put in line anew.
-    pub fn reline(&mut self, world: &World, framework: &Key, now_ms: u64) {
-        let order = Order::of(world, framework);
+    /// Re-sorts the framework's tasks if a pool or framework change altered their ordering.
+    pub fn reorder(&mut self, cache: &ObjectCache, framework: &ObjectKey, now_ms: u64) {
+        let order = QueueOrder::of(cache, framework);
         if self
-            .lines
+            .frameworks
             .get(framework)
             .is_none_or(|line| line.order() == order)
         {
             return;
         }
-        self.awake.remove(framework);
-        let line = self.lines.remove(framework);
-        for key in line.into_iter().flat_map(Line::into_tasks) {
-            self.entry(&key).stand = Stand::Apart;
-            self.enter_again(world, &key, now_ms);
+        self.active.remove(framework);
+        let line = self.frameworks.remove(framework);
+        for key in line.into_iter().flat_map(FrameworkQueue::into_tasks) {
+            self.entry(&key).state = QueueEntryState::Detached;
+            self.enter_again(cache, &key, now_ms);
         }
     }
 
-    /// A group changed: its tasks may stand alone or together now, and a gang may be complete.
-    pub fn regroup(&mut self, world: &World, group: &Group, now_ms: u64) {
+    /// Reclassifies a group's tasks after the group changed. Its gang may now be complete, or
+    /// already started.
+    pub fn regroup(&mut self, cache: &ObjectCache, group: &CachedGroup, now_ms: u64) {
         let framework = group.key.sibling(&group.spec.framework);
-        let line = self.lines.get(&framework);
+        let line = self.frameworks.get(&framework);
         let standing = line.map(|line| line.members(&group.key));
-        let mut keys: BTreeSet<Key> = standing.into_iter().flatten().collect();
-        let members = world.members_of(&group.key);
+        let mut keys: BTreeSet<ObjectKey> = standing.into_iter().flatten().collect();
+        let members = cache.members_of(&group.key);
         let waiting = members.filter(|task| task.is_waiting());
         keys.extend(waiting.map(|task| task.key.clone()));
         for key in keys {
-            let stand = self.entries.get(&key).map(|entry| &entry.stand);
-            let Some((Stand::InLine(spot, _), task)) = stand.zip(world.tasks.get(&key)) else {
+            let state = self.entries.get(&key).map(|entry| &entry.state);
+            let Some((QueueEntryState::Queued(spot, _), task)) = state.zip(cache.tasks.get(&key))
+            else {
                 continue;
             };
-            if spot.class != class(world, task) {
+            if spot.class != class(cache, task) {
                 self.withdraw(&key);
-                self.enter_again(world, &key, now_ms);
+                self.enter_again(cache, &key, now_ms);
             }
         }
-        if let Some(line) = self.lines.get_mut(&framework) {
-            line.wake(&Class::Gang(group.key.clone()));
-            line.wake_mates(&group.key);
-            self.settle(&framework);
+        if let Some(line) = self.frameworks.get_mut(&framework) {
+            line.wake(&TaskClass::Gang(group.key.clone()));
+            line.wake_colocated(&group.key);
+            self.refresh_framework(&framework);
         }
     }
 
-    /// Puts a task in line that stands nowhere, if it still waits.
-    fn enter_again(&mut self, world: &World, key: &Key, now_ms: u64) {
-        match world.tasks.get(key).filter(|task| task.is_waiting()) {
-            Some(task) => self.enter(world, task, now_ms),
+    /// Enqueues a detached task if it is still pending.
+    fn enter_again(&mut self, cache: &ObjectCache, key: &ObjectKey, now_ms: u64) {
+        match cache.tasks.get(key).filter(|task| task.is_waiting()) {
+            Some(task) => self.enter(cache, task, now_ms),
             None => _ = self.entries.remove(key),
         }
     }
 }
 
-/// A group starts as one; a member that runs again, or was added later, does so alone.
-fn class(world: &World, task: &Task) -> Class {
-    match world.group_of(task) {
-        Some(group) if !group.has_begun() => Class::Gang(group.key.clone()),
+/// Returns the task's class. A group starts as a gang; a member that restarts or is added later is
+/// scheduled alone.
+fn class(cache: &ObjectCache, task: &CachedTask) -> TaskClass {
+    match cache.group_of(task) {
+        Some(group) if !group.has_started() => TaskClass::Gang(group.key.clone()),
         Some(group) if group.placement == GroupPlacement::SameAgent => {
-            Class::Pinned(group.key.clone(), want(task))
+            TaskClass::Pinned(group.key.clone(), class_id(task))
         }
-        Some(_) | None => Class::Shape(want(task)),
+        Some(_) | None => TaskClass::Shape(class_id(task)),
     }
 }
 
-/// What a task wants, as a number: its shape, and how long it is expected to last, to the next power of two of hours.
-/// An agent that will soon be away takes short tasks alone, so that a long one must not speak for them. Nor must one
-/// whose resources cannot be read speak for those that ask for none.
-fn want(task: &Task) -> u64 {
+/// Encodes the task's class id from its shape, its expected duration (rounded to a power of two of
+/// hours), and whether its request is invalid. Duration matters because an agent near maintenance
+/// accepts only short tasks. Validity matters because an invalid request would otherwise block
+/// tasks that request nothing.
+fn class_id(task: &CachedTask) -> u64 {
     let hours = task.expected_ms.unwrap_or(0) / HOUR_MS;
-    // Below 64, whatever was expected: there are fewer hours than 2^43.
+    // Fits in six bits, since a `u64` of milliseconds is less than 2^43 hours.
     let length = u64::from(u64::BITS - hours.leading_zeros());
     let is_faulty = u64::from(task.fault.is_some());
     (task.shape.id << 7) | (is_faulty << 6) | length
 }
 
-fn is_claimed(entries: &BTreeMap<Key, Entry>, key: &Key) -> bool {
+fn is_claimed(entries: &BTreeMap<ObjectKey, QueuedTask>, key: &ObjectKey) -> bool {
     let entry = entries.get(key);
-    entry.is_some_and(|entry| matches!(entry.stand, Stand::Claimed))
+    entry.is_some_and(|entry| matches!(entry.state, QueueEntryState::Claimed))
 }
 
-/// True for members that have to be on one agent while another of them is on its way to one.
-fn is_early(world: &World, entries: &BTreeMap<Key, Entry>, unit: &Unit) -> bool {
-    let Class::Pinned(group, _) = &unit.class else {
+/// Whether a colocated member must wait because another member's binding is pending.
+fn is_early(
+    cache: &ObjectCache,
+    entries: &BTreeMap<ObjectKey, QueuedTask>,
+    unit: &SchedulingUnit,
+) -> bool {
+    let TaskClass::Pinned(group, _) = &unit.class else {
         return false;
     };
-    let mut mates = world.members_of(group);
-    unit.pin.is_none() && mates.any(|mate| is_claimed(entries, &mate.key))
+    let mut colocated = cache.members_of(group);
+    unit.pin.is_none() && colocated.any(|mate| is_claimed(entries, &mate.key))
 }
 
-/// True when nothing changed by which a task is classed and ranked.
-fn same_place(old: &Task, new: &Task) -> bool {
+/// Whether all fields that determine the task's class and rank are unchanged.
+fn same_place(old: &CachedTask, new: &CachedTask) -> bool {
     old.meta.uid == new.meta.uid
         && old.is_waiting()
         && old.framework == new.framework

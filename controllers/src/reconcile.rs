@@ -1,11 +1,12 @@
-//! What the controllers do besides allocating: a list of reconcilers, one file each.
+//! The reconcilers: everything that the controllers do besides allocation, one module each.
 //!
-//! A reconciler marks what a change concerns, later looks at the present state and says what is to
-//! be written, and hears what became of it. A change, a timer and a restart take the same path.
+//! A reconciler marks the objects that a change affects, later reconciles them against the current
+//! state, returns the writes to make, and receives their results. A change, a timer and a restart
+//! all take the same path.
 
-mod agenda;
+mod work_queue;
 
-mod asked;
+mod pending_evictions;
 
 mod budgets;
 
@@ -39,108 +40,108 @@ mod tasks;
 
 use std::fmt::Debug;
 
-use manifests::bundle::Operation;
+use manifests::bundle::TransactionOperation;
 use serde::Serialize;
 use serde_json::json;
 
-pub use agenda::Agenda;
+pub use work_queue::WorkQueue;
 
-use crate::effect::{Effect, Outcome, Record};
+use crate::effect::{Effect, EventRecord, WriteOutcome};
 use crate::event::Event;
 use crate::fairness::Shares;
 use crate::ledger::Ledger;
-use crate::model::{Kept, Thing};
-use crate::offers::Filters;
+use crate::model::{Cacheable, ObjectRef};
+use crate::object_cache::{CacheChange, ObjectCache, object_ref};
+use crate::offers::DeclineFilters;
 use crate::ops;
-use crate::world::{Change, World, thing};
 
-/// Every reconciler, in the order in which they are asked.
+/// Returns all reconcilers, in the order in which they run.
 #[must_use]
 pub fn all(agent_timeout_ms: u64) -> Vec<Box<dyn Reconciler>> {
     vec![
-        Box::new(tasks::Tasks::default()),
-        Box::new(liveness::Liveness::new(agent_timeout_ms)),
-        Box::new(stranded::Stranded::default()),
-        Box::new(lost::Lost::new(agent_timeout_ms)),
-        Box::new(frameworks::Frameworks::default()),
-        Box::new(groups::Groups::default()),
-        Box::new(drain::Drains::default()),
-        Box::new(reservations::Reservations::default()),
-        Box::new(defrag::Defragment::default()),
-        Box::new(garbage::Garbage::default()),
-        Box::new(namespaces::Namespaces::default()),
-        Box::new(budgets::Disruptions::default()),
-        Box::new(counts::Counts::default()),
-        Box::new(events::Events::default()),
+        Box::new(tasks::TaskReconciler::default()),
+        Box::new(liveness::AgentLivenessReconciler::new(agent_timeout_ms)),
+        Box::new(stranded::StrandedTaskReconciler::default()),
+        Box::new(lost::LostTaskReconciler::new(agent_timeout_ms)),
+        Box::new(frameworks::FrameworkReconciler::default()),
+        Box::new(groups::GroupReconciler::default()),
+        Box::new(drain::DrainReconciler::default()),
+        Box::new(reservations::ReservationReconciler::default()),
+        Box::new(defrag::DefragReconciler::default()),
+        Box::new(garbage::GarbageCollector::default()),
+        Box::new(namespaces::NamespaceReconciler::default()),
+        Box::new(budgets::BudgetReconciler::default()),
+        Box::new(counts::CountsReconciler::default()),
+        Box::new(events::TaskEventReconciler::default()),
     ]
 }
 
-/// One duty of the controllers.
+/// A control loop with one responsibility.
 pub trait Reconciler: Debug + Send {
-    /// An object changed; the world has it already. Marks what has to be looked at: before every
-    /// kind was listed nothing may be concluded.
-    fn observe(&mut self, change: &Change, world: &World, now_ms: u64);
+    /// Called after a change has been applied to the cache. It should only mark objects: the cache
+    /// is incomplete until every kind has been listed.
+    fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, now_ms: u64);
 
-    /// Something happened that is not about an object of the world, such as a report of heartbeats.
-    fn hear(&mut self, _event: &Event, _world: &World, _now_ms: u64) {}
+    /// Called for events other than cache changes, such as heartbeat reports.
+    fn handle_event(&mut self, _event: &Event, _cache: &ObjectCache, _now_ms: u64) {}
 
-    /// Looks at the present state of what is marked. Called after every batch of events, so it has
-    /// to be cheap when nothing is.
-    fn tend(&mut self, cluster: Cluster<'_>, now_ms: u64) -> Tended;
+    /// Reconciles the marked objects. Called after every batch of events, so it must be cheap when
+    /// nothing is marked.
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult;
 
-    /// A write of this reconciler was answered; `about` is what it said the write was about.
-    fn settled(&mut self, _about: &Thing, _outcome: &Outcome, _now_ms: u64) {}
+    /// Called with the result of a write. `about` is the object that the write named.
+    fn on_write_result(&mut self, _about: &ObjectRef, _outcome: &WriteOutcome, _now_ms: u64) {}
 }
 
-/// What a reconciler may look at.
+/// The state that a reconciler may use.
 #[derive(Debug)]
-pub struct Cluster<'a> {
-    /// Every object as last seen.
-    pub world: &'a World,
-    /// What is charged, held and free on each agent.
+pub struct ReconcileContext<'a> {
+    /// The latest observed version of every object.
+    pub cache: &'a ObjectCache,
+    /// Each agent's charges, reservations and free resources.
     pub ledger: &'a mut Ledger,
-    /// What each framework and pool has.
+    /// The allocation of each framework and pool.
     pub usage: &'a Shares,
-    /// What was declined of late.
-    pub filters: &'a Filters,
+    /// Active decline filters.
+    pub filters: &'a DeclineFilters,
 }
 
-/// What a reconciler wants done.
+/// The actions that a reconciler requests.
 #[derive(Debug, Default)]
-pub struct Tended {
-    /// To be written.
-    pub writes: Vec<Write>,
-    /// To be told to people, as events.
-    pub records: Vec<Record>,
-    /// Other things for the edge to do.
+pub struct ReconcileResult {
+    /// Writes to submit.
+    pub writes: Vec<ReconcileWrite>,
+    /// Events to record.
+    pub records: Vec<EventRecord>,
+    /// Other effects for the I/O layer.
     pub effects: Vec<Effect>,
-    /// Look again at this time, if nothing happens before.
+    /// When to reconcile again if no event arrives earlier.
     pub wake_ms: Option<u64>,
 }
 
-/// A write of a reconciler: all of it or nothing.
+/// An atomic write issued by a reconciler.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Write {
-    /// What the reconciler hears the outcome by.
-    pub about: Thing,
+pub struct ReconcileWrite {
+    /// The object that is passed back to the reconciler with the result.
+    pub about: ObjectRef,
     /// What to write.
-    pub operations: Vec<Operation>,
+    pub operations: Vec<TransactionOperation>,
 }
 
-impl Write {
-    /// Writes a status, unless another object has taken the name.
+impl ReconcileWrite {
+    /// Builds a status patch with a precondition on the uid.
     #[must_use]
-    pub fn status<T: Kept>(of: &T, status: &impl Serialize) -> Self {
-        let about = thing(of);
+    pub fn status<T: Cacheable>(of: &T, status: &impl Serialize) -> Self {
+        let about = object_ref(of);
         let body = json!({ "metadata": { "uid": of.meta().uid }, "status": status });
         let operations = vec![ops::status(&about, body)];
         Self { about, operations }
     }
 
-    /// Writes a status, unless the object has changed since it was looked at.
+    /// Builds a status patch with a precondition on the resourceVersion.
     #[must_use]
-    pub fn status_if_unchanged<T: Kept>(of: &T, status: &impl Serialize) -> Self {
-        let about = thing(of);
+    pub fn status_if_unchanged<T: Cacheable>(of: &T, status: &impl Serialize) -> Self {
+        let about = object_ref(of);
         let body = json!({ "metadata": ops::unchanged(of.meta()), "status": status });
         let operations = vec![ops::status(&about, body)];
         Self { about, operations }

@@ -1,90 +1,93 @@
-//! `Recorder`: writes core/v1 Events for people, in batches beside the hot path. When thousands of
-//! tasks run in a second, most of their events become one event of their framework with the counts.
+//! `EventRecorder`: writes core/v1 Events in rate-limited batches, off the hot path. When thousands
+//! of tasks run per second, most of their Events are aggregated into one Event with counts on their
+//! framework.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use manifests::bundle::{Operation, Verb};
+use manifests::bundle::{TransactionOperation, TransactionVerb};
 use serde_json::{Value, json};
 
-use crate::effect::{Lane, Record, Token, Write};
-use crate::model::Key;
+use crate::effect::{EventRecord, QueuedWrite, WriteLane, WriteTag};
+use crate::model::ObjectKey;
+use crate::object_cache::ObjectCache;
 use crate::ops;
-use crate::world::World;
 
-/// Events that may be written in one go: enough for a few tasks from start to end.
+/// Token bucket size: enough for the full lifecycle of a few dozen tasks.
 const BURST: u64 = 300;
 
-/// Events a second in the long run. The store keeps them for an hour.
+/// Sustained rate of Events per second. The store keeps them for an hour.
 const PER_SECOND: u64 = 20;
 
-/// Of the burst, what only warnings may use, so that other events do not crowd them out.
+/// The part of the burst that only warnings may use, so that normal Events cannot crowd them out.
 const RESERVE: u64 = 60;
 
-/// Pause between two batches.
+/// Minimum interval between batches.
 const EVERY_MS: u64 = 250;
 
-/// The reason of a sum.
+/// The reason of a summary Event.
 const SUM: &str = "ManyTasks";
 
-/// Pause between two sums of a framework.
+/// Minimum interval between summary Events.
 const SUM_EVERY_MS: u64 = 10_000;
 
-/// Events that are remembered: another of the same object and reason raises their count.
+/// Number of recent Events remembered. A repeat with the same object and reason increments the
+/// count.
 const KNOWN_MAX: usize = 2_048;
 
-/// Characters of the object's name in the event's; the rest of the 253 tells events apart.
+/// Maximum characters of the object's name in an Event name. The rest of the 253 is for a unique
+/// suffix.
 const NAME_MAX: usize = 200;
 
-/// Uid of the object and the reason: events that share both are one event with a count.
-type Like = (String, &'static str);
+/// The object's uid and the reason. Events that share both are merged into one with a count.
+type EventDedupKey = (String, &'static str);
 
-/// Events that wait to be written, and those written lately.
+/// Queues, rate-limits and deduplicates Events.
 #[derive(Debug)]
-pub struct Recorder {
+pub struct EventRecorder {
     run: u64,
     sequence: u64,
-    /// Thousandths of events that may be told now.
-    room: u64,
+    /// Available tokens, in thousandths of an Event.
+    tokens: u64,
     filled_ms: u64,
-    waiting: Vec<Record>,
-    /// Events that were not written one by one, by framework and reason.
-    sums: BTreeMap<Key, BTreeMap<&'static str, u64>>,
-    known: BTreeMap<Like, (String, u64)>,
-    order: VecDeque<Like>,
-    flying: usize,
+    waiting: Vec<EventRecord>,
+    /// Counts of rate-limited Events, by framework and reason.
+    sums: BTreeMap<ObjectKey, BTreeMap<&'static str, u64>>,
+    known: BTreeMap<EventDedupKey, (String, u64)>,
+    order: VecDeque<EventDedupKey>,
+    in_flight: usize,
     next_ms: u64,
     next_sum_ms: u64,
 }
 
-impl Recorder {
-    /// A recorder for this run, whose number is part of the names of its events.
+impl EventRecorder {
+    /// Creates a recorder. The controller run's id becomes part of Event names.
     #[must_use]
     pub fn new(run: u64) -> Self {
         Self {
             run,
             sequence: 0,
-            room: BURST * 1_000,
+            tokens: BURST * 1_000,
             filled_ms: 0,
             waiting: Vec::new(),
             sums: BTreeMap::new(),
             known: BTreeMap::new(),
             order: VecDeque::new(),
-            flying: 0,
+            in_flight: 0,
             next_ms: 0,
             next_sum_ms: 0,
         }
     }
 
-    /// Takes an event. When there are too many, it is only counted.
-    pub fn note(&mut self, record: Record, now_ms: u64) {
+    /// Queues an Event, or only counts it if the rate limit is exceeded.
+    pub fn note(&mut self, record: EventRecord, now_ms: u64) {
         let gained = now_ms
             .saturating_sub(self.filled_ms)
             .saturating_mul(PER_SECOND);
-        self.room = self.room.saturating_add(gained).min(BURST * 1_000);
+        self.tokens = self.tokens.saturating_add(gained).min(BURST * 1_000);
         self.filled_ms = now_ms;
         let least = if record.warning { 1 } else { RESERVE + 1 } * 1_000;
-        if self.room >= least && self.waiting.len() < BURST as usize {
-            self.room -= 1_000;
+        if self.tokens >= least && self.waiting.len() < BURST as usize {
+            self.tokens -= 1_000;
             self.waiting.push(record);
         } else if let Some(framework) = record.framework {
             let sums = self.sums.entry(framework).or_default();
@@ -100,80 +103,80 @@ impl Recorder {
         }
     }
 
-    /// When there is something to write. `None` while a batch is under way: its answer wakes the
-    /// core.
+    /// Returns when the next batch is due. `None` while one is in flight, since its response wakes
+    /// the core.
     #[must_use]
     pub fn next_ms(&self) -> Option<u64> {
-        let told = (!self.waiting.is_empty()).then_some(self.next_ms);
+        let batch = (!self.waiting.is_empty()).then_some(self.next_ms);
         let sums = (!self.sums.is_empty()).then_some(self.next_ms.max(self.next_sum_ms));
-        [told, sums]
+        [batch, sums]
             .into_iter()
             .flatten()
             .min()
-            .filter(|_| self.flying == 0)
+            .filter(|_| self.in_flight == 0)
     }
 
-    /// The events to write now.
-    pub fn flush(&mut self, world: &World, now_ms: u64) -> Vec<Write> {
-        if self.flying > 0 || now_ms < self.next_ms {
+    /// Returns the Event writes that are due.
+    pub fn flush(&mut self, cache: &ObjectCache, now_ms: u64) -> Vec<QueuedWrite> {
+        if self.in_flight > 0 || now_ms < self.next_ms {
             return Vec::new();
         }
         let mut records = std::mem::take(&mut self.waiting);
         if now_ms >= self.next_sum_ms && !self.sums.is_empty() {
             self.next_sum_ms = now_ms + SUM_EVERY_MS;
             let sums = std::mem::take(&mut self.sums);
-            records.extend(sums.iter().filter_map(|(key, sums)| sum(world, key, sums)));
+            records.extend(sums.iter().filter_map(|(key, sums)| sum(cache, key, sums)));
         }
         if !records.is_empty() {
             self.next_ms = now_ms + EVERY_MS;
         }
-        self.flying = records.len();
+        self.in_flight = records.len();
         records
             .into_iter()
             .map(|record| self.write(&record, now_ms))
             .collect()
     }
 
-    /// A write was answered. If it failed, the event may have expired, and the next is written
-    /// anew.
-    pub fn settled(&mut self, uid: &str, reason: &'static str, well: bool) {
-        self.flying = self.flying.saturating_sub(1);
-        if !well {
+    /// Handles a write result. After a failure the Event may have expired, so the next one is
+    /// created instead of patched.
+    pub fn settled(&mut self, uid: &str, reason: &'static str, succeeded: bool) {
+        self.in_flight = self.in_flight.saturating_sub(1);
+        if !succeeded {
             self.known.remove(&(uid.to_owned(), reason));
         }
     }
 
-    fn write(&mut self, record: &Record, now_ms: u64) -> Write {
+    fn write(&mut self, record: &EventRecord, now_ms: u64) -> QueuedWrite {
         let like = (record.uid.clone(), record.reason);
         let now = ops::time(now_ms);
         let (verb, name, body) = if let Some((name, count)) = self.known.get_mut(&like) {
             *count += 1;
             let body = json!({ "count": count, "lastTimestamp": now, "message": record.message });
-            (Verb::Patch, name.clone(), body)
+            (TransactionVerb::Patch, name.clone(), body)
         } else {
             let name = self.name(&record.name);
-            // Each sum counts other tasks.
+            // Summaries are never merged, since each counts different tasks.
             if record.reason != SUM {
                 self.remember(like.clone(), name.clone());
             }
             let body = event(record, &name, &now);
-            (Verb::Create, name, body)
+            (TransactionVerb::Create, name, body)
         };
-        let target = ops::core("events", &Key::new(namespace(record), &name));
-        let operation = Operation {
+        let target = ops::core("events", &ObjectKey::new(namespace(record), &name));
+        let operation = TransactionOperation {
             target,
             subresource: None,
             verb,
             body,
         };
-        Write {
-            token: Token::Told(like.0, like.1),
-            lane: Lane::Told,
+        QueuedWrite {
+            token: WriteTag::Event(like.0, like.1),
+            lane: WriteLane::Events,
             operations: vec![operation],
         }
     }
 
-    fn remember(&mut self, like: Like, name: String) {
+    fn remember(&mut self, like: EventDedupKey, name: String) {
         if self.order.len() >= KNOWN_MAX
             && let Some(oldest) = self.order.pop_front()
         {
@@ -195,7 +198,7 @@ impl Recorder {
 }
 
 /// Events about cluster-scoped objects live in `default`, as in Kubernetes.
-fn namespace(record: &Record) -> &str {
+fn namespace(record: &EventRecord) -> &str {
     if record.namespace.is_empty() {
         "default"
     } else {
@@ -203,14 +206,19 @@ fn namespace(record: &Record) -> &str {
     }
 }
 
-/// One event with the counts of those not written one by one; none if the framework has gone.
-fn sum(world: &World, key: &Key, sums: &BTreeMap<&'static str, u64>) -> Option<Record> {
-    let framework = world.frameworks.get(key)?;
+/// Builds the summary Event for a framework's rate-limited Events, or `None` if the framework is
+/// gone.
+fn sum(
+    cache: &ObjectCache,
+    key: &ObjectKey,
+    sums: &BTreeMap<&'static str, u64>,
+) -> Option<EventRecord> {
+    let framework = cache.frameworks.get(key)?;
     let each: Vec<String> = sums
         .iter()
         .map(|(reason, n)| format!("{n} {reason}"))
         .collect();
-    Some(Record {
+    Some(EventRecord {
         kind: "Framework",
         namespace: key.namespace.to_string(),
         name: key.name.to_string(),
@@ -219,13 +227,13 @@ fn sum(world: &World, key: &Key, sums: &BTreeMap<&'static str, u64>) -> Option<R
         warning: false,
         reason: SUM,
         message: format!(
-            "more events of tasks, not told one by one: {}",
+            "further task events, aggregated by reason: {}",
             each.join(", ")
         ),
     })
 }
 
-fn event(record: &Record, name: &str, now: &str) -> Value {
+fn event(record: &EventRecord, name: &str, now: &str) -> Value {
     let mut involved = json!({
         "apiVersion": manifests::kinds::API_VERSION,
         "kind": record.kind,
@@ -254,13 +262,13 @@ fn event(record: &Record, name: &str, now: &str) -> Value {
 mod tests {
     use super::*;
 
-    fn record(task: &str, reason: &'static str, warning: bool) -> Record {
-        Record {
+    fn record(task: &str, reason: &'static str, warning: bool) -> EventRecord {
+        EventRecord {
             kind: "Task",
             namespace: "default".to_owned(),
             name: task.to_owned(),
             uid: format!("uid-{task}"),
-            framework: Some(Key::new("default", "f")),
+            framework: Some(ObjectKey::new("default", "f")),
             warning,
             reason,
             message: String::new(),
@@ -268,14 +276,14 @@ mod tests {
     }
 
     #[test]
-    fn the_like_is_counted_up_and_written_anew_after_a_failure() {
-        let mut recorder = Recorder::new(1);
-        let world = World::default();
-        let mut tell = |now_ms, well| {
+    fn a_repeat_increments_the_count_and_is_recreated_after_a_failure() {
+        let mut recorder = EventRecorder::new(1);
+        let cache = ObjectCache::default();
+        let mut report = |now_ms, well| {
             recorder.note(record("t", "Started", false), now_ms);
-            let writes = recorder.flush(&world, now_ms);
+            let writes = recorder.flush(&cache, now_ms);
             assert_eq!(
-                recorder.flush(&world, now_ms + EVERY_MS),
+                recorder.flush(&cache, now_ms + EVERY_MS),
                 [],
                 "one batch at a time"
             );
@@ -283,22 +291,22 @@ mod tests {
             let operation = &writes[0].operations[0];
             (operation.verb, operation.body["count"].as_u64().unwrap())
         };
-        assert_eq!(tell(1_000, true), (Verb::Create, 1));
-        assert_eq!(tell(2_000, false), (Verb::Patch, 2));
-        assert_eq!(tell(3_000, true), (Verb::Create, 1));
+        assert_eq!(report(1_000, true), (TransactionVerb::Create, 1));
+        assert_eq!(report(2_000, false), (TransactionVerb::Patch, 2));
+        assert_eq!(report(3_000, true), (TransactionVerb::Create, 1));
     }
 
     #[test]
-    fn beyond_the_pace_only_warnings_are_told_and_the_rest_counts() {
-        let mut recorder = Recorder::new(1);
+    fn beyond_the_rate_limit_only_warnings_are_written_and_the_rest_is_counted() {
+        let mut recorder = EventRecorder::new(1);
         for n in 0..1_000 {
             recorder.note(record(&format!("t{n}"), "Started", false), 1_000);
         }
         recorder.note(record("bad", "Failed", true), 1_000);
-        let told = recorder.flush(&World::default(), 1_000);
+        let reported = recorder.flush(&ObjectCache::default(), 1_000);
         let usual = (BURST - RESERVE) as usize;
-        assert_eq!(told.len(), usual + 1);
-        // The framework is not known to this world, so its sum is told to nobody.
+        assert_eq!(reported.len(), usual + 1);
+        // The framework is not in the cache, so its summary is dropped.
         assert_eq!(recorder.sums.len(), 0);
         assert_eq!(recorder.next_ms(), None);
     }

@@ -1,4 +1,4 @@
-//! Which tasks and agents are meant by Kubernetes' selectors, and which taints a task puts up with.
+//! Evaluates Kubernetes label selectors, node selectors and tolerations for tasks and agents.
 
 use std::collections::BTreeMap;
 
@@ -8,17 +8,18 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
 
-use crate::model::{Agent, Name, Shape, Wishes};
+use crate::model::{CachedAgent, ObjectName, PlacementRules, TaskShape};
 
 /// Labels of a task.
-pub type Labels = BTreeMap<String, String>;
+pub type TaskLabels = BTreeMap<String, String>;
 
-/// Names under which an agent itself is a place, beside its attributes.
+/// Topology keys whose domain is the agent itself instead of an attribute.
 const SELF: [&str; 2] = ["agent", "kubernetes.io/hostname"];
 
-/// Whether the selector means something with these labels. None means nothing, an empty one everything.
+/// Whether the selector matches these labels. `None` matches nothing, and an empty selector matches
+/// everything.
 #[must_use]
-pub fn chooses(selector: Option<&LabelSelector>, labels: &Labels) -> bool {
+pub fn matches_labels(selector: Option<&LabelSelector>, labels: &TaskLabels) -> bool {
     let Some(selector) = selector else {
         return false;
     };
@@ -27,7 +28,7 @@ pub fn chooses(selector: Option<&LabelSelector>, labels: &Labels) -> bool {
     equal.all(|(key, value)| labels.get(key) == Some(value)) && more.all(|one| holds(one, labels))
 }
 
-fn holds(one: &LabelSelectorRequirement, labels: &Labels) -> bool {
+fn holds(one: &LabelSelectorRequirement, labels: &TaskLabels) -> bool {
     let value = labels.get(&one.key);
     let named = value.is_some_and(|value| one.values.iter().flatten().any(|known| known == value));
     match one.operator.as_str() {
@@ -35,23 +36,23 @@ fn holds(one: &LabelSelectorRequirement, labels: &Labels) -> bool {
         "NotIn" => !named,
         "Exists" => value.is_some(),
         "DoesNotExist" => value.is_none(),
-        // Nothing is chosen by what cannot be read.
+        // An unknown operator matches nothing.
         _unknown => false,
     }
 }
 
-/// The rack, zone or whatever the key names to which the agent belongs.
+/// Returns the agent's topology domain for the key, such as its rack or zone.
 #[must_use]
-pub fn domain<'a>(agent: &'a Agent, key: &str) -> Option<&'a str> {
+pub fn domain<'a>(agent: &'a CachedAgent, key: &str) -> Option<&'a str> {
     if SELF.contains(&key) {
         return Some(&agent.name);
     }
     agent.attributes.get(key).map(String::as_str)
 }
 
-/// Whether the agent is one of those that the term means. An empty term means none.
+/// Whether the node selector term matches the agent. An empty term matches nothing.
 #[must_use]
-pub fn includes(term: &NodeSelectorTerm, agent: &Agent) -> bool {
+pub fn matches_agent(term: &NodeSelectorTerm, agent: &CachedAgent) -> bool {
     let attributes = term.match_expressions.iter().flatten();
     let fields = term.match_fields.iter().flatten();
     let mut wants = attributes
@@ -61,7 +62,7 @@ pub fn includes(term: &NodeSelectorTerm, agent: &Agent) -> bool {
     wants.peek().is_some() && wants.all(|(one, value)| compares(one, value))
 }
 
-fn field<'a>(agent: &'a Agent, key: &str) -> Option<&'a str> {
+fn field<'a>(agent: &'a CachedAgent, key: &str) -> Option<&'a str> {
     (key == "metadata.name").then_some(&*agent.name)
 }
 
@@ -83,10 +84,10 @@ fn compares(one: &NodeSelectorRequirement, value: Option<&str>) -> bool {
     }
 }
 
-/// The terms of which an agent has to meet one; `None`: any agent will do.
+/// Returns the required node affinity terms, one of which must match. `None` means any agent.
 #[must_use]
-pub fn required(wishes: &Wishes) -> Option<&[NodeSelectorTerm]> {
-    let affinity = wishes.affinity.as_ref()?.node_affinity.as_ref()?;
+pub fn required(rules: &PlacementRules) -> Option<&[NodeSelectorTerm]> {
+    let affinity = rules.affinity.as_ref()?.node_affinity.as_ref()?;
     let required = affinity
         .required_during_scheduling_ignored_during_execution
         .as_ref()?;
@@ -95,15 +96,15 @@ pub fn required(wishes: &Wishes) -> Option<&[NodeSelectorTerm]> {
 
 /// Whether the shape's constraints and node affinity allow the agent.
 #[must_use]
-pub fn allows(shape: &Shape, agent: &Agent) -> bool {
+pub fn allows(shape: &TaskShape, agent: &CachedAgent) -> bool {
     let constraints = shape.constraints.iter();
     let mut broken = constraints.filter(|one| !one.holds(&agent.name, &agent.attributes));
-    let terms = shape.wishes.as_deref().and_then(required);
+    let terms = shape.rules.as_deref().and_then(required);
     broken.next().is_none()
-        && terms.is_none_or(|terms| terms.iter().any(|term| includes(term, agent)))
+        && terms.is_none_or(|terms| terms.iter().any(|term| matches_agent(term, agent)))
 }
 
-/// Whether one of the tolerations is for this taint.
+/// Whether any of the tolerations matches the taint.
 #[must_use]
 pub fn tolerates(tolerations: &[Toleration], taint: &Taint) -> bool {
     let blank = |text: &Option<String>| text.as_deref().is_none_or(str::is_empty);
@@ -116,23 +117,24 @@ pub fn tolerates(tolerations: &[Toleration], taint: &Taint) -> bool {
     })
 }
 
-/// The tasks that a wish is about.
+/// Selects the tasks that an affinity term or spread constraint applies to.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Whom {
-    /// In these namespaces; `None`: in all.
+pub struct TaskSelector {
+    /// The namespaces to match in. `None` means all.
     namespaces: Option<Vec<String>>,
     selector: Option<LabelSelector>,
-    /// Their labels have these values.
+    /// Label values that must match (`matchLabelKeys`).
     same: Vec<(String, String)>,
-    /// Their labels do not have these values. Who has no such label is meant, too, as with `NotIn`.
+    /// Label values that must not match (`mismatchLabelKeys`). As with `NotIn`, a task without the
+    /// label is selected.
     other: Vec<(String, String)>,
 }
 
-impl Whom {
-    /// Those that an affinity term of a task of this namespace and these labels is about. A selector of namespaces
-    /// means all of them, whatever it says.
+impl TaskSelector {
+    /// Builds the selector for an affinity term of a task with this namespace and labels. Any
+    /// `namespaceSelector` is treated as all namespaces.
     #[must_use]
-    pub fn of_term(term: &PodAffinityTerm, namespace: &Name, labels: &Labels) -> Self {
+    pub fn of_term(term: &PodAffinityTerm, namespace: &ObjectName, labels: &TaskLabels) -> Self {
         let listed = term.namespaces.clone().unwrap_or_default();
         let namespaces = match (&term.namespace_selector, listed.is_empty()) {
             (Some(_), _) => None,
@@ -147,9 +149,13 @@ impl Whom {
         }
     }
 
-    /// Those among which a task of this namespace and these labels is spread.
+    /// Builds the selector for a spread constraint of a task with this namespace and labels.
     #[must_use]
-    pub fn of_spread(of: &TopologySpreadConstraint, namespace: &Name, labels: &Labels) -> Self {
+    pub fn of_spread(
+        of: &TopologySpreadConstraint,
+        namespace: &ObjectName,
+        labels: &TaskLabels,
+    ) -> Self {
         Self {
             namespaces: Some(vec![namespace.to_string()]),
             selector: of.label_selector.clone(),
@@ -158,20 +164,20 @@ impl Whom {
         }
     }
 
-    /// Whether a task of this namespace and these labels is one of them.
+    /// Whether a task with this namespace and labels is selected.
     #[must_use]
-    pub fn includes(&self, namespace: &str, labels: &Labels) -> bool {
+    pub fn includes(&self, namespace: &str, labels: &TaskLabels) -> bool {
         let namespaces = self.namespaces.as_ref();
         let has = |(key, value): &(String, String)| labels.get(key) == Some(value);
         namespaces.is_none_or(|some| some.iter().any(|one| one == namespace))
-            && chooses(self.selector.as_ref(), labels)
+            && matches_labels(self.selector.as_ref(), labels)
             && self.same.iter().all(has)
             && !self.other.iter().any(has)
     }
 }
 
-/// The task's own labels of these keys.
-fn own(keys: Option<&[String]>, labels: &Labels) -> Vec<(String, String)> {
+/// Returns the task's own labels for these keys.
+fn own(keys: Option<&[String]>, labels: &TaskLabels) -> Vec<(String, String)> {
     let keys = keys.into_iter().flatten();
     let labels = keys.filter_map(|key| labels.get_key_value(key));
     labels.map(|(k, v)| (k.clone(), v.clone())).collect()
@@ -183,7 +189,7 @@ mod tests {
 
     use super::*;
 
-    fn labels(value: Value) -> Labels {
+    fn labels(value: Value) -> TaskLabels {
         from_value(value).unwrap()
     }
 
@@ -211,11 +217,11 @@ mod tests {
                 false,
             ),
         ] {
-            let told = selector.to_string();
+            let reported = selector.to_string();
             let selector: LabelSelector = from_value(selector).unwrap();
-            assert_eq!(chooses(Some(&selector), &db), expected, "{told}");
+            assert_eq!(matches_labels(Some(&selector), &db), expected, "{reported}");
         }
-        assert!(!chooses(None, &db));
+        assert!(!matches_labels(None, &db));
     }
 
     #[test]
@@ -227,14 +233,14 @@ mod tests {
         ] {
             let term = json!({"topologyKey": "agent", "labelSelector": {}, keys: ["tenant"]});
             let term: PodAffinityTerm = from_value(term).unwrap();
-            let whom = Whom::of_term(&term, &"n".into(), &own);
+            let whom = TaskSelector::of_term(&term, &"n".into(), &own);
             for (tenant, expected) in [
                 (json!({"tenant": "a"}), same),
                 (json!({"tenant": "b"}), other),
                 (json!({}), none),
             ] {
-                let told = format!("{keys} {tenant}");
-                assert_eq!(whom.includes("n", &labels(tenant)), expected, "{told}");
+                let reported = format!("{keys} {tenant}");
+                assert_eq!(whom.includes("n", &labels(tenant)), expected, "{reported}");
             }
         }
     }
@@ -255,9 +261,9 @@ mod tests {
             (json!({"key": "cpu", "operator": "Exists"}), false),
             (json!({"operator": "Exists", "effect": "NoExecute"}), false),
         ] {
-            let told = toleration.to_string();
+            let reported = toleration.to_string();
             let one: Toleration = from_value(toleration).unwrap();
-            assert_eq!(tolerates(&[one], &taint), expected, "{told}");
+            assert_eq!(tolerates(&[one], &taint), expected, "{reported}");
         }
     }
 }

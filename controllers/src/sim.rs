@@ -1,6 +1,6 @@
-//! `sim`: the controllers against a model of the API server, on virtual time.
+//! The simulator: runs the controllers against a model of the API server, in virtual time.
 //!
-//! A [`Scenario`] is text, one command a line:
+//! A [`SimScenario`] is text with one command per line:
 //!
 //! ```text
 //! pool p
@@ -10,16 +10,18 @@
 //! show tasks
 //! ```
 //!
-//! [`run`] plays it and returns what its `show` lines showed: here `t Staging n1`. `script.rs` lists
-//! the commands. A [`Simulation`] can also be driven event by event, in any order of delivery.
+//! [`run`] executes it and returns the output of its `show` lines, here `t Staging n1`. `script.rs`
+//! lists the commands. A [`ControllerSimulation`] can also be driven event by event, in any
+//! delivery order.
 //!
-//! After every step of the core, `audit.rs` compares the allocator's books with the objects. Nothing
-//! here reads a clock or draws a random number: a scenario always has the same outcome.
+//! After every step of the core, `audit.rs` checks the allocator's accounting against the objects.
+//! Nothing here uses a clock or random numbers, so scenarios are deterministic.
 
 mod audit;
 mod budget;
 mod fields;
 mod mesos;
+mod placement_rules;
 mod pools;
 mod problem;
 pub mod random;
@@ -29,28 +31,27 @@ mod server;
 mod simulation;
 mod stream;
 mod view;
-mod wishes;
 
-pub use audit::{Claim, audit};
-pub use mesos::News;
-pub use problem::{Error, Problem};
-pub use script::{Command, Reply, Scenario};
-pub use server::Server;
-pub use simulation::Simulation;
+pub use audit::{ResourceClaim, audit};
+pub use mesos::MesosSimEvent;
+pub use problem::{Error, ScenarioProblem};
+pub use script::{OfferReply, ScenarioCommand, SimScenario};
+pub use server::ServerModel;
+pub use simulation::ControllerSimulation;
 pub use stream::resources;
-pub use view::View;
+pub use view::ShowView;
 
-/// Plays a scenario from an empty cluster on; returns what it showed.
+/// Runs a scenario on an empty cluster and returns its output.
 ///
 /// # Errors
-/// The first line that cannot be read or carried out, or after which the books are wrong.
+/// Fails at the first line that cannot be parsed or executed, or after which the audit fails.
 pub fn run(script: &str) -> Result<String, Error> {
-    let scenario: Scenario = script.parse()?;
-    let mut simulation = Simulation::default();
+    let scenario: SimScenario = script.parse()?;
+    let mut simulation = ControllerSimulation::default();
     let mut shown = String::new();
     for (line, command) in &scenario.commands {
-        let answer = simulation.execute(command);
-        let lines = answer.map_err(|problem| Error::new(*line, problem))?;
+        let result = simulation.execute(command);
+        let lines = result.map_err(|problem| Error::new(*line, problem))?;
         shown.extend(lines.iter().map(|line| format!("{line}\n")));
     }
     Ok(shown)

@@ -1,5 +1,5 @@
-//! Adds the kind of `docs/adding-a-kind.md` to a copy of the sources, as the page says, and runs
-//! the tests of the crates it touches.
+//! Applies the steps of `docs/adding-a-kind.md` to a copy of the sources, and runs the tests of the
+//! affected crates.
 #![expect(
     clippy::disallowed_methods,
     reason = "the sources are compiled by cargo, which is another process"
@@ -13,7 +13,7 @@ use std::process::{Command, ExitCode};
 
 use libtest_mimic::{Arguments, Failed, Trial};
 
-/// The page promises no more than this.
+/// Upper bounds on edits and files that the page promises.
 const EDITS_MAX: usize = 8;
 const FILES_MAX: usize = 6;
 
@@ -34,10 +34,10 @@ fn cargo() -> OsString {
     std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into())
 }
 
-/// One block of the page.
+/// One code block of the page.
 #[derive(Debug)]
-struct Edit {
-    /// The file that the heading above it names.
+struct DocEdit {
+    /// The file named by the preceding heading.
     file: String,
     /// `diff`, or the language of a new file.
     language: String,
@@ -53,12 +53,12 @@ fn add() -> Result<(), Failed> {
         let found = format!("{} edits in {} files", edits.len(), files.len());
         return Err(format!("{found}: at most {EDITS_MAX} in {FILES_MAX}").into());
     }
-    let folder = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("new-kind");
-    fs::create_dir_all(&folder)?;
-    // One at a time: several test runs, also those of other clones, may share a target folder.
-    let lock = fs::File::create(folder.join("lock"))?;
+    let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("new-kind");
+    fs::create_dir_all(&dir)?;
+    // Take a lock: several test runs, even from other clones, may share a target directory.
+    let lock = fs::File::create(dir.join("lock"))?;
     lock.lock()?;
-    let copy = folder.join("sources");
+    let copy = dir.join("sources");
     if copy.exists() {
         fs::remove_dir_all(&copy)?;
     }
@@ -68,14 +68,14 @@ fn add() -> Result<(), Failed> {
     for edit in &edits {
         apply(edit, &copy)?;
     }
-    let outcome = test(&copy, &folder.join("target"));
+    let outcome = test(&copy, &dir.join("target"));
     fs::remove_dir_all(&copy)?;
     outcome
 }
 
-/// The blocks of the page, each with the file of the last heading that names one.
-fn edits(page: &str) -> Result<Vec<Edit>, Failed> {
-    let (mut file, mut edits, mut block) = (None, Vec::new(), None::<Edit>);
+/// Returns the page's code blocks, each with the file from the last heading that names one.
+fn edits(page: &str) -> Result<Vec<DocEdit>, Failed> {
+    let (mut file, mut edits, mut block) = (None, Vec::new(), None::<DocEdit>);
     for line in page.lines() {
         if let Some(mut edit) = block.take() {
             if line == "```" {
@@ -87,7 +87,7 @@ fn edits(page: &str) -> Result<Vec<Edit>, Failed> {
             }
         } else if let Some(language) = line.strip_prefix("```") {
             let file: &String = file.as_ref().ok_or("a block before any file was named")?;
-            block = Some(Edit {
+            block = Some(DocEdit {
                 file: file.clone(),
                 language: language.to_owned(),
                 text: String::new(),
@@ -99,8 +99,9 @@ fn edits(page: &str) -> Result<Vec<Edit>, Failed> {
     Ok(edits)
 }
 
-/// Copies the files and folders that are `wanted`, and all that is in these. At the top, only folders of crates are:
-/// beside them may lie the data of a running cluster, or what is built, under any name. What git keeps stays behind.
+/// Recursively copies the `wanted` files and directories. At the top level only crate directories
+/// are wanted, since cluster data or build output may sit next to them under any name. Git's own
+/// data is skipped.
 fn copy_sources(from: &Path, to: &Path, wanted: fn(&Path) -> bool) -> std::io::Result<()> {
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from)? {
@@ -113,14 +114,14 @@ fn copy_sources(from: &Path, to: &Path, wanted: fn(&Path) -> bool) -> std::io::R
         if entry.file_type()?.is_dir() {
             copy_sources(&from, &to, |_| true)?;
         } else if entry.file_type()?.is_file() {
-            // Not `fs::copy`: a file of a read-only checkout could not be edited afterwards.
+            // Not `fs::copy`, which would keep the permissions of a read-only checkout.
             fs::write(to, fs::read(from)?)?;
         }
     }
     Ok(())
 }
 
-fn apply(edit: &Edit, copy: &Path) -> Result<(), Failed> {
+fn apply(edit: &DocEdit, copy: &Path) -> Result<(), Failed> {
     let path = copy.join(&edit.file);
     if edit.language != "diff" {
         if path.exists() {
@@ -131,7 +132,7 @@ fn apply(edit: &Edit, copy: &Path) -> Result<(), Failed> {
     let (mut before, mut after) = (String::new(), String::new());
     for line in edit.text.split_inclusive('\n') {
         match line.split_at(1) {
-            // Editors take the blank away that stands for an empty line.
+            // Editors strip the single space of an empty context line.
             ("\n", _) => {
                 before.push('\n');
                 after.push('\n');
@@ -151,10 +152,10 @@ fn apply(edit: &Edit, copy: &Path) -> Result<(), Failed> {
     Ok(fs::write(&path, text.replacen(&before, &after, 1))?)
 }
 
-/// Compiles and tests the crates that the page touches. What was built stays for the next time.
+/// Builds and tests the crates that the page changes. The build output is kept for the next run.
 fn test(sources: &Path, target: &Path) -> Result<(), Failed> {
     let crates = ["-p", "stoa-manifests", "-p", "stoa-controllers"];
-    // Tests of the tables of kinds, of the examples, and of the new controller.
+    // Run the tests of the kind tables, the examples and the new controller.
     let filters = ["kinds::", "every_field", "every_example", "milestone"];
     let said = Command::new(cargo())
         .current_dir(sources)
@@ -167,7 +168,7 @@ fn test(sources: &Path, target: &Path) -> Result<(), Failed> {
         .arg("--")
         .args(filters)
         .env("CARGO_TARGET_DIR", target)
-        // Nobody debugs this build: it is to be small, and soon done.
+        // Nobody debugs this build, so keep it small and fast.
         .env("CARGO_PROFILE_DEV_DEBUG", "false")
         .env("CARGO_INCREMENTAL", "0")
         .output()?;

@@ -1,33 +1,33 @@
-//! The figures: binding rate, latency from create to Running, memory of idle processes, and the
-//! time from SIGKILL of the leader to the next acknowledged write.
+//! Cluster benchmark: binding rate, latency from create to Running, idle memory use, and the time
+//! from SIGKILL of the leader to the next acknowledged write.
 
 pub mod agent;
 pub mod allocator;
 pub mod api;
 pub mod binding;
 pub mod failover;
-pub mod figure;
 pub mod latency;
+pub mod measurement;
 pub mod memory;
 pub mod store;
 mod usage;
 
-use crate::{Cluster, Outcome, Plan, objects};
+use crate::{ClusterConfig, TestCluster, TestResult, objects};
 
-pub use figure::Figure;
+pub use measurement::Measurement;
 
-/// Sizes of a benchmark.
+/// Parameters of the cluster benchmark.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Servers.
+    /// Number of servers.
     pub replicas: usize,
-    /// Agents.
+    /// Number of agents.
     pub agents: usize,
-    /// Tasks that wait when the agents open their doors.
+    /// Number of tasks that are pending when the agents are uncordoned.
     pub backlog: usize,
-    /// Tasks created one after another for the latency.
+    /// Number of tasks created sequentially to measure latency.
     pub singles: usize,
-    /// Kills of the leader.
+    /// Number of times the leader is killed.
     pub kills: usize,
 }
 
@@ -43,22 +43,22 @@ impl Default for Options {
     }
 }
 
-/// Measures everything on one cluster, in an order in which nothing disturbs what follows.
+/// Runs all measurements on one cluster, ordered so that none disturbs a later one.
 ///
 /// # Errors
-/// When the cluster does not do what is to be measured.
-pub async fn run(options: &Options) -> Outcome<Vec<Figure>> {
-    // More than any backlog needs: it is the scheduler that is measured, not the room.
-    let plan = Plan::new(options.replicas, options.agents)
+/// Fails if a measured operation fails.
+pub async fn run(options: &Options) -> TestResult<Vec<Measurement>> {
+    // Ample capacity, so that only the scheduler limits the rate.
+    let plan = ClusterConfig::new(options.replicas, options.agents)
         .resources("cpus=100000;mem=100Ti;disk=100Ti;ports=[31000-32000]");
-    let mut cluster = Cluster::start(plan).await?;
-    let mut figures = memory::idle(&cluster).await?;
+    let mut cluster = TestCluster::start(plan).await?;
+    let mut measurements = memory::idle(&cluster).await?;
     objects::create_tenant(&cluster.client("s1").await?, "bench", 1.0).await?;
-    figures.extend(latency::measure(&cluster, options.singles).await?);
-    figures.extend(binding::measure(&cluster, options.backlog).await?);
+    measurements.extend(latency::measure(&cluster, options.singles).await?);
+    measurements.extend(binding::measure(&cluster, options.backlog).await?);
     if options.replicas > 1 {
-        figures.extend(failover::measure(&mut cluster, options.kills).await?);
+        measurements.extend(failover::measure(&mut cluster, options.kills).await?);
     }
     cluster.finish();
-    Ok(figures)
+    Ok(measurements)
 }

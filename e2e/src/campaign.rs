@@ -1,5 +1,5 @@
-//! The central promise, broken at on purpose: whatever process is killed and whatever disk is lost,
-//! every task runs exactly once, every acknowledged object is there, and all replicas agree.
+//! Fault injection campaign for the central guarantee: whichever process is killed or disk is lost,
+//! every task runs exactly once, no acknowledged object is lost, and all replicas agree.
 
 pub mod contention;
 mod journal;
@@ -15,22 +15,22 @@ use manifests::lifecycle::TaskState;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use crate::{Cluster, Fault, Outcome, Plan, fault, members, objects, wait};
+use crate::{ClusterConfig, TestCluster, TestError, TestResult, error, members, objects, wait};
 
-/// Longest the cluster may take to finish everything once the last fault is healed.
+/// Timeout for all tasks to finish after the last fault.
 const HEAL_MAX: Duration = Duration::from_secs(180);
 
-/// Writers at work at once.
+/// Concurrent writers.
 const WRITERS: usize = 6;
 
-/// What is done, and how often.
+/// Parameters of a campaign.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Tasks that must each run once.
+    /// Number of tasks, each of which must run exactly once.
     pub tasks: usize,
-    /// Rounds of: kill the leader, kill an agent, wipe a follower.
+    /// Number of rounds. Each kills the leader, kills an agent and wipes a follower.
     pub rounds: usize,
-    /// Decides who is hit, and when.
+    /// Seed for the choice and timing of faults.
     pub seed: u64,
 }
 
@@ -44,22 +44,22 @@ impl Default for Options {
     }
 }
 
-/// What a campaign that held has seen.
+/// Summary of a successful campaign.
 #[derive(Clone, Debug)]
-pub struct Report {
+pub struct CampaignReport {
     /// Tasks that ran exactly once.
     pub tasks: usize,
-    /// Faults, in words, in order.
+    /// Descriptions of the injected faults, in order.
     pub faults: Vec<String>,
-    /// Revision all replicas ended with.
+    /// Final revision of all replicas.
     pub revision: u64,
-    /// Digest all replicas ended with.
+    /// Final state digest of all replicas.
     pub digest: String,
 }
 
-/// The run in progress.
+/// State of a running campaign.
 struct Campaign {
-    cluster: Cluster,
+    cluster: TestCluster,
     options: Options,
     random: StdRng,
     file: PathBuf,
@@ -69,13 +69,13 @@ struct Campaign {
 /// Runs a campaign on a cluster of three servers and three agents.
 ///
 /// # Errors
-/// When the promise did not hold, with what was seen instead.
-pub async fn run(options: Options) -> Outcome<Report> {
-    // Room for twelve at once, so that launching goes on through all the faults.
-    let plan = Plan::new(3, 3)
+/// Fails with the details if a guarantee is violated.
+pub async fn run(options: Options) -> TestResult<CampaignReport> {
+    // Capacity for twelve tasks at once, so that launches continue through all the faults.
+    let plan = ClusterConfig::new(3, 3)
         .resources("cpus=4;mem=8Gi;disk=8Gi")
         .server_flags(&["--agent-timeout", "60s"]);
-    let cluster = Cluster::start(plan).await?;
+    let cluster = TestCluster::start(plan).await?;
     objects::create_tenant(&cluster.client("s1").await?, "campaign", 1.0).await?;
     let mut campaign = Campaign {
         file: cluster.root().join("ran.txt"),
@@ -86,25 +86,25 @@ pub async fn run(options: Options) -> Outcome<Report> {
     };
     let clients = campaign.cluster.clients().await?;
     let writing = write_all(clients, campaign.options.tasks, campaign.file.clone());
-    let (acknowledged, ()) = tokio::try_join!(writing, campaign.break_things())?;
-    campaign.judge(&acknowledged).await
+    let (acknowledged, ()) = tokio::try_join!(writing, campaign.inject_faults())?;
+    campaign.check(&acknowledged).await
 }
 
-/// Creates every task through all servers in turn; the uid that each was acknowledged with.
+/// Creates all tasks, round robin over the servers. Returns each task's acknowledged UID.
 async fn write_all(
     clients: Vec<Client>,
     count: usize,
     file: PathBuf,
-) -> Outcome<BTreeMap<String, String>> {
+) -> TestResult<BTreeMap<String, String>> {
     let script = format!("echo \"$STOA_TASK\" >> {}; sleep 0.3", file.display());
     let writes = stream::iter(0..count).map(|number| {
         let task = objects::task(&format!("t{number:04}"), "campaign", &script, "1");
         let clients = clients.clone();
         async move {
-            let created = objects::create_surely(&clients, number, &task).await?;
+            let created = objects::create_with_retry(&clients, number, &task).await?;
             let uid = created
                 .uid()
-                .ok_or_else(|| Fault::new("created without a uid"))?;
+                .ok_or_else(|| TestError::new("created without a uid"))?;
             Ok((task.name_any(), uid))
         }
     });
@@ -112,7 +112,7 @@ async fn write_all(
 }
 
 impl Campaign {
-    async fn break_things(&mut self) -> Outcome<()> {
+    async fn inject_faults(&mut self) -> TestResult<()> {
         let steps = self.options.rounds * 3;
         for round in 0..self.options.rounds {
             self.progress(round * 3, steps).await?;
@@ -125,15 +125,15 @@ impl Campaign {
         Ok(())
     }
 
-    /// Waits until so large a part of the tasks has run that step `step` of `steps` is due. The
-    /// last fault comes at two thirds, so that there is work left for the healed cluster.
-    async fn progress(&mut self, step: usize, steps: usize) -> Outcome<()> {
+    /// Waits until enough tasks have run for fault `step` of `steps` to be due. The last fault
+    /// comes at two thirds, which leaves work for the recovered cluster.
+    async fn progress(&mut self, step: usize, steps: usize) -> TestResult<()> {
         let due = self.options.tasks * (step + 1) / (steps * 3 / 2 + 1);
         let due = due + self.random.random_range(0..=self.options.tasks / 30);
         let file = self.file.clone();
         wait::until(&format!("{due} tasks to have run"), HEAL_MAX, async || {
             let ran = lines(&file).len();
-            fault::ensure(ran >= due, || format!("{ran} have"))
+            error::ensure(ran >= due, || format!("{ran} have"))
         })
         .await
     }
@@ -144,18 +144,18 @@ impl Campaign {
         self.faults.push(line);
     }
 
-    async fn kill_the_leader(&mut self) -> Outcome<()> {
-        self.cluster.whole().await?;
+    async fn kill_the_leader(&mut self) -> TestResult<()> {
+        self.cluster.all_voters_ready().await?;
         let leader = self.cluster.leader().await?;
         self.cluster.kill(&leader).await?;
         self.note(&format!("SIGKILL of the leader {leader}"));
         let next = self.cluster.leader().await?;
-        self.note(&format!("{next} leads, {leader} starts again"));
+        self.note(&format!("{next} is the leader; restarting {leader}"));
         self.cluster.restart(&leader)?;
         self.cluster.servers_ready().await
     }
 
-    async fn kill_an_agent(&mut self) -> Outcome<()> {
+    async fn kill_an_agent(&mut self) -> TestResult<()> {
         let agent = format!("a{}", self.random.random_range(1..=3));
         self.cluster.kill(&agent).await?;
         self.note(&format!("SIGKILL of the agent {agent}"));
@@ -165,8 +165,8 @@ impl Campaign {
         Ok(())
     }
 
-    async fn wipe_a_follower(&mut self) -> Outcome<()> {
-        self.cluster.whole().await?;
+    async fn wipe_a_follower(&mut self) -> TestResult<()> {
+        self.cluster.all_voters_ready().await?;
         let leader = self.cluster.leader().await?;
         let mut followers = self.cluster.server_names();
         followers.retain(|name| *name != leader);
@@ -177,27 +177,30 @@ impl Campaign {
         ));
         self.cluster.rejoin_wiped(&follower)?;
         self.cluster.servers_ready().await?;
-        self.cluster.whole().await?;
-        self.note(&format!("{follower} has joined anew"));
+        self.cluster.all_voters_ready().await?;
+        self.note(&format!("{follower} has rejoined"));
         Ok(())
     }
 
-    async fn judge(mut self, acknowledged: &BTreeMap<String, String>) -> Outcome<Report> {
+    async fn check(
+        mut self,
+        acknowledged: &BTreeMap<String, String>,
+    ) -> TestResult<CampaignReport> {
         self.cluster.servers_ready().await?;
         let mut held = None;
         for client in self.cluster.clients().await? {
             let tasks = self.all_finished(&client).await?;
             exactly_once(&lines(&self.file), acknowledged)?;
-            all_are_there(&tasks, acknowledged)?;
+            all_exist(&tasks, acknowledged)?;
             let replicas = self.cluster.server_names().len();
             let agreed = wait::until("replicas to agree", HEAL_MAX, async || {
                 members::agreed(&client, replicas).await
             });
             held = Some(agreed.await?);
         }
-        let (revision, digest) = held.ok_or_else(|| Fault::new("there is no server"))?;
+        let (revision, digest) = held.ok_or_else(|| TestError::new("there is no server"))?;
         self.cluster.finish();
-        Ok(Report {
+        Ok(CampaignReport {
             tasks: acknowledged.len(),
             faults: self.faults,
             revision,
@@ -205,7 +208,7 @@ impl Campaign {
         })
     }
 
-    async fn all_finished(&self, client: &Client) -> Outcome<Vec<Task>> {
+    async fn all_finished(&self, client: &Client) -> TestResult<Vec<Task>> {
         wait::until("every task to be Finished", HEAL_MAX, async || {
             let tasks = objects::list_tasks(client).await?;
             let mut others = tasks
@@ -213,8 +216,8 @@ impl Campaign {
                 .filter(|t| objects::state(t) != TaskState::Finished);
             match others.next() {
                 None => Ok(tasks),
-                Some(task) => Err(Fault::new(format!(
-                    "{} and {} others are not, it is {:?}",
+                Some(task) => Err(TestError::new(format!(
+                    "{} and {} others are not Finished; its status is {:?}",
                     task.name_any(),
                     others.count(),
                     task.status
@@ -225,14 +228,14 @@ impl Campaign {
     }
 }
 
-/// The lines that tasks appended; none while there is no file.
+/// Returns the lines that tasks have appended, or none if the file does not exist yet.
 fn lines(file: &Path) -> Vec<String> {
     let text = std::fs::read_to_string(file).unwrap_or_default();
     text.lines().map(str::to_owned).collect()
 }
 
-/// Every acknowledged task ran once, and nothing else ran.
-fn exactly_once(ran: &[String], acknowledged: &BTreeMap<String, String>) -> Outcome<()> {
+/// Checks that every acknowledged task ran exactly once and that nothing else ran.
+fn exactly_once(ran: &[String], acknowledged: &BTreeMap<String, String>) -> TestResult<()> {
     let mut runs: BTreeMap<&str, usize> = BTreeMap::new();
     for name in ran {
         *runs.entry(name).or_default() += 1;
@@ -246,27 +249,27 @@ fn exactly_once(ran: &[String], acknowledged: &BTreeMap<String, String>) -> Outc
         .keys()
         .filter(|n| !acknowledged.contains_key(**n))
         .collect();
-    fault::ensure(
+    error::ensure(
         twice.is_empty() && never.is_empty() && strange.is_empty(),
-        || format!("ran more than once: {twice:?}; never: {never:?}; never asked for: {strange:?}"),
+        || format!("ran more than once: {twice:?}; never: {never:?}; never created: {strange:?}"),
     )
 }
 
-/// Every acknowledged object is there, as itself, in its first run.
-fn all_are_there(tasks: &[Task], acknowledged: &BTreeMap<String, String>) -> Outcome<()> {
+/// Checks that every acknowledged task exists, has the same UID and is in its first attempt.
+fn all_exist(tasks: &[Task], acknowledged: &BTreeMap<String, String>) -> TestResult<()> {
     let there: BTreeMap<_, _> = tasks.iter().map(|t| (t.name_any(), t)).collect();
     for (name, uid) in acknowledged {
         let task = there
             .get(name)
-            .ok_or_else(|| Fault::new(format!("{name} is lost")))?;
-        fault::ensure(task.uid().as_ref() == Some(uid), || {
+            .ok_or_else(|| TestError::new(format!("{name} is lost")))?;
+        error::ensure(task.uid().as_ref() == Some(uid), || {
             format!("{name} has another uid")
         })?;
         let attempt = task.status.as_ref().map_or(0, |s| s.attempt);
-        fault::ensure(attempt == 0, || format!("{name} is in attempt {attempt}"))?;
+        error::ensure(attempt == 0, || format!("{name} is in attempt {attempt}"))?;
     }
-    fault::ensure(tasks.len() == acknowledged.len(), || {
-        format!("{} tasks are there", tasks.len())
+    error::ensure(tasks.len() == acknowledged.len(), || {
+        format!("{} tasks exist", tasks.len())
     })
 }
 
@@ -280,21 +283,21 @@ mod tests {
             .map(|n| (n.to_owned(), "uid".to_owned()))
             .into_iter()
             .collect();
-        let judge = |ran: &str| {
+        let check = |ran: &str| {
             let ran: Vec<_> = ran.split_whitespace().map(str::to_owned).collect();
             exactly_once(&ran, &acknowledged).map_err(|f| f.to_string())
         };
-        assert_eq!(judge("a b"), Ok(()));
-        assert!(judge("a").unwrap_err().contains("never: [\"b\"]"));
+        assert_eq!(check("a b"), Ok(()));
+        assert!(check("a").unwrap_err().contains("never: [\"b\"]"));
         assert!(
-            judge("a b a")
+            check("a b a")
                 .unwrap_err()
                 .contains("more than once: [(\"a\", 2)]")
         );
         assert!(
-            judge("a b c")
+            check("a b c")
                 .unwrap_err()
-                .contains("never asked for: [\"c\"]")
+                .contains("never created: [\"c\"]")
         );
     }
 }

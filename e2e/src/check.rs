@@ -1,67 +1,69 @@
-//! The judge of recorded histories: was this a linearizable store that lost nothing?
+//! Linearizability checker: verifies that a recorded history is linearizable and lost no write.
 //!
-//! It shares no code with the store, so that both cannot err alike, and looks at nothing but the
-//! history. Revisions order all changes, so nothing is searched: the one true sequence of changes is
-//! put together from what anybody was told, told again through a model, and everything else is
-//! held against it, in time near to linear.
+//! It shares no code with the store, so that both cannot have the same bug, and it reads only the
+//! history. Revisions totally order all changes, so no search is needed. The checker rebuilds the
+//! change log from what clients observed, replays it on a model, and checks every other observation
+//! against it in near-linear time.
 //!
-//! Start reading at `history.rs` (what is judged), then `replay.rs` (contents: transactions, reads, the
-//! final state), `floor.rs` (real time), `watch.rs` (watches), `violation.rs` (what can be wrong).
+//! Start reading at `history.rs` (the input), then `replay.rs` (transactions, reads and the final
+//! state), `real_time.rs` (real-time order), `watch.rs` (watches) and `violation.rs` (the
+//! findings).
 //!
-//! What it cannot see: that a deletion of unknown outcome was applied twice, while another of the same
-//! key explains the second; and the order of transactions that change nothing at one revision.
+//! It cannot detect that a delete of unknown outcome was applied twice if another delete of the
+//! same key explains the second change. It does not check the order of no-op transactions at one
+//! revision.
 //!
-//! When it may accuse in vain: values that two requests of unknown outcome put under the same key must
-//! differ; and where nearly half of all calls are of unknown outcome on a handful of keys, it may join
-//! deletions of two of them to one (1 of 10,000 simulated histories).
+//! False positives are possible in two cases: if two requests of unknown outcome put the same value
+//! under the same key; and if nearly half of all calls on a handful of keys have unknown outcomes,
+//! when it may attribute the deletes of two requests to one (1 in 10,000 simulated histories).
 
 pub mod history;
 
-mod claims;
-mod floor;
+mod attribution;
+mod change_log;
 mod model;
+mod real_time;
 mod replay;
 mod requests;
-mod truth;
 pub mod violation;
 mod watch;
 
-use history::{Answer, Deed, History, Note, Revision};
-use requests::{Request, Verdict};
+use history::{CallOperation, CallResult, HistoryRevision, RecordedHistory, WatchNotification};
+use requests::{RequestOutcome, TxnRequest};
 pub use violation::Violation;
 use violation::Violations;
 
-/// What a good history held.
+/// Statistics of a valid history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Summary {
-    /// Requests that were told to be applied.
+pub struct HistorySummary {
+    /// Requests reported as applied.
     pub applied: usize,
-    /// Requests that were told to be refused.
+    /// Requests reported as refused.
     pub refused: usize,
     /// Requests of unknown outcome whose changes were found.
     pub found: usize,
-    /// Requests that failed, or of unknown outcome whose changes were not found, or cannot be told
-    /// from those of another.
+    /// Requests that failed, or of unknown outcome whose changes were not found or cannot be
+    /// attributed.
     pub without_effect: usize,
-    /// Reads that were answered.
+    /// Reads that got a response.
     pub reads: usize,
-    /// Changes told to watchers, the final log apart.
+    /// Events delivered to watchers, excluding the final log.
     pub events: usize,
-    /// Changes in all.
+    /// Total number of changes.
     pub changes: usize,
     /// The last revision.
-    pub revision: Revision,
+    pub revision: HistoryRevision,
 }
 
-/// Judges a history. All that is wrong with it is told, but only the first few of each family.
-pub fn judge(history: &History) -> Result<Summary, Vec<Violation>> {
+/// Checks a history. Reports the first few violations of each category.
+pub fn verify(history: &RecordedHistory) -> Result<HistorySummary, Vec<Violation>> {
     let mut violations = Violations::default();
     let requests = requests::group(&history.calls, &mut violations);
-    let floor = floor::Floor::of(history);
+    let floor = real_time::RevisionWatermark::of(history);
     let replayed = replay::replay(history, &requests, &floor, &mut violations);
-    floor.judge(history, &requests, &replayed.places, &mut violations);
-    floor::judge_replicas(history, &mut violations);
-    watch::judge(history, &replayed, &mut violations);
+    floor.check(history, &requests, &replayed.places, &mut violations);
+    real_time::check_replicas(history, &mut violations);
+    watch::check(history, &replayed, &mut violations);
     let violations = violations.into_vec();
     if violations.is_empty() {
         Ok(summarize(history, &requests, &replayed))
@@ -70,45 +72,49 @@ pub fn judge(history: &History) -> Result<Summary, Vec<Violation>> {
     }
 }
 
-fn summarize(history: &History, requests: &[Request<'_>], replayed: &replay::Replayed) -> Summary {
-    let mut summary = Summary {
+fn summarize(
+    history: &RecordedHistory,
+    requests: &[TxnRequest<'_>],
+    replayed: &replay::ReplayResult,
+) -> HistorySummary {
+    let mut summary = HistorySummary {
         reads: history
             .calls
             .iter()
-            .filter(|call| is_seen(&call.deed))
+            .filter(|call| is_seen(&call.operation))
             .count(),
         events: events(history),
         changes: replayed.changes.len(),
         revision: history.end.snapshot.revision,
-        ..Summary::default()
+        ..HistorySummary::default()
     };
     for (request, place) in requests.iter().zip(&replayed.places) {
         let count = match (request.verdict, place) {
-            (Verdict::Applied { .. }, _) => &mut summary.applied,
-            (Verdict::Refused { .. }, _) => &mut summary.refused,
-            (Verdict::Failed | Verdict::Unknown, Some(_)) => &mut summary.found,
-            (Verdict::Failed | Verdict::Unknown, None) => &mut summary.without_effect,
+            (RequestOutcome::Applied { .. }, _) => &mut summary.applied,
+            (RequestOutcome::Refused { .. }, _) => &mut summary.refused,
+            (RequestOutcome::Failed | RequestOutcome::Unknown, Some(_)) => &mut summary.found,
+            (RequestOutcome::Failed | RequestOutcome::Unknown, None) => &mut summary.without_effect,
         };
         *count += 1;
     }
     summary
 }
 
-fn is_seen(deed: &Deed) -> bool {
+fn is_seen(deed: &CallOperation) -> bool {
     matches!(
         deed,
-        Deed::Read {
-            answer: Answer::Known(_),
+        CallOperation::Read {
+            response: CallResult::Known(_),
             ..
         }
     )
 }
 
-fn events(history: &History) -> usize {
+fn events(history: &RecordedHistory) -> usize {
     let parts = history.watches.iter().flat_map(|watch| &watch.parts);
     parts
         .flat_map(|part| &part.notes)
-        .filter(|note| matches!(note, Note::Event(_)))
+        .filter(|note| matches!(note, WatchNotification::Event(_)))
         .count()
 }
 

@@ -1,5 +1,4 @@
-//! The commands of `stoa-e2e`, one file each: their flags, what they print, and the exit code they
-//! end with.
+//! The subcommands of `stoa-e2e`, one per file, each with its flags, output and exit code.
 
 pub mod allocation;
 pub mod bench;
@@ -10,8 +9,8 @@ pub mod bench_mesos;
 pub mod bench_store;
 pub mod campaign;
 pub mod containers;
-pub mod machines;
 pub mod mesos;
+pub mod multi_host;
 pub mod node;
 pub mod store;
 

@@ -1,4 +1,5 @@
-//! A cluster of real processes on loopback: start, kill, stop, wipe, restart, by name.
+//! A test cluster of real processes on loopback. Servers and agents are started, killed, stopped,
+//! wiped and restarted by name.
 
 mod node;
 mod plan;
@@ -12,43 +13,45 @@ use std::time::Duration;
 
 use kube::Client;
 
-use crate::process::{self, Process};
-use crate::{Fault, Outcome, connect, forge, machine};
+use crate::process::{self, TestProcess};
+use crate::{TestError, TestResult, certificates, connect, host};
 
-pub use plan::Plan;
+pub use plan::ClusterConfig;
 
 use node::{AgentNode, ServerNode};
 
-/// Longest a cluster may take to be ready: debug binaries on a machine that compiles meanwhile.
+/// Timeout for a cluster to become ready. It allows for debug binaries on a host that is also
+/// compiling.
 pub const READY_MAX: Duration = Duration::from_secs(60);
 
-/// A cluster. Dropped before [`Cluster::finish`] it keeps its files and prints the ends of its logs.
+/// A running test cluster. If dropped without [`TestCluster::finish`], it keeps its files and
+/// prints the tails of its logs.
 #[derive(Debug)]
-pub struct Cluster {
+pub struct TestCluster {
     root: PathBuf,
     binary: PathBuf,
-    plan: Plan,
+    plan: ClusterConfig,
     servers: BTreeMap<String, ServerNode>,
     agents: BTreeMap<String, AgentNode>,
-    processes: BTreeMap<String, Process>,
+    processes: BTreeMap<String, TestProcess>,
     passed: bool,
 }
 
-impl Cluster {
+impl TestCluster {
     /// Starts servers `s1`.. and agents `a1`.., and waits until all are ready.
     ///
     /// # Errors
-    /// When one of them does not come up in time, with the reason.
-    pub async fn start(plan: Plan) -> Outcome<Self> {
+    /// Fails if one of them is not ready in time.
+    pub async fn start(plan: ClusterConfig) -> TestResult<Self> {
         let root = tempfile::Builder::new()
             .prefix("stoa-e2e-")
             .tempdir()?
             .keep();
         std::fs::create_dir_all(root.join("logs"))?;
-        forge::shared_authority(&root.join("pki"))?;
+        certificates::shared_ca(&root.join("pki"))?;
         let mut cluster = Self {
             root,
-            binary: plan.stoa.clone().map_or_else(machine::stoa_binary, Ok)?,
+            binary: plan.stoa.clone().map_or_else(host::stoa_binary, Ok)?,
             servers: node::servers(plan.replicas, plan.mesos)?,
             plan,
             agents: BTreeMap::new(),
@@ -67,7 +70,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    fn launch(&mut self, name: &str, mut args: Vec<std::ffi::OsString>) -> Outcome<()> {
+    fn launch(&mut self, name: &str, mut args: Vec<std::ffi::OsString>) -> TestResult<()> {
         let extra = if self.servers.contains_key(name) {
             &self.plan.server_flags
         } else {
@@ -75,21 +78,21 @@ impl Cluster {
         };
         args.extend(extra.iter().map(Into::into));
         let log = self.root.join("logs").join(format!("{name}.log"));
-        let recipe = process::Recipe {
+        let recipe = process::ProcessSpec {
             program: self.binary.clone(),
             args,
             log,
         };
         self.processes
-            .insert(name.to_owned(), Process::start(recipe)?);
+            .insert(name.to_owned(), TestProcess::start(recipe)?);
         Ok(())
     }
 
-    /// Starts one more agent, with flags of its own; [`Cluster::agents_ready`] waits for it.
+    /// Starts another agent with extra flags. Use [`TestCluster::agents_ready`] to wait for it.
     ///
     /// # Errors
-    /// When it cannot be started.
-    pub fn add_agent(&mut self, name: &str, flags: &[&str]) -> Outcome<()> {
+    /// Fails if the process cannot be started.
+    pub fn add_agent(&mut self, name: &str, flags: &[&str]) -> TestResult<()> {
         let agent = AgentNode::new(name)?;
         let urls: Vec<_> = self.servers.values().map(ServerNode::url).collect();
         let mut args = agent.args(&self.root, &urls, &self.token("agent")?);
@@ -98,8 +101,8 @@ impl Cluster {
         self.launch(name, args)
     }
 
-    /// A join token of this role, as the first server that has one wrote it.
-    fn token(&self, role: &str) -> Outcome<String> {
+    /// Reads the join token for this role from the first server that has written one.
+    fn token(&self, role: &str) -> TestResult<String> {
         let files = self
             .servers
             .keys()
@@ -108,7 +111,7 @@ impl Cluster {
             .into_iter()
             .find_map(|file| std::fs::read_to_string(file).ok());
         text.map(|t| t.trim().to_owned())
-            .ok_or_else(|| Fault::new(format!("no server wrote tokens/{role}")))
+            .ok_or_else(|| TestError::new(format!("no server wrote tokens/{role}")))
     }
 
     /// Names of the servers, in order.
@@ -122,7 +125,7 @@ impl Cluster {
         self.processes.keys().map(String::as_str)
     }
 
-    /// Directory under which everything of this cluster lives.
+    /// Returns the directory that holds all files of this cluster.
     #[must_use]
     pub fn root(&self) -> &Path {
         &self.root
@@ -146,13 +149,13 @@ impl Cluster {
         self.servers[server].api_address()
     }
 
-    /// `host:port` at which a server serves Mesos's clients.
+    /// Returns the `host:port` of a server's Mesos listener.
     ///
     /// # Errors
-    /// When the plan was without them.
-    pub fn mesos_address(&self, server: &str) -> Outcome<String> {
+    /// Fails if the cluster was started without Mesos listeners.
+    pub fn mesos_address(&self, server: &str) -> TestResult<String> {
         let address = self.servers[server].mesos_address();
-        address.ok_or_else(|| Fault::new("the plan of this cluster is without Mesos's clients"))
+        address.ok_or_else(|| TestError::new("this cluster was started without Mesos listeners"))
     }
 
     /// Administrator's kubeconfig that points at one server.
@@ -161,19 +164,19 @@ impl Cluster {
         self.data_dir(server).join("kubeconfig")
     }
 
-    /// A client of one server, as the administrator.
+    /// Returns an admin client for one server.
     ///
     /// # Errors
-    /// When the kubeconfig is not there or not usable.
-    pub async fn client(&self, server: &str) -> Outcome<Client> {
+    /// Fails if the kubeconfig is missing or invalid.
+    pub async fn client(&self, server: &str) -> TestResult<Client> {
         connect::from_kubeconfig(&self.kubeconfig(server)).await
     }
 
-    /// One client for each server.
+    /// Returns an admin client for each server.
     ///
     /// # Errors
-    /// When a kubeconfig is not there or not usable.
-    pub async fn clients(&self) -> Outcome<Vec<Client>> {
+    /// Fails if a kubeconfig is missing or invalid.
+    pub async fn clients(&self) -> TestResult<Vec<Client>> {
         let mut clients = Vec::new();
         for name in self.servers.keys() {
             clients.push(self.client(name).await?);
@@ -181,74 +184,79 @@ impl Cluster {
         Ok(clients)
     }
 
-    /// Process id of a server or agent that runs.
+    /// Returns the PID of a server or agent.
     ///
     /// # Errors
-    /// When it does not run.
-    pub fn pid(&self, name: &str) -> Outcome<u32> {
-        let pid = self.processes.get(name).and_then(Process::pid);
-        pid.ok_or_else(|| Fault::new(format!("{name} does not run")))
+    /// Fails if it is not running.
+    pub fn pid(&self, name: &str) -> TestResult<u32> {
+        let pid = self.processes.get(name).and_then(TestProcess::pid);
+        pid.ok_or_else(|| TestError::new(format!("{name} is not running")))
     }
 
-    fn process(&mut self, name: &str) -> Outcome<&mut Process> {
+    fn process(&mut self, name: &str) -> TestResult<&mut TestProcess> {
         self.processes
             .get_mut(name)
-            .ok_or_else(|| Fault::new(format!("there is no {name}")))
+            .ok_or_else(|| TestError::new(format!("there is no {name}")))
     }
 
-    /// SIGKILL.
+    /// Sends SIGKILL.
     ///
     /// # Errors
-    /// When it does not run.
-    pub async fn kill(&mut self, name: &str) -> Outcome<()> {
+    /// Fails if the process is not running.
+    pub async fn kill(&mut self, name: &str) -> TestResult<()> {
         self.process(name)?.kill().await
     }
 
-    /// SIGTERM, and waits for the end; the exit code.
+    /// Sends SIGTERM, waits for the process to exit and returns its exit code.
     ///
     /// # Errors
-    /// When it does not run or does not end.
-    pub async fn stop(&mut self, name: &str) -> Outcome<Option<i32>> {
+    /// Fails if it is not running or does not exit.
+    pub async fn stop(&mut self, name: &str) -> TestResult<Option<i32>> {
         self.process(name)?.stop().await
     }
 
-    /// Starts a killed or stopped process again, with the same arguments and what is on its disk.
+    /// Restarts a killed or stopped process with the same arguments and data directory.
     ///
     /// # Errors
-    /// When it still runs.
-    pub fn restart(&mut self, name: &str) -> Outcome<()> {
+    /// Fails if it is still running.
+    pub fn restart(&mut self, name: &str) -> TestResult<()> {
         self.process(name)?.restart(None)
     }
 
-    /// Deletes the data directory of a server that does not run, and lets it join the others anew.
+    /// Deletes the data directory of a stopped server and restarts it with `--join`.
     ///
     /// # Errors
-    /// When it runs, or the others have left no token.
-    pub fn rejoin_wiped(&mut self, server: &str) -> Outcome<()> {
+    /// Fails if it is running or no other server has written a join token.
+    pub fn rejoin_wiped(&mut self, server: &str) -> TestResult<()> {
         std::fs::remove_dir_all(self.data_dir(server))?;
         let node = &self.servers[server];
         let other = self.servers.values().find(|other| other.name != server);
-        let other = other.ok_or_else(|| Fault::new("nobody to join"))?;
+        let other = other.ok_or_else(|| TestError::new("there is no other server to join"))?;
         let mut args = node.joining_args(&self.root, &other.url(), &self.token("server")?);
         args.extend(self.plan.server_flags.iter().map(Into::into));
         self.process(server)?.restart(Some(args))
     }
 
-    /// The first server that runs.
+    /// Returns the first running server.
     #[must_use]
-    pub fn living_server(&self) -> Option<String> {
-        let runs = |name: &&String| self.processes.get(*name).and_then(Process::pid).is_some();
+    pub fn running_server(&self) -> Option<String> {
+        let runs = |name: &&String| {
+            self.processes
+                .get(*name)
+                .and_then(TestProcess::pid)
+                .is_some()
+        };
         self.servers.keys().find(runs).cloned()
     }
 
-    /// Ends the cluster after a proof that held, and removes its files.
+    /// Shuts down the cluster after a successful test and removes its files.
     pub fn finish(mut self) {
         self.passed = true;
     }
 
-    fn tell(&self) {
+    fn print_logs(&self) {
         eprintln!(
-            "the proof did not hold; files of the cluster: {}",
+            "the test failed; the cluster's files are in {}",
             self.root.display()
         );
         for (name, process) in &self.processes {
@@ -261,17 +269,18 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
+impl Drop for TestCluster {
     fn drop(&mut self) {
         for process in self.processes.values_mut() {
             process.abandon();
         }
         process::sweep(&self.root);
         if self.passed {
-            // A supervisor in its last breath may still write; what is left is in the temp folder.
+            // An exiting supervisor may still be writing. Any leftovers stay in the temporary
+            // directory.
             drop(std::fs::remove_dir_all(&self.root));
         } else {
-            self.tell();
+            self.print_logs();
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Commands as a person would type them: run, bounded, and their output kept.
+//! Runs external commands with a timeout and captures their output.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -7,17 +7,17 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-use crate::{Fault, Outcome, wait};
+use crate::{TestError, TestResult, wait};
 
-/// Longest a command may take.
+/// Timeout for a command.
 const RUN_MAX: Duration = Duration::from_secs(120);
 
-/// What a command said and how it ended.
+/// The output and exit code of a command.
 #[derive(Clone, Debug)]
-pub struct Output {
+pub struct CommandOutput {
     /// The command line, for messages.
     pub line: String,
-    /// Exit code; `None` when a signal ended it.
+    /// Exit code, or `None` if the command was killed by a signal.
     pub code: Option<i32>,
     /// Standard output.
     pub stdout: String,
@@ -25,12 +25,12 @@ pub struct Output {
     pub stderr: String,
 }
 
-impl Output {
-    /// Standard output of a command that succeeded.
+impl CommandOutput {
+    /// Returns stdout if the command succeeded.
     ///
     /// # Errors
-    /// When it did not, with all it said.
-    pub fn ok(self) -> Outcome<String> {
+    /// Otherwise fails with the command's full output.
+    pub fn ok(self) -> TestResult<String> {
         if self.code == Some(0) {
             Ok(self.stdout)
         } else {
@@ -38,54 +38,54 @@ impl Output {
         }
     }
 
-    /// Everything said by a command that failed by itself.
+    /// Returns stdout and stderr if the command exited with a non-zero code.
     ///
     /// # Errors
-    /// When it succeeded or was ended by a signal.
-    pub fn refused(self) -> Outcome<String> {
+    /// Fails if it succeeded or was killed by a signal.
+    pub fn refused(self) -> TestResult<String> {
         match self.code {
             Some(code) if code != 0 => Ok(self.stdout + &self.stderr),
             Some(_) | None => Err(self.fault("fail with a message")),
         }
     }
 
-    fn fault(&self, expected: &str) -> Fault {
-        Fault::new(format!(
-            "`{}` was to {expected}, but ended with {:?}\nstdout: {}\nstderr: {}",
+    fn fault(&self, expected: &str) -> TestError {
+        TestError::new(format!(
+            "`{}` was expected to {expected}, but exited with {:?}\nstdout: {}\nstderr: {}",
             self.line, self.code, self.stdout, self.stderr
         ))
     }
 }
 
-/// Runs a command to its end.
+/// Runs a command to completion.
 ///
 /// # Errors
-/// When it cannot be started or does not end in time.
+/// Fails if it cannot be started or times out.
 pub async fn run(
     program: &Path,
     args: &[&str],
     env: &[(&str, std::path::PathBuf)],
-    folder: &Path,
+    dir: &Path,
     input: &str,
-) -> Outcome<Output> {
+) -> TestResult<CommandOutput> {
     let line = format!("{} {}", program.display(), args.join(" "));
     let mut child = Command::new(program)
         .args(args)
         .envs(env.iter().map(|(k, v)| (k, v)))
-        .current_dir(folder)
+        .current_dir(dir)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()
-        .map_err(|e| Fault::new(format!("`{line}`: {e}")))?;
+        .map_err(|e| TestError::new(format!("`{line}`: {e}")))?;
     if let Some(mut stdin) = child.stdin.take() {
         let input = input.to_owned();
-        // A command that does not read its input closes it; its output says what that means.
+        // The write fails if the command closes stdin. Its output shows whether that matters.
         tokio::spawn(async move { stdin.write_all(input.as_bytes()).await });
     }
     let output = wait::at_most(&line, RUN_MAX, child.wait_with_output()).await??;
-    Ok(Output {
+    Ok(CommandOutput {
         line,
         code: output.status.code(),
         stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
@@ -93,9 +93,9 @@ pub async fn run(
     })
 }
 
-/// True when the program is on the path of this machine.
+/// Returns true if the program is in `PATH`.
 #[must_use]
 pub fn is_installed(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).any(|folder| folder.join(program).is_file())
+    std::env::split_paths(&path).any(|dir| dir.join(program).is_file())
 }

@@ -1,4 +1,5 @@
-//! Clients of one server, and requests by hand where the typed client would not let us be wrong.
+//! API clients for one server, and raw requests for invalid input that the typed client cannot
+//! express.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,26 +11,30 @@ use kube::client::Body;
 use kube::config::{Config, KubeConfigOptions, Kubeconfig};
 use serde_json::Value;
 
-use crate::{Fault, Outcome};
+use crate::{TestError, TestResult};
 
-/// Loopback answers at once or not at all.
+/// A loopback connection succeeds immediately or not at all.
 const CONNECT_MAX: Duration = Duration::from_secs(3);
 
-/// A client as this kubeconfig describes it. It never retries by itself: the proofs want to see.
+/// Creates a client from a kubeconfig. Retries are disabled, so that tests see every failure.
 ///
 /// # Errors
-/// When the file is not there or not usable.
-pub async fn from_kubeconfig(path: &Path) -> Outcome<Client> {
+/// Fails if the file is missing or invalid.
+pub async fn from_kubeconfig(path: &Path) -> TestResult<Client> {
     let kubeconfig = Kubeconfig::read_from(path)
-        .map_err(|e| Fault::from(e).while_doing(&format!("reading {}", path.display())))?;
+        .map_err(|e| TestError::from(e).context(&format!("reading {}", path.display())))?;
     from_parsed(kubeconfig).await
 }
 
-/// A client with the identity of these files in place of the administrator's.
+/// Creates a client that uses this certificate and key instead of the administrator's.
 ///
 /// # Errors
-/// When the files are not there or not usable.
-pub async fn with_identity(kubeconfig: &Path, certificate: &Path, key: &Path) -> Outcome<Client> {
+/// Fails if a file is missing or invalid.
+pub async fn with_identity(
+    kubeconfig: &Path,
+    certificate: &Path,
+    key: &Path,
+) -> TestResult<Client> {
     let mut kubeconfig = Kubeconfig::read_from(kubeconfig)?;
     for user in &mut kubeconfig.auth_infos {
         if let Some(info) = &mut user.auth_info {
@@ -42,11 +47,11 @@ pub async fn with_identity(kubeconfig: &Path, certificate: &Path, key: &Path) ->
     from_parsed(kubeconfig).await
 }
 
-/// A client without any identity.
+/// Creates a client without credentials.
 ///
 /// # Errors
-/// When the kubeconfig is not usable.
-pub async fn stranger(kubeconfig: &Path) -> Outcome<Client> {
+/// Fails if the kubeconfig is invalid.
+pub async fn anonymous(kubeconfig: &Path) -> TestResult<Client> {
     let mut kubeconfig = Kubeconfig::read_from(kubeconfig)?;
     for user in &mut kubeconfig.auth_infos {
         user.auth_info = Some(kube::config::AuthInfo::default());
@@ -54,7 +59,7 @@ pub async fn stranger(kubeconfig: &Path) -> Outcome<Client> {
     from_parsed(kubeconfig).await
 }
 
-async fn from_parsed(kubeconfig: Kubeconfig) -> Outcome<Client> {
+async fn from_parsed(kubeconfig: Kubeconfig) -> TestResult<Client> {
     let options = KubeConfigOptions::default();
     let mut config = Config::from_custom_kubeconfig(kubeconfig, &options).await?;
     config.connect_timeout = Some(CONNECT_MAX);
@@ -62,9 +67,9 @@ async fn from_parsed(kubeconfig: Kubeconfig) -> Outcome<Client> {
     Ok(Client::try_from(config)?)
 }
 
-/// An answer, whatever it is.
+/// An HTTP response with any status.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct RawResponse {
     /// HTTP status.
     pub status: StatusCode,
     /// Texts of `Warning` headers.
@@ -73,8 +78,8 @@ pub struct Answer {
     pub body: Vec<u8>,
 }
 
-impl Answer {
-    /// The body as JSON; null when it is none.
+impl RawResponse {
+    /// Returns the body as JSON, or null if it is not JSON.
     #[must_use]
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_default()
@@ -87,15 +92,15 @@ impl Answer {
     }
 }
 
-/// Sends any request.
+/// Sends a raw request.
 ///
 /// # Errors
-/// When there is no answer.
-pub async fn send(client: &Client, request: Request<Vec<u8>>) -> Outcome<Answer> {
+/// Fails if there is no response.
+pub async fn send(client: &Client, request: Request<Vec<u8>>) -> TestResult<RawResponse> {
     let response = client.send(request.map(Body::from)).await?;
     let (parts, body) = response.into_parts();
     let warnings = parts.headers.get_all(http::header::WARNING).iter();
-    Ok(Answer {
+    Ok(RawResponse {
         status: parts.status,
         warnings: warnings
             .map(|w| String::from_utf8_lossy(w.as_bytes()).into_owned())
@@ -104,17 +109,17 @@ pub async fn send(client: &Client, request: Request<Vec<u8>>) -> Outcome<Answer>
     })
 }
 
-/// Sends a body of some media type.
+/// Sends a request with a body of the given media type.
 ///
 /// # Errors
-/// When there is no answer.
+/// Fails if there is no response.
 pub async fn write(
     client: &Client,
     method: &str,
     path: &str,
     media: &str,
     body: impl Into<Vec<u8>>,
-) -> Outcome<Answer> {
+) -> TestResult<RawResponse> {
     let request = Request::builder().method(method).uri(path);
     send(
         client,
@@ -125,35 +130,35 @@ pub async fn write(
     .await
 }
 
-/// GET, whatever the answer.
+/// Sends a GET and returns the response, whatever its status.
 ///
 /// # Errors
-/// When there is no answer.
-pub async fn get(client: &Client, path: &str) -> Outcome<Answer> {
+/// Fails if there is no response.
+pub async fn get(client: &Client, path: &str) -> TestResult<RawResponse> {
     send(client, Request::get(path).body(Vec::new())?).await
 }
 
-/// The text of a good answer to a GET.
+/// Sends a GET and returns the body as text.
 ///
 /// # Errors
-/// When there is none, or it is not good.
-pub async fn get_text(client: &Client, path: &str) -> Outcome<String> {
-    let answer = get(client, path).await?;
-    if answer.status.is_success() {
-        Ok(answer.text())
+/// Fails unless the response is 2xx.
+pub async fn get_text(client: &Client, path: &str) -> TestResult<String> {
+    let response = get(client, path).await?;
+    if response.status.is_success() {
+        Ok(response.text())
     } else {
-        Err(Fault::new(format!(
+        Err(TestError::new(format!(
             "GET {path}: {} {}",
-            answer.status,
-            answer.text()
+            response.status,
+            response.text()
         )))
     }
 }
 
-/// The JSON of a good answer to a GET.
+/// Sends a GET and returns the body as JSON.
 ///
 /// # Errors
-/// When there is none, or it is not good.
-pub async fn get_json(client: &Client, path: &str) -> Outcome<Value> {
+/// Fails unless the response is 2xx and valid JSON.
+pub async fn get_json(client: &Client, path: &str) -> TestResult<Value> {
     Ok(serde_json::from_str(&get_text(client, path).await?)?)
 }

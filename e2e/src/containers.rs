@@ -1,72 +1,76 @@
-//! What was promised of tasks with images: one image on several agents, the same surroundings as under `runc`, runs
-//! that agents' deaths do not harm, greed that hurts only itself, and errors in words.
+//! Scenarios for tasks with images: one image on several agents, the same environment as under
+//! `runc`, runs that survive agent crashes, isolation of resource hogs, and clear error messages.
 //!
-//! All of it happens in the namespaces of `machines/outer.rs`, so that the host's network and mounts are never seen.
-//! `site.rs` has the cluster and its images, `registry.rs` serves them, and `left.rs` says what ended tasks have left
-//! on the machine. The other files are the scenarios.
+//! They run in the namespaces of `multi_host/namespaces.rs`, isolated from the host's network and
+//! mounts. `fixture.rs` has the cluster and its images, `registry.rs` serves the images, and
+//! `leaks.rs` finds what finished tasks left on the host. The other files are the scenarios.
 
 mod crashes;
 mod errors;
+mod fixture;
 mod hogs;
 mod image;
-mod left;
+mod leaks;
 mod reference;
 mod registry;
-mod site;
 mod smoke;
 
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::ordeal::Verdict;
-use crate::{Outcome, command, fault, machine, nemesis};
+use crate::fault_test::TestReport;
+use crate::{TestResult, command, error, host, nemesis};
 
-/// What is tried.
+/// A container scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Scenario {
-    /// One task runs in an image, and leaves nothing behind
+pub enum ContainerScenario {
+    /// One task runs in an image and leaks nothing
     Smoke,
-    /// An image from a registry on two agents: reached, entered, and followed while a server is killed
+    /// An image from a registry runs on two agents: connect, exec, and follow logs while a server
+    /// is killed
     Image,
-    /// The same command under runc sees the same, but for a list of differences that are meant
+    /// A command sees the same environment as under runc, except for a list of intended differences
     Runc,
-    /// The agent is killed between any two steps of a run: it runs once, is reported once, and leaves nothing
+    /// The agent is killed after each step of a run: the task runs once, is reported once and leaks
+    /// nothing
     Crashes,
-    /// Tasks that take all they can get hurt only themselves
+    /// Tasks that exhaust their resources affect only themselves
     Hogs,
-    /// What cannot run says why, and is not tried again in a storm
+    /// A task that cannot run reports why, and is retried with backoff
     Errors,
 }
 
-/// What the scenarios run with.
+/// Options of the container scenarios.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The `stoa` that is tried.
+    /// The `stoa` binary under test.
     pub stoa: PathBuf,
-    /// Whether the image is made of Debian's packages, and not of this machine's programs.
+    /// Whether to build the image from Debian packages instead of this host's binaries.
     pub debian: bool,
-    /// Decides when agents are killed.
+    /// Seed for the timing of agent kills.
     pub seed: u64,
 }
 
-impl Scenario {
-    /// Why this one cannot run on this machine; none when it can.
+impl ContainerScenario {
+    /// Returns why the scenario cannot run on this host, or `None` if it can.
     #[must_use]
-    pub fn lacks(self) -> Option<String> {
+    pub fn skip_reason(self) -> Option<String> {
         match self {
             Self::Smoke => None,
             Self::Image => lacks("script").or_else(lacks_busybox),
             Self::Runc => lacks("runc"),
-            Self::Crashes | Self::Hogs | Self::Errors => nemesis::obstacle().or_else(lacks_busybox),
+            Self::Crashes | Self::Hogs | Self::Errors => {
+                nemesis::unavailable_reason().or_else(lacks_busybox)
+            }
         }
     }
 
-    /// Starts a cluster and tries it.
+    /// Starts a cluster and runs the scenario.
     ///
     /// # Errors
-    /// When a promise did not hold, with what was seen instead.
-    pub async fn run(self, options: &Options) -> Outcome<Verdict> {
-        let words = match self {
+    /// Fails with the details if a check fails.
+    pub async fn run(self, options: &Options) -> TestResult<TestReport> {
+        let summary = match self {
             Self::Smoke => Box::pin(smoke::run(options)).await,
             Self::Image => Box::pin(image::run(options)).await,
             Self::Runc => Box::pin(reference::run(options)).await,
@@ -74,26 +78,30 @@ impl Scenario {
             Self::Hogs => Box::pin(hogs::run(options)).await,
             Self::Errors => Box::pin(errors::run(options)).await,
         };
-        let figures = Vec::new();
-        words.map(|words| Verdict { words, figures })
+        let measurements = Vec::new();
+        summary.map(|summary| TestReport {
+            summary,
+            measurements,
+        })
     }
 }
 
-/// Makes the image of Debian's packages. Call it outside the namespaces, which reach no mirror.
+/// Builds the image from Debian packages. Call it outside the namespaces, which cannot reach a
+/// mirror.
 ///
 /// # Errors
-/// When the script fails.
-pub fn make_debian() -> Outcome<()> {
-    let mut script = Command::new(machine::repository().join("e2e/debian.sh"));
+/// Fails if the script fails.
+pub fn make_debian() -> TestResult<()> {
+    let mut script = Command::new(host::repository().join("e2e/debian.sh"));
     let made = script
         .arg(debian_layout()?)
         .arg("busybox-static")
         .status()?;
-    fault::ensure(made.success(), || format!("e2e/debian.sh: {made}"))
+    error::ensure(made.success(), || format!("e2e/debian.sh: {made}"))
 }
 
-fn debian_layout() -> Outcome<PathBuf> {
-    Ok(machine::own_binary()?.with_file_name("debian-image"))
+fn debian_layout() -> TestResult<PathBuf> {
+    Ok(host::own_binary()?.with_file_name("debian-image"))
 }
 
 fn lacks(program: &str) -> Option<String> {
@@ -101,7 +109,7 @@ fn lacks(program: &str) -> Option<String> {
     (!is_there).then(|| format!("{program} is not installed"))
 }
 
-/// `e2e/image.sh` takes busybox only where it needs no libraries.
+/// `e2e/image.sh` includes busybox only if it is statically linked.
 fn lacks_busybox() -> Option<String> {
     let shell = "busybox true && ! ldd \"$(command -v busybox)\"";
     let tried = Command::new("sh").args(["-c", shell]).output();

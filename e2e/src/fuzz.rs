@@ -1,8 +1,8 @@
-//! What strangers can send, fed with anything: each target takes bytes as a client could send them and
-//! must come back, with an answer or a refusal. What must hold beyond that is asserted.
+//! Fuzz targets for untrusted input. Each takes bytes that a client could send and must accept or
+//! reject them without panicking or hanging. Further invariants are asserted.
 //!
-//! `e2e/fuzz` runs the targets under libFuzzer (`cargo fuzz run --fuzz-dir e2e/fuzz TARGET`); the
-//! tests run each over its corpus and over damaged copies of it.
+//! `e2e/fuzz` runs the targets under libFuzzer (`cargo fuzz run --fuzz-dir e2e/fuzz TARGET`). The
+//! unit tests run each on its corpus and on mutated copies of it.
 
 mod apply;
 mod cel;
@@ -11,67 +11,67 @@ mod http2;
 mod patch;
 mod select;
 
-/// One thing to feed.
+/// A fuzz target.
 #[derive(Clone, Copy, Debug)]
-pub struct Target {
-    /// Name, also of its corpus.
+pub struct FuzzTarget {
+    /// Name of the target and of its corpus.
     pub name: &'static str,
-    /// Feeds it. Panics when something does not hold.
+    /// Runs one input. Panics if an invariant is violated.
     pub feed: fn(&[u8]),
 }
 
 /// All targets.
-pub const TARGETS: &[Target] = &[
-    Target {
+pub const TARGETS: &[FuzzTarget] = &[
+    FuzzTarget {
         name: "body",
         feed: decode::body,
     },
-    Target {
+    FuzzTarget {
         name: "manifest",
         feed: decode::manifest,
     },
-    Target {
+    FuzzTarget {
         name: "protobuf",
         feed: decode::protobuf,
     },
-    Target {
+    FuzzTarget {
         name: "patch",
         feed: patch::feed,
     },
-    Target {
+    FuzzTarget {
         name: "apply",
         feed: apply::feed,
     },
-    Target {
+    FuzzTarget {
         name: "cel",
         feed: cel::feed,
     },
-    Target {
+    FuzzTarget {
         name: "http2",
         feed: http2::feed,
     },
-    Target {
+    FuzzTarget {
         name: "selector",
         feed: select::selector,
     },
-    Target {
+    FuzzTarget {
         name: "query",
         feed: select::query,
     },
 ];
 
-/// Feeds one target; the fuzzer's entry.
+/// Runs one input on the named target. This is the fuzzer's entry point.
 ///
 /// # Panics
-/// When there is no such target, or something does not hold.
+/// Panics if the target is unknown or an invariant is violated.
 pub fn feed(name: &str, data: &[u8]) {
     let target = TARGETS.iter().find(|target| target.name == name);
     (target.expect("a target of this name").feed)(data);
 }
 
-/// Damages an input in one of the usual ways; the same `seed` does the same.
+/// Applies random mutations to an input, deterministically for each `seed`.
 #[must_use]
-pub fn damage(input: &[u8], other: &[u8], seed: u64) -> Vec<u8> {
+pub fn mutate(input: &[u8], other: &[u8], seed: u64) -> Vec<u8> {
     use rand::rngs::StdRng;
     use rand::{Rng, SeedableRng};
     const WORDS: &[&[u8]] = &[
@@ -97,27 +97,27 @@ pub fn damage(input: &[u8], other: &[u8], seed: u64) -> Vec<u8> {
         b"spec",
         b"$patch",
     ];
-    let mut dice = StdRng::seed_from_u64(seed);
+    let mut rng = StdRng::seed_from_u64(seed);
     let mut out = input.to_vec();
-    for _ in 0..dice.random_range(1..4) {
-        let at = dice.random_range(0..=out.len());
-        match dice.random_range(0..5) {
+    for _ in 0..rng.random_range(1..4) {
+        let at = rng.random_range(0..=out.len());
+        match rng.random_range(0..5) {
             0 => out.truncate(at),
             1 if !out.is_empty() => {
                 let at = at.min(out.len() - 1);
-                out[at] ^= 1 << dice.random_range(0..8);
+                out[at] ^= 1 << rng.random_range(0..8);
             }
             2 => {
-                let word = WORDS[dice.random_range(0..WORDS.len())];
+                let word = WORDS[rng.random_range(0..WORDS.len())];
                 out.splice(at..at, word.iter().copied());
             }
             3 if !other.is_empty() => {
-                let from = dice.random_range(0..other.len());
+                let from = rng.random_range(0..other.len());
                 let piece = &other[from..(from + 32).min(other.len())];
                 out.splice(at..at, piece.iter().copied());
             }
             _ => {
-                let end = (at + dice.random_range(0..16)).min(out.len());
+                let end = (at + rng.random_range(0..16)).min(out.len());
                 out.drain(at..end);
             }
         }
@@ -125,7 +125,7 @@ pub fn damage(input: &[u8], other: &[u8], seed: u64) -> Vec<u8> {
     out
 }
 
-/// Cuts an input into parts at the byte no text holds.
+/// Splits an input at `0xff`, which never occurs in UTF-8.
 fn parts<const N: usize>(data: &[u8]) -> Option<[&[u8]; N]> {
     let parts: Vec<&[u8]> = data.split(|byte| *byte == 0xff).collect();
     parts.try_into().ok()

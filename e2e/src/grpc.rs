@@ -1,14 +1,15 @@
-//! As much of etcd's gRPC as a benchmark of puts and gets needs: one client that speaks to etcd and
-//! to our store alike, and a door of our store that answers it.
+//! The subset of etcd's gRPC API that the put and get benchmark needs: a client for both etcd and
+//! Stoa's store, and a server for Stoa's store.
 //!
-//! gRPC is a POST over HTTP/2 to `/<package>.<Service>/<Method>`; both bodies are a protobuf message
-//! behind five bytes (not compressed, length), and the outcome stands in the trailer `grpc-status`.
+//! A gRPC call is an HTTP/2 POST to `/<package>.<Service>/<Method>`. Both bodies are a protobuf
+//! message with a five-byte prefix (compression flag and length), and the result is in the
+//! `grpc-status` trailer.
 
 mod client;
 mod message;
 mod server;
 
-pub use client::{Client, Consistency, Found};
+pub use client::{Consistency, FoundValue, GrpcClient};
 pub use server::serve;
 
 /// Method that stores a value under a key.
@@ -19,14 +20,14 @@ const RANGE: &str = "/etcdserverpb.KV/Range";
 
 const CONTENT_TYPE: &str = "application/grpc";
 
-/// Name of the trailer that says how a call ended; 0 is well.
+/// Trailer with the status code; 0 means OK.
 const STATUS: &str = "grpc-status";
 
-/// Name of the trailer that says why it did not end well.
+/// Trailer with the error message.
 const MESSAGE: &str = "grpc-message";
 
-/// Calls one connection carries at a time; more clients never share one here.
+/// Maximum concurrent calls per connection, more than any benchmark uses.
 const STREAMS_MAX: u32 = 4_000;
 
-/// Room for what is under way on a connection, so that no answer ever waits for a window.
+/// Flow-control window, large enough that responses never wait for it.
 const WINDOW_BYTES: u32 = 8 << 20;

@@ -1,40 +1,41 @@
-//! The proof: real clusters of the real `stoa` binary on this machine, driven over the wire by the
-//! same means a user has (kube clients, `kubectl`, `stoa`, plain HTTP), and broken on purpose.
+//! End-to-end tests and benchmarks. They run clusters of the real `stoa` binary on this host, drive
+//! them as a user would (kube clients, `kubectl`, `stoa`, plain HTTP), and inject faults.
 //!
-//! It decides nothing and is linked by nobody. It never reaches into a process of a cluster: what it
-//! knows it has read through the API, from the files that tasks wrote, or from `/proc`.
+//! This crate holds no product logic, and no other crate depends on it. The tests are black-box:
+//! they observe a cluster only through the API, the files that tasks write, and `/proc`.
 //!
 //! Start reading at `cluster.rs` (start, kill, wipe, restart), then `campaign.rs` (the central
-//! promise: whatever is killed, every task runs exactly once), then `bench.rs` (the figures).
+//! guarantee: every task runs exactly once, whichever process is killed), then `bench.rs`
+//! (benchmarks).
 //!
-//! `machines.rs` does what an operator does: servers and agents on machines of their own, which are
-//! upgraded, lost, cut off and restored. `containers.rs` holds tasks with images against what was promised.
+//! `multi_host.rs` tests operator procedures: servers and agents on separate hosts are upgraded,
+//! lost, partitioned and restored. `containers.rs` checks the guarantees of tasks with images.
 //!
-//! The store has a proof of its own, without the API above it: `node.rs` (a bare replica as a process),
-//! `rig.rs` (several of them), `nemesis.rs` (networks that are cut, disks that lose power), `ordeal.rs`
-//! (what they must stand) and `check.rs` (the judge of recorded histories).
+//! The store is also tested alone, without the API server: `node.rs` (a bare replica as a process),
+//! `store_cluster.rs` (a cluster of them), `nemesis.rs` (network partitions and power loss),
+//! `fault_test.rs` (the fault tests) and `check.rs` (the linearizability checker).
 //!
-//! `tests/cluster` holds the tests, one file per promise, each with a cluster of its own; `tests/store`
-//! runs the ordeals at small size; `tests/referee.rs` checks the tree itself. `cargo run -p stoa-e2e --
-//! bench` measures, and `stoa-e2e store` runs the ordeals at length.
+//! `tests/cluster` has one file per guarantee, each with its own cluster. `tests/store` runs short
+//! versions of the fault tests. `cargo run -p stoa-e2e -- bench` runs the benchmarks, and `stoa-e2e
+//! store` runs the full-length fault tests.
 #![expect(
     clippy::disallowed_methods,
-    reason = "the proof is all edge: real processes and clocks"
+    reason = "end-to-end tests use real processes and clocks"
 )]
 
 pub mod cluster;
 
-pub mod machine;
+pub mod host;
 
 pub mod process;
 
 pub mod connect;
 
-pub mod forge;
+pub mod certificates;
 
 pub mod command;
 
-pub mod need;
+pub mod prerequisite;
 
 pub mod members;
 
@@ -42,11 +43,11 @@ pub mod objects;
 
 pub mod wait;
 
-pub mod fault;
+pub mod error;
 
 pub mod campaign;
 
-pub mod machines;
+pub mod multi_host;
 
 pub mod containers;
 
@@ -54,24 +55,24 @@ pub mod grpc;
 
 pub mod mesos;
 
-pub mod peer;
+pub mod etcd;
 
 pub mod bench;
 
 pub mod fuzz;
 
-// The store alone, in reading order.
+// Store-only tests, in reading order.
 pub mod node;
 
-pub mod rig;
+pub mod store_cluster;
 
 pub mod nemesis;
 
 pub mod check;
 
-pub mod ordeal;
+pub mod fault_test;
 
 pub mod cli;
 
-pub use cluster::{Cluster, Plan};
-pub use fault::{Fault, Outcome};
+pub use cluster::{ClusterConfig, TestCluster};
+pub use error::{TestError, TestResult};

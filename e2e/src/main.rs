@@ -1,69 +1,73 @@
-//! `stoa-e2e`: benchmarks and fault campaigns that anyone can run.
+//! `stoa-e2e`: benchmarks and fault tests.
 
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use e2e::{Outcome, cli, machine};
+use e2e::{TestResult, cli, host};
 
-/// What the store is measured with (docs/decisions/013-allocator.md).
+/// The allocator with which the store is benchmarked (docs/decisions/013-allocator.md).
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Benchmarks and fault campaigns against real clusters of the `stoa` binary beside this program.
+/// Benchmarks and fault tests against real clusters of the `stoa` binary next to this program.
 #[derive(Debug, Parser)]
 #[command(name = "stoa-e2e")]
-struct Cli {
+struct E2eCli {
     #[command(subcommand)]
-    command: Command,
+    command: E2eCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
-    /// Measure a cluster on this machine and print the figures beside their bars.
+enum E2eCommand {
+    /// Benchmark a cluster on this host and print the results with their targets.
     Bench(cli::bench::Args),
-    /// Measure how fast one agent starts tasks, with and without an image, beside crun and runc.
+    /// Benchmark task start-up on one agent, with and without an image, against crun and runc.
     BenchAgent(cli::bench_agent::Args),
-    /// Measure what it takes to place tasks: the controllers alone with a large cluster, and through the API.
+    /// Benchmark task placement: the controllers alone on a large cluster, and through the API.
     ///
-    /// In memory there is no server. The controllers of a leader get a large cluster of external frameworks. Measured are
-    /// the processor time until the last offer is planned, from nothing and after some agents have changed; the memory for
-    /// an agent and for a waiting task; and the share of a core that waiting tasks take while nothing changes.
+    /// The in-memory part runs a leader's controllers without a server, on a large cluster of
+    /// external frameworks. It measures the CPU time to plan all offers, from a cold start and
+    /// after some agents change; the memory per agent and per pending task; and the CPU use of
+    /// pending tasks while nothing changes.
     ///
-    /// Through the API there are real servers, and agents that this program simulates. Tasks wait until all agents open.
-    /// Measured are how many are bound a second, the leader's processor time for each, and how long a single task takes
-    /// afterwards.
+    /// The API part runs real servers and simulated agents. Tasks stay pending until all agents are
+    /// uncordoned. It measures bindings per second, the leader's CPU time per binding, and then the
+    /// latency of single tasks.
     BenchAllocator(cli::bench_allocator::Args),
-    /// Measure the store beside etcd on this machine, three members each.
+    /// Benchmark the store against etcd on this host, with three members each.
     BenchStore(cli::bench_store::Args),
-    /// Drive the public API of one replica and of three, beside what kube-apiserver was measured to do.
+    /// Benchmark the API server with one and three replicas against recorded kube-apiserver
+    /// results.
     BenchApi(cli::bench_api::Args),
-    /// Launch tasks through Mesos's API and ask for the state of a large cluster, and print the figures.
+    /// Benchmark task launches through the Mesos API, and GET_STATE on a large cluster.
     BenchMesos(cli::bench_mesos::Args),
-    /// Run frameworks written for Apache Mesos, unmodified, while servers, executors and agents die.
+    /// Run unmodified Apache Mesos frameworks while servers, executors and agents are killed.
     #[command(subcommand)]
-    Mesos(cli::mesos::Command),
+    Mesos(cli::mesos::MesosCommand),
     /// Kill servers and agents and wipe disks while tasks launch, and check that nothing is lost.
     Campaign(cli::campaign::Args),
-    /// Run five machines through upgrades, losses, cuts and a restore, and check that nothing is lost. Needs root.
-    Machines(cli::machines::Args),
-    /// Hold tasks with images against what was promised: isolation, crashes, greed and errors. Needs root.
+    /// Run a five-host cluster through upgrades, server losses, partitions and a restore, and check
+    /// that nothing is lost. Needs root.
+    Machines(cli::multi_host::Args),
+    /// Test tasks with images: isolation, agent crashes, resource hogs and error messages. Needs
+    /// root.
     Containers(cli::containers::Args),
-    /// Play random scenarios of the allocator, each audited after every step.
+    /// Run random allocator scenarios, audited after every step.
     Allocation(cli::allocation::Args),
-    /// Break the bare store on purpose, and check that it keeps its promises.
+    /// Inject faults into the bare store and check its guarantees.
     #[command(subcommand)]
-    Store(cli::store::Command),
-    /// One bare store replica, as campaigns against the store start it.
+    Store(cli::store::StoreCommand),
+    /// Run one bare store replica, for the store's fault tests.
     #[command(hide = true)]
     Node(Box<cli::node::Args>),
-    /// An executor for Mesos's API, as agents start it for tests.
+    /// Run a Mesos executor, which agents start in tests.
     #[command(hide = true)]
-    MesosExecutor(cli::mesos::Executor),
+    MesosExecutor(cli::mesos::ExecutorArgs),
 }
 
 fn main() -> ExitCode {
-    machine::give_small_pages();
-    match run(Cli::parse().command) {
+    host::disable_huge_pages();
+    match run(E2eCli::parse().command) {
         Ok(code) => code,
         Err(fault) => {
             eprintln!("{fault}");
@@ -72,37 +76,37 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(command: Command) -> Outcome<ExitCode> {
+fn run(command: E2eCommand) -> TestResult<ExitCode> {
     match command {
-        Command::Bench(args) => alone(cli::bench::run(&args)),
-        Command::BenchAgent(args) => alone(cli::bench_agent::run(&args)),
-        Command::BenchAllocator(args) => alone(cli::bench_allocator::run(&args)),
-        Command::BenchStore(args) => cli::bench_store::run(&args),
-        Command::BenchApi(args) => cli::bench_api::run(&args),
-        Command::BenchMesos(args) => alone(cli::bench_mesos::run(&args)),
-        Command::Mesos(command) => alone(cli::mesos::run(&command)),
-        Command::Campaign(args) => alone(cli::campaign::run(&args)),
-        Command::Machines(args) => match cli::machines::outside(&args)? {
+        E2eCommand::Bench(args) => run_exclusive(cli::bench::run(&args)),
+        E2eCommand::BenchAgent(args) => run_exclusive(cli::bench_agent::run(&args)),
+        E2eCommand::BenchAllocator(args) => run_exclusive(cli::bench_allocator::run(&args)),
+        E2eCommand::BenchStore(args) => cli::bench_store::run(&args),
+        E2eCommand::BenchApi(args) => cli::bench_api::run(&args),
+        E2eCommand::BenchMesos(args) => run_exclusive(cli::bench_mesos::run(&args)),
+        E2eCommand::Mesos(command) => run_exclusive(cli::mesos::run(&command)),
+        E2eCommand::Campaign(args) => run_exclusive(cli::campaign::run(&args)),
+        E2eCommand::Machines(args) => match cli::multi_host::outside(&args)? {
             Some(code) => Ok(code),
-            None => alone(cli::machines::run(&args)),
+            None => run_exclusive(cli::multi_host::run(&args)),
         },
-        Command::Containers(args) => match cli::containers::outside(&args)? {
+        E2eCommand::Containers(args) => match cli::containers::outside(&args)? {
             Some(code) => Ok(code),
-            None => alone(cli::containers::run(&args)),
+            None => run_exclusive(cli::containers::run(&args)),
         },
-        // It starts no cluster and measures nothing.
-        Command::Allocation(args) => cli::allocation::run(&args),
-        Command::Store(command) => alone(cli::store::run(&command)),
-        // Campaigns run nodes while they hold the machine.
-        Command::Node(args) => cli::node::run(*args),
-        // So do tests that have agents start executors.
-        Command::MesosExecutor(args) => cli::mesos::execute(&args),
+        // Needs no lock: it starts no cluster and measures nothing.
+        E2eCommand::Allocation(args) => cli::allocation::run(&args),
+        E2eCommand::Store(command) => run_exclusive(cli::store::run(&command)),
+        // The fault test that starts a node already holds the host lock.
+        E2eCommand::Node(args) => cli::node::run(*args),
+        // So does a test whose agents start executors.
+        E2eCommand::MesosExecutor(args) => cli::mesos::execute(&args),
     }
 }
 
-/// Runs one command while nobody else measures or breaks things on this machine.
-fn alone(command: impl Future<Output = Outcome<ExitCode>>) -> Outcome<ExitCode> {
-    let _turn = machine::Turn::wait()?;
+/// Runs a command while holding the host lock.
+fn run_exclusive(command: impl Future<Output = TestResult<ExitCode>>) -> TestResult<ExitCode> {
+    let _turn = host::HostLock::acquire()?;
     let runtime = tokio::runtime::Runtime::new()?;
     runtime.block_on(Box::pin(command))
 }

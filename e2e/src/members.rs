@@ -1,19 +1,19 @@
-//! The replicas as they see themselves: who leads, and whether all hold the same state.
+//! Queries the members API: which replica is the leader, and whether all have the same state.
 
 use kube::Client;
 use serde::Deserialize;
 
-use crate::{Fault, Outcome, connect, fault};
+use crate::{TestError, TestResult, connect, error};
 
-/// One replica.
+/// The status of one replica.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Member {
+pub struct ListedMember {
     /// Name of the server.
     pub name: String,
     /// Leader, Follower, Learner.
     pub role: String,
-    /// Whether the asked server reaches it.
+    /// Whether the queried server can reach it.
     #[serde(default)]
     pub reachable: bool,
     /// Process id.
@@ -32,60 +32,61 @@ pub struct Member {
 
 #[derive(Deserialize)]
 struct MemberList {
-    items: Vec<Member>,
+    items: Vec<ListedMember>,
 }
 
-/// All replicas.
+/// Lists all replicas.
 ///
 /// # Errors
-/// When the server does not answer.
-pub async fn list(client: &Client) -> Outcome<Vec<Member>> {
+/// Fails if the server does not respond.
+pub async fn list(client: &Client) -> TestResult<Vec<ListedMember>> {
     let text = connect::get_text(client, "/apis/stoa.dev/v1/members").await?;
     Ok(serde_json::from_str::<MemberList>(&text)?.items)
 }
 
-/// The name of the one that leads and is reached.
+/// Returns the name of the reachable leader.
 ///
 /// # Errors
-/// When nobody does.
-pub async fn leader(client: &Client) -> Outcome<String> {
+/// Fails if there is none.
+pub async fn leader(client: &Client) -> TestResult<String> {
     let members = list(client).await?;
     let leader = members.iter().find(|m| m.role == "Leader" && m.reachable);
-    let leader = leader.ok_or_else(|| Fault::new(format!("nobody leads: {members:?}")))?;
+    let leader =
+        leader.ok_or_else(|| TestError::new(format!("there is no leader: {members:?}")))?;
     Ok(leader.name.clone())
 }
 
-/// All `count` replicas, each with a vote and within reach: one of them may be lost.
+/// Checks that there are exactly `count` replicas, all reachable voters, and returns them.
 ///
 /// # Errors
-/// When one is missing, cannot be reached, or has no vote yet.
-pub async fn whole(client: &Client, count: usize) -> Outcome<Vec<Member>> {
+/// Fails if one is missing, unreachable or still a learner.
+pub async fn all_voters(client: &Client, count: usize) -> TestResult<Vec<ListedMember>> {
     let members = list(client).await?;
     let full = members
         .iter()
         .filter(|m| m.reachable && m.role != "Learner")
         .count();
-    fault::ensure(full == count && members.len() == count, || {
-        format!("{full} of {count} members are there: {members:?}")
+    error::ensure(full == count && members.len() == count, || {
+        format!("{full} of {count} members are reachable voters: {members:?}")
     })?;
     Ok(members)
 }
 
-/// Revision and digest that all `count` replicas have in common.
+/// Returns the revision and digest that all `count` replicas share.
 ///
 /// # Errors
-/// When one is missing, cannot be reached, or differs at this moment.
-pub async fn agreed(client: &Client, count: usize) -> Outcome<(u64, String)> {
-    let members = whole(client, count).await?;
+/// Fails if one is missing, unreachable or currently different.
+pub async fn agreed(client: &Client, count: usize) -> TestResult<(u64, String)> {
+    let members = all_voters(client, count).await?;
     let states: Vec<_> = members
         .iter()
         .map(|m| (m.revision, m.digest.clone()))
         .collect();
-    fault::ensure(states.iter().all(|s| *s == states[0]), || {
-        format!("they differ: {members:?}")
+    error::ensure(states.iter().all(|s| *s == states[0]), || {
+        format!("the replicas differ: {members:?}")
     })?;
     match states.into_iter().next() {
         Some((Some(revision), Some(digest))) => Ok((revision, digest)),
-        Some(_) | None => Err(Fault::new("a member has no revision or digest")),
+        Some(_) | None => Err(TestError::new("a member has no revision or digest")),
     }
 }

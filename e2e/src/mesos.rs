@@ -1,10 +1,10 @@
-//! Frameworks of Mesos against Stoa: a strict client of our own for the tests that always run, and real
-//! clients, unmodified, for `stoa-e2e mesos pymesos|spark|flink`.
+//! Tests of Mesos frameworks against Stoa. The regular tests use a strict built-in client;
+//! `stoa-e2e mesos pymesos|spark|flink` uses real, unmodified clients.
 //!
-//! Ours is in `http.rs` (a plain socket), `client.rs` (calls and events in both encodings), `scheduler.rs` (a
-//! framework) and `executor.rs` (a program that agents start). `table.rs` judges what Mesos answers to wrong
-//! calls. For the others, `kit.rs` installs them, `up.rs` starts a cluster as a user does, and each scenario
-//! has a file.
+//! The built-in client is in `http.rs` (raw HTTP), `client.rs` (calls and events in both
+//! encodings), `scheduler.rs` (a framework) and `executor.rs` (an executor). `table.rs` checks that
+//! invalid calls get the same responses as from Mesos. For the real clients, `installer.rs`
+//! installs them, `up.rs` starts a cluster with `stoa up`, and each scenario has its own file.
 
 pub mod http;
 
@@ -22,7 +22,7 @@ pub mod report;
 
 pub mod job;
 
-pub mod kit;
+pub mod installer;
 
 pub mod up;
 

@@ -1,42 +1,42 @@
-//! What is done to store nodes besides killing them: the network between them is cut, and the power
-//! of their disks fails. Both need root; where that is missing they say so and do nothing.
+//! Fault injection for store nodes: network partitions and disk power loss. Both need root, and
+//! report it if they are unavailable.
 
 pub mod disk;
 pub mod net;
 
-pub use disk::{Disk, Disks};
-pub use net::Net;
+pub use disk::{LoopDisk, LoopDisks};
+pub use net::TestNetwork;
 
 use std::path::Path;
 use std::process::Command;
 
 use crate::command::is_installed;
-use crate::{Fault, Outcome};
+use crate::{TestError, TestResult};
 
-/// Why networks or disks cannot be made here; none when they can.
+/// Returns why this host cannot inject network or disk faults, or `None` if it can.
 #[must_use]
-pub fn obstacle() -> Option<String> {
+pub fn unavailable_reason() -> Option<String> {
     if !rustix::process::geteuid().is_root() {
-        return Some("network namespaces and loop mounts take root".to_owned());
+        return Some("network namespaces and loop mounts need root".to_owned());
     }
     if !Path::new("/dev/loop-control").exists() {
-        return Some("this machine has no loop devices".to_owned());
+        return Some("this host has no loop devices".to_owned());
     }
     let missing = ["ip", "mkfs.ext4", "mount", "umount"];
     let missing = missing.into_iter().find(|tool| !is_installed(tool));
     missing.map(|tool| format!("`{tool}` is not installed"))
 }
 
-/// Runs a system tool to its end; its standard output.
-fn tool(line: &str) -> Outcome<String> {
+/// Runs a system tool and returns its stdout.
+fn tool(line: &str) -> TestResult<String> {
     let mut words = line.split(' ');
     let output = Command::new(words.next().unwrap_or_default())
         .args(words)
         .output()
-        .map_err(|e| Fault::new(format!("`{line}`: {e}")))?;
+        .map_err(|e| TestError::new(format!("`{line}`: {e}")))?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     let said = String::from_utf8_lossy(&output.stderr);
-    Err(Fault::new(format!("`{line}`: {}", said.trim())))
+    Err(TestError::new(format!("`{line}`: {}", said.trim())))
 }

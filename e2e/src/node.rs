@@ -1,7 +1,7 @@
-//! One bare store replica as a process of its own, and the client that speaks to it: what the
-//! campaigns against the store alone kill, pause and starve of power.
+//! A bare store replica as its own process, and a client for it. The store's fault tests kill it,
+//! freeze it and cut its power.
 //!
-//! It adds nothing to the store but a door: the store's public calls, framed on a plain connection.
+//! It adds only a listener to the store, which exposes the store's public API as frames over TCP.
 
 mod connection;
 mod frame;
@@ -13,26 +13,26 @@ pub mod pki;
 pub mod wire;
 
 use rustix::process::{Signal, set_parent_process_death_signal};
-use store::Store;
+use store::ReplicatedStore;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Fault, Outcome, grpc};
+use crate::{TestError, TestResult, grpc};
 
-pub use client::{CallError, Client, Watch};
+pub use client::{CallError, StoreNodeClient, StoreNodeWatch};
 pub use options::Options;
 
-/// Threads of a node beside the store's own; the machine's processors are shared by three nodes and their
-/// clients.
+/// Worker threads in addition to the store's own. Three nodes and their clients share the host's
+/// CPUs.
 const THREADS: usize = 2;
 
-/// Runs a node until SIGTERM, which stops it in order.
+/// Runs a node until SIGTERM, then shuts down gracefully.
 ///
 /// # Errors
-/// When it cannot start, or the store stops by itself.
-pub fn run(options: &Options) -> Outcome<()> {
-    // A campaign that is killed leaves no nodes behind.
+/// Fails if the node cannot start or the store stops unexpectedly.
+pub fn run(options: &Options) -> TestResult<()> {
+    // Exit with the parent, so that a killed test leaves no nodes behind.
     set_parent_process_death_signal(Some(Signal::KILL))?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(THREADS)
@@ -41,21 +41,24 @@ pub fn run(options: &Options) -> Outcome<()> {
     runtime.block_on(Box::pin(replica(options)))
 }
 
-async fn replica(options: &Options) -> Outcome<()> {
+async fn replica(options: &Options) -> TestResult<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let for_store = options.for_store().await?;
     let faults = for_store.faults.clone();
     let (store, service) = tokio::select! {
-        started = Box::pin(Store::start(for_store)) => started?,
+        started = Box::pin(ReplicatedStore::start(for_store)) => started?,
         _ = terminate.recv() => return Ok(()),
     };
-    // Only now: a client that is refused knows that nothing was sent.
+    // Listen only after start-up, so that a refused connection proves that nothing was sent.
     let listener = listen(&options.client_addr).await?;
     if let Some(addr) = &options.grpc_addr {
-        let door = grpc::serve(listen(addr).await?, store.clone(), std::future::pending());
-        tokio::spawn(door);
+        let grpc_server = grpc::serve(listen(addr).await?, store.clone(), std::future::pending());
+        tokio::spawn(grpc_server);
     }
-    tokio::spawn(serve::run(listener, serve::Door { store, faults }));
+    tokio::spawn(serve::run(
+        listener,
+        serve::NodeRequestHandler { store, faults },
+    ));
     let stop = CancellationToken::new();
     let running = tokio::spawn(service.run(stop.clone()));
     tokio::spawn(async move {
@@ -65,8 +68,8 @@ async fn replica(options: &Options) -> Outcome<()> {
     Ok(running.await??)
 }
 
-async fn listen(addr: &str) -> Outcome<TcpListener> {
+async fn listen(addr: &str) -> TestResult<TcpListener> {
     TcpListener::bind(addr)
         .await
-        .map_err(|e| Fault::new(format!("cannot listen on {addr}: {e}")))
+        .map_err(|e| TestError::new(format!("cannot listen on {addr}: {e}")))
 }

@@ -1,4 +1,4 @@
-//! Objects in few words, and writes whose outcome is made certain.
+//! Builders for test objects, and create and wait helpers.
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -15,27 +15,27 @@ use manifests::resources::ResourceList;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::{Fault, Outcome, wait};
+use crate::{TestError, TestResult, wait};
 
-/// The namespace of everything here.
+/// The namespace of all test objects.
 pub const NAMESPACE: &str = "default";
 
-/// Longest a write may take through all retries, elections included.
+/// Overall timeout for a write, including retries and elections.
 const WRITE_MAX: Duration = Duration::from_secs(60);
 
-/// Longest one attempt at a write may take before its outcome counts as unknown.
+/// Timeout of one write attempt, after which its outcome is unknown.
 const ATTEMPT_MAX: Duration = Duration::from_secs(5);
 
-/// Resources such as `cpus=1;mem=32Mi`.
+/// Parses resources such as `cpus=1;mem=32Mi`.
 ///
 /// # Panics
-/// When the text is not of that form.
+/// Panics if the text is malformed.
 #[must_use]
 pub fn resources(text: &str) -> ResourceList {
     text.parse().unwrap_or_else(|e| panic!("{text}: {e}"))
 }
 
-/// A pool of some weight.
+/// Returns a pool with this weight.
 #[must_use]
 pub fn pool(name: &str, weight: f64) -> ResourcePool {
     ResourcePool::new(
@@ -47,7 +47,7 @@ pub fn pool(name: &str, weight: f64) -> ResourcePool {
     )
 }
 
-/// A framework that Stoa schedules.
+/// Returns a framework that uses the built-in scheduler.
 #[must_use]
 pub fn framework(name: &str, pool: &str) -> Framework {
     Framework::new(
@@ -59,7 +59,7 @@ pub fn framework(name: &str, pool: &str) -> Framework {
     )
 }
 
-/// A framework that schedules itself.
+/// Returns a framework with an external scheduler.
 #[must_use]
 pub fn external_framework(name: &str, pool: &str) -> Framework {
     let mut framework = framework(name, pool);
@@ -84,7 +84,7 @@ pub fn task(name: &str, framework: &str, script: &str, cpus: &str) -> Task {
     )
 }
 
-/// Resources held for a pool on so many agents.
+/// Returns a reservation of `each` on `count` agents for a pool.
 #[must_use]
 pub fn reservation(name: &str, pool: &str, count: u32, each: &str) -> Reservation {
     let spec = ReservationSpec {
@@ -96,17 +96,17 @@ pub fn reservation(name: &str, pool: &str, count: u32, each: &str) -> Reservatio
     Reservation::new(name, spec)
 }
 
-/// Tasks of the default namespace.
+/// Returns the API for tasks in the default namespace.
 #[must_use]
 pub fn tasks(client: &Client) -> Api<Task> {
     Api::namespaced(client.clone(), NAMESPACE)
 }
 
-/// Creates an object of the default namespace.
+/// Creates an object in the default namespace.
 ///
 /// # Errors
-/// When the server refuses it.
-pub async fn create<K>(client: &Client, object: &K) -> Outcome<K>
+/// Fails if the server rejects it.
+pub async fn create<K>(client: &Client, object: &K) -> TestResult<K>
 where
     K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
         + Clone
@@ -116,36 +116,36 @@ where
 {
     let api: Api<K> = Api::namespaced(client.clone(), NAMESPACE);
     let created = api.create(&PostParams::default(), object).await;
-    created.map_err(|e| Fault::from(e).while_doing(&format!("creating {}", object.name_any())))
+    created.map_err(|e| TestError::from(e).context(&format!("creating {}", object.name_any())))
 }
 
 /// Creates a pool.
 ///
 /// # Errors
-/// When the server refuses it.
-pub async fn create_pool(client: &Client, name: &str, weight: f64) -> Outcome<()> {
+/// Fails if the server rejects it.
+pub async fn create_pool(client: &Client, name: &str, weight: f64) -> TestResult<()> {
     let api: Api<ResourcePool> = Api::all(client.clone());
     api.create(&PostParams::default(), &pool(name, weight))
         .await?;
     Ok(())
 }
 
-/// Creates a pool and a framework of it with the same name.
+/// Creates a pool and a framework in it, both with this name.
 ///
 /// # Errors
-/// When the server refuses either.
-pub async fn create_tenant(client: &Client, name: &str, weight: f64) -> Outcome<()> {
+/// Fails if the server rejects either.
+pub async fn create_tenant(client: &Client, name: &str, weight: f64) -> TestResult<()> {
     create_pool(client, name, weight).await?;
     create(client, &framework(name, name)).await?;
     Ok(())
 }
 
-/// Creates a task through whichever server answers, until its outcome is known. A failed write is
-/// unknown, not failed: after one, `AlreadyExists` means that it was ours.
+/// Creates a task, retrying on each server in turn. A failed attempt may still have been applied,
+/// so a later `AlreadyExists` counts as success.
 ///
 /// # Errors
-/// When it is refused, or nobody answers for long.
-pub async fn create_surely(clients: &[Client], first: usize, task: &Task) -> Outcome<Task> {
+/// Fails if the task is rejected or no server responds in time.
+pub async fn create_with_retry(clients: &[Client], first: usize, task: &Task) -> TestResult<Task> {
     let mut turn = first;
     let mut unknown = false;
     wait::until(
@@ -167,7 +167,9 @@ pub async fn create_surely(clients: &[Client], first: usize, task: &Task) -> Out
                 }
                 Err(_) => {
                     unknown = true;
-                    Err(Fault::new(format!("no answer within {ATTEMPT_MAX:?}")))
+                    Err(TestError::new(format!(
+                        "no response within {ATTEMPT_MAX:?}"
+                    )))
                 }
             }
         },
@@ -175,11 +177,11 @@ pub async fn create_surely(clients: &[Client], first: usize, task: &Task) -> Out
     .await
 }
 
-/// All tasks of the default namespace.
+/// Lists the tasks in the default namespace.
 ///
 /// # Errors
-/// When the server does not answer.
-pub async fn list_tasks(client: &Client) -> Outcome<Vec<Task>> {
+/// Fails if the server does not respond.
+pub async fn list_tasks(client: &Client) -> TestResult<Vec<Task>> {
     Ok(tasks(client).list(&ListParams::default()).await?.items)
 }
 
@@ -192,7 +194,7 @@ pub fn state(task: &Task) -> TaskState {
         .unwrap_or_default()
 }
 
-/// How many tasks of a framework are in this state.
+/// Counts a framework's tasks in this state.
 #[must_use]
 pub fn count(tasks: &[Task], framework: &str, wanted: TaskState) -> usize {
     tasks
@@ -201,23 +203,23 @@ pub fn count(tasks: &[Task], framework: &str, wanted: TaskState) -> usize {
         .count()
 }
 
-/// Waits until a task is in this state, and returns it.
+/// Waits until a task is in this state and returns it.
 ///
 /// # Errors
-/// When it does not get there in time, with its status.
+/// Fails on timeout, with the task's status.
 pub async fn reaches(
     client: &Client,
     name: &str,
     wanted: TaskState,
     limit: Duration,
-) -> Outcome<Task> {
+) -> TestResult<Task> {
     let api = tasks(client);
     wait::until(&format!("task {name} to be {wanted}"), limit, async || {
         let task = api.get(name).await?;
         if state(&task) == wanted {
             return Ok(task);
         }
-        Err(Fault::new(format!(
+        Err(TestError::new(format!(
             "it is {} ({:?})",
             state(&task),
             task.status

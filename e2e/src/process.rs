@@ -1,4 +1,4 @@
-//! One process of a cluster: started, killed and started again with the same arguments.
+//! A child process of a test cluster, which can be killed and restarted with the same arguments.
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
@@ -9,14 +9,14 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
-use crate::{Fault, Outcome, wait};
+use crate::{TestError, TestResult, wait};
 
-/// Longest a process may take to end after SIGTERM.
+/// Timeout for a process to exit after SIGTERM.
 const STOP_MAX: Duration = Duration::from_secs(30);
 
-/// What is started, and where its log goes.
+/// A program, its arguments and its log file.
 #[derive(Clone, Debug)]
-pub struct Recipe {
+pub struct ProcessSpec {
     /// The program.
     pub program: PathBuf,
     /// Its arguments.
@@ -25,34 +25,31 @@ pub struct Recipe {
     pub log: PathBuf,
 }
 
-/// A running, or at present not running, process.
+/// A process that may be running or stopped.
 #[derive(Debug)]
-pub struct Process {
-    recipe: Recipe,
+pub struct TestProcess {
+    spec: ProcessSpec,
     child: Option<Child>,
 }
 
-impl Process {
-    /// Starts it in a process group of its own, so that no signal of ours hits it by accident.
+impl TestProcess {
+    /// Starts the process in its own process group, so that signals to this one do not reach it.
     ///
     /// # Errors
-    /// When the program cannot be started.
-    pub fn start(recipe: Recipe) -> Outcome<Self> {
-        let mut process = Self {
-            recipe,
-            child: None,
-        };
+    /// Fails if the program cannot be started.
+    pub fn start(spec: ProcessSpec) -> TestResult<Self> {
+        let mut process = Self { spec, child: None };
         process.launch()?;
         Ok(process)
     }
 
-    fn launch(&mut self) -> Outcome<()> {
+    fn launch(&mut self) -> TestResult<()> {
         let log = OpenOptions::new()
             .create(true)
             .append(true)
-            .open(&self.recipe.log)?;
-        let child = Command::new(&self.recipe.program)
-            .args(&self.recipe.args)
+            .open(&self.spec.log)?;
+        let child = Command::new(&self.spec.program)
+            .args(&self.spec.args)
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
@@ -60,96 +57,96 @@ impl Process {
             .process_group(0)
             .kill_on_drop(true)
             .spawn()
-            .map_err(|e| Fault::new(format!("{}: {e}", self.recipe.program.display())))?;
+            .map_err(|e| TestError::new(format!("{}: {e}", self.spec.program.display())))?;
         self.child = Some(child);
         Ok(())
     }
 
-    /// Process id while it runs.
+    /// Returns the PID while the process is running.
     #[must_use]
     pub fn pid(&self) -> Option<u32> {
         self.child.as_ref().and_then(Child::id)
     }
 
-    /// Where its log is.
+    /// Returns the path of its log.
     #[must_use]
     pub fn log(&self) -> &Path {
-        &self.recipe.log
+        &self.spec.log
     }
 
-    /// SIGKILL, and waits until it is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     ///
     /// # Errors
-    /// When it does not run.
-    pub async fn kill(&mut self) -> Outcome<()> {
+    /// Fails if it is not running.
+    pub async fn kill(&mut self) -> TestResult<()> {
         let mut child = self
             .child
             .take()
-            .ok_or_else(|| Fault::new("kill: it does not run"))?;
+            .ok_or_else(|| TestError::new("kill: the process is not running"))?;
         child.kill().await?;
         Ok(())
     }
 
-    /// SIGTERM, and waits until it has ended by itself; its exit code.
+    /// Sends SIGTERM, waits for the process to exit and returns its exit code.
     ///
     /// # Errors
-    /// When it does not run, or does not end in time.
-    pub async fn stop(&mut self) -> Outcome<Option<i32>> {
+    /// Fails if it is not running or does not exit in time.
+    pub async fn stop(&mut self) -> TestResult<Option<i32>> {
         let mut child = self
             .child
             .take()
-            .ok_or_else(|| Fault::new("stop: it does not run"))?;
+            .ok_or_else(|| TestError::new("stop: the process is not running"))?;
         let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
         if let Some(pid) = pid {
             kill_process(pid, Signal::TERM)?;
         }
-        let status = wait::at_most("the end after SIGTERM", STOP_MAX, child.wait()).await?;
+        let status = wait::at_most("exiting after SIGTERM", STOP_MAX, child.wait()).await?;
         Ok(status?.code())
     }
 
-    /// Starts it again; with other arguments if given.
+    /// Restarts the process, with new arguments if given.
     ///
     /// # Errors
-    /// When it still runs or cannot be started.
-    pub fn restart(&mut self, args: Option<Vec<OsString>>) -> Outcome<()> {
+    /// Fails if it is still running or cannot be started.
+    pub fn restart(&mut self, args: Option<Vec<OsString>>) -> TestResult<()> {
         if self.child.is_some() {
-            return Err(Fault::new("restart: it still runs"));
+            return Err(TestError::new("restart: the process is still running"));
         }
         if let Some(args) = args {
-            self.recipe.args = args;
+            self.spec.args = args;
         }
         self.launch()
     }
 
-    /// An error when the process has ended by itself: its exit status and the end of its log.
+    /// Checks that the process has not exited unexpectedly.
     ///
     /// # Errors
-    /// As said.
-    pub fn ensure_alive(&mut self) -> Outcome<()> {
+    /// Fails with its exit status and the tail of its log.
+    pub fn ensure_alive(&mut self) -> TestResult<()> {
         let Some(child) = self.child.as_mut() else {
             return Ok(());
         };
         match child.try_wait()? {
             None => Ok(()),
-            Some(status) => Err(Fault::new(format!(
-                "{} {:?} ended: {status}\n{}",
-                self.recipe.program.display(),
-                self.recipe.args.first(),
-                tail(&self.recipe.log, 15)
+            Some(status) => Err(TestError::new(format!(
+                "{} {:?} exited: {status}\n{}",
+                self.spec.program.display(),
+                self.spec.args.first(),
+                tail(&self.spec.log, 15)
             ))),
         }
     }
 
-    /// Asks the kernel to end it without waiting, as a drop must.
+    /// Sends SIGKILL without waiting, for use in `drop`.
     pub fn abandon(&mut self) {
         if let Some(mut child) = self.child.take() {
-            // It may have ended already; nothing is left to be done then.
+            // It may have exited already.
             drop(child.start_kill());
         }
     }
 }
 
-/// The last `lines` lines of a file, or what stood in the way of reading it.
+/// Returns the last `lines` lines of a file, or the read error.
 #[must_use]
 pub fn tail(path: &Path, lines: usize) -> String {
     let text = match fs::read(path) {
@@ -160,8 +157,8 @@ pub fn tail(path: &Path, lines: usize) -> String {
     all[all.len().saturating_sub(lines)..].join("\n")
 }
 
-/// Kills every process whose command line or environment names `root`: supervisors and tasks of
-/// the agents under it, which outlive their agents by design.
+/// Kills every process whose command line or environment contains `root`. These are supervisors and
+/// tasks, which outlive their agents by design.
 pub fn sweep(root: &Path) {
     let needle = root.as_os_str().as_encoded_bytes();
     let Ok(entries) = fs::read_dir("/proc") else {
@@ -182,7 +179,7 @@ pub fn sweep(root: &Path) {
             && id.cast_unsigned() != std::process::id()
             && let Some(pid) = Pid::from_raw(id)
         {
-            // A process that ended meanwhile is what was wanted.
+            // It may have exited already.
             let _ = kill_process(pid, Signal::KILL);
         }
     }
@@ -192,12 +189,12 @@ fn contains(text: &[u8], needle: &[u8]) -> bool {
     text.windows(needle.len()).any(|window| window == needle)
 }
 
-/// A figure of `/proc/PID/status` in KiB: `VmRSS` is all that is resident, `RssAnon` the part that
-/// no other process shares.
+/// Reads a field of `/proc/PID/status` in KiB, such as `VmRSS` (all resident memory) or `RssAnon`
+/// (its anonymous part).
 ///
 /// # Errors
-/// When there is no such process or figure.
-pub fn memory_kib(pid: u32, name: &str) -> Outcome<u64> {
+/// Fails if there is no such process or field.
+pub fn memory_kib(pid: u32, name: &str) -> TestResult<u64> {
     let text = fs::read_to_string(format!("/proc/{pid}/status"))?;
     let line = text
         .lines()
@@ -205,14 +202,14 @@ pub fn memory_kib(pid: u32, name: &str) -> Outcome<u64> {
     let number = line.and_then(|rest| rest.split_whitespace().next());
     number
         .and_then(|n| n.parse().ok())
-        .ok_or_else(|| Fault::new(format!("/proc/{pid}/status has no {name}")))
+        .ok_or_else(|| TestError::new(format!("/proc/{pid}/status has no {name}")))
 }
 
-/// An empty file, made with its parents.
+/// Creates an empty file and its parent directories.
 ///
 /// # Errors
-/// When it cannot be made.
-pub fn touch(path: &Path) -> Outcome<()> {
+/// Fails on an I/O error.
+pub fn touch(path: &Path) -> TestResult<()> {
     if let Some(parent) = path.parent() {
         fs::create_dir_all(parent)?;
     }

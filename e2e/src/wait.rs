@@ -1,51 +1,51 @@
-//! Bounded waits for a level, which remember the last reason why it was not reached.
+//! Bounded waits for a condition. A timeout reports the last reason why it was not met.
 
 use std::time::{Duration, Instant};
 
-use crate::{Fault, Outcome};
+use crate::{TestError, TestResult};
 
-/// Pause between two looks: short beside what is waited for, long beside the cost of a look.
-const PAUSE: Duration = Duration::from_millis(40);
+/// Poll interval: short compared with typical waits, long compared with the cost of a check.
+const POLL_INTERVAL: Duration = Duration::from_millis(40);
 
-/// Longest a single look may take, so that a hung connection is a reason and not a hang.
-const LOOK_MAX: Duration = Duration::from_secs(10);
+/// Timeout of a single check, so that a hung connection is reported instead of hanging the test.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a future gives, if it does so in time.
+/// Awaits a future with a timeout.
 ///
 /// # Errors
-/// After `limit`, with `what`.
+/// Fails after `limit`, naming `what`.
 pub async fn at_most<T>(
     what: &str,
     limit: Duration,
     future: impl Future<Output = T>,
-) -> Outcome<T> {
+) -> TestResult<T> {
     match tokio::time::timeout(limit, future).await {
         Ok(value) => Ok(value),
-        Err(_) => Err(Fault::new(format!("{what} took longer than {limit:?}"))),
+        Err(_) => Err(TestError::new(format!("{what} took longer than {limit:?}"))),
     }
 }
 
-/// Looks until `look` succeeds, and returns what it found.
+/// Polls `check` until it succeeds and returns its result.
 ///
 /// # Errors
-/// After `limit`, with `what` and the reason given by the last look.
+/// Fails after `limit`, with `what` and the last error.
 pub async fn until<T>(
     what: &str,
     limit: Duration,
-    mut look: impl AsyncFnMut() -> Outcome<T>,
-) -> Outcome<T> {
+    mut check: impl AsyncFnMut() -> TestResult<T>,
+) -> TestResult<T> {
     let start = Instant::now();
     loop {
-        let reason = match tokio::time::timeout(LOOK_MAX, look()).await {
+        let reason = match tokio::time::timeout(CHECK_TIMEOUT, check()).await {
             Ok(Ok(found)) => return Ok(found),
             Ok(Err(fault)) => fault.to_string(),
-            Err(_) => format!("no answer within {LOOK_MAX:?}"),
+            Err(_) => format!("no response within {CHECK_TIMEOUT:?}"),
         };
         if start.elapsed() > limit {
-            return Err(Fault::new(format!(
+            return Err(TestError::new(format!(
                 "waited {limit:?} for {what}; last: {reason}"
             )));
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -189,16 +189,16 @@ fn our_crates() -> BTreeMap<String, String> {
 fn sources() -> Vec<PathBuf> {
     let mut found = Vec::new();
     for member in members() {
-        for folder in ["src", "tests", "examples", "benches"] {
-            collect(&root().join(&member).join(folder), &mut found);
+        for dir in ["src", "tests", "examples", "benches"] {
+            collect(&root().join(&member).join(dir), &mut found);
         }
     }
     found.sort();
     found
 }
 
-fn collect(folder: &Path, found: &mut Vec<PathBuf>) {
-    let Ok(entries) = fs::read_dir(folder) else {
+fn collect(dir: &Path, found: &mut Vec<PathBuf>) {
+    let Ok(entries) = fs::read_dir(dir) else {
         return;
     };
     for entry in entries.map(|e| e.expect("entry").path()) {
@@ -292,7 +292,7 @@ fn every_file_is_part_of_a_crate() {
                 .trim_start_matches("pub ")
                 .trim_start_matches("pub(crate) ");
             if let Some(name) = line.strip_prefix("mod ").and_then(|l| l.strip_suffix(';')) {
-                declared.insert((module_folder(&path), name.to_owned()));
+                declared.insert((module_dir(&path), name.to_owned()));
             }
         }
     }
@@ -305,8 +305,8 @@ fn every_file_is_part_of_a_crate() {
                 .expect("stem")
                 .to_string_lossy()
                 .into_owned();
-            let folder = path.parent().expect("parent").to_path_buf();
-            !declared.contains(&(folder, name))
+            let dir = path.parent().expect("parent").to_path_buf();
+            !declared.contains(&(dir, name))
         })
         .map(|path| path.display().to_string())
         .collect();
@@ -314,7 +314,7 @@ fn every_file_is_part_of_a_crate() {
 }
 
 /// Where the files of the modules declared in `path` live.
-fn module_folder(path: &Path) -> PathBuf {
+fn module_dir(path: &Path) -> PathBuf {
     if is_crate_root(path) {
         path.parent().expect("parent").to_path_buf()
     } else {
@@ -324,12 +324,12 @@ fn module_folder(path: &Path) -> PathBuf {
 
 fn is_crate_root(path: &Path) -> bool {
     let stem = path.file_stem().expect("stem");
-    let folder = path.parent().and_then(Path::file_name).expect("folder");
+    let dir = path.parent().and_then(Path::file_name).expect("folder");
     stem == "lib"
         || stem == "main"
-        || folder == "tests" && path.components().count() == 3
-        || folder == "examples"
-        || folder == "bin"
+        || dir == "tests" && path.components().count() == 3
+        || dir == "examples"
+        || dir == "bin"
 }
 
 #[test]
@@ -396,8 +396,8 @@ fn cores_are_pure() {
     report("a pure core touches the world", &faults);
 }
 
-/// True when the word stands in the code as a word: `.await` is not in `.awaits_key()`, nor `rand::` in
-/// `Operand::Text`.
+/// True when the word stands in the code as a word: `.await` is not in `.awaits_key()`, nor
+/// `rand::` in `Operand::JsonBytes`.
 fn mentions(code: &str, word: &str) -> bool {
     let in_word = |c: char| c.is_alphanumeric() || c == '_';
     code.match_indices(word).any(|(at, _)| {
@@ -414,9 +414,9 @@ const DECISION_WORDS_MAX: usize = 600;
 #[test]
 fn decisions_are_numbered_and_short() {
     let mut faults = Vec::new();
-    let folder = root().join("docs/decisions");
+    let dir = root().join("docs/decisions");
     let mut numbers = BTreeSet::new();
-    for entry in fs::read_dir(&folder).expect("docs/decisions") {
+    for entry in fs::read_dir(&dir).expect("docs/decisions") {
         let path = entry.expect("entry").path();
         let name = path.file_name().expect("name").to_string_lossy();
         // A number that is free again stays free: old commits refer to it.
@@ -440,13 +440,13 @@ fn decisions_are_numbered_and_short() {
 
 /// The pages people read: the README and everything below `docs`.
 fn pages() -> Vec<PathBuf> {
-    let mut folders = vec![root().join("docs")];
+    let mut dirs = vec![root().join("docs")];
     let mut found = vec![root().join("README.md")];
-    while let Some(folder) = folders.pop() {
-        let entries = fs::read_dir(&folder).expect("docs");
+    while let Some(dir) = dirs.pop() {
+        let entries = fs::read_dir(&dir).expect("docs");
         for entry in entries.map(|e| e.expect("entry").path()) {
             if entry.is_dir() {
-                folders.push(entry);
+                dirs.push(entry);
             } else if entry.extension().is_some_and(|e| e == "md") {
                 found.push(entry);
             }

@@ -1,11 +1,12 @@
-//! The body of `POST /apis/stoa.dev/v1/transactions`: many writes in one log entry, all or none.
+//! The body of `POST /apis/stoa.dev/v1/transactions`: several writes applied atomically in one log
+//! entry.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::kinds::API_VERSION;
 
-/// Many writes, all or nothing.
+/// Several writes that are applied atomically.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Transaction {
@@ -13,20 +14,20 @@ pub struct Transaction {
     pub api_version: String,
     /// `Transaction`.
     pub kind: String,
-    /// A UUID: the same id applies once, so a retry after a lost answer is safe.
+    /// A UUID. A given id is applied at most once, so it is safe to retry after a lost response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_id: Option<String>,
-    /// Conditions for the whole transaction.
+    /// Preconditions for the whole transaction.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub guards: Vec<Guard>,
-    /// The writes, in order; a later one sees the earlier ones.
-    pub operations: Vec<Operation>,
+    pub guards: Vec<TransactionGuard>,
+    /// The writes, in order. Each sees the effects of the earlier ones.
+    pub operations: Vec<TransactionOperation>,
 }
 
 impl Transaction {
-    /// These writes under these guards; the sender adds an id.
+    /// Creates a transaction without a request id. The sender adds one.
     #[must_use]
-    pub fn new(guards: Vec<Guard>, operations: Vec<Operation>) -> Self {
+    pub fn new(guards: Vec<TransactionGuard>, operations: Vec<TransactionOperation>) -> Self {
         Self {
             api_version: API_VERSION.to_owned(),
             kind: "Transaction".to_owned(),
@@ -37,22 +38,22 @@ impl Transaction {
     }
 }
 
-/// A condition on the state that the transaction finds.
+/// A precondition of a transaction.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub enum Guard {
-    /// The object exists, at this version if one is named.
-    Exists(Target, #[serde(default)] Option<String>),
+pub enum TransactionGuard {
+    /// The object exists, with this resourceVersion if one is given.
+    Exists(TransactionTarget, #[serde(default)] Option<String>),
     /// The object does not exist.
-    Absent(Target),
-    /// The leader that orders the entry has this epoch. Fences controllers.
+    Absent(TransactionTarget),
+    /// The leader that appends the entry has this epoch. Used to fence controllers.
     Epoch(u64),
 }
 
-/// Names one object.
+/// Identifies one object.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Target {
+pub struct TransactionTarget {
     /// `group/version`, or `v1`.
     pub api_version: String,
     /// Plural, e.g. `tasks`.
@@ -68,37 +69,37 @@ pub struct Target {
 /// One write of a transaction.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Operation {
-    /// What is written.
+pub struct TransactionOperation {
+    /// The object to write.
     #[serde(flatten)]
-    pub target: Target,
+    pub target: TransactionTarget,
     /// `status`, `accept`, `decline`; absent for the object itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subresource: Option<String>,
-    /// How.
-    pub verb: Verb,
+    /// The kind of write.
+    pub verb: TransactionVerb,
     /// The object (create, update, accept, decline), the patch (patch) or the DeleteOptions.
     #[serde(default, skip_serializing_if = "Value::is_null")]
     pub body: Value,
 }
 
-/// How an operation writes.
+/// The kind of write that an operation performs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Verb {
+pub enum TransactionVerb {
     /// POST.
     Create,
     /// PUT; `metadata.resourceVersion` in the body is a precondition.
     Update,
     /// Merge patch (RFC 7396); `metadata.resourceVersion` in the body is a precondition.
     Patch,
-    /// Create, or merge the body into what exists, as `stoa apply --atomic` needs.
+    /// Creates the object, or merges the body into the existing one. Used by `stoa apply --atomic`.
     Apply,
     /// DELETE.
     Delete,
 }
 
-/// Answer to a transaction: the resulting objects in the order of the operations.
+/// The response to a transaction, with the resulting objects in the order of the operations.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TransactionResult {
@@ -108,6 +109,6 @@ pub struct TransactionResult {
     pub kind: String,
     /// Store revision after the last operation.
     pub revision: String,
-    /// Object, or Status for a delete, of each operation.
+    /// The result of each operation: the object, or a Status for a delete.
     pub results: Vec<Value>,
 }

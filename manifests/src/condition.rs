@@ -1,4 +1,4 @@
-//! Conditions as `kubectl wait --for=condition=X` reads them.
+//! Status conditions, compatible with `kubectl wait --for=condition=X`.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use schemars::JsonSchema;
@@ -8,15 +8,15 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Condition {
-    /// Name of the aspect, e.g. `Ready`.
+    /// The type of the condition, e.g. `Ready`.
     #[serde(rename = "type")]
     pub kind: String,
     /// `True`, `False` or `Unknown`.
     pub status: String,
-    /// One CamelCase word on why.
+    /// A CamelCase reason for the status.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// A sentence on why.
+    /// A human-readable explanation of the status.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
     /// When `status` last changed.

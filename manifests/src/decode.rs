@@ -1,11 +1,12 @@
-//! Reads what people write: every document of a file, every problem in it, and where each one is.
+//! Decodes YAML and JSON manifests, reporting every problem with its document, line and field path.
 //!
-//! This is the one place where bytes become text, whoever reads them: [`decode`] for manifests,
-//! [`value`] for a single document such as a request's body or a patch, [`text`] for anything else,
-//! and [`utf8`] for a reader that has its own syntax.
+//! All conversion from bytes to text happens here: [`decode`] for manifests, [`value`] for a single
+//! document such as a request body or a patch, [`text`] for other text, and [`utf8`] for callers
+//! with their own parser.
 //!
-//! It cuts a file at its `---` lines first, which YAML allows nowhere else in column 0, and reads
-//! each document alone. A bad document thus hides no good one, and every bad one is reported.
+//! A file is first split at its `---` lines, which YAML allows nowhere else in column 0, and each
+//! document is parsed separately. An invalid document therefore hides neither valid ones nor other
+//! errors.
 
 mod check;
 mod emit;
@@ -15,8 +16,8 @@ mod hint;
 mod node;
 mod scalar;
 mod split;
+mod string_maps;
 mod tree;
-mod words;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -27,27 +28,28 @@ pub use check::check;
 pub use emit::to_yaml;
 pub use encoding::utf8;
 
-use node::{Kind, Node};
-use tree::Fault;
+use node::{YamlNode, YamlNodeKind};
+use tree::YamlDiagnostic;
 
-/// Longest document. Servers take far smaller objects; this bounds the work spent here.
+/// Maximum document size. Servers accept only far smaller objects; this limit bounds the parsing
+/// work.
 pub const DOCUMENT_BYTES_MAX: usize = 16 << 20;
 
-/// What a file holds.
+/// The result of decoding a file.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Decoded {
-    /// The good objects in the order in which they were written.
-    pub documents: Vec<Document>,
-    /// Everything that is wrong, in the order of documents and lines.
-    pub problems: Vec<Problem>,
+pub struct DecodedManifests {
+    /// The valid objects, in file order.
+    pub documents: Vec<ManifestDocument>,
+    /// All errors and warnings, ordered by document and line.
+    pub problems: Vec<ManifestProblem>,
 }
 
-/// One object of a file. The items of a `List` are objects of their own.
+/// One object from a file. Each item of a `List` is a separate object.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Document {
-    /// Number of the document in its file, from 1.
+pub struct ManifestDocument {
+    /// 1-based index of the document in its file.
     pub index: usize,
-    /// Line in the file at which the object begins, from 1.
+    /// 1-based line at which the object starts.
     pub line: usize,
     /// The object.
     pub object: Value,
@@ -55,23 +57,23 @@ pub struct Document {
     pub lines: BTreeMap<String, usize>,
 }
 
-/// Something wrong in a document.
+/// An error or warning in a document.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Problem {
-    /// Number of the document in its file, from 1.
+pub struct ManifestProblem {
+    /// 1-based index of the document in its file.
     pub document: usize,
-    /// Line in the file, from 1.
+    /// 1-based line in the file.
     pub line: usize,
-    /// Path of the field within the object; empty for the whole.
+    /// Path of the field within the object. Empty for the whole object.
     pub path: String,
-    /// What is wrong, and what would be right.
+    /// What is wrong and how to fix it.
     pub message: String,
-    /// True when the object is good all the same.
+    /// True for a warning, which leaves the object valid.
     pub warning: bool,
 }
 
-impl Document {
-    /// Line of a field, or of the closest thing around it that was written.
+impl ManifestDocument {
+    /// Returns the line of a field, or of its closest ancestor that is present.
     #[must_use]
     pub fn line_of(&self, path: &str) -> usize {
         let mut path = path;
@@ -100,9 +102,9 @@ impl Document {
             .any(|name| !self.text(&["metadata", name]).is_empty())
     }
 
-    fn problem(&self, path: &str, message: String) -> Problem {
+    fn problem(&self, path: &str, message: String) -> ManifestProblem {
         let line = self.line_of(path);
-        Problem {
+        ManifestProblem {
             document: self.index,
             line,
             path: path.to_owned(),
@@ -112,7 +114,7 @@ impl Document {
     }
 }
 
-impl fmt::Display for Problem {
+impl fmt::Display for ManifestProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "document {}, line {}: ", self.document, self.line)?;
         if !self.path.is_empty() {
@@ -122,12 +124,12 @@ impl fmt::Display for Problem {
     }
 }
 
-impl std::error::Error for Problem {}
+impl std::error::Error for ManifestProblem {}
 
 /// Reads a file of YAML or JSON documents.
 #[must_use]
-pub fn decode(bytes: &[u8]) -> Decoded {
-    let mut decoded = Decoded::default();
+pub fn decode(bytes: &[u8]) -> DecodedManifests {
+    let mut decoded = DecodedManifests::default();
     for part in split::split(&encoding::lines(bytes)) {
         decoded.read(&part);
     }
@@ -136,50 +138,50 @@ pub fn decode(bytes: &[u8]) -> Decoded {
     decoded
 }
 
-/// Reads one YAML or JSON document of any shape. Nothing but comments is null. No message quotes a
-/// value, because a patch does not tell whether it is for a Secret.
+/// Parses one YAML or JSON document of any shape. A document with only comments is null. Errors
+/// never quote values, because a patch may be for a Secret.
 ///
 /// # Errors
-/// The first thing that is wrong, or the line at which a second document begins.
-pub fn value(bytes: &[u8]) -> Result<Value, Problem> {
+/// Returns the first error, or the line at which a second document starts.
+pub fn value(bytes: &[u8]) -> Result<Value, ManifestProblem> {
     let text = encoding::lines(bytes);
     let parts = split::split(&text);
     if let Some(second) = parts.get(1) {
-        let message = "another document begins, and only one is expected".to_owned();
-        return Err(second.problem(Fault {
+        let message = "a second document starts here, but only one is expected".to_owned();
+        return Err(second.problem(YamlDiagnostic {
             line: second.line,
             message,
-            ..Fault::default()
+            ..YamlDiagnostic::default()
         }));
     }
     let Some(part) = parts.first() else {
         return Ok(Value::Null);
     };
     let read = tree::read(part.text, part.line, true);
-    match read.faults.into_iter().find(|fault| !fault.warning) {
+    match read.diagnostics.into_iter().find(|fault| !fault.warning) {
         Some(fault) => Err(part.problem(fault)),
-        None => Ok(read.roots.first().map_or(Value::Null, Node::value)),
+        None => Ok(read.roots.first().map_or(Value::Null, YamlNode::value)),
     }
 }
 
-/// Reads a text that has a syntax of its own. Its lines end with `\n`.
+/// Decodes bytes to text with `\n` line endings, for callers with their own syntax.
 ///
 /// # Errors
-/// It is no text; where, and why.
-pub fn text(bytes: &[u8]) -> Result<String, Problem> {
+/// The bytes are not valid text. The error says where and why.
+pub fn text(bytes: &[u8]) -> Result<String, ManifestProblem> {
     let bytes = encoding::lines(bytes);
     let text = hint::text(&bytes).map(str::to_owned);
-    text.map_err(|cause| Problem {
+    text.map_err(|cause| ManifestProblem {
         document: 1,
         line: cause.line,
         message: cause.message,
-        ..Problem::default()
+        ..ManifestProblem::default()
     })
 }
 
-impl split::Part<'_> {
-    fn problem(&self, fault: Fault) -> Problem {
-        Problem {
+impl split::RawYamlDocument<'_> {
+    fn problem(&self, fault: YamlDiagnostic) -> ManifestProblem {
+        ManifestProblem {
             document: self.index,
             line: fault.line,
             path: fault.path,
@@ -189,13 +191,17 @@ impl split::Part<'_> {
     }
 }
 
-impl Decoded {
-    fn read(&mut self, part: &split::Part<'_>) {
-        // A text that is broken does not tell what it is, so the word is enough.
-        let discreet = part.text.windows(5).any(|word| word == b"ecret");
-        let read = tree::read(part.text, part.line, discreet);
-        let bad = read.faults.iter().any(|fault| !fault.warning);
-        let problems = read.faults.into_iter().map(|fault| part.problem(fault));
+impl DecodedManifests {
+    fn read(&mut self, part: &split::RawYamlDocument<'_>) {
+        // The kind of an unparsable document is unknown, so redact values if it mentions a Secret
+        // anywhere.
+        let redact = part.text.windows(5).any(|word| word == b"ecret");
+        let read = tree::read(part.text, part.line, redact);
+        let bad = read.diagnostics.iter().any(|fault| !fault.warning);
+        let problems = read
+            .diagnostics
+            .into_iter()
+            .map(|fault| part.problem(fault));
         self.problems.extend(problems);
         if bad {
             return;
@@ -205,10 +211,15 @@ impl Decoded {
         }
     }
 
-    /// Replaces a list by its items. Those of a typed list (`TaskList`) may leave out their type, as
-    /// the API does.
-    fn explode(&mut self, part: &split::Part<'_>, root: &Node, list: Option<&Value>) {
-        if let Kind::Scalar(Value::Null) = root.kind {
+    /// Expands a list into its items. As in the API, items of a typed list (`TaskList`) may omit
+    /// their type.
+    fn explode(
+        &mut self,
+        part: &split::RawYamlDocument<'_>,
+        root: &YamlNode,
+        list: Option<&Value>,
+    ) {
+        if let YamlNodeKind::Scalar(Value::Null) = root.kind {
             return;
         }
         let mut document = document(part, root);
@@ -224,12 +235,12 @@ impl Decoded {
         }
     }
 
-    /// Keeps a document that names its kind, and reports one that does not.
-    fn take(&mut self, document: Document) {
+    /// Keeps a document that has an apiVersion, a kind and a name, and reports any other.
+    fn take(&mut self, document: ManifestDocument) {
         let before = self.problems.len();
         if !document.object.is_object() {
             let what =
-                "is no object; a manifest has the fields apiVersion, kind, metadata and spec";
+                "is not an object; a manifest has the fields apiVersion, kind, metadata and spec";
             self.problems.push(document.problem("", what.to_owned()));
             return;
         }
@@ -249,7 +260,7 @@ impl Decoded {
         }
     }
 
-    /// Reports the second of two documents with one object: nobody can tell which is meant.
+    /// Reports a document that defines the same object as an earlier one, which is ambiguous.
     fn refuse_duplicates(&mut self) {
         let mut first: BTreeMap<[String; 4], (usize, usize)> = BTreeMap::new();
         let mut problems = Vec::new();
@@ -274,18 +285,20 @@ impl Decoded {
     }
 }
 
-/// The items of a list. No list has a name; an object whose kind merely ends so has one.
-fn items<'a>(document: &Document, root: &'a Node) -> Option<&'a [Node]> {
+/// Returns the items of a list. Lists have no name, which distinguishes them from objects whose
+/// kind ends in `List`.
+fn items<'a>(document: &ManifestDocument, root: &'a YamlNode) -> Option<&'a [YamlNode]> {
     let is_list = document.text(&["kind"]).ends_with("List") && !document.is_named();
     match root.field("items").map(|items| &items.kind) {
-        Some(Kind::Seq(items)) if is_list => Some(items),
+        Some(YamlNodeKind::Seq(items)) if is_list => Some(items),
         // Go writes an empty list as null.
-        Some(Kind::Scalar(Value::Null)) if is_list => Some(&[]),
-        Some(Kind::Seq(_) | Kind::Map(_) | Kind::Scalar(_)) | None => None,
+        Some(YamlNodeKind::Scalar(Value::Null)) if is_list => Some(&[]),
+        Some(YamlNodeKind::Seq(_) | YamlNodeKind::Map(_) | YamlNodeKind::Scalar(_)) | None => None,
     }
 }
 
-/// Gives an item without a kind the one that its list names. A plain `List` names none.
+/// Fills in an item's missing kind and apiVersion from its typed list. A plain `List` provides
+/// neither.
 fn inherit_type(item: &mut Value, list: &Value) {
     let kind = list["kind"]
         .as_str()
@@ -307,7 +320,7 @@ fn inherit_type(item: &mut Value, list: &Value) {
     }
 }
 
-fn identity(document: &Document) -> [String; 4] {
+fn identity(document: &ManifestDocument) -> [String; 4] {
     let group = document
         .text(&["apiVersion"])
         .rsplit_once('/')
@@ -320,10 +333,10 @@ fn identity(document: &Document) -> [String; 4] {
     [group, kind, namespace, document.text(&["metadata", "name"])].map(str::to_owned)
 }
 
-fn document(part: &split::Part<'_>, root: &Node) -> Document {
+fn document(part: &split::RawYamlDocument<'_>, root: &YamlNode) -> ManifestDocument {
     let mut lines = BTreeMap::new();
     root.lines("", &mut lines);
-    Document {
+    ManifestDocument {
         index: part.index,
         line: root.line,
         object: root.value(),

@@ -1,4 +1,4 @@
-//! `Span`: a duration as people write it, `30s`, `1h30m`, `1.5h`, `500ms`, `1w2d`.
+//! `Span`: a human-readable duration such as `30s`, `1h30m`, `1.5h`, `500ms` or `1w2d`.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -9,11 +9,11 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A non-negative duration in whole milliseconds, written `1h30m` (or a number of seconds).
+/// A non-negative duration in whole milliseconds, written as `1h30m` or as a number of seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Span(u64);
 
-/// Units from the largest to the smallest, as printing needs them.
+/// Units from largest to smallest, the order in which they are printed.
 const UNITS: [(&str, u64); 6] = [
     ("w", 604_800_000),
     ("d", 86_400_000),
@@ -27,32 +27,32 @@ const UNITS: [(&str, u64); 6] = [
 const PATTERN: &str = r"^([0-9]+([.][0-9]+)?(ms|w|d|h|m|s))+$";
 
 impl Span {
-    /// The span of so many milliseconds.
+    /// Creates a span from milliseconds.
     #[must_use]
     pub const fn from_ms(ms: u64) -> Self {
         Self(ms)
     }
 
-    /// The span of so many seconds; the longest there is where that would overflow.
+    /// Creates a span from seconds, saturating on overflow.
     #[must_use]
     pub const fn from_secs(seconds: u64) -> Self {
         Self(seconds.saturating_mul(1_000))
     }
 
-    /// Milliseconds.
+    /// Returns the span in milliseconds.
     #[must_use]
     pub const fn ms(self) -> u64 {
         self.0
     }
 
-    /// The same as the standard library has it.
+    /// Converts the span to a `Duration`.
     #[must_use]
     pub const fn as_duration(self) -> Duration {
         Duration::from_millis(self.0)
     }
 }
 
-/// A text that is no span, and what would be one.
+/// The error for an invalid duration string.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not a duration: {why}; write for example \"30s\", \"1h30m\" or \"500ms\"")]
 pub struct SpanError {
@@ -71,8 +71,7 @@ impl FromStr for Span {
     }
 }
 
-/// Takes each unit at most once, and the largest first, so that `90m1h` is reported as the slip it
-/// is.
+/// Accepts each unit at most once, largest first, so that a typo such as `90m1h` is reported.
 fn parse(text: &str) -> Result<u64, &'static str> {
     if text.is_empty() {
         return Err("it is empty");
@@ -104,7 +103,7 @@ fn parse(text: &str) -> Result<u64, &'static str> {
 
 const TOO_LONG: &str = "it is too long";
 
-/// So many units of this size. Go's durations may have fractions, such as `1.5h`.
+/// Converts one component to milliseconds. As in Go, it may have a fraction, such as `1.5h`.
 fn part(digits: &str, size: u64) -> Result<u64, &'static str> {
     let (whole, fraction) = digits.split_once('.').unwrap_or((digits, "0"));
     let fraction = fraction.trim_end_matches('0');

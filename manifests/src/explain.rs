@@ -1,53 +1,53 @@
-//! Why a task waits, as data: the scheduler computes it, `stoa why` prints the same value.
+//! Why a task is pending, as structured data. The scheduler computes it and `stoa why` prints it.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Why a task waits.
+/// Why a task is pending.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Explanation {
-    /// One sentence: the shortest true answer.
+    /// A one-sentence summary.
     pub summary: String,
-    /// What would end the wait, in a sentence.
+    /// What must happen for the task to be placed, in one sentence.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits_for: Option<String>,
-    /// Classes of agents and why each was refused, largest class first.
+    /// Agents that were rejected, grouped by reason, largest group first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refusals: Vec<Refused>,
 }
 
 impl Explanation {
-    /// A number by which explanations are told apart: whoever knows of 100,000 waiting tasks keeps this of each, and
-    /// not the text.
+    /// Returns a hash of the explanation. With 100,000 pending tasks, callers store this instead of
+    /// the text to detect changes.
     #[must_use]
-    pub fn mark(&self) -> u64 {
+    pub fn fingerprint(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
         self.hash(&mut hasher);
         hasher.finish()
     }
 }
 
-/// A class of agents refused for one reason.
+/// A group of agents that were rejected for the same reason.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Refused {
-    /// How many agents.
+    /// Number of agents.
     pub agents: u32,
     /// Up to three of their names.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub examples: Vec<String>,
-    /// The kind of obstacle.
+    /// The category of the reason.
     pub cause: Cause,
-    /// The particulars, e.g. `needs 4 cpus, 1.5 free`.
+    /// Details, e.g. `needs 4 cpus, 1.5 free`.
     pub detail: String,
 }
 
-/// Kinds of obstacle between a task and an agent.
-// A server of the release before reads every task: one with a cause that it does not know would be lost to it. So a new
-// obstacle takes the cause that is closest, and its words say the rest.
+/// Categories of reasons why a task cannot be placed on an agent.
+// Do not add variants: a server of the previous release could not decode a task with an unknown
+// cause. Use the closest cause for a new reason, and put the rest in the detail text.
 #[derive(
     Clone,
     Copy,
@@ -66,30 +66,30 @@ pub enum Cause {
     /// The framework or its pool does not exist.
     #[default]
     NoFramework,
-    /// There is no agent at all.
+    /// There are no agents.
     NoAgents,
-    /// The agent is not heard from.
+    /// The agent is not ready.
     AgentNotReady,
     /// The agent is cordoned.
     Cordoned,
     /// The agent's disk is nearly full.
     DiskPressure,
-    /// A constraint does not hold.
+    /// A constraint is not satisfied.
     Constraint,
-    /// The agent could never hold the task.
+    /// The task exceeds the agent's total capacity.
     TooLarge,
-    /// Others use the resources now.
+    /// The resources are in use by other tasks.
     Insufficient,
-    /// A reservation holds the resources for another pool.
+    /// The resources are reserved for another pool.
     Reserved,
-    /// A guarantee of another pool holds the resources back.
+    /// The resources are held back for another pool's guarantee.
     Guaranteed,
-    /// The pool's limit is reached.
+    /// The pool has reached its limit.
     QuotaLimit,
-    /// It is other pools' turn.
+    /// Other pools come first under fair sharing.
     FairShare,
-    /// A retry waits for its time.
+    /// The task is waiting for its retry backoff.
     Backoff,
-    /// Other members of the group do not fit.
+    /// Other tasks of the group do not fit.
     Group,
 }

@@ -1,8 +1,8 @@
-//! kubectl's JSONPath: a [`Path`] finds values (printer columns), a [`Template`] mixes paths with
-//! text (`get -o jsonpath=`, `wait --for=jsonpath=`).
+//! kubectl's JSONPath. A [`JsonPathExpr`] selects values (printer columns), and a
+//! [`JsonPathTemplate`] mixes paths with text (`get -o jsonpath=`, `wait --for=jsonpath=`).
 //!
-//! `.a.b`, `.a['b.c']`, `.a.b\.c`, `.a[0]`, `.a[-1]`, `.a[0:6:2]`, `.a[0,2]`, `.a[*]`, `.a.*`, `..b`,
-//! `.a[?(@.n>1)].b`. What a path does not find is absent, never an error.
+//! Supported: `.a.b`, `.a['b.c']`, `.a.b\.c`, `.a[0]`, `.a[-1]`, `.a[0:6:2]`, `.a[0,2]`, `.a[*]`,
+//! `.a.*`, `..b`, `.a[?(@.n>1)].b`. A path that matches nothing is not an error.
 
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
@@ -11,46 +11,46 @@ use serde_json::Value;
 
 mod template;
 
-pub use template::Template;
+pub use template::JsonPathTemplate;
 
 /// A parsed path.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Path(Vec<Step>);
+pub struct JsonPathExpr(Vec<JsonPathStep>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Step {
+enum JsonPathStep {
     Field(String),
-    /// A name in quotes: the field of this very name or, if there is none, what is at this path within the
-    /// value. kubectl knows only the latter.
-    Quoted(String, Path),
-    /// From the end, if negative.
+    /// A quoted name: the field with exactly this name, or else the name read as a path. kubectl
+    /// supports only the latter.
+    Quoted(String, JsonPathExpr),
+    /// A list index. Negative values count from the end.
     Index(i64),
-    /// Every so many elements of a part of a list.
+    /// A list slice: start, end and step.
     Slice(Option<i64>, Option<i64>, usize),
     /// Every element of a list, every value of an object.
     All,
-    /// The value, and everything within it.
+    /// Recursive descent: the value and all its descendants.
     Descend,
-    /// The elements for which this holds.
-    Filter(Condition),
-    /// What each of several steps finds, in turn.
-    Union(Vec<Step>),
+    /// The elements that satisfy a condition.
+    Filter(JsonPathFilter),
+    /// The matches of several steps, concatenated.
+    Union(Vec<JsonPathStep>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Condition {
-    Present(Path),
-    Compared(Path, Relation, Term),
+enum JsonPathFilter {
+    Present(JsonPathExpr),
+    Compared(JsonPathExpr, JsonPathComparison, FilterOperand),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Term {
-    Path(Path),
+enum FilterOperand {
+    Path(JsonPathExpr),
     Text(String),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Relation {
+enum JsonPathComparison {
     Equal,
     Unequal,
     Less,
@@ -59,21 +59,21 @@ enum Relation {
     GreaterOrEqual,
 }
 
-/// In the order in which they are looked for: `<=` before the `<` it begins with.
-const RELATIONS: [(&str, Relation); 6] = [
-    ("==", Relation::Equal),
-    ("!=", Relation::Unequal),
-    ("<=", Relation::LessOrEqual),
-    (">=", Relation::GreaterOrEqual),
-    ("<", Relation::Less),
-    (">", Relation::Greater),
+/// In matching order: `<=` must precede its prefix `<`.
+const RELATIONS: [(&str, JsonPathComparison); 6] = [
+    ("==", JsonPathComparison::Equal),
+    ("!=", JsonPathComparison::Unequal),
+    ("<=", JsonPathComparison::LessOrEqual),
+    (">=", JsonPathComparison::GreaterOrEqual),
+    ("<", JsonPathComparison::Less),
+    (">", JsonPathComparison::Greater),
 ];
 
-impl Path {
-    /// Parses a path. Braces around it, and a `$` or `@` in front, change nothing.
+impl JsonPathExpr {
+    /// Parses a path. Surrounding braces and a leading `$` or `@` are optional.
     ///
     /// # Errors
-    /// A sentence that says what is not understood.
+    /// Returns a message that describes the syntax error.
     pub fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
         let inner = text.strip_prefix('{').and_then(|t| t.strip_suffix('}'));
@@ -89,7 +89,7 @@ impl Path {
                     &after[end + 1..]
                 }
                 None if rest.starts_with("..") => {
-                    steps.push(Step::Descend);
+                    steps.push(JsonPathStep::Descend);
                     &rest[1..]
                 }
                 None => {
@@ -97,8 +97,8 @@ impl Path {
                     match name.as_str() {
                         // `.` alone is the value itself, and `.[0]` the same as `[0]`.
                         "" => {}
-                        "*" => steps.push(Step::All),
-                        _ => steps.push(Step::Field(name)),
+                        "*" => steps.push(JsonPathStep::All),
+                        _ => steps.push(JsonPathStep::Field(name)),
                     }
                     after
                 }
@@ -107,7 +107,7 @@ impl Path {
         Ok(Self(steps))
     }
 
-    /// The first value that the path leads to.
+    /// Returns the first match.
     #[must_use]
     pub fn first<'a>(&self, value: &'a Value) -> Option<&'a Value> {
         let mut first = None;
@@ -118,7 +118,7 @@ impl Path {
         first
     }
 
-    /// Every value that the path leads to.
+    /// Returns all matches.
     #[must_use]
     pub fn all<'a>(&self, value: &'a Value) -> Vec<&'a Value> {
         let mut all = Vec::new();
@@ -130,9 +130,9 @@ impl Path {
     }
 }
 
-/// Shows `visit` what the steps lead to, until it has seen enough.
+/// Calls `visit` for each match until it breaks.
 fn walk<'a>(
-    steps: &[Step],
+    steps: &[JsonPathStep],
     value: &'a Value,
     visit: &mut dyn FnMut(&'a Value) -> ControlFlow<()>,
 ) -> ControlFlow<()> {
@@ -140,39 +140,42 @@ fn walk<'a>(
         return visit(value);
     };
     match step {
-        Step::Field(name) => match value.get(name) {
+        JsonPathStep::Field(name) => match value.get(name) {
             Some(field) => walk(rest, field, visit),
             None => ControlFlow::Continue(()),
         },
-        Step::Quoted(name, path) => match value.get(name) {
+        JsonPathStep::Quoted(name, path) => match value.get(name) {
             Some(field) => walk(rest, field, visit),
             None => walk(&path.0, value, &mut |found| walk(rest, found, visit)),
         },
-        Step::Index(n) => match value.as_array().and_then(|list| list.get(place(*n, list)?)) {
+        JsonPathStep::Index(n) => match value
+            .as_array()
+            .and_then(|list| list.get(resolve_index(*n, list)?))
+        {
             Some(element) => walk(rest, element, visit),
             None => ControlFlow::Continue(()),
         },
-        Step::Slice(from, to, by) => part(value, *from, *to)
+        JsonPathStep::Slice(from, to, by) => part(value, *from, *to)
             .iter()
             .step_by(*by)
             .try_for_each(|element| walk(rest, element, visit)),
-        Step::All => elements(value).try_for_each(|element| walk(rest, element, visit)),
-        Step::Descend => {
+        JsonPathStep::All => elements(value).try_for_each(|element| walk(rest, element, visit)),
+        JsonPathStep::Descend => {
             walk(rest, value, visit)?;
             elements(value).try_for_each(|element| walk(steps, element, visit))
         }
-        Step::Filter(condition) => elements(value)
+        JsonPathStep::Filter(condition) => elements(value)
             .filter(|element| condition.holds(element))
             .try_for_each(|element| walk(rest, element, visit)),
-        Step::Union(several) => several.iter().try_for_each(|one| {
+        JsonPathStep::Union(several) => several.iter().try_for_each(|one| {
             let one = std::slice::from_ref(one);
             walk(one, value, &mut |found| walk(rest, found, visit))
         }),
     }
 }
 
-/// An index that may count from the end; `None` before the beginning.
-fn place(n: i64, list: &[Value]) -> Option<usize> {
+/// Resolves a possibly negative index. Returns `None` if it is before the start.
+fn resolve_index(n: i64, list: &[Value]) -> Option<usize> {
     let place = usize::try_from(n.unsigned_abs()).ok()?;
     if n < 0 {
         list.len().checked_sub(place)
@@ -181,10 +184,10 @@ fn place(n: i64, list: &[Value]) -> Option<usize> {
     }
 }
 
-/// A part of a list; bounds beyond its ends are its ends.
+/// Returns a slice of a list, clamping the bounds.
 fn part(value: &Value, from: Option<i64>, to: Option<i64>) -> &[Value] {
     let list = value.as_array().map_or(&[][..], Vec::as_slice);
-    let bound = |n: i64| place(n, list).unwrap_or(0).min(list.len());
+    let bound = |n: i64| resolve_index(n, list).unwrap_or(0).min(list.len());
     let (from, to) = (from.map_or(0, bound), to.map_or(list.len(), bound));
     list.get(from..to).unwrap_or_default()
 }
@@ -199,16 +202,16 @@ fn elements(value: &Value) -> Box<dyn Iterator<Item = &Value> + '_> {
     }
 }
 
-impl Condition {
-    /// A comparison with what is absent never holds, not even `!=`.
+impl JsonPathFilter {
+    /// A comparison with a missing value is always false, even for `!=`.
     fn holds(&self, element: &Value) -> bool {
         match self {
             Self::Present(path) => path.first(element).is_some(),
             Self::Compared(left, relation, right) => {
                 let left = left.first(element).map(plain);
                 let right = match right {
-                    Term::Path(path) => path.first(element).map(plain),
-                    Term::Text(text) => Some(text.clone()),
+                    FilterOperand::Path(path) => path.first(element).map(plain),
+                    FilterOperand::Text(text) => Some(text.clone()),
                 };
                 let both = left.zip(right);
                 both.is_some_and(|(left, right)| relation.holds(&left, &right))
@@ -217,8 +220,8 @@ impl Condition {
     }
 }
 
-impl Relation {
-    /// Equality is that of the text; numbers are ordered by value.
+impl JsonPathComparison {
+    /// Equality compares text. Ordering is numeric if both sides are numbers.
     fn holds(self, left: &str, right: &str) -> bool {
         let order = || match (left.parse::<f64>(), right.parse::<f64>()) {
             (Ok(left), Ok(right)) => left.partial_cmp(&right),
@@ -235,14 +238,15 @@ impl Relation {
     }
 }
 
-/// A string without quotes, anything else as JSON.
+/// Formats a string without quotes, and anything else as JSON.
 fn plain(value: &Value) -> String {
     value
         .as_str()
         .map_or_else(|| value.to_string(), str::to_owned)
 }
 
-/// The first place outside quotes and brackets whose rest is `wanted`.
+/// Finds the first position outside quotes and brackets at which `wanted` matches the remaining
+/// text.
 fn outside(text: &str, wanted: impl Fn(&str) -> bool) -> Option<usize> {
     let (mut quote, mut depth, mut escaped) = (None, 0_usize, false);
     for (at, c) in text.char_indices() {
@@ -265,7 +269,7 @@ fn outside(text: &str, wanted: impl Fn(&str) -> bool) -> Option<usize> {
     None
 }
 
-/// A field's name up to the next `.` or `[`, and the rest; `\.` is a dot within the name.
+/// Splits off a field name at the next `.` or `[`. `\.` is a literal dot.
 fn name(text: &str) -> Result<(String, &str), String> {
     let mut name = String::new();
     let mut escaped = false;
@@ -278,7 +282,7 @@ fn name(text: &str) -> Result<(String, &str), String> {
             '\\' => escaped = true,
             '.' | '[' => return Ok((name, &text[at..])),
             ' ' | ']' | '{' | '}' => {
-                return Err(format!("{c:?} is not understood in the path {text:?}"));
+                return Err(format!("unexpected {c:?} in the path {text:?}"));
             }
             _ => name.push(c),
         }
@@ -286,8 +290,8 @@ fn name(text: &str) -> Result<(String, &str), String> {
     Ok((name, ""))
 }
 
-/// What stands between `[` and `]`.
-fn bracket(text: &str) -> Result<Step, String> {
+/// Parses the text between `[` and `]`.
+fn bracket(text: &str) -> Result<JsonPathStep, String> {
     if let Some(filter) = text.strip_prefix("?(") {
         let inside = filter.strip_suffix(')');
         return condition(inside.ok_or_else(|| format!("a `(` is not closed in {text:?}"))?);
@@ -295,10 +299,10 @@ fn bracket(text: &str) -> Result<Step, String> {
     if let Some(comma) = outside(text, |rest| rest.starts_with(',')) {
         let (first, second) = (&text[..comma], &text[comma + 1..]);
         let both = [bracket(first.trim())?, bracket(second.trim())?];
-        return Ok(Step::Union(both.into()));
+        return Ok(JsonPathStep::Union(both.into()));
     }
     if text == "*" {
-        return Ok(Step::All);
+        return Ok(JsonPathStep::All);
     }
     if let Some(name) = unquote(text) {
         return Ok(quoted(name));
@@ -306,16 +310,16 @@ fn bracket(text: &str) -> Result<Step, String> {
     if text.contains(':') {
         return slice(text);
     }
-    let index = text.parse().map(Step::Index);
-    index.map_err(|_odd| format!("{text:?} is no index; quote a field name"))
+    let index = text.parse().map(JsonPathStep::Index);
+    index.map_err(|_odd| format!("{text:?} is not an index; field names must be quoted"))
 }
 
-fn quoted(name: &str) -> Step {
+fn quoted(name: &str) -> JsonPathStep {
     let is_path = name.contains(['.', '\\']);
-    match Path::parse(&format!(".{name}")) {
-        Ok(path) if is_path => Step::Quoted(name.to_owned(), path),
-        // Without a dot or a backslash it is a name either way.
-        Ok(_) | Err(_) => Step::Field(name.to_owned()),
+    match JsonPathExpr::parse(&format!(".{name}")) {
+        Ok(path) if is_path => JsonPathStep::Quoted(name.to_owned(), path),
+        // Without a dot or backslash, both readings give the same name.
+        Ok(_) | Err(_) => JsonPathStep::Field(name.to_owned()),
     }
 }
 
@@ -325,8 +329,8 @@ fn unquote(text: &str) -> Option<&str> {
 }
 
 /// `1:3`, `:2`, `-2:`, `0:9:2`.
-fn slice(text: &str) -> Result<Step, String> {
-    let wrong = || format!("{text:?} is no part of a list: write from:to, or from:to:step");
+fn slice(text: &str) -> Result<JsonPathStep, String> {
+    let wrong = || format!("{text:?} is not a valid slice: write from:to, or from:to:step");
     let bounds = text.split(':').map(|bound| match bound.trim() {
         "" => Ok(None),
         digits => digits.parse().map(Some).map_err(|_odd| wrong()),
@@ -334,27 +338,31 @@ fn slice(text: &str) -> Result<Step, String> {
     let bounds: Vec<Option<i64>> = bounds.collect::<Result<_, _>>()?;
     let step = |n: i64| usize::try_from(n).ok().filter(|n| *n > 0).ok_or_else(wrong);
     match bounds[..] {
-        [from, to] => Ok(Step::Slice(from, to, 1)),
-        [from, to, by] => Ok(Step::Slice(from, to, step(by.unwrap_or(1))?)),
+        [from, to] => Ok(JsonPathStep::Slice(from, to, 1)),
+        [from, to, by] => Ok(JsonPathStep::Slice(from, to, step(by.unwrap_or(1))?)),
         _ => Err(wrong()),
     }
 }
 
-/// What stands between `?(` and `)`: a path that must be there, or a comparison.
-fn condition(text: &str) -> Result<Step, String> {
+/// Parses the filter between `?(` and `)`: an existence test or a comparison.
+fn condition(text: &str) -> Result<JsonPathStep, String> {
     let sign_at = |rest: &str| RELATIONS.iter().find(|(sign, _)| rest.starts_with(sign));
     let Some(at) = outside(text, |rest| sign_at(rest).is_some()) else {
-        return Ok(Step::Filter(Condition::Present(Path::parse(text)?)));
+        return Ok(JsonPathStep::Filter(JsonPathFilter::Present(
+            JsonPathExpr::parse(text)?,
+        )));
     };
     let (sign, relation) = sign_at(&text[at..]).ok_or("no comparison")?;
-    let left = Path::parse(&text[..at])?;
+    let left = JsonPathExpr::parse(&text[..at])?;
     let right = text[at + sign.len()..].trim();
     let right = if right.starts_with(['@', '$']) {
-        Term::Path(Path::parse(right)?)
+        FilterOperand::Path(JsonPathExpr::parse(right)?)
     } else {
-        Term::Text(unquote(right).unwrap_or(right).to_owned())
+        FilterOperand::Text(unquote(right).unwrap_or(right).to_owned())
     };
-    Ok(Step::Filter(Condition::Compared(left, *relation, right)))
+    Ok(JsonPathStep::Filter(JsonPathFilter::Compared(
+        left, *relation, right,
+    )))
 }
 
 #[cfg(test)]

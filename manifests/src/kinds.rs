@@ -1,7 +1,7 @@
-//! The kinds of the group `stoa.dev`, one file each.
+//! The kinds of the API group `stoa.dev`, one per file.
 #![expect(
     clippy::duplicated_attributes,
-    reason = "each printcolumn repeats its keys, which the lint takes for attributes of one list"
+    reason = "the lint mistakes the repeated keys of each printcolumn for duplicate attributes"
 )]
 
 pub mod pool;
@@ -61,94 +61,94 @@ pub use task::{
     Uri,
 };
 
-/// API group of our kinds.
+/// The API group of Stoa's kinds.
 pub const GROUP: &str = "stoa.dev";
 
-/// Version of our kinds.
+/// The API version of Stoa's kinds.
 pub const VERSION: &str = "v1";
 
-/// `group/version` of our kinds.
+/// `group/version` of Stoa's kinds.
 pub const API_VERSION: &str = "stoa.dev/v1";
 
-/// All our kinds, in the order in which they are best read.
+/// All `stoa.dev` kinds, in reading order.
 ///
-/// The server's definitions and roles and the tables of the command line are made from this one.
-pub const TABLE: &[Row] = &[
-    Row {
+/// The server's CRDs and roles and the CLI's tables are derived from this table.
+pub const TABLE: &[StoaKindInfo] = &[
+    StoaKindInfo {
         stage: 2,
-        ..Row::new("ResourcePool", ResourcePool::crd)
+        ..StoaKindInfo::new("ResourcePool", ResourcePool::crd)
     },
-    Row {
+    StoaKindInfo {
         stage: 3,
         ready: Some("Ready"),
-        ..Row::new("Framework", Framework::crd)
+        ..StoaKindInfo::new("Framework", Framework::crd)
     },
-    Row::new("Task", Task::crd),
-    Row::new("TaskGroup", TaskGroup::crd),
-    Row {
+    StoaKindInfo::new("Task", Task::crd),
+    StoaKindInfo::new("TaskGroup", TaskGroup::crd),
+    StoaKindInfo {
         stage: 4,
         ready: Some("Bound"),
-        ..Row::new("Reservation", Reservation::crd)
+        ..StoaKindInfo::new("Reservation", Reservation::crd)
     },
-    Row {
-        edited: false,
-        ..Row::new("Offer", Offer::crd)
+    StoaKindInfo {
+        is_editable: false,
+        ..StoaKindInfo::new("Offer", Offer::crd)
     },
-    Row {
+    StoaKindInfo {
         ready: Some("Ready"),
-        ..Row::new("Agent", Agent::crd)
+        ..StoaKindInfo::new("Agent", Agent::crd)
     },
-    Row::new("Revocation", Revocation::crd),
+    StoaKindInfo::new("Revocation", Revocation::crd),
 ];
 
-/// The last stage of `stoa apply`: for objects that no others lean on.
+/// The last stage of `stoa apply`, for objects that no others depend on.
 pub const STAGE_LAST: usize = 5;
 
-/// What the cluster has to know of a kind.
+/// Metadata about a kind.
 #[derive(Clone, Copy, Debug)]
-pub struct Row {
+pub struct StoaKindInfo {
     /// `kind` of its objects.
     pub kind: &'static str,
-    /// Names, schema, columns.
+    /// Returns its CRD: names, schema and columns.
     pub definition: fn() -> CustomResourceDefinition,
-    /// Whether the role `edit` may write its objects. That role covers namespaces only: objects of
-    /// cluster-scoped kinds are for administrators whatever this says.
-    pub edited: bool,
-    /// `stoa apply` writes objects of a lower stage first, because later ones may name them.
+    /// Whether the `edit` role may write its objects. That role is namespaced, so cluster-scoped
+    /// kinds always require an administrator.
+    pub is_editable: bool,
+    /// `stoa apply` writes lower stages first, because later objects may refer to them.
     pub stage: usize,
     /// The condition that `stoa apply --wait` waits for.
     pub ready: Option<&'static str>,
 }
 
-impl Row {
-    /// A kind that people write and no other kind leans on.
+impl StoaKindInfo {
+    /// Describes a user-editable kind that no other kind depends on.
     #[must_use]
     pub const fn new(kind: &'static str, definition: fn() -> CustomResourceDefinition) -> Self {
         Self {
             kind,
             definition,
-            edited: true,
+            is_editable: true,
             stage: STAGE_LAST,
             ready: None,
         }
     }
 
-    /// The row of a kind; `None` if it is not ours.
+    /// Looks up a kind. Returns `None` if it is not a `stoa.dev` kind.
     #[must_use]
     pub fn of(kind: &str) -> Option<&'static Self> {
         TABLE.iter().find(|row| row.kind == kind)
     }
 }
 
-/// The definitions of all our kinds.
+/// Returns the CRDs of all `stoa.dev` kinds.
 #[must_use]
 pub fn definitions() -> Vec<CustomResourceDefinition> {
     static ALL: LazyLock<Vec<CustomResourceDefinition>> =
-        LazyLock::new(|| TABLE.iter().map(whole).collect());
+        LazyLock::new(|| TABLE.iter().map(full_definition).collect());
     ALL.clone()
 }
 
-fn whole(row: &Row) -> CustomResourceDefinition {
+fn full_definition(row: &StoaKindInfo) -> CustomResourceDefinition {
     let mut definition = (row.definition)();
     for version in &mut definition.spec.versions {
         let schema = version.schema.as_mut();

@@ -1,13 +1,13 @@
-//! The objects that users write: every kind of the group `stoa.dev` with its schema, defaults and
-//! validation, exact resource arithmetic, the task lifecycle, and the decoding of manifests.
+//! The `stoa.dev` API types: every kind with its schema, defaults and validation, plus exact
+//! resource arithmetic, the task lifecycle and manifest decoding.
 //!
-//! It never does I/O, reads a clock or draws a random number, and knows neither the store nor the
-//! network: everything here is a plain function of its arguments.
+//! The crate does no I/O, reads no clock, uses no randomness and knows neither the store nor the
+//! network. Everything is a pure function of its arguments.
 //!
 //! Start reading at `lifecycle.rs`, then `resources.rs`, then `kinds/task.rs`.
 //!
-//! Tests are tables: the lifecycle over every state × event, arithmetic against a wide-integer
-//! model, decoding against annotated documents, and every file of `examples/`.
+//! Tests are table-driven: the lifecycle over every state and event, arithmetic against a
+//! wide-integer model, decoding against annotated documents, and every file in `examples/`.
 #![cfg_attr(
     test,
     allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")

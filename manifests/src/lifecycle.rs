@@ -1,27 +1,27 @@
-//! The life of a task: its states, what can happen to it, and the one table of legal moves.
+//! The task lifecycle: states, events and the table of legal transitions.
 
 mod changes;
 mod end;
 mod evicted;
 mod lost;
-mod moves;
 mod process;
 mod retry;
+mod transitions;
 
 use std::fmt;
 
-pub use changes::{CHANGES, Change, Effect, shaping};
+pub use changes::{CHANGES, Effect, SpecChangeRule, restarting_fields};
 pub use end::{AGENT_REBOOTED, AGENT_STOPPED, KILL_REQUESTED, SPEC_CHANGED, is_done, outcome};
 pub use evicted::{EVICTED, is_evicted};
-pub use lost::{AGENT_LOST, Patience, counts_from};
-pub use moves::{Illegal, TaskEvent, next, settle};
+pub use lost::{AGENT_LOST, UnreachableTimeout, counts_from};
 pub use process::{bound, is_outdated, outdated};
-pub use retry::{not_before, overlong_pause, should_retry};
+pub use retry::{not_before, overlong_backoff, should_retry};
+pub use transitions::{IllegalTaskTransition, TaskEvent, next, state_after_exit};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Where in its life a task is. The states are those of Mesos.
+/// The state of a task. The states are the same as in Mesos.
 #[derive(
     Clone,
     Copy,
@@ -37,41 +37,41 @@ use serde::{Deserialize, Serialize};
     JsonSchema,
 )]
 pub enum TaskState {
-    /// Waits for resources, or for the time of its next run.
+    /// Waiting for resources, or for its retry backoff.
     #[default]
     Pending,
-    /// Bound to an agent that has not spoken of it yet.
+    /// Bound to an agent that has not reported on it yet.
     Staging,
-    /// The agent prepares it.
+    /// The agent is preparing the task.
     Starting,
-    /// The command runs.
+    /// The command is running.
     Running,
-    /// The command was asked to stop and has not ended yet.
+    /// The command is being stopped and has not exited yet.
     Killing,
-    /// The command ended well.
+    /// The command succeeded.
     Finished,
-    /// The command ended badly.
+    /// The command failed.
     Failed,
     /// Stopped on request.
     Killed,
-    /// Could not be launched as described; no run will succeed.
+    /// The task cannot be launched as specified; a retry would not help.
     Error,
-    /// Its agent lost track of it, or was silent for too long; it may or may not have run.
+    /// Its agent lost track of it or was unreachable for too long. It may or may not have run.
     Lost,
-    /// Never started; it is safe to start it elsewhere.
+    /// It never started, so it is safe to start it elsewhere.
     Dropped,
-    /// Its agent is not heard from; it may still run.
+    /// Its agent is unreachable. It may still be running.
     Unreachable,
-    /// Its agent is known to be gone, and the task with it.
+    /// Its agent is known to be gone, so the task is no longer running.
     Gone,
-    /// An operator said that its agent is gone for good.
+    /// An operator marked its agent as permanently gone.
     GoneByOperator,
-    /// Nobody knows of it.
+    /// The task is not known to the cluster.
     Unknown,
 }
 
 impl TaskState {
-    /// Every state, in the order of a life.
+    /// All states, in lifecycle order.
     pub const ALL: [Self; 15] = [
         Self::Pending,
         Self::Staging,
@@ -90,7 +90,7 @@ impl TaskState {
         Self::Unknown,
     ];
 
-    /// True when this run is over. Only a retry leaves such a state.
+    /// Returns true if the run is over. Only a retry leaves such a state.
     #[must_use]
     pub const fn is_terminal(self) -> bool {
         match self {
@@ -112,7 +112,7 @@ impl TaskState {
         }
     }
 
-    /// True while the task holds resources on an agent.
+    /// Returns true while the task holds resources on an agent.
     #[must_use]
     pub const fn is_active(self) -> bool {
         match self {
@@ -132,7 +132,7 @@ impl TaskState {
         }
     }
 
-    /// The word used on the wire.
+    /// Returns the name used in the API.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {

@@ -1,4 +1,4 @@
-//! What names, labels and annotations may look like. Each check answers what is wrong, if anything.
+//! Validation of names, labels and annotations. Each function returns the error message, if any.
 
 const SUBDOMAIN: &str = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric \
     characters, '-' or '.', and must start and end with an alphanumeric character (e.g. \
@@ -22,7 +22,7 @@ const LABEL_1035: &str = "a DNS-1035 label must consist of lower case alphanumer
     '-', start with an alphabetic character, and end with an alphanumeric character (e.g. \
     'my-name',  or 'abc-123', regex used for validation is '[a-z]([-a-z0-9]*[a-z0-9])?')";
 
-/// A DNS label as RFC 1035 has it, which begins with a letter: names in definitions.
+/// Validates an RFC 1035 label, which starts with a letter. Used for names in CRDs.
 #[must_use]
 pub fn dns1035_label(name: &str) -> Option<String> {
     if name.len() > 63 {
@@ -32,7 +32,7 @@ pub fn dns1035_label(name: &str) -> Option<String> {
     (!fits).then(|| LABEL_1035.to_owned())
 }
 
-/// A DNS label: namespaces.
+/// Validates a DNS label. Used for namespaces.
 #[must_use]
 pub fn dns_label(name: &str) -> Option<String> {
     if name.len() > 63 {
@@ -41,7 +41,7 @@ pub fn dns_label(name: &str) -> Option<String> {
     (!is_dns_label(name)).then(|| LABEL.to_owned())
 }
 
-/// A DNS subdomain: the names of nearly all objects.
+/// Validates a DNS subdomain. Used for the names of most objects.
 #[must_use]
 pub fn dns_subdomain(name: &str) -> Option<String> {
     if name.len() > 253 {
@@ -50,7 +50,7 @@ pub fn dns_subdomain(name: &str) -> Option<String> {
     (!name.split('.').all(is_dns_label)).then(|| SUBDOMAIN.to_owned())
 }
 
-/// A name that may stand in a URL, such as `system:node`: roles and bindings.
+/// Validates a URL path segment such as `system:node`. Used for roles and bindings.
 #[must_use]
 pub fn path_segment(name: &str) -> Option<String> {
     match name {
@@ -58,7 +58,7 @@ pub fn path_segment(name: &str) -> Option<String> {
         long if long.len() > 253 => Some("must be no more than 253 characters".to_owned()),
         other if other.contains('/') => Some("may not contain '/'".to_owned()),
         other if other.contains('%') => Some("may not contain '%'".to_owned()),
-        // Upstream allows them, but no URL could name the object here.
+        // Kubernetes allows control characters, but no URL could address such an object here.
         other if other.chars().any(char::is_control) => {
             Some("may not contain control characters".to_owned())
         }
@@ -66,7 +66,7 @@ pub fn path_segment(name: &str) -> Option<String> {
     }
 }
 
-/// A label's or annotation's key: `[subdomain/]name`.
+/// Validates a label or annotation key: `[subdomain/]name`.
 #[must_use]
 pub fn label_key(key: &str) -> Option<String> {
     let name = match key.split_once('/') {
@@ -91,7 +91,7 @@ pub fn label_key(key: &str) -> Option<String> {
     }
 }
 
-/// A label's value.
+/// Validates a label value.
 #[must_use]
 pub fn label_value(value: &str) -> Option<String> {
     if value.len() > 63 {
@@ -100,7 +100,7 @@ pub fn label_value(value: &str) -> Option<String> {
     (!value.is_empty() && !is_word(value)).then(|| VALUE.to_owned())
 }
 
-/// A key of a ConfigMap or Secret.
+/// Validates a ConfigMap or Secret key.
 #[must_use]
 pub fn data_key(key: &str) -> Option<String> {
     const TEXT: &str = "a valid config key must consist of alphanumeric characters, '-', '_' or '.' \

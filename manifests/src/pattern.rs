@@ -1,10 +1,10 @@
-//! Regular expressions in Go's syntax (RE2), in which Kubernetes' users write them: patterns of schemas, and
-//! `matches`, `find` and `findAll` in rules.
+//! Regular expressions in Go (RE2) syntax, as used in Kubernetes schema patterns and in CEL's
+//! `matches`, `find` and `findAll`.
 //!
-//! The crate `regex` searches as RE2 does, but reads patterns differently: its `\w` and `\d` know all scripts, `[`, `&&`
-//! and `--` have a meaning within its classes, and it lacks `\Q...\E`. This module reads a pattern by Go's rules
-//! (`regexp/syntax`), and writes it in terms that mean the same to the crate. Captures are left out, as nobody asks
-//! for them. Refusals have Go's words.
+//! The `regex` crate matches like RE2 but parses differently: its `\w` and `\d` are Unicode-aware,
+//! `[`, `&&` and `--` are operators inside classes, and it lacks `\Q...\E`. This module parses a
+//! pattern by Go's rules (`regexp/syntax`) and translates it to an equivalent one for the crate.
+//! Captures are dropped because nothing uses them. Errors use Go's wording.
 
 mod class;
 
@@ -13,12 +13,12 @@ use std::collections::BTreeMap;
 
 use regex::{Regex, RegexBuilder};
 
-/// Why Go would refuse a pattern.
+/// A syntax error, as Go would report it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("error parsing regexp: {problem}: `{place}`")]
 pub struct Error {
     problem: &'static str,
-    /// The part of the pattern that is wrong.
+    /// The invalid part of the pattern.
     place: String,
 }
 
@@ -29,10 +29,11 @@ impl Error {
     }
 }
 
-/// Largest compiled pattern of a schema, in bytes. Somebody who may define kinds wrote it, once.
+/// Maximum compiled size in bytes of a schema pattern. It is generous because only users who may
+/// define kinds write these.
 pub const BYTES_MAX: usize = 10 << 20;
 
-/// Most copies that nested repetitions may ask for together.
+/// Maximum product of nested repetition counts.
 const COPIES_MAX: u32 = 1_000;
 
 const MISSING_PAREN: &str = "missing closing )";
@@ -45,10 +46,10 @@ const REPEAT_COUNT: &str = "invalid repeat count";
 const TOO_LARGE: &str = "expression too large";
 const TOO_DEEP: &str = "expression nests too deeply";
 
-/// Compiles a pattern to at most so many bytes.
+/// Compiles a pattern to at most `bytes_max` bytes.
 ///
 /// # Errors
-/// What is wrong with the pattern, in Go's words.
+/// The pattern is invalid or too large. The message uses Go's wording.
 pub fn compile(pattern: &str, bytes_max: usize) -> Result<Regex, Error> {
     let written = translate(pattern)?;
     let built = RegexBuilder::new(&written).size_limit(bytes_max).build();
@@ -60,25 +61,26 @@ pub fn compile(pattern: &str, bytes_max: usize) -> Result<Regex, Error> {
     })
 }
 
-/// Largest compiled pattern of a constraint, in bytes: anybody may write one, and each agent is held against it.
+/// Maximum compiled size in bytes of a constraint pattern. Any user can write one, and it is
+/// matched against every agent.
 const CONSTRAINT_BYTES_MAX: usize = 1 << 20;
 
-/// Patterns of constraints that are kept compiled, on each thread.
-const KEPT_MAX: usize = 64;
+/// Maximum number of compiled constraint patterns cached per thread.
+const CACHE_MAX: usize = 64;
 
 thread_local! {
-    static KEPT: RefCell<BTreeMap<String, Option<Regex>>> = const { RefCell::new(BTreeMap::new()) };
+    static CACHE: RefCell<BTreeMap<String, Option<Regex>>> = const { RefCell::new(BTreeMap::new()) };
 }
 
-/// Whether the pattern matches all of the text. One that cannot be read matches nothing.
+/// Returns true if the pattern matches the whole text. An invalid pattern matches nothing.
 #[must_use]
 pub fn matches_whole(pattern: &str, text: &str) -> bool {
     let matches = |regex: &Option<Regex>| regex.as_ref().is_some_and(|regex| regex.is_match(text));
-    KEPT.with_borrow_mut(|kept| {
+    CACHE.with_borrow_mut(|kept| {
         if let Some(known) = kept.get(pattern) {
             return matches(known);
         }
-        if kept.len() >= KEPT_MAX {
+        if kept.len() >= CACHE_MAX {
             kept.clear();
         }
         let whole = format!("^(?:{pattern})$");
@@ -87,9 +89,9 @@ pub fn matches_whole(pattern: &str, text: &str) -> bool {
     })
 }
 
-/// The pattern as the crate `regex` writes it.
+/// Translates a Go pattern to the syntax of the `regex` crate.
 fn translate(pattern: &str) -> Result<String, Error> {
-    let mut reader = Reader {
+    let mut reader = GoRegexTranslator {
         whole: pattern,
         rest: pattern,
         out: String::with_capacity(2 * pattern.len()),
@@ -107,22 +109,22 @@ fn translate(pattern: &str) -> Result<String, Error> {
     }
 }
 
-/// Reads a pattern from left to right.
-struct Reader<'a> {
+/// Translates a pattern from left to right.
+struct GoRegexTranslator<'a> {
     whole: &'a str,
     rest: &'a str,
     out: String,
-    /// For each open group, the copies that were asked for before it.
+    /// For each open group, the value of `copies` before it.
     outer: Vec<u32>,
-    /// The most copies that nested repetitions in this group ask for together.
+    /// The largest product of nested repetition counts in the current group.
     copies: u32,
-    /// The copies within what a repetition would repeat now. None if there is nothing to repeat.
+    /// The repetition product of the last atom, or `None` if there is nothing to repeat.
     last: Option<u32>,
-    /// The text from the last repetition on, if nothing has followed it.
+    /// The text from the last repetition operator on, if nothing has followed it.
     repeated: Option<&'a str>,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> GoRegexTranslator<'a> {
     fn step(&mut self) -> Result<(), Error> {
         let start = self.rest;
         let repeated = self.repeated.take();
@@ -162,7 +164,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Notes that something was written that can be repeated.
+    /// Records that a repeatable atom was written.
     fn atom(&mut self) {
         self.last = Some(1);
     }
@@ -213,36 +215,40 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// `{2}`, `{2,}` and `{2,5}`; a count that is too large for a number is none.
+    /// Translates `{2}`, `{2,}` or `{2,5}`. A count that overflowed is `None`.
     fn counted(
         &mut self,
         start: &'a str,
         repeated: Option<&'a str>,
-        (least, most): (Option<u32>, Most),
+        (least, most): (Option<u32>, RepeatUpperBound),
     ) -> Result<(), Error> {
         let wrong = || Error::new(REPEAT_COUNT, between(start, self.rest));
         let least = least.filter(|least| *least <= COPIES_MAX);
         let least = least.ok_or_else(wrong)?;
         let count = match most {
-            Most::Same => {
+            RepeatUpperBound::Same => {
                 self.out += &format!("{{{least}}}");
                 least
             }
-            Most::Endless => {
+            RepeatUpperBound::Unbounded => {
                 self.out += &format!("{{{least},}}");
                 least
             }
-            Most::Number(Some(most)) if (least..=COPIES_MAX).contains(&most) => {
+            RepeatUpperBound::Number(Some(most)) if (least..=COPIES_MAX).contains(&most) => {
                 self.out += &format!("{{{least},{most}}}");
                 most
             }
-            Most::Number(_) => return Err(wrong()),
+            RepeatUpperBound::Number(_) => return Err(wrong()),
         };
-        self.repeat(start, repeated, Some((count, most == Most::Endless)))
+        self.repeat(
+            start,
+            repeated,
+            Some((count, most == RepeatUpperBound::Unbounded)),
+        )
     }
 
-    /// Reads the `?` after a repetition, and checks what is repeated. `count` is the number of copies, and whether
-    /// there may be more.
+    /// Reads the optional `?` after a repetition and validates the repetition. `count` is the
+    /// number of copies and whether it is unbounded.
     fn repeat(
         &mut self,
         start: &'a str,
@@ -260,7 +266,7 @@ impl<'a> Reader<'a> {
         let within =
             within.ok_or_else(|| Error::new(MISSING_ARGUMENT, between(start, self.rest)))?;
         let copies = match count {
-            // `x{0}` is nothing at all, whatever it contains.
+            // `x{0}` expands to nothing, whatever `x` contains.
             Some((0, false)) => 1,
             Some((count, _)) => within * count.max(1),
             None => within,
@@ -305,12 +311,12 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// The text from `start` up to `rest`, which is its end.
+/// Returns the part of `start` that precedes its suffix `rest`.
 fn between<'a>(start: &'a str, rest: &str) -> &'a str {
     &start[..start.len() - rest.len()]
 }
 
-/// Skips the name of a group, which nobody asks for.
+/// Validates and skips the name of a capture group.
 fn after_name<'a>(start: &str, rest: &'a str) -> Result<&'a str, Error> {
     let Some((name, after)) = rest.split_once('>') else {
         return Err(Error::new(NAMED_CAPTURE, start));
@@ -341,29 +347,29 @@ fn flags<'a>(start: &str, mut rest: &'a str) -> Result<(String, char, &'a str), 
     Err(Error::new(PERL_SYNTAX, between(start, rest)))
 }
 
-/// The upper end of a counted repetition.
+/// The upper bound of a counted repetition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Most {
+enum RepeatUpperBound {
     /// `{2}`.
     Same,
     /// `{2,}`.
-    Endless,
-    /// `{2,5}`; none if it is too large.
+    Unbounded,
+    /// `{2,5}`. `None` if the number overflows.
     Number(Option<u32>),
 }
 
-/// Reads `{2}`, `{2,}` or `{2,5}`. Any other brace stands for itself.
-fn counts(start: &str) -> Option<(&str, (Option<u32>, Most))> {
+/// Parses `{2}`, `{2,}` or `{2,5}`. Any other brace is a literal.
+fn counts(start: &str) -> Option<(&str, (Option<u32>, RepeatUpperBound))> {
     let (inner, after) = start.strip_prefix('{')?.split_once('}')?;
     let (least, most) = match inner.split_once(',') {
-        None => (inner, Most::Same),
-        Some((least, "")) => (least, Most::Endless),
-        Some((least, most)) => (least, Most::Number(number(most)?)),
+        None => (inner, RepeatUpperBound::Same),
+        Some((least, "")) => (least, RepeatUpperBound::Unbounded),
+        Some((least, most)) => (least, RepeatUpperBound::Number(number(most)?)),
     };
     Some((after, (number(least)?, most)))
 }
 
-/// A decimal number without leading zeros. The inner value is missing if it is too large.
+/// Parses a decimal number without leading zeros. The inner value is `None` on overflow.
 fn number(text: &str) -> Option<Option<u32>> {
     let digits = !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
     (digits && (text == "0" || !text.starts_with('0'))).then(|| text.parse().ok())

@@ -1,37 +1,37 @@
-//! Ports of the machine that a task uses: those that it names, and those that it is given.
+//! Host ports of a task: fixed ports that it names, and dynamic ports that it is assigned.
 //!
-//! The allocator puts them into offers, and the server gives them out when it binds the task.
+//! The allocator includes them in offers, and the server assigns them when it binds the task.
 
 use k8s_openapi::api::core::v1::ContainerPort;
 
 use crate::kinds::{Process, TaskSpec};
-use crate::resources::{PORTS, Ranges, Resources, Short};
+use crate::resources::{PORTS, Ranges, ResourceShortfall, Resources};
 
-/// What a task asks for in `ports`, its own and those of its containers.
+/// The host ports that a task and its containers request in `ports`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Wish {
-    /// These. An agent need not offer them; no other task may use them.
+pub struct HostPortRequest {
+    /// Fixed ports. The agent need not offer them, but no other task may use them.
     pub named: Ranges,
-    /// So many more, any that are free.
+    /// Number of dynamic ports.
     pub any: u32,
 }
 
-/// What a task takes of what is free.
+/// The resources that a task takes from the free ones.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Taken {
-    /// All of it, ports included.
+pub struct TaskAllocation {
+    /// All resources, including ports.
     pub resources: Resources,
-    /// Where the task is reached, for its status: each of its ports with the number that it got.
+    /// The task's ports with their assigned numbers, for its status.
     pub ports: Vec<ContainerPort>,
 }
 
-impl Wish {
-    /// What this task asks for.
+impl HostPortRequest {
+    /// Returns the port request of a task.
     #[must_use]
     pub fn of(spec: &TaskSpec) -> Self {
         let (mut named, mut any) = (Vec::new(), 0);
         for port in all(spec) {
-            match on_machine(spec, port) {
+            match host_port_of(spec, port) {
                 Some(0) => any += 1,
                 Some(port) => named.push((port, port)),
                 None => {}
@@ -43,13 +43,13 @@ impl Wish {
         }
     }
 
-    /// True if it asks for nothing.
+    /// Returns true if no ports are requested.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.any == 0 && self.named.is_empty()
     }
 
-    /// Both wishes together.
+    /// Combines two requests.
     #[must_use]
     pub fn and(&self, other: &Self) -> Self {
         Self {
@@ -58,8 +58,8 @@ impl Wish {
         }
     }
 
-    /// Its ports, the lowest that are free where any will do; `None` if too few are. Whether others use the
-    /// named ones is not asked.
+    /// Returns the fixed ports plus the lowest free ports for the dynamic ones, or `None` if too
+    /// few are free. Does not check whether the fixed ports are in use.
     #[must_use]
     pub fn pick(&self, free: &Ranges) -> Option<Ranges> {
         if self.any == 0 {
@@ -70,9 +70,9 @@ impl Wish {
     }
 }
 
-impl Taken {
-    /// Notes the ports in what the run is charged for. The note of a task without `ports` stays as it is.
-    pub fn note(&self, process: &mut Process) {
+impl TaskAllocation {
+    /// Adds the ports to the run's charged resources. Does nothing for a task without `ports`.
+    pub fn record_ports(&self, process: &mut Process) {
         let ports = self.resources.ports();
         if !self.ports.is_empty() && !ports.is_empty() {
             process.resources.insert(PORTS, ports.to_string());
@@ -80,67 +80,68 @@ impl Taken {
     }
 }
 
-/// All ports that these tasks name, here or in `resources`. When they are bound together, none of them is
-/// given to a task that takes any.
+/// Returns all fixed ports of these tasks, from `ports` or `resources`. When tasks are bound
+/// together, none of these may be assigned as a dynamic port.
 #[must_use]
 pub fn named<'a>(specs: impl IntoIterator<Item = &'a TaskSpec>) -> Ranges {
     let own = |spec: &TaskSpec| {
         let listed = spec.resources.get(PORTS).is_some();
         let listed = listed.then(|| spec.resources.exact().unwrap_or_default());
         let listed = listed.map_or_else(Ranges::default, |listed| listed.ports().clone());
-        listed.union(&Wish::of(spec).named)
+        listed.union(&HostPortRequest::of(spec).named)
     };
     let all = specs.into_iter().map(own);
     let all: Vec<(u16, u16)> = all.flat_map(|some| some.as_slice().to_vec()).collect();
     Ranges::new(all)
 }
 
-/// What the task takes of what is free. `asked` are its resources, and `kept` are ports for others.
+/// Allocates a task's resources from `free`. `requested` is its resource request, and `kept` are
+/// ports that other tasks need.
 ///
 /// # Errors
-/// Everything of which there is too little.
+/// Returns every resource that is insufficient.
 pub fn take(
     spec: &TaskSpec,
-    asked: Resources,
+    requested: Resources,
     free: &Resources,
     kept: &Ranges,
-) -> Result<Taken, Vec<Short>> {
-    let wish = Wish::of(spec);
-    let mut resources = asked;
-    if !wish.named.is_empty() {
-        resources.set_ports(resources.ports().union(&wish.named));
+) -> Result<TaskAllocation, Vec<ResourceShortfall>> {
+    let request = HostPortRequest::of(spec);
+    let mut resources = requested;
+    if !request.named.is_empty() {
+        resources.set_ports(resources.ports().union(&request.named));
     }
     resources.fits_in(free)?;
-    if wish.any == 0 {
-        let ports = settled(spec, &Ranges::default());
-        return Ok(Taken { resources, ports });
+    if request.any == 0 {
+        let ports = assign_host_ports(spec, &Ranges::default());
+        return Ok(TaskAllocation { resources, ports });
     }
     let spare = free.ports().difference(resources.ports()).difference(kept);
-    let given = spare.lowest(wish.any);
-    if given.count() < wish.any {
-        return Err(vec![Short {
+    let given = spare.lowest(request.any);
+    if given.count() < request.any {
+        return Err(vec![ResourceShortfall {
             resource: PORTS.to_owned(),
-            need: wish.any.to_string(),
+            need: request.any.to_string(),
             have: given.count().to_string(),
         }]);
     }
     resources.set_ports(resources.ports().union(&given));
-    let ports = settled(spec, &given);
-    Ok(Taken { resources, ports })
+    let ports = assign_host_ports(spec, &given);
+    Ok(TaskAllocation { resources, ports })
 }
 
-/// The task's ports with their numbers on the machine. Those that it did not name get the given ones, in
+/// Returns the task's ports with their host port numbers. Dynamic ports are taken from `given`, in
 /// order.
-fn settled(spec: &TaskSpec, given: &Ranges) -> Vec<ContainerPort> {
+fn assign_host_ports(spec: &TaskSpec, given: &Ranges) -> Vec<ContainerPort> {
     let mut given = given.iter();
     let settle = |port: &ContainerPort| {
         let mut port = port.clone();
-        let number = match on_machine(spec, &port) {
+        let number = match host_port_of(spec, &port) {
             Some(0) => given.next(),
             other => other,
         };
         port.host_port = number.map(i32::from);
-        // Nothing is forwarded there: the command itself listens at the port of the machine.
+        // On the host network nothing is forwarded: the command listens on the host port itself.
         if let Some(number) = port.host_port.filter(|_| is_on_host(spec)) {
             port.container_port = number;
         }
@@ -149,20 +150,20 @@ fn settled(spec: &TaskSpec, given: &Ranges) -> Vec<ContainerPort> {
     all(spec).map(settle).collect()
 }
 
-/// The port of the machine by which this one is reached: 0 for any, `None` for none.
-fn on_machine(spec: &TaskSpec, port: &ContainerPort) -> Option<u16> {
+/// Returns the host port for a container port: 0 for dynamic, `None` if it is not published.
+fn host_port_of(spec: &TaskSpec, port: &ContainerPort) -> Option<u16> {
     let own = is_on_host(spec).then_some(port.container_port);
     u16::try_from(port.host_port.or(own)?).ok()
 }
 
-/// The ports of the task itself, then those of its containers.
+/// Returns the task's own ports, then those of its containers.
 fn all(spec: &TaskSpec) -> impl Iterator<Item = &ContainerPort> {
     let containers = spec.init_containers.iter().chain(&spec.containers);
     let theirs = containers.flat_map(|container| container.ports.iter().flatten());
     spec.ports.iter().chain(theirs)
 }
 
-/// True if the task's processes have the network of the machine.
+/// Returns true if the task uses the host network.
 #[must_use]
 pub fn is_on_host(spec: &TaskSpec) -> bool {
     let mode = spec.network.as_ref().map(|network| network.mode.as_str());
@@ -199,7 +200,7 @@ mod tests {
             ("Bridge", "5-9", "5", Ok("6-8 | 6:80 7:81 -:82 8:80")),
             ("Bridge", "7-8", "", Err("needs 2 ports, 1 free")),
             ("Bridge", "5-6", "", Err("needs 7 ports, none free")),
-            // What listens on the machine itself has one number.
+            // On the host network, the container port and the host port are the same.
             ("Host", "5-9,82", "", Ok("5-7,82 | 5:5 7:7 82:82 6:6")),
         ] {
             let kept: Ranges = kept.parse().unwrap();
@@ -209,7 +210,7 @@ mod tests {
                 &free(free_ports),
                 &kept,
             );
-            let told = taken.map(|taken| {
+            let reported = taken.map(|taken| {
                 let one = |port: &ContainerPort| {
                     let outer = port
                         .host_port
@@ -219,20 +220,21 @@ mod tests {
                 let ports: Vec<String> = taken.ports.iter().map(one).collect();
                 format!("{} | {}", taken.resources.ports(), ports.join(" "))
             });
-            let told = told.map_err(|shorts| shorts[0].to_string());
+            let reported = reported.map_err(|shorts| shorts[0].to_string());
             let expected = expected.map(str::to_owned).map_err(str::to_owned);
-            assert_eq!(told, expected, "{network} {free_ports}");
+            assert_eq!(reported, expected, "{network} {free_ports}");
         }
     }
 
     #[test]
-    fn the_wish_is_what_the_machine_has_to_have() {
-        let wish = |network: &str| Wish::of(&spec(network, &json!([{"containerPort": 80}])));
-        assert_eq!(wish("Host").named.to_string(), "80");
+    fn the_request_lists_the_required_host_ports() {
+        let request =
+            |network: &str| HostPortRequest::of(&spec(network, &json!([{"containerPort": 80}])));
+        assert_eq!(request("Host").named.to_string(), "80");
         for network in ["Bridge", "None", "corporate"] {
-            assert!(wish(network).is_empty(), "{network}");
+            assert!(request(network).is_empty(), "{network}");
         }
-        let two = Wish {
+        let two = HostPortRequest {
             named: "6".parse().unwrap(),
             any: 2,
         };

@@ -1,4 +1,4 @@
-//! The ConfigMaps and Secrets that a task names. Its agent may read these and no others.
+//! The ConfigMaps and Secrets that a task references. Its agent may read only these.
 
 use std::collections::BTreeSet;
 
@@ -9,19 +9,19 @@ use k8s_openapi::api::core::v1::{
 
 use crate::kinds::{TaskSpec, Volume};
 
-/// What a task is made of beyond its own text. All of it lies in the task's namespace.
+/// The objects that a task references, all in its own namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct References {
+pub struct TaskReferences {
     /// Names of ConfigMaps.
     pub config_maps: BTreeSet<String>,
     /// Names of Secrets.
     pub secrets: BTreeSet<String>,
-    /// True if the task is told its own labels or annotations.
+    /// True if the task reads its own labels or annotations through the downward API.
     pub metadata: bool,
 }
 
-impl References {
-    /// Everything that a task names.
+impl TaskReferences {
+    /// Collects all references of a task.
     #[must_use]
     pub fn of(task: &TaskSpec) -> Self {
         let mut found = Self::default();
@@ -36,13 +36,13 @@ impl References {
         found
     }
 
-    /// True if the task names nothing.
+    /// Returns true if the task references nothing.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.config_maps.is_empty() && self.secrets.is_empty() && !self.metadata
     }
 
-    /// Adds what one process names.
+    /// Adds the references of one container.
     pub fn add_container(&mut self, container: &Container) {
         self.add_env_from(container.env_from.iter().flatten());
         let sources = container.env.iter().flatten();
@@ -51,7 +51,7 @@ impl References {
         }
     }
 
-    /// Adds what volumes name.
+    /// Adds the references of volumes.
     pub fn add_volumes<'a>(&mut self, volumes: impl IntoIterator<Item = &'a Volume>) {
         for volume in volumes {
             if let Some(source) = &volume.config_map {
@@ -61,7 +61,7 @@ impl References {
                 self.add_secret(name);
             }
             if let Some(source) = &volume.downward_api {
-                self.add_facts(source.items.iter().flatten());
+                self.add_downward_api(source.items.iter().flatten());
             }
             if let Some(source) = &volume.projected {
                 self.add_projected(source);
@@ -112,12 +112,12 @@ impl References {
                 self.add_secret(&one.name);
             }
             if let Some(one) = &part.downward_api {
-                self.add_facts(one.items.iter().flatten());
+                self.add_downward_api(one.items.iter().flatten());
             }
         }
     }
 
-    fn add_facts<'a>(&mut self, files: impl IntoIterator<Item = &'a DownwardAPIVolumeFile>) {
+    fn add_downward_api<'a>(&mut self, files: impl IntoIterator<Item = &'a DownwardAPIVolumeFile>) {
         for file in files {
             self.add_field(file.field_ref.as_ref());
         }
@@ -181,7 +181,7 @@ mod tests {
             ),
         ] {
             let task: TaskSpec = serde_json::from_value(spec.clone()).unwrap();
-            let found = References::of(&task);
+            let found = TaskReferences::of(&task);
             let secrets = found.secrets.iter().map(|name| format!("!{name}"));
             let mut words: Vec<String> = found.config_maps.iter().cloned().chain(secrets).collect();
             words.extend(found.metadata.then(|| "labels".to_owned()));

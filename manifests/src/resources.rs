@@ -1,7 +1,7 @@
-//! Resources: as people write them (`ResourceList`), and as exact numbers (`Resources`).
+//! Resources in written form (`ResourceList`) and as exact numbers (`Resources`).
 //!
-//! Every scalar is a whole number of thousandths, as in Mesos. Nothing here is a float, and every
-//! sum is checked. The written form keeps the text that was typed.
+//! As in Mesos, every scalar is an integer number of thousandths. There are no floats, and all
+//! arithmetic is checked. The written form preserves the original text.
 
 mod bytes;
 mod exact;
@@ -10,14 +10,14 @@ mod quantity;
 mod ranges;
 mod ratio;
 
-pub use bytes::doubt;
-pub use exact::{Imbalance, Resources, Short, amount_text, position};
-pub use list::{Amount, Problem, ResourceList};
+pub use bytes::suspicious_amount_warning;
+pub use exact::{ResourceArithmeticError, ResourceShortfall, Resources, amount_text, position};
+pub use list::{Amount, ResourceEntryError, ResourceList};
 pub use quantity::{Milli, QuantityError};
 pub use ranges::{RangeError, Ranges};
 pub use ratio::Ratio;
 
-/// Processor cores.
+/// CPU cores.
 pub const CPUS: &str = "cpus";
 
 /// Memory, in bytes.
@@ -26,16 +26,16 @@ pub const MEM: &str = "mem";
 /// Disk space, in bytes.
 pub const DISK: &str = "disk";
 
-/// Graphics processors; only whole ones.
+/// GPUs. Must be a whole number.
 pub const GPUS: &str = "gpus";
 
-/// Network ports: the one resource that is a set of ranges.
+/// Network ports, the only resource that is a set of ranges.
 pub const PORTS: &str = "ports";
 
-/// Processes and threads: a limit of a task's, which no agent offers.
+/// Processes and threads. This is only a task limit; agents do not offer it.
 pub const PIDS: &str = "pids";
 
-/// The name of a resource here, for Kubernetes' spelling of it.
+/// Maps the Kubernetes spelling of a resource name to Stoa's.
 #[must_use]
 pub fn canonical(name: &str) -> &str {
     match name {
@@ -45,7 +45,7 @@ pub fn canonical(name: &str) -> &str {
     }
 }
 
-/// True for resources counted in bytes, which print with binary suffixes.
+/// Returns true for resources measured in bytes, which are printed with binary suffixes.
 fn in_bytes(name: &str) -> bool {
     name == MEM || name == DISK
 }

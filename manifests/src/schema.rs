@@ -1,8 +1,8 @@
-//! Structural schemas, as Kubernetes reads them: validating, pruning and defaulting objects.
+//! Kubernetes structural schemas: validation, pruning and defaulting.
 //!
-//! The server and `stoa apply` judge an object by the same four functions: [`validate`],
-//! [`unknown_fields`], [`prune`] and [`apply_defaults`]. A schema is the JSON of a
-//! `JSONSchemaProps`; the rules and texts are those of `k8s.io/apiextensions-apiserver`.
+//! The server and `stoa apply` use the same four functions: [`validate`], [`unknown_fields`],
+//! [`prune`] and [`apply_defaults`]. A schema is the JSON of a `JSONSchemaProps`. Rules and
+//! messages follow `k8s.io/apiextensions-apiserver`.
 
 mod check;
 mod defaults;
@@ -16,11 +16,11 @@ use serde_json::Value;
 
 pub use check::{validate, validate_at};
 pub use defaults::apply_defaults;
-pub use error::{FieldError, Reason};
+pub use error::{FieldError, FieldErrorReason};
 pub use known::{prune, strip, unknown_fields};
 
-/// The schema of one version of a definition, as JSON; `None` when there is no such version, or
-/// it has no schema.
+/// Returns the schema of one version of a CRD as JSON, or `None` if the version does not exist or
+/// has no schema.
 #[must_use]
 pub fn structural(definition: &CustomResourceDefinition, version: &str) -> Option<Value> {
     let version = definition
@@ -32,25 +32,25 @@ pub fn structural(definition: &CustomResourceDefinition, version: &str) -> Optio
     serde_json::to_value(schema).ok()
 }
 
-/// The schema of an object about which nothing more is said.
+/// Returns the schema of an object with arbitrary fields.
 #[must_use]
 pub fn any_object(_: &mut SchemaGenerator) -> Schema {
     json_schema!({ "type": "object", "x-kubernetes-preserve-unknown-fields": true })
 }
 
-/// The schema of a list of such objects.
+/// Returns the schema of a list of objects with arbitrary fields.
 #[must_use]
 pub fn any_objects(generator: &mut SchemaGenerator) -> Schema {
     json_schema!({ "type": "array", "items": any_object(generator) })
 }
 
-/// True when a string has one of Kubernetes' formats. Unknown formats accept everything.
+/// Returns true if a string has one of the Kubernetes formats. Unknown formats accept everything.
 #[must_use]
 pub fn has_format(format: &str, text: &str) -> bool {
     format::string_has(format, text)
 }
 
-/// `parent.child`, or just `child` at the root.
+/// Returns `parent.child`, or just `child` at the root.
 fn child(path: &str, name: &str) -> String {
     if path.is_empty() {
         name.to_owned()
@@ -63,7 +63,7 @@ fn is_true(schema: &Value, keyword: &str) -> bool {
     schema.get(keyword) == Some(&Value::Bool(true))
 }
 
-/// True for a null that means "not given". The schema may say that null is a value.
+/// Returns true for a null that means "unset", because the schema is not `nullable`.
 fn is_stray_null(schema: &Value, value: &Value) -> bool {
     value.is_null() && !is_true(schema, "nullable")
 }

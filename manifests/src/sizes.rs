@@ -1,7 +1,7 @@
-//! What a task of several processes asks for: the size that Kubernetes gives a Pod.
+//! The total requests and limits of a multi-container task, computed as for a Kubernetes Pod.
 //!
-//! Init containers run before the others, so that the largest counts, beside the sidecars that run by then
-//! (`component-helpers/resource/helpers.go` of Kubernetes).
+//! Init containers run one at a time, so only the largest counts, together with the sidecars
+//! started before it (`component-helpers/resource/helpers.go` in Kubernetes).
 
 use std::collections::BTreeMap;
 
@@ -11,20 +11,21 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use crate::kinds::TaskSpec;
 use crate::resources::{DISK, GPUS, Milli, PORTS, ResourceList, Resources, canonical};
 
-/// What its containers ask for together.
+/// Returns the total requests of the task's containers.
 #[must_use]
 pub fn resources(spec: &TaskSpec) -> ResourceList {
-    total(spec, asked).to_list()
+    total(spec, requests_of).to_list()
 }
 
-/// The ceilings of its containers together. A resource has none if a container has none for it.
+/// Returns the total limits of the task's containers. A resource is unlimited if any container has
+/// no limit for it.
 #[must_use]
 pub fn limits(spec: &TaskSpec) -> ResourceList {
     let containers = spec.init_containers.iter().chain(&spec.containers);
-    let ceilings: Vec<Resources> = containers.map(ceiling).collect();
+    let ceilings: Vec<Resources> = containers.map(limits_of).collect();
     let is_whole = |name: &str| ceilings.iter().all(|own| !own.get(name).is_zero());
-    let sum = total(spec, ceiling);
-    // Devices are whole: what is asked for is what there is.
+    let sum = total(spec, limits_of);
+    // GPUs have no separate limit: a task gets exactly what it requests.
     let limits = sum
         .scalars()
         .filter(|(name, _)| *name != GPUS && is_whole(name));
@@ -45,41 +46,41 @@ fn total(spec: &TaskSpec, of: fn(&Container) -> Resources) -> Resources {
     together.max(&before)
 }
 
-/// True for an init container that runs on beside the others.
+/// Returns true for an init container that keeps running alongside the others.
 #[must_use]
 pub fn is_sidecar(container: &Container) -> bool {
     container.restart_policy.as_deref() == Some("Always")
 }
 
-/// What a container asks for. Where it names only a limit, it asks for that.
-fn asked(container: &Container) -> Resources {
+/// Returns a container's requests. A request defaults to the limit.
+fn requests_of(container: &Container) -> Resources {
     let requests = container.resources.as_ref();
     let requests = exact(requests.and_then(|resources| resources.requests.as_ref()));
-    let mut asked = ceiling(container);
+    let mut requested = limits_of(container);
     for (name, amount) in requests.scalars() {
-        asked.set(name, amount);
+        requested.set(name, amount);
     }
-    asked
+    requested
 }
 
-fn ceiling(container: &Container) -> Resources {
+fn limits_of(container: &Container) -> Resources {
     let resources = container.resources.as_ref();
     exact(resources.and_then(|resources| resources.limits.as_ref()))
 }
 
-/// What cannot be read counts as nothing: validation refuses it.
+/// Skips invalid quantities, which validation rejects.
 fn exact(list: Option<&BTreeMap<String, Quantity>>) -> Resources {
     let entries = list.into_iter().flatten();
     let amounts = entries.filter_map(|(name, amount)| {
         let amount: Milli = amount.0.parse().ok()?;
-        // Ports are numbers, not an amount: `ports` asks for them.
-        Some((ours(name), amount)).filter(|(name, _)| *name != PORTS)
+        // Ports are not a quantity; they are requested in `ports`.
+        Some((stoa_resource_name(name), amount)).filter(|(name, _)| *name != PORTS)
     });
     Resources::new(amounts)
 }
 
-/// The name of a resource here.
-fn ours(name: &str) -> &str {
+/// Maps a Kubernetes resource name to Stoa's.
+fn stoa_resource_name(name: &str) -> &str {
     match name {
         "ephemeral-storage" => DISK,
         "nvidia.com/gpu" | "amd.com/gpu" => GPUS,
@@ -87,7 +88,7 @@ fn ours(name: &str) -> &str {
     }
 }
 
-/// The sum. One that is too large to be counted is larger than any agent, and stays so.
+/// Returns the saturating sum. A saturated amount still exceeds every agent's capacity.
 fn sum(a: &Resources, b: &Resources) -> Resources {
     let mut sum = a.clone();
     for (name, amount) in b.scalars() {
@@ -120,7 +121,7 @@ mod tests {
         for (init, containers, expected) in [
             (json!([]), &both, "cpus 0.3, mem 64Mi"),
             (json!([large]), &both, "cpus 0.5, mem 64Mi"),
-            // The sidecar runs when the large one does, and beside all others.
+            // The sidecar runs alongside the large init container and all the others.
             (json!([sidecar, large]), &both, "cpus 0.55, mem 65Mi"),
             (json!([large, sidecar]), &both, "cpus 0.5, mem 65Mi"),
             (json!([]), &json!([{"name": "c"}]), "nothing"),

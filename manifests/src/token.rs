@@ -1,21 +1,21 @@
 //! Join tokens: `stoa.<role>.<expiry>.<nonce>.<mac>.<hash of the CA certificate>`.
 //!
-//! The servers check expiry and mac. The joining machine uses the last part: it trusts only a
-//! server whose chain ends in a CA certificate with this SHA-256, and sends the token to no other.
+//! The servers verify the expiry and the MAC. The joining host uses the last part: it sends the
+//! token only to a server whose chain ends in a CA certificate with this SHA-256.
 
 use std::fmt;
 
-/// What the holder of a token may become.
+/// The role that a token lets its holder join as.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JoinRole {
-    /// A machine that runs tasks.
+    /// An agent, which runs tasks.
     Agent,
-    /// A replica.
+    /// A server, which is a Raft replica.
     Server,
 }
 
 impl JoinRole {
-    /// The word in tokens and in `JoinRequest::role`.
+    /// Returns the name used in tokens and in `JoinRequest::role`.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -24,7 +24,7 @@ impl JoinRole {
         }
     }
 
-    /// Reads that word.
+    /// Parses a role name.
     #[must_use]
     pub fn parse(word: &str) -> Option<Self> {
         [JoinRole::Agent, JoinRole::Server]
@@ -33,15 +33,14 @@ impl JoinRole {
     }
 }
 
-/// A join token, taken apart. Parsing proves nothing: only a server can check the mac.
+/// A parsed join token. It is unverified: only a server can check the MAC.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinToken {
-    /// What the holder may become.
+    /// The role that the holder may join as.
     pub role: JoinRole,
-    /// Seconds since 1970 after which the token is void.
+    /// Expiry time in Unix seconds.
     pub expires_s: u64,
-    /// Hexadecimal; makes every token different. Its first half is the second in which the token
-    /// was made.
+    /// A hexadecimal nonce. Its first half is the issue time in Unix seconds.
     pub nonce: String,
     /// Hexadecimal HMAC-SHA256 of [`JoinToken::signed_part`].
     pub mac: String,
@@ -49,28 +48,30 @@ pub struct JoinToken {
     pub ca_hash: String,
 }
 
-/// Why a text is no join token.
+/// Why a string is not a valid join token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// Not six parts that begin with `stoa`.
-    #[error("a join token has the form stoa.<role>.<expiry>.<nonce>.<mac>.<hash>: copy it whole")]
+    /// It does not have six parts that start with `stoa`.
+    #[error(
+        "a join token has the form stoa.<role>.<expiry>.<nonce>.<mac>.<hash>: copy the complete token"
+    )]
     Shape,
     /// The role is unknown.
     #[error("a join token's role is `agent` or `server`")]
     Role,
-    /// The expiry is no number.
+    /// The expiry is not a number.
     #[error("a join token's expiry is a number of seconds since 1970")]
     Expiry,
-    /// A part is not hexadecimal of its length.
-    #[error("the join token is damaged in its {0}: copy it whole")]
+    /// A part is not hexadecimal or has the wrong length.
+    #[error("the join token has an invalid {0}: copy the complete token")]
     Hex(&'static str),
 }
 
 impl JoinToken {
-    /// Takes a token apart.
+    /// Parses a token.
     ///
     /// # Errors
-    /// The text does not have the form of a token.
+    /// The token is malformed.
     pub fn parse(text: &str) -> Result<Self, TokenError> {
         let parts: Vec<&str> = text.trim().split('.').collect();
         let ["stoa", role, expiry, nonce, mac, ca_hash] = parts[..] else {
@@ -95,14 +96,14 @@ impl JoinToken {
         })
     }
 
-    /// The second in which the token was made; none if it does not say.
+    /// Returns the issue time in Unix seconds, if the token contains one.
     #[must_use]
     pub fn issued_s(&self) -> Option<u64> {
         let issued_s = u64::from_str_radix(self.nonce.get(..8)?, 16).ok()?;
         (issued_s < self.expires_s).then_some(issued_s)
     }
 
-    /// The part the mac covers.
+    /// Returns the part that the MAC covers.
     #[must_use]
     pub fn signed_part(&self) -> String {
         format!(

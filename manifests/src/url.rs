@@ -1,43 +1,44 @@
-//! URLs as Go's `net/url` reads them: the format `uri` of schemas, and `url()` in rules.
+//! URL parsing compatible with Go's `net/url`, for the schema format `uri` and CEL's `url()`.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-/// A URL in its parts.
+/// A parsed URL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Url {
-    /// In lower case; empty for a path alone.
+pub struct GoUrl {
+    /// In lower case. Empty for a bare path.
     pub scheme: String,
-    /// With the port, without the user.
+    /// Host and port, without the user info.
     pub host: String,
-    /// With escapes.
+    /// Percent-encoded.
     pub path: String,
-    /// With escapes, without `?`.
+    /// Percent-encoded, without the `?`.
     pub query: String,
 }
 
-/// Checks an absolute URI or an absolute path, as it would stand in a request: `url.ParseRequestURI`.
+/// Validates an absolute URI or absolute path, like `url.ParseRequestURI`.
 ///
 /// # Errors
-/// What is wrong with it, in Go's words.
+/// Returns Go's error message.
 pub fn check_request(text: &str) -> Result<(), String> {
     read(text, true)
         .map(|_| ())
         .map_err(|problem| format!("parse {text:?}: {problem}"))
 }
 
-impl Url {
-    /// Reads a URL, absolute or relative: `url.Parse`. The fragment is checked and left out.
+impl GoUrl {
+    /// Parses an absolute or relative URL, like `url.Parse`. The fragment is validated and dropped.
     ///
     /// # Errors
-    /// What is wrong with it, in Go's words.
+    /// Returns Go's error message.
     pub fn parse(text: &str) -> Result<Self, String> {
         let (url, fragment) = text.split_once('#').unwrap_or((text, ""));
         let parsed = read(url, false).map_err(|problem| format!("parse {url:?}: {problem}"))?;
-        unescape(fragment, Part::Plain).map_err(|problem| format!("parse {text:?}: {problem}"))?;
+        unescape(fragment, UrlComponent::Plain)
+            .map_err(|problem| format!("parse {text:?}: {problem}"))?;
         Ok(parsed)
     }
 
-    /// The host without port and brackets.
+    /// Returns the host without port and brackets.
     #[must_use]
     pub fn hostname(&self) -> &str {
         let (host, _) = self.split();
@@ -45,7 +46,7 @@ impl Url {
         inner.unwrap_or(host)
     }
 
-    /// The port; empty if there is none.
+    /// Returns the port, or an empty string.
     #[must_use]
     pub fn port(&self) -> &str {
         self.split().1
@@ -58,19 +59,19 @@ impl Url {
             .unwrap_or((&self.host, ""))
     }
 
-    /// Names and values of the query, in order. Those that do not decode are left out.
+    /// Returns the decoded query parameters in order, skipping invalid ones.
     pub fn pairs(&self) -> impl Iterator<Item = (String, String)> {
         let parts = self.query.split('&');
         let parts = parts.filter(|part| !part.is_empty() && !part.contains(';'));
         parts.filter_map(|part| {
             let (name, value) = part.split_once('=').unwrap_or((part, ""));
-            let decoded = |text: &str| unescape(&text.replace('+', " "), Part::Plain).ok();
+            let decoded = |text: &str| unescape(&text.replace('+', " "), UrlComponent::Plain).ok();
             Some((decoded(name)?, decoded(value)?))
         })
     }
 }
 
-fn read(text: &str, is_request: bool) -> Result<Url, String> {
+fn read(text: &str, is_request: bool) -> Result<GoUrl, String> {
     if text.bytes().any(|b| b < b' ' || b == 0x7f) {
         return Err("net/url: invalid control character in URL".to_owned());
     }
@@ -79,18 +80,18 @@ fn read(text: &str, is_request: bool) -> Result<Url, String> {
     }
     let (scheme, rest) = scheme(text)?;
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
-    let url = Url {
+    let url = GoUrl {
         scheme: scheme.to_ascii_lowercase(),
         query: query.to_owned(),
-        ..Url::default()
+        ..GoUrl::default()
     };
     if text == "*" {
         let path = text.to_owned();
-        return Ok(Url { path, ..url });
+        return Ok(GoUrl { path, ..url });
     }
     if !rest.starts_with('/') {
         if !scheme.is_empty() {
-            // `mailto:somebody`: what follows has no parts.
+            // An opaque URL such as `mailto:somebody`.
             return Ok(url);
         }
         if is_request {
@@ -104,20 +105,20 @@ fn read(text: &str, is_request: bool) -> Result<Url, String> {
             return Err("first path segment in URL cannot contain colon".to_owned());
         }
     }
-    // Three slashes begin a path. In a request, so do two, unless there is a scheme.
+    // Three slashes start a path. In a request URI without a scheme, so do two.
     let has_host = !scheme.is_empty() || !is_request && !rest.starts_with("///");
-    let (authority, path) = match rest.strip_prefix("//").filter(|_| has_host) {
+    let (netloc, path) = match rest.strip_prefix("//").filter(|_| has_host) {
         Some(after) => after.split_at(after.find('/').unwrap_or(after.len())),
         None => ("", rest),
     };
-    Ok(Url {
-        host: authority_host(&url.scheme, authority)?,
+    Ok(GoUrl {
+        host: host_without_userinfo(&url.scheme, netloc)?,
         path: escaped_path(path)?,
         ..url
     })
 }
 
-/// Splits off `https:`. What begins otherwise has no scheme.
+/// Splits off a scheme such as `https:`. The scheme is empty if there is none.
 fn scheme(text: &str) -> Result<(&str, &str), String> {
     let inner = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'+' | b'-' | b'.');
     match text.split_once(':') {
@@ -132,17 +133,17 @@ fn scheme(text: &str) -> Result<(&str, &str), String> {
     }
 }
 
-/// The host of `user:password@host:port`, port included.
-fn authority_host(scheme: &str, authority: &str) -> Result<String, String> {
-    let Some((user, place)) = authority.rsplit_once('@') else {
-        return host(scheme, authority);
+/// Returns the host and port of `user:password@host:port`.
+fn host_without_userinfo(scheme: &str, netloc: &str) -> Result<String, String> {
+    let Some((user, place)) = netloc.rsplit_once('@') else {
+        return host(scheme, netloc);
     };
     let host = host(scheme, place)?;
     let legal = |c: char| c.is_ascii_alphanumeric() || "-._:~!$&'()*+,;=%@".contains(c);
     if !user.chars().all(legal) {
         return Err("net/url: invalid userinfo".to_owned());
     }
-    unescape(user, Part::Plain)?;
+    unescape(user, UrlComponent::Plain)?;
     Ok(host)
 }
 
@@ -152,7 +153,7 @@ fn host(scheme: &str, place: &str) -> Result<String, String> {
         Some(_) => return Err("invalid IP-literal".to_owned()),
         None => {}
     }
-    // Some databases list several hosts, each with a port. The web does not.
+    // Some database URLs list several hosts with ports. HTTP URLs cannot.
     let strict = matches!(scheme, "http" | "https");
     let colon = if strict {
         place.find(':')
@@ -160,7 +161,7 @@ fn host(scheme: &str, place: &str) -> Result<String, String> {
         place.rfind(':')
     };
     check_port(&place[colon.unwrap_or(place.len())..])?;
-    unescape(place, Part::Host)
+    unescape(place, UrlComponent::Host)
 }
 
 /// `[fe80::1%25en0]:80`.
@@ -169,7 +170,10 @@ fn literal(place: &str) -> Result<String, String> {
     let (inner, port) = inner.ok_or("missing ']' in host")?;
     check_port(port)?;
     let (address, zone) = inner.split_at(inner.find("%25").unwrap_or(inner.len()));
-    let (address, zone) = (unescape(address, Part::Host)?, unescape(zone, Part::Zone)?);
+    let (address, zone) = (
+        unescape(address, UrlComponent::Host)?,
+        unescape(zone, UrlComponent::Zone)?,
+    );
     if address.parse::<Ipv4Addr>().is_ok() {
         return Err("invalid IP-literal".to_owned());
     }
@@ -182,7 +186,7 @@ fn literal(place: &str) -> Result<String, String> {
     Ok(format!("[{address}{zone}]{port}"))
 }
 
-/// Checks what follows a host: nothing, or a colon and digits, if any.
+/// Validates what follows a host: nothing, or a colon and optional digits.
 fn check_port(text: &str) -> Result<(), String> {
     match text.is_empty() || text.strip_prefix(':').is_some_and(is_port) {
         true => Ok(()),
@@ -194,7 +198,7 @@ fn is_port(text: &str) -> bool {
     text.bytes().all(|b| b.is_ascii_digit())
 }
 
-/// The path as it was given, if it is sound. Otherwise it is escaped anew.
+/// Returns the path unchanged if it is validly escaped, and re-escapes it otherwise.
 fn escaped_path(path: &str) -> Result<String, String> {
     const SOUND: &str = "-._~!$&'()*+,;=:@[]%/";
     const KEPT: &[u8] = b"-._~$&+,/:;=@";
@@ -210,22 +214,22 @@ fn escaped_path(path: &str) -> Result<String, String> {
     Ok(bytes.into_iter().map(escape).collect())
 }
 
-/// A part of a URL, with its own rules for escapes.
+/// A URL component, which determines the allowed escapes.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Part {
+enum UrlComponent {
     /// May escape anything.
     Plain,
-    /// May escape only what is not ASCII, and `%` itself.
+    /// May escape only non-ASCII bytes and `%`.
     Host,
-    /// Of an IPv6 address: may escape what could also stand there.
+    /// An IPv6 zone. May escape only characters that are valid there unescaped.
     Zone,
 }
 
-fn unescape(text: &str, part: Part) -> Result<String, String> {
+fn unescape(text: &str, part: UrlComponent) -> Result<String, String> {
     const PUNCTUATION: &str = "-._~!$&'()*+,;=:[]<>\"";
     let legal = |c: char| c.is_ascii_alphanumeric() || PUNCTUATION.contains(c) || !c.is_ascii();
     let bytes = decoded(text)?;
-    if part == Part::Plain {
+    if part == UrlComponent::Plain {
         return Ok(String::from_utf8_lossy(&bytes).into_owned());
     }
     if let Some(odd) = text.chars().find(|c| *c != '%' && !legal(*c)) {
@@ -238,9 +242,9 @@ fn unescape(text: &str, part: Part) -> Result<String, String> {
         let escape = &text[at..at + 3];
         let byte = decoded(escape)?[0];
         let allowed = match part {
-            Part::Plain => true,
-            Part::Host => !byte.is_ascii(),
-            Part::Zone => byte == b' ' || byte.is_ascii() && legal(char::from(byte)),
+            UrlComponent::Plain => true,
+            UrlComponent::Host => !byte.is_ascii(),
+            UrlComponent::Zone => byte == b' ' || byte.is_ascii() && legal(char::from(byte)),
         };
         if escape != "%25" && !allowed {
             return Err(format!("invalid URL escape {escape:?}"));
@@ -249,7 +253,7 @@ fn unescape(text: &str, part: Part) -> Result<String, String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// The bytes that a text with escapes stands for.
+/// Percent-decodes a string.
 fn decoded(text: &str) -> Result<Vec<u8>, String> {
     let digit = |byte: u8| char::from(byte).to_digit(16);
     let mut bytes = Vec::with_capacity(text.len());
@@ -281,7 +285,7 @@ mod tests {
 
     #[test]
     fn what_go_takes_has_gos_parts() {
-        // URL, whether a request may have it, scheme, host, hostname, port, path.
+        // Columns: URL, whether it is a valid request URI, scheme, host, hostname, port, path.
         for (text, request, parts) in [
             (
                 "https://user:pass@example.com:80/path?query=val#fragment",
@@ -338,7 +342,7 @@ mod tests {
             ),
             ("https://h%C3%BC/", true, "https h\u{fc} h\u{fc}  /"),
         ] {
-            let url = Url::parse(text).unwrap();
+            let url = GoUrl::parse(text).unwrap();
             let (hostname, port) = (url.hostname(), url.port());
             let found = format!("{} {} {hostname} {port} {}", url.scheme, url.host, url.path);
             assert_eq!(found, parts, "{text}");
@@ -407,19 +411,19 @@ mod tests {
             assert_eq!(check_request(text), Err(problem.to_owned()));
         }
         for text in ["a:b", "http://[zz]/", "/x#%zz", "1a:b"] {
-            let url = Url::parse(text);
+            let url = GoUrl::parse(text);
             assert_eq!(url.is_err(), text != "a:b", "{text}: {url:?}");
         }
     }
 
     #[test]
     fn queries() {
-        let url = Url::parse("/?a=1&b=x+y%26&a=&c;d=1&%zz=1&e").unwrap();
+        let url = GoUrl::parse("/?a=1&b=x+y%26&a=&c;d=1&%zz=1&e").unwrap();
         let pairs: Vec<String> = url
             .pairs()
             .map(|(name, value)| format!("{name}={value}"))
             .collect();
         assert_eq!(pairs, ["a=1", "b=x y&", "a=", "e="]);
-        assert_eq!(Url::parse("/x?").unwrap().pairs().count(), 0);
+        assert_eq!(GoUrl::parse("/x?").unwrap().pairs().count(), 0);
     }
 }

@@ -1,11 +1,11 @@
-//! Checks the meaning of Stoa's own objects, beyond what a schema can say.
+//! Semantic validation of Stoa's objects, for rules that a schema cannot express.
 //!
-//! The server's admission and `stoa apply` call the same function. It reads the object as JSON, so
-//! that it can also judge an object that breaks its schema, and it returns all problems.
+//! The server's admission and `stoa apply` call the same function. It works on JSON, so it also
+//! handles objects that violate their schema, and it returns all errors.
 
 pub mod base64;
 
-mod remarks;
+mod warnings;
 
 mod revocation;
 
@@ -28,10 +28,10 @@ use crate::duration::Span;
 use crate::resources::{PORTS, ResourceList, Resources, canonical};
 use crate::schema::{self, FieldError};
 
-pub use remarks::remarks;
+pub use warnings::warnings;
 
-/// Everything that is wrong with one of Stoa's objects: against its schema first, then its meaning.
-/// If both object to one field, the text about its meaning is kept.
+/// Returns all schema errors followed by all semantic errors. If a field has both, only the
+/// semantic error is kept.
 #[must_use]
 pub fn complete(schema: &Value, kind: &str, object: &Value) -> Vec<FieldError> {
     let meant = validate(kind, object);
@@ -42,11 +42,11 @@ pub fn complete(schema: &Value, kind: &str, object: &Value) -> Vec<FieldError> {
     errors
 }
 
-/// Everything that is wrong with the meaning of an object; nothing for other kinds.
+/// Returns the semantic errors of an object, or none if its kind is not one of Stoa's.
 #[must_use]
 pub fn validate(kind: &str, object: &Value) -> Vec<FieldError> {
-    let mut check = Check::default();
-    let root = At {
+    let mut check = SemanticValidator::default();
+    let root = ValueAtPath {
         path: String::new(),
         value: object,
     };
@@ -72,12 +72,12 @@ pub fn validate(kind: &str, object: &Value) -> Vec<FieldError> {
 }
 
 /// A value and its path. Missing fields are null.
-struct At<'a> {
+struct ValueAtPath<'a> {
     path: String,
     value: &'a Value,
 }
 
-impl<'a> At<'a> {
+impl<'a> ValueAtPath<'a> {
     fn field(&self, name: &str) -> Self {
         let path = if self.path.is_empty() {
             name.to_owned()
@@ -109,50 +109,47 @@ impl<'a> At<'a> {
 }
 
 #[derive(Default)]
-struct Check {
+struct SemanticValidator {
     errors: Vec<FieldError>,
 }
 
-impl Check {
-    fn invalid(&mut self, at: &At<'_>, why: &str) {
+impl SemanticValidator {
+    fn invalid(&mut self, at: &ValueAtPath<'_>, why: &str) {
         self.errors
             .push(FieldError::invalid(at.path.clone(), at.value, why));
     }
 
-    fn pool(&mut self, root: &At<'_>, spec: &At<'_>) {
+    fn pool(&mut self, root: &ValueAtPath<'_>, spec: &ValueAtPath<'_>) {
         self.pool_name(&root.field("metadata").field("name"));
         let weight = spec.field("weight");
         if weight.value.as_f64().is_some_and(|weight| weight <= 0.0) {
-            self.invalid(&weight, "a weight is greater than 0");
+            self.invalid(&weight, "must be greater than 0");
         }
         let quota = spec.field("quota");
         let (guarantees, limits) = (quota.field("guarantees"), quota.field("limits"));
         let promised = self.resources(&guarantees);
         let ceiling = self.resources(&limits);
         for list in [&guarantees, &limits] {
-            self.no_ports(list, "a quota counts amounts, and ports are not counted");
+            self.no_ports(list, "a quota cannot include ports");
         }
         if let (Some(promised), Some(ceiling)) = (promised, ceiling) {
             self.at_least(&limits, &ceiling, &promised, "the guarantee");
         }
     }
 
-    fn framework(&mut self, spec: &At<'_>) {
+    fn framework(&mut self, spec: &ValueAtPath<'_>) {
         self.pool_name(&spec.field("pool"));
         self.span(&spec.field("failoverTimeout"));
         let timeout = spec.field("offerTimeout");
         if self.span(&timeout) == Some(Span::default()) {
-            self.invalid(
-                &timeout,
-                "an offer has to stand for some time, e.g. \"30s\"",
-            );
+            self.invalid(&timeout, "must be a positive duration, e.g. \"30s\"");
         }
         for name in ["minimum", "total"] {
             self.resources(&spec.field("demand").field(name));
         }
     }
 
-    fn group(&mut self, root: &At<'_>, spec: &At<'_>) {
+    fn group(&mut self, root: &ValueAtPath<'_>, spec: &ValueAtPath<'_>) {
         let group = root
             .field("metadata")
             .field("name")
@@ -184,14 +181,14 @@ impl Check {
                 let theirs = framework.text().unwrap_or_default();
                 self.invalid(
                     &own,
-                    &format!("leave it out, or write the group's, {theirs:?}"),
+                    &format!("must be unset or equal to the group's framework, {theirs:?}"),
                 );
             }
             self.task(&member.field("spec"));
         }
     }
 
-    fn reservation(&mut self, spec: &At<'_>) {
+    fn reservation(&mut self, spec: &ValueAtPath<'_>) {
         self.pool_name(&spec.field("pool"));
         let resources = spec.field("resources");
         if self
@@ -199,14 +196,14 @@ impl Check {
             .is_some_and(|held| held.is_zero())
             && resources.value.is_object()
         {
-            let why = "what is held on each agent, e.g. {cpus: \"2\", mem: 4Gi}";
+            let why = "the resources to reserve on each agent, e.g. {cpus: \"2\", mem: 4Gi}";
             self.errors.push(FieldError::required(resources.path, why));
         }
         let drain = spec.field("drain");
         if *drain.value == true && *spec.field("exclusive").value != true {
             self.invalid(
                 &drain,
-                "others are moved away only from agents that are held whole: add exclusive: true",
+                "only an exclusive reservation can drain other tasks: add exclusive: true",
             );
         }
         let from = spec.field("from");
@@ -216,7 +213,7 @@ impl Check {
         }
     }
 
-    fn agent(&mut self, spec: &At<'_>) {
+    fn agent(&mut self, spec: &ValueAtPath<'_>) {
         self.span(&spec.field("drain").field("deadline"));
         for taint in spec.field("taints").items() {
             let effect = taint.field("effect");
@@ -227,45 +224,44 @@ impl Check {
         }
         for window in spec.field("maintenance").items() {
             let until = window.field("until");
-            let time = |at: &At<'_>| at.text().and_then(|text| text.parse::<Timestamp>().ok());
+            let time =
+                |at: &ValueAtPath<'_>| at.text().and_then(|text| text.parse::<Timestamp>().ok());
             let ends = time(&window.field("from")).zip(time(&until));
             if ends.is_some_and(|(from, until)| until <= from) {
-                self.invalid(&until, "maintenance ends after it begins");
+                self.invalid(&until, "must be later than from");
             }
         }
         for reserved in spec.field("reserved").items() {
             self.pool_name(&reserved.field("pool"));
             let resources = reserved.field("resources");
             self.resources(&resources);
-            self.no_ports(
-                &resources,
-                "amounts are reserved, and ports are not counted",
-            );
+            self.no_ports(&resources, "ports cannot be reserved");
         }
     }
 
-    /// Dotted DNS labels: `eng.batch`.
-    fn pool_name(&mut self, name: &At<'_>) {
+    /// Validates a pool name, which is a dotted sequence of DNS labels: `eng.batch`.
+    fn pool_name(&mut self, name: &ValueAtPath<'_>) {
         let Some(text) = name.text().filter(|text| !text.is_empty()) else {
             return;
         };
         if text.len() > 253 || !text.split('.').all(is_label) {
             self.invalid(
                 name,
-                "a pool's name is made of lower case letters, digits and '-', with dots between \
-                 the levels, e.g. \"eng.batch\"",
+                "a pool name must consist of lower case letters, digits and '-', with dots \
+                 between the levels, e.g. \"eng.batch\"",
             );
         }
     }
 
-    fn label(&mut self, name: &At<'_>) {
+    fn label(&mut self, name: &ValueAtPath<'_>) {
         if name.text().is_some_and(|text| !is_label(text)) {
-            let why = "a name is made of lower case letters, digits and '-', at most 63, e.g. \"worker-1\"";
+            let why = "a name must consist of at most 63 lower case letters, digits and '-', e.g. \
+                 \"worker-1\"";
             self.invalid(name, why);
         }
     }
 
-    fn span(&mut self, at: &At<'_>) -> Option<Span> {
+    fn span(&mut self, at: &ValueAtPath<'_>) -> Option<Span> {
         if at.value.is_null() {
             return None;
         }
@@ -278,8 +274,9 @@ impl Check {
         }
     }
 
-    /// The exact resources of a list, nothing if there is no list; `None` if it is wrong.
-    fn resources(&mut self, list: &At<'_>) -> Option<Resources> {
+    /// Validates a resource list and returns its amounts, which are empty if the list is absent.
+    /// Returns `None` if it is invalid.
+    fn resources(&mut self, list: &ValueAtPath<'_>) -> Option<Resources> {
         if list.value.is_null() {
             return Some(Resources::default());
         }
@@ -295,15 +292,21 @@ impl Check {
         }
     }
 
-    fn no_ports(&mut self, list: &At<'_>, why: &str) {
+    fn no_ports(&mut self, list: &ValueAtPath<'_>, why: &str) {
         if list.value.get(PORTS).is_some() {
             self.errors
                 .push(FieldError::forbidden(list.field(PORTS).path, why));
         }
     }
 
-    /// Each limit that is written is at least what it limits.
-    fn at_least(&mut self, limits: &At<'_>, ceiling: &Resources, floor: &Resources, what: &str) {
+    /// Validates that each given limit is at least the corresponding amount in `floor`.
+    fn at_least(
+        &mut self,
+        limits: &ValueAtPath<'_>,
+        ceiling: &Resources,
+        floor: &Resources,
+        what: &str,
+    ) {
         for (key, limit) in limits.fields() {
             let name = canonical(key);
             if name != PORTS && ceiling.get(name) < floor.get(name) {

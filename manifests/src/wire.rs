@@ -1,10 +1,13 @@
-//! Small messages between our own processes that are not objects: joining, heartbeats, and what tasks are made of.
+//! Internal messages between Stoa's processes that are not API objects: join, heartbeat, inventory,
+//! usage and task configuration.
 
 mod config;
 
 use serde::{Deserialize, Serialize};
 
-pub use config::{ConfigAnswer, ConfigData, ConfigNews, ConfigRequest, ConfigTask, config_key};
+pub use config::{
+    ConfigData, ConfigRequest, ConfigResponse, ConfigTask, TaskConfigResult, config_key,
+};
 
 /// Body of `POST /apis/stoa.dev/v1/join`, authenticated by a bearer join token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,7 +19,7 @@ pub struct JoinRequest {
     pub name: String,
     /// PEM certificate signing request; only its public key is used.
     pub csr: String,
-    /// `host:port` others reach this process at (agent: logs; server: API).
+    /// `host:port` at which others reach this process (agent: logs; server: API).
     #[serde(default)]
     pub address: String,
     /// Server only: `host:port` of the peer listener.
@@ -24,7 +27,7 @@ pub struct JoinRequest {
     pub peer_address: String,
 }
 
-/// Answer to a [`JoinRequest`].
+/// The response to a [`JoinRequest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct JoinResponse {
@@ -35,32 +38,35 @@ pub struct JoinResponse {
     /// Server only: PEM key of the cluster CA.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub ca_key: String,
-    /// Server only: the roots of Secrets at rest, as the file `encryption.keys` has them.
+    /// Server only: the root keys for encrypting Secrets at rest, in the format of
+    /// `encryption.keys`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub encryption_keys: String,
     /// Server only: the id assigned in the Raft group.
     #[serde(default)]
     pub node_id: u64,
-    /// Server only: identity of the cluster, decimal.
+    /// Server only: the cluster id, in decimal.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub cluster_id: String,
-    /// Server only: peer addresses of the present members.
+    /// Server only: the peer addresses of the current Raft members.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub peers: Vec<String>,
-    /// API addresses (`https://host:port`) of the present servers.
+    /// API addresses (`https://host:port`) of the current servers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub servers: Vec<String>,
-    /// Agent only: a word for the authorities under which the certificate was issued, as in
-    /// [`HeartbeatAck::authority`].
+    /// Agent only: an id for the set of CAs at the time of issue, as in
+    /// [`HeartbeatAck::ca_set_id`].
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub authority: String,
+    #[serde(rename = "authority")]
+    pub ca_set_id: String,
 }
 
-/// The protocol that `GET /apis/stoa.dev/v1/agents/NAME/line` switches to: the server sends one HTTP/1.1
-/// request to the agent that opened the connection.
-pub const LINE: &str = "stoa-line";
+/// The upgrade protocol of `GET /apis/stoa.dev/v1/agents/NAME/line`, a reverse tunnel: the server
+/// sends one HTTP/1.1 request to the agent that opened the connection.
+pub const TUNNEL_PROTOCOL: &str = "stoa-line";
 
-/// Body of `POST /apis/stoa.dev/v1/agents/NAME/heartbeat`; kept in the leader's memory alone.
+/// Body of `POST /apis/stoa.dev/v1/agents/NAME/heartbeat`. Heartbeats are kept only in the leader's
+/// memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Heartbeat {
@@ -68,41 +74,43 @@ pub struct Heartbeat {
     pub boot_id: String,
 }
 
-/// Answer to a heartbeat.
+/// The response to a heartbeat.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct HeartbeatAck {
-    /// API addresses of the present servers, so that agents learn of changes.
+    /// API addresses of the current servers, so that agents learn of changes.
     #[serde(default)]
     pub servers: Vec<String>,
-    /// Identity of the cluster, decimal. A restore makes another one.
+    /// The cluster id, in decimal. A restore creates a new one.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub cluster: String,
-    /// A word for the authorities that issue certificates and are to be trusted now. An agent that joined
-    /// under another word asks for a new certificate.
+    /// An id for the current set of issuing and trusted CAs. An agent that joined under a different
+    /// id requests a new certificate.
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub authority: String,
+    #[serde(rename = "authority")]
+    pub ca_set_id: String,
 }
 
-/// Most runs in one [`Inventory`].
+/// Maximum number of runs in one [`AgentInventory`].
 pub const INVENTORY_MAX: usize = 256;
 
-/// Body of `POST /apis/stoa.dev/v1/agents/NAME/inventory`: runs of an agent, for a cluster that does not
-/// know whether it has heard of them. It may have been restored from a snapshot.
+/// Body of `POST /apis/stoa.dev/v1/agents/NAME/inventory`: an agent's runs. The cluster may not
+/// know them all, for example after a restore from a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Inventory {
-    /// Identity of the cluster that the agent means, decimal. Another one refuses.
+pub struct AgentInventory {
+    /// The cluster id that the agent expects, in decimal. A cluster with a different id rejects the
+    /// request.
     pub cluster: String,
-    /// At most [`INVENTORY_MAX`] runs, the last one of each task.
+    /// At most [`INVENTORY_MAX`] runs: the latest run of each task.
     #[serde(default)]
     pub runs: Vec<KnownRun>,
-    /// True in the last part: with it the agent has told everything.
+    /// True for the last batch, which completes the inventory.
     #[serde(default)]
     pub is_last: bool,
 }
 
-/// A run that an agent knows.
+/// A run that an agent reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct KnownRun {
@@ -112,31 +120,31 @@ pub struct KnownRun {
     pub name: String,
     /// `metadata.uid` of the task.
     pub uid: String,
-    /// Runs of the task before this one.
+    /// Number of earlier runs of the task.
     pub attempt: u32,
     /// True if it has ended.
     #[serde(default)]
     pub is_over: bool,
-    /// Microseconds since 1970 at which its command was started, if it was.
+    /// When its command started, in Unix microseconds, if it did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_us: Option<i64>,
     /// The reservation whose resources it uses, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reservation: Option<String>,
-    /// The pool that is charged, if it is not its framework's first.
+    /// The pool that is charged, if it is not the framework's default pool.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pool: Option<String>,
 }
 
-/// Answer to an [`Inventory`].
+/// The response to an [`AgentInventory`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct InventoryAck {
-    /// Identity of the cluster, decimal.
+    /// The cluster id, in decimal.
     pub cluster: String,
 }
 
-/// One line of `GET /apis/stoa.dev/v1/heartbeats`, answered from the leader's memory.
+/// One item of `GET /apis/stoa.dev/v1/heartbeats`, served from the leader's memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct HeartbeatAge {
@@ -144,51 +152,53 @@ pub struct HeartbeatAge {
     pub agent: String,
     /// Milliseconds since the last heartbeat reached the leader.
     pub age_ms: u64,
-    /// `bootId` it carried.
+    /// The `bootId` of that heartbeat.
     pub boot_id: String,
 }
 
-/// Answer of `GET /apis/stoa.dev/v1/heartbeats`.
+/// The response to `GET /apis/stoa.dev/v1/heartbeats`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct HeartbeatAges {
-    /// Leadership epoch of the answering leader.
+    /// Leadership epoch of the responding leader.
     pub epoch: u64,
-    /// Milliseconds this leader has led: silence before that proves nothing.
+    /// Milliseconds since this server became leader. Earlier heartbeats are unknown to it.
     pub leading_ms: u64,
-    /// Identity of the cluster, decimal.
+    /// The cluster id, in decimal.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub cluster: String,
-    /// One entry for each agent heard from since.
+    /// One entry for each agent that has sent a heartbeat to this leader.
     pub items: Vec<HeartbeatAge>,
 }
 
-/// Answer to `GET /apis/stoa.dev/v1/usage`: what agents and their tasks use.
+/// The response to `GET /apis/stoa.dev/v1/usage`: the resource usage of agents and their tasks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct UsageList {
-    /// One item for each agent, by name.
+    /// One item per agent, sorted by name.
     pub agents: Vec<AgentUsage>,
 }
 
-/// What an agent's machine and its tasks use. Processor time and bytes are totals: two answers tell the rate.
+/// The resource usage of an agent's host and tasks. CPU time and I/O bytes are cumulative, so a
+/// rate needs two samples.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct AgentUsage {
     /// The agent's name, which the server adds.
     pub agent: String,
-    /// Why its usage is not known.
+    /// Why the usage is unavailable, if it is.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
-    /// Microseconds since 1970 of the measurement.
+    /// Time of the measurement in Unix microseconds.
     pub at_us: i64,
-    /// The whole machine.
-    pub machine: Usage,
-    /// Its tasks.
+    /// Usage of the whole host.
+    #[serde(rename = "machine")]
+    pub host: ResourceUsageSample,
+    /// Usage of each task.
     pub tasks: Vec<TaskUsage>,
 }
 
-/// What a running task uses.
+/// The resource usage of a running task.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct TaskUsage {
@@ -198,20 +208,20 @@ pub struct TaskUsage {
     pub name: String,
     /// Number of earlier runs.
     pub attempt: u32,
-    /// What it uses.
-    pub usage: Usage,
+    /// Its resource usage.
+    pub usage: ResourceUsageSample,
 }
 
-/// Resources in use.
+/// One sample of resource usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Usage {
-    /// Microseconds of processor time since the start.
+pub struct ResourceUsageSample {
+    /// Cumulative CPU time in microseconds.
     pub cpu_us: u64,
-    /// Memory in use, without the files that the kernel can forget.
+    /// Memory in use, excluding reclaimable page cache.
     pub memory_bytes: u64,
-    /// Bytes read from disks since the start.
+    /// Cumulative bytes read from disk.
     pub read_bytes: u64,
-    /// Bytes written to disks since the start.
+    /// Cumulative bytes written to disk.
     pub written_bytes: u64,
 }

@@ -14,16 +14,16 @@ mod support;
 
 use std::time::{Duration, Instant};
 
-/// As in `stoa-e2e`.
+/// The same allocator as in `stoa-e2e`.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-use store::Store;
-use support::{Cluster, Replica, converged, leader, must_put};
+use store::ReplicatedStore;
+use support::{StoreTestCluster, TestReplica, converged, leader, must_put};
 
 const RUN: Duration = Duration::from_secs(3);
 const VALUE: usize = 1024;
-/// Checkpoints end and idle threads go in this time.
+/// Time for checkpoints to finish and idle threads to exit.
 const QUIET: Duration = Duration::from_secs(12);
 
 #[tokio::main]
@@ -34,8 +34,8 @@ async fn main() {
         .into_iter()
         .filter(|names| only.is_none_or(|only| only == names.len()))
     {
-        let mut cluster = Cluster::new(names).await;
-        cluster.limits = store::Limits::default();
+        let mut cluster = StoreTestCluster::new(names).await;
+        cluster.limits = store::StoreLimits::default();
         let replicas = cluster.start_all().await;
         let leading = leader(&replicas).await;
         rss("idle");
@@ -74,7 +74,7 @@ fn rss(when: &str) {
 }
 
 /// Kills the leader a few times and measures until a follower's write is acknowledged.
-async fn fail_over(cluster: &Cluster, mut replicas: Vec<Replica>) -> Vec<Replica> {
+async fn fail_over(cluster: &StoreTestCluster, mut replicas: Vec<TestReplica>) -> Vec<TestReplica> {
     for _ in 0..5 {
         let leading = leader(&replicas).await;
         let victim = replicas.remove(leading);
@@ -98,8 +98,8 @@ async fn fail_over(cluster: &Cluster, mut replicas: Vec<Replica>) -> Vec<Replica
     replicas
 }
 
-/// Processor time of this process so far.
-fn processor() -> Duration {
+/// Returns the CPU time that this process has used.
+fn cpu_time() -> Duration {
     let usage = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     Duration::new(
         usage.tv_sec.unsigned_abs(),
@@ -107,9 +107,9 @@ fn processor() -> Duration {
     )
 }
 
-async fn measure(through: &str, replicas: usize, store: &Store, writers: usize) {
+async fn measure(through: &str, replicas: usize, store: &ReplicatedStore, writers: usize) {
     let started = Instant::now();
-    let before = processor();
+    let before = cpu_time();
     let tasks: Vec<_> = (0..writers)
         .map(|writer| tokio::spawn(write(store.clone(), writer, started)))
         .collect();
@@ -118,17 +118,18 @@ async fn measure(through: &str, replicas: usize, store: &Store, writers: usize) 
         latencies.extend(task.await.unwrap());
     }
     let rate = latencies.len() as f64 / started.elapsed().as_secs_f64();
-    let cost = (processor() - before).as_secs_f64() * 1e6 / latencies.len() as f64;
+    let cost = (cpu_time() - before).as_secs_f64() * 1e6 / latencies.len() as f64;
     latencies.sort_unstable();
     let at = |part: usize| latencies[(latencies.len() - 1) * part / 100];
     println!(
-        "{replicas} replicas, {writers} writers through the {through}: {rate:.0} puts/s, p50 {:?}, p99 {:?}, {cost:.0} µs of processor each",
+        "{replicas} replicas, {writers} writers through the {through}: {rate:.0} puts/s, p50 \
+         {:?}, p99 {:?}, {cost:.0} µs of CPU time each",
         at(50),
         at(99)
     );
 }
 
-async fn write(store: Store, writer: usize, started: Instant) -> Vec<Duration> {
+async fn write(store: ReplicatedStore, writer: usize, started: Instant) -> Vec<Duration> {
     let mut latencies = Vec::new();
     while started.elapsed() < RUN {
         let begun = Instant::now();
@@ -144,7 +145,7 @@ async fn write(store: Store, writer: usize, started: Instant) -> Vec<Duration> {
     latencies
 }
 
-async fn barriers(store: &Store) {
+async fn barriers(store: &ReplicatedStore) {
     let (started, mut count) = (Instant::now(), 0_u32);
     while started.elapsed() < RUN {
         store.barrier().await.unwrap();
@@ -156,8 +157,8 @@ async fn barriers(store: &Store) {
     );
 }
 
-/// Sums and counts of the store's own figures: what a stage cost is one by the other.
-fn stages(store: &Store) {
+/// Prints the sums and counts of the store's metrics. Their ratio is the mean cost of each stage.
+fn stages(store: &ReplicatedStore) {
     let mut registry = prometheus_client::registry::Registry::default();
     store.register(&mut registry);
     let mut text = String::new();

@@ -1,6 +1,6 @@
-//! Prints what one synced append costs beside a bare write and fdatasync:
-//! `cargo run --release -p stoa-store --example wal -- /a/directory/on/the/disk`.
-#![allow(clippy::print_stdout, reason = "it is what this prints")]
+//! Compares one synced WAL append with a bare write and fdatasync: `cargo run --release -p
+//! stoa-store --example wal -- /a/directory/on/the/disk`.
+#![allow(clippy::print_stdout, reason = "this example prints its results")]
 
 use std::path::PathBuf;
 

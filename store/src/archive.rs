@@ -1,15 +1,14 @@
-//! The format of everything the store keeps on disk about its state: the files of a checkpoint's
-//! generation, and backups. Bytes in, bytes out; `edge/state.rs` and `edge/backup.rs` handle the
-//! files.
+//! The on-disk format of checkpoint files and backups. This module only encodes and decodes;
+//! `edge/state.rs` and `edge/backup.rs` do the file I/O.
 //!
-//! A file is a prologue (magic, version, checksum) and blocks of about 256 KiB. A block is
-//! `crc32 | length | count | kind` and a payload: items, deleted keys, or remembered requests, in
+//! A file is a prologue (magic, version, checksum) followed by blocks of about 256 KiB. A block is
+//! `crc32 | length | count | kind` and a payload: items, deleted keys, or deduplicated requests, in
 //! this order. The last block describes the whole file. Each checksum also covers the block's
-//! ordinal number, and the last block counts blocks and bytes. A file that was cut, extended or
-//! reordered thus fails its check like one with a flipped bit. Numbers are little-endian.
+//! ordinal, and the last block has the block and byte counts, so a truncated, extended or reordered
+//! file fails verification just like one with a flipped bit. Numbers are little-endian.
 
 mod block;
-mod cut;
+mod encode;
 mod record;
 mod scan;
 
@@ -20,17 +19,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::image::Header;
 
-pub(crate) use block::{HEAD_BYTES, Head, PROLOGUE_BYTES, check_prologue};
-pub(crate) use cut::{Blocks, places};
-pub(crate) use scan::{Block, Placed, Scan};
+pub(crate) use block::{ArchiveBlockHeader, HEAD_BYTES, PROLOGUE_BYTES, check_prologue};
+pub(crate) use encode::{Blocks, value_offsets};
+pub(crate) use scan::{DecodedBlock, ItemWithOffset, Scan};
 
-/// Keys that may have changed. There can be as many as objects, so each is as small as possible.
-pub(crate) type Keys = BTreeSet<Box<[u8]>>;
+/// Keys that may have changed. Stored compactly, because there can be one per object.
+pub(crate) type DirtyKeys = BTreeSet<Box<[u8]>>;
 
-/// The last block's content.
+/// The contents of the last block.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Trailer {
-    /// The image this file completes.
+    /// The header of the image that this file completes.
     pub(crate) header: Header,
     /// True when the file holds the whole image, false when it holds only changes.
     pub(crate) whole: bool,
@@ -47,42 +46,42 @@ pub(crate) struct Totals {
     pub(crate) requests: u64,
 }
 
-/// What is wrong with a file of this format.
+/// The ways in which an archive file can be invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Flaw {
-    /// It does not begin like a file of this format.
-    #[error("it does not begin as a state file does")]
+pub enum ArchiveDefect {
+    /// The magic number is wrong.
+    #[error("it is not a Stoa state file")]
     Foreign,
-    /// A later release wrote it.
+    /// A newer release wrote it.
     #[error("it has format version {0}, this release reads 1")]
     Version(u32),
-    /// It ends early.
-    #[error("it ends too early")]
+    /// The file is truncated.
+    #[error("it is truncated")]
     Truncated,
     /// More data follows the last block.
-    #[error("something follows the last block")]
+    #[error("there is data after the last block")]
     Trailing,
     /// A block's checksum is wrong.
     #[error("a block does not match its checksum")]
     Checksum,
-    /// A block is whole, but belongs elsewhere.
+    /// A block is intact, but out of place.
     #[error("{0}")]
     Misplaced(&'static str),
-    /// A block's payload cannot be understood.
+    /// A block's payload cannot be decoded.
     #[error("a block cannot be decoded")]
     Undecodable,
-    /// All blocks are whole, but their contents do not match the last one's description.
-    #[error("the whole is not what its last block describes: {0}")]
+    /// All blocks are intact, but their contents do not match the trailer.
+    #[error("the contents do not match the trailer: {0}")]
     Contents(String),
     /// The file cannot be read.
     #[error("it cannot be read: {0}")]
     Unreadable(String),
 }
 
-impl Flaw {
+impl ArchiveDefect {
     fn advice(&self) -> &'static str {
         match self {
-            Self::Foreign => "name a file that was saved as a backup",
+            Self::Foreign => "specify a file that was saved as a backup",
             Self::Version(_) => "use the release of Stoa that wrote it, or a later one",
             Self::Unreadable(_) => "check the path, its permissions and the disk",
             Self::Truncated
@@ -95,23 +94,23 @@ impl Flaw {
     }
 }
 
-/// A file that must not be used, and where it is wrong.
+/// A corrupt archive file, and the location of the corruption.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{}: {}", self.place(), self.flaw.advice())]
-pub struct Damage {
+#[error("{}: {}", self.describe(), self.flaw.advice())]
+pub struct ArchiveCorruption {
     /// The file.
     pub file: PathBuf,
-    /// Where the wrong block begins.
+    /// Byte offset of the bad block.
     pub offset: u64,
-    /// Its ordinal number; the first is 0.
+    /// Its ordinal, from 0.
     pub block: u64,
     /// What is wrong.
-    pub flaw: Flaw,
+    pub flaw: ArchiveDefect,
 }
 
-impl Damage {
-    /// What is wrong and where, without advice.
-    pub(crate) fn place(&self) -> String {
+impl ArchiveCorruption {
+    /// Describes the defect and its location, without advice.
+    pub(crate) fn describe(&self) -> String {
         let Self {
             file,
             offset,

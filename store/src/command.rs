@@ -1,4 +1,4 @@
-//! What a log entry says, and what applying it answers.
+//! The commands in Raft log entries, and the results of applying them.
 
 use std::fmt;
 
@@ -8,13 +8,14 @@ use serde::{Deserialize, Serialize};
 use crate::item::NodeId;
 use crate::txn::{Txn, TxnOutcome};
 
-/// The first byte of an entry says what follows. Numbers are only ever added: old logs must replay.
+/// An entry's first byte is its command type. Types are only ever added, because old logs must
+/// replay.
 const TXNS: u8 = 0;
 const ALLOCATE_NODE: u8 = 1;
 
 /// A command of the replicated log, borrowed from the entry that carries it.
 #[derive(Debug)]
-pub(crate) enum Command<'a> {
+pub(crate) enum LogCommand<'a> {
     /// Transactions, each atomic by itself, batched into one entry to share its cost.
     Txns(Txns<'a>),
     /// Allocates a node id that was never used.
@@ -25,10 +26,10 @@ pub(crate) enum Command<'a> {
 #[derive(Debug)]
 pub(crate) struct Txns<'a>(&'a [u8]);
 
-/// The answer to a command.
+/// The result of applying a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Response {
-    /// To blank and membership entries.
+pub(crate) enum ApplyResponse {
+    /// For blank and membership entries.
     None,
     /// One outcome per transaction, in order.
     Txns(Vec<TxnOutcome>),
@@ -36,13 +37,13 @@ pub(crate) enum Response {
     Node(NodeId),
 }
 
-/// A command in its encoded form. The replica that makes a transaction encodes it; from then on it
-/// is copied, sent and logged as it is.
+/// An encoded command. The replica that creates a transaction encodes it once, and it is then
+/// forwarded and logged unchanged.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Proposal(pub(crate) Bytes);
 
 impl Proposal {
-    /// A log entry with these encoded transactions.
+    /// Builds a log entry from encoded transactions.
     pub(crate) fn txns<'a>(encoded: impl Iterator<Item = &'a Bytes> + Clone) -> Self {
         let size = 1 + encoded.clone().map(Bytes::len).sum::<usize>();
         let mut entry = BytesMut::with_capacity(size);
@@ -63,29 +64,29 @@ impl Proposal {
         }
     }
 
-    pub(crate) fn command(&self) -> Result<Command<'_>, String> {
+    pub(crate) fn command(&self) -> Result<LogCommand<'_>, String> {
         match self.0.split_first() {
-            Some((&TXNS, encoded)) => Ok(Command::Txns(Txns(encoded))),
-            Some((&ALLOCATE_NODE, [])) => Ok(Command::AllocateNode),
+            Some((&TXNS, encoded)) => Ok(LogCommand::Txns(Txns(encoded))),
+            Some((&ALLOCATE_NODE, [])) => Ok(LogCommand::AllocateNode),
             Some((tag, rest)) => Err(format!("command {tag} of {} bytes", rest.len())),
             None => Err("an empty command".into()),
         }
     }
 }
 
-/// A transaction as it is sent and logged.
+/// Encodes a transaction for forwarding and logging.
 pub(crate) fn encode(txn: &Txn) -> Result<Bytes, postcard::Error> {
     postcard::to_stdvec(txn).map(Bytes::from)
 }
 
-/// True when the bytes are one whole transaction. Every replica must be able to decode what enters
-/// the log.
+/// Returns true if the bytes are exactly one transaction. Every replica must be able to decode what
+/// enters the log.
 pub(crate) fn is_txn(encoded: &[u8]) -> bool {
     Txns::one(encoded).is_some()
 }
 
 impl<'a> Txns<'a> {
-    /// The transaction, if the bytes are exactly one.
+    /// Decodes the bytes, if they are exactly one transaction.
     pub(crate) fn one(encoded: &'a [u8]) -> Option<Txn<&'a [u8]>> {
         let mut txns = Self(encoded);
         let txn = txns.next()?.ok()?;
@@ -123,15 +124,15 @@ impl fmt::Display for Proposal {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::txn::{Guard, Op};
+    use crate::txn::{TxnGuard, TxnOp};
 
     fn sample(id: u128) -> Txn {
         let key = Bytes::from(format!("key-{id}"));
         Txn {
             request_id: id,
             stamp_ms: 7,
-            guards: vec![Guard::Absent(key.clone()), Guard::Epoch(3)],
-            ops: vec![Op::Put {
+            guards: vec![TxnGuard::Absent(key.clone()), TxnGuard::Epoch(3)],
+            ops: vec![TxnOp::Put {
                 key,
                 value: Bytes::from_static(b"value"),
             }],
@@ -143,7 +144,7 @@ mod tests {
         let txns: Vec<Txn> = (1..4).map(sample).collect();
         let encoded: Vec<Bytes> = txns.iter().map(|txn| encode(txn).unwrap()).collect();
         let entry = Proposal::txns(encoded.iter());
-        let Ok(Command::Txns(decoded)) = entry.command() else {
+        let Ok(LogCommand::Txns(decoded)) = entry.command() else {
             panic!("{entry:?}");
         };
         let again: Vec<Bytes> = decoded
@@ -152,12 +153,12 @@ mod tests {
         assert_eq!(again, encoded);
         assert!(matches!(
             Proposal::allocate_node().command(),
-            Ok(Command::AllocateNode)
+            Ok(LogCommand::AllocateNode)
         ));
     }
 
     #[test]
-    fn what_is_not_one_transaction_is_told_apart() {
+    fn anything_but_one_transaction_is_rejected() {
         let one = encode(&sample(1)).unwrap();
         assert!(is_txn(&one));
         assert!(!is_txn(&[&one[..], &one[..]].concat()));
@@ -169,7 +170,7 @@ mod tests {
         }
         // A broken transaction ends the iteration in an error, not in a shorter entry.
         let broken = Proposal(Bytes::from([&[TXNS], &one[..one.len() - 1]].concat()));
-        let Ok(Command::Txns(mut txns)) = broken.command() else {
+        let Ok(LogCommand::Txns(mut txns)) = broken.command() else {
             panic!("{broken:?}");
         };
         assert!(matches!(txns.next(), Some(Err(_))));

@@ -1,5 +1,5 @@
-//! Remembers recent transactions by request id, so that a retry gets the old answer and does not
-//! apply again.
+//! Request deduplication: remembers recent transactions by request id, so that a retry gets the
+//! original outcome and is not applied twice.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,18 +10,18 @@ use serde::{Deserialize, Serialize};
 use crate::item::Revision;
 use crate::txn::TxnOutcome;
 
-/// Ids kept at most. At 5,000 writes a second they cover 13 s, and a proposer gives up after 10.
+/// Maximum number of ids. At 5,000 writes a second they cover 13 s, and a proposer gives up
+/// after 10.
 const COUNT_MAX: usize = 65_536;
-/// Ids kept whatever their stamps say. Otherwise one proposer whose clock runs ahead could make the
-/// table forget everybody else's writes.
+/// Minimum number of ids, kept regardless of their timestamps. Otherwise one proposer with a fast
+/// clock could evict all other requests.
 const COUNT_MIN: usize = 4_096;
 /// Proposers give up after 10 s; the rest is slack for their clocks.
 const AGE_MAX_MS: u64 = 60_000;
 
-/// An outcome without the item it may have carried. The store looks that up again when a retry
-/// asks.
+/// An outcome without its item. The store looks the item up again for a retry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Remembered {
+pub(crate) enum RememberedOutcome {
     Applied {
         revision: Revision,
         revisions: Vec<Revision>,
@@ -32,7 +32,7 @@ pub(crate) enum Remembered {
     },
 }
 
-impl From<&TxnOutcome> for Remembered {
+impl From<&TxnOutcome> for RememberedOutcome {
     fn from(outcome: &TxnOutcome) -> Self {
         match outcome {
             TxnOutcome::Applied {
@@ -54,30 +54,30 @@ impl From<&TxnOutcome> for Remembered {
 
 /// One remembered request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Request {
+pub(crate) struct DedupeRecord {
     pub(crate) id: u128,
     pub(crate) stamp_ms: u64,
-    pub(crate) outcome: Remembered,
+    pub(crate) outcome: RememberedOutcome,
 }
 
-/// The bounded table, in order of decision. Clones share the requests, so that a snapshot costs
-/// nothing. They do not share the index: a clone builds its own when it is first asked.
+/// The bounded deduplication table, in commit order. Clones share the requests, so a snapshot is
+/// cheap. Each clone builds its own index on first use.
 #[derive(Debug, Default)]
 pub(crate) struct Dedupe {
     /// Oldest first.
-    by_age: Vector<Kept>,
+    by_age: Vector<CompactRequest>,
     /// Number of requests forgotten so far: the n-th ever remembered is at `n - forgotten`.
     forgotten: u64,
     by_id: Option<HashMap<u128, u64>>,
     newest_ms: u64,
 }
 
-/// A request as the table holds it. There are many, so the most frequent case is small.
+/// The compact in-memory form of a request, optimized for the most common outcome.
 #[derive(Clone, Debug)]
-struct Kept {
+struct CompactRequest {
     id: u128,
     stamp_ms: u64,
-    outcome: Outcome,
+    outcome: CompactOutcome,
 }
 
 impl Clone for Dedupe {
@@ -92,59 +92,59 @@ impl Clone for Dedupe {
 }
 
 #[derive(Clone, Debug)]
-enum Outcome {
-    /// One operation that changed its object. The object's revision is the store's.
+enum CompactOutcome {
+    /// A single operation that changed its object, whose revision therefore equals the store's.
     Changed(Revision),
-    Other(Arc<Remembered>),
+    Other(Arc<RememberedOutcome>),
 }
 
-impl Outcome {
-    fn keep(outcome: Remembered) -> Self {
+impl CompactOutcome {
+    fn keep(outcome: RememberedOutcome) -> Self {
         match outcome {
-            Remembered::Applied {
+            RememberedOutcome::Applied {
                 revision,
                 revisions,
             } if revisions == [revision] => Self::Changed(revision),
-            Remembered::Applied { .. } | Remembered::Refused { .. } => {
+            RememberedOutcome::Applied { .. } | RememberedOutcome::Refused { .. } => {
                 Self::Other(Arc::new(outcome))
             }
         }
     }
 
-    fn recall(&self) -> Remembered {
+    fn recall(&self) -> RememberedOutcome {
         match self {
-            Self::Changed(revision) => Remembered::Applied {
+            Self::Changed(revision) => RememberedOutcome::Applied {
                 revision: *revision,
                 revisions: vec![*revision],
             },
-            Self::Other(outcome) => Remembered::clone(outcome),
+            Self::Other(outcome) => RememberedOutcome::clone(outcome),
         }
     }
 }
 
 impl Dedupe {
-    pub(crate) fn get(&mut self, id: u128) -> Option<Remembered> {
+    pub(crate) fn get(&mut self, id: u128) -> Option<RememberedOutcome> {
         let nth = *self.index().get(&id)?;
         let at = usize::try_from(nth - self.forgotten).ok()?;
         self.by_age.get(at).map(|kept| kept.outcome.recall())
     }
 
     /// Remembers a request that is not in the table.
-    pub(crate) fn insert(&mut self, request: Request) {
+    pub(crate) fn insert(&mut self, request: DedupeRecord) {
         self.newest_ms = self.newest_ms.max(request.stamp_ms);
         let nth = self.forgotten + self.by_age.len() as u64;
         self.index().insert(request.id, nth);
-        self.by_age.push_back(Kept {
+        self.by_age.push_back(CompactRequest {
             id: request.id,
             stamp_ms: request.stamp_ms,
-            outcome: Outcome::keep(request.outcome),
+            outcome: CompactOutcome::keep(request.outcome),
         });
         self.forget();
     }
 
     /// Oldest first; inserting these in order into an empty table rebuilds it.
-    pub(crate) fn requests(&self) -> impl Iterator<Item = Request> + '_ {
-        self.by_age.iter().map(|kept| Request {
+    pub(crate) fn requests(&self) -> impl Iterator<Item = DedupeRecord> + '_ {
+        self.by_age.iter().map(|kept| DedupeRecord {
             id: kept.id,
             stamp_ms: kept.stamp_ms,
             outcome: kept.outcome.recall(),
@@ -196,17 +196,17 @@ mod tests {
         for (n, stamp_ms) in stamps.enumerate() {
             let revision = n as u64;
             let outcome = match n % 3 {
-                0 => Remembered::Refused { guard: n, revision },
-                1 => Remembered::Applied {
+                0 => RememberedOutcome::Refused { guard: n, revision },
+                1 => RememberedOutcome::Applied {
                     revision,
                     revisions: vec![revision],
                 },
-                _ => Remembered::Applied {
+                _ => RememberedOutcome::Applied {
                     revision,
                     revisions: vec![0, revision],
                 },
             };
-            table.insert(Request {
+            table.insert(DedupeRecord {
                 id: n as u128 + 1,
                 stamp_ms,
                 outcome,

@@ -1,16 +1,15 @@
-//! The state digest: the sum of one 128-bit hash per item. A change thus costs as much as the
-//! change, and the order of keys does not matter. It finds damage and divergence. It is no defence
-//! against malice.
+//! The state digest: the sum of one 128-bit hash per item, so it is updated incrementally and does
+//! not depend on key order. It detects corruption and divergence, but is not cryptographic.
 
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::slot::Numbers;
+use crate::slot::ItemRevisions;
 
 /// Never changes: replicas of different releases compare digests.
 const SEED: u64 = 0x5374_6f61_2073_746f;
 
 /// The contribution of one item.
-pub(crate) fn item(key: &[u8], value: &[u8], numbers: Numbers) -> u128 {
+pub(crate) fn item(key: &[u8], value: &[u8], numbers: ItemRevisions) -> u128 {
     let mut hasher = Xxh3::with_seed(SEED);
     let numbers = [
         // The length separates key from value.
@@ -33,7 +32,7 @@ pub(crate) fn state(items: u128, counters: &[u64]) -> u128 {
     hasher.digest128()
 }
 
-/// A number that every replica computes from the same number and words.
+/// Hashes a number and strings, with the same result on every replica.
 pub(crate) fn words<'a>(number: u128, words: impl Iterator<Item = &'a str>) -> u128 {
     let mut hasher = Xxh3::with_seed(SEED);
     hasher.update(&number.to_le_bytes());

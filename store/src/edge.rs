@@ -1,4 +1,4 @@
-//! The store's contact with the world: disk, network, clock and runtime. It decides nothing.
+//! The store's I/O layer: disk, network, clock and runtime. The logic is in the pure modules.
 
 pub mod backup;
 pub mod handle;
@@ -10,45 +10,45 @@ pub(crate) mod engine;
 pub(crate) mod service;
 pub(crate) mod start;
 
-pub(crate) mod attempt;
-pub(crate) mod gate;
 pub(crate) mod idle_poll;
 pub(crate) mod membership;
 pub(crate) mod propose;
 pub(crate) mod published;
 pub(crate) mod reads;
+pub(crate) mod retry;
+pub(crate) mod watermark;
 
 pub(crate) mod checkpoint;
 pub(crate) mod checkpoints;
 pub(crate) mod log;
-pub(crate) mod machine;
 pub(crate) mod state;
+pub(crate) mod state_machine;
 pub(crate) mod wal;
 
+pub(crate) mod fast_path;
+pub(crate) mod follower_commit;
 pub(crate) mod formation;
 pub(crate) mod frame;
-pub(crate) mod haste;
 pub(crate) mod holds;
+pub(crate) mod leader_watch;
 pub(crate) mod link;
 pub(crate) mod network;
 pub(crate) mod outbox;
-pub(crate) mod pair;
+pub(crate) mod peer_ping;
 mod peers;
-pub(crate) mod pulse;
 pub(crate) mod server;
 pub(crate) mod transfer;
-pub(crate) mod vigil;
 
 pub(crate) mod alarm;
 mod awaited;
+pub(crate) mod membership_check;
 pub(crate) mod metrics;
 mod names;
-pub(crate) mod standing;
 
 pub(crate) mod files;
 pub(crate) mod identity;
+pub(crate) mod low_disk;
 pub(crate) mod reserve;
-pub(crate) mod room;
 
 #[doc(hidden)]
 pub mod bench;

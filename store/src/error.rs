@@ -14,9 +14,10 @@ pub enum TxnError {
         "no leader: a majority of the replicas must be running and reachable; check `stoa member list` and retry"
     )]
     NoLeader,
-    /// No answer came in time. The write may still apply, so retry with the same request id.
+    /// The request timed out. The write may still apply, so retry with the same request id.
     #[error(
-        "no answer in time, the outcome is unknown: read before writing again, or retry with the same request id"
+        "timed out with an unknown outcome: read before writing again, or retry with the same \
+         request id"
     )]
     Timeout,
     /// This replica stopped; the reason says why. Another replica may serve.
@@ -43,37 +44,37 @@ pub enum TxnError {
     /// A membership change was refused.
     #[error("the membership change was refused: {0}")]
     Membership(String),
-    /// The disk of the leader, or of the replica that was asked, is almost full. Nothing was
-    /// written.
+    /// The disk of the leader, or of the replica that received the request, is almost full. Nothing
+    /// was written.
     #[error(
-        "the disk of a replica is full, of the leader or of the one asked: what needs room is refused until there is some, deleting still works; free space, then \
-         writes go on by themselves"
+        "the disk of a replica is full (the leader's or this one's): writes that need space are \
+         refused, but deletions still work; free space, and writes resume automatically"
     )]
     LowSpace,
     /// A majority of the voters reached another state from the same log.
     #[error(
-        "this replica has stopped: {0}. Keep its data directory for analysis under another name, and start the \
-         replica on an empty one with --join and --token: it takes the place of its old self"
+        "this replica has stopped: {0}. Rename its data directory and keep it for analysis, then \
+         start the replica on an empty one with --join and --token to replace the old member"
     )]
     Diverged(String),
-    /// This replica no longer belongs to its cluster; the text says why, and how its server comes
-    /// back.
-    #[error("this replica has stopped for good: {0}")]
+    /// This replica no longer belongs to its cluster. The text says why, and how its server can
+    /// rejoin.
+    #[error("this replica has stopped permanently: {0}")]
     Left(String),
-    /// This replica reaches no majority, or not the leader. Nothing was written.
+    /// This replica cannot reach a majority or the leader. Nothing was written.
     #[error(
-        "this server is cut off, and cannot agree with the others on anything: no answer from {}. Nothing was \
-         written; use another server, and check the network between them",
+        "this server is cut off from the quorum: no response from {}. Nothing was written; use \
+         another server, and check the network between them",
         silent(.unreachable)
     )]
     CutOff {
-        /// The names of the members that do not answer.
+        /// The names of the unreachable members.
         unreachable: Vec<String>,
     },
 }
 
-/// The members that do not answer, in words. After a cut all answer again a moment before a majority
-/// has acknowledged the leader.
+/// Formats the unreachable members. The list can be empty: after a partition heals, all respond
+/// shortly before a majority has acknowledged the leader.
 fn silent(members: &[String]) -> String {
     match members {
         [] => "a majority of them yet".to_owned(),
@@ -86,9 +87,10 @@ fn silent(members: &[String]) -> String {
 pub enum StartError {
     /// The data directory is empty but the cluster already exists.
     #[error(
-        "{peer} already belongs to cluster {cluster_id:032x}, and this replica's data directory is empty: \
-         it must not come back under its old identity. Start `{name}` with --join https://{api} --token T instead of \
-         --initial-cluster (T is in tokens/server of a running server): it takes the place of its old self"
+        "{peer} already belongs to cluster {cluster_id:032x}, and this replica's data directory \
+         is empty: it must not come back under its old identity. Start `{name}` with --join \
+         https://{api} --token T instead of --initial-cluster (T is in tokens/server of a running \
+         server) to replace the old member"
     )]
     ClusterExists {
         /// The peer that said so.
@@ -165,9 +167,9 @@ pub enum StartError {
     Raft(String),
 }
 
-/// The replica did not reach the revision in time.
+/// The replica did not reach the requested revision in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the store is at revision {current}, the asked revision was not reached in time")]
+#[error("the store is at revision {current}, and did not reach the requested revision in time")]
 pub struct TooNew {
     /// The revision this replica is at.
     pub current: Revision,
@@ -178,14 +180,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cut_is_told_with_the_names_that_are_known() {
+    fn a_partition_error_names_the_known_members() {
         for (names, expected) in [
-            (&[][..], "no answer from a majority of them yet."),
-            (&["b", "c"][..], "no answer from b, c."),
+            (&[][..], "no response from a majority of them yet."),
+            (&["b", "c"][..], "no response from b, c."),
         ] {
             let unreachable = names.iter().map(|name| (*name).to_owned()).collect();
-            let told = TxnError::CutOff { unreachable }.to_string();
-            assert!(told.contains(expected), "{told}");
+            let reported = TxnError::CutOff { unreachable }.to_string();
+            assert!(reported.contains(expected), "{reported}");
         }
     }
 }

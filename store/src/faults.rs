@@ -1,7 +1,7 @@
-//! Failpoints: every place where the store meets disk or network, and what may go wrong there.
+//! Failpoints for fault injection, at every place where the store does disk or network I/O.
 //!
-//! Each replica has a table of its own, passed in its options, so that replicas of one process fail
-//! separately. Only tests and campaigns arm a point. An unarmed point costs one load.
+//! Each replica has its own table, passed in its options, so that replicas in one process fail
+//! independently. Only tests and campaigns arm a point. An unarmed point costs one atomic load.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,17 +13,17 @@ use std::time::Duration;
 
 macro_rules! points {
     ($($(#[$doc:meta])* $variant:ident = $name:literal),+ $(,)?) => {
-        /// A place where the world may fail.
+        /// A failpoint.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Point {
             $($(#[$doc])* $variant,)+
         }
 
         impl Point {
-            /// Every point there is.
+            /// All failpoints.
             pub const ALL: &'static [Self] = &[$(Self::$variant,)+];
 
-            /// The name it is armed by.
+            /// Returns the name used to arm it.
             #[must_use]
             pub fn name(self) -> &'static str {
                 match self {
@@ -67,13 +67,13 @@ points! {
     SnapshotInstall = "snapshot-install",
     /// Before a peer is dialled.
     PeerConnect = "peer-connect",
-    /// Before a question is written to a peer.
+    /// Before a request is written to a peer.
     PeerSend = "peer-send",
     /// Before a message from a peer is processed.
     PeerReceive = "peer-receive",
     /// Before a batch of entries is applied.
     Apply = "apply",
-    /// Before the quorum is asked to confirm a read. `Lie`: do not ask.
+    /// Before a read is confirmed with a quorum. `Lie`: skip the confirmation.
     ReadIndex = "read-index",
     /// Before a change enters the history. `Lie`: drop it, so that its watchers miss it.
     History = "history",
@@ -83,48 +83,48 @@ points! {
 
 /// What happens at an armed point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action {
+pub enum FailpointAction {
     /// The operation fails with this kind of error.
     Fail(io::ErrorKind),
-    /// It takes this much longer.
+    /// The operation is delayed by this long.
     Delay(Duration),
     /// The thread panics.
     Panic,
     /// The process ends at once, as by SIGKILL.
     Abort,
-    /// The store does what the point describes under `Lie`, which is wrong on purpose.
+    /// The store deliberately misbehaves, as the point describes under `Lie`.
     Lie,
 }
 
 /// What the code at a point must do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    /// Go on.
+pub(crate) enum FailpointBehavior {
+    /// Continue normally.
     Honest,
-    /// Be wrong.
+    /// Misbehave as the point describes.
     Lie,
 }
 
 /// One replica's failpoints. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct Faults(Arc<Table>);
+pub struct Faults(Arc<FailpointTable>);
 
 #[derive(Debug, Default)]
-struct Table {
+struct FailpointTable {
     any: AtomicBool,
     armed: Mutex<BTreeMap<Point, Armed>>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Armed {
-    action: Action,
-    /// Hits left; none: every hit counts, for good.
+    action: FailpointAction,
+    /// Remaining hits, or `None` for unlimited.
     left: Option<u64>,
 }
 
 impl Faults {
     /// Arms the point: the next `times` hits, or all of them.
-    pub fn arm(&self, point: Point, action: Action, times: Option<u64>) {
+    pub fn arm(&self, point: Point, action: FailpointAction, times: Option<u64>) {
         let armed = Armed {
             action,
             left: times,
@@ -133,7 +133,7 @@ impl Faults {
         self.0.any.store(true, Ordering::Relaxed);
     }
 
-    /// Lets the point work again.
+    /// Disarms the point.
     pub fn disarm(&self, point: Point) {
         let mut table = self.table();
         table.remove(&point);
@@ -146,10 +146,11 @@ impl Faults {
         self.0.any.load(Ordering::Relaxed) && self.table().contains_key(&point)
     }
 
-    /// Arms the points that a text names: `wal-sync=fail:full*3,wal-write=delay:100,apply=panic`.
+    /// Arms the points listed in a text such as
+    /// `wal-sync=fail:full*3,wal-write=delay:100,apply=panic`.
     ///
     /// # Errors
-    /// The word that is not understood.
+    /// Names the item that cannot be parsed.
     pub fn arm_all(&self, text: &str) -> Result<(), String> {
         for word in text.split(',').filter(|word| !word.is_empty()) {
             let (point, rest) = word.split_once('=').ok_or(format!("`{word}` lacks `=`"))?;
@@ -158,35 +159,35 @@ impl Faults {
                 None => (rest, None),
             };
             let times = times.map(str::parse).transpose();
-            let times = times.map_err(|_not_a_number| format!("`{word}`: how many times?"))?;
+            let times = times.map_err(|_not_a_number| format!("`{word}`: invalid repeat count"))?;
             self.arm(point.parse()?, action.parse()?, times);
         }
         Ok(())
     }
 
     /// Call this at the point, where blocking is allowed.
-    pub(crate) fn hit(&self, point: Point) -> io::Result<Verdict> {
+    pub(crate) fn hit(&self, point: Point) -> io::Result<FailpointBehavior> {
         let Some(action) = self.next(point) else {
-            return Ok(Verdict::Honest);
+            return Ok(FailpointBehavior::Honest);
         };
-        if let Action::Delay(delay) = action {
+        if let FailpointAction::Delay(delay) = action {
             std::thread::sleep(delay);
         }
         perform(point, action)
     }
 
     /// Call this at the point in async code.
-    pub(crate) async fn meet(&self, point: Point) -> io::Result<Verdict> {
+    pub(crate) async fn hit_async(&self, point: Point) -> io::Result<FailpointBehavior> {
         let Some(action) = self.next(point) else {
-            return Ok(Verdict::Honest);
+            return Ok(FailpointBehavior::Honest);
         };
-        if let Action::Delay(delay) = action {
+        if let FailpointAction::Delay(delay) = action {
             tokio::time::sleep(delay).await;
         }
         perform(point, action)
     }
 
-    fn next(&self, point: Point) -> Option<Action> {
+    fn next(&self, point: Point) -> Option<FailpointAction> {
         if !self.0.any.load(Ordering::Relaxed) {
             return None;
         }
@@ -207,17 +208,17 @@ impl Faults {
     }
 }
 
-fn perform(point: Point, action: Action) -> io::Result<Verdict> {
+fn perform(point: Point, action: FailpointAction) -> io::Result<FailpointBehavior> {
     match action {
-        Action::Fail(kind) => Err(io::Error::new(
+        FailpointAction::Fail(kind) => Err(io::Error::new(
             kind,
-            format!("{point} was told to fail: {kind}"),
+            format!("{point} was armed to fail: {kind}"),
         )),
-        Action::Panic => panic!("{point} was told to panic"),
-        Action::Abort => std::process::abort(),
-        Action::Lie => Ok(Verdict::Lie),
+        FailpointAction::Panic => panic!("{point} was armed to panic"),
+        FailpointAction::Abort => std::process::abort(),
+        FailpointAction::Lie => Ok(FailpointBehavior::Lie),
         // The delay is over.
-        Action::Delay(_) => Ok(Verdict::Honest),
+        FailpointAction::Delay(_) => Ok(FailpointBehavior::Honest),
     }
 }
 
@@ -236,7 +237,7 @@ impl FromStr for Point {
     }
 }
 
-impl FromStr for Action {
+impl FromStr for FailpointAction {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -246,7 +247,7 @@ impl FromStr for Action {
             ("delay", ms) => ms
                 .parse()
                 .map(|ms| Self::Delay(Duration::from_millis(ms)))
-                .map_err(|_not_a_number| format!("`{text}`: how many milliseconds?")),
+                .map_err(|_not_a_number| format!("`{text}`: invalid number of milliseconds")),
             ("panic", "") => Ok(Self::Panic),
             ("abort", "") => Ok(Self::Abort),
             ("lie", "") => Ok(Self::Lie),
@@ -262,18 +263,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn armed_points_fail_as_often_as_told() {
+    fn armed_points_fail_the_given_number_of_times() {
         let faults = Faults::default();
-        assert_eq!(faults.hit(Point::WalSync).unwrap(), Verdict::Honest);
+        assert_eq!(
+            faults.hit(Point::WalSync).unwrap(),
+            FailpointBehavior::Honest
+        );
         faults.arm_all("wal-sync=fail:full*2,apply=lie").unwrap();
         for _ in 0..2 {
             let error = faults.hit(Point::WalSync).unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::StorageFull);
         }
-        assert_eq!(faults.hit(Point::WalSync).unwrap(), Verdict::Honest);
-        assert_eq!(faults.hit(Point::Apply).unwrap(), Verdict::Lie);
+        assert_eq!(
+            faults.hit(Point::WalSync).unwrap(),
+            FailpointBehavior::Honest
+        );
+        assert_eq!(faults.hit(Point::Apply).unwrap(), FailpointBehavior::Lie);
         faults.disarm(Point::Apply);
-        assert_eq!(faults.hit(Point::Apply).unwrap(), Verdict::Honest);
+        assert_eq!(faults.hit(Point::Apply).unwrap(), FailpointBehavior::Honest);
     }
 
     #[test]
@@ -283,8 +290,8 @@ mod tests {
             ("wal-sync", "lacks `=`"),
             ("disk=panic", "no failpoint `disk`"),
             ("wal-sync=explode", "is none of"),
-            ("wal-sync=delay:long", "how many milliseconds"),
-            ("wal-sync=panic*x", "how many times"),
+            ("wal-sync=delay:long", "invalid number of milliseconds"),
+            ("wal-sync=panic*x", "invalid repeat count"),
         ] {
             let error = faults.arm_all(text).unwrap_err();
             assert!(error.contains(why), "{text}: {error}");

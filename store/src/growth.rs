@@ -1,23 +1,23 @@
 //! Which transactions are still allowed on an almost full disk: those that free space, or need
 //! none.
 
-use crate::snapshot::View;
-use crate::txn::{Op, Txn};
+use crate::snapshot::StoreView;
+use crate::txn::{Txn, TxnOp};
 
-/// Room for a new status or a deletion timestamp, but not for an object.
+/// Enough for a new status or a deletion timestamp, but not for an object.
 const SLACK_BYTES: usize = 256;
 
 /// True when the transaction would leave noticeably more data than there was.
-pub(crate) fn grows(view: &View, txn: &Txn<&[u8]>) -> bool {
+pub(crate) fn grows(view: &StoreView, txn: &Txn<&[u8]>) -> bool {
     let held = |key: &[u8]| view.size(key).unwrap_or(0);
     let (mut taken, mut freed) = (0_usize, 0_usize);
     for op in &txn.ops {
         match op {
-            Op::Put { key, value } => {
+            TxnOp::Put { key, value } => {
                 taken = taken.saturating_add(key.len() + value.len());
                 freed = freed.saturating_add(held(key));
             }
-            Op::Delete { key } => freed = freed.saturating_add(held(key)),
+            TxnOp::Delete { key } => freed = freed.saturating_add(held(key)),
         }
     }
     taken > freed.saturating_add(SLACK_BYTES)
@@ -26,17 +26,17 @@ pub(crate) fn grows(view: &View, txn: &Txn<&[u8]>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::State;
+    use crate::state::KvState;
 
     #[test]
-    fn only_what_needs_room_grows() {
-        let mut state = State::default();
+    fn only_what_needs_space_grows() {
+        let mut state = KvState::default();
         let large = vec![1; 1000];
-        let put = |key: &'static str, value| Op::Put {
+        let put = |key: &'static str, value| TxnOp::Put {
             key: key.as_bytes(),
             value,
         };
-        let delete = |key: &'static str| Op::Delete {
+        let delete = |key: &'static str| TxnOp::Delete {
             key: key.as_bytes(),
         };
         let txn = |ops| Txn {

@@ -1,8 +1,8 @@
-//! Named checks that say how a replica is.
+//! Named health checks of a replica.
 
 /// One check.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Check {
+pub struct StoreHealthCheck {
     /// Its name, one word with hyphens.
     pub name: &'static str,
     /// Why it fails, and what to do; none when it passes.
@@ -13,18 +13,18 @@ pub struct Check {
 
 /// All checks of one replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Health {
+pub struct StoreHealth {
     /// In display order.
-    pub checks: Vec<Check>,
+    pub checks: Vec<StoreHealthCheck>,
 }
 
-/// The facts by which a replica is judged.
+/// The inputs of the health checks.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Condition {
+pub(crate) struct HealthInputs {
     /// Why the replica stopped.
     pub(crate) stopped: Option<String>,
     pub(crate) has_leader: bool,
-    /// Why the replica cannot agree with the others.
+    /// Why the replica cannot reach a quorum.
     pub(crate) cut_off: Option<String>,
     pub(crate) applied: u64,
     pub(crate) committed: u64,
@@ -38,9 +38,9 @@ pub(crate) struct Condition {
 /// elsewhere.
 const BEHIND_MAX: u64 = 4096;
 
-impl Health {
-    pub(crate) fn of(condition: &Condition) -> Self {
-        let Condition {
+impl StoreHealth {
+    pub(crate) fn of(condition: &HealthInputs) -> Self {
+        let HealthInputs {
             stopped,
             has_leader,
             cut_off,
@@ -50,14 +50,14 @@ impl Health {
             log_space_exhausted,
         } = condition;
         let behind = committed.saturating_sub(*applied);
-        let check = |name, failure| Check {
+        let check = |name, failure| StoreHealthCheck {
             name,
             failure,
             vital: false,
         };
         let fails = |failing: bool, why: &str| failing.then(|| why.to_owned());
         let checks = vec![
-            Check {
+            StoreHealthCheck {
                 name: "store-running",
                 failure: stopped.clone(),
                 vital: true,
@@ -80,7 +80,7 @@ impl Health {
                 "store-log-space",
                 fails(
                     *log_space_exhausted,
-                    "the disk has no room for the log: free space, then writes are taken again",
+                    "there is no disk space for the log: free space, and writes resume automatically",
                 ),
             ),
         ];
@@ -108,16 +108,16 @@ mod tests {
 
     #[test]
     fn conditions() {
-        let well = Condition {
+        let well = HealthInputs {
             has_leader: true,
             applied: 10,
             committed: 12,
-            ..Condition::default()
+            ..HealthInputs::default()
         };
         for (condition, failing, live) in [
             (well.clone(), None, true),
             (
-                Condition {
+                HealthInputs {
                     stopped: Some("disk".into()),
                     ..well.clone()
                 },
@@ -125,7 +125,7 @@ mod tests {
                 false,
             ),
             (
-                Condition {
+                HealthInputs {
                     has_leader: false,
                     ..well.clone()
                 },
@@ -133,15 +133,15 @@ mod tests {
                 true,
             ),
             (
-                Condition {
-                    cut_off: Some("no answer from b".into()),
+                HealthInputs {
+                    cut_off: Some("no response from b".into()),
                     ..well.clone()
                 },
                 Some("majority"),
                 true,
             ),
             (
-                Condition {
+                HealthInputs {
                     committed: 10 + BEHIND_MAX + 1,
                     ..well.clone()
                 },
@@ -149,7 +149,7 @@ mod tests {
                 true,
             ),
             (
-                Condition {
+                HealthInputs {
                     differs: Some("at 7".into()),
                     ..well.clone()
                 },
@@ -157,7 +157,7 @@ mod tests {
                 true,
             ),
             (
-                Condition {
+                HealthInputs {
                     log_space_exhausted: true,
                     ..well
                 },
@@ -165,7 +165,7 @@ mod tests {
                 true,
             ),
         ] {
-            let health = Health::of(&condition);
+            let health = StoreHealth::of(&condition);
             let found = health.checks.iter().find(|it| it.failure.is_some());
             assert_eq!(found.map(|it| it.name), failing);
             assert_eq!(

@@ -4,26 +4,26 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use crate::item::{Item, Revision};
-use crate::slot::Slot;
-use crate::snapshot::View;
+use crate::item::{KvItem, Revision};
+use crate::slot::ItemSlot;
+use crate::snapshot::StoreView;
 
 /// One object changed, once. A deletion has no `new`, a creation no `old`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Change {
+pub struct KeyChange {
     /// The revision this change took.
     pub revision: Revision,
     /// The key that changed.
     pub key: Bytes,
     /// The item after the change.
-    pub new: Option<Item>,
+    pub new: Option<KvItem>,
     /// The item before the change.
-    pub old: Option<Item>,
+    pub old: Option<KvItem>,
     /// The proposer's stamp of the transaction, in milliseconds since 1970.
     pub stamp_ms: u64,
 }
 
-/// The revision asked for is older than the kept history. List again, and continue from there.
+/// The requested revision has been compacted. List again, and continue from there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "history before revision {oldest} is no longer kept: list again and continue from the list's revision"
@@ -36,32 +36,32 @@ pub struct Compacted {
 /// A change as the history keeps it. It shares its slots with the map, so what the map still holds
 /// costs one word here.
 #[derive(Clone, Debug)]
-pub(crate) struct Step {
+pub(crate) struct HistoryRecord {
     pub(crate) revision: Revision,
     pub(crate) stamp_ms: u64,
     /// None for a deletion.
-    pub(crate) new: Option<Slot>,
+    pub(crate) new: Option<ItemSlot>,
     /// None for a creation.
-    pub(crate) old: Option<Slot>,
+    pub(crate) old: Option<ItemSlot>,
     /// Length of the value after the change.
     pub(crate) new_len: u32,
     /// Length of the value before.
     pub(crate) old_len: u32,
 }
 
-impl Step {
+impl HistoryRecord {
     pub(crate) fn key(&self) -> &[u8] {
         let slot = self.new.as_ref().or(self.old.as_ref());
-        slot.map_or(&[], Slot::key)
+        slot.map_or(&[], ItemSlot::key)
     }
 
     /// The change as readers see it.
-    pub(crate) fn change(&self) -> Change {
-        let item = |slot: &Slot| slot.item().unwrap_or_else(|unread| unread.abandon());
+    pub(crate) fn change(&self) -> KeyChange {
+        let item = |slot: &ItemSlot| slot.item().unwrap_or_else(|unread| unread.abandon());
         let new = self.new.as_ref().map(item);
         let old = self.old.as_ref().map(item);
         let key = new.as_ref().or(old.as_ref()).map(|item| item.key.clone());
-        Change {
+        KeyChange {
             revision: self.revision,
             key: key.unwrap_or_default(),
             new,
@@ -73,15 +73,15 @@ impl Step {
 
 /// Changes `(base, last]`, without a gap: the n-th kept change has revision `base + 1 + n`.
 #[derive(Debug)]
-pub(crate) struct History {
+pub(crate) struct ChangeHistory {
     base: Revision,
-    steps: VecDeque<Step>,
+    steps: VecDeque<HistoryRecord>,
     bytes: usize,
     bytes_max: usize,
     age_max_ms: u64,
 }
 
-impl History {
+impl ChangeHistory {
     pub(crate) fn new(base: Revision, bytes_max: usize, age_max_ms: u64) -> Self {
         Self {
             base,
@@ -98,7 +98,7 @@ impl History {
         *self = Self::new(base, self.bytes_max, self.age_max_ms);
     }
 
-    pub(crate) fn push(&mut self, step: Step) {
+    pub(crate) fn push(&mut self, step: HistoryRecord) {
         debug_assert_eq!(step.revision, self.last() + 1, "history has no gaps");
         self.bytes += weight(&step);
         self.steps.push_back(step);
@@ -125,22 +125,31 @@ impl History {
     }
 
     /// Up to `limit` changes after the revision, in order.
-    pub(crate) fn after(&self, revision: Revision, limit: usize) -> Result<Vec<Step>, Compacted> {
+    pub(crate) fn after(
+        &self,
+        revision: Revision,
+        limit: usize,
+    ) -> Result<Vec<HistoryRecord>, Compacted> {
         let skip = self.offset(revision)?;
         Ok(self.steps.iter().skip(skip).take(limit).cloned().collect())
     }
 
     /// The view as it was at `revision`, rebuilt from a later view by undoing the changes between.
-    pub(crate) fn rewind(later: &View, revision: Revision, steps: &[Step]) -> View {
+    pub(crate) fn rewind(
+        later: &StoreView,
+        revision: Revision,
+        steps: &[HistoryRecord],
+    ) -> StoreView {
         let mut slots = later.slots.clone();
-        let undone = |step: &&Step| (revision + 1..=later.revision).contains(&step.revision);
+        let undone =
+            |step: &&HistoryRecord| (revision + 1..=later.revision).contains(&step.revision);
         for step in steps.iter().rev().filter(undone) {
             match &step.old {
                 Some(old) => slots.insert(old.clone()),
                 None => slots.remove::<[u8]>(step.key()),
             };
         }
-        View {
+        StoreView {
             slots,
             revision: revision.min(later.revision),
         }
@@ -155,7 +164,7 @@ impl History {
 
     fn compact(&mut self) {
         let newest_ms = self.steps.back().map_or(0, |change| change.stamp_ms);
-        // Keeps at least the newest change: one huge value must not blind every watcher.
+        // Keep at least the newest change, so that one huge value does not expire every watch.
         while self.steps.len() > 1 {
             let Some(oldest) = self.steps.front() else {
                 return;
@@ -171,24 +180,24 @@ impl History {
     }
 }
 
-/// Memory of a change, at most. The map mostly shares the new item, and the step that made the old
-/// item shares that one. Both count, because either may outlive the other.
-fn weight(step: &Step) -> usize {
+/// Returns an upper bound on a change's memory. The new item is usually shared with the map, and
+/// the old one with an earlier record. Both count, because either may outlive the other owner.
+fn weight(step: &HistoryRecord) -> usize {
     // Memory of an item beside key and value.
     const SLOT: usize = 96;
-    let slot = |slot: &Option<Slot>, len: u32| {
+    let slot = |slot: &Option<ItemSlot>, len: u32| {
         slot.as_ref()
             .map_or(0, |it| SLOT + it.key().len() + len as usize)
     };
-    size_of::<Step>() + slot(&step.new, step.new_len) + slot(&step.old, step.old_len)
+    size_of::<HistoryRecord>() + slot(&step.new, step.new_len) + slot(&step.old, step.old_len)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn step(revision: Revision, stamp_ms: u64) -> Step {
-        Step {
+    fn step(revision: Revision, stamp_ms: u64) -> HistoryRecord {
+        HistoryRecord {
             revision,
             stamp_ms,
             new: None,
@@ -198,8 +207,8 @@ mod tests {
         }
     }
 
-    fn filled(bytes_max: usize, age_max_ms: u64, stamps: &[u64]) -> History {
-        let mut history = History::new(10, bytes_max, age_max_ms);
+    fn filled(bytes_max: usize, age_max_ms: u64, stamps: &[u64]) -> ChangeHistory {
+        let mut history = ChangeHistory::new(10, bytes_max, age_max_ms);
         for (n, stamp) in stamps.iter().enumerate() {
             history.push(step(11 + n as u64, *stamp));
         }

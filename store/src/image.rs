@@ -3,14 +3,14 @@
 use serde::{Deserialize, Serialize};
 
 use crate::raft::{LogId, Membership};
-use crate::state::{Counters, State};
+use crate::state::{Counters, KvState};
 
 /// What a checkpoint holds and a snapshot carries. Cloning is cheap.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Image {
+pub(crate) struct StateImage {
     pub(crate) applied: Option<LogId>,
     pub(crate) membership: Membership,
-    pub(crate) state: State,
+    pub(crate) state: KvState,
 }
 
 /// An image without its items and requests: enough to check that they arrived complete.
@@ -25,7 +25,7 @@ pub(crate) struct Header {
     pub(crate) digest: u128,
 }
 
-impl Image {
+impl StateImage {
     pub(crate) fn header(&self, cluster_id: u128) -> Header {
         Header {
             cluster_id,
@@ -53,16 +53,16 @@ impl Image {
 
 impl Header {
     /// An empty image to be filled with the items that belong to this header.
-    pub(crate) fn begin(&self) -> Image {
-        Image {
+    pub(crate) fn begin(&self) -> StateImage {
+        StateImage {
             applied: self.applied,
             membership: self.membership.clone(),
-            state: State::default(),
+            state: KvState::default(),
         }
     }
 
     /// Sets the counters, and checks that the filled image is the one this header describes.
-    pub(crate) fn finish(&self, mut image: Image) -> Result<Image, String> {
+    pub(crate) fn finish(&self, mut image: StateImage) -> Result<StateImage, String> {
         image.state.restore_counters(self.counters);
         let found = image.header(self.cluster_id);
         if found == *self {

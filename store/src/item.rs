@@ -11,7 +11,7 @@ pub type NodeId = u64;
 
 /// One stored object. Cloning shares the bytes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Item {
+pub struct KvItem {
     /// The key, opaque and ordered bytewise.
     pub key: Bytes,
     /// The value, opaque.

@@ -1,21 +1,22 @@
-//! Agreed bytes: a replicated, ordered map with revisions, history and consistent views. One Raft
-//! group orders all writes, and acknowledges one only when a quorum has it on disk. Keys and recent
-//! changes are in memory. So are values, up to a budget; the store reads the others from the files
-//! of checkpoints.
+//! A Raft-replicated, ordered key-value store with revisions, history and consistent snapshots. One
+//! Raft group orders all writes, and acknowledges a write only when a quorum has it on disk. Keys
+//! and recent changes are in memory. So are values, up to a budget; the rest are read from
+//! checkpoint files.
 //!
-//! The store never hears of a task, a kind or a schema: keys and values are bytes, preconditions
-//! are revisions, and an old log replays after any change above. `apply` depends on nothing but the
-//! log: no clock, no randomness. Checkpoints make restarts fast and hold values that memory has no
-//! room for. They are never the only copy.
+//! The store knows nothing about tasks, kinds or schemas: keys and values are bytes and
+//! preconditions are revisions, so an old log replays after any change to higher layers. `apply`
+//! depends only on the log, never on a clock or randomness. Checkpoints speed up restarts and hold
+//! values that do not fit in memory. They are never the only copy.
 //!
-//! Start with `txn.rs` (the only write), then `slot.rs` and `state.rs` (what a log entry does),
-//! `history.rs` and `snapshot.rs` (what readers see). `edge/` holds everything that touches disk,
-//! network, time or the runtime. The rest of Stoa uses `edge/handle.rs`.
+//! Start with `txn.rs` (the only kind of write), then `slot.rs` and `state.rs` (how a log entry is
+//! applied), and `history.rs` and `snapshot.rs` (what readers see). `edge/` has everything that
+//! touches disk, network, time or the runtime. The rest of Stoa uses `edge/handle.rs`.
 //!
-//! Tests: tables for the pure parts, openraft's storage conformance suite for the log, damage of
-//! every sort for the state files. `tests/cluster` kills, wipes and rejoins replicas over real TLS.
+//! Tests: table tests for the pure parts, openraft's storage conformance suite for the log, and
+//! corruption tests for the state files. `tests/cluster` kills, wipes and rejoins replicas over
+//! real TLS.
 
-// `edge/tests` shares its cluster with `tests/cluster`, which knows this crate by its name.
+// `edge/tests` shares test support with `tests/cluster`, which refers to this crate by name.
 #[cfg(test)]
 extern crate self as store;
 
@@ -35,8 +36,8 @@ mod values;
 pub mod history;
 pub mod snapshot;
 
+mod divergence;
 mod image;
-mod marks;
 mod reach;
 
 mod archive;
@@ -55,13 +56,15 @@ pub mod edge;
 pub use edge::backup;
 #[doc(hidden)]
 pub use edge::bench;
-pub use edge::handle::{Cursor, LeaderHandler, Service, Store};
-pub use edge::options::{Bootstrap, Limits, Options, PEER_SERVER_NAME, PeerTls};
+pub use edge::handle::{ChangeCursor, LeaderHandler, ReplicatedStore, Service};
+pub use edge::options::{Options, PEER_SERVER_NAME, PeerTls, StoreBootstrap, StoreLimits};
 pub use error::{StartError, TooNew, TxnError};
 pub use faults::Faults;
-pub use health::{Check, Health};
-pub use history::{Change, Compacted};
-pub use item::{Item, NodeId, Revision};
-pub use member::{Leadership, Member, NewMember, Node, Reach, Role, Status};
-pub use snapshot::View;
-pub use txn::{Guard, Op, Txn, TxnOutcome};
+pub use health::{StoreHealth, StoreHealthCheck};
+pub use history::{Compacted, KeyChange};
+pub use item::{KvItem, NodeId, Revision};
+pub use member::{
+    NewMember, RaftLeadership, RaftMember, RaftNode, RaftRole, Reachability, ReplicaStatus,
+};
+pub use snapshot::StoreView;
+pub use txn::{Txn, TxnGuard, TxnOp, TxnOutcome};

@@ -6,7 +6,7 @@ use crate::item::{NodeId, Revision};
 
 /// Where others reach a replica. It is part of the replicated membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Node {
+pub struct RaftNode {
     /// Unique name given by the operator.
     pub name: String,
     /// `host:port` for other replicas.
@@ -15,7 +15,7 @@ pub struct Node {
     pub api_addr: String,
 }
 
-impl std::fmt::Display for Node {
+impl std::fmt::Display for RaftNode {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}@{}", self.name, self.peer_addr)
     }
@@ -23,24 +23,24 @@ impl std::fmt::Display for Node {
 
 /// A replica's role in the group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Role {
+pub enum RaftRole {
     /// Orders writes.
     Leader,
     /// Votes and follows.
     Follower,
-    /// Votes and asks for votes.
+    /// Is requesting votes.
     Candidate,
     /// Follows without a vote.
     Learner,
     /// It has stopped.
     Stopped,
-    /// Did not answer.
+    /// Did not respond.
     Unreachable,
 }
 
 /// Who leads. `epoch` is the Raft term: it only grows, and one epoch has at most one leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Leadership {
+pub struct RaftLeadership {
     /// The Raft term.
     pub epoch: u64,
     /// The leader, when known.
@@ -49,19 +49,19 @@ pub struct Leadership {
     pub is_local: bool,
 }
 
-/// Whether this replica can reach enough others to agree on anything.
+/// Whether this replica can reach a quorum.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Reach {
-    /// False within 2 s after this replica lost touch with a majority of the voters, and true within
-    /// 1 s after the end of that. Also false while it has not reached for 3 s the leader whom the
-    /// others follow. While it is false, writes and linearizable reads are refused at once.
+pub struct Reachability {
+    /// Becomes false within 2 s of losing contact with a majority of the voters, and true within 1
+    /// s of regaining it. Also false if the leader that the others follow has been unreachable for
+    /// 3 s. While false, writes and linearizable reads fail immediately.
     pub majority: bool,
-    /// The names of the members that do not answer.
+    /// The names of the unreachable members.
     pub unreachable: Vec<String>,
 }
 
-impl Default for Reach {
-    /// Nobody is missed yet.
+impl Default for Reachability {
+    /// Initially all members count as reachable.
     fn default() -> Self {
         Self {
             majority: true,
@@ -72,13 +72,13 @@ impl Default for Reach {
 
 /// What a replica reports of itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Status {
+pub struct ReplicaStatus {
     /// Its id.
     pub id: NodeId,
     /// Its name.
     pub name: String,
     /// Its role now.
-    pub role: Role,
+    pub role: RaftRole,
     /// Index of the last applied log entry.
     pub applied_index: Option<u64>,
     /// The store's revision after that entry.
@@ -89,34 +89,35 @@ pub struct Status {
     pub epoch: u64,
     /// The leader it knows.
     pub leader: Option<NodeId>,
-    /// True if its disk has room for the log.
-    pub has_room: bool,
+    /// True if its disk has space for the log.
+    #[serde(rename = "has_room")]
+    pub has_space: bool,
 }
 
 /// One member as the cluster sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Member {
+pub struct RaftMember {
     /// Its id.
     pub id: NodeId,
     /// Its name.
     pub name: String,
     /// Its role, or `Unreachable`.
-    pub role: Role,
+    pub role: RaftRole,
     /// Whether it has a vote, reachable or not.
     pub votes: bool,
     /// Where other replicas reach it.
     pub peer_addr: String,
     /// Where clients reach it.
     pub api_addr: String,
-    /// Whether it answered in time.
+    /// Whether it responded in time.
     pub reachable: bool,
-    /// What it applied, if it answered.
+    /// Its applied index, if it responded.
     pub applied_index: Option<u64>,
-    /// Its revision, if it answered.
+    /// Its revision, if it responded.
     pub revision: Option<Revision>,
-    /// Its state digest in hexadecimal, if it answered.
+    /// Its state digest in hexadecimal, if it responded.
     pub digest: Option<String>,
-    /// Its process id, if it answered.
+    /// Its process id, if it responded.
     pub pid: Option<u32>,
 }
 

@@ -3,17 +3,17 @@
 use openraft::impls::leader_id_std;
 use openraft::type_config::alias;
 
-use crate::command::{Proposal, Response};
+use crate::command::{ApplyResponse, Proposal};
 use crate::item::NodeId;
-use crate::member::Node;
+use crate::member::RaftNode;
 
 openraft::declare_raft_types!(
     /// Standard Raft leader ids: one leader per term, which is what makes the term a fencing epoch.
     pub(crate) Types:
         D = Proposal,
-        R = Response,
+        R = ApplyResponse,
         NodeId = NodeId,
-        Node = Node,
+        Node = RaftNode,
         LeaderId = leader_id_std::LeaderId<u64, NodeId>,
 );
 
@@ -23,7 +23,7 @@ pub(crate) type LogId = alias::LogIdOf<Types>;
 pub(crate) type Membership = alias::StoredMembershipOf<Types>;
 pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<Types>;
 pub(crate) type Vote = alias::VoteOf<Types>;
-pub(crate) type RaftHandle = openraft::Raft<Types, crate::edge::machine::Machine>;
+pub(crate) type RaftHandle = openraft::Raft<Types, crate::edge::state_machine::StoreStateMachine>;
 
 /// A log id from its two numbers.
 pub(crate) fn log_id(term: u64, index: u64) -> LogId {

@@ -1,38 +1,40 @@
-//! Whether a replica is cut off, judged by which members answer it.
+//! Decides from missed pings whether a replica is partitioned from the quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::item::NodeId;
 
-/// Pulses in a row without an answer after which a member is out of reach. With the pause between
-/// pulses that is 1.25 to 1.5 s: long enough for a member that is short of processor time, and
-/// short enough to know of a cut within 2 s.
-pub(crate) const SILENT: u32 = 6;
-/// The same for a leader that the others still follow. Until then they may be electing another one,
-/// and a request that waits is served sooner than one that is refused and repeated.
-const FORSAKEN: u32 = 12;
+/// Consecutive missed pings after which a member is unreachable. That is 1.25 to 1.5 s: long enough
+/// for a CPU-starved member, and short enough to detect a partition within 2 s.
+pub(crate) const MISSED_PINGS_MAX: u32 = 6;
+/// The same limit for a leader that the others still follow. Until then they may be electing
+/// another one, and a request that waits is served sooner than one that is refused and retried.
+const LEADER_MISSED_PINGS_MAX: u32 = 12;
 
-/// What a replica knows of the others.
+/// A replica's view of the other members.
 #[derive(Debug)]
-pub(crate) struct Circle<'a> {
+pub(crate) struct PeerReachability<'a> {
     pub(crate) me: NodeId,
     /// The voters; two sets while the membership changes.
     pub(crate) configs: &'a [BTreeSet<NodeId>],
     pub(crate) leader: Option<NodeId>,
-    /// How many pulses each of the others has left unanswered since its last answer.
+    /// The number of pings that each other member has missed since its last response.
     pub(crate) missed: BTreeMap<NodeId, u32>,
 }
 
-impl Circle<'_> {
-    /// True if this replica can take part in decisions: it reaches a majority of the voters, and
-    /// the leader whom they follow.
-    pub(crate) fn decides(&self) -> bool {
-        let is_forsaken = self.leader.is_some_and(|id| self.missed(id) >= FORSAKEN);
-        !is_forsaken && self.configs.iter().all(|voters| self.reaches_most(voters))
+impl PeerReachability<'_> {
+    /// Returns true if this replica reaches a majority of the voters, and their leader.
+    pub(crate) fn has_quorum(&self) -> bool {
+        let lost_leader = self
+            .leader
+            .is_some_and(|id| self.missed(id) >= LEADER_MISSED_PINGS_MAX);
+        !lost_leader && self.configs.iter().all(|voters| self.reaches_most(voters))
     }
 
     fn reaches_most(&self, voters: &BTreeSet<NodeId>) -> bool {
-        let reached = voters.iter().filter(|id| self.missed(**id) < SILENT);
+        let reached = voters
+            .iter()
+            .filter(|id| self.missed(**id) < MISSED_PINGS_MAX);
         // A replica that has just joined knows no voters yet.
         voters.is_empty() || reached.count() * 2 > voters.len()
     }
@@ -49,7 +51,8 @@ impl Circle<'_> {
 mod tests {
     use super::*;
 
-    /// The case, the voters, the leader, what members have missed, and whether replica 1 decides.
+    /// The case name, the voters, the leader, the missed pings per member, and whether replica 1
+    /// has a quorum.
     type Case<'a> = (
         &'a str,
         &'a [&'a [NodeId]],
@@ -67,7 +70,7 @@ mod tests {
     const TABLE: &[Case<'_>] = &[
         ("alone", ONE, Some(1), &[], true),
         ("nobody known yet", &[&[]], None, &[], true),
-        ("all answer", THREE, Some(1), &[(2, 1), (3, 2)], true),
+        ("all respond", THREE, Some(1), &[(2, 1), (3, 2)], true),
         ("a pause", THREE, Some(1), &[(2, 5), (3, 5)], true),
         ("one is lost", THREE, Some(1), &[(2, 99), (3, 0)], true),
         ("both are lost", THREE, Some(1), &[(2, 6), (3, 6)], false),
@@ -132,13 +135,13 @@ mod tests {
         for (name, voters, leader, missed, expected) in TABLE {
             let configs = voters.iter().map(|ids| ids.iter().copied().collect());
             let configs: Vec<BTreeSet<NodeId>> = configs.collect();
-            let circle = Circle {
+            let circle = PeerReachability {
                 me: 1,
                 configs: &configs,
                 leader: *leader,
                 missed: missed.iter().copied().collect(),
             };
-            assert_eq!(circle.decides(), *expected, "{name}");
+            assert_eq!(circle.has_quorum(), *expected, "{name}");
         }
     }
 }

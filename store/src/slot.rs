@@ -12,37 +12,37 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use triomphe::ThinArc;
 
-use crate::item::{Item, Revision};
-use crate::values::{Unread, ValueFile};
+use crate::item::{KvItem, Revision};
+use crate::values::{ValueFile, ValueReadError};
 
-pub(crate) use window::Window;
+pub(crate) use window::ReadAheadWindow;
 
-/// Slots are ordered and found by their keys alone.
+/// Slots are ordered and looked up by key alone.
 ///
-/// A slot is one pointer to one allocation: the numbers, the place of the value, then the key. All
-/// views and the history share it. When a value goes to disk, they all free it at once, and none of
-/// them is copied.
+/// A slot is one pointer to one allocation: the revisions, the value's location, then the key. All
+/// views and the history share it, so evicting a value to disk frees it for all of them without
+/// copying any.
 #[derive(Clone)]
-pub(crate) struct Slot(ThinArc<Head, u8>);
+pub(crate) struct ItemSlot(ThinArc<SlotHeader, u8>);
 
-struct Head {
-    numbers: Numbers,
-    value: Mutex<Value>,
+struct SlotHeader {
+    numbers: ItemRevisions,
+    value: Mutex<ValueLocation>,
 }
 
 /// A million small objects have a million of these.
-const _: () = assert!(size_of::<Head>() == 56);
+const _: () = assert!(size_of::<SlotHeader>() == 56);
 
-/// The numbers of an item.
+/// The revisions and version of an item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Numbers {
+pub(crate) struct ItemRevisions {
     pub(crate) create_revision: Revision,
     pub(crate) mod_revision: Revision,
     pub(crate) version: u64,
 }
 
-impl Numbers {
-    pub(crate) fn of(item: &Item) -> Self {
+impl ItemRevisions {
+    pub(crate) fn of(item: &KvItem) -> Self {
         Self {
             create_revision: item.create_revision,
             mod_revision: item.mod_revision,
@@ -51,21 +51,21 @@ impl Numbers {
     }
 }
 
-enum Value {
-    Resident(Resident),
+enum ValueLocation {
+    Resident(ResidentValue),
     OnDisk(Extent),
 }
 
 /// A value in memory.
 #[derive(Clone)]
-pub(crate) struct Resident(ThinArc<Fate, u8>);
+pub(crate) struct ResidentValue(ThinArc<ResidentHeader, u8>);
 
-/// Values take whole multiples of this in memory, header included. An allocator keeps a page for
-/// one size. Nodes of the tree are 280 bytes long and stay; if values shared their pages, those
-/// that went to disk would leave holes instead of free pages.
+/// Values are padded to multiples of this size, header included. The allocator dedicates each page
+/// to one size class. Tree nodes are 280 bytes and long-lived; if values shared their pages,
+/// eviction would leave holes instead of free pages.
 const GRAIN: usize = 128;
 
-/// The two counters of a `ThinArc` and `Fate`.
+/// The size of a `ThinArc`'s two counters plus `ResidentHeader`.
 const HEADER: usize = 24;
 
 thread_local! {
@@ -77,10 +77,10 @@ thread_local! {
 const SCRATCH_BYTES: usize = 64 << 10;
 
 /// The length of a value in memory, and whether it may go to disk.
-struct Fate {
+struct ResidentHeader {
     len: u32,
-    /// The latest state has another value; only the history refers to this one, and not for long.
-    /// It never goes to disk, so every value on disk belongs to the latest state.
+    /// The value was replaced, and only the history still refers to it. It is never evicted, so
+    /// every value on disk belongs to the latest state.
     retired: AtomicBool,
 }
 
@@ -93,12 +93,12 @@ struct Extent {
     crc: u32,
 }
 
-impl Slot {
+impl ItemSlot {
     /// A slot with its value in memory.
-    pub(crate) fn new(key: &[u8], value: &[u8], numbers: Numbers) -> Self {
-        let head = Head {
+    pub(crate) fn new(key: &[u8], value: &[u8], numbers: ItemRevisions) -> Self {
+        let head = SlotHeader {
             numbers,
-            value: Mutex::new(Value::Resident(Resident::new(value, false))),
+            value: Mutex::new(ValueLocation::Resident(ResidentValue::new(value, false))),
         };
         Self(ThinArc::from_header_and_slice(head, key))
     }
@@ -107,14 +107,14 @@ impl Slot {
         &self.0.slice
     }
 
-    pub(crate) fn numbers(&self) -> Numbers {
+    pub(crate) fn numbers(&self) -> ItemRevisions {
         self.0.header.header.numbers
     }
 
     pub(crate) fn value_len(&self) -> usize {
-        match &*self.place() {
-            Value::Resident(value) => value.bytes().len(),
-            Value::OnDisk(extent) => extent.len as usize,
+        match &*self.location() {
+            ValueLocation::Resident(value) => value.bytes().len(),
+            ValueLocation::OnDisk(extent) => extent.len as usize,
         }
     }
 
@@ -125,17 +125,17 @@ impl Slot {
 
     /// Bytes that the value takes in memory.
     pub(crate) fn resident_bytes(&self) -> u64 {
-        match &*self.place() {
-            Value::Resident(value) => value.memory(),
-            Value::OnDisk(_) => 0,
+        match &*self.location() {
+            ValueLocation::Resident(value) => value.memory(),
+            ValueLocation::OnDisk(_) => 0,
         }
     }
 
     /// The value. Blocks while a value on disk is read; one in memory is shared.
-    pub(crate) fn value(&self) -> Result<Bytes, Unread> {
-        let extent = match &*self.place() {
-            Value::Resident(value) => return Ok(Bytes::from_owner(value.clone())),
-            Value::OnDisk(extent) => extent.clone(),
+    pub(crate) fn value(&self) -> Result<Bytes, ValueReadError> {
+        let extent = match &*self.location() {
+            ValueLocation::Resident(value) => return Ok(Bytes::from_owner(value.clone())),
+            ValueLocation::OnDisk(extent) => extent.clone(),
         };
         let mut value = Vec::new();
         self.read(&extent, &mut value)?;
@@ -143,22 +143,22 @@ impl Slot {
     }
 
     /// Appends the value. Blocks when it is on disk.
-    pub(crate) fn append_value(&self, to: &mut Vec<u8>) -> Result<(), Unread> {
-        let extent = match &*self.place() {
-            Value::Resident(value) => {
+    pub(crate) fn append_value(&self, to: &mut Vec<u8>) -> Result<(), ValueReadError> {
+        let extent = match &*self.location() {
+            ValueLocation::Resident(value) => {
                 to.extend_from_slice(value.bytes());
                 return Ok(());
             }
-            Value::OnDisk(extent) => extent.clone(),
+            ValueLocation::OnDisk(extent) => extent.clone(),
         };
         self.read(&extent, to)
     }
 
     /// True if this is the value. A value on disk is read only if its length and checksum match.
-    pub(crate) fn has_value(&self, value: &[u8]) -> Result<bool, Unread> {
-        let extent = match &*self.place() {
-            Value::Resident(mine) => return Ok(mine.bytes() == value),
-            Value::OnDisk(extent) => extent.clone(),
+    pub(crate) fn has_value(&self, value: &[u8]) -> Result<bool, ValueReadError> {
+        let extent = match &*self.location() {
+            ValueLocation::Resident(mine) => return Ok(mine.bytes() == value),
+            ValueLocation::OnDisk(extent) => extent.clone(),
         };
         if extent.len as usize != value.len() || extent.crc != self.checksum(value) {
             return Ok(false);
@@ -169,13 +169,13 @@ impl Slot {
     }
 
     /// The item as readers see it. Blocks when the value is on disk.
-    pub(crate) fn item(&self) -> Result<Item, Unread> {
+    pub(crate) fn item(&self) -> Result<KvItem, ValueReadError> {
         Ok(self.with(self.value()?))
     }
 
-    fn with(&self, value: Bytes) -> Item {
+    fn with(&self, value: Bytes) -> KvItem {
         let numbers = self.numbers();
-        Item {
+        KvItem {
             key: self.shared_key(),
             value,
             create_revision: numbers.create_revision,
@@ -189,29 +189,29 @@ impl Slot {
         Bytes::from_owner(self.clone())
     }
 
-    /// Keeps this value in memory from now on, because the latest state drops it and the history
-    /// still shows it. Returns the value, and the bytes it took if it was in memory before. Blocks
-    /// when it was on disk.
-    pub(crate) fn retire(&self) -> Result<(Resident, u64), Unread> {
-        let mut place = self.place();
+    /// Pins this value in memory, because the latest state drops it while the history still needs
+    /// it. Returns the value, and the bytes that it took if it was already in memory. Blocks if it
+    /// was on disk.
+    pub(crate) fn retire(&self) -> Result<(ResidentValue, u64), ValueReadError> {
+        let mut place = self.location();
         let extent = match &*place {
-            Value::Resident(value) => return Ok((value.clone(), value.retire())),
-            Value::OnDisk(extent) => extent,
+            ValueLocation::Resident(value) => return Ok((value.clone(), value.retire())),
+            ValueLocation::OnDisk(extent) => extent,
         };
         let mut bytes = Vec::new();
         self.read(extent, &mut bytes)?;
-        let value = Resident::new(&bytes, true);
-        *place = Value::Resident(value.clone());
+        let value = ResidentValue::new(&bytes, true);
+        *place = ValueLocation::Resident(value.clone());
         Ok((value, 0))
     }
 
-    /// From now on, readers load the value from this offset of this file, which holds it. Returns
-    /// the value that was in memory.
-    pub(crate) fn evict(&self, file: &Arc<ValueFile>, offset: u64) -> Option<Resident> {
-        let mut place = self.place();
+    /// Redirects readers to the value's copy at this offset of this file. Returns the value that
+    /// was in memory.
+    pub(crate) fn evict(&self, file: &Arc<ValueFile>, offset: u64) -> Option<ResidentValue> {
+        let mut place = self.location();
         let value = match &mut *place {
-            Value::Resident(value) => value,
-            Value::OnDisk(extent) => {
+            ValueLocation::Resident(value) => value,
+            ValueLocation::OnDisk(extent) => {
                 extent.file = Arc::clone(file);
                 extent.offset = offset;
                 return None;
@@ -227,21 +227,21 @@ impl Slot {
             len,
             crc: self.checksum(value.bytes()),
         };
-        match std::mem::replace(&mut *place, Value::OnDisk(extent)) {
-            Value::Resident(value) => Some(value),
-            Value::OnDisk(_) => None,
+        match std::mem::replace(&mut *place, ValueLocation::OnDisk(extent)) {
+            ValueLocation::Resident(value) => Some(value),
+            ValueLocation::OnDisk(_) => None,
         }
     }
 
     /// True when the value is on disk in a file of this owner.
     pub(crate) fn is_read_from(&self, owner: u64) -> bool {
-        match &*self.place() {
-            Value::Resident(_) => false,
-            Value::OnDisk(extent) => extent.file.owner() == owner,
+        match &*self.location() {
+            ValueLocation::Resident(_) => false,
+            ValueLocation::OnDisk(extent) => extent.file.owner() == owner,
         }
     }
 
-    fn read(&self, extent: &Extent, to: &mut Vec<u8>) -> Result<(), Unread> {
+    fn read(&self, extent: &Extent, to: &mut Vec<u8>) -> Result<(), ValueReadError> {
         let whole = |value: &[u8]| self.checksum(value) == extent.crc;
         extent
             .file
@@ -264,15 +264,15 @@ impl Slot {
         hasher.finalize()
     }
 
-    fn place(&self) -> MutexGuard<'_, Value> {
+    fn location(&self) -> MutexGuard<'_, ValueLocation> {
         let value = &self.0.header.header.value;
         value.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Resident {
+impl ResidentValue {
     fn new(value: &[u8], retired: bool) -> Self {
-        let fate = Fate {
+        let header = ResidentHeader {
             len: u32::try_from(value.len()).expect("a value came in one log entry"),
             retired: AtomicBool::new(retired),
         };
@@ -281,7 +281,7 @@ impl Resident {
             padded.clear();
             padded.extend_from_slice(value);
             padded.resize(padded_len, 0);
-            let made = Self(ThinArc::from_header_and_slice(fate, padded));
+            let made = Self(ThinArc::from_header_and_slice(header, padded));
             padded.shrink_to(SCRATCH_BYTES);
             made
         })
@@ -301,7 +301,7 @@ impl Resident {
         &self.0.slice[..self.0.header.header.len as usize]
     }
 
-    // Call these two only while the slot's place is locked.
+    // Call these two only while the slot's location is locked.
     fn is_retired(&self) -> bool {
         self.0.header.header.retired.load(Memory::Relaxed)
     }
@@ -312,13 +312,13 @@ impl Resident {
     }
 }
 
-impl AsRef<[u8]> for Resident {
+impl AsRef<[u8]> for ResidentValue {
     fn as_ref(&self) -> &[u8] {
         self.bytes()
     }
 }
 
-impl std::fmt::Debug for Slot {
+impl std::fmt::Debug for ItemSlot {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Slot")
             .field("key", &Bytes::copy_from_slice(self.key()))
@@ -328,45 +328,45 @@ impl std::fmt::Debug for Slot {
     }
 }
 
-impl AsRef<[u8]> for Slot {
+impl AsRef<[u8]> for ItemSlot {
     fn as_ref(&self) -> &[u8] {
         self.key()
     }
 }
 
-impl Borrow<[u8]> for Slot {
+impl Borrow<[u8]> for ItemSlot {
     fn borrow(&self) -> &[u8] {
         self.key()
     }
 }
 
-impl PartialEq for Slot {
+impl PartialEq for ItemSlot {
     fn eq(&self, other: &Self) -> bool {
         self.key() == other.key()
     }
 }
 
-impl Eq for Slot {}
+impl Eq for ItemSlot {}
 
-impl PartialOrd for Slot {
+impl PartialOrd for ItemSlot {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for Slot {
+impl Ord for ItemSlot {
     fn cmp(&self, other: &Self) -> Ordering {
         self.key().cmp(other.key())
     }
 }
 
 #[cfg(test)]
-impl Slot {
+impl ItemSlot {
     /// The file that holds the value; empty when it is in memory.
     pub(crate) fn file(&self) -> String {
-        match &*self.place() {
-            Value::Resident(_) => String::new(),
-            Value::OnDisk(extent) => format!("{:?}", extent.file),
+        match &*self.location() {
+            ValueLocation::Resident(_) => String::new(),
+            ValueLocation::OnDisk(extent) => format!("{:?}", extent.file),
         }
     }
 }
@@ -375,17 +375,17 @@ impl Slot {
 mod tests {
     use super::*;
 
-    pub(super) const NUMBERS: Numbers = Numbers {
+    pub(super) const NUMBERS: ItemRevisions = ItemRevisions {
         create_revision: 3,
         mod_revision: 5,
         version: 2,
     };
 
-    fn slot() -> Slot {
-        Slot::new(b"key", b"value", NUMBERS)
+    fn slot() -> ItemSlot {
+        ItemSlot::new(b"key", b"value", NUMBERS)
     }
 
-    fn value(slot: &Slot) -> Bytes {
+    fn value(slot: &ItemSlot) -> Bytes {
         slot.value().unwrap()
     }
 
@@ -402,7 +402,7 @@ mod tests {
         let mut text = b"its ".to_vec();
         slot.append_value(&mut text).unwrap();
         assert_eq!(text, b"its value");
-        // Elsewhere.
+        // A different location.
         assert!(slot.evict(&ValueFile::of(b"value", 8), 0).is_none());
         assert_eq!(slot.item().unwrap(), item);
         assert_eq!(Arc::strong_count(&file), 1, "the first file is let go");
@@ -410,7 +410,7 @@ mod tests {
 
     #[test]
     fn an_empty_value_is_one_too() {
-        let slot = Slot::new(b"", b"", NUMBERS);
+        let slot = ItemSlot::new(b"", b"", NUMBERS);
         slot.evict(&ValueFile::of(b"", 7), 0).unwrap();
         assert!(slot.is_read_from(7));
         assert_eq!(value(&slot), b""[..]);
@@ -463,7 +463,7 @@ mod tests {
             slot.value().unwrap_err();
             assert!(slot.retire().is_err());
             slot.has_value(b"value").unwrap_err();
-            // Decided without a look.
+            // Decided without reading the file.
             assert!(!slot.has_value(b"other").unwrap());
         }
     }

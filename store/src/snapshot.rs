@@ -6,8 +6,8 @@ use std::ops::Bound;
 use bytes::Bytes;
 use imbl::OrdSet;
 
-use crate::item::{Item, Revision};
-use crate::slot::{Slot, Window};
+use crate::item::{KvItem, Revision};
+use crate::slot::{ItemSlot, ReadAheadWindow};
 
 /// Everything the store held at one revision. Cloning copies a pointer.
 ///
@@ -16,19 +16,19 @@ use crate::slot::{Slot, Window};
 /// task ends: it unwinds with the reason, without the panic hook. Keys, revisions and numbers are
 /// always in memory.
 #[derive(Clone, Debug, Default)]
-pub struct View {
-    pub(crate) slots: OrdSet<Slot>,
+pub struct StoreView {
+    pub(crate) slots: OrdSet<ItemSlot>,
     pub(crate) revision: Revision,
 }
 
-impl View {
+impl StoreView {
     /// The revision this view shows.
     pub fn revision(&self) -> Revision {
         self.revision
     }
 
     /// The item under the key.
-    pub fn get(&self, key: &[u8]) -> Option<Item> {
+    pub fn get(&self, key: &[u8]) -> Option<KvItem> {
         self.slot(key).map(read)
     }
 
@@ -39,7 +39,7 @@ impl View {
 
     /// Bytes of key and value under the key.
     pub(crate) fn size(&self, key: &[u8]) -> Option<usize> {
-        self.slot(key).map(Slot::len)
+        self.slot(key).map(ItemSlot::len)
     }
 
     /// Bytes of all keys and values. Visits every item.
@@ -48,15 +48,15 @@ impl View {
     }
 
     /// Items between the bounds, in key order.
-    pub fn range(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> impl Iterator<Item = Item> {
-        let mut window = Window::default();
+    pub fn range(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> impl Iterator<Item = KvItem> {
+        let mut window = ReadAheadWindow::default();
         let slots = self.slots_between(start, end);
         slots.map(move |slot| listed(slot, &mut window))
     }
 
     /// Items whose key starts with the prefix, in key order.
-    pub fn prefix(&self, prefix: &[u8]) -> impl Iterator<Item = Item> {
-        let mut window = Window::default();
+    pub fn prefix(&self, prefix: &[u8]) -> impl Iterator<Item = KvItem> {
+        let mut window = ReadAheadWindow::default();
         let slots = self.slots_under(prefix);
         slots.map(move |slot| listed(slot, &mut window))
     }
@@ -67,11 +67,11 @@ impl View {
         slots.map(|slot| (slot.shared_key(), slot.numbers().mod_revision))
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Slot> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &ItemSlot> {
         self.slots.iter()
     }
 
-    pub(crate) fn slot(&self, key: &[u8]) -> Option<&Slot> {
+    pub(crate) fn slot(&self, key: &[u8]) -> Option<&ItemSlot> {
         self.slots.get(key)
     }
 
@@ -79,7 +79,7 @@ impl View {
         &self,
         start: Bound<&[u8]>,
         end: Bound<&[u8]>,
-    ) -> impl Iterator<Item = &Slot> {
+    ) -> impl Iterator<Item = &ItemSlot> {
         let bounds = if is_empty(start, end) {
             NOTHING
         } else {
@@ -88,7 +88,7 @@ impl View {
         self.slots.range::<_, [u8]>(bounds)
     }
 
-    fn slots_under(&self, prefix: &[u8]) -> impl Iterator<Item = &Slot> {
+    fn slots_under(&self, prefix: &[u8]) -> impl Iterator<Item = &ItemSlot> {
         let end = successor(prefix);
         let bounds = (
             Bound::Included(prefix),
@@ -108,11 +108,11 @@ impl View {
     }
 }
 
-fn read(slot: &Slot) -> Item {
+fn read(slot: &ItemSlot) -> KvItem {
     slot.item().unwrap_or_else(|unread| unread.abandon())
 }
 
-fn listed(slot: &Slot, window: &mut Window) -> Item {
+fn listed(slot: &ItemSlot, window: &mut ReadAheadWindow) -> KvItem {
     let item = window.item(slot);
     item.unwrap_or_else(|unread| unread.abandon())
 }
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn inverted_bounds_are_empty_not_a_panic() {
-        let view = View::default();
+        let view = StoreView::default();
         let bounds = [b"a", b"b"].map(|key| &key[..]);
         assert_eq!(
             view.range(Bound::Included(bounds[1]), Bound::Excluded(bounds[0]))

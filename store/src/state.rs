@@ -4,30 +4,30 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::dedupe::{Dedupe, Remembered, Request};
+use crate::dedupe::{Dedupe, DedupeRecord, RememberedOutcome};
 use crate::digest;
-use crate::history::Step;
-use crate::item::{Item, NodeId, Revision};
-use crate::slot::{Numbers, Resident, Slot};
-use crate::snapshot::View;
-use crate::txn::{Guard, Op, Txn, TxnOutcome};
-use crate::values::Unread;
+use crate::history::HistoryRecord;
+use crate::item::{KvItem, NodeId, Revision};
+use crate::slot::{ItemRevisions, ItemSlot, ResidentValue};
+use crate::snapshot::StoreView;
+use crate::txn::{Txn, TxnGuard, TxnOp, TxnOutcome};
+use crate::values::ValueReadError;
 
 /// Everything the log has built up. Clones share its collections, so cloning is cheap.
 #[derive(Clone, Debug)]
-pub(crate) struct State {
-    view: View,
+pub(crate) struct KvState {
+    view: StoreView,
     items_digest: u128,
     dedupe: Dedupe,
     next_node: NodeId,
-    resident: Tally,
+    resident: ResidentBytes,
 }
 
-/// Bytes of memory for the values that the latest state holds there. Clones share the count.
+/// The memory used by the latest state's in-memory values. Clones share the count.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Tally(Arc<AtomicU64>);
+pub(crate) struct ResidentBytes(Arc<AtomicU64>);
 
-impl Tally {
+impl ResidentBytes {
     pub(crate) fn bytes(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
@@ -49,20 +49,20 @@ pub(crate) struct Counters {
     pub(crate) newest_ms: u64,
 }
 
-impl Default for State {
+impl Default for KvState {
     fn default() -> Self {
         Self {
-            view: View::default(),
+            view: StoreView::default(),
             items_digest: 0,
             dedupe: Dedupe::default(),
             // 0 is never a member, so that it can mean "none".
             next_node: 1,
-            resident: Tally::default(),
+            resident: ResidentBytes::default(),
         }
     }
 }
 
-impl State {
+impl KvState {
     /// Applies one transaction of an entry proposed in `term`, unless its request id was applied
     /// before, and appends its changes in order. The only error is a value on disk that cannot be
     /// read. It stops the replica, so the half-changed state does not matter.
@@ -70,8 +70,8 @@ impl State {
         &mut self,
         term: u64,
         txn: &Txn<&[u8]>,
-        steps: &mut Vec<Step>,
-    ) -> Result<TxnOutcome, Unread> {
+        steps: &mut Vec<HistoryRecord>,
+    ) -> Result<TxnOutcome, ValueReadError> {
         if txn.request_id == 0 {
             return self.apply_txn(term, txn, steps);
         }
@@ -79,13 +79,13 @@ impl State {
             return self.recall(remembered, txn);
         }
         let outcome = self.apply_txn(term, txn, steps)?;
-        // A transaction without operations only asks. The one it asks about may yet arrive under
-        // this id.
+        // A transaction without operations only queries its id. The real transaction may still
+        // arrive under that id.
         if !txn.ops.is_empty() {
-            self.dedupe.insert(Request {
+            self.dedupe.insert(DedupeRecord {
                 id: txn.request_id,
                 stamp_ms: txn.stamp_ms,
-                outcome: Remembered::from(&outcome),
+                outcome: RememberedOutcome::from(&outcome),
             });
         }
         Ok(outcome)
@@ -102,7 +102,7 @@ impl State {
         self.next_node = self.next_node.max(id + 1);
     }
 
-    pub(crate) fn view(&self) -> &View {
+    pub(crate) fn view(&self) -> &StoreView {
         &self.view
     }
 
@@ -134,26 +134,26 @@ impl State {
     }
 
     /// Puts an item back as a snapshot or checkpoint recorded it.
-    pub(crate) fn restore_item(&mut self, item: &Item) {
-        let numbers = Numbers::of(item);
+    pub(crate) fn restore_item(&mut self, item: &KvItem) {
+        let numbers = ItemRevisions::of(item);
         let digest = digest::item(&item.key, &item.value, numbers);
-        self.restore(Slot::new(&item.key, &item.value, numbers), digest);
+        self.restore(ItemSlot::new(&item.key, &item.value, numbers), digest);
     }
 
     /// Puts an item with its digest back. Its key must not be there yet.
-    pub(crate) fn restore(&mut self, slot: Slot, digest: u128) {
+    pub(crate) fn restore(&mut self, slot: ItemSlot, digest: u128) {
         self.items_digest = self.items_digest.wrapping_add(digest);
         self.resident.add(slot.resident_bytes());
         let replaced = self.view.slots.insert(slot);
         debug_assert!(replaced.is_none(), "{replaced:?} was there already");
     }
 
-    /// Memory for values in memory.
-    pub(crate) fn resident(&self) -> &Tally {
+    /// Returns the memory used by in-memory values.
+    pub(crate) fn resident(&self) -> &ResidentBytes {
         &self.resident
     }
 
-    pub(crate) fn restore_request(&mut self, request: Request) {
+    pub(crate) fn restore_request(&mut self, request: DedupeRecord) {
         self.dedupe.insert(request);
     }
 
@@ -167,8 +167,8 @@ impl State {
         &mut self,
         term: u64,
         txn: &Txn<&[u8]>,
-        steps: &mut Vec<Step>,
-    ) -> Result<TxnOutcome, Unread> {
+        steps: &mut Vec<HistoryRecord>,
+    ) -> Result<TxnOutcome, ValueReadError> {
         if let Some(guard) = txn.guards.iter().position(|guard| !self.holds(term, guard)) {
             return Ok(TxnOutcome::Refused {
                 guard,
@@ -178,8 +178,8 @@ impl State {
         }
         let stamp_ms = txn.stamp_ms;
         let ops = txn.ops.iter().map(|op| match op {
-            Op::Put { key, value } => self.put(key, value, stamp_ms, steps),
-            Op::Delete { key } => self.delete(key, stamp_ms, steps),
+            TxnOp::Put { key, value } => self.put(key, value, stamp_ms, steps),
+            TxnOp::Delete { key } => self.delete(key, stamp_ms, steps),
         });
         let mut revisions = Vec::with_capacity(txn.ops.len());
         for revision in ops {
@@ -191,16 +191,20 @@ impl State {
         })
     }
 
-    fn recall(&self, remembered: Remembered, txn: &Txn<&[u8]>) -> Result<TxnOutcome, Unread> {
+    fn recall(
+        &self,
+        remembered: RememberedOutcome,
+        txn: &Txn<&[u8]>,
+    ) -> Result<TxnOutcome, ValueReadError> {
         Ok(match remembered {
-            Remembered::Applied {
+            RememberedOutcome::Applied {
                 revision,
                 revisions,
             } => TxnOutcome::Applied {
                 revision,
                 revisions,
             },
-            Remembered::Refused { guard, revision } => TxnOutcome::Refused {
+            RememberedOutcome::Refused { guard, revision } => TxnOutcome::Refused {
                 guard,
                 current: self.guarded(txn, guard)?,
                 revision,
@@ -208,24 +212,24 @@ impl State {
         })
     }
 
-    fn guarded(&self, txn: &Txn<&[u8]>, guard: usize) -> Result<Option<Item>, Unread> {
-        let key = txn.guards.get(guard).and_then(Guard::key);
+    fn guarded(&self, txn: &Txn<&[u8]>, guard: usize) -> Result<Option<KvItem>, ValueReadError> {
+        let key = txn.guards.get(guard).and_then(TxnGuard::key);
         let slot = key.and_then(|key| self.slot(key));
-        slot.map(Slot::item).transpose()
+        slot.map(ItemSlot::item).transpose()
     }
 
-    fn holds(&self, term: u64, guard: &Guard<&[u8]>) -> bool {
+    fn holds(&self, term: u64, guard: &TxnGuard<&[u8]>) -> bool {
         match guard {
-            Guard::Exists(key) => self.slot(key).is_some(),
-            Guard::Absent(key) => self.slot(key).is_none(),
-            Guard::Revision { key, revision } => self
+            TxnGuard::Exists(key) => self.slot(key).is_some(),
+            TxnGuard::Absent(key) => self.slot(key).is_none(),
+            TxnGuard::Revision { key, revision } => self
                 .slot(key)
                 .is_some_and(|slot| slot.numbers().mod_revision == *revision),
-            Guard::Epoch(epoch) => *epoch == term,
+            TxnGuard::Epoch(epoch) => *epoch == term,
         }
     }
 
-    fn slot(&self, key: &[u8]) -> Option<&Slot> {
+    fn slot(&self, key: &[u8]) -> Option<&ItemSlot> {
         self.view.slots.get(key)
     }
 
@@ -234,33 +238,33 @@ impl State {
         key: &[u8],
         value: &[u8],
         stamp_ms: u64,
-        steps: &mut Vec<Step>,
-    ) -> Result<Revision, Unread> {
+        steps: &mut Vec<HistoryRecord>,
+    ) -> Result<Revision, ValueReadError> {
         let old = self.slot(key);
         if let Some(old) = old
             && old.has_value(value)?
         {
             return Ok(old.numbers().mod_revision);
         }
-        let old = old.map(Slot::numbers);
+        let old = old.map(ItemSlot::numbers);
         let revision = self.view.revision + 1;
-        let numbers = Numbers {
+        let numbers = ItemRevisions {
             create_revision: old.map_or(revision, |old| old.create_revision),
             mod_revision: revision,
             version: old.map_or(1, |old| old.version + 1),
         };
-        let new = Slot::new(key, value, numbers);
+        let new = ItemSlot::new(key, value, numbers);
         self.items_digest = self
             .items_digest
             .wrapping_add(digest::item(key, value, numbers));
-        self.resident.add(Resident::memory_of(value.len()));
+        self.resident.add(ResidentValue::memory_of(value.len()));
         let old = self.view.slots.insert(new.clone());
         let old_len = match &old {
-            Some(old) => self.let_go(old)?,
+            Some(old) => self.retire_slot(old)?,
             None => 0,
         };
         self.view.revision = revision;
-        steps.push(Step {
+        steps.push(HistoryRecord {
             revision,
             stamp_ms,
             new: Some(new),
@@ -275,15 +279,15 @@ impl State {
         &mut self,
         key: &[u8],
         stamp_ms: u64,
-        steps: &mut Vec<Step>,
-    ) -> Result<Revision, Unread> {
+        steps: &mut Vec<HistoryRecord>,
+    ) -> Result<Revision, ValueReadError> {
         let Some(old) = self.view.slots.remove::<[u8]>(key) else {
             return Ok(0);
         };
-        let old_len = self.let_go(&old)?;
+        let old_len = self.retire_slot(&old)?;
         self.view.revision += 1;
         let revision = self.view.revision;
-        steps.push(Step {
+        steps.push(HistoryRecord {
             revision,
             stamp_ms,
             new: None,
@@ -296,7 +300,7 @@ impl State {
 
     /// Removes an item's digest from the sum, after its slot left the map. The history still shows
     /// the slot for a while. Returns the length of its value.
-    fn let_go(&mut self, old: &Slot) -> Result<u32, Unread> {
+    fn retire_slot(&mut self, old: &ItemSlot) -> Result<u32, ValueReadError> {
         let (value, freed) = old.retire()?;
         self.resident.sub(freed);
         // Computed again instead of kept: for a million small objects, the digests would be a tenth
@@ -308,9 +312,9 @@ impl State {
 }
 
 #[cfg(test)]
-impl State {
+impl KvState {
     /// Applies a transaction as it comes out of the log.
-    pub(crate) fn apply_logged(&mut self, txn: &Txn) -> Vec<Step> {
+    pub(crate) fn apply_logged(&mut self, txn: &Txn) -> Vec<HistoryRecord> {
         let encoded = crate::command::encode(txn).unwrap();
         let decoded = crate::command::Txns::one(&encoded).unwrap();
         let mut steps = Vec::new();

@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::item::{Item, Revision};
+use crate::item::{KvItem, Revision};
 
 /// A condition that must hold when the transaction is applied. `B` holds a key: owned bytes for
 /// proposers, borrowed ones while the store applies a log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Guard<B = Bytes> {
+pub enum TxnGuard<B = Bytes> {
     /// The key exists.
     Exists(B),
     /// The key does not exist.
@@ -25,7 +25,7 @@ pub enum Guard<B = Bytes> {
     Epoch(u64),
 }
 
-impl<B> Guard<B> {
+impl<B> TxnGuard<B> {
     /// The key this guard looks at; an epoch looks at none.
     pub fn key(&self) -> Option<&B> {
         match self {
@@ -37,7 +37,7 @@ impl<B> Guard<B> {
 
 /// One change to one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Op<B = Bytes> {
+pub enum TxnOp<B = Bytes> {
     /// Stores the value. Identical bytes change nothing: the old revision stays.
     Put {
         /// The key.
@@ -61,12 +61,12 @@ pub struct Txn<B = Bytes> {
     /// The proposer's wall clock in milliseconds since 1970. Apply never reads a clock.
     pub stamp_ms: u64,
     /// All must hold. The store checks them in order and reports the first that fails.
-    pub guards: Vec<Guard<B>>,
+    pub guards: Vec<TxnGuard<B>>,
     /// Applied in order. A later operation sees the earlier ones.
-    pub ops: Vec<Op<B>>,
+    pub ops: Vec<TxnOp<B>>,
 }
 
-/// What became of a transaction.
+/// The result of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TxnOutcome {
     /// All guards held and every operation took effect.
@@ -82,7 +82,7 @@ pub enum TxnOutcome {
         /// Index of the first guard that failed.
         guard: usize,
         /// What its key holds now.
-        current: Option<Item>,
+        current: Option<KvItem>,
         /// The store's revision at the refusal.
         revision: Revision,
     },

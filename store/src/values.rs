@@ -36,27 +36,28 @@ pub(crate) trait ReadAt: Send + Sync {
     "the value at byte {offset} of {file} cannot be relied on: {reason}. Restart this replica: it checks its checkpoints, sets \
      a damaged one aside and goes on from the other one and the log"
 )]
-pub struct Unread {
+pub struct ValueReadError {
     file: String,
     offset: u64,
     reason: String,
 }
 
-impl Unread {
-    /// Ends the reader's task, which has no way to return the error. The replica heard of it first.
+impl ValueReadError {
+    /// Unwinds the reader's task, which cannot return the error. The replica has already been
+    /// notified.
     pub(crate) fn abandon(self) -> ! {
         std::panic::resume_unwind(Box::new(self))
     }
 }
 
-impl From<Unread> for io::Error {
-    fn from(unread: Unread) -> Self {
+impl From<ValueReadError> for io::Error {
+    fn from(unread: ValueReadError) -> Self {
         Self::new(io::ErrorKind::InvalidData, unread)
     }
 }
 
 /// The store calls it when a value cannot be read, before the reader gets the error.
-pub(crate) type OnUnread = Arc<dyn Fn(&Unread) + Send + Sync>;
+pub(crate) type OnValueReadError = Arc<dyn Fn(&ValueReadError) + Send + Sync>;
 
 /// One open file of a checkpoint.
 pub(crate) struct ValueFile {
@@ -64,7 +65,7 @@ pub(crate) struct ValueFile {
     name: String,
     owner: u64,
     faults: Faults,
-    on_unread: OnUnread,
+    on_unread: OnValueReadError,
 }
 
 impl ValueFile {
@@ -74,7 +75,7 @@ impl ValueFile {
         name: String,
         owner: u64,
         faults: Faults,
-        on_unread: OnUnread,
+        on_unread: OnValueReadError,
     ) -> Arc<Self> {
         Arc::new(Self {
             file,
@@ -96,7 +97,7 @@ impl ValueFile {
         len: usize,
         to: &mut Vec<u8>,
         whole: impl FnOnce(&[u8]) -> bool,
-    ) -> Result<(), Unread> {
+    ) -> Result<(), ValueReadError> {
         let before = to.len();
         to.resize(before + len, 0);
         let read = self
@@ -109,7 +110,7 @@ impl ValueFile {
             Err(error) => error.to_string(),
         };
         to.truncate(before);
-        let unread = Unread {
+        let unread = ValueReadError {
             file: self.name.clone(),
             offset,
             reason,

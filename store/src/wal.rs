@@ -1,14 +1,14 @@
-//! The write-ahead log without its disk: what records look like, where each goes, and how to tell
-//! damage from a torn end.
+//! The write-ahead log's format and logic, without I/O: the record layout, record placement, and
+//! how corruption is distinguished from a torn write.
 //!
-//! The log is a row of segments of one length. Each exists, zeroed or recycled, before it is
-//! needed. The log writes a batch of records at once and syncs it at once. Then it writes a mark,
-//! and only then acknowledges the batch. A valid mark thus proves that everything before it was
-//! synced. An unreadable record before a mark is damage, and stops the replica. An unreadable
-//! record after the last mark is the torn end of a batch that nobody was told about.
+//! The log is a sequence of fixed-size segments, each zeroed or recycled before it is needed. A
+//! batch of records is written and synced together. Then a mark is written, and only then is the
+//! batch acknowledged. A valid mark thus proves that everything before it was synced. An unreadable
+//! record before a mark is corruption, and stops the replica. One after the last mark is the torn
+//! end of an unacknowledged batch.
 //!
-//! A checksum covers the record, its segment's number and its offset. What an earlier use left in a
-//! recycled segment is therefore never valid.
+//! A checksum covers the record, its segment's number and its offset, so stale data in a recycled
+//! segment is never valid.
 
 // In reading order.
 pub(crate) mod record;
@@ -32,24 +32,24 @@ pub(crate) const FIRST: u64 = 1;
 
 /// A vote on disk: its term, the node voted for, and whether a quorum granted it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Vote {
+pub(crate) struct WalVote {
     pub(crate) term: u64,
     pub(crate) committed: bool,
     pub(crate) node: u64,
 }
 
-/// The ends of the log, the vote and the commit.
+/// The log's bounds, the vote and the commit position.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct State {
-    pub(crate) vote: Option<Vote>,
+pub(crate) struct WalState {
+    pub(crate) vote: Option<WalVote>,
     pub(crate) committed: Option<Position>,
     pub(crate) purged: Option<Position>,
     pub(crate) last: Option<Position>,
 }
 
-/// Where an entry's record lies, and the length of its body.
+/// The location of an entry's record, and the length of its body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct WalLocation {
     pub(crate) seq: u64,
     pub(crate) offset: u32,
     pub(crate) len: u32,

@@ -7,13 +7,13 @@ use openraft::raft::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::dedupe::Request as Remembered;
-use crate::edge::pair::Stored;
+use crate::dedupe::DedupeRecord as Remembered;
+use crate::divergence::DigestSample;
+use crate::edge::follower_commit::LeaderStoredNotice;
 use crate::error::TxnError;
 use crate::image::Header;
-use crate::item::{Item, NodeId};
-use crate::marks::Mark;
-use crate::member::{NewMember, Node, Status};
+use crate::item::{KvItem, NodeId};
+use crate::member::{NewMember, RaftNode, ReplicaStatus};
 use crate::raft::{Types, Vote};
 use crate::txn::TxnOutcome;
 
@@ -22,86 +22,86 @@ use crate::txn::TxnOutcome;
 pub(crate) struct Hello {
     /// Goes up when old and new replicas could not understand each other any more.
     pub(crate) protocol: u16,
-    /// The replica that the dialler means to reach. An address may have passed to another one, and
-    /// Raft must never talk to the wrong replica. None for questions to whoever is at an address:
-    /// while the first members look for each other, and when a member asks whether it still belongs.
+    /// The replica that the dialler intends to reach. An address may have been reassigned, and Raft
+    /// must never talk to the wrong replica. `None` accepts any replica at the address, for cluster
+    /// formation and membership checks.
     pub(crate) to: Option<(u128, NodeId)>,
 }
 
 pub(crate) const PROTOCOL: u16 = 2;
 
-/// A question. On one connection `Append` and the snapshot messages are answered in order.
+/// A request. On one connection, `Append` and snapshot requests are handled in order.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Ask {
+pub(crate) enum PeerRequest {
     Append(AppendEntriesRequest<Types>),
     Vote(VoteRequest<Types>),
     PreVote(VoteRequest<Types>),
     Transfer(TransferLeaderRequest<Types>),
-    Snapshot(SnapshotAsk),
-    Propose(Forwarded),
-    ReadIndex(Witness),
+    Snapshot(SnapshotRequest),
+    Propose(ForwardedTxn),
+    ReadIndex(ReadIndexRequest),
     Status,
     Call(Bytes),
     Change(MemberChange),
-    Probe(Probe),
+    Probe(FormationProbe),
     /// Digests of the state at known indexes.
     Marks,
-    /// A notice from the leader. It has no answer.
-    Stored(Stored),
-    /// "Do I still belong to my cluster?"
-    Standing(Claim),
+    /// A one-way notice from the leader.
+    Stored(LeaderStoredNotice),
+    /// Checks whether the sender is still a member of its cluster.
+    Standing(MembershipClaim),
 }
 
-/// The place that a replica believes it has.
+/// The cluster and node id that a replica believes it has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Claim {
+pub(crate) struct MembershipClaim {
     pub(crate) cluster_id: u128,
     pub(crate) node_id: NodeId,
 }
 
-/// What another replica knows of that place.
+/// Another replica's response to that claim.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Standing {
-    /// It is a member, or nothing is known against it.
+pub(crate) enum MembershipStatus {
+    /// It is a member, or not known to be otherwise.
     Member,
-    /// The cluster goes on without it.
+    /// It was removed from the cluster.
     Removed {
-        /// `host:port` of the API of the replica that answers.
+        /// `host:port` of the responding replica's API.
         api_addr: String,
     },
-    /// Its cluster was given up, and this one was made from the data of another member.
+    /// Its cluster was abandoned, and this one was recovered from another member's data.
     Superseded {
         cluster_id: u128,
-        /// `host:port` of the API of the replica that answers.
+        /// `host:port` of the responding replica's API.
         api_addr: String,
     },
 }
 
-/// A member that asks for a read index, with the vote it had after its readers asked. If that is
-/// the leader's own vote, the member had not helped anybody to replace that leader. A heartbeat
-/// would find out the same.
+/// A member that requests a read index, with its vote as sampled after its readers arrived. If that
+/// equals the leader's vote, the member had not voted to replace the leader, which is what a
+/// heartbeat would establish.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Witness {
+pub(crate) struct ReadIndexRequest {
     pub(crate) node: NodeId,
     pub(crate) vote: Vote,
 }
 
-/// A transaction that a member asks the leader to propose.
+/// A transaction that a member forwards to the leader.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Forwarded {
+pub(crate) struct ForwardedTxn {
     pub(crate) member: NodeId,
-    /// Encoded.
+    /// The encoded transaction.
     pub(crate) txn: Bytes,
-    /// The member waits for the entry itself, and needs no answer once it has applied it.
+    /// The member waits for the entry itself, and needs no response once it has applied it.
     pub(crate) watches: bool,
 }
 
 /// Snapshots in both directions.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum SnapshotAsk {
+pub(crate) enum SnapshotRequest {
     /// The leader pushes: a header, then the pieces, then the vote it sends them under.
     Begin(Header),
-    Piece(Piece),
+    Piece(SnapshotPiece),
     End(Vote),
     /// A replica pulls, because its own state is damaged.
     PullBegin,
@@ -110,14 +110,14 @@ pub(crate) enum SnapshotAsk {
 
 /// A part of an image.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Piece {
-    Items(Vec<Item>),
+pub(crate) enum SnapshotPiece {
+    Items(Vec<KvItem>),
     Requests(Vec<Remembered>),
 }
 
-/// An answer. Each variant belongs to one question.
+/// A response. Each variant matches one type of request.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Answer {
+pub(crate) enum PeerResponse {
     Append(AppendEntriesResponse<Types>),
     Vote(VoteResponse<Types>),
     /// The transfer was accepted, or why not.
@@ -125,36 +125,36 @@ pub(crate) enum Answer {
     Snapshot(SnapshotResponse<Types>),
     Header(Header),
     /// None after the last piece.
-    Piece(Option<Piece>),
+    Piece(Option<SnapshotPiece>),
     /// The receiver has the piece.
     Taken,
-    Outcome(Result<TxnOutcome, Refusal>),
-    Index(Result<u64, Refusal>),
-    Status(Status, u32),
-    Called(Result<Bytes, Refusal>),
-    Changed(Result<NodeId, Refusal>),
-    Probed(Probed),
-    /// The other replica could not process the question.
+    Outcome(Result<TxnOutcome, LeaderRefusal>),
+    Index(Result<u64, LeaderRefusal>),
+    Status(ReplicaStatus, u32),
+    Called(Result<Bytes, LeaderRefusal>),
+    Changed(Result<NodeId, LeaderRefusal>),
+    Probed(FormationProbeResponse),
+    /// The other replica could not process the request.
     Failed(String),
-    Marks(Vec<Mark>),
-    Standing(Standing),
+    Marks(Vec<DigestSample>),
+    Standing(MembershipStatus),
 }
 
-/// Why the leader did not do what it was asked.
+/// Why the leader did not carry out a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Refusal {
-    /// It does not lead. Nothing happened; ask another.
+pub(crate) enum LeaderRefusal {
+    /// It is not the leader. Nothing happened; try another replica.
     NotLeader,
     /// The change may or may not have happened.
     Unknown,
-    /// The change did not happen, and asking again will not help.
+    /// The change did not happen, and retrying will not help.
     Error(TxnError),
 }
 
-impl Refusal {
-    /// What a leader's refusal means to another replica. That the leader has stopped, holds a wrong
-    /// state, or has a full disk is no final answer: the next leader may give one.
-    pub(crate) fn heard_afar(self) -> Self {
+impl LeaderRefusal {
+    /// Maps the leader's refusal for a forwarding replica. A leader that has stopped, diverged or
+    /// has a full disk is not a final error, because the next leader may succeed.
+    pub(crate) fn for_forwarder(self) -> Self {
         match self {
             Self::Error(
                 TxnError::Stopped(_)
@@ -175,35 +175,35 @@ pub(crate) enum MemberChange {
     Remove(NodeId),
     Transfer(NodeId),
     /// A member reports that its addresses were different at its last start.
-    Announce(NodeId, Node),
+    Announce(NodeId, RaftNode),
 }
 
-/// "Who are you?", asked while the first members look for each other.
+/// A request for a peer's identity during cluster formation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Probe {
+pub(crate) struct FormationProbe {
     pub(crate) name: String,
 }
 
-/// The answer to a probe.
+/// The response to a probe.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Probed {
-    pub(crate) node: Node,
+pub(crate) struct FormationProbeResponse {
+    pub(crate) node: RaftNode,
     pub(crate) nonce: u128,
     /// The cluster it belongs to, if it was formed already.
-    pub(crate) formed: Option<Formed>,
+    pub(crate) formed: Option<FormedCluster>,
 }
 
 /// One of the first members, with the nonce its directory had then.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Founder {
     pub(crate) id: NodeId,
-    pub(crate) node: Node,
+    pub(crate) node: RaftNode,
     pub(crate) nonce: u128,
 }
 
-/// What a formed member tells one that asks.
+/// A formed member's description of its cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Formed {
+pub(crate) struct FormedCluster {
     pub(crate) cluster_id: u128,
     /// Empty on members that joined later.
     pub(crate) founders: Vec<Founder>,

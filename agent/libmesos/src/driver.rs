@@ -1,75 +1,76 @@
-//! The state machine of both drivers: events come in, calls and callbacks go out.
+//! The state machine of the scheduler and executor drivers: events in, calls and callbacks out.
 //!
-//! `Driver` holds what the two have in common: the state that Java sees, the calls that wait for the wire, and the
-//! callbacks that wait for Java. A `Part` adds what is particular to schedulers or to executors.
+//! `MesosDriver` holds what both share: the status that Java sees, the queue of outgoing calls and
+//! the queue of callbacks. A `DriverProtocol` adds the scheduler- or executor-specific behaviour.
 
 use std::collections::VecDeque;
 
-pub(crate) use call::{Call, Kind, Launch, Outcome};
-pub(crate) use callback::{Argument, Callback};
+pub(crate) use call::{CallOutcome, CallType, DriverCall, LaunchedTask};
+pub(crate) use callback::{Callback, CallbackArgument};
 
 mod call;
 mod callback;
 pub(crate) mod executor;
 pub(crate) mod scheduler;
 
-/// The time in seconds since 1970.
-type Now = f64;
+/// Unix time in seconds.
+type UnixSeconds = f64;
 
-/// Calls that may wait for the wire, in bytes. A program that goes on regardless learns that its calls are dropped.
+/// Limit on queued outgoing calls, in bytes. Further calls are dropped and logged.
 const CALLS_BYTES_MAX: usize = 64 << 20;
 
-/// Callbacks that may wait for Java, in bytes. Beyond that the event stream is not read.
+/// Limit on queued callbacks, in bytes. Above it, the event stream is not read (backpressure).
 const CALLBACKS_BYTES_MAX: usize = 64 << 20;
 
-/// What `Protos.Status` says about a driver, with its numbers.
+/// The driver's status, numbered as in `Protos.Status`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Status {
+pub(crate) enum DriverStatus {
     /// `start` has not been called.
     NotStarted = 1,
-    /// Calls are sent, and callbacks come.
+    /// The driver sends calls and delivers callbacks.
     Running = 2,
-    /// Something went wrong, or the program called `abort`.
+    /// The driver failed, or the application called `abort`.
     Aborted = 3,
-    /// The program called `stop`.
+    /// The application called `stop`.
     Stopped = 4,
 }
 
-/// What the parts share: the driver's state, and both queues.
+/// State shared by scheduler and executor drivers: the status and both queues.
 #[derive(Debug)]
-pub(crate) struct Desk {
-    status: Status,
-    /// Whether the other side has confirmed the subscription, and the stream is open.
+pub(crate) struct DriverState {
+    status: DriverStatus,
+    /// Whether the server has confirmed the subscription and the event stream is open.
     is_connected: bool,
-    /// Whether the driver may subscribe again. Not after it aborted: another program may have taken its place.
-    may_return: bool,
-    calls: VecDeque<Call>,
+    /// Whether the driver may resubscribe. False after an abort, because another instance may have
+    /// taken over.
+    may_resubscribe: bool,
+    calls: VecDeque<DriverCall>,
     calls_bytes: usize,
     is_sending: bool,
     callbacks: VecDeque<Callback>,
     callbacks_bytes: usize,
-    is_telling: bool,
-    notes: Vec<String>,
+    has_pending_error: bool,
+    log_messages: Vec<String>,
 }
 
-impl Desk {
+impl DriverState {
     fn new() -> Self {
         Self {
-            status: Status::NotStarted,
+            status: DriverStatus::NotStarted,
             is_connected: false,
-            may_return: true,
+            may_resubscribe: true,
             calls: VecDeque::new(),
             calls_bytes: 0,
             is_sending: false,
             callbacks: VecDeque::new(),
             callbacks_bytes: 0,
-            is_telling: false,
-            notes: Vec::new(),
+            has_pending_error: false,
+            log_messages: Vec::new(),
         }
     }
 
-    /// Queues a call, or gives it back if too much waits already.
-    fn send(&mut self, call: Call) -> Result<(), Call> {
+    /// Queues a call, or returns it if the queue is full.
+    fn send(&mut self, call: DriverCall) -> Result<(), DriverCall> {
         if self.calls_bytes + call.size() > CALLS_BYTES_MAX {
             return Err(call);
         }
@@ -78,276 +79,298 @@ impl Desk {
         Ok(())
     }
 
-    /// Queues a call and drops it if too much waits already.
-    fn send_or_drop(&mut self, call: Call) {
+    /// Queues a call, or drops it if the queue is full.
+    fn send_or_drop(&mut self, call: DriverCall) {
         if self.send(call).is_err() {
-            self.note("too many calls wait for the master: one is dropped");
+            self.log("the queue of calls to the master is full: dropping a call");
         }
     }
 
-    fn send_again(&mut self, call: Call) {
-        if self.may_return || self.is_connected {
+    fn requeue(&mut self, call: DriverCall) {
+        if self.may_resubscribe || self.is_connected {
             self.calls_bytes += call.size();
             self.calls.push_front(call);
         }
     }
 
-    fn forget_calls(&mut self) {
+    fn clear_calls(&mut self) {
         self.calls.clear();
         self.calls_bytes = 0;
     }
 
-    fn tell(&mut self, callback: Callback) {
-        if self.status == Status::Running {
+    fn queue_callback(&mut self, callback: Callback) {
+        if self.status == DriverStatus::Running {
             self.callbacks_bytes += callback.size();
             self.callbacks.push_back(callback);
         }
     }
 
-    fn forget_callbacks(&mut self) {
+    fn clear_callbacks(&mut self) {
         self.callbacks.clear();
         self.callbacks_bytes = 0;
     }
 
-    fn note(&mut self, text: impl Into<String>) {
-        self.notes.push(text.into());
+    fn log(&mut self, text: impl Into<String>) {
+        self.log_messages.push(text.into());
     }
 
-    /// The driver aborts, and `error` is the last callback.
+    /// Aborts the driver and queues `error` as the last callback.
     fn fail(&mut self, message: String) {
-        if self.status != Status::Running {
+        if self.status != DriverStatus::Running {
             return;
         }
-        self.note(&message);
-        self.forget_calls();
-        self.forget_callbacks();
-        self.tell(Callback::new("error", vec![Argument::Text(message)]));
-        self.is_telling = true;
-        self.status = Status::Aborted;
-        self.may_return = false;
+        self.log(&message);
+        self.clear_calls();
+        self.clear_callbacks();
+        self.queue_callback(Callback::new(
+            "error",
+            vec![CallbackArgument::Text(message)],
+        ));
+        self.has_pending_error = true;
+        self.status = DriverStatus::Aborted;
+        self.may_resubscribe = false;
     }
 }
 
-/// What is particular to one kind of driver.
-pub(crate) trait Part {
-    /// Where the API is.
+/// The scheduler- or executor-specific behaviour of a driver.
+pub(crate) trait DriverProtocol {
+    /// URL path of the API endpoint.
     const PATH: &'static str;
 
-    /// The SUBSCRIBE call, as it has to be now.
+    /// Encodes the SUBSCRIBE call from the current state.
     fn subscription(&self) -> Vec<u8>;
 
-    /// Puts a call into its envelope. `None` before the other side has said who we are.
-    fn envelope(&self, call: &Call) -> Option<Vec<u8>>;
+    /// Wraps a call in its `Call` message. Returns `None` until the server has assigned an ID.
+    fn envelope(&self, call: &DriverCall) -> Option<Vec<u8>>;
 
-    /// An event has arrived.
-    fn hear(&mut self, desk: &mut Desk, event: &[u8]);
+    /// Handles an event from the server.
+    fn on_event(&mut self, shared: &mut DriverState, event: &[u8]);
 
-    /// The stream has ended.
-    fn cut(&mut self, desk: &mut Desk);
+    /// Handles the end of the event stream.
+    fn on_disconnect(&mut self, shared: &mut DriverState);
 
-    /// A call will never be carried out, or (`None`) perhaps has been.
-    fn undone(&mut self, desk: &mut Desk, call: Call, why: Option<String>, now: Now);
+    /// Handles a call that was rejected (`Some(reason)`) or whose outcome is unknown (`None`).
+    fn on_call_failed(
+        &mut self,
+        shared: &mut DriverState,
+        call: DriverCall,
+        why: Option<String>,
+        now: UnixSeconds,
+    );
 
-    /// How long the stream may be silent before it counts as broken.
-    fn silence_max_ms(&self) -> Option<u64>;
+    /// How long the stream may be idle before it counts as broken.
+    fn idle_timeout_ms(&self) -> Option<u64>;
 
-    /// How long to look for the other side before `give_up`. `None`: for ever.
-    fn patience_ms(&self) -> Option<u64>;
+    /// How long to keep reconnecting before `give_up` is called. `None` means no limit.
+    fn reconnect_timeout_ms(&self) -> Option<u64>;
 
-    /// The other side has not come back in time.
-    fn give_up(&mut self, desk: &mut Desk);
+    /// Handles the expiry of the reconnect timeout.
+    fn give_up(&mut self, shared: &mut DriverState);
 
-    /// Returns once, after the program was told to end: how many milliseconds it has before it is killed.
-    fn take_end(&mut self) -> Option<u64>;
+    /// After a shutdown request, returns once the milliseconds that the application has left before
+    /// it is killed.
+    fn take_shutdown_grace_ms(&mut self) -> Option<u64>;
 }
 
-/// A driver: see the top of this file.
+/// The state machine behind a Java scheduler or executor driver.
 #[derive(Debug)]
-pub(crate) struct Driver<P> {
-    /// What is particular to this kind of driver.
-    pub(crate) part: P,
-    desk: Desk,
+pub(crate) struct MesosDriver<P> {
+    /// The scheduler- or executor-specific state.
+    pub(crate) protocol: P,
+    shared: DriverState,
 }
 
-impl<P: Part> Driver<P> {
-    /// A driver that has not been started.
-    pub(crate) fn new(part: P) -> Self {
-        let desk = Desk::new();
-        Self { part, desk }
+impl<P: DriverProtocol> MesosDriver<P> {
+    /// Creates a driver that has not been started.
+    pub(crate) fn new(protocol: P) -> Self {
+        let shared = DriverState::new();
+        Self { protocol, shared }
     }
 
-    /// The state that Java sees.
-    pub(crate) fn status(&self) -> Status {
-        self.desk.status
+    /// Returns the status that Java sees.
+    pub(crate) fn status(&self) -> DriverStatus {
+        self.shared.status
     }
 
-    /// *Not started → running.* Any other state stays.
-    pub(crate) fn start(&mut self) -> Status {
-        if self.desk.status == Status::NotStarted {
-            self.desk.status = Status::Running;
+    /// *Not started → running.* No effect in any other status.
+    pub(crate) fn start(&mut self) -> DriverStatus {
+        if self.shared.status == DriverStatus::NotStarted {
+            self.shared.status = DriverStatus::Running;
         }
-        self.desk.status
+        self.shared.status
     }
 
-    /// *Running → aborted*, and the program is told why.
+    /// *Running → aborted.* The application gets an `error` callback with `message`.
     pub(crate) fn fail(&mut self, message: String) {
-        self.desk.fail(message);
+        self.shared.fail(message);
     }
 
-    /// *Running → aborted.* No callback follows. Calls that were made before still go out.
-    pub(crate) fn abort(&mut self) -> Status {
-        if self.desk.status == Status::Running {
-            self.desk.forget_callbacks();
-            self.desk.status = Status::Aborted;
-            self.desk.may_return = false;
+    /// *Running → aborted.* No more callbacks are delivered. Calls already queued are still sent.
+    pub(crate) fn abort(&mut self) -> DriverStatus {
+        if self.shared.status == DriverStatus::Running {
+            self.shared.clear_callbacks();
+            self.shared.status = DriverStatus::Aborted;
+            self.shared.may_resubscribe = false;
         }
-        self.desk.status
+        self.shared.status
     }
 
-    /// *Running, aborted → stopped.* A driver that had been aborted says so once more. `last` is sent behind all other
-    /// calls, unless the driver had been aborted: then another program may have taken its place.
-    pub(crate) fn stop(&mut self, last: Option<Call>) -> Status {
-        let before = self.desk.status;
+    /// *Running, aborted → stopped.* Queues `last` after all other calls. An aborted driver returns
+    /// `Aborted` one last time and does not send `last`, because another instance may have taken
+    /// over.
+    pub(crate) fn stop(&mut self, last: Option<DriverCall>) -> DriverStatus {
+        let before = self.shared.status;
         match before {
-            Status::NotStarted | Status::Stopped => before,
-            Status::Aborted => {
-                self.desk.status = Status::Stopped;
+            DriverStatus::NotStarted | DriverStatus::Stopped => before,
+            DriverStatus::Aborted => {
+                self.shared.status = DriverStatus::Stopped;
                 before
             }
-            Status::Running => {
-                self.desk.forget_callbacks();
-                self.desk.status = Status::Stopped;
+            DriverStatus::Running => {
+                self.shared.clear_callbacks();
+                self.shared.status = DriverStatus::Stopped;
                 if let Some(call) = last {
-                    self.desk.send_or_drop(call);
+                    self.shared.send_or_drop(call);
                 }
-                Status::Stopped
+                DriverStatus::Stopped
             }
         }
     }
 
-    /// The driver is over: whatever waits is forgotten.
+    /// Closes the driver and discards all queued calls and callbacks.
     pub(crate) fn close(&mut self) {
-        self.desk.status = Status::Stopped;
-        self.desk.may_return = false;
-        self.desk.is_connected = false;
-        self.desk.is_telling = false;
-        self.desk.forget_calls();
-        self.desk.forget_callbacks();
+        self.shared.status = DriverStatus::Stopped;
+        self.shared.may_resubscribe = false;
+        self.shared.is_connected = false;
+        self.shared.has_pending_error = false;
+        self.shared.clear_calls();
+        self.shared.clear_callbacks();
     }
 
-    /// Whether the stream is to be opened if it is not.
-    pub(crate) fn subscribes(&self) -> bool {
-        self.desk.may_return && self.keeps_stream()
+    /// Whether the driver should subscribe if it has no stream.
+    pub(crate) fn should_subscribe(&self) -> bool {
+        self.shared.may_resubscribe && self.keeps_stream()
     }
 
-    /// Whether the stream is to stay open if it is: while the driver runs, and while calls wait.
+    /// Whether an open stream should stay open: while the driver is running or calls are queued.
     pub(crate) fn keeps_stream(&self) -> bool {
-        self.desk.status == Status::Running || !self.is_drained()
+        self.shared.status == DriverStatus::Running || !self.is_drained()
     }
 
-    /// Whether every call has been sent and answered.
+    /// Whether every call has been sent and has received its response.
     pub(crate) fn is_drained(&self) -> bool {
-        self.desk.calls.is_empty() && !self.desk.is_sending
+        self.shared.calls.is_empty() && !self.shared.is_sending
     }
 
-    /// Whether nothing can follow: the threads of the driver may end.
-    pub(crate) fn is_over(&self) -> bool {
-        self.desk.status == Status::Stopped && self.is_drained() && self.desk.callbacks.is_empty()
+    /// Whether no work is left, so that the driver's threads may exit.
+    pub(crate) fn is_finished(&self) -> bool {
+        self.shared.status == DriverStatus::Stopped
+            && self.is_drained()
+            && self.shared.callbacks.is_empty()
     }
 
-    /// Whether the program has yet to be told why its driver aborted.
-    pub(crate) fn is_telling(&self) -> bool {
-        self.desk.is_telling
+    /// Whether the `error` callback for an abort has yet to be delivered.
+    pub(crate) fn has_pending_error(&self) -> bool {
+        self.shared.has_pending_error
     }
 
-    /// Whether so many callbacks wait that no further event should be read.
+    /// Whether the callback queue is full, so that no more events should be read.
     pub(crate) fn is_full(&self) -> bool {
-        self.desk.callbacks_bytes > CALLBACKS_BYTES_MAX
+        self.shared.callbacks_bytes > CALLBACKS_BYTES_MAX
     }
 
-    /// An event has arrived.
-    pub(crate) fn hear(&mut self, event: &[u8]) {
-        self.part.hear(&mut self.desk, event);
+    /// Handles an event from the server.
+    pub(crate) fn on_event(&mut self, event: &[u8]) {
+        self.protocol.on_event(&mut self.shared, event);
     }
 
-    /// The stream has ended.
-    pub(crate) fn cut(&mut self) {
-        let was_connected = std::mem::take(&mut self.desk.is_connected);
-        if !self.desk.may_return {
-            self.desk.forget_calls();
+    /// Handles the end of the event stream.
+    pub(crate) fn on_disconnect(&mut self) {
+        let was_connected = std::mem::take(&mut self.shared.is_connected);
+        if !self.shared.may_resubscribe {
+            self.shared.clear_calls();
         }
-        if was_connected && self.desk.status == Status::Running {
-            self.part.cut(&mut self.desk);
+        if was_connected && self.shared.status == DriverStatus::Running {
+            self.protocol.on_disconnect(&mut self.shared);
         }
     }
 
-    /// The other side has not come back in time.
+    /// Handles the expiry of the reconnect timeout.
     pub(crate) fn give_up(&mut self) {
-        self.part.give_up(&mut self.desk);
+        self.protocol.give_up(&mut self.shared);
     }
 
-    /// The next call to send, and its bytes. `settle` has to follow.
-    pub(crate) fn next_call(&mut self) -> Option<(Call, Vec<u8>)> {
-        if !self.desk.is_connected || self.desk.is_sending {
+    /// Returns the next call to send and its encoding. The caller must then call `complete_call`.
+    pub(crate) fn next_call(&mut self) -> Option<(DriverCall, Vec<u8>)> {
+        if !self.shared.is_connected || self.shared.is_sending {
             return None;
         }
-        let bytes = self.part.envelope(self.desk.calls.front()?)?;
-        let call = self.desk.calls.pop_front()?;
-        self.desk.calls_bytes -= call.size();
-        self.desk.is_sending = true;
+        let bytes = self.protocol.envelope(self.shared.calls.front()?)?;
+        let call = self.shared.calls.pop_front()?;
+        self.shared.calls_bytes -= call.size();
+        self.shared.is_sending = true;
         Some((call, bytes))
     }
 
-    /// Says how the sending of a call ended.
-    pub(crate) fn settle(&mut self, mut call: Call, outcome: Outcome, now: Now) {
-        self.desk.is_sending = false;
+    /// Records the outcome of sending a call.
+    pub(crate) fn complete_call(
+        &mut self,
+        mut call: DriverCall,
+        outcome: CallOutcome,
+        now: UnixSeconds,
+    ) {
+        self.shared.is_sending = false;
         match outcome {
-            Outcome::Taken => {}
-            Outcome::Busy => self.desk.send_again(call),
-            Outcome::Gone => {
-                self.desk.send_again(call);
-                self.cut();
+            CallOutcome::Accepted => {}
+            CallOutcome::Busy => self.shared.requeue(call),
+            CallOutcome::Unreachable => {
+                self.shared.requeue(call);
+                self.on_disconnect();
             }
-            Outcome::Stale(_) if call.may_be_stale_again() => {
-                self.settle(call, Outcome::Gone, now);
+            CallOutcome::Stale(_) if call.retry_after_stale() => {
+                self.complete_call(call, CallOutcome::Unreachable, now);
             }
-            Outcome::Stale(why) | Outcome::Refused(why) => {
-                self.part.undone(&mut self.desk, call, Some(why), now);
+            CallOutcome::Stale(why) | CallOutcome::Refused(why) => {
+                self.protocol
+                    .on_call_failed(&mut self.shared, call, Some(why), now);
             }
-            Outcome::Failed(_) if call.may_fail_again() => self.desk.send_again(call),
-            Outcome::Failed(why) => {
-                let why = call.is_repeatable.then_some(why);
-                self.part.undone(&mut self.desk, call, why, now);
+            CallOutcome::Failed(_) if call.retry_after_failure() => self.shared.requeue(call),
+            CallOutcome::Failed(why) => {
+                let why = call.is_idempotent.then_some(why);
+                self.protocol
+                    .on_call_failed(&mut self.shared, call, why, now);
             }
-            Outcome::Unsure if call.is_repeatable => self.desk.send_again(call),
-            Outcome::Unsure => self.part.undone(&mut self.desk, call, None, now),
+            CallOutcome::Unknown if call.is_idempotent => self.shared.requeue(call),
+            CallOutcome::Unknown => self
+                .protocol
+                .on_call_failed(&mut self.shared, call, None, now),
         }
     }
 
-    /// The next callback. `returned` has to follow.
+    /// Returns the next callback. The caller must then call `complete_callback`.
     pub(crate) fn next_callback(&mut self) -> Option<Callback> {
-        let callback = self.desk.callbacks.pop_front()?;
-        self.desk.callbacks_bytes -= callback.size();
+        let callback = self.shared.callbacks.pop_front()?;
+        self.shared.callbacks_bytes -= callback.size();
         Some(callback)
     }
 
-    /// The method of the program has returned, or has thrown an exception: that aborts the driver.
-    pub(crate) fn returned(&mut self, callback: Callback, has_thrown: bool) {
+    /// Records that a callback returned or threw. An exception aborts the driver.
+    pub(crate) fn complete_callback(&mut self, callback: Callback, has_thrown: bool) {
         if callback.method == "error" {
-            self.desk.is_telling = false;
+            self.shared.has_pending_error = false;
         }
         if has_thrown {
             self.abort();
         }
         if let Some(call) = callback.then
-            && self.desk.status == Status::Running
+            && self.shared.status == DriverStatus::Running
         {
-            self.desk.send_or_drop(call);
+            self.shared.send_or_drop(call);
         }
     }
 
-    /// What is worth a line in the program's log.
-    pub(crate) fn notes(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.desk.notes)
+    /// Takes the pending log messages.
+    pub(crate) fn take_log_messages(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.shared.log_messages)
     }
 }

@@ -1,9 +1,9 @@
-//! Everything that touches the world: Java, the network, the clock.
-#![allow(clippy::disallowed_methods, reason = "here the clock is read")]
+//! All I/O: JNI, the network and the clock.
+#![allow(clippy::disallowed_methods, reason = "this module reads the clock")]
 
+mod connection;
 mod detect;
 mod java;
-mod link;
 mod natives;
+mod runtime;
 mod system;
-mod wire;

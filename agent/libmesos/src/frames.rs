@@ -1,21 +1,22 @@
-//! Protobuf by hand, and the frames of `RecordIO`.
+//! A minimal protobuf encoder and decoder, and `RecordIO` framing.
 //!
-//! Messages of Java programs pass through as they are. Only what encloses them is built and opened here.
+//! The application's messages pass through unchanged. Only their envelopes are built and parsed
+//! here.
 
-/// The longest record that is read. Java refuses longer messages by itself.
+/// Size limit of a record. Java's protobuf parser rejects larger messages anyway.
 const RECORD_MAX: usize = 64 << 20;
 
-/// A protobuf message under construction. Fields stand in the order in which they are added.
+/// A protobuf message under construction. Fields are encoded in the order in which they are added.
 #[derive(Debug, Default)]
-pub(crate) struct Message(Vec<u8>);
+pub(crate) struct ProtoBuilder(Vec<u8>);
 
-impl Message {
-    /// A message without fields.
+impl ProtoBuilder {
+    /// Creates an empty message.
     pub(crate) fn new() -> Self {
         Self::default()
     }
 
-    /// A message that goes on after what `bytes` hold already.
+    /// Creates a message that appends to the encoded fields in `bytes`.
     pub(crate) fn after(bytes: Vec<u8>) -> Self {
         Self(bytes)
     }
@@ -54,7 +55,7 @@ impl Message {
         self
     }
 
-    /// The message as it goes on the wire.
+    /// Returns the encoded message.
     pub(crate) fn done(self) -> Vec<u8> {
         self.0
     }
@@ -70,22 +71,22 @@ impl Message {
 
 /// The value of a field.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) enum Value<'a> {
+pub(crate) enum ProtoValue<'a> {
     /// An integer, an enum or a boolean.
     Number(u64),
     /// A string, bytes, or a message.
     Bytes(&'a [u8]),
-    /// A double, or another value of eight bytes.
+    /// A double or another 64-bit value.
     Double(f64),
-    /// A value of four bytes. No message that the drivers open has one.
-    Short,
+    /// A 32-bit value. No message that the drivers parse has one.
+    Fixed32,
 }
 
-/// The fields of a message in their order. They end where the bytes stop making sense.
+/// Iterates over the fields of a message. Stops at the first malformed one.
 #[derive(Debug)]
-struct Fields<'a>(&'a [u8]);
+struct ProtoFieldIter<'a>(&'a [u8]);
 
-impl<'a> Fields<'a> {
+impl<'a> ProtoFieldIter<'a> {
     fn take(&mut self, length: usize) -> Option<&'a [u8]> {
         let (taken, rest) = self.0.split_at_checked(length)?;
         self.0 = rest;
@@ -105,24 +106,24 @@ impl<'a> Fields<'a> {
         None
     }
 
-    fn field(&mut self) -> Option<(u32, Value<'a>)> {
+    fn field(&mut self) -> Option<(u32, ProtoValue<'a>)> {
         let key = self.varint()?;
         let value = match key & 7 {
-            0 => Value::Number(self.varint()?),
-            1 => Value::Double(f64::from_le_bytes(self.take(8)?.try_into().ok()?)),
+            0 => ProtoValue::Number(self.varint()?),
+            1 => ProtoValue::Double(f64::from_le_bytes(self.take(8)?.try_into().ok()?)),
             2 => {
                 let length = usize::try_from(self.varint()?).ok()?;
-                Value::Bytes(self.take(length)?)
+                ProtoValue::Bytes(self.take(length)?)
             }
-            5 => self.take(4).map(|_| Value::Short)?,
+            5 => self.take(4).map(|_| ProtoValue::Fixed32)?,
             _ => return None,
         };
         Some((u32::try_from(key >> 3).ok()?, value))
     }
 }
 
-impl<'a> Iterator for Fields<'a> {
-    type Item = (u32, Value<'a>);
+impl<'a> Iterator for ProtoFieldIter<'a> {
+    type Item = (u32, ProtoValue<'a>);
 
     fn next(&mut self) -> Option<Self::Item> {
         let field = self.field();
@@ -133,45 +134,54 @@ impl<'a> Iterator for Fields<'a> {
     }
 }
 
-/// Every value of a repeated string, bytes or message field.
+/// Returns every value of a repeated string, bytes or message field.
 pub(crate) fn all(message: &[u8], field: u32) -> impl Iterator<Item = &[u8]> {
-    Fields(message).filter_map(move |(number, value)| match value {
-        Value::Bytes(bytes) if number == field => Some(bytes),
-        Value::Bytes(_) | Value::Number(_) | Value::Double(_) | Value::Short => None,
+    ProtoFieldIter(message).filter_map(move |(number, value)| match value {
+        ProtoValue::Bytes(bytes) if number == field => Some(bytes),
+        ProtoValue::Bytes(_)
+        | ProtoValue::Number(_)
+        | ProtoValue::Double(_)
+        | ProtoValue::Fixed32 => None,
     })
 }
 
-/// A string, bytes or message field. As in protobuf, the last one counts.
+/// Returns a string, bytes or message field. As in protobuf, the last occurrence wins.
 pub(crate) fn bytes(message: &[u8], field: u32) -> Option<&[u8]> {
     all(message, field).last()
 }
 
-/// A string field; what is no UTF-8 is replaced.
+/// Returns a string field. Invalid UTF-8 is replaced.
 pub(crate) fn text(message: &[u8], field: u32) -> Option<String> {
     bytes(message, field).map(|bytes| String::from_utf8_lossy(bytes).into_owned())
 }
 
 /// An integer, enum or boolean field.
 pub(crate) fn number(message: &[u8], field: u32) -> Option<u64> {
-    let values = Fields(message).filter_map(|(number, value)| match value {
-        Value::Number(value) if number == field => Some(value),
-        Value::Number(_) | Value::Bytes(_) | Value::Double(_) | Value::Short => None,
+    let values = ProtoFieldIter(message).filter_map(|(number, value)| match value {
+        ProtoValue::Number(value) if number == field => Some(value),
+        ProtoValue::Number(_)
+        | ProtoValue::Bytes(_)
+        | ProtoValue::Double(_)
+        | ProtoValue::Fixed32 => None,
     });
     values.last()
 }
 
 /// A double field.
 pub(crate) fn double(message: &[u8], field: u32) -> Option<f64> {
-    let values = Fields(message).filter_map(|(number, value)| match value {
-        Value::Double(value) if number == field => Some(value),
-        Value::Double(_) | Value::Number(_) | Value::Bytes(_) | Value::Short => None,
+    let values = ProtoFieldIter(message).filter_map(|(number, value)| match value {
+        ProtoValue::Double(value) if number == field => Some(value),
+        ProtoValue::Double(_)
+        | ProtoValue::Number(_)
+        | ProtoValue::Bytes(_)
+        | ProtoValue::Fixed32 => None,
     });
     values.last()
 }
 
-/// The message without these fields, so that others can take their place.
+/// Returns the message without these fields, so that they can be replaced.
 pub(crate) fn without(message: &[u8], fields: &[u32]) -> Vec<u8> {
-    let mut rest = Fields(message);
+    let mut rest = ProtoFieldIter(message);
     let mut kept = Vec::with_capacity(message.len());
     loop {
         let before = rest.0;
@@ -184,19 +194,20 @@ pub(crate) fn without(message: &[u8], fields: &[u32]) -> Vec<u8> {
     }
 }
 
-/// Takes a stream of `RecordIO` apart: a length in decimal digits, a line feed, and that many bytes.
+/// Decodes a `RecordIO` stream. Each record is a decimal length, a line feed, and that many bytes.
 #[derive(Debug, Default)]
-pub(crate) struct Records {
+pub(crate) struct RecordIoReader {
     buffer: Vec<u8>,
 }
 
-impl Records {
-    /// Adds what has arrived.
+impl RecordIoReader {
+    /// Appends received bytes.
     pub(crate) fn feed(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// The next record, if all of it is there. An error says why the rest of the stream is unreadable.
+    /// Returns the next record if it is complete. After an error the rest of the stream is
+    /// unreadable.
     pub(crate) fn take(&mut self) -> Result<Option<Vec<u8>>, String> {
         let digits = self
             .buffer
@@ -237,7 +248,7 @@ mod tests {
 
     #[test]
     fn a_message_reads_back_as_it_was_built() {
-        let built = Message::new()
+        let built = ProtoBuilder::new()
             .bytes(1, "f-1")
             .number(2, 300)
             .double(4, 604_800.0)
@@ -254,18 +265,18 @@ mod tests {
     }
 
     #[test]
-    fn a_field_makes_room_for_another() {
-        let built = Message::new().bytes(1, "x").number(2, 1).bytes(3, "y");
+    fn a_field_can_be_replaced() {
+        let built = ProtoBuilder::new().bytes(1, "x").number(2, 1).bytes(3, "y");
         let kept = without(&built.done(), &[1, 3]);
         assert_eq!(
-            Message::after(kept).bytes(3, "z").done(),
+            ProtoBuilder::after(kept).bytes(3, "z").done(),
             b"\x10\x01\x1a\x01z"
         );
     }
 
     #[test]
     fn damaged_messages_end_early() {
-        let whole = Message::new().number(1, 7).bytes(2, "four").done();
+        let whole = ProtoBuilder::new().number(1, 7).bytes(2, "four").done();
         for length in 0..whole.len() {
             assert_eq!(bytes(&whole[..length], 2), None);
         }
@@ -274,7 +285,7 @@ mod tests {
             b"\x0b\x01",
             b"\x0a\xff\xff\xff\xff\xff\xff\xff\xff\x7f",
         ] {
-            assert_eq!(Fields(junk).count(), 0);
+            assert_eq!(ProtoFieldIter(junk).count(), 0);
             assert!(without(junk, &[]).is_empty());
         }
     }
@@ -283,7 +294,7 @@ mod tests {
     fn records_come_whole_however_they_are_cut() {
         let stream = b"3\nabc0\n11\nhello\nworld2\nxy";
         for size in 1..stream.len() {
-            let mut records = Records::default();
+            let mut records = RecordIoReader::default();
             let mut seen = Vec::new();
             for piece in stream.chunks(size) {
                 records.feed(piece);
@@ -298,7 +309,7 @@ mod tests {
     #[test]
     fn what_is_no_record_is_refused() {
         for junk in ["x", "\n", "3 abc", "99999999999\n", "123456789012", "-1\n"] {
-            let mut records = Records::default();
+            let mut records = RecordIoReader::default();
             records.feed(junk.as_bytes());
             assert!(records.take().is_err(), "{junk:?}");
         }

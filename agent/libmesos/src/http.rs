@@ -1,16 +1,16 @@
-//! HTTP/1.1 as a client needs it: the heads of requests and answers, and bodies of each kind.
+//! A minimal HTTP/1.1 client codec: request and response heads, and body framing.
 
-/// The longest head of an answer.
+/// Size limit of a response head.
 const HEAD_MAX: usize = 64 << 10;
 
-/// The head of a `POST` with a protobuf body, its empty line included.
+/// Builds the head of a `POST` with a protobuf body, including the final empty line.
 pub(crate) fn post(host: &str, path: &str, length: usize, headers: &[(&str, &str)]) -> Vec<u8> {
     let mut head = format!(
         "POST {path} HTTP/1.1\r\nHost: {host}\r\nContent-Type: application/x-protobuf\r\n\
          Accept: application/x-protobuf\r\nContent-Length: {length}\r\n"
     );
     for (name, value) in headers {
-        // A header ends with its line, whatever a program puts into its credentials.
+        // Strip control characters, so that credentials cannot inject headers.
         let value: String = value.chars().filter(|c| !c.is_control()).collect();
         head.push_str(&format!("{name}: {value}\r\n"));
     }
@@ -18,21 +18,22 @@ pub(crate) fn post(host: &str, path: &str, length: usize, headers: &[(&str, &str
     head.into_bytes()
 }
 
-/// The head of an answer.
+/// The status code and headers of a response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Head {
+pub(crate) struct CallResponseHead {
     /// The status code.
     pub(crate) status: u16,
     headers: Vec<(String, String)>,
 }
 
-impl Head {
-    /// Reads the head at the start of `bytes`, and says where the body begins. `None`: more bytes are needed.
+impl CallResponseHead {
+    /// Parses the head at the start of `bytes` and returns it with the offset of the body. Returns
+    /// `None` if it is incomplete.
     pub(crate) fn read(bytes: &[u8]) -> Result<Option<(Self, usize)>, String> {
         let end = bytes.windows(4).position(|window| window == b"\r\n\r\n");
         let Some(end) = end else {
             return if bytes.len() > HEAD_MAX {
-                Err("the head of the answer is too long".to_owned())
+                Err("the response headers are too long".to_owned())
             } else {
                 Ok(None)
             };
@@ -45,7 +46,7 @@ impl Head {
             .and_then(|rest| rest.split(' ').nth(1)?.parse().ok());
         let Some(status) = status else {
             return Err(format!(
-                "the answer is not HTTP/1.1: it begins with {first:?}"
+                "the response is not HTTP/1.1: it starts with {first:?}"
             ));
         };
         let headers = lines.filter_map(|line| {
@@ -64,25 +65,25 @@ impl Head {
             .map(|(_, value)| value.as_str())
     }
 
-    /// Whether the other side closes the connection behind this answer.
+    /// Whether the server closes the connection after this response.
     pub(crate) fn closes(&self) -> bool {
         let connection = self.header("connection").unwrap_or_default();
         connection.to_ascii_lowercase().contains("close")
     }
 }
 
-/// What of a body is still to come.
+/// What the body decoder expects next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Left {
-    /// So many bytes.
+enum BodyRemainder {
+    /// This many bytes.
     Length(u64),
-    /// The line that gives the size of a chunk.
+    /// A chunk size line.
     Size,
-    /// So many bytes of a chunk, and the end of its line.
+    /// This many bytes of a chunk, followed by CRLF.
     Chunk(u64),
-    /// The end of a chunk's line.
+    /// The CRLF after a chunk.
     Line,
-    /// Lines up to an empty one, behind the last chunk.
+    /// The trailer after the last chunk, up to an empty line.
     Trailer,
     /// Everything until the connection closes.
     All,
@@ -90,64 +91,64 @@ enum Left {
     Nothing,
 }
 
-/// Takes the framing off a body that arrives in pieces.
+/// Incrementally decodes an HTTP body (fixed length, chunked, or until close).
 #[derive(Debug)]
-pub(crate) struct Body {
-    left: Left,
+pub(crate) struct HttpBodyDecoder {
+    left: BodyRemainder,
     line: Vec<u8>,
 }
 
-impl Body {
-    /// The body that follows this head.
-    pub(crate) fn of(head: &Head) -> Self {
+impl HttpBodyDecoder {
+    /// Creates a decoder for the body that follows this head.
+    pub(crate) fn of(head: &CallResponseHead) -> Self {
         let is_chunked = head
             .header("transfer-encoding")
             .is_some_and(|encoding| encoding.to_ascii_lowercase().ends_with("chunked"));
         let length = head.header("content-length").and_then(|l| l.parse().ok());
         let left = match length {
-            _ if is_chunked => Left::Size,
-            _ if head.status == 204 || head.status == 304 => Left::Nothing,
-            Some(0) => Left::Nothing,
-            Some(length) => Left::Length(length),
-            None => Left::All,
+            _ if is_chunked => BodyRemainder::Size,
+            _ if head.status == 204 || head.status == 304 => BodyRemainder::Nothing,
+            Some(0) => BodyRemainder::Nothing,
+            Some(length) => BodyRemainder::Length(length),
+            None => BodyRemainder::All,
         };
         let line = Vec::new();
         Self { left, line }
     }
 
-    /// Whether all of it has arrived.
+    /// Whether the whole body has arrived.
     pub(crate) fn is_done(&self) -> bool {
-        self.left == Left::Nothing
+        self.left == BodyRemainder::Nothing
     }
 
-    /// Whether it has arrived when the connection closes now.
+    /// Whether the body would be complete if the connection closed now.
     pub(crate) fn is_done_at_close(&self) -> bool {
-        matches!(self.left, Left::Nothing | Left::All)
+        matches!(self.left, BodyRemainder::Nothing | BodyRemainder::All)
     }
 
-    /// Appends what `bytes` hold of the body to `out`.
+    /// Decodes `bytes` and appends the payload to `out`.
     pub(crate) fn feed(&mut self, mut bytes: &[u8], out: &mut Vec<u8>) -> Result<(), String> {
         while !bytes.is_empty() && !self.is_done() {
             match self.left {
-                Left::All => {
+                BodyRemainder::All => {
                     out.extend_from_slice(bytes);
                     bytes = &[];
                 }
-                Left::Length(length) => {
+                BodyRemainder::Length(length) => {
                     let length = take(&mut bytes, length, out);
                     self.left = match length {
-                        0 => Left::Nothing,
-                        length => Left::Length(length),
+                        0 => BodyRemainder::Nothing,
+                        length => BodyRemainder::Length(length),
                     };
                 }
-                Left::Chunk(length) => {
+                BodyRemainder::Chunk(length) => {
                     let length = take(&mut bytes, length, out);
                     self.left = match length {
-                        0 => Left::Line,
-                        length => Left::Chunk(length),
+                        0 => BodyRemainder::Line,
+                        length => BodyRemainder::Chunk(length),
                     };
                 }
-                Left::Size | Left::Line | Left::Trailer => {
+                BodyRemainder::Size | BodyRemainder::Line | BodyRemainder::Trailer => {
                     let (byte, rest) = bytes.split_first().unwrap_or((&0, &[]));
                     bytes = rest;
                     self.line.push(*byte);
@@ -157,7 +158,7 @@ impl Body {
                         return Err("a line between chunks is too long".to_owned());
                     }
                 }
-                Left::Nothing => {}
+                BodyRemainder::Nothing => {}
             }
         }
         Ok(())
@@ -167,24 +168,27 @@ impl Body {
         let line = String::from_utf8_lossy(&self.line).trim().to_owned();
         self.line.clear();
         self.left = match self.left {
-            Left::Size => {
+            BodyRemainder::Size => {
                 let digits = line.split(';').next().unwrap_or_default().trim();
                 match u64::from_str_radix(digits, 16) {
-                    Ok(0) => Left::Trailer,
-                    Ok(size) => Left::Chunk(size),
+                    Ok(0) => BodyRemainder::Trailer,
+                    Ok(size) => BodyRemainder::Chunk(size),
                     Err(_) => return Err(format!("expected the size of a chunk, not {line:?}")),
                 }
             }
-            Left::Line => Left::Size,
-            Left::Trailer if line.is_empty() => Left::Nothing,
-            Left::Trailer => Left::Trailer,
-            Left::Length(_) | Left::Chunk(_) | Left::All | Left::Nothing => self.left,
+            BodyRemainder::Line => BodyRemainder::Size,
+            BodyRemainder::Trailer if line.is_empty() => BodyRemainder::Nothing,
+            BodyRemainder::Trailer => BodyRemainder::Trailer,
+            BodyRemainder::Length(_)
+            | BodyRemainder::Chunk(_)
+            | BodyRemainder::All
+            | BodyRemainder::Nothing => self.left,
         };
         Ok(())
     }
 }
 
-/// Moves at most `length` bytes to `out`, and says how many are still missing.
+/// Moves up to `length` bytes to `out` and returns how many are still missing.
 fn take(bytes: &mut &[u8], length: u64, out: &mut Vec<u8>) -> u64 {
     let now = usize::try_from(length).map_or(bytes.len(), |length| length.min(bytes.len()));
     let (taken, rest) = bytes.split_at(now);
@@ -207,16 +211,16 @@ mod tests {
 
     #[test]
     fn heads_are_read_once_they_are_whole() {
-        let answer = b"HTTP/1.1 307 Temporary Redirect\r\nLocation: //h:1/x\r\nConnection: Close\r\n\r\nrest";
-        let end = answer.len() - 4;
+        let response = b"HTTP/1.1 307 Temporary Redirect\r\nLocation: //h:1/x\r\nConnection: Close\r\n\r\nrest";
+        let end = response.len() - 4;
         for length in 0..end {
-            assert_eq!(Head::read(&answer[..length]), Ok(None));
+            assert_eq!(CallResponseHead::read(&response[..length]), Ok(None));
         }
-        let (head, start) = Head::read(answer).unwrap().unwrap();
+        let (head, start) = CallResponseHead::read(response).unwrap().unwrap();
         assert_eq!((head.status, start, head.closes()), (307, end, true));
         assert_eq!(head.header("location"), Some("//h:1/x"));
-        assert!(Head::read(b"SSH-2.0-x\r\n\r\n").is_err());
-        assert!(Head::read(&vec![b'x'; HEAD_MAX + 1]).is_err());
+        assert!(CallResponseHead::read(b"SSH-2.0-x\r\n\r\n").is_err());
+        assert!(CallResponseHead::read(&vec![b'x'; HEAD_MAX + 1]).is_err());
     }
 
     #[test]
@@ -231,9 +235,9 @@ mod tests {
             ("Content-Length: 0", "", ""),
         ] {
             let head = format!("HTTP/1.1 200 OK\r\n{headers}\r\n\r\n");
-            let (head, _) = Head::read(head.as_bytes()).unwrap().unwrap();
+            let (head, _) = CallResponseHead::read(head.as_bytes()).unwrap().unwrap();
             for size in 1..=wire.len().max(1) {
-                let (mut reader, mut out) = (Body::of(&head), Vec::new());
+                let (mut reader, mut out) = (HttpBodyDecoder::of(&head), Vec::new());
                 for piece in wire.as_bytes().chunks(size) {
                     assert!(!reader.is_done());
                     reader.feed(piece, &mut out).unwrap();
@@ -246,8 +250,10 @@ mod tests {
 
     #[test]
     fn a_body_without_a_length_ends_with_its_connection() {
-        let (head, _) = Head::read(b"HTTP/1.1 200 OK\r\n\r\n").unwrap().unwrap();
-        let (mut body, mut out) = (Body::of(&head), Vec::new());
+        let (head, _) = CallResponseHead::read(b"HTTP/1.1 200 OK\r\n\r\n")
+            .unwrap()
+            .unwrap();
+        let (mut body, mut out) = (HttpBodyDecoder::of(&head), Vec::new());
         body.feed(b"hello", &mut out).unwrap();
         assert!(!body.is_done() && body.is_done_at_close());
     }
@@ -255,9 +261,9 @@ mod tests {
     #[test]
     fn what_is_no_chunk_is_refused() {
         let head = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
-        let (head, _) = Head::read(head).unwrap().unwrap();
+        let (head, _) = CallResponseHead::read(head).unwrap().unwrap();
         for junk in ["x\r\n", "-1\r\n", "\r\n", "11111111111111111\r\n"] {
-            let mut body = Body::of(&head);
+            let mut body = HttpBodyDecoder::of(&head);
             assert!(
                 body.feed(junk.as_bytes(), &mut Vec::new()).is_err(),
                 "{junk:?}"

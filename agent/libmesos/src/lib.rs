@@ -1,16 +1,16 @@
-//! `libmesos.so`: the native half of Mesos's Java classes, so that Spark, Flink and other frameworks for the JVM run
-//! against Stoa as they are.
+//! `libmesos.so`: the JNI half of Mesos's Java bindings, so that Spark, Flink and other JVM
+//! frameworks run against Stoa unmodified.
 //!
-//! Java's drivers call functions of this library, and expect their `Scheduler` or `Executor` to be called back. Behind
-//! both the library speaks Mesos's HTTP API. It prints nothing but log lines on stderr, opens no port, and keeps no
-//! files.
+//! The Java drivers call this library and expect callbacks on their `Scheduler` or `Executor`. The
+//! library implements both on top of the Mesos HTTP API. It only logs to stderr, opens no port, and
+//! writes no files.
 //!
-//! Start reading at `driver.rs`, the state machine. It is pure: events in, calls and callbacks out. `frames.rs`,
-//! `http.rs`, `zookeeper.rs` and `masters.rs` read and write what goes over the wire. `edge` has the threads, the
-//! connections and Java.
+//! Start reading at `driver.rs`, the pure state machine: events in, calls and callbacks out.
+//! `frames.rs`, `http.rs`, `zookeeper.rs` and `masters.rs` encode and decode the wire formats.
+//! `edge` has the threads, the connections and JNI.
 //!
-//! Each file tests itself; `edge/link/tests.rs` runs whole drivers against a master of its own, and `tests/java` does
-//! it in a real virtual machine.
+//! Each file has its own unit tests. `edge/runtime/tests.rs` runs complete drivers against a mock
+//! master, and `tests/java` does the same in a real JVM.
 
 mod driver;
 mod edge;

@@ -1,4 +1,5 @@
-//! The library once more, for `tests/java`: Cargo builds examples for tests, but no library that only Java loads.
+//! A second build of the library, as an example, for `tests/java`. Cargo builds examples for tests,
+//! but not a cdylib that only Java loads.
 
 mod driver;
 mod edge;

@@ -1,40 +1,41 @@
-//! Where masters are, and which one to try next.
+//! Parses master addresses and chooses which master to try next, with backoff.
 
 use std::collections::VecDeque;
 
-/// Mesos's port, for an address that names none.
+/// Mesos's default port.
 const PORT: u16 = 5050;
 
-/// Redirects that are followed before a pause. Masters that point at each other are not asked for ever.
+/// Redirects to follow before backing off, so that a redirect loop ends.
 const REDIRECTS_MAX: usize = 5;
 
-/// The upper bound of the first pause after masters that could not be reached. A server that restarts is back soon.
-const FIRST_PAUSE_GONE_MS: u64 = 200;
+/// Upper bound of the first backoff after unreachable masters. It is short because a restarting
+/// server is back soon.
+const FIRST_BACKOFF_UNREACHABLE_MS: u64 = 200;
 
-/// The upper bound of the first pause after masters that were busy: what Mesos's own driver takes.
-const FIRST_PAUSE_BUSY_MS: u64 = 2_000;
+/// Upper bound of the first backoff after busy masters, as in Mesos's own driver.
+const FIRST_BACKOFF_BUSY_MS: u64 = 2_000;
 
-/// No pause is longer.
-const PAUSE_MAX_MS: u64 = 60_000;
+/// The maximum backoff.
+const BACKOFF_MAX_MS: u64 = 60_000;
 
-/// What the string `master` of a driver says.
+/// A driver's parsed `master` argument.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum MasterLocation {
     /// `host:port` of each master.
     Hosts(Vec<String>),
-    /// ZooKeeper's servers, and the path below which masters announce themselves.
+    /// The ZooKeeper servers, and the path under which masters register.
     ZooKeeper {
         /// `host:port` of each server.
         hosts: Vec<String>,
-        /// The path, with its first slash.
+        /// The path, with a leading slash.
         path: String,
     },
-    /// A file that holds such a string.
+    /// A file that contains a `master` argument.
     File(String),
 }
 
-impl Place {
-    /// Reads `host`, `host:port`, `h1:p1,h2:p2`, `zk://h1:p1,h2:p2/path` or `file:///path`.
+impl MasterLocation {
+    /// Parses `host`, `host:port`, `h1:p1,h2:p2`, `zk://h1:p1,h2:p2/path` or `file:///path`.
     pub(crate) fn read(text: &str) -> Result<Self, String> {
         let text = text.trim();
         let text = text.strip_prefix("mesos://").unwrap_or(text);
@@ -42,7 +43,8 @@ impl Place {
             return Ok(Self::File(path.to_owned()));
         }
         if let Some(rest) = text.strip_prefix("zk://") {
-            // Masters announce themselves for everybody to read, so the credentials before the @ are not needed.
+            // The masters' znodes are world-readable, so the credentials before the @ are not
+            // needed.
             let rest = rest.rsplit_once('@').map_or(rest, |(_, rest)| rest);
             let (hosts, path) = rest.split_once('/').unwrap_or((rest, ""));
             let path = format!("/{}", path.trim_end_matches('/'));
@@ -59,7 +61,7 @@ impl Place {
     }
 }
 
-/// Reads a list of addresses that is separated by commas.
+/// Parses a comma-separated list of addresses.
 fn addresses(text: &str, port: u16) -> Result<Vec<String>, String> {
     let parts = text
         .split(',')
@@ -74,7 +76,8 @@ fn addresses(text: &str, port: u16) -> Result<Vec<String>, String> {
     Ok(found)
 }
 
-/// Completes an address with a port. IPv6 addresses stand in brackets, or alone.
+/// Adds the default port to an address that has none. Accepts IPv6 addresses in brackets, or bare
+/// without a port.
 fn address(text: &str, port: u16) -> Result<String, String> {
     let wrong = || format!("the address \"{text}\" is wrong: expected host:port");
     if text.parse::<std::net::Ipv6Addr>().is_ok() {
@@ -101,7 +104,7 @@ pub(crate) fn redirect(location: &str) -> Option<String> {
     address(rest.split('/').next()?, PORT).ok()
 }
 
-/// The address of a master, from what it writes into ZooKeeper: `MasterInfo` in JSON.
+/// Extracts a master's address from its znode, which holds `MasterInfo` as JSON.
 pub(crate) fn announced(json: &[u8]) -> Option<String> {
     let info: serde_json::Value = serde_json::from_slice(json).ok()?;
     let host = &info["address"]["ip"];
@@ -110,72 +113,73 @@ pub(crate) fn announced(json: &[u8]) -> Option<String> {
     address(host, port).ok()
 }
 
-/// What to do next.
+/// The next step of the search for a master.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum MasterSearchStep {
     /// Subscribe at this address.
     Try(String),
-    /// Nobody is left to try: wait so many milliseconds, look up the addresses again, and call `begin`.
-    Rest(u64),
+    /// All addresses have been tried: wait this many milliseconds, resolve the addresses again, and
+    /// call `start_round`.
+    Backoff(u64),
 }
 
-/// The search for a master that serves us.
+/// The search for a master that accepts the subscription.
 #[derive(Debug)]
-pub(crate) struct Hunt {
+pub(crate) struct MasterSearch {
     left: VecDeque<String>,
     redirects: usize,
     rounds: u32,
     was_busy: bool,
-    /// The longest pause, in milliseconds.
-    pause_max_ms: u64,
+    /// The maximum backoff, in milliseconds.
+    backoff_max_ms: u64,
 }
 
-impl Hunt {
-    /// `failover_ms`: how long the master keeps our tasks while we are away. A tenth of it is the longest pause.
+impl MasterSearch {
+    /// `failover_ms` is the framework's failover timeout. The backoff is capped at a tenth of it.
     pub(crate) fn new(failover_ms: u64) -> Self {
-        let pause_max_ms = match failover_ms / 10 {
-            0 => FIRST_PAUSE_BUSY_MS,
-            tenth => tenth.clamp(FIRST_PAUSE_GONE_MS, PAUSE_MAX_MS),
+        let backoff_max_ms = match failover_ms / 10 {
+            0 => FIRST_BACKOFF_BUSY_MS,
+            tenth => tenth.clamp(FIRST_BACKOFF_UNREACHABLE_MS, BACKOFF_MAX_MS),
         };
         Self {
             left: VecDeque::new(),
             redirects: 0,
             rounds: 0,
             was_busy: false,
-            pause_max_ms,
+            backoff_max_ms,
         }
     }
 
-    /// Begins a round with these addresses.
-    pub(crate) fn begin(&mut self, addresses: impl IntoIterator<Item = String>) {
+    /// Starts a round over these addresses.
+    pub(crate) fn start_round(&mut self, addresses: impl IntoIterator<Item = String>) {
         self.left = addresses.into_iter().collect();
         self.redirects = 0;
     }
 
-    /// The next step. `chance` is a random number from 0 to 1.
-    pub(crate) fn next(&mut self, chance: f64) -> Step {
+    /// Returns the next step. `jitter` is a random number from 0 to 1.
+    pub(crate) fn next(&mut self, jitter: f64) -> MasterSearchStep {
         if let Some(address) = self.left.pop_front() {
-            return Step::Try(address);
+            return MasterSearchStep::Try(address);
         }
         let first = if std::mem::take(&mut self.was_busy) {
-            FIRST_PAUSE_BUSY_MS
+            FIRST_BACKOFF_BUSY_MS
         } else {
-            FIRST_PAUSE_GONE_MS
+            FIRST_BACKOFF_UNREACHABLE_MS
         };
         let longest = first
             .saturating_mul(1 << self.rounds.min(16))
-            .min(self.pause_max_ms);
+            .min(self.backoff_max_ms);
         self.rounds += 1;
-        let pause = std::time::Duration::from_millis(longest).mul_f64(chance.clamp(0.1, 1.0));
-        Step::Rest(pause.as_millis().try_into().unwrap_or(longest))
+        let backoff = std::time::Duration::from_millis(longest).mul_f64(jitter.clamp(0.1, 1.0));
+        MasterSearchStep::Backoff(backoff.as_millis().try_into().unwrap_or(longest))
     }
 
-    /// A master was there, but could not serve.
+    /// Records that a master responded but could not serve.
     pub(crate) fn busy(&mut self) {
         self.was_busy = true;
     }
 
-    /// A master knows a better one.
+    /// Records a redirect to another master.
     pub(crate) fn redirected(&mut self, to: String) {
         self.redirects += 1;
         if self.redirects <= REDIRECTS_MAX {
@@ -184,13 +188,14 @@ impl Hunt {
         }
     }
 
-    /// A good subscription has ended. The others come first: the most likely reason is that `at` has died.
+    /// Records that a working subscription has ended. `at` is tried last, since it has probably
+    /// died.
     pub(crate) fn broken(&mut self, at: &str, all: impl IntoIterator<Item = String>) {
         self.rounds = 0;
         self.was_busy = false;
         let others = all.into_iter().filter(|address| address != at);
         let all: Vec<String> = others.chain([at.to_owned()]).collect();
-        self.begin(all);
+        self.start_round(all);
     }
 }
 
@@ -200,8 +205,9 @@ mod tests {
 
     #[test]
     fn master_strings_are_those_of_mesos() {
-        let hosts = |hosts: &[&str]| Place::Hosts(hosts.iter().map(|h| (*h).to_owned()).collect());
-        let zk = |hosts: &[&str], path: &str| Place::ZooKeeper {
+        let hosts =
+            |hosts: &[&str]| MasterLocation::Hosts(hosts.iter().map(|h| (*h).to_owned()).collect());
+        let zk = |hosts: &[&str], path: &str| MasterLocation::ZooKeeper {
             hosts: hosts.iter().map(|h| (*h).to_owned()).collect(),
             path: path.to_owned(),
         };
@@ -219,10 +225,10 @@ mod tests {
             ("zk://z1", zk(&["z1:2181"], "/")),
             (
                 "file:///etc/mesos/zk",
-                Place::File("/etc/mesos/zk".to_owned()),
+                MasterLocation::File("/etc/mesos/zk".to_owned()),
             ),
         ] {
-            assert_eq!(Place::read(text), Ok(place), "{text}");
+            assert_eq!(MasterLocation::read(text), Ok(place), "{text}");
         }
         for text in [
             "",
@@ -235,7 +241,7 @@ mod tests {
             "a:1:2",
             "a:70000",
         ] {
-            assert!(Place::read(text).is_err(), "{text:?}");
+            assert!(MasterLocation::read(text).is_err(), "{text:?}");
         }
     }
 
@@ -267,10 +273,10 @@ mod tests {
         }
     }
 
-    fn tried(hunt: &mut Hunt) -> Vec<String> {
-        let steps = std::iter::from_fn(|| match hunt.next(1.0) {
-            Step::Try(address) => Some(address),
-            Step::Rest(_) => None,
+    fn tried(search: &mut MasterSearch) -> Vec<String> {
+        let steps = std::iter::from_fn(|| match search.next(1.0) {
+            MasterSearchStep::Try(address) => Some(address),
+            MasterSearchStep::Backoff(_) => None,
         });
         steps.collect()
     }
@@ -281,31 +287,31 @@ mod tests {
 
     #[test]
     fn when_a_master_dies_the_others_are_tried_at_once() {
-        let mut hunt = Hunt::new(0);
-        hunt.begin(list(&["a:1", "b:1", "c:1"]));
-        assert_eq!(hunt.next(1.0), Step::Try("a:1".to_owned()));
-        hunt.broken("a:1", list(&["a:1", "b:1", "c:1"]));
-        assert_eq!(tried(&mut hunt), ["b:1", "c:1", "a:1"]);
+        let mut search = MasterSearch::new(0);
+        search.start_round(list(&["a:1", "b:1", "c:1"]));
+        assert_eq!(search.next(1.0), MasterSearchStep::Try("a:1".to_owned()));
+        search.broken("a:1", list(&["a:1", "b:1", "c:1"]));
+        assert_eq!(tried(&mut search), ["b:1", "c:1", "a:1"]);
     }
 
     #[test]
     fn a_redirect_is_followed_but_not_for_ever() {
-        let mut hunt = Hunt::new(0);
-        hunt.begin(list(&["a:1", "b:1", "c:1"]));
-        assert_eq!(hunt.next(1.0), Step::Try("a:1".to_owned()));
-        hunt.redirected("c:1".to_owned());
-        assert_eq!(tried(&mut hunt), ["c:1", "b:1"]);
+        let mut search = MasterSearch::new(0);
+        search.start_round(list(&["a:1", "b:1", "c:1"]));
+        assert_eq!(search.next(1.0), MasterSearchStep::Try("a:1".to_owned()));
+        search.redirected("c:1".to_owned());
+        assert_eq!(tried(&mut search), ["c:1", "b:1"]);
         for _ in 0..REDIRECTS_MAX {
-            hunt.redirected("c:1".to_owned());
+            search.redirected("c:1".to_owned());
         }
-        assert_eq!(tried(&mut hunt), ["c:1"]);
-        hunt.redirected("c:1".to_owned());
-        assert_eq!(tried(&mut hunt), [""; 0]);
+        assert_eq!(tried(&mut search), ["c:1"]);
+        search.redirected("c:1".to_owned());
+        assert_eq!(tried(&mut search), [""; 0]);
     }
 
     #[test]
-    fn pauses_double_up_to_a_tenth_of_the_failover_timeout() {
-        for (failover_ms, is_busy, pauses) in [
+    fn backoffs_double_up_to_a_tenth_of_the_failover_timeout() {
+        for (failover_ms, is_busy, backoffs) in [
             (604_800_000, false, [200, 400, 800, 1_600, 3_200, 6_400]),
             (
                 604_800_000,
@@ -316,15 +322,23 @@ mod tests {
             (30_000, true, [2_000, 3_000, 3_000, 3_000, 3_000, 3_000]),
             (10, true, [200, 200, 200, 200, 200, 200]),
         ] {
-            let mut hunt = Hunt::new(failover_ms);
-            let rests = pauses.map(|_| {
+            let mut search = MasterSearch::new(failover_ms);
+            let rests = backoffs.map(|_| {
                 if is_busy {
-                    hunt.busy();
+                    search.busy();
                 }
-                hunt.next(1.0)
+                search.next(1.0)
             });
-            assert_eq!(rests, pauses.map(Step::Rest), "{failover_ms} {is_busy}");
+            assert_eq!(
+                rests,
+                backoffs.map(MasterSearchStep::Backoff),
+                "{failover_ms} {is_busy}"
+            );
         }
-        assert_eq!(Hunt::new(0).next(0.0), Step::Rest(20), "never none at all");
+        assert_eq!(
+            MasterSearch::new(0).next(0.0),
+            MasterSearchStep::Backoff(20),
+            "never none at all"
+        );
     }
 }

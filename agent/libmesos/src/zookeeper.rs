@@ -1,14 +1,14 @@
-//! The few frames of ZooKeeper's protocol that it takes to find out where masters are.
+//! The subset of the ZooKeeper protocol needed to find masters.
 //!
-//! Every frame begins with its length in four bytes. All numbers are big-endian.
+//! Every frame starts with a four-byte length. All numbers are big-endian.
 
-/// How long the session may be silent, in milliseconds. It lives for three questions.
+/// Session timeout in milliseconds. A session is only used for three requests.
 const SESSION_MS: u32 = 10_000;
 
-/// The longest answer. A master's announcement has a few hundred bytes.
+/// Size limit of a response. A master's znode has a few hundred bytes.
 pub(crate) const FRAME_MAX: usize = 1 << 20;
 
-/// Opens a session.
+/// Builds the request that opens a session.
 pub(crate) fn connect() -> Vec<u8> {
     let mut frame = Vec::new();
     frame.extend(0_u32.to_be_bytes()); // version
@@ -19,12 +19,12 @@ pub(crate) fn connect() -> Vec<u8> {
     framed(&frame)
 }
 
-/// Asks for the names of the nodes below a path.
+/// Builds a `getChildren` request.
 pub(crate) fn children(path: &str) -> Vec<u8> {
     request(1, 8, path)
 }
 
-/// Asks what a node holds.
+/// Builds a `getData` request.
 pub(crate) fn data(path: &str) -> Vec<u8> {
     request(2, 4, path)
 }
@@ -50,9 +50,9 @@ fn put(frame: &mut Vec<u8>, bytes: &[u8]) {
     frame.extend_from_slice(bytes);
 }
 
-/// The names in an answer to `children`. An error is ZooKeeper's number for it.
-pub(crate) fn names(answer: &[u8]) -> Result<Vec<String>, i32> {
-    let mut body = body(answer)?;
+/// Parses the response to `children`. The error is a ZooKeeper error code.
+pub(crate) fn names(response: &[u8]) -> Result<Vec<String>, i32> {
+    let mut body = body(response)?;
     let count = number(&mut body).ok_or(0)?;
     let names = (0..count).map_while(|_| buffer(&mut body));
     Ok(names
@@ -60,22 +60,22 @@ pub(crate) fn names(answer: &[u8]) -> Result<Vec<String>, i32> {
         .collect())
 }
 
-/// The content in an answer to `data`. An error is ZooKeeper's number for it.
-pub(crate) fn content(answer: &[u8]) -> Result<Vec<u8>, i32> {
-    let mut body = body(answer)?;
+/// Parses the response to `data`. The error is a ZooKeeper error code.
+pub(crate) fn content(response: &[u8]) -> Result<Vec<u8>, i32> {
+    let mut body = body(response)?;
     buffer(&mut body).map(<[u8]>::to_vec).ok_or(0)
 }
 
-/// The nodes of masters, the leader's first: that with the lowest number leads.
+/// Returns the masters' znodes by sequence number. The first is the leader's.
 pub(crate) fn masters(mut names: Vec<String>) -> Vec<String> {
     names.retain(|name| name.starts_with("json.info_"));
     names.sort();
     names
 }
 
-/// What follows the head of an answer: the number of the request, a transaction, and an error.
-fn body(answer: &[u8]) -> Result<&[u8], i32> {
-    let (head, body) = answer.split_first_chunk::<16>().ok_or(0)?;
+/// Returns the body after the response header (xid, zxid and error code).
+fn body(response: &[u8]) -> Result<&[u8], i32> {
+    let (head, body) = response.split_first_chunk::<16>().ok_or(0)?;
     let [.., a, b, c, d] = *head;
     match i32::from_be_bytes([a, b, c, d]) {
         0 => Ok(body),
@@ -103,23 +103,23 @@ mod tests {
     #[test]
     fn requests_are_those_of_zookeeper() {
         assert_eq!(connect().len(), 4 + 4 + 8 + 4 + 8 + 4 + 16);
-        let asked = b"\0\0\0\x13\0\0\0\x01\0\0\0\x08\0\0\0\x06/mesos\0";
-        assert_eq!(children("/mesos"), asked);
+        let requested = b"\0\0\0\x13\0\0\0\x01\0\0\0\x08\0\0\0\x06/mesos\0";
+        assert_eq!(children("/mesos"), requested);
     }
 
     #[test]
-    fn answers_are_opened_and_damaged_ones_refused() {
+    fn responses_are_parsed_and_malformed_ones_rejected() {
         let head = [0; 16];
-        let mut answer = head.to_vec();
-        answer.extend(2_u32.to_be_bytes());
-        put(&mut answer, b"json.info_0000000012");
-        put(&mut answer, b"log_replicas");
-        assert_eq!(names(&answer).unwrap().len(), 2);
-        let mut answer = head.to_vec();
-        put(&mut answer, b"{}");
-        assert_eq!(content(&answer), Ok(b"{}".to_vec()));
-        for length in 0..answer.len() {
-            assert_eq!(content(&answer[..length]), Err(0));
+        let mut response = head.to_vec();
+        response.extend(2_u32.to_be_bytes());
+        put(&mut response, b"json.info_0000000012");
+        put(&mut response, b"log_replicas");
+        assert_eq!(names(&response).unwrap().len(), 2);
+        let mut response = head.to_vec();
+        put(&mut response, b"{}");
+        assert_eq!(content(&response), Ok(b"{}".to_vec()));
+        for length in 0..response.len() {
+            assert_eq!(content(&response[..length]), Err(0));
         }
         let mut missing = head;
         missing[12..].copy_from_slice(&(-101_i32).to_be_bytes());

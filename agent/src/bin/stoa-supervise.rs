@@ -1,4 +1,4 @@
-//! The supervisor as a program of its own: what `stoa supervise` is, without the rest of `stoa`.
+//! A standalone supervisor binary: `stoa supervise` without the rest of `stoa`.
 
 use std::process::ExitCode;
 

@@ -1,12 +1,14 @@
-//! The executor API: a port on loopback where executors subscribe, and where tools ask about this agent.
+//! The Mesos executor API: a loopback port where executors subscribe and where Mesos tools query
+//! this agent.
 //!
-//! `api.rs` hears the calls, and the loop here takes them in turn: it asks the core (`crate::executor`), writes the
-//! journal, and only then answers, speaks to executors, and hands statuses to the servers.
+//! `api.rs` receives the calls and passes them to the event loop in this file. The loop runs the
+//! state machine (`crate::executor`) and writes the journal. Only then does it respond, send events
+//! to executors and report statuses to the servers.
 
 mod api;
+mod endpoints;
 mod files;
 mod journal;
-mod pages;
 mod peers;
 mod scope;
 mod streams;
@@ -18,7 +20,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use manifests::bundle::Operation;
+use manifests::bundle::TransactionOperation;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
@@ -26,59 +28,63 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use super::files::home::Home;
+use super::files::data_dir::AgentDataDir;
 use super::files::write_atomic;
 use super::kernel::clock;
-use super::server::report::{Stated, patch, settle};
-use crate::executor::{Effect, Event, Hosts, Key, Now, Place, Record, Refusal, Reply, Wish, Write};
-use crate::task::{self, Happening, Stop, Surroundings};
-use api::Desk;
-use journal::Journal;
-pub(crate) use streams::Streams;
+use super::sync::report::{StatusUpdate, patch, submit_batch};
+use crate::executor::{
+    CallRejection, Effect, Event, EventTime, ExecutorCallKind, ExecutorManager, ExecutorRecord,
+    ExecutorReply, ExecutorStatusWrite, LocalAgentInfo, MesosTaskKey,
+};
+use crate::task::{self, MesosEnvironment, RunEvent, StopReason};
+use api::ExecutorApiState;
+use journal::ExecutorJournal;
+pub(crate) use streams::ExecutorStreams;
 
-/// Heartbeats on every stream. Some clients handle an event only when the next one begins.
-const BEAT: Duration = Duration::from_secs(15);
+/// Interval between heartbeats on every stream. Some clients only handle an event once the next one
+/// arrives.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Bound of each queue into the loop.
+/// Capacity of each channel into the event loop.
 const QUEUE_MAX: usize = 1_024;
 
-/// Events taken before the journal is written: they share the fsync.
+/// Maximum number of events per journal write. They share one fsync.
 const BURST_MAX: usize = 256;
 
-/// Grace of an executor that is stopped for not having subscribed.
+/// Grace period of an executor that is stopped because it did not subscribe.
 const LATE_GRACE_MS: u64 = 3_000;
 
-/// Executors that still run know no other port than the last agent's. A connection of some other program may begin at it
-/// for a moment, so it is asked for this often, with this pause.
+/// Retries and retry interval for binding the previous port, the only one that surviving executors
+/// know. Another program may briefly hold it as an ephemeral source port.
 const PORT_TRIES: u32 = 50;
-const PORT_PAUSE: Duration = Duration::from_millis(100);
+const PORT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The port of the executor API, and what the secrets of executors are made from. Both stay the same for as long as
-/// the data directory does: executors outlive the agent, and come back to them.
+/// The executor API's listener and the key from which executor tokens are derived. Port and key are
+/// stored in the data directory, because executors outlive the agent and reconnect with them.
 #[derive(Debug)]
-pub(crate) struct Endpoint {
+pub(crate) struct ExecutorEndpoint {
     listener: TcpListener,
     pub(crate) port: u16,
     key: String,
 }
 
-impl Endpoint {
-    /// Takes the port that an earlier agent had here, or any.
-    pub(crate) async fn open(home: &Home) -> io::Result<Self> {
-        let folder = home.executors();
-        let (port, key) = (folder.join("port"), folder.join("key"));
+impl ExecutorEndpoint {
+    /// Binds the port used before the agent restarted, or else any free port.
+    pub(crate) async fn open(home: &AgentDataDir) -> io::Result<Self> {
+        let dir = home.executors();
+        let (port, key) = (dir.join("port"), dir.join("key"));
         let before = read(&port)?.and_then(|text| text.trim().parse::<u16>().ok());
         let listener = listen(before).await?;
         let bound = listener.local_addr()?.port();
         if before != Some(bound) {
-            keep(&port, &bound.to_string());
+            write_or_warn(&port, &bound.to_string());
         }
         let key = match read(&key)? {
             Some(key) if !key.is_empty() => key,
             Some(_) | None => {
-                let drawn = format!("{}{}", clock::uuid()?, clock::uuid()?);
-                keep(&key, &drawn);
-                drawn
+                let generated = format!("{}{}", clock::uuid()?, clock::uuid()?);
+                write_or_warn(&key, &generated);
+                generated
             }
         };
         Ok(Self {
@@ -88,12 +94,12 @@ impl Endpoint {
         })
     }
 
-    /// What runs of Mesos frameworks are told of this agent.
-    pub(crate) fn surroundings(&self) -> Surroundings {
+    /// Returns the agent settings that are passed to runs of Mesos frameworks.
+    pub(crate) fn surroundings(&self) -> MesosEnvironment {
         let program = std::env::current_exe().ok();
         let library = program.and_then(|program| Some(program.parent()?.join("libmesos.so")));
         let library = library.filter(|library| library.exists());
-        Surroundings {
+        MesosEnvironment {
             endpoint: format!("127.0.0.1:{}", self.port),
             library: library.and_then(|library| library.into_os_string().into_string().ok()),
             key: self.key.clone(),
@@ -101,7 +107,7 @@ impl Endpoint {
     }
 }
 
-/// Listens on the port that an earlier agent had, or on any.
+/// Listens on the previous port, or else on any free port.
 async fn listen(before: Option<u16>) -> io::Result<TcpListener> {
     let address = (Ipv4Addr::LOCALHOST, before.unwrap_or(0));
     let mut tries = 0;
@@ -109,12 +115,13 @@ async fn listen(before: Option<u16>) -> io::Result<TcpListener> {
         match TcpListener::bind(address).await {
             Err(error) if error.kind() == ErrorKind::AddrInUse && tries < PORT_TRIES => {
                 tries += 1;
-                sleep(PORT_PAUSE).await;
+                sleep(PORT_RETRY_INTERVAL).await;
             }
             Err(error) if before.is_some() => {
                 warn!(
                     %error,
-                    "cannot listen for executors where the last agent did: those that still run are on their own"
+                    "cannot bind the previous executor API port; running executors will not be \
+                     able to reconnect"
                 );
                 return TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await;
             }
@@ -123,8 +130,9 @@ async fn listen(before: Option<u16>) -> io::Result<TcpListener> {
     }
 }
 
-/// On a full disk the agent starts all the same: it only tells its executors something else the next time.
-fn keep(path: &Path, text: &str) {
+/// Writes a file and only logs a failure, so that the agent starts on a full disk. It then uses
+/// another port or key after its next restart.
+fn write_or_warn(path: &Path, text: &str) {
     if let Err(error) = write_atomic(path, text.as_bytes()) {
         warn!(%error, "cannot write {}", path.display());
     }
@@ -138,37 +146,37 @@ fn read(path: &Path) -> io::Result<Option<String>> {
     }
 }
 
-/// A call on its way to the loop.
+/// An executor call queued for the event loop.
 #[derive(Debug)]
-struct Asking {
+struct PendingCall {
     call: u64,
-    host: Key,
-    wish: Wish,
-    reply: oneshot::Sender<Reply>,
+    host: MesosTaskKey,
+    request: ExecutorCallKind,
+    reply: oneshot::Sender<ExecutorReply>,
 }
 
-/// The executors of this agent, ready to be served.
+/// The executor API server and its state.
 #[derive(Debug)]
-pub(crate) struct Executors {
-    endpoint: Endpoint,
-    core: Arc<Mutex<Hosts>>,
-    journal: Arc<Mutex<Journal>>,
-    streams: Arc<Streams>,
-    home: Arc<Home>,
+pub(crate) struct ExecutorServer {
+    endpoint: ExecutorEndpoint,
+    core: Arc<Mutex<ExecutorManager>>,
+    journal: Arc<Mutex<ExecutorJournal>>,
+    streams: Arc<ExecutorStreams>,
+    home: Arc<AgentDataDir>,
     events: mpsc::Sender<Event>,
     inbox: mpsc::Receiver<Event>,
 }
 
-impl Executors {
-    /// Reads what an earlier agent process knew of its executors.
+impl ExecutorServer {
+    /// Restores the executors' state from the journal.
     pub(crate) async fn recover(
-        endpoint: Endpoint,
-        home: Arc<Home>,
-        place: Place,
-        streams: Arc<Streams>,
+        endpoint: ExecutorEndpoint,
+        home: Arc<AgentDataDir>,
+        place: LocalAgentInfo,
+        streams: Arc<ExecutorStreams>,
     ) -> io::Result<Self> {
         let path = home.executors().join("journal");
-        let recalled = spawn_blocking(move || recall(&path, Hosts::new(place)));
+        let recalled = spawn_blocking(move || replay_journal(&path, ExecutorManager::new(place)));
         let (core, journal) = recalled.await.map_err(io::Error::other).flatten()?;
         let (events, inbox) = mpsc::channel(QUEUE_MAX);
         Ok(Self {
@@ -182,31 +190,37 @@ impl Executors {
         })
     }
 
-    /// Where news of tasks go.
+    /// Returns the sender for task events.
     pub(crate) fn events(&self) -> mpsc::Sender<Event> {
         self.events.clone()
     }
 
-    /// Serves executors for ever. Their statuses go to `batches`, and the order to stop one to `runs`.
+    /// Serves the executor API forever. Sends status updates to `batches` and kill requests to
+    /// `runs`.
     pub(crate) async fn serve(
         self,
-        batches: mpsc::Sender<Vec<Write>>,
+        batches: mpsc::Sender<Vec<ExecutorStatusWrite>>,
         runs: mpsc::Sender<task::Event>,
     ) {
-        let (asking, calls) = mpsc::channel(QUEUE_MAX);
-        let desk = Desk::new(
+        let (call_sender, calls) = mpsc::channel(QUEUE_MAX);
+        let state = ExecutorApiState::new(
             Arc::clone(&self.core),
             Arc::clone(&self.streams),
             self.home,
             self.endpoint.surroundings(),
-            asking,
+            call_sender,
             self.events,
         );
         let stop = CancellationToken::new();
-        // The streams end with the agent.
+        // Close the streams when the agent stops.
         let _ends = stop.clone().drop_guard();
-        let door = door::serve(self.endpoint.listener, api::options(), Arc::new(desk), stop);
-        let turning = Turning {
+        let listener = mesos_listener::serve(
+            self.endpoint.listener,
+            api::options(),
+            Arc::new(state),
+            stop,
+        );
+        let event_loop = ExecutorLoop {
             core: self.core,
             journal: self.journal,
             streams: self.streams,
@@ -214,73 +228,77 @@ impl Executors {
             runs,
         };
         tokio::select! {
-            () = door => {}
-            () = turning.turn(self.inbox, calls) => {}
+            () = listener => {}
+            () = event_loop.run(self.inbox, calls) => {}
         }
     }
 }
 
-fn recall(path: &Path, mut core: Hosts) -> io::Result<(Hosts, Journal)> {
-    let (mut journal, records) = Journal::open(path)?;
+fn replay_journal(
+    path: &Path,
+    mut core: ExecutorManager,
+) -> io::Result<(ExecutorManager, ExecutorJournal)> {
+    let (mut journal, records) = ExecutorJournal::open(path)?;
     if !records.is_empty() {
-        info!(records = records.len(), "took up what executors had said");
+        info!(records = records.len(), "replayed the executor journal");
         for record in records {
-            core.recall(record, now());
+            core.replay(record, now());
         }
-        // On a full disk the old one stays, and says the same.
+        // If the disk is full, the old journal remains valid.
         if let Err(error) = journal.rewrite(&core.records()) {
-            warn!(%error, "cannot shorten the executors' journal");
+            warn!(%error, "cannot compact the executor journal");
         }
     }
     Ok((core, journal))
 }
 
-/// The loop, and all that it acts on.
+/// The executor API's event loop.
 #[derive(Debug)]
-struct Turning {
-    core: Arc<Mutex<Hosts>>,
-    journal: Arc<Mutex<Journal>>,
-    streams: Arc<Streams>,
-    batches: mpsc::Sender<Vec<Write>>,
+struct ExecutorLoop {
+    core: Arc<Mutex<ExecutorManager>>,
+    journal: Arc<Mutex<ExecutorJournal>>,
+    streams: Arc<ExecutorStreams>,
+    batches: mpsc::Sender<Vec<ExecutorStatusWrite>>,
     runs: mpsc::Sender<task::Event>,
 }
 
-impl Turning {
-    async fn turn(self, mut inbox: mpsc::Receiver<Event>, mut calls: mpsc::Receiver<Asking>) {
-        let mut beats = interval(BEAT);
+impl ExecutorLoop {
+    async fn run(self, mut inbox: mpsc::Receiver<Event>, mut calls: mpsc::Receiver<PendingCall>) {
+        let mut beats = interval(HEARTBEAT_INTERVAL);
         beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            let (mut events, mut asked) = (Vec::new(), Vec::new());
+            let (mut events, mut pending) = (Vec::new(), Vec::new());
             let wake_ms = lock(&self.core).wake_ms();
             tokio::select! {
                 count = inbox.recv_many(&mut events, BURST_MAX) => if count == 0 { return },
-                count = calls.recv_many(&mut asked, BURST_MAX) => if count == 0 { return },
+                count = calls.recv_many(&mut pending, BURST_MAX) => if count == 0 { return },
                 () = clock::until(wake_ms) => events.push(Event::Tick),
-                _ = beats.tick() => self.streams.beat(),
+                _ = beats.tick() => self.streams.heartbeat(),
             }
             let mut replies = BTreeMap::new();
-            for Asking {
+            for PendingCall {
                 call,
                 host,
-                wish,
+                request: kind,
                 reply,
-            } in asked
+            } in pending
             {
-                if matches!(wish, Wish::Subscribe { .. }) && reply.is_closed() {
-                    // The executor has hung up: tasks would be launched over a stream that nobody reads.
+                if matches!(kind, ExecutorCallKind::Subscribe { .. }) && reply.is_closed() {
+                    // The executor disconnected. Subscribing it would launch tasks on a stream that
+                    // has no reader.
                     continue;
                 }
                 replies.insert(call, reply);
-                events.push(Event::Called { call, host, wish });
+                events.push(Event::Called { call, host, kind });
             }
             let effects = self.handle(events);
-            let is_kept = self.keep(&effects).await;
+            let is_kept = self.persist(&effects).await;
             for effect in effects {
                 self.perform(effect, is_kept, &mut replies).await;
             }
             let batch = lock(&self.core).take_writes(now());
             if let Some(batch) = batch {
-                // There is room: one batch is under way at a time.
+                // The channel has capacity, because only one batch is in flight at a time.
                 let _stopping = self.batches.send(batch).await;
             }
         }
@@ -292,24 +310,25 @@ impl Turning {
         events.flat_map(|event| core.handle(event, now())).collect()
     }
 
-    /// Writes the records among the effects to disk; false if it takes none. They are in memory then, and are written
-    /// with the next.
-    async fn keep(&self, effects: &[Effect]) -> bool {
+    /// Writes the records among `effects` to the journal. Returns false if the write fails. The
+    /// state then stays in memory and is included in the next write.
+    async fn persist(&self, effects: &[Effect]) -> bool {
         let records = effects.iter().filter_map(|effect| match effect {
-            Effect::Keep(record) => Some(record.clone()),
-            Effect::Answer(..) | Effect::Send(..) | Effect::Close(_) | Effect::Stop(_) => None,
+            Effect::Persist(record) => Some(record.clone()),
+            Effect::Respond(..) | Effect::Send(..) | Effect::Close(_) | Effect::Stop(_) => None,
         });
-        let records: Vec<Record> = records.collect();
-        let is_taken = |effect: &Effect| matches!(effect, Effect::Answer(_, Reply::Taken));
-        // A call may say again what the disk did not take the first time, which makes no new record.
-        let is_owed = effects.iter().any(is_taken) && lock(&self.journal).is_behind();
-        if records.is_empty() && !is_owed {
+        let records: Vec<ExecutorRecord> = records.collect();
+        let is_taken =
+            |effect: &Effect| matches!(effect, Effect::Respond(_, ExecutorReply::Accepted));
+        // A retried call produces no new record, but its first write may have failed.
+        let must_flush = effects.iter().any(is_taken) && lock(&self.journal).is_behind();
+        if records.is_empty() && !must_flush {
             return true;
         }
         let (journal, core) = (Arc::clone(&self.journal), Arc::clone(&self.core));
         let written = spawn_blocking(move || {
             let mut journal = lock(&journal);
-            if journal.is_due() {
+            if journal.needs_rewrite() {
                 let all = lock(&core).records();
                 journal.rewrite(&all)
             } else {
@@ -318,7 +337,7 @@ impl Turning {
         });
         let written = written.await.map_err(io::Error::other).flatten();
         if let Err(error) = &written {
-            warn!(%error, "cannot keep what executors said on disk");
+            warn!(%error, "cannot write the executor journal");
         }
         written.is_ok()
     }
@@ -326,32 +345,32 @@ impl Turning {
     async fn perform(
         &self,
         effect: Effect,
-        is_kept: bool,
-        replies: &mut BTreeMap<u64, oneshot::Sender<Reply>>,
+        is_persisted: bool,
+        replies: &mut BTreeMap<u64, oneshot::Sender<ExecutorReply>>,
     ) {
         match effect {
-            // Done before.
-            Effect::Keep(_) => {}
-            Effect::Answer(call, reply) => {
-                let reply = if reply == Reply::Taken && !is_kept {
-                    let why =
-                        "the disk of this agent takes nothing: it may forget this if it ends now";
-                    Reply::Refused(Refusal::new(503, why))
+            // Already written by `persist`.
+            Effect::Persist(_) => {}
+            Effect::Respond(call, reply) => {
+                let reply = if reply == ExecutorReply::Accepted && !is_persisted {
+                    let why = "the agent cannot write to its disk; this call may be lost if the agent \
+                         restarts";
+                    ExecutorReply::Refused(CallRejection::new(503, why))
                 } else {
                     reply
                 };
-                if let Some(asking) = replies.remove(&call) {
-                    // Whoever asked may have left.
-                    asking.send(reply).ok();
+                if let Some(sender) = replies.remove(&call) {
+                    // The client may have disconnected.
+                    sender.send(reply).ok();
                 }
             }
             Effect::Send(stream, event) => self.streams.send(stream, &event),
             Effect::Close(stream) => self.streams.close(stream),
             Effect::Stop(run) => {
-                warn!(%run, "an executor did not subscribe within a minute of its start, and is stopped");
-                let kill = Happening::Kill {
+                warn!(%run, "stopping an executor that did not subscribe within a minute of starting");
+                let kill = RunEvent::Kill {
                     grace_ms: LATE_GRACE_MS,
-                    stop: Stop::Requested,
+                    stop: StopReason::Requested,
                 };
                 let _stopping = self.runs.send(task::Event::Run(run, kill)).await;
             }
@@ -359,29 +378,29 @@ impl Turning {
     }
 }
 
-impl Stated for Write {
-    fn operation(&self) -> Operation {
-        let Key { namespace, name } = &self.key;
+impl StatusUpdate for ExecutorStatusWrite {
+    fn operation(&self) -> TransactionOperation {
+        let MesosTaskKey { namespace, name } = &self.key;
         patch(namespace, name, &self.run, self.version, &self.status)
     }
 }
 
-/// Brings statuses to the servers for as long as there are any.
+/// Sends status batches to the servers until the channel closes.
 pub(crate) async fn write(
     client: kube::Client,
-    mut batches: mpsc::Receiver<Vec<Write>>,
+    mut batches: mpsc::Receiver<Vec<ExecutorStatusWrite>>,
     events: mpsc::Sender<Event>,
 ) {
     while let Some(batch) = batches.recv().await {
-        let answers = settle(&client, batch).await;
-        if events.send(Event::Answered(answers)).await.is_err() {
+        let responses = submit_batch(&client, batch).await;
+        if events.send(Event::WriteResponses(responses)).await.is_err() {
             return;
         }
     }
 }
 
-fn now() -> Now {
-    Now {
+fn now() -> EventTime {
+    EventTime {
         ms: clock::now_ms(),
         us: clock::now_us(),
     }
@@ -398,24 +417,24 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_the_disk_did_not_take_is_written_before_a_call_is_answered() {
+    async fn failed_journal_write_is_retried_before_responding() {
         let root = tempfile::tempdir().unwrap();
-        let folder = root.path().join("executors");
-        fs::create_dir(&folder).unwrap();
-        let (mut journal, _) = Journal::open(&folder.join("journal")).unwrap();
-        fs::remove_dir_all(&folder).unwrap();
+        let dir = root.path().join("executors");
+        fs::create_dir(&dir).unwrap();
+        let (mut journal, _) = ExecutorJournal::open(&dir.join("journal")).unwrap();
+        fs::remove_dir_all(&dir).unwrap();
         journal.rewrite(&[]).unwrap_err();
-        let turning = Turning {
-            core: Arc::new(Mutex::new(Hosts::new(Place::default()))),
+        let turning = ExecutorLoop {
+            core: Arc::new(Mutex::new(ExecutorManager::new(LocalAgentInfo::default()))),
             journal: Arc::new(Mutex::new(journal)),
             streams: Arc::default(),
             batches: mpsc::channel(1).0,
             runs: mpsc::channel(1).0,
         };
-        let taken = [Effect::Answer(1, Reply::Taken)];
-        assert!(!turning.keep(&taken).await);
-        fs::create_dir(&folder).unwrap();
-        assert!(turning.keep(&taken).await);
-        assert!(folder.join("journal").exists());
+        let taken = [Effect::Respond(1, ExecutorReply::Accepted)];
+        assert!(!turning.persist(&taken).await);
+        fs::create_dir(&dir).unwrap();
+        assert!(turning.persist(&taken).await);
+        assert!(dir.join("journal").exists());
     }
 }

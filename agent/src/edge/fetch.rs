@@ -1,17 +1,17 @@
-//! The fetcher: brings the files that a task names into its sandbox before its command starts.
+//! The fetcher: downloads a task's URIs into its sandbox before the command starts.
 //!
-//! `job.rs` is the way of one run's files, `web.rs` that of one file, `cache.rs` keeps copies, and `sandbox.rs`
-//! sees to it that nothing is written outside.
+//! `job.rs` fetches all files of one run, `download.rs` downloads one file, `cache.rs` is the fetch
+//! cache, and `sandbox.rs` prevents writes outside the sandbox.
 
-pub(crate) mod allowance;
+pub(crate) mod disk_budget;
 pub(crate) mod sink;
 
 pub(crate) mod cache;
-pub(crate) mod places;
-pub(crate) mod web;
+pub(crate) mod download;
+pub(crate) mod transfer_slots;
 
+pub(crate) mod decompress;
 pub(crate) mod sandbox;
-pub(crate) mod streams;
 pub(crate) mod unpack;
 
 mod job;
@@ -29,105 +29,110 @@ use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::files::home::{Home, remove_tree};
-use super::files::room::clear;
-use crate::fetch::item::{Item, items};
-use crate::fetch::problem::Problem;
-use crate::fetch::progress::Progress;
-use crate::room::Floor;
-use crate::task::{Event, Files, Note, RunId};
-use allowance::Allowance;
-use cache::{Cache, KEPT_MAX};
-use job::Job;
-use places::Places;
-use web::{Pace, Web};
+use super::files::data_dir::{AgentDataDir, remove_tree};
+use super::files::disk_space::clear;
+use crate::disk_space::DiskThreshold;
+use crate::fetch::error::FetchError;
+use crate::fetch::item::{FetchItem, items};
+use crate::fetch::progress::FetchProgress;
+use crate::task::{Event, FetchSpec, RunId, RunNote};
+use cache::{CACHE_BYTES_MAX, FetchCache};
+use disk_budget::DiskBudget;
+use download::{DownloadTimeouts, Downloader};
+use job::FetchJob;
+use transfer_slots::TransferSlots;
 
-/// Archives that are unpacked at a time. That takes processors, threads which kills need, too, and up to 128 MiB of
-/// memory for each.
-const UNPACKED_MAX: usize = 8;
+/// Maximum number of archives extracted concurrently. Each takes CPU, up to 128 MiB of memory, and
+/// a blocking thread from the pool that kills also use.
+const EXTRACTIONS_MAX: usize = 8;
 
-/// When the servers hear next how far the files are. The pause doubles each time.
-const TELL: Duration = Duration::from_secs(1);
+/// Initial interval between progress reports to the servers. It doubles after each report.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The longest such pause. Each word is a write, and thousands of agents may fetch at the same time.
-const TELL_MAX: Duration = Duration::from_secs(8);
+/// Maximum interval between progress reports. Each report is a write, and thousands of agents may
+/// be fetching at once.
+const REPORT_INTERVAL_MAX: Duration = Duration::from_secs(8);
 
-/// What came of the files of a run.
+/// The result of fetching a run's files.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
-    /// All of them are in the sandbox.
-    There,
-    /// The run needs none any more. Whoever stopped it tells why.
+pub(crate) enum FetchOutcome {
+    /// All files are in the sandbox.
+    Fetched,
+    /// The fetch was cancelled. The caller that cancelled it reports the reason.
     Stopped,
-    /// One cannot be had: a sentence on why, and on what to do.
+    /// A file could not be fetched. The message gives the cause and the remedy.
     Failed(String),
 }
 
 /// Fetches files for the runs of this agent.
 #[derive(Debug)]
 pub(crate) struct Fetcher {
-    home: Arc<Home>,
-    floor: Floor,
-    pace: Pace,
-    cache: Arc<Cache>,
-    places: Arc<Places>,
-    hands: Arc<Semaphore>,
-    stops: Mutex<BTreeMap<RunId, CancellationToken>>,
+    home: Arc<AgentDataDir>,
+    min_free: DiskThreshold,
+    timeouts: DownloadTimeouts,
+    cache: Arc<FetchCache>,
+    transfer_slots: Arc<TransferSlots>,
+    extraction_slots: Arc<Semaphore>,
+    cancel_tokens: Mutex<BTreeMap<RunId, CancellationToken>>,
 }
 
 impl Fetcher {
-    /// A fetcher that leaves so much room on the disk.
-    pub(crate) fn new(home: Arc<Home>, floor: Floor, pace: Pace) -> Self {
+    /// Creates a fetcher that leaves at least `min_free` free on the disk.
+    pub(crate) fn new(
+        home: Arc<AgentDataDir>,
+        min_free: DiskThreshold,
+        timeouts: DownloadTimeouts,
+    ) -> Self {
         Self {
-            floor,
-            pace,
-            cache: Arc::new(Cache::new(home.copies(), KEPT_MAX)),
-            places: Arc::default(),
-            hands: Arc::new(Semaphore::new(UNPACKED_MAX)),
-            stops: Mutex::default(),
+            min_free,
+            timeouts,
+            cache: Arc::new(FetchCache::new(home.fetch_cache(), CACHE_BYTES_MAX)),
+            transfer_slots: Arc::default(),
+            extraction_slots: Arc::new(Semaphore::new(EXTRACTIONS_MAX)),
+            cancel_tokens: Mutex::default(),
             home,
         }
     }
 
-    /// Notes that a run's files are about to be fetched. From here on [`Self::stop`] stops that.
-    pub(crate) fn begin(&self, id: &RunId, stop: &CancellationToken) {
-        self.stops().insert(id.clone(), stop.clone());
+    /// Registers a run's fetch, so that [`Self::stop`] can cancel it.
+    pub(crate) fn register(&self, id: &RunId, stop: &CancellationToken) {
+        self.cancel_tokens().insert(id.clone(), stop.clone());
     }
 
-    /// Stops fetching for a run, if that goes on.
+    /// Cancels a run's fetch, if one is in progress.
     pub(crate) fn stop(&self, id: &RunId) {
-        if let Some(stop) = self.stops().remove(id) {
+        if let Some(stop) = self.cancel_tokens().remove(id) {
             stop.cancel();
         }
     }
 
-    /// Nothing is fetched for the run any more.
-    pub(crate) fn end(&self, id: &RunId) {
-        self.stops().remove(id);
+    /// Unregisters a run's fetch.
+    pub(crate) fn unregister(&self, id: &RunId) {
+        self.cancel_tokens().remove(id);
     }
 
-    /// Stops fetching for every run.
+    /// Cancels all fetches.
     pub(crate) fn stop_all(&self) {
-        let all = std::mem::take(&mut *self.stops());
+        let all = std::mem::take(&mut *self.cancel_tokens());
         all.into_values().for_each(|stop| stop.cancel());
     }
 
-    /// Fetches every file of a run, and tells meanwhile how far they are.
+    /// Fetches all files of a run and reports progress on `events`.
     pub(crate) async fn fetch(
         &self,
         id: &RunId,
         stop: CancellationToken,
         events: &mpsc::Sender<Event>,
-    ) -> Outcome {
+    ) -> FetchOutcome {
         let outcome = tokio::select! {
             biased;
-            () = stop.cancelled() => Outcome::Stopped,
+            () = stop.cancelled() => FetchOutcome::Stopped,
             outcome = self.run(id, stop.clone(), events) => outcome,
         };
-        let drafts = self.drafts(id);
+        let drafts = self.staging_dir(id);
         let removed = spawn_blocking(move || remove_tree(&drafts)).await;
         if let Err(error) = removed.map_err(io::Error::other).flatten() {
-            warn!(run = %id, %error, "cannot remove drafts of fetched files");
+            warn!(run = %id, %error, "cannot remove the fetcher's staging directory");
         }
         outcome
     }
@@ -137,62 +142,72 @@ impl Fetcher {
         id: &RunId,
         stop: CancellationToken,
         events: &mpsc::Sender<Event>,
-    ) -> Outcome {
-        let (drafts, sandbox) = (self.drafts(id), self.home.sandbox(id));
+    ) -> FetchOutcome {
+        let (staging_dir, sandbox) = (self.staging_dir(id), self.home.sandbox(id));
         let (home, run) = (Arc::clone(&self.home), id.clone());
-        let (place, room) = (sandbox.clone(), drafts.clone());
-        let prepared = spawn_blocking(move || prepare(&home, &run, &place, &room)).await;
+        let (place, budget) = (sandbox.clone(), staging_dir.clone());
+        let prepared = spawn_blocking(move || prepare(&home, &run, &place, &budget)).await;
         let files = match prepared.map_err(io::Error::other).flatten() {
             Ok(files) => files,
-            Err(error) => return Outcome::Failed(format!("cannot begin to fetch files: {error}")),
+            Err(error) => {
+                return FetchOutcome::Failed(format!("cannot start fetching files: {error}"));
+            }
         };
         if files.is_empty() {
-            return Outcome::There;
+            return FetchOutcome::Fetched;
         }
         let items = match items(&files) {
             Ok(items) => items,
-            Err(why) => return Outcome::Failed(why),
+            Err(why) => return FetchOutcome::Failed(why),
         };
-        let room = |most| Arc::new(Allowance::new(most, sandbox.clone(), self.floor));
-        let progress = Progress::new(items.iter().map(Item::name));
-        let job = Arc::new(Job {
-            drafts,
-            web: Web::new(self.pace.clone(), Arc::clone(&self.places)),
+        let budget = |most| Arc::new(DiskBudget::new(most, sandbox.clone(), self.min_free));
+        let progress = FetchProgress::new(items.iter().map(FetchItem::name));
+        let job = Arc::new(FetchJob {
+            staging_dir,
+            web: Downloader::new(self.timeouts.clone(), Arc::clone(&self.transfer_slots)),
             cache: Arc::clone(&self.cache),
-            hands: Arc::clone(&self.hands),
-            allowance: room(files.bytes_max),
-            spare: room(None),
+            extraction_slots: Arc::clone(&self.extraction_slots),
+            budget: budget(files.bytes_max),
+            cache_budget: budget(None),
             progress: Arc::new(Mutex::new(progress)),
             stop,
             sandbox,
         });
         let fetched = tokio::select! {
             fetched = job.run(items) => fetched,
-            () = tell(&job, id, events) => return Outcome::Stopped,
+            () = report_progress(&job, id, events) => return FetchOutcome::Stopped,
         };
         match fetched {
-            Ok(()) => Outcome::There,
-            Err(failed) if matches!(failed.problem, Problem::Stopped) => Outcome::Stopped,
-            Err(failed) => Outcome::Failed(failed.message()),
+            Ok(()) => FetchOutcome::Fetched,
+            Err(failed) if matches!(failed.problem, FetchError::Cancelled) => FetchOutcome::Stopped,
+            Err(failed) => FetchOutcome::Failed(failed.message()),
         }
     }
 
-    fn drafts(&self, id: &RunId) -> PathBuf {
+    fn staging_dir(&self, id: &RunId) -> PathBuf {
         self.home.run(id).path().join("fetched")
     }
 
-    fn stops(&self) -> MutexGuard<'_, BTreeMap<RunId, CancellationToken>> {
-        self.stops.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cancel_tokens(&self) -> MutexGuard<'_, BTreeMap<RunId, CancellationToken>> {
+        self.cancel_tokens
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Empties the sandbox, and makes a folder for drafts. An agent that stopped before the command began has left files
-/// there, and perhaps folders that nobody may write to.
-fn prepare(home: &Home, id: &RunId, sandbox: &Path, drafts: &Path) -> io::Result<Files> {
+/// Empties the sandbox and creates the staging directory. An agent that stopped before the command
+/// started may have left files behind, including read-only directories.
+fn prepare(
+    home: &AgentDataDir,
+    id: &RunId,
+    sandbox: &Path,
+    drafts: &Path,
+) -> io::Result<FetchSpec> {
     let run = home.run(id);
     if run.claimed()?.is_some() {
-        // A supervisor of the last agent was quicker. Its command has its files, and may have written to them.
-        return Ok(Files::default());
+        // A supervisor spawned before the agent restarted already claimed the run. Its command has
+        // its files and may have modified them.
+        return Ok(FetchSpec::default());
     }
     remove_tree(drafts)?;
     clear(sandbox)?;
@@ -200,20 +215,20 @@ fn prepare(home: &Home, id: &RunId, sandbox: &Path, drafts: &Path) -> io::Result
     Ok(run.spec()?.unwrap_or_default().files)
 }
 
-/// Tells how far the files are, as long as somebody listens.
-async fn tell(job: &Job, id: &RunId, events: &mpsc::Sender<Event>) {
-    let (mut told, mut pause) = (String::new(), TELL);
+/// Reports fetch progress until the receiver is dropped.
+async fn report_progress(job: &FetchJob, id: &RunId, events: &mpsc::Sender<Event>) {
+    let (mut reported, mut interval) = (String::new(), REPORT_INTERVAL);
     loop {
         let text = job.text();
-        if text != told {
-            told.clone_from(&text);
-            let note = Event::Noted(id.clone(), Note::Message(Some(text)));
+        if text != reported {
+            reported.clone_from(&text);
+            let note = Event::Noted(id.clone(), RunNote::Message(Some(text)));
             if events.send(note).await.is_err() {
                 return;
             }
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(TELL_MAX);
+        tokio::time::sleep(interval).await;
+        interval = (interval * 2).min(REPORT_INTERVAL_MAX);
     }
 }
 

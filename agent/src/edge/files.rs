@@ -1,14 +1,14 @@
-//! The agent's files, and how they reach the disk.
+//! The agent's on-disk state, and helpers for atomic and durable writes.
 
-pub(crate) mod home;
+pub(crate) mod data_dir;
 pub(crate) mod run;
 
-pub(crate) mod pieces;
-pub(crate) mod times;
+pub(crate) mod segments;
+pub(crate) mod time_index;
 
 pub(crate) mod output;
 
-pub(crate) mod room;
+pub(crate) mod disk_space;
 
 pub(crate) mod tree;
 
@@ -21,18 +21,18 @@ use std::path::Path;
 
 use nix::libc;
 
-/// Replaces a file whole: after a crash there is the old content or the new, never a part.
+/// Replaces a file atomically: after a crash it has either the old or the new content.
 pub(crate) fn write_atomic(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut draft = path.as_os_str().to_owned();
     draft.push(".draft");
-    write_owned(Path::new(&draft), bytes)?.sync_all()?;
+    write_private(Path::new(&draft), bytes)?.sync_all()?;
     fs::rename(&draft, path)?;
     path.parent().map_or(Ok(()), sync_dir)
 }
 
-/// Readable by the owner alone: specs hold environments, and those hold secrets. A file that is there
-/// already keeps its room on the disk until the new content is in it.
-fn write_owned(path: &Path, bytes: &[u8]) -> io::Result<File> {
+/// Writes a file with mode 0600, because specs contain environment variables with secrets.
+/// Truncates only after writing, so that an existing file keeps its allocated blocks.
+fn write_private(path: &Path, bytes: &[u8]) -> io::Result<File> {
     let mut options = OpenOptions::new();
     let mut file = options
         .create(true)
@@ -45,20 +45,21 @@ fn write_owned(path: &Path, bytes: &[u8]) -> io::Result<File> {
     Ok(file)
 }
 
-/// Takes room for a later [`write_atomic`] or note of this file, which then succeeds on a full disk too.
-/// Tasks fill disks, and may take what anybody else gives up; this is nobody else's.
+/// Preallocates the temporary file of a later [`write_atomic`] or record write, so that it succeeds
+/// on a full disk. A shared reserve would not work, because tasks can take any space that is freed.
 fn reserve(path: &Path) -> io::Result<()> {
-    /// A block of most file systems, and more than most records take.
-    const ROOM: usize = 4_096;
+    /// One block on most file systems, which is enough for most records.
+    const RESERVED_BYTES: usize = 4_096;
     let mut draft = path.as_os_str().to_owned();
     draft.push(".draft");
-    write_owned(Path::new(&draft), &[b' '; ROOM]).map(|_file| ())
+    write_private(Path::new(&draft), &[b' '; RESERVED_BYTES]).map(|_file| ())
 }
 
-/// Opens a file in a sandbox. The run's processes may be other users, or see other files than the agent: what they
-/// put in its place must not lead the agent to a file of the machine's, nor keep it waiting.
-fn open_plain(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
-    let odd = || io::Error::new(ErrorKind::InvalidInput, "it is no plain file any more");
+/// Opens a regular file in a sandbox. The run's processes may have another user or mount namespace
+/// and can replace the file, so a symlink must not redirect the agent to a host file and a FIFO
+/// must not block it.
+fn open_regular(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
+    let odd = || io::Error::new(ErrorKind::InvalidInput, "it is no longer a regular file");
     let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
     let file = match options.custom_flags(flags).open(path) {
         Err(e) if e.raw_os_error() == Some(libc::ELOOP) => return Err(odd()),
@@ -71,7 +72,7 @@ fn open_plain(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
     }
 }
 
-/// Makes names in a directory durable.
+/// Fsyncs a directory, which makes its entries durable.
 pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
@@ -96,9 +97,9 @@ mod tests {
         let mut appending = File::options();
         appending.create(true).append(true);
         for options in [&mut reading, &mut appending] {
-            assert!(open_plain(options, &plain).is_ok());
-            assert!(open_plain(options, &link).is_err());
-            assert!(open_plain(options, &pipe).is_err());
+            assert!(open_regular(options, &plain).is_ok());
+            assert!(open_regular(options, &link).is_err());
+            assert!(open_regular(options, &pipe).is_err());
         }
         assert_eq!(fs::read_to_string(plain).unwrap(), "text");
     }

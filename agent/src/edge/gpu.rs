@@ -1,4 +1,5 @@
-//! The machine's GPUs, and which run has which: a file for each run, so that the next agent knows it too.
+//! GPU discovery and allocation. Each run's allocation is stored in a file, so that it survives an
+//! agent restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -8,45 +9,45 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tracing::{info, warn};
 
-use super::files::home::Home;
+use super::files::data_dir::AgentDataDir;
 use super::files::write_atomic;
-use crate::gpu::{Given, Gpu, Signs, choose, find, given};
+use crate::gpu::{Gpu, GpuDiscoveryInput, GpuEdits, choose, edits_for, find};
 use crate::task::RunId;
 
-/// Where a machine shows its GPUs.
+/// The host paths searched for GPUs.
 #[derive(Clone, Debug)]
-pub(crate) struct Places {
-    /// Device files.
+pub(crate) struct GpuSearchPaths {
+    /// Directory of device nodes.
     pub(crate) devices: PathBuf,
-    /// What NVIDIA's driver says: a folder for each GPU.
+    /// The NVIDIA driver's procfs directory, with one subdirectory per GPU.
     pub(crate) cards: PathBuf,
-    /// Folders of CDI files. The later ones count more.
-    pub(crate) files: Vec<PathBuf>,
+    /// Directories of CDI specs. Later ones take precedence.
+    pub(crate) cdi_dirs: Vec<PathBuf>,
 }
 
-impl Default for Places {
+impl Default for GpuSearchPaths {
     fn default() -> Self {
         Self {
             devices: "/dev".into(),
             cards: "/proc/driver/nvidia/gpus".into(),
-            files: vec!["/etc/cdi".into(), "/var/run/cdi".into()],
+            cdi_dirs: vec!["/etc/cdi".into(), "/var/run/cdi".into()],
         }
     }
 }
 
-/// The GPUs of this machine.
-pub(crate) fn look(places: &Places) -> Vec<Gpu> {
-    let cards = entries(&places.cards).into_iter();
+/// Discovers this host's GPUs.
+pub(crate) fn discover(paths: &GpuSearchPaths) -> Vec<Gpu> {
+    let cards = entries(&paths.cards).into_iter();
     let cards = cards.filter_map(|card| fs::read_to_string(card.join("information")).ok());
-    let names = entries(&places.devices).into_iter();
+    let names = entries(&paths.devices).into_iter();
     let names = names.filter_map(|path| Some(path.file_name()?.to_str()?.to_owned()));
-    let mut signs = Signs {
-        folder: places.devices.clone(),
+    let mut signs = GpuDiscoveryInput {
+        dir: paths.devices.clone(),
         names: names.collect(),
         cards: cards.collect(),
         files: Vec::new(),
     };
-    for path in places.files.iter().flat_map(|folder| entries(folder)) {
+    for path in paths.cdi_dirs.iter().flat_map(|dir| entries(dir)) {
         let is_ours = path
             .extension()
             .is_some_and(|kind| kind == "json" || kind == "yaml");
@@ -56,76 +57,77 @@ pub(crate) fn look(places: &Places) -> Vec<Gpu> {
         let read = fs::read(&path).map_err(|error| error.to_string());
         match read.and_then(|bytes| manifests::decode::value(&bytes).map_err(|e| e.to_string())) {
             Ok(file) => signs.files.push(file),
-            Err(error) => warn!(error, "{} is left out", path.display()),
+            Err(error) => warn!(error, "ignoring CDI spec {}", path.display()),
         }
     }
     find(&signs)
 }
 
-/// How many GPUs this machine has, if that matters.
-pub(crate) fn count(matters: bool) -> usize {
-    if matters {
-        look(&Places::default()).len()
+/// Returns the number of GPUs on this host, or 0 without scanning if `needed` is false.
+pub(crate) fn count(needed: bool) -> usize {
+    if needed {
+        discover(&GpuSearchPaths::default()).len()
     } else {
         0
     }
 }
 
-/// What is in a folder, in order; nothing if it is not there.
-fn entries(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+/// Lists a directory in sorted order. A missing directory is treated as empty.
+fn entries(dir: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let mut found: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
     found.sort();
     found
 }
 
-/// The GPUs of this machine, and who has them.
+/// This host's GPUs and their allocation to runs.
 #[derive(Debug)]
-pub(crate) struct Gpus {
-    home: Arc<Home>,
+pub(crate) struct GpuAllocator {
+    home: Arc<AgentDataDir>,
     all: Vec<Gpu>,
     held: Mutex<BTreeMap<RunId, BTreeSet<String>>>,
 }
 
-impl Gpus {
-    /// Takes up what a former agent gave to runs that go on.
+impl GpuAllocator {
+    /// Discovers the GPUs and recovers the allocations of unfinished runs.
     ///
     /// # Errors
-    /// The folder cannot be read or written.
-    pub(crate) fn open(home: Arc<Home>, places: &Places) -> io::Result<Self> {
-        let all = look(places);
+    /// The allocation directory cannot be read or written.
+    pub(crate) fn open(home: Arc<AgentDataDir>, paths: &GpuSearchPaths) -> io::Result<Self> {
+        let all = discover(paths);
         if !all.is_empty() {
-            info!(count = all.len(), "this machine has GPUs");
+            info!(count = all.len(), "found GPUs on this host");
         }
         let gpus = Self {
             home,
             all,
             held: Mutex::default(),
         };
-        for path in entries(&gpus.folder()) {
+        for path in entries(&gpus.dir()) {
             let name = path.file_name().and_then(|name| name.to_str());
             let run = name.and_then(|name| name.parse::<RunId>().ok());
             match run {
                 Some(run) if !gpus.home.run(&run).is_over()? => {
-                    // It was written whole, so that only a hand can have damaged it.
+                    // The file was written atomically, so only manual editing can have corrupted
+                    // it.
                     let names = serde_json::from_slice(&fs::read(&path)?).unwrap_or_default();
                     gpus.held().insert(run, names);
                 }
-                // Of a run that is over, or half a file.
+                // The file of a finished run, or a leftover temporary file.
                 Some(_) | None => fs::remove_file(&path)?,
             }
         }
         Ok(gpus)
     }
 
-    /// Gives so many GPUs to a run. Asked again, it gives the same. On a machine without any, the operator has made
-    /// them up (`--resources gpus=2`), and nothing is given.
+    /// Allocates `count` GPUs to a run. Repeated calls return the same GPUs. Allocates nothing on a
+    /// host without GPUs, where the resource is only declared (`--resources gpus=2`).
     ///
     /// # Errors
-    /// There are not enough, in words.
-    pub(crate) fn take(&self, run: &RunId, count: usize) -> Result<Given, String> {
+    /// Returns a message if too few GPUs are free.
+    pub(crate) fn allocate(&self, run: &RunId, count: usize) -> Result<GpuEdits, String> {
         if count == 0 || self.all.is_empty() {
-            return Ok(Given::default());
+            return Ok(GpuEdits::default());
         }
         let mut held = self.held();
         let own = held.get(run).filter(|own| own.len() == count);
@@ -136,39 +138,39 @@ impl Gpus {
                 .filter(|gpu| own.contains(&gpu.name))
                 .collect();
             if own.len() == count {
-                return Ok(given(&own));
+                return Ok(edits_for(&own));
             }
         }
         held.remove(run);
-        // Its end may be known to the servers before it is known here.
+        // The servers may learn that a run has finished before its GPUs are released here.
         held.retain(|other, _| !self.home.run(other).is_over().unwrap_or(false));
         let taken = held.values().flatten().cloned().collect();
         let chosen = choose(&self.all, &taken, count)?;
         let names: BTreeSet<String> = chosen.iter().map(|gpu| gpu.name.clone()).collect();
-        self.note(run, &names)
-            .map_err(|error| format!("the agent cannot write down who has which GPU: {error}"))?;
+        self.persist(run, &names)
+            .map_err(|error| format!("the agent cannot record the GPU allocation: {error}"))?;
         held.insert(run.clone(), names);
-        Ok(given(&chosen))
+        Ok(edits_for(&chosen))
     }
 
-    /// Takes back what a run has that is over. Again and again without harm.
+    /// Releases a finished run's GPUs. Idempotent.
     pub(crate) fn release(&self, run: &RunId) {
         self.held().remove(run);
-        match fs::remove_file(self.folder().join(run.to_string())) {
+        match fs::remove_file(self.dir().join(run.to_string())) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
-                warn!(%run, %error, "cannot note that the run has no GPU any more; the agent's next start will");
+                warn!(%run, %error, "cannot remove the run's GPU allocation record; will retry when the agent restarts");
             }
             Ok(()) | Err(_) => {}
         }
     }
 
-    fn note(&self, run: &RunId, names: &BTreeSet<String>) -> io::Result<()> {
-        fs::create_dir_all(self.folder())?;
-        let path = self.folder().join(run.to_string());
+    fn persist(&self, run: &RunId, names: &BTreeSet<String>) -> io::Result<()> {
+        fs::create_dir_all(self.dir())?;
+        let path = self.dir().join(run.to_string());
         write_atomic(&path, &serde_json::to_vec(names)?)
     }
 
-    fn folder(&self) -> PathBuf {
+    fn dir(&self) -> PathBuf {
         self.home.root().join("gpus")
     }
 
@@ -180,21 +182,21 @@ impl Gpus {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::task::{Cause, End, RunSpec};
+    use crate::task::{ExitCause, RunExit, RunSpec};
 
-    /// A machine with two GPUs, made up of files.
-    fn machine(root: &Path) -> Places {
-        let places = Places {
+    /// Creates the files of a fake host with two GPUs.
+    fn fake_host(root: &Path) -> GpuSearchPaths {
+        let places = GpuSearchPaths {
             devices: root.join("dev"),
             cards: root.join("cards"),
-            files: vec![root.join("missing"), root.join("cdi")],
+            cdi_dirs: vec![root.join("missing"), root.join("cdi")],
         };
-        for folder in [
+        for dir in [
             &places.devices,
             &places.cards.join("0000:01"),
-            &places.files[1],
+            &places.cdi_dirs[1],
         ] {
-            fs::create_dir_all(folder).unwrap();
+            fs::create_dir_all(dir).unwrap();
         }
         for name in ["nvidia0", "nvidia1", "nvidiactl"] {
             fs::write(places.devices.join(name), "").unwrap();
@@ -206,12 +208,12 @@ mod tests {
             "cdiVersion: 0.5.0\nkind: nvidia.com/gpu\ndevices:\n- name: \"0\"\n  containerEdits:\n    \
              deviceNodes:\n    - path: {node}\n    env: [A=b]\n"
         );
-        fs::write(places.files[1].join("nvidia.yaml"), file).unwrap();
-        fs::write(places.files[1].join("broken.json"), "{").unwrap();
+        fs::write(places.cdi_dirs[1].join("nvidia.yaml"), file).unwrap();
+        fs::write(places.cdi_dirs[1].join("broken.json"), "{").unwrap();
         places
     }
 
-    fn run(home: &Home, uid: &str) -> RunId {
+    fn run(home: &AgentDataDir, uid: &str) -> RunId {
         let id = RunId::new(uid, 0).unwrap();
         home.run(&id).create(&RunSpec::default()).unwrap();
         id
@@ -220,45 +222,45 @@ mod tests {
     #[test]
     fn the_next_agent_knows_who_has_which() {
         let root = tempfile::tempdir().unwrap();
-        let places = machine(root.path());
-        let home = Arc::new(Home::open(&root.path().join("data")).unwrap());
-        let gpus = Gpus::open(Arc::clone(&home), &places).unwrap();
+        let places = fake_host(root.path());
+        let home = Arc::new(AgentDataDir::open(&root.path().join("data")).unwrap());
+        let gpus = GpuAllocator::open(Arc::clone(&home), &places).unwrap();
         let [one, two, three] = ["one", "two", "three"].map(|uid| run(&home, uid));
-        let first = gpus.take(&one, 1).unwrap();
+        let first = gpus.allocate(&one, 1).unwrap();
         assert_eq!(first.env["CUDA_VISIBLE_DEVICES"], "GPU-x");
         assert_eq!(first.env["A"], "b");
-        assert_eq!(gpus.take(&one, 1).unwrap(), first);
-        assert!(gpus.take(&two, 2).is_err());
-        let second = gpus.take(&two, 1).unwrap();
+        assert_eq!(gpus.allocate(&one, 1).unwrap(), first);
+        assert!(gpus.allocate(&two, 2).is_err());
+        let second = gpus.allocate(&two, 1).unwrap();
         assert_eq!(second.env["NVIDIA_VISIBLE_DEVICES"], "1");
 
-        let gpus = Gpus::open(Arc::clone(&home), &places).unwrap();
-        assert_eq!(gpus.take(&one, 1).unwrap(), first);
-        assert!(gpus.take(&three, 1).is_err());
+        let gpus = GpuAllocator::open(Arc::clone(&home), &places).unwrap();
+        assert_eq!(gpus.allocate(&one, 1).unwrap(), first);
+        assert!(gpus.allocate(&three, 1).is_err());
         gpus.release(&two);
         gpus.release(&two);
-        assert_eq!(gpus.take(&three, 1).unwrap(), second);
+        assert_eq!(gpus.allocate(&three, 1).unwrap(), second);
 
-        // Nobody said that this one is over.
-        let end = End::without_start(Cause::Forgotten, 1);
+        // This run has finished but was never released.
+        let end = RunExit::without_start(ExitCause::Forgotten, 1);
         home.run(&one).write_end(&end).unwrap();
-        assert_eq!(gpus.take(&two, 1).unwrap(), first);
+        assert_eq!(gpus.allocate(&two, 1).unwrap(), first);
         home.run(&two).write_end(&end).unwrap();
         home.run(&three).write_end(&end).unwrap();
-        Gpus::open(Arc::clone(&home), &places).unwrap();
+        GpuAllocator::open(Arc::clone(&home), &places).unwrap();
         assert!(entries(&home.root().join("gpus")).is_empty());
     }
 
     #[test]
     fn made_up_gpus_need_nothing() {
         let root = tempfile::tempdir().unwrap();
-        let home = Arc::new(Home::open(root.path()).unwrap());
-        let nowhere = Places {
+        let home = Arc::new(AgentDataDir::open(root.path()).unwrap());
+        let nowhere = GpuSearchPaths {
             devices: root.path().join("dev"),
             cards: root.path().join("cards"),
-            files: vec![],
+            cdi_dirs: vec![],
         };
-        let gpus = Gpus::open(Arc::clone(&home), &nowhere).unwrap();
-        assert_eq!(gpus.take(&run(&home, "u"), 4), Ok(Given::default()));
+        let gpus = GpuAllocator::open(Arc::clone(&home), &nowhere).unwrap();
+        assert_eq!(gpus.allocate(&run(&home, "u"), 4), Ok(GpuEdits::default()));
     }
 }

@@ -1,10 +1,11 @@
-//! Images for tasks: pulled, verified, unpacked once, and shared by all that run in them.
+//! Container images: pulls, verifies and unpacks each image once, and shares it between runs.
 //!
-//! `registry.rs` and `local.rs` find an image, `job.rs` fetches its layers, `layer.rs` unpacks one, and `shelf.rs`
-//! keeps them. What names and documents mean is in `crate::image`.
+//! `registry.rs` and `local.rs` resolve an image, `job.rs` fetches its layers, `layer.rs` unpacks
+//! one layer, and `image_store.rs` stores them. References and manifests are parsed in
+//! `crate::image`.
 
-mod root;
-mod tape;
+mod layer_dir;
+mod tar_reader;
 
 mod layer;
 
@@ -12,8 +13,8 @@ mod local;
 mod origin;
 mod registry;
 
+mod image_store;
 mod job;
-mod shelf;
 
 use std::convert::Infallible;
 use std::env::consts::ARCH;
@@ -28,223 +29,240 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::fetch::allowance::Allowance;
-use super::fetch::places::Places;
-use super::fetch::web::{Pace, Web};
-use super::files::home::Home;
-use super::turns::Turns;
-use crate::fetch::progress::Progress;
+use super::fetch::disk_budget::DiskBudget;
+use super::fetch::download::{DownloadTimeouts, Downloader};
+use super::fetch::transfer_slots::TransferSlots;
+use super::files::data_dir::AgentDataDir;
+use super::keyed_mutex::KeyedMutex;
+use crate::disk_space::DiskThreshold;
+use crate::fetch::progress::FetchProgress;
+use crate::image::error::{ImageError, ImageErrorKind};
+use crate::image::image_store::{ImageGcPressure, ImageNameRecord, key};
 use crate::image::login::{DockerConfig, credentials};
 use crate::image::manifest::Platform;
-use crate::image::name::{Name, PullPolicy, Reference};
-use crate::image::problem::{Fault, ImageError};
+use crate::image::name::{ImageName, PullPolicy, RegistryReference};
 use crate::image::progress::text;
-use crate::image::shelf::{Pressure, Record, key};
-use crate::room::Floor;
 use crate::task::RunId;
-use crate::task::pod::Image;
-use job::Job;
-use origin::{Found, on_this_machine};
-use registry::Registry;
-use shelf::{Shelf, on};
+use crate::task::container_spec::UnpackedImage;
+use image_store::{ImageStore, with_store};
+use job::LayerPullJob;
+use origin::{ResolvedImage, resolve_local};
+use registry::RegistryClient;
 
-/// Layers that are unpacked at a time. That takes processors, threads which kills need, too, and up to 128 MiB of
-/// memory for each.
-const UNPACKED_MAX: usize = 4;
+/// Maximum number of layers unpacked concurrently. Each takes CPU, up to 128 MiB of memory, and a
+/// blocking thread from the pool that kills also use.
+const EXTRACTIONS_MAX: usize = 4;
 
-/// How often people hear how far an image is.
-const TELL: Duration = Duration::from_secs(1);
+/// Interval between pull progress reports.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// An image that a task wants.
+/// A request for an image.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Wanted {
-    /// As the task names it.
+pub(crate) struct ImageRequest {
+    /// The image reference as written in the task.
     pub(crate) name: String,
-    /// When it is looked for at its registry.
+    /// The `imagePullPolicy`.
     pub(crate) policy: PullPolicy,
-    /// The Secrets that the task names in `imagePullSecrets`.
+    /// The contents of the task's `imagePullSecrets`.
     pub(crate) credentials: Vec<DockerConfig>,
 }
 
-/// Tells people how far an image is.
-pub(crate) type Told<'a> = &'a (dyn Fn(String) + Send + Sync);
+/// Callback that receives pull progress messages.
+pub(crate) type PullProgressFn<'a> = &'a (dyn Fn(String) + Send + Sync);
 
-/// The images of this machine.
+/// Pulls and garbage-collects this host's images.
 #[derive(Debug)]
-pub(crate) struct Store {
-    shelf: Arc<Shelf>,
-    floor: Floor,
-    pace: Pace,
-    /// Registries that may speak plain HTTP, besides those of this machine.
-    plain: Vec<String>,
-    places: Arc<Places>,
-    hands: Arc<Semaphore>,
-    names: Turns<Option<News>>,
-    layers: Arc<Turns<()>>,
+pub(crate) struct ImageManager {
+    store: Arc<ImageStore>,
+    min_free: DiskThreshold,
+    timeouts: DownloadTimeouts,
+    /// Registries that may be accessed over plain HTTP, in addition to those on loopback.
+    insecure_registries: Vec<String>,
+    transfer_slots: Arc<TransferSlots>,
+    extraction_slots: Arc<Semaphore>,
+    names: KeyedMutex<Option<LastPull>>,
+    layers: Arc<KeyedMutex<()>>,
 }
 
-/// What came of looking for an image.
+/// The result of the last pull of an image reference.
 #[derive(Debug)]
-struct News {
+struct LastPull {
     at: Instant,
-    /// Why it cannot be had. Without that, it is here.
-    fault: Option<Fault>,
+    /// The error, if the pull failed. `None` means that the image is present.
+    fault: Option<ImageErrorKind>,
 }
 
-/// One run's wish for an image.
-struct Pull<'a> {
-    wanted: &'a Wanted,
-    /// The key of what is known about the name.
+/// One run's pull of an image.
+struct PullContext<'a> {
+    request: &'a ImageRequest,
+    /// The key of the reference's record in the image store.
     key: String,
-    /// `user:password` for its registry.
+    /// `user:password` for the registry.
     credentials: Option<String>,
     run: &'a RunId,
-    told: Told<'a>,
+    on_progress: PullProgressFn<'a>,
     stop: CancellationToken,
 }
 
-impl Store {
-    /// Opens the images that are here. What a former agent left half is removed.
+impl ImageManager {
+    /// Opens the image store and removes incomplete pulls from before the agent restarted.
     ///
     /// # Errors
-    /// The folder cannot be read or written.
-    pub(crate) fn open(home: Arc<Home>) -> io::Result<Self> {
+    /// The image directory cannot be read or written.
+    pub(crate) fn open(home: Arc<AgentDataDir>) -> io::Result<Self> {
         Ok(Self {
-            shelf: Arc::new(Shelf::open(home, Platform::of(ARCH))?),
-            floor: Floor::of(0),
-            pace: Pace::default(),
-            plain: Vec::new(),
-            places: Arc::default(),
-            hands: Arc::new(Semaphore::new(UNPACKED_MAX)),
-            names: Turns::default(),
+            store: Arc::new(ImageStore::open(home, Platform::of(ARCH))?),
+            min_free: DiskThreshold::of(0),
+            timeouts: DownloadTimeouts::default(),
+            insecure_registries: Vec::new(),
+            transfer_slots: Arc::default(),
+            extraction_slots: Arc::new(Semaphore::new(EXTRACTIONS_MAX)),
+            names: KeyedMutex::default(),
             layers: Arc::default(),
         })
     }
 
-    /// Leaves so much room on the disk.
-    pub(crate) fn sparing(self, floor: Floor) -> Self {
-        Self { floor, ..self }
+    /// Sets the disk space to keep free.
+    pub(crate) fn with_min_free(self, min_free: DiskThreshold) -> Self {
+        Self { min_free, ..self }
     }
 
-    /// Speaks plain HTTP with these registries, each with its port if it has one. With those of this machine it
-    /// always may.
-    pub(crate) fn trusting(self, plain: Vec<String>) -> Self {
-        Self { plain, ..self }
+    /// Allows plain HTTP for these registries (`host` or `host:port`). It is always allowed on
+    /// loopback.
+    pub(crate) fn with_insecure_registries(self, insecure_registries: Vec<String>) -> Self {
+        Self {
+            insecure_registries,
+            ..self
+        }
     }
 
-    /// Has an image on this machine, and notes that the run uses it. Answers at once where it is here already and
-    /// the policy allows that. `told` hears how far it is, at most once a second.
+    /// Pulls an image and marks it as used by the run. Returns immediately if the image is present
+    /// and the pull policy allows that. Calls `on_progress` at most once a second.
     ///
     /// # Errors
-    /// The image cannot be had. The words say why, and what to do.
+    /// The pull failed. The message gives the cause and the remedy.
     pub(crate) async fn pull(
         &self,
-        wanted: &Wanted,
+        request: &ImageRequest,
         run: &RunId,
-        told: Told<'_>,
+        on_progress: PullProgressFn<'_>,
         stop: &CancellationToken,
-    ) -> Result<Image, ImageError> {
+    ) -> Result<UnpackedImage, ImageError> {
         let own = stop.child_token();
-        // Threads that unpack hear of it, too, when nobody waits for this any more.
+        // Also cancels the unpacking threads if this future is dropped.
         let _guard = own.clone().drop_guard();
         let pulled = tokio::select! {
             biased;
-            () = stop.cancelled() => Err(Fault::Stopped),
-            pulled = Box::pin(self.obtain(wanted, run, told, own)) => pulled,
+            () = stop.cancelled() => Err(ImageErrorKind::Cancelled),
+            pulled = Box::pin(self.obtain(request, run, on_progress, own)) => pulled,
         };
         pulled.map_err(|fault| ImageError {
-            image: wanted.name.clone(),
+            image: request.name.clone(),
             fault,
         })
     }
 
-    /// Notes that no process of the run uses an image any more. Doing it again does no harm.
+    /// Removes a run's references to its images. Idempotent.
     pub(crate) fn release(&self, run: &RunId) {
-        if let Err(error) = self.shelf.release(run) {
-            warn!(%run, %error, "cannot note that the run uses no image any more; the agent's next start will");
+        if let Err(error) = self.store.release(run) {
+            warn!(%run, %error, "cannot release the run's images; will retry when the agent restarts");
         }
     }
 
-    /// Removes images that no run uses: those of no use for a week, or all when the disk is short of room. That
-    /// may take long, and waits for the disk.
-    pub(crate) fn sweep(&self, room: Pressure) {
-        if let Err(error) = self.shelf.sweep(room) {
-            warn!(%error, "cannot remove images that nobody uses");
+    /// Removes images that have been unused for a week, or all unused images under disk pressure.
+    /// Blocks on disk I/O and may be slow.
+    pub(crate) fn sweep(&self, pressure: ImageGcPressure) {
+        if let Err(error) = self.store.sweep(pressure) {
+            warn!(%error, "cannot remove unused images");
         }
     }
 
     async fn obtain(
         &self,
-        wanted: &Wanted,
+        request: &ImageRequest,
         run: &RunId,
-        told: Told<'_>,
+        on_progress: PullProgressFn<'_>,
         stop: CancellationToken,
-    ) -> Result<Image, Fault> {
-        let name = Name::parse(&wanted.name).map_err(Fault::Misnamed)?;
+    ) -> Result<UnpackedImage, ImageErrorKind> {
+        let name = ImageName::parse(&request.name).map_err(ImageErrorKind::InvalidName)?;
         let credentials = match &name {
-            Name::Registry(image) => credentials(&wanted.credentials, image).map(str::to_owned),
-            Name::Local(_) => None,
+            ImageName::Registry(image) => {
+                credentials(&request.credentials, image).map(str::to_owned)
+            }
+            ImageName::Local(_) => None,
         };
-        let pull = Pull {
-            key: key(&wanted.name, credentials.as_deref()),
-            wanted,
+        let pull = PullContext {
+            key: key(&request.name, credentials.as_deref()),
+            request,
             credentials,
             run,
-            told,
+            on_progress,
             stop,
         };
-        let may_be_old = wanted.policy != PullPolicy::Always;
-        if may_be_old && let Some(image) = self.kept(&pull).await? {
+        let may_be_old = request.policy != PullPolicy::Always;
+        if may_be_old && let Some(image) = self.cached(&pull).await? {
             return Ok(image);
         }
-        if wanted.policy == PullPolicy::Never {
-            return Err(Fault::Absent);
+        if request.policy == PullPolicy::Never {
+            return Err(ImageErrorKind::Absent);
         }
         if !geteuid().is_root() {
-            return Err(Fault::NotRoot);
+            return Err(ImageErrorKind::NotRoot);
         }
-        told(format!("pulling {}", wanted.name));
-        let asked = Instant::now();
-        let mut known = self.names.enter(&pull.key).await;
-        // Somebody else has found out while this one waited.
-        let news = known.as_ref().filter(|news| news.at >= asked);
-        if let Some(fault) = news.and_then(|news| news.fault.clone()) {
+        on_progress(format!("pulling {}", request.name));
+        let requested = Instant::now();
+        let mut known = self.names.lock(&pull.key).await;
+        // Reuse the result of a pull that finished while this one waited for the lock.
+        let last = known.as_ref().filter(|last| last.at >= requested);
+        if let Some(fault) = last.and_then(|last| last.fault.clone()) {
             return Err(fault);
         }
-        if (may_be_old || news.is_some())
-            && let Some(image) = self.kept(&pull).await?
+        if (may_be_old || last.is_some())
+            && let Some(image) = self.cached(&pull).await?
         {
             return Ok(image);
         }
         let pulled = self.fetch(name, &pull).await;
-        // That this run is stopped means nothing to others.
-        let is_news = !matches!(pulled, Err(Fault::Stopped));
-        *known = is_news.then(|| News {
+        // Do not pass this run's cancellation on to other waiters.
+        let is_shareable = !matches!(pulled, Err(ImageErrorKind::Cancelled));
+        *known = is_shareable.then(|| LastPull {
             at: Instant::now(),
             fault: pulled.as_ref().err().cloned(),
         });
         pulled
     }
 
-    /// The image that the name led to last, if all of it is here.
-    async fn kept(&self, pull: &Pull<'_>) -> Result<Option<Image>, Fault> {
-        let (key, name, run) = (pull.key.clone(), pull.wanted.name.clone(), pull.run.clone());
-        let kept = on(&self.shelf, move |shelf| match shelf.record(&key) {
-            Some(record) => shelf.take(&name, &record.id, &run),
+    /// Returns the image that the reference last resolved to, if it is complete on disk.
+    async fn cached(
+        &self,
+        pull: &PullContext<'_>,
+    ) -> Result<Option<UnpackedImage>, ImageErrorKind> {
+        let (key, name, run) = (
+            pull.key.clone(),
+            pull.request.name.clone(),
+            pull.run.clone(),
+        );
+        let kept = with_store(&self.store, move |store| match store.record(&key) {
+            Some(record) => store.acquire(&name, &record.id, &run),
             None => Ok(None),
         });
-        kept.await.map_err(Fault::machine("look for it"))
+        kept.await
+            .map_err(ImageErrorKind::host("look it up in the image store"))
     }
 
-    async fn fetch(&self, name: Name, pull: &Pull<'_>) -> Result<Image, Fault> {
-        let here = self.shelf.here();
+    async fn fetch(
+        &self,
+        name: ImageName,
+        pull: &PullContext<'_>,
+    ) -> Result<UnpackedImage, ImageErrorKind> {
+        let here = self.store.platform();
         let found = match name {
-            Name::Local(local) => on_this_machine(local, here.clone()).await?,
-            Name::Registry(image) => {
+            ImageName::Local(local) => resolve_local(local, here.clone()).await?,
+            ImageName::Registry(image) => {
                 let registry = self.registry(image, pull.credentials.clone());
-                registry.greet().await;
-                if self.is_present(&registry, pull).await
-                    && let Some(image) = self.kept(pull).await?
+                registry.detect_scheme().await;
+                if self.is_up_to_date(&registry, pull).await
+                    && let Some(image) = self.cached(pull).await?
                 {
                     return Ok(image);
                 }
@@ -254,20 +272,24 @@ impl Store {
         self.complete(found, pull).await
     }
 
-    /// True if the name leads to the same image as last time.
-    async fn is_present(&self, registry: &Registry, pull: &Pull<'_>) -> bool {
+    /// Returns true if the reference still resolves to the same digest as at the last pull.
+    async fn is_up_to_date(&self, registry: &RegistryClient, pull: &PullContext<'_>) -> bool {
         let key = pull.key.clone();
-        let record = on(&self.shelf, move |shelf| Ok(shelf.record(&key))).await;
+        let record = with_store(&self.store, move |store| Ok(store.record(&key))).await;
         match record.ok().flatten().and_then(|record| record.version) {
             Some(known) => registry.version().await == Some(known),
             None => false,
         }
     }
 
-    /// Fetches the layers that are missing.
-    async fn complete(&self, found: Found, pull: &Pull<'_>) -> Result<Image, Fault> {
-        let record = Record {
-            name: pull.wanted.name.clone(),
+    /// Fetches the missing layers.
+    async fn complete(
+        &self,
+        found: ResolvedImage,
+        pull: &PullContext<'_>,
+    ) -> Result<UnpackedImage, ImageErrorKind> {
+        let record = ImageNameRecord {
+            name: pull.request.name.clone(),
             id: found.id.clone(),
             version: found.version.clone(),
         };
@@ -275,64 +297,71 @@ impl Store {
             return Ok(image);
         }
         let (id, bytes, run) = (found.id.clone(), found.bytes.clone(), pull.run.clone());
-        let noted = on(&self.shelf, move |shelf| shelf.expect(&id, &bytes, &run)).await;
-        noted.map_err(Fault::machine("keep its configuration"))?;
+        let noted = with_store(&self.store, move |store| store.reserve(&id, &bytes, &run)).await;
+        noted.map_err(ImageErrorKind::host("store its configuration"))?;
         let names = found.contents.iter().map(ToString::to_string);
-        let folder = self.shelf.folder().to_path_buf();
-        let job = Arc::new(Job {
-            shelf: Arc::clone(&self.shelf),
-            turns: Arc::clone(&self.layers),
-            hands: Arc::clone(&self.hands),
-            allowance: Arc::new(Allowance::new(None, folder, self.floor)),
-            progress: Arc::new(Mutex::new(Progress::new(names))),
+        let dir = self.store.dir().to_path_buf();
+        let job = Arc::new(LayerPullJob {
+            store: Arc::clone(&self.store),
+            layer_locks: Arc::clone(&self.layers),
+            extraction_slots: Arc::clone(&self.extraction_slots),
+            budget: Arc::new(DiskBudget::new(None, dir, self.min_free)),
+            progress: Arc::new(Mutex::new(FetchProgress::new(names))),
             stop: pull.stop.clone(),
-            found,
+            image: found,
         });
         tokio::select! {
             done = job.run() => done?,
-            never = tell(&job, pull) => match never {},
+            never = report_progress(&job, pull) => match never {},
         }
         let taken = self.take(&record, pull).await?;
-        taken
-            .ok_or_else(|| Fault::Machine("somebody has removed a part of it meanwhile".to_owned()))
+        taken.ok_or_else(|| {
+            ImageErrorKind::Host("part of it was deleted during the pull".to_owned())
+        })
     }
 
-    /// The image, if all of it is here. Then its name is known to lead there.
-    async fn take(&self, record: &Record, pull: &Pull<'_>) -> Result<Option<Image>, Fault> {
+    /// Returns the image if it is complete on disk, and records that the reference resolves to it.
+    async fn take(
+        &self,
+        record: &ImageNameRecord,
+        pull: &PullContext<'_>,
+    ) -> Result<Option<UnpackedImage>, ImageErrorKind> {
         let (record, key, run) = (record.clone(), pull.key.clone(), pull.run.clone());
-        let taken = on(&self.shelf, move |shelf| {
-            let taken = shelf.take(&record.name, &record.id, &run)?;
-            if taken.is_some() && shelf.record(&key).as_ref() != Some(&record) {
-                shelf.note(&key, &record)?;
+        let taken = with_store(&self.store, move |store| {
+            let taken = store.acquire(&record.name, &record.id, &run)?;
+            if taken.is_some() && store.record(&key).as_ref() != Some(&record) {
+                store.write_record(&key, &record)?;
             }
             Ok(taken)
         });
-        taken.await.map_err(Fault::machine("note what is here"))
+        taken
+            .await
+            .map_err(ImageErrorKind::host("update the image store"))
     }
 
-    fn registry(&self, image: Reference, credentials: Option<String>) -> Registry {
-        let is_plain = is_here(&image.host) || self.plain.contains(&image.host);
-        let web = Web::new(self.pace.clone(), Arc::clone(&self.places));
-        let pauses = self.pace.pauses.clone();
-        Registry::new(web, image, credentials, is_plain, pauses)
+    fn registry(&self, image: RegistryReference, credentials: Option<String>) -> RegistryClient {
+        let is_plain = is_loopback(&image.host) || self.insecure_registries.contains(&image.host);
+        let web = Downloader::new(self.timeouts.clone(), Arc::clone(&self.transfer_slots));
+        let pauses = self.timeouts.retry_delays.clone();
+        RegistryClient::new(web, image, credentials, is_plain, pauses)
     }
 }
 
-/// Tells how far an image is, as long as it comes.
-async fn tell(job: &Job, pull: &Pull<'_>) -> Infallible {
+/// Reports pull progress until the future is dropped.
+async fn report_progress(job: &LayerPullJob, pull: &PullContext<'_>) -> Infallible {
     let mut last = String::new();
     loop {
-        sleep(TELL).await;
-        let now = text(&pull.wanted.name, job.stages().into_iter());
+        sleep(REPORT_INTERVAL).await;
+        let now = text(&pull.request.name, job.stages().into_iter());
         if now != last {
-            (pull.told)(now.clone());
+            (pull.on_progress)(now.clone());
             last = now;
         }
     }
 }
 
-/// True for a registry on this machine: nobody can listen on the way to it.
-fn is_here(host: &str) -> bool {
+/// Returns true for a registry on loopback, where traffic cannot be intercepted.
+fn is_loopback(host: &str) -> bool {
     let name = match host.rsplit_once(':') {
         Some((name, port)) if !port.ends_with(']') => name,
         Some(_) | None => host,

@@ -1,12 +1,13 @@
-//! Networks of runs: namespaces, the agent's own bridge with published ports, and CNI plugins.
+//! Container networking: network namespaces, the agent's bridge with published ports, and CNI
+//! plugins.
 //!
-//! What is about to be made is written down first, so that an agent which dies in between leaves nothing behind:
-//! [`Networks::release`] takes back whatever there is. Namespaces, cables and ports outlive the agent.
+//! A record is written before anything is created, so that [`NetworkManager::release`] can clean up
+//! after an agent crash. Namespaces, veth pairs and published ports outlive the agent.
 
 mod bridge;
 mod flows;
 mod namespace;
-mod place;
+mod network_dir;
 mod plugins;
 mod ports;
 mod socket;
@@ -24,159 +25,158 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::warn;
 
-use super::files::home::Home;
+use super::files::data_dir::AgentDataDir;
 use super::files::write_atomic;
 use super::kernel::clock;
-use super::turns::Turns;
+use super::keyed_mutex::KeyedMutex;
 use crate::network::cni;
 use crate::network::link::Mac;
-use crate::network::port::{Published, published};
+use crate::network::port::{PublishedPort, published};
 use crate::network::subnet::Subnet;
-use crate::network::{NetworkOptions, Record, names};
+use crate::network::{NetworkOptions, NetworkRecord, dns};
 use crate::task::RunId;
-use crate::task::pod::{Attached, NetworkMode, Pod};
-use bridge::{Bridge, Guest};
-use place::Place;
-use plugins::Plugged;
+use crate::task::container_spec::{NetworkMode, RunContainers, RunNetwork};
+use bridge::{BridgeEndpoint, BridgeManager};
+use network_dir::NetworkDir;
+use plugins::CniAttachment;
 
-/// The name servers that systemd's asks, where it has one.
-const BEYOND: &str = "/run/systemd/resolve/resolv.conf";
+/// The upstream DNS servers of systemd-resolved, if the host runs it.
+const UPSTREAM_RESOLV_CONF: &str = "/run/systemd/resolve/resolv.conf";
 
-/// Pause between two searches for networks of runs that are over.
-const LOOK: Duration = Duration::from_secs(600);
+/// Interval between scans for leaked networks of finished runs.
+const GC_INTERVAL: Duration = Duration::from_secs(600);
 
-/// The networks of this agent's runs.
+/// Creates and tears down the networks of this agent's runs.
 #[derive(Clone, Debug)]
-pub struct Networks {
+pub struct NetworkManager {
     inner: Arc<Inner>,
 }
 
 #[derive(Debug)]
 struct Inner {
-    home: Arc<Home>,
+    home: Arc<AgentDataDir>,
     options: NetworkOptions,
-    bridge: Mutex<Bridge>,
-    /// Who makes or removes the network of a run, by its id.
-    turns: Turns<()>,
+    bridge: Mutex<BridgeManager>,
+    /// Serializes network setup and teardown per run ID.
+    locks: KeyedMutex<()>,
 }
 
-impl Networks {
-    /// Takes a data directory for its networks alone, without an agent.
+impl NetworkManager {
+    /// Opens a data directory only to manage its networks, without an agent.
     ///
     /// # Errors
-    /// The directory cannot be used, or an agent has it.
-    pub fn alone(root: &Path, options: NetworkOptions) -> io::Result<Self> {
-        Self::open(Arc::new(Home::open(root)?), options)
+    /// The directory is unusable or locked by an agent.
+    pub fn standalone(root: &Path, options: NetworkOptions) -> io::Result<Self> {
+        Self::open(Arc::new(AgentDataDir::open(root)?), options)
     }
 
-    /// Takes up what an earlier agent process left.
-    pub(crate) fn open(home: Arc<Home>, options: NetworkOptions) -> io::Result<Self> {
-        let owner = owner(&home.networks())?;
+    /// Recovers the networks created before the agent restarted.
+    pub(crate) fn open(home: Arc<AgentDataDir>, options: NetworkOptions) -> io::Result<Self> {
+        let owner = bridge_mac(&home.networks())?;
         let inner = Inner {
             home,
-            bridge: Mutex::new(Bridge::new(options.clone(), owner)),
+            bridge: Mutex::new(BridgeManager::new(options.clone(), owner)),
             options,
-            turns: Turns::default(),
+            locks: KeyedMutex::default(),
         };
-        // Runs go on as they are, and the next one on the bridge will hear what is wrong.
+        // Existing runs keep working. The next run that needs the bridge will report the error.
         if let Err(error) = inner.recover() {
-            warn!(%error, "cannot take up the networks of running tasks");
+            warn!(%error, "cannot recover the networks of running tasks");
         }
         Ok(Self {
             inner: Arc::new(inner),
         })
     }
 
-    /// Makes a network of the run's own before its first process starts. If nobody waits for it any more, it is made all
-    /// the same, and [`Self::release`] removes it then: half of it could not be found.
+    /// Creates a run's network before its first process starts. Setup completes even if the future
+    /// is dropped, because [`Self::release`] could miss parts of a half-created network.
     ///
     /// # Errors
-    /// What the machine lacks, or what is wrong with the task. Nothing is left behind then.
+    /// The host lacks a feature or the task's spec is invalid. Nothing is left behind.
     pub async fn attach(
         &self,
         id: &RunId,
-        pod: &Pod,
+        pod: &RunContainers,
         ports: &[ContainerPort],
-    ) -> Result<Attached, String> {
-        let turn = self.inner.turns.enter(&id.to_string()).await;
+    ) -> Result<RunNetwork, String> {
+        let turn = self.inner.locks.lock(&id.to_string()).await;
         let (this, id, pod, ports) = (self.clone(), id.clone(), pod.clone(), ports.to_vec());
         let made = tokio::spawn(async move {
             let _turn = turn;
             this.make(&id, &pod, &ports).await
         });
         let made = made.await;
-        made.map_err(|panic| format!("the agent cannot make the task's network: {panic}"))?
+        made.map_err(|panic| format!("the agent cannot create the task's network: {panic}"))?
     }
 
     async fn make(
         &self,
         id: &RunId,
-        pod: &Pod,
+        pod: &RunContainers,
         ports: &[ContainerPort],
-    ) -> Result<Attached, String> {
+    ) -> Result<RunNetwork, String> {
         let left = self.remove(id).await;
-        left.map_err(|e| format!("cannot remove what is left of the task's last network: {e}"))?;
+        left.map_err(|e| format!("cannot clean up the task's previous network: {e}"))?;
         let attached = match &pod.network {
             NetworkMode::Host => {
-                Err("a task in the machine's own network needs none made for it".to_owned())
+                Err("a task on the host network does not need its own network".to_owned())
             }
-            NetworkMode::None => self.of_nobody(id, pod).await,
-            NetworkMode::Bridge => self.bridged(id, pod, published(ports)?).await,
-            NetworkMode::Cni(name) => self.plugged(id, pod, name, &published(ports)?).await,
+            NetworkMode::None => self.attach_isolated(id, pod).await,
+            NetworkMode::Bridge => self.attach_bridge(id, pod, published(ports)?).await,
+            NetworkMode::Cni(name) => self.attach_cni(id, pod, name, &published(ports)?).await,
         };
         if attached.is_err()
             && let Err(error) = self.remove(id).await
         {
-            warn!(%error, run = %id, "cannot remove what was made of a network");
+            warn!(%error, run = %id, "cannot clean up a partially created network");
         }
         attached
     }
 
-    /// Takes back everything that belongs to the network of a run that is over. May be called again, and for runs
-    /// that never had one.
+    /// Tears down the network of a finished run. Idempotent, and safe for runs that never had one.
     ///
     /// # Errors
-    /// Something is left. Another call may remove it.
+    /// Teardown is incomplete. A retry may finish it.
     pub async fn release(&self, id: &RunId) -> io::Result<()> {
-        let _turn = self.inner.turns.enter(&id.to_string()).await;
+        let _turn = self.inner.locks.lock(&id.to_string()).await;
         self.remove(id).await
     }
 
     async fn remove(&self, id: &RunId) -> io::Result<()> {
         let run = id.clone();
         let record = self.blocking(move |inner| inner.disconnect(&run)).await?;
-        let place = self.inner.place(id);
-        if let Some(Record::Plugged {
+        let dir = self.inner.network_dir(id);
+        if let Some(NetworkRecord::Cni {
             chain,
             ports,
             result,
         }) = &record
         {
-            let plugged = Plugged {
+            let plugged = CniAttachment {
                 options: &self.inner.options,
                 chain,
                 ports,
                 id,
-                place: &place,
+                dir: &dir,
             };
             let deleted = plugged.delete(result.as_ref()).await;
             deleted.map_err(io::Error::other)?;
         }
-        self.blocking(move |_| place.remove()).await
+        self.blocking(move |_| dir.remove()).await
     }
 
-    /// Releases the networks of runs that are over, for ever: their agent died before it did so, or could not. At first it
-    /// also asks plugins whether the others are as they were.
-    pub(crate) async fn tidy(&self) {
+    /// Runs forever: releases the networks of finished runs that were leaked by a crash or a failed
+    /// teardown. The first pass also runs CNI CHECK on the other networks.
+    pub(crate) async fn collect_garbage(&self) {
         let mut is_first = true;
         loop {
-            self.look(is_first).await;
+            self.collect_once(is_first).await;
             is_first = false;
-            sleep(LOOK).await;
+            sleep(GC_INTERVAL).await;
         }
     }
 
-    async fn look(&self, asks_plugins: bool) {
+    async fn collect_once(&self, run_cni_check: bool) {
         let runs = self.blocking(Inner::runs).await;
         for id in runs.unwrap_or_default() {
             let run = id.clone();
@@ -186,22 +186,22 @@ impl Networks {
                 .is_ok_and(|over| over)
             {
                 self.release(&id).await.map_err(|e| e.to_string())
-            } else if asks_plugins {
+            } else if run_cni_check {
                 self.check(&id).await
             } else {
                 Ok(())
             };
             if let Err(error) = tidied {
-                warn!(%error, run = %id, "the network of a task is not as it should be");
+                warn!(%error, run = %id, "cleanup or CNI CHECK of a task's network failed");
             }
         }
     }
 
     async fn check(&self, id: &RunId) -> Result<(), String> {
-        let place = self.inner.place(id);
-        let reading = place.clone();
+        let dir = self.inner.network_dir(id);
+        let reading = dir.clone();
         let record = self.blocking(move |_| reading.read()).await;
-        let Ok(Some(Record::Plugged {
+        let Ok(Some(NetworkRecord::Cni {
             chain,
             ports,
             result: Some(result),
@@ -209,62 +209,62 @@ impl Networks {
         else {
             return Ok(());
         };
-        let plugged = Plugged {
+        let plugged = CniAttachment {
             options: &self.inner.options,
             chain: &chain,
             ports: &ports,
             id,
-            place: &place,
+            dir: &dir,
         };
         plugged.check(&result).await
     }
 
-    async fn of_nobody(&self, id: &RunId, pod: &Pod) -> Result<Attached, String> {
-        let (place, hostname) = (self.inner.place(id), hostname(id, pod));
+    async fn attach_isolated(&self, id: &RunId, pod: &RunContainers) -> Result<RunNetwork, String> {
+        let (dir, hostname) = (self.inner.network_dir(id), hostname(id, pod));
         let made = self.blocking(move |_| {
-            place.write(&Record::Alone)?;
-            namespace::make(&place.namespace(), |_sides| Ok(()))?;
-            attached(&place, &hostname, None)
+            dir.write(&NetworkRecord::LoopbackOnly)?;
+            namespace::create(&dir.namespace(), |_sides| Ok(()))?;
+            attached(&dir, &hostname, None)
         });
         made.await
-            .map_err(|e| unfit("make a network namespace", &e))
+            .map_err(|e| setup_error("create a network namespace", &e))
     }
 
-    async fn bridged(
+    async fn attach_bridge(
         &self,
         id: &RunId,
-        pod: &Pod,
-        ports: Vec<Published>,
-    ) -> Result<Attached, String> {
+        pod: &RunContainers,
+        ports: Vec<PublishedPort>,
+    ) -> Result<RunNetwork, String> {
         let held = ports::hold(&ports).await?;
         let (id, hostname) = (id.clone(), hostname(id, pod));
         let made = self.blocking(move |inner| {
-            let place = inner.place(&id);
-            let seat = inner.bridge().seat(&id, ports.clone(), held)?;
-            place.write(&Record::Bridged {
-                bridge: seat.bridge.clone(),
-                subnet: seat.subnet,
-                address: seat.address,
+            let dir = inner.network_dir(&id);
+            let lease = inner.bridge().allocate(&id, ports.clone(), held)?;
+            dir.write(&NetworkRecord::Bridged {
+                bridge: lease.bridge.clone(),
+                subnet: lease.subnet,
+                address: lease.address,
                 ports,
             })?;
-            namespace::make(&place.namespace(), |sides| bridge::connect(sides, &seat))?;
+            namespace::create(&dir.namespace(), |sides| bridge::connect(sides, &lease))?;
             inner.bridge().publish(&id)?;
-            Ok(Attached {
-                gateway: Some(seat.subnet.gateway().into()),
-                ..attached(&place, &hostname, Some(seat.address.into()))?
+            Ok(RunNetwork {
+                gateway: Some(lease.subnet.gateway().into()),
+                ..attached(&dir, &hostname, Some(lease.address.into()))?
             })
         });
         made.await
-            .map_err(|e| unfit("connect the task to a bridge", &e))
+            .map_err(|e| setup_error("connect the task to a bridge", &e))
     }
 
-    async fn plugged(
+    async fn attach_cni(
         &self,
         id: &RunId,
-        pod: &Pod,
+        pod: &RunContainers,
         name: &str,
-        ports: &[Published],
-    ) -> Result<Attached, String> {
+        ports: &[PublishedPort],
+    ) -> Result<RunNetwork, String> {
         let wanted = name.to_owned();
         let found = self.blocking(move |inner| Ok(plugins::find(&inner.options, &wanted)));
         let chain = found.await.map_err(|e| e.to_string()).flatten()?;
@@ -273,44 +273,44 @@ impl Networks {
                 "the network {name} cannot publish ports: none of its plugins has the capability portMappings"
             ));
         }
-        let place = self.inner.place(id);
-        let record = |result| Record::Plugged {
+        let dir = self.inner.network_dir(id);
+        let record = |result| NetworkRecord::Cni {
             chain: chain.clone(),
             ports: ports.to_vec(),
             result,
         };
-        let (making, begun) = (place.clone(), record(None));
+        let (making, begun) = (dir.clone(), record(None));
         let made = self.blocking(move |_| {
             making.write(&begun)?;
-            namespace::make(&making.namespace(), |_sides| Ok(()))
+            namespace::create(&making.namespace(), |_sides| Ok(()))
         });
         made.await
-            .map_err(|e| unfit("make a network namespace", &e))?;
-        let plugged = Plugged {
+            .map_err(|e| setup_error("create a network namespace", &e))?;
+        let plugged = CniAttachment {
             options: &self.inner.options,
             chain: &chain,
             ports,
             id,
-            place: &place,
+            dir: &dir,
         };
         let result = plugged.add().await?;
         let (hostname, done) = (hostname(id, pod), record(Some(result.clone())));
         let written = self.blocking(move |_| {
-            place.write(&done)?;
-            let mut attached = attached(&place, &hostname, cni::address(&result))?;
+            dir.write(&done)?;
+            let mut attached = attached(&dir, &hostname, cni::address(&result))?;
             if let Some(text) = cni::dns(&result).resolvers() {
                 attached
                     .files
-                    .extend(place.furnish(&[("/etc/resolv.conf", text)])?);
+                    .extend(dir.write_files(&[("/etc/resolv.conf", text)])?);
             }
             Ok(attached)
         });
         written
             .await
-            .map_err(|e| unfit("write the task's files", &e))
+            .map_err(|e| setup_error("write the task's files", &e))
     }
 
-    /// Does something that takes a while on a thread for it.
+    /// Runs blocking work on the blocking thread pool.
     async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Inner) -> io::Result<T> + Send + 'static,
@@ -322,15 +322,15 @@ impl Networks {
 }
 
 impl Inner {
-    fn place(&self, id: &RunId) -> Place {
-        Place(self.home.networks().join(id.to_string()))
+    fn network_dir(&self, id: &RunId) -> NetworkDir {
+        NetworkDir(self.home.networks().join(id.to_string()))
     }
 
-    fn bridge(&self) -> MutexGuard<'_, Bridge> {
+    fn bridge(&self) -> MutexGuard<'_, BridgeManager> {
         self.bridge.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs that have a network.
+    /// Lists the runs that have a network.
     fn runs(&self) -> io::Result<Vec<RunId>> {
         let entries = fs::read_dir(self.home.networks())?.flatten();
         let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
@@ -343,15 +343,15 @@ impl Inner {
     }
 
     fn recover(&self) -> io::Result<()> {
-        let mut guests = BTreeMap::new();
+        let mut endpoints = BTreeMap::new();
         let mut bridges: Vec<(String, Subnet)> = Vec::new();
         for id in self.runs()? {
-            let Some(Record::Bridged {
+            let Some(NetworkRecord::Bridged {
                 bridge,
                 subnet,
                 address,
                 ports,
-            }) = self.place(&id).read()?
+            }) = self.network_dir(&id).read()?
             else {
                 continue;
             };
@@ -359,84 +359,85 @@ impl Inner {
                 bridges.push((bridge, subnet));
             }
             let held = ports.iter().filter_map(|port| ports::listen(port).ok());
-            let guest = Guest {
+            let endpoint = BridgeEndpoint {
                 address,
                 held: held.collect(),
                 ports,
             };
-            guests.insert(id, guest);
+            endpoints.insert(id, endpoint);
         }
         bridges.extend(self.options.subnet.blocks());
-        self.bridge().recover(&bridges, guests)
+        self.bridge().recover(&bridges, endpoints)
     }
 
-    /// Takes a run from the bridge, if it is there. Answers with what was written down of it.
-    fn disconnect(&self, id: &RunId) -> io::Result<Option<Record>> {
-        let record = self.place(id).read()?;
-        // What is written down may be older than the machine's last start. The bridge knows who is there.
-        let cable = self.bridge().cable(id);
-        if let Some(cable) = cable {
-            bridge::disconnect(&cable)?;
+    /// Disconnects a run from the bridge, if it is connected. Returns its network record.
+    fn disconnect(&self, id: &RunId) -> io::Result<Option<NetworkRecord>> {
+        let record = self.network_dir(id).read()?;
+        // The record may predate a reboot, so use the bridge's in-memory state.
+        let veth = self.bridge().veth_name(id);
+        if let Some(veth) = veth {
+            bridge::disconnect(&veth)?;
         }
         self.bridge().leave(id)?;
         Ok(record)
     }
 }
 
-/// What every run with a namespace of its own gets.
-fn attached(place: &Place, hostname: &str, address: Option<IpAddr>) -> io::Result<Attached> {
-    let machine = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-    let beyond = fs::read_to_string(BEYOND).ok();
+/// Writes the `/etc` files of a run with its own namespace and describes its network.
+fn attached(dir: &NetworkDir, hostname: &str, address: Option<IpAddr>) -> io::Result<RunNetwork> {
+    let host_conf = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
+    let upstream = fs::read_to_string(UPSTREAM_RESOLV_CONF).ok();
     let files = [
-        ("/etc/hosts", names::hosts(hostname, address)),
+        ("/etc/hosts", dns::hosts(hostname, address)),
         ("/etc/hostname", format!("{hostname}\n")),
         (
             "/etc/resolv.conf",
-            names::resolvers(&machine, beyond.as_deref()),
+            dns::resolvers(&host_conf, upstream.as_deref()),
         ),
     ];
-    Ok(Attached {
-        namespace: place.namespace(),
+    Ok(RunNetwork {
+        namespace: dir.namespace(),
         address,
         gateway: None,
-        files: place.furnish(&files)?,
+        files: dir.write_files(&files)?,
     })
 }
 
-fn hostname(id: &RunId, pod: &Pod) -> String {
+fn hostname(id: &RunId, pod: &RunContainers) -> String {
     pod.hostname.clone().unwrap_or_else(|| id.uid().to_owned())
 }
 
-/// Why a network cannot be made, and what helps.
-fn unfit(what: &str, error: &io::Error) -> String {
+/// Formats a network setup error, with a hint for common causes.
+fn setup_error(what: &str, error: &io::Error) -> String {
     let hint = if error.kind() == ErrorKind::PermissionDenied {
-        ". The agent needs root's rights for it. Tasks with the network Host do not"
+        ". The agent must run as root for this; tasks with the network Host do not need it"
     } else if error.kind() == ErrorKind::Unsupported {
-        ". The machine's kernel lacks it. Tasks with the network Host do not need it"
+        ". The host's kernel does not support this; tasks with the network Host do not need it"
     } else {
         ""
     };
     format!("cannot {what}: {error}{hint}")
 }
 
-/// The card's address of this agent's bridge. It stays the same for as long as the data directory does.
-fn owner(folder: &Path) -> io::Result<Mac> {
-    let path = folder.join("key");
+/// Returns the MAC address of this agent's bridge. It is derived from a key in the data directory,
+/// so it is stable across restarts.
+fn bridge_mac(dir: &Path) -> io::Result<Mac> {
+    let path = dir.join("key");
     let before = fs::read_to_string(&path).ok();
-    if let Some(owner) = before.as_deref().and_then(card) {
+    if let Some(owner) = before.as_deref().and_then(mac_from_key) {
         return Ok(owner);
     }
     let drawn = clock::uuid()?;
-    // On a full disk the agent starts all the same. The next one will not know the bridge of this one.
+    // The agent still starts on a full disk, but will not recognize this bridge after a restart.
     if let Err(error) = write_atomic(&path, drawn.as_bytes()) {
         warn!(%error, "cannot write {}", path.display());
     }
-    card(&drawn).ok_or_else(|| ErrorKind::InvalidData.into())
+    mac_from_key(&drawn).ok_or_else(|| ErrorKind::InvalidData.into())
 }
 
-fn card(key: &str) -> Option<Mac> {
+fn mac_from_key(key: &str) -> Option<Mac> {
     let number = u32::from_str_radix(key.get(..8)?, 16).ok()?;
     let [a, b, c, d] = number.to_be_bytes();
-    // The first bits say that no maker gave it; runs have 0 in the second place.
+    // 0x02 marks a locally administered address. Runs have 0 as the second byte.
     Some([0x02, 0x53, a, b, c, d])
 }

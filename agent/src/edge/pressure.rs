@@ -1,5 +1,5 @@
-//! Watches whether the machine is short of processor time, memory or disk, and has runs make way that use more than
-//! they asked for. `crate::pressure` decides which.
+//! Monitors CPU, memory and disk pressure on the host, and pauses or evicts runs that use more than
+//! they requested. `crate::pressure` selects the runs.
 
 mod usage;
 
@@ -13,38 +13,39 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
-use super::files::home::Home;
-use super::files::room::measure;
+use super::files::data_dir::AgentDataDir;
+use super::files::disk_space::measure;
 use super::kernel::clock;
 use super::process::freezer;
-use crate::pressure::{Deed, Relief, Strain, waited};
-use crate::room::{Floor, lack};
-use crate::task::{Event, Fault, Note, RunId, Stop};
-use usage::Meter;
+use crate::disk_space::{DiskThreshold, shortage};
+use crate::pressure::{PressureAction, PressureManager, PressureReadings, parse_psi_avg10};
+use crate::task::{Event, RunFailure, RunId, RunNote, StopReason};
+use usage::RunUsageMeter;
 
-/// Pause between two looks. A look costs some microseconds while nothing is short.
-const LOOK: Duration = Duration::from_secs(5);
+/// Interval between pressure checks. A check takes microseconds when there is no pressure.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The machine's shortages, and who hears of them.
+/// The loop that monitors host pressure and reports its actions to the task manager.
 #[derive(Debug)]
-pub(crate) struct Pressure {
-    pub(crate) home: Arc<Home>,
-    /// How much of the disk is to stay free.
-    pub(crate) floor: Floor,
+pub(crate) struct PressureMonitor {
+    pub(crate) home: Arc<AgentDataDir>,
+    /// Disk space to keep free.
+    pub(crate) min_free: DiskThreshold,
     pub(crate) events: mpsc::Sender<Event>,
 }
 
-impl Pressure {
-    /// Relieves the machine, for ever. Kernels that do not tell about pressure are short of nothing but disk.
-    pub(crate) async fn keep(self) {
-        let (mut relief, mut meter) = (Relief::default(), Meter::default());
+impl PressureMonitor {
+    /// Monitors and relieves pressure forever. On kernels without PSI, only disk pressure is
+    /// detected.
+    pub(crate) async fn run(self) {
+        let (mut relief, mut meter) = (PressureManager::default(), RunUsageMeter::default());
         let mut has_disk = true;
         loop {
-            sleep(LOOK).await;
-            let strain = self.strain(has_disk);
+            sleep(CHECK_INTERVAL).await;
+            let strain = self.read_pressure(has_disk);
             has_disk = !strain.disk;
-            if !relief.feel(strain, clock::now_ms()) {
-                meter = Meter::default();
+            if !relief.observe(strain, clock::now_ms()) {
+                meter = RunUsageMeter::default();
                 continue;
             }
             let (home, short) = (Arc::clone(&self.home), relief.short());
@@ -58,8 +59,8 @@ impl Pressure {
                     runs
                 }
                 Err(error) => {
-                    warn!(%error, "measuring what tasks use broke off");
-                    meter = Meter::default();
+                    warn!(%error, "measuring task resource usage failed");
+                    meter = RunUsageMeter::default();
                     continue;
                 }
             };
@@ -69,45 +70,47 @@ impl Pressure {
                         self.perform(deed).await;
                     }
                 }
-                Err(error) => warn!(%error, "cannot tell what tasks use of this machine"),
+                Err(error) => warn!(%error, "cannot measure the resource usage of tasks"),
             }
         }
     }
 
-    fn strain(&self, had_disk: bool) -> Strain {
+    fn read_pressure(&self, had_disk: bool) -> PressureReadings {
         let waited = |of: &str, line: &str| {
             let text = fs::read_to_string(format!("/proc/pressure/{of}")).unwrap_or_default();
-            waited(&text, line).unwrap_or(0)
+            parse_psi_avg10(&text, line).unwrap_or(0)
         };
-        let figures = measure(self.home.root());
-        Strain {
+        let metrics = measure(self.home.root());
+        PressureReadings {
             cpu: waited("cpu", "some"),
             memory: waited("memory", "full"),
-            disk: figures.is_ok_and(|figures| lack(figures, self.floor, !had_disk).is_some()),
+            disk: metrics
+                .is_ok_and(|metrics| shortage(metrics, self.min_free, !had_disk).is_some()),
         }
     }
 
-    async fn perform(&self, deed: Deed) {
+    async fn perform(&self, deed: PressureAction) {
         match deed {
-            Deed::Pause(id, why) => match self.change(&id, true).await {
+            PressureAction::Freeze(id, why) => match self.set_paused(&id, true).await {
                 Ok(()) => {
                     info!(run = %id, "{why}");
-                    self.send(Event::Noted(id, Note::Paused(Some(why)))).await;
+                    self.send(Event::Noted(id, RunNote::Paused(Some(why))))
+                        .await;
                 }
-                // If the shortage goes on, this run ends sooner than it had to.
+                // If the pressure persists, this run is evicted earlier than it would have been.
                 Err(error) => debug!(run = %id, %error, "cannot pause the run"),
             },
-            Deed::Resume(id) => match self.change(&id, false).await {
+            PressureAction::Thaw(id) => match self.set_paused(&id, false).await {
                 Ok(()) => {
-                    info!(run = %id, "the run goes on");
-                    self.send(Event::Noted(id, Note::Paused(None))).await;
+                    info!(run = %id, "resumed the run");
+                    self.send(Event::Noted(id, RunNote::Paused(None))).await;
                 }
-                Err(error) => warn!(run = %id, %error, "cannot let the run go on"),
+                Err(error) => warn!(run = %id, %error, "cannot resume the run"),
             },
-            Deed::End(id, message) => {
-                warn!(run = %id, "ending the run: {message}");
-                let fault = Fault {
-                    stop: Stop::Evicted,
+            PressureAction::Evict(id, message) => {
+                warn!(run = %id, "evicting the run: {message}");
+                let fault = RunFailure {
+                    stop: StopReason::Evicted,
                     message,
                     grace_ms: None,
                 };
@@ -116,7 +119,7 @@ impl Pressure {
         }
     }
 
-    async fn change(&self, id: &RunId, pause: bool) -> io::Result<()> {
+    async fn set_paused(&self, id: &RunId, pause: bool) -> io::Result<()> {
         let dir = self.home.run(id);
         let changed = spawn_blocking(move || match dir.spec()? {
             Some(spec) if pause => freezer::pause(&dir, &spec),
@@ -126,7 +129,7 @@ impl Pressure {
     }
 
     async fn send(&self, event: Event) {
-        // The main loop is gone only when the agent stops.
+        // The send only fails while the agent is shutting down.
         let _stopping = self.events.send(event).await;
     }
 }

@@ -1,22 +1,23 @@
-//! Processes of runs: prepared, started, followed, killed, and found again after a restart.
+//! Processes of runs: preparation, launch, supervision, killing, and recovery after an agent
+//! restart.
 
-pub(crate) mod absence;
 pub(crate) mod cgroup;
+mod container;
+pub(crate) mod downtime;
 mod enter;
-mod fate;
-mod first;
+mod exit_status;
 pub(crate) mod follow;
+pub(crate) mod fork_server;
 pub(crate) mod freezer;
+mod init;
 pub(crate) mod kill;
 mod launch;
-mod member;
 mod namespace_user;
-pub(crate) mod nursery;
 mod plain;
 pub(crate) mod prepare;
+mod process_set;
 mod program;
 pub(crate) mod recover;
 mod steps;
 pub(crate) mod supervise;
-mod team;
 pub(crate) mod usage;

@@ -1,15 +1,16 @@
-//! The volumes of runs, and the environment that comes from ConfigMaps, Secrets and facts.
+//! The volumes of runs, and environment variables from ConfigMaps, Secrets and the downward API.
 //!
-//! `desk.rs` asks the servers, `crate::volume` decides what a run is told, and `maker.rs` brings it to the disk:
-//! `swap.rs` writes files that change at once, `scratch.rs` makes empty folders, `host.rs` finds those of the machine,
-//! and `places.rs` removes everything again.
+//! `config_client.rs` fetches the objects from the servers, `crate::volume` computes the content,
+//! and `provisioner.rs` writes it to disk. `atomic_writer.rs` updates files atomically,
+//! `empty_dir.rs` and `host_path.rs` implement those volume types, and `volume_dirs.rs` removes
+//! everything again.
 
-mod desk;
-mod host;
-mod maker;
-mod places;
-mod scratch;
-mod swap;
+mod atomic_writer;
+mod config_client;
+mod empty_dir;
+mod host_path;
+mod provisioner;
+mod volume_dirs;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,123 +19,130 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use client::Backoff;
-use manifests::wire::ConfigNews;
+use manifests::wire::TaskConfigResult;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-use super::files::home::Home;
-use super::kernel::machine;
-use crate::detect::Found;
-use crate::task::pod::Pod;
-use crate::task::{Event, Fault, RunId, RunSpec, Stop};
-use crate::volume::{self, Content, Known, Me, Problem};
-use desk::{Desk, TASKS_MAX, Told, question, told};
-use maker::{Maker, Watched};
+use super::files::data_dir::AgentDataDir;
+use super::kernel::host;
+use crate::detect::DetectedResources;
+use crate::task::container_spec::RunContainers;
+use crate::task::{Event, RunFailure, RunId, RunSpec, StopReason};
+use crate::volume::{self, ConfigSources, DownwardIdentity, ResolvedContent, VolumeConfigError};
+use config_client::{ConfigClient, TASKS_MAX, TaskConfigSnapshot, request_entry, task_config};
+use provisioner::{MeasuredVolume, VolumeProvisioner};
 
-pub(crate) use desk::Connected;
-pub(crate) use places::not_enforced;
+pub(crate) use config_client::LazyClient;
+pub(crate) use volume_dirs::not_enforced;
 
-/// Pause between two looks at the sizes of folders that the kernel does not bound.
-const LOOK: Duration = Duration::from_secs(10);
+/// Interval between size checks of emptyDir volumes whose limit the kernel does not enforce.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Looks between two questions for changes: a changed ConfigMap is in its files within a minute.
-const LOOKS_ASK: u32 = 3;
+/// Checks between two polls for changes, so that a changed ConfigMap reaches its files within a
+/// minute.
+const CHECKS_PER_REFRESH: u32 = 3;
 
-/// Looks between two searches for what runs have left that are over.
-const LOOKS_SWEEP: u32 = 60;
+/// Checks between two scans for leftover volumes of finished runs.
+const CHECKS_PER_SWEEP: u32 = 60;
 
-/// First and longest pause while something is missing, in milliseconds.
-const MISSING_MS: (u64, u64) = (500, 10_000);
+/// Initial and maximum backoff while a referenced object is missing, in milliseconds.
+const MISSING_BACKOFF_MS: (u64, u64) = (500, 10_000);
 
-/// Everything that a run's processes are told and given.
-pub(crate) struct Prepared {
-    /// Where each volume lies.
+/// The volumes, environment variables and pull secrets prepared for a run.
+pub(crate) struct PreparedVolumes {
+    /// The host path of each volume.
     pub(crate) volumes: BTreeMap<String, PathBuf>,
-    /// The environment of each process, `env` included. `volume::addressed` fills in addresses.
+    /// The environment of each container, including its `env`. IP addresses are filled in later.
     pub(crate) env: BTreeMap<String, BTreeMap<String, String>>,
-    /// Credentials of registries, as `.dockerconfigjson` has them.
+    /// Registry credentials, in `.dockerconfigjson` format.
     pub(crate) pull_secrets: Vec<Vec<u8>>,
 }
 
-/// The volumes of all runs.
-pub(crate) struct Volumes {
-    home: Arc<Home>,
-    maker: Arc<Maker>,
-    desk: Desk,
-    machine: Found,
-    held: Mutex<BTreeMap<RunId, Held>>,
+/// Manages the volumes of all runs.
+pub(crate) struct VolumeManager {
+    home: Arc<AgentDataDir>,
+    provisioner: Arc<VolumeProvisioner>,
+    config_client: ConfigClient,
+    host: DetectedResources,
+    tracked: Mutex<BTreeMap<RunId, TrackedVolumes>>,
     events: Option<mpsc::Sender<Event>>,
 }
 
-/// A run whose volumes need care.
+/// A run whose volumes must be refreshed or size-checked.
 #[derive(Clone)]
-struct Held {
-    me: Me,
-    pod: Arc<Pod>,
-    /// The version of what its files are made from; empty after a restart of the agent.
+struct TrackedVolumes {
+    task_ref: DownwardIdentity,
+    pod: Arc<RunContainers>,
+    /// The version of the objects that its files were rendered from. Empty after an agent restart.
     version: String,
-    watched: Vec<Watched>,
+    watched: Vec<MeasuredVolume>,
 }
 
-impl Volumes {
-    pub(crate) fn new(home: Arc<Home>, client: Connected) -> Self {
+impl VolumeManager {
+    pub(crate) fn new(home: Arc<AgentDataDir>, client: LazyClient) -> Self {
         Self {
-            maker: Arc::new(Maker::new(Arc::clone(&home))),
-            desk: Desk::new(client),
-            machine: machine::measure(home.root()),
-            held: Mutex::default(),
+            provisioner: Arc::new(VolumeProvisioner::new(Arc::clone(&home))),
+            config_client: ConfigClient::new(client),
+            host: host::measure(home.root()),
+            tracked: Mutex::default(),
             events: None,
             home,
         }
     }
 
-    /// Ends runs that take more room than they may, by events to the machine of runs.
-    pub(crate) fn reporting(self, events: mpsc::Sender<Event>) -> Self {
+    /// Sets the channel to the task manager, which is used to evict runs that exceed a volume's
+    /// size limit.
+    pub(crate) fn with_events(self, events: mpsc::Sender<Event>) -> Self {
         Self {
             events: Some(events),
             ..self
         }
     }
 
-    /// Makes the volumes of a run, and the environment of its processes. Waits while something that is not optional is
-    /// missing, and tells what. A second call for the same run finds what the first has made.
+    /// Creates a run's volumes and its containers' environment. Waits while a required object is
+    /// missing, and reports that through `report`. Idempotent.
     ///
     /// # Errors
-    /// What the task asks for and cannot be, in words.
+    /// Returns a message if the task's spec cannot be satisfied.
     pub(crate) async fn prepare(
         &self,
         id: &RunId,
         spec: &RunSpec,
-        pod: &Pod,
-        tell: &(dyn Fn(String) + Send + Sync),
+        pod: &RunContainers,
+        report: &(dyn Fn(String) + Send + Sync),
         stop: &CancellationToken,
-    ) -> Result<Prepared, String> {
-        let me = me(id, spec);
+    ) -> Result<PreparedVolumes, String> {
+        let me = task_ref(id, spec);
         let (content, version) = tokio::select! {
             biased;
-            () = stop.cancelled() => return Err("stopped before its volumes were there".to_owned()),
-            content = self.content(&me, spec, pod, tell) => content?,
+            () = stop.cancelled() => return Err("cancelled before its volumes were ready".to_owned()),
+            content = self.content(&me, spec, pod, report) => content?,
         };
-        let Content {
+        let ResolvedContent {
             env,
             files,
             pull_secrets,
         } = content;
-        let (maker, run, pod) = (Arc::clone(&self.maker), id.clone(), Arc::new(pod.clone()));
-        let (wanted, memory_bytes) = (Arc::clone(&pod), spec.ceilings.memory_bytes);
-        let made = spawn_blocking(move || maker.make(&run, &wanted, &files, memory_bytes)).await;
+        let (provisioner, run, pod) = (
+            Arc::clone(&self.provisioner),
+            id.clone(),
+            Arc::new(pod.clone()),
+        );
+        let (wanted, memory_bytes) = (Arc::clone(&pod), spec.limits.memory_bytes);
+        let made =
+            spawn_blocking(move || provisioner.make(&run, &wanted, &files, memory_bytes)).await;
         let (volumes, watched) = made.map_err(|error| error.to_string())??;
-        let held = Held {
-            me,
+        let tracked = TrackedVolumes {
+            task_ref: me,
             pod,
             version,
             watched,
         };
-        self.hold(id, held);
-        Ok(Prepared {
+        self.track(id, tracked);
+        Ok(PreparedVolumes {
             volumes,
             env,
             pull_secrets,
@@ -143,91 +151,92 @@ impl Volumes {
 
     async fn content(
         &self,
-        me: &Me,
+        task_ref: &DownwardIdentity,
         spec: &RunSpec,
-        pod: &Pod,
-        tell: &(dyn Fn(String) + Send + Sync),
-    ) -> Result<(Content, String), String> {
-        let is_alone = volume::references(pod).is_empty();
-        let mut pauses = Backoff::doubling(MISSING_MS.0, MISSING_MS.1);
+        pod: &RunContainers,
+        report: &(dyn Fn(String) + Send + Sync),
+    ) -> Result<(ResolvedContent, String), String> {
+        let has_no_references = volume::references(pod).is_empty();
+        let mut backoff = Backoff::doubling(MISSING_BACKOFF_MS.0, MISSING_BACKOFF_MS.1);
         loop {
-            let answer = if is_alone {
-                Ok(Told::default())
+            let response = if has_no_references {
+                Ok(TaskConfigSnapshot::default())
             } else {
-                self.desk.ask(me).await
+                self.config_client.fetch(task_ref).await
             };
-            let made = answer.and_then(|told| {
-                let version = told.version.clone();
-                let known = self.known(me, told);
+            let made = response.and_then(|config| {
+                let version = config.version.clone();
+                let known = self.known(task_ref, config);
                 Ok((volume::content(pod, &known, &spec.env)?, version))
             });
             match made {
                 Ok(made) => return Ok(made),
-                Err(Problem::Wrong(text)) => return Err(text),
-                Err(Problem::Missing(text)) => tell(format!("waits for {text}")),
+                Err(VolumeConfigError::Invalid(text)) => return Err(text),
+                Err(VolumeConfigError::Missing(text)) => report(format!("waiting for {text}")),
             }
-            pauses.pause().await;
+            backoff.sleep().await;
         }
     }
 
-    fn known(&self, me: &Me, told: Told) -> Known {
-        Known {
-            me: me.clone(),
-            labels: told.labels,
-            annotations: told.annotations,
-            objects: told.objects,
-            machine: self.machine,
+    fn known(&self, task_ref: &DownwardIdentity, config: TaskConfigSnapshot) -> ConfigSources {
+        ConfigSources {
+            identity: task_ref.clone(),
+            labels: config.labels,
+            annotations: config.annotations,
+            objects: config.objects,
+            host: self.host,
         }
     }
 
-    /// Keeps a run in mind if its volumes need that.
-    fn hold(&self, id: &RunId, held: Held) {
-        if volume::is_followed(&held.pod) || !held.watched.is_empty() {
-            self.held().insert(id.clone(), held);
+    /// Tracks a run if its volumes need refreshing or size checks.
+    fn track(&self, id: &RunId, tracked: TrackedVolumes) {
+        if volume::needs_refresh(&tracked.pod) || !tracked.watched.is_empty() {
+            self.tracked().insert(id.clone(), tracked);
         }
     }
 
-    /// Removes the volumes of a run that is over. Again and again without harm.
+    /// Removes the volumes of a finished run. Idempotent.
     ///
     /// # Errors
-    /// The system's word. What is left goes later.
+    /// An I/O error. A later sweep removes what is left.
     pub(crate) fn release(&self, id: &RunId) -> io::Result<()> {
-        self.held().remove(id);
-        self.maker.places.remove(id)
+        self.tracked().remove(id);
+        self.provisioner.dirs.remove(id)
     }
 
-    /// Takes up what the last agent left. Then brings files up to date, watches sizes and removes leftovers, for ever.
-    pub(crate) async fn keep(self: Arc<Self>) {
-        let mut ticks = interval(LOOK);
+    /// Recovers the existing volumes, then runs forever: refreshes files, checks sizes and removes
+    /// leftovers.
+    pub(crate) async fn run_maintenance(self: Arc<Self>) {
+        let mut ticks = interval(CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut looks = 0_u32;
+        let mut checks = 0_u32;
         loop {
             ticks.tick().await;
-            if looks.is_multiple_of(LOOKS_SWEEP) {
+            if checks.is_multiple_of(CHECKS_PER_SWEEP) {
                 let all = Arc::clone(&self);
                 let swept = spawn_blocking(move || all.sweep()).await;
                 if let Err(error) = swept {
-                    warn!(%error, "the search for volumes of runs that are over broke off");
+                    warn!(%error, "the scan for leftover volumes failed");
                 }
             }
-            if looks.is_multiple_of(LOOKS_ASK) {
+            if checks.is_multiple_of(CHECKS_PER_REFRESH) {
                 self.refresh().await;
             }
-            self.measure().await;
-            looks = looks.wrapping_add(1);
+            self.enforce_size_limits().await;
+            checks = checks.wrapping_add(1);
         }
     }
 
-    /// Removes the volumes of runs that are over, and takes up those of others.
+    /// Removes the volumes of finished runs and starts tracking those of the others.
     fn sweep(&self) {
-        for id in self.maker.places.runs() {
+        for id in self.provisioner.dirs.runs() {
             let run = self.home.run(&id);
             let done = match (run.spec(), run.end()) {
                 (Ok(Some(spec)), Ok(None)) => {
-                    self.take_up(&id, &spec);
+                    self.recover_run(&id, &spec);
                     Ok(())
                 }
-                // Nobody knows whether it is over, so its files stay.
+                // It is unknown whether the run has finished, so keep its files.
                 (Err(error), _) | (_, Err(error)) => Err(error),
                 (Ok(_), Ok(_)) => self.release(&id),
             };
@@ -237,84 +246,99 @@ impl Volumes {
         }
     }
 
-    fn take_up(&self, id: &RunId, spec: &RunSpec) {
-        let Some(pod) = spec.pod.as_ref().filter(|_| !self.held().contains_key(id)) else {
+    fn recover_run(&self, id: &RunId, spec: &RunSpec) {
+        let Some(pod) = spec
+            .container_spec
+            .as_ref()
+            .filter(|_| !self.tracked().contains_key(id))
+        else {
             return;
         };
-        let held = Held {
-            me: me(id, spec),
+        let tracked = TrackedVolumes {
+            task_ref: task_ref(id, spec),
             pod: Arc::new(pod.clone()),
             version: String::new(),
-            watched: self.maker.watched(id, pod),
+            watched: self.provisioner.watched(id, pod),
         };
-        // Its preparation may have ended meanwhile, and knows more.
-        if volume::is_followed(pod) || !held.watched.is_empty() {
-            self.held().entry(id.clone()).or_insert(held);
+        // Keep an existing entry: a preparation that finished in the meantime has newer
+        // information.
+        if volume::needs_refresh(pod) || !tracked.watched.is_empty() {
+            self.tracked().entry(id.clone()).or_insert(tracked);
         }
     }
 
-    /// Asks for changes, and brings the files of changed runs up to date.
+    /// Polls for changed ConfigMaps and Secrets and updates the affected runs' files.
     async fn refresh(&self) {
-        let all: Vec<(RunId, Held)> = {
-            let held = self.held();
-            let followed = held.iter().filter(|(_, one)| volume::is_followed(&one.pod));
+        let all: Vec<(RunId, TrackedVolumes)> = {
+            let tracked = self.tracked();
+            let followed = tracked
+                .iter()
+                .filter(|(_, one)| volume::needs_refresh(&one.pod));
             followed
                 .map(|(id, one)| (id.clone(), one.clone()))
                 .collect()
         };
         for part in all.chunks(TASKS_MAX) {
-            let tasks = part.iter().map(|(_, one)| question(&one.me, &one.version));
-            let agent = part.first().map_or("", |(_, one)| one.me.agent.as_str());
-            let answer = match self.desk.send(agent, tasks.collect()).await {
-                Ok(answer) => answer,
+            let tasks = part
+                .iter()
+                .map(|(_, one)| request_entry(&one.task_ref, &one.version));
+            let agent = part
+                .first()
+                .map_or("", |(_, one)| one.task_ref.agent.as_str());
+            let response = match self.config_client.send(agent, tasks.collect()).await {
+                Ok(response) => response,
                 Err(error) => {
-                    debug!(%error, "cannot ask for changes of ConfigMaps and Secrets");
+                    debug!(%error, "cannot poll for changes to ConfigMaps and Secrets");
                     return;
                 }
             };
-            let objects = Arc::new(answer.objects);
-            for ((id, held), news) in part.iter().zip(answer.tasks) {
-                if matches!(news, ConfigNews::Changed { .. })
-                    && let Ok(told) = told(news, &objects)
+            let objects = Arc::new(response.objects);
+            for ((id, tracked), change) in part.iter().zip(response.tasks) {
+                if matches!(change, TaskConfigResult::Changed { .. })
+                    && let Ok(config) = task_config(change, &objects)
                 {
-                    self.update(id, held, told).await;
+                    self.update(id, tracked, config).await;
                 }
             }
         }
     }
 
-    async fn update(&self, id: &RunId, held: &Held, told: Told) {
-        let version = told.version.clone();
-        let known = self.known(&held.me, told);
-        let (maker, run, pod) = (Arc::clone(&self.maker), id.clone(), Arc::clone(&held.pod));
-        let done = spawn_blocking(move || maker.update(&run, &pod, &known)).await;
+    async fn update(&self, id: &RunId, tracked: &TrackedVolumes, config: TaskConfigSnapshot) {
+        let version = config.version.clone();
+        let known = self.known(&tracked.task_ref, config);
+        let (provisioner, run, pod) = (
+            Arc::clone(&self.provisioner),
+            id.clone(),
+            Arc::clone(&tracked.pod),
+        );
+        let done = spawn_blocking(move || provisioner.update(&run, &pod, &known)).await;
         match done.map_err(|error| error.to_string()).flatten() {
-            Ok(()) if self.note(id, &version) => {}
+            Ok(()) if self.set_version(id, &version) => {}
             Ok(()) => {
-                // It ended meanwhile, and its files must not stay.
-                let (maker, run) = (Arc::clone(&self.maker), id.clone());
-                let _swept_later = spawn_blocking(move || maker.places.remove(&run)).await;
+                // The run finished during the update, so remove the files again.
+                let (provisioner, run) = (Arc::clone(&self.provisioner), id.clone());
+                let _swept_later = spawn_blocking(move || provisioner.dirs.remove(&run)).await;
             }
-            // The files stay as they are. The next look tries again.
-            Err(error) => warn!(run = %id, %error, "cannot bring its volumes up to date"),
+            // The files are left unchanged, and the next poll retries.
+            Err(error) => warn!(run = %id, %error, "cannot update the run's volumes"),
         }
     }
 
-    /// Notes what a run's files are made from. False if its volumes have been released.
-    fn note(&self, id: &RunId, version: &str) -> bool {
-        let mut all = self.held();
-        let Some(held) = all.get_mut(id) else {
+    /// Records the version of a run's files. Returns false if its volumes have been released.
+    fn set_version(&self, id: &RunId, version: &str) -> bool {
+        let mut all = self.tracked();
+        let Some(tracked) = all.get_mut(id) else {
             return false;
         };
-        version.clone_into(&mut held.version);
+        version.clone_into(&mut tracked.version);
         true
     }
 
-    /// Ends runs that have filled a folder beyond its size.
-    async fn measure(&self) {
-        let all: Vec<(RunId, Vec<Watched>)> = {
-            let held = self.held();
-            let watched = held.iter().filter(|(_, one)| !one.watched.is_empty());
+    /// Evicts runs whose emptyDir exceeds its `sizeLimit`.
+    async fn enforce_size_limits(&self) {
+        let all: Vec<(RunId, Vec<MeasuredVolume>)> = {
+            let tracked = self.tracked();
+            let watched = tracked.iter().filter(|(_, one)| !one.watched.is_empty());
             watched
                 .map(|(id, one)| (id.clone(), one.watched.clone()))
                 .collect()
@@ -323,46 +347,46 @@ impl Volumes {
             return;
         }
         let measured = spawn_blocking(move || {
-            let full = |(id, watched): (RunId, Vec<Watched>)| {
-                let told = watched.iter().find_map(Watched::complaint)?;
-                Some((id, told))
+            let full = |(id, watched): (RunId, Vec<MeasuredVolume>)| {
+                let message = watched.iter().find_map(MeasuredVolume::limit_violation)?;
+                Some((id, message))
             };
             all.into_iter().filter_map(full).collect::<Vec<_>>()
         });
         for (id, complaint) in measured.await.unwrap_or_default() {
-            self.end(id, complaint).await;
+            self.evict(id, complaint).await;
         }
     }
 
-    async fn end(&self, id: RunId, complaint: String) {
+    async fn evict(&self, id: RunId, complaint: String) {
         info!(run = %id, "{complaint}");
-        // Once is enough.
-        if let Some(held) = self.held().get_mut(&id) {
-            held.watched.clear();
+        // Evict only once.
+        if let Some(tracked) = self.tracked().get_mut(&id) {
+            tracked.watched.clear();
         }
         let Some(events) = &self.events else {
             return;
         };
-        let fault = Fault {
-            stop: Stop::Evicted,
+        let fault = RunFailure {
+            stop: StopReason::Evicted,
             message: complaint,
             grace_ms: None,
         };
-        // Without the machine of runs, the agent is about to end.
+        // The send only fails while the agent is shutting down.
         let _heard = events.send(Event::Failing(id, fault)).await;
     }
 
-    fn held(&self) -> MutexGuard<'_, BTreeMap<RunId, Held>> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    fn tracked(&self) -> MutexGuard<'_, BTreeMap<RunId, TrackedVolumes>> {
+        self.tracked.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn me(id: &RunId, spec: &RunSpec) -> Me {
-    Me {
+fn task_ref(id: &RunId, spec: &RunSpec) -> DownwardIdentity {
+    DownwardIdentity {
         namespace: spec.namespace.clone(),
         name: spec.name.clone(),
         uid: id.uid().to_owned(),
-        // The agent says so to every command, and no task can change it.
+        // The agent sets this variable for every command, and tasks cannot override it.
         agent: spec.env.get("STOA_AGENT").cloned().unwrap_or_default(),
     }
 }

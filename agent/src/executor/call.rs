@@ -1,49 +1,50 @@
-//! What an executor asks for, judged in the order and with the codes of Mesos's agent.
+//! Parses and validates executor calls, in the same order and with the same status codes as the
+//! Mesos agent.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
-/// A call of an executor.
+/// A call from an executor.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Call {
-    /// Id of the framework that it says it is of.
+pub(crate) struct ExecutorCall {
+    /// The framework ID that the executor claims.
     pub(crate) framework: String,
-    /// Its own id.
+    /// The executor ID.
     pub(crate) executor: String,
-    pub(crate) wish: Wish,
+    pub(crate) kind: ExecutorCallKind,
 }
 
-/// What it asks for.
+/// The type and payload of an executor call.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Wish {
-    /// To hear of its tasks from now on.
+pub(crate) enum ExecutorCallKind {
+    /// Subscribe to events.
     Subscribe {
-        /// Ids of the tasks that it knows, and of which no acknowledgement has reached it.
+        /// IDs of the executor's unacknowledged tasks.
         tasks: Vec<String>,
-        /// Statuses of which no acknowledgement has reached it.
+        /// The executor's unacknowledged status updates.
         updates: Vec<Value>,
     },
-    /// To have this `TaskStatus` brought to its framework.
+    /// Forward this `TaskStatus` to the framework.
     Update(Value),
-    /// To have this message (in Base64) brought to its framework.
+    /// Forward this framework message (Base64) to the framework.
     Message(String),
-    /// To be known to live.
+    /// A heartbeat.
     Heartbeat,
-    /// Something that this agent does not know.
+    /// A call type that this agent does not know.
     Unknown,
 }
 
-/// Why a call is refused.
+/// Why a call was rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Refusal {
-    /// The status code of the answer.
+pub(crate) struct CallRejection {
+    /// The HTTP status code.
     pub(crate) code: u16,
-    /// What is wrong, in a sentence.
+    /// The error message.
     pub(crate) why: String,
 }
 
-impl Refusal {
+impl CallRejection {
     pub(crate) fn new(code: u16, why: impl Into<String>) -> Self {
         Self {
             code,
@@ -56,80 +57,83 @@ impl Refusal {
     }
 }
 
-/// Bytes of a uuid.
+/// Length of a UUID.
 const UUID_BYTES: usize = 16;
 
-/// Reads a call.
+/// Parses a call.
 ///
 /// # Errors
-/// 400 with what is wrong.
-pub(crate) fn read(call: &Value) -> Result<Call, Refusal> {
-    let missing = |field: &str| Refusal::invalid(&format!("Expecting '{field}' to be present"));
-    let kind = word(call, "/type").ok_or_else(|| missing("type"))?;
-    let executor = word(call, "/executor_id/value").ok_or_else(|| missing("executor_id"))?;
-    let framework = word(call, "/framework_id/value").ok_or_else(|| missing("framework_id"))?;
-    let wish = match kind {
+/// A 400 rejection that says what is invalid.
+pub(crate) fn read(call: &Value) -> Result<ExecutorCall, CallRejection> {
+    let missing =
+        |field: &str| CallRejection::invalid(&format!("Expecting '{field}' to be present"));
+    let kind = string_at(call, "/type").ok_or_else(|| missing("type"))?;
+    let executor = string_at(call, "/executor_id/value").ok_or_else(|| missing("executor_id"))?;
+    let framework =
+        string_at(call, "/framework_id/value").ok_or_else(|| missing("framework_id"))?;
+    let request = match kind {
         "SUBSCRIBE" => subscribe(call.get("subscribe").ok_or_else(|| missing("subscribe"))?),
         "UPDATE" => {
             let status = call.pointer("/update/status");
             let status = status.ok_or_else(|| missing("update"))?;
             check(status, executor)?;
-            Wish::Update(status.clone())
+            ExecutorCallKind::Update(status.clone())
         }
         "MESSAGE" => {
             call.get("message").ok_or_else(|| missing("message"))?;
-            let data = word(call, "/message/data").unwrap_or_default();
-            Wish::Message(data.to_owned())
+            let data = string_at(call, "/message/data").unwrap_or_default();
+            ExecutorCallKind::Message(data.to_owned())
         }
-        "HEARTBEAT" => Wish::Heartbeat,
-        _ => Wish::Unknown,
+        "HEARTBEAT" => ExecutorCallKind::Heartbeat,
+        _ => ExecutorCallKind::Unknown,
     };
-    Ok(Call {
+    Ok(ExecutorCall {
         framework: framework.to_owned(),
         executor: executor.to_owned(),
-        wish,
+        kind: request,
     })
 }
 
-/// What it does not say, or says in vain, is left out: a status without a uuid cannot be acknowledged.
-fn subscribe(from: &Value) -> Wish {
+/// Parses a SUBSCRIBE. Incomplete entries are skipped, since a status without a UUID cannot be
+/// acknowledged.
+fn subscribe(from: &Value) -> ExecutorCallKind {
     let list = |name: &str| {
         from.get(name)
             .and_then(Value::as_array)
             .into_iter()
             .flatten()
     };
-    let tasks = list("unacknowledged_tasks").filter_map(|task| word(task, "/task_id/value"));
+    let tasks = list("unacknowledged_tasks").filter_map(|task| string_at(task, "/task_id/value"));
     let updates = list("unacknowledged_updates").filter_map(|update| update.get("status"));
-    Wish::Subscribe {
+    ExecutorCallKind::Subscribe {
         tasks: tasks.map(str::to_owned).collect(),
         updates: updates
-            .filter(|status| is_uuid(status) && word(status, "/task_id/value").is_some())
+            .filter(|status| is_uuid(status) && string_at(status, "/task_id/value").is_some())
             .cloned()
             .collect(),
     }
 }
 
-/// Mesos's rules for a status from an executor.
-fn check(status: &Value, executor: &str) -> Result<(), Refusal> {
-    let refuse = |why: &str| Err(Refusal::invalid(why));
+/// Validates a status from an executor by Mesos's rules.
+fn check(status: &Value, executor: &str) -> Result<(), CallRejection> {
+    let refuse = |why: &str| Err(CallRejection::invalid(why));
     if status.get("uuid").is_none() {
         return refuse("Expecting 'uuid' to be present");
     }
     if !is_uuid(status) {
         return refuse("Not a valid UUID: it has 16 bytes");
     }
-    if word(status, "/task_id/value").is_none() {
+    if string_at(status, "/task_id/value").is_none() {
         return refuse("Expecting 'task_id' to be present");
     }
-    if let Some(named) = word(status, "/executor_id/value")
+    if let Some(named) = string_at(status, "/executor_id/value")
         && named != executor
     {
         return refuse(&format!(
             "ExecutorID in Call: {executor} does not match ExecutorID in TaskStatus: {named}"
         ));
     }
-    match word(status, "/source") {
+    match string_at(status, "/source") {
         Some("SOURCE_EXECUTOR") => {}
         other => {
             let named = other.unwrap_or("none");
@@ -138,7 +142,7 @@ fn check(status: &Value, executor: &str) -> Result<(), Refusal> {
             ));
         }
     }
-    match word(status, "/state") {
+    match string_at(status, "/state") {
         None => refuse("Expecting 'state' to be present"),
         Some("TASK_STAGING") => refuse("Received TASK_STAGING from executor, which is not allowed"),
         Some(_) => Ok(()),
@@ -146,11 +150,11 @@ fn check(status: &Value, executor: &str) -> Result<(), Refusal> {
 }
 
 fn is_uuid(status: &Value) -> bool {
-    let uuid = word(status, "/uuid").and_then(|uuid| STANDARD.decode(uuid).ok());
+    let uuid = string_at(status, "/uuid").and_then(|uuid| STANDARD.decode(uuid).ok());
     uuid.is_some_and(|bytes| bytes.len() == UUID_BYTES)
 }
 
-pub(super) fn word<'a>(from: &'a Value, path: &str) -> Option<&'a str> {
+pub(super) fn string_at<'a>(from: &'a Value, path: &str) -> Option<&'a str> {
     from.pointer(path).and_then(Value::as_str)
 }
 
@@ -230,22 +234,32 @@ mod tests {
     }
 
     #[test]
-    fn wishes() {
-        let wish = |call: &Value| read(call).unwrap().wish;
+    fn call_kinds() {
+        let kind = |call: &Value| read(call).unwrap().kind;
         let update = status(&json!({}));
         assert_eq!(
-            wish(&call("UPDATE", &update)),
-            Wish::Update(update["update"]["status"].clone())
+            kind(&call("UPDATE", &update)),
+            ExecutorCallKind::Update(update["update"]["status"].clone())
         );
-        assert_eq!(wish(&call("HEARTBEAT", &json!({}))), Wish::Heartbeat);
-        assert_eq!(wish(&call("UNKNOWN", &json!({}))), Wish::Unknown);
+        assert_eq!(
+            kind(&call("HEARTBEAT", &json!({}))),
+            ExecutorCallKind::Heartbeat
+        );
+        assert_eq!(
+            kind(&call("UNKNOWN", &json!({}))),
+            ExecutorCallKind::Unknown
+        );
         let message = call("MESSAGE", &json!({"message": {"data": "aGVsbG8="}}));
-        assert_eq!(wish(&message), Wish::Message("aGVsbG8=".to_owned()));
+        assert_eq!(
+            kind(&message),
+            ExecutorCallKind::Message("aGVsbG8=".to_owned())
+        );
         let lists = json!({"subscribe": {
             "unacknowledged_tasks": [{"task_id": {"value": "T"}}, {}],
             "unacknowledged_updates": [update["update"], {"status": {"task_id": {"value": "T"}}}],
         }});
-        let Wish::Subscribe { tasks, updates } = wish(&call("SUBSCRIBE", &lists)) else {
+        let ExecutorCallKind::Subscribe { tasks, updates } = kind(&call("SUBSCRIBE", &lists))
+        else {
             panic!("no subscription");
         };
         assert_eq!((tasks, updates.len()), (vec!["T".to_owned()], 1));

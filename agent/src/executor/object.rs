@@ -1,4 +1,5 @@
-//! `Object`: a version of a task that is of a Mesos framework, or runs in an executor.
+//! `MesosTaskVersion`: one version of a Task that belongs to a Mesos framework or runs in an
+//! executor.
 
 use std::sync::{Arc, LazyLock};
 
@@ -9,27 +10,27 @@ use serde_json::Value;
 
 use crate::task::RunId;
 
-/// Names a task by its namespace and its own name.
+/// A task's namespace and name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Key {
+pub(crate) struct MesosTaskKey {
     pub(crate) namespace: String,
     pub(crate) name: String,
 }
 
-/// A version of a task.
+/// One version of a Task object.
 #[derive(Clone, Debug)]
-pub(crate) struct Object {
+pub(crate) struct MesosTaskVersion {
     pub(crate) run: RunId,
-    /// Store revision of this version.
+    /// The resourceVersion.
     pub(crate) version: u64,
     pub(crate) task: Arc<Task>,
 }
 
-/// A task without a status has this one.
+/// The default for a task that has no status.
 static NONE: LazyLock<TaskStatus> = LazyLock::new(TaskStatus::default);
 
-impl Object {
-    /// `None` when the object lacks a uid or a version, which every stored object has.
+impl MesosTaskVersion {
+    /// Returns `None` if the object lacks a uid or resourceVersion. Stored objects have both.
     pub(crate) fn new(task: Arc<Task>) -> Option<Self> {
         let attempt = task.status.as_ref().map_or(0, |status| status.attempt);
         Some(Self {
@@ -39,9 +40,9 @@ impl Object {
         })
     }
 
-    /// A version that the servers show. Ended tasks stay known for long, so what they and their executors said at
-    /// length is left out.
-    pub(crate) fn shown(mut task: Task) -> Option<Self> {
+    /// Wraps a task from the watch. Terminal tasks are retained for a long time, so the `data` of
+    /// their `TaskInfo` and statuses is dropped.
+    pub(crate) fn from_watch(mut task: Task) -> Option<Self> {
         let status = task.status.get_or_insert_default();
         if status.state.is_terminal() {
             let info = task
@@ -57,26 +58,26 @@ impl Object {
         Self::new(Arc::new(task))
     }
 
-    /// True for a task that this module has to know of.
-    pub(crate) fn concerns(task: &Task) -> bool {
-        task.spec.mesos.is_some() || Self::is_guest(task)
+    /// Whether this module tracks the task.
+    pub(crate) fn is_relevant(task: &Task) -> bool {
+        task.spec.mesos.is_some() || Self::runs_in_executor(task)
     }
 
-    /// True for a task that runs in an executor, and so has no process of its own.
-    pub(crate) const fn is_guest(task: &Task) -> bool {
+    /// Whether the task runs in an executor and so has no process of its own.
+    pub(crate) const fn runs_in_executor(task: &Task) -> bool {
         task.spec.executor.is_some()
     }
 
-    pub(crate) fn key(&self) -> Key {
-        Key {
+    pub(crate) fn key(&self) -> MesosTaskKey {
+        MesosTaskKey {
             namespace: self.namespace().to_owned(),
             name: self.name().to_owned(),
         }
     }
 
-    /// The executor that the task runs in.
-    pub(crate) fn host(&self) -> Option<Key> {
-        Some(Key {
+    /// Returns the key of the executor that the task runs in.
+    pub(crate) fn executor_key(&self) -> Option<MesosTaskKey> {
+        Some(MesosTaskKey {
             namespace: self.namespace().to_owned(),
             name: self.task.spec.executor.clone()?,
         })
@@ -102,17 +103,17 @@ impl Object {
         self.status().state
     }
 
-    /// `TaskInfo`, of a task that a Mesos framework described.
+    /// Returns the `TaskInfo`, if a Mesos framework launched the task.
     pub(crate) fn task_info(&self) -> Option<&Value> {
         self.task.spec.mesos.as_ref()?.task.as_ref()
     }
 
-    /// `ExecutorInfo`, of an executor.
+    /// Returns the `ExecutorInfo`, if the task is an executor.
     pub(crate) fn executor_info(&self) -> Option<&Value> {
         self.task.spec.mesos.as_ref()?.executor.as_ref()
     }
 
-    /// The task's id in Mesos. A task of ours that runs in an executor goes by its name.
+    /// Returns the Mesos task ID. A native Stoa task in an executor uses its name.
     pub(crate) fn task_id(&self) -> &str {
         let id = self
             .task_info()
@@ -120,7 +121,7 @@ impl Object {
         id.and_then(Value::as_str).unwrap_or_else(|| self.name())
     }
 
-    /// The executor's id in Mesos.
+    /// Returns the Mesos executor ID.
     pub(crate) fn executor_id(&self) -> &str {
         let id = self
             .executor_info()
@@ -128,23 +129,23 @@ impl Object {
         id.and_then(Value::as_str).unwrap_or_default()
     }
 
-    /// The id of the container in which the run is, as the master has it.
+    /// Returns the run's container ID, as the master reports it.
     pub(crate) fn container(&self) -> String {
         format!("{}-{}", self.run.uid(), self.run.attempt())
     }
 
-    /// True when somebody wants the task to end.
-    pub(crate) fn is_to_stop(&self) -> bool {
+    /// Whether the task has been killed or is being deleted.
+    pub(crate) fn should_stop(&self) -> bool {
         self.task.spec.killed || self.task.metadata.deletion_timestamp.is_some()
     }
 
-    /// True while the servers do not know what has become of the task, for they do not hear its agent.
-    pub(crate) fn is_out_of_sight(&self) -> bool {
+    /// Whether the servers have lost contact with the task's agent.
+    pub(crate) fn is_unreachable(&self) -> bool {
         matches!(self.state(), TaskState::Unreachable | TaskState::Unknown)
     }
 
-    /// True when, by the servers' account, an executor has spoken of the task.
-    pub(crate) fn has_begun(&self) -> bool {
+    /// Whether the stored status shows that an executor has reported on the task.
+    pub(crate) fn has_started(&self) -> bool {
         match self.state() {
             TaskState::Pending | TaskState::Staging => false,
             TaskState::Unreachable | TaskState::Unknown => self.status().started_at.is_some(),

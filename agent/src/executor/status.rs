@@ -1,4 +1,5 @@
-//! The status of a guest as a merge patch: what its executor said, or what this agent concludes.
+//! Builds status merge patches for an executor's task, from an executor update or from a state
+//! change that the agent infers.
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
@@ -7,34 +8,42 @@ use manifests::kinds::TaskStatus;
 use manifests::lifecycle::{TaskEvent, TaskState, next, outcome};
 use serde_json::{Value, json};
 
-use super::call::word;
-use super::turn::Now;
+use super::call::string_at;
+use super::context::EventTime;
 
-/// What an object may hold of its task's description and statuses. It has at most 1.5 MiB in all.
-const ROOM_BYTES: usize = 1_400 << 10;
+/// Space in an object for its `TaskInfo` and status updates. The whole object is limited to 1.5
+/// MiB.
+const BUDGET_BYTES: usize = 1_400 << 10;
 
-/// Most statuses that an object holds before the next one waits. The servers keep some more.
+/// Unacknowledged updates that an object may hold before the next one waits. The servers allow a
+/// few more.
 const UPDATES_MAX: usize = 48;
 
-/// What is left for statuses beside this `TaskInfo`, in bytes.
-pub(super) fn room(info: Option<&Value>) -> usize {
-    ROOM_BYTES.saturating_sub(info.map_or(0, size))
+/// Returns the bytes left for status updates besides this `TaskInfo`.
+pub(super) fn budget_bytes(info: Option<&Value>) -> usize {
+    BUDGET_BYTES.saturating_sub(info.map_or(0, size))
 }
 
-/// What a value takes in JSON. A call in protobuf is smaller: there, data needs no Base64.
+/// Returns the JSON size of a value. The protobuf call is smaller, since its data is not in Base64.
 pub(super) fn size(value: &Value) -> usize {
     value.to_string().len()
 }
 
-/// Whether an object with these statuses has room for one more, twice. The first always has. A task that has
-/// ended waits for no framework that is away: it would hold its resources.
-pub(super) fn has_room(updates: &[Value], bytes: usize, is_ending: bool, room: usize) -> bool {
+/// Whether an object with these updates has space for two copies of one more. The first update
+/// always fits. An ending task ignores the count limit, because waiting for a disconnected
+/// framework would hold its resources.
+pub(super) fn has_space(
+    updates: &[Value],
+    bytes: usize,
+    is_ending: bool,
+    budget_bytes: usize,
+) -> bool {
     let taken = || updates.iter().map(size).sum::<usize>();
     let is_one_of_few = is_ending || updates.len() < UPDATES_MAX;
-    updates.is_empty() || is_one_of_few && taken() + 2 * bytes < room
+    updates.is_empty() || is_one_of_few && taken() + 2 * bytes < budget_bytes
 }
 
-/// Takes the data out of a status that has no room in its object, and says so.
+/// Strips the data from a status that does not fit in its object, and notes that in its message.
 pub(super) fn shorten(status: &mut Value, bytes: usize, most: usize) {
     let Some(fields) = status.as_object_mut() else {
         return;
@@ -64,15 +73,15 @@ pub(super) fn shorten(status: &mut Value, bytes: usize, most: usize) {
     fields.insert("message".to_owned(), note.trim_start().into());
 }
 
-/// An end, or a return, that this agent concludes for a guest.
+/// A state change that the agent infers for an executor's task: termination or reconnection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Ending {
+pub(super) struct InferredTransition {
     pub(super) event: TaskEvent,
     pub(super) reason: &'static str,
     pub(super) message: String,
 }
 
-impl Ending {
+impl InferredTransition {
     pub(super) fn new(event: TaskEvent, reason: &'static str, message: impl Into<String>) -> Self {
         Self {
             event,
@@ -82,7 +91,7 @@ impl Ending {
     }
 }
 
-/// A task that ended badly, or was stopped.
+/// Builds the event for a task that exited or was stopped.
 pub(super) const fn exited(code: Option<i32>, on_request: bool) -> TaskEvent {
     TaskEvent::Exited {
         code,
@@ -91,8 +100,14 @@ pub(super) const fn exited(code: Option<i32>, on_request: bool) -> TaskEvent {
     }
 }
 
-/// Fills in what Mesos's agent adds to a status: where it comes from and when it came.
-pub(super) fn complete(status: &mut Value, agent: &str, executor: &str, container: &str, now: Now) {
+/// Adds the fields that the Mesos agent adds to a status: its origin and timestamp.
+pub(super) fn complete(
+    status: &mut Value,
+    agent: &str,
+    executor: &str,
+    container: &str,
+    now: EventTime,
+) {
     let Some(fields) = status.as_object_mut() else {
         return;
     };
@@ -100,7 +115,7 @@ pub(super) fn complete(status: &mut Value, agent: &str, executor: &str, containe
     fields.insert("executor_id".to_owned(), json!({"value": executor}));
     #[expect(
         clippy::cast_precision_loss,
-        reason = "a double holds microseconds of this century"
+        reason = "an f64 represents this century's microseconds exactly"
     )]
     let seconds = || Value::from(now.us as f64 / 1.0e6);
     fields.entry("timestamp").or_insert_with(seconds);
@@ -108,18 +123,23 @@ pub(super) fn complete(status: &mut Value, agent: &str, executor: &str, containe
     fields.entry("container_status").or_insert_with(container);
 }
 
-/// What an executor said, as a patch of the status `shown`.
-pub(super) fn told(shown: &TaskStatus, agent: &str, status: &Value, now: Now) -> Value {
-    let state = after(shown.state, word(status, "/state").unwrap_or_default());
-    let reason = word(status, "/reason").map(camel);
-    let message = word(status, "/message").filter(|text| !text.is_empty());
+/// Converts an executor's update to a patch of the stored status `shown`.
+pub(super) fn patch_from_update(
+    shown: &TaskStatus,
+    agent: &str,
+    status: &Value,
+    now: EventTime,
+) -> Value {
+    let state = after(shown.state, string_at(status, "/state").unwrap_or_default());
+    let reason = string_at(status, "/reason").map(camel);
+    let message = string_at(status, "/message").filter(|text| !text.is_empty());
     let mut patch = patch(shown, agent, state, reason.as_deref(), message, now);
     patch["report"] = replacing(shown.report.as_ref(), status);
     patch
 }
 
-/// The merge patch that makes `new` of `old`. Without the nulls, what only the old one has would stay: a framework
-/// would get the data of one status with the next.
+/// Returns the merge patch that turns `old` into `new`. Removed fields are set to null, or a
+/// framework would receive one update's data with the next.
 fn replacing(old: Option<&Value>, new: &Value) -> Value {
     let (Some(Value::Object(old)), Value::Object(new)) = (old, new) else {
         return new.clone();
@@ -132,8 +152,13 @@ fn replacing(old: Option<&Value>, new: &Value) -> Value {
     Value::Object(gone.chain(there).collect())
 }
 
-/// What this agent concludes, as a patch of the status `shown`.
-pub(super) fn ended(shown: &TaskStatus, agent: &str, ending: &Ending, now: Now) -> Value {
+/// Converts an inferred state change to a patch of the stored status `shown`.
+pub(super) fn patch_from_transition(
+    shown: &TaskStatus,
+    agent: &str,
+    ending: &InferredTransition,
+    now: EventTime,
+) -> Value {
     let state = moved(shown.state, &ending.event);
     patch(
         shown,
@@ -151,7 +176,7 @@ fn patch(
     state: TaskState,
     reason: Option<&str>,
     message: Option<&str>,
-    now: Now,
+    now: EventTime,
 ) -> Value {
     let at = Timestamp::from_microsecond(now.us).ok();
     let has_started = matches!(state, TaskState::Running | TaskState::Finished);
@@ -169,8 +194,8 @@ fn patch(
         };
         condition::set(&mut conditions, started);
     }
-    for told in outcome(state, reason, message, at.map(Time).as_ref()) {
-        condition::set(&mut conditions, told);
+    for condition in outcome(state, reason, message, at.map(Time).as_ref()) {
+        condition::set(&mut conditions, condition);
     }
     json!({
         "state": state,
@@ -184,12 +209,12 @@ fn patch(
     })
 }
 
-/// The state after an executor has said that the task is in this one.
-fn after(shown: TaskState, said: &str) -> TaskState {
-    let Some(said) = mesos::status::reported(said) else {
+/// Returns the task's state after its executor has reported the state `reported`.
+fn after(shown: TaskState, reported: &str) -> TaskState {
+    let Some(reported) = mesos::status::reported(reported) else {
         return shown;
     };
-    let event = match said {
+    let event = match reported {
         TaskState::Starting => TaskEvent::AgentStarting,
         TaskState::Running => TaskEvent::AgentRunning,
         TaskState::Killing => TaskEvent::KillRequested,
@@ -199,7 +224,7 @@ fn after(shown: TaskState, said: &str) -> TaskState {
         TaskState::Error => TaskEvent::Invalid,
         TaskState::Dropped => TaskEvent::Refused,
         TaskState::Lost | TaskState::Gone | TaskState::GoneByOperator => TaskEvent::Forgotten,
-        // No executor knows of these.
+        // Executors never report these states.
         TaskState::Pending | TaskState::Staging | TaskState::Unreachable | TaskState::Unknown => {
             return shown;
         }
@@ -207,7 +232,8 @@ fn after(shown: TaskState, said: &str) -> TaskState {
     moved(shown, &event)
 }
 
-/// An executor may skip states, or name an end that does not fit the present one: an end stays an end.
+/// Applies an event leniently. An executor may skip states or report a terminal state that is
+/// invalid from the current one; the task must still terminate.
 fn moved(shown: TaskState, event: &TaskEvent) -> TaskState {
     let is_step = matches!(
         event,
@@ -220,7 +246,8 @@ fn moved(shown: TaskState, event: &TaskEvent) -> TaskState {
     }
 }
 
-/// `REASON_TASK_KILLED_DURING_LAUNCH` is `TaskKilledDuringLaunch` in our objects.
+/// Converts a Mesos reason to CamelCase: `REASON_TASK_KILLED_DURING_LAUNCH` becomes
+/// `TaskKilledDuringLaunch`.
 fn camel(reason: &str) -> String {
     let words = reason.trim_start_matches("REASON_").split('_');
     let mut text = String::new();
@@ -292,7 +319,7 @@ mod tests {
 
     #[test]
     fn a_patch_carries_the_words_and_the_times() {
-        let now = Now {
+        let now = EventTime {
             ms: 0,
             us: 1_767_225_600_500_000,
         };
@@ -305,7 +332,7 @@ mod tests {
             state: TaskState::Running,
             ..TaskStatus::default()
         };
-        let patch = told(&shown, "a1", &status, now);
+        let patch = patch_from_update(&shown, "a1", &status, now);
         for (path, wanted) in [
             ("/state", json!("Failed")),
             ("/reason", json!("ExecutorTerminated")),

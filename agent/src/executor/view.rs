@@ -1,4 +1,5 @@
-//! What tools and executors are shown of this agent: Mesos's answers to GET calls, and its page `/state`.
+//! Read-only views of this agent in Mesos's format: the GET calls of the operator API, and
+//! `/state`.
 
 use std::collections::BTreeMap;
 
@@ -6,41 +7,44 @@ use manifests::resources::{CPUS, DISK, GPUS, MEM, ResourceList};
 use mesos::{amounts, status};
 use serde_json::{Map, Value, json};
 
-use super::event::{Place, executor_info, framework_info};
-use super::object::Object;
+use super::event::{LocalAgentInfo, executor_info, framework_info};
+use super::object::MesosTaskVersion;
 
-/// The release of Mesos whose API this is. Some clients decide by it what they may use.
+/// The Mesos version that this API reports. Some clients use it to detect features.
 pub(crate) const VERSION: &str = "1.11.0";
 
-/// A process of a framework with the tasks that it runs: an executor with its guests, or a command by itself,
-/// which Mesos shows as the only task of an executor.
-struct Crew<'a> {
-    process: &'a Object,
-    tasks: Vec<&'a Object>,
+/// A framework's process and the tasks that it runs: an executor with its tasks, or a command,
+/// which Mesos shows as the only task of a command executor.
+struct ExecutorView<'a> {
+    process: &'a MesosTaskVersion,
+    tasks: Vec<&'a MesosTaskVersion>,
 }
 
-/// The processes of each framework.
-fn crews(objects: &[Object]) -> BTreeMap<&str, Vec<Crew<'_>>> {
-    let mut guests: BTreeMap<_, Vec<&Object>> = BTreeMap::new();
+/// Groups the objects into executor views, by framework.
+fn views_by_framework(objects: &[MesosTaskVersion]) -> BTreeMap<&str, Vec<ExecutorView<'_>>> {
+    let mut executor_tasks: BTreeMap<_, Vec<&MesosTaskVersion>> = BTreeMap::new();
     for object in objects {
-        if let Some(host) = object.host() {
-            guests.entry(host).or_default().push(object);
+        if let Some(host) = object.executor_key() {
+            executor_tasks.entry(host).or_default().push(object);
         }
     }
-    let mut crews: BTreeMap<&str, Vec<Crew<'_>>> = BTreeMap::new();
-    for process in objects.iter().filter(|object| object.host().is_none()) {
+    let mut views: BTreeMap<&str, Vec<ExecutorView<'_>>> = BTreeMap::new();
+    for process in objects
+        .iter()
+        .filter(|object| object.executor_key().is_none())
+    {
         let tasks = if process.executor_info().is_some() {
-            guests.remove(&process.key()).unwrap_or_default()
+            executor_tasks.remove(&process.key()).unwrap_or_default()
         } else {
             vec![process]
         };
-        let crew = Crew { process, tasks };
-        crews.entry(process.framework()).or_default().push(crew);
+        let view = ExecutorView { process, tasks };
+        views.entry(process.framework()).or_default().push(view);
     }
-    crews
+    views
 }
 
-impl Crew<'_> {
+impl ExecutorView<'_> {
     fn executor_id(&self) -> &str {
         if self.process.executor_info().is_some() {
             self.process.executor_id()
@@ -53,7 +57,7 @@ impl Crew<'_> {
         self.process.state().is_terminal()
     }
 
-    /// `ExecutorInfo`. Mesos makes one up for a command, and so does this agent.
+    /// Returns the `ExecutorInfo`. Like Mesos, the agent synthesises one for a command.
     fn info(&self) -> Value {
         if self.process.executor_info().is_some() {
             return executor_info(self.process);
@@ -69,8 +73,8 @@ impl Crew<'_> {
         })
     }
 
-    /// A task in the words of the v1 API.
-    fn task(&self, task: &Object, place: &Place) -> Value {
+    /// Renders a task for the v1 API.
+    fn task(&self, task: &MesosTaskVersion, place: &LocalAgentInfo) -> Value {
         let id = task.task_id();
         json!({
             "name": name(task),
@@ -84,11 +88,11 @@ impl Crew<'_> {
         })
     }
 
-    /// The process as the page `/state` shows it.
-    fn page(&self, place: &Place) -> Value {
-        let queued = |task: &&&Object| !task.has_begun();
-        let ended = |task: &&&Object| task.state().is_terminal();
-        let task = |task: &&Object| {
+    /// Renders the executor for `/state`.
+    fn page(&self, place: &LocalAgentInfo) -> Value {
+        let queued = |task: &&&MesosTaskVersion| !task.has_started();
+        let ended = |task: &&&MesosTaskVersion| task.state().is_terminal();
+        let task = |task: &&MesosTaskVersion| {
             json!({
                 "id": task.task_id(), "name": name(task), "framework_id": task.framework(),
                 "executor_id": self.executor_id(), "slave_id": place.agent,
@@ -113,21 +117,21 @@ impl Crew<'_> {
     }
 }
 
-fn name(task: &Object) -> &str {
+fn name(task: &MesosTaskVersion) -> &str {
     let name = task.task_info().and_then(|info| info.get("name"));
     name.and_then(Value::as_str).unwrap_or_else(|| task.name())
 }
 
-fn resources(of: &Object) -> Vec<Value> {
+fn resources(of: &MesosTaskVersion) -> Vec<Value> {
     amounts::to_mesos(&of.task.spec.resources, "*", false)
 }
 
-fn page_status(task: &Object) -> Value {
+fn page_status(task: &MesosTaskVersion) -> Value {
     let status = status::of(&task.task, task.task_id());
     json!({"state": status["state"], "timestamp": status["timestamp"], "container_status": status["container_status"]})
 }
 
-/// Amounts as the pages show them: one number for each resource, and ranges of ports as a text.
+/// Renders resources for `/state`: a number per scalar resource, and port ranges as a string.
 fn sums(list: &ResourceList) -> Value {
     let exact = list.exact().unwrap_or_default();
     let always = [CPUS, MEM, DISK, GPUS].map(|name| (name, exact.get(name)));
@@ -145,15 +149,15 @@ fn sums(list: &ResourceList) -> Value {
     Value::Object(sums)
 }
 
-/// The page `/state`.
-pub(crate) fn state(place: &Place, objects: &[Object]) -> Value {
+/// Renders `/state`.
+pub(crate) fn state(place: &LocalAgentInfo, objects: &[MesosTaskVersion]) -> Value {
     let (mut frameworks, mut completed) = (Vec::new(), Vec::new());
-    for (id, crews) in crews(objects) {
+    for (id, views) in views_by_framework(objects) {
         let page = |over: bool| -> Vec<Value> {
-            let crews = crews.iter().filter(|crew| crew.is_over() == over);
-            crews.map(|crew| crew.page(place)).collect()
+            let views = views.iter().filter(|view| view.is_over() == over);
+            views.map(|view| view.page(place)).collect()
         };
-        let info = crews.first().map(|crew| framework_info(crew.process));
+        let info = views.first().map(|view| framework_info(view.process));
         let info = info.unwrap_or_default();
         let (running, over) = (page(false), page(true));
         let list = if running.is_empty() {
@@ -183,8 +187,13 @@ pub(crate) fn state(place: &Place, objects: &[Object]) -> Value {
     })
 }
 
-/// The answer to a GET call of the agent's operator API; none for a call that is not there.
-pub(crate) fn answer(call: &str, place: &Place, objects: &[Object]) -> Option<Value> {
+/// Returns the response to a GET call of the agent's operator API, or `None` if the call is not
+/// supported.
+pub(crate) fn get_response(
+    call: &str,
+    place: &LocalAgentInfo,
+    objects: &[MesosTaskVersion],
+) -> Option<Value> {
     let body = match call {
         "GET_HEALTH" => json!({"healthy": true}),
         "GET_VERSION" => json!({"version_info": {"version": VERSION}}),
@@ -204,12 +213,12 @@ pub(crate) fn answer(call: &str, place: &Place, objects: &[Object]) -> Option<Va
     Some(json!({"type": call, field: body}))
 }
 
-fn tasks(place: &Place, objects: &[Object]) -> Value {
+fn tasks(place: &LocalAgentInfo, objects: &[MesosTaskVersion]) -> Value {
     let (mut queued, mut launched, mut terminated, mut completed) =
         (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-    for crew in crews(objects).values().flatten() {
-        for task in &crew.tasks {
-            let list = if !task.has_begun() {
+    for view in views_by_framework(objects).values().flatten() {
+        for task in &view.tasks {
+            let list = if !task.has_started() {
                 &mut queued
             } else if !task.state().is_terminal() {
                 &mut launched
@@ -218,7 +227,7 @@ fn tasks(place: &Place, objects: &[Object]) -> Value {
             } else {
                 &mut terminated
             };
-            list.push(crew.task(task, place));
+            list.push(view.task(task, place));
         }
     }
     json!({
@@ -227,43 +236,43 @@ fn tasks(place: &Place, objects: &[Object]) -> Value {
     })
 }
 
-fn executors(objects: &[Object]) -> Value {
-    let crews = crews(objects);
+fn executors(objects: &[MesosTaskVersion]) -> Value {
+    let views = views_by_framework(objects);
     let list = |over: bool| -> Vec<Value> {
-        let crews = crews
+        let views = views
             .values()
             .flatten()
-            .filter(|crew| crew.is_over() == over);
-        crews
-            .map(|crew| json!({"executor_info": crew.info()}))
+            .filter(|view| view.is_over() == over);
+        views
+            .map(|view| json!({"executor_info": view.info()}))
             .collect()
     };
     json!({"executors": list(false), "completed_executors": list(true)})
 }
 
-fn frameworks(objects: &[Object]) -> Value {
-    let crews = crews(objects);
+fn frameworks(objects: &[MesosTaskVersion]) -> Value {
+    let views = views_by_framework(objects);
     let list = |over: bool| -> Vec<Value> {
-        let own = crews
+        let own = views
             .values()
-            .filter(|crews| crews.iter().all(Crew::is_over) == over);
-        let first = own.filter_map(|crews| crews.first());
+            .filter(|views| views.iter().all(ExecutorView::is_over) == over);
+        let first = own.filter_map(|views| views.first());
         first
-            .map(|crew| json!({"framework_info": framework_info(crew.process)}))
+            .map(|view| json!({"framework_info": framework_info(view.process)}))
             .collect()
     };
     json!({"frameworks": list(false), "completed_frameworks": list(true)})
 }
 
-fn containers(objects: &[Object]) -> Value {
-    let crews = crews(objects);
-    let living = crews.values().flatten().filter(|crew| !crew.is_over());
-    let containers = living.map(|crew| {
-        let container = json!({"value": crew.process.container()});
+fn containers(objects: &[MesosTaskVersion]) -> Value {
+    let views = views_by_framework(objects);
+    let living = views.values().flatten().filter(|view| !view.is_over());
+    let containers = living.map(|view| {
+        let container = json!({"value": view.process.container()});
         json!({
-            "framework_id": {"value": crew.process.framework()},
-            "executor_id": {"value": crew.executor_id()},
-            "executor_name": crew.info().get("name").cloned().unwrap_or_else(|| "".into()),
+            "framework_id": {"value": view.process.framework()},
+            "executor_id": {"value": view.executor_id()},
+            "executor_name": view.info().get("name").cloned().unwrap_or_else(|| "".into()),
             "container_id": container,
             "container_status": {"container_id": container},
         })
@@ -277,15 +286,15 @@ mod tests {
 
     use super::*;
 
-    fn object(name: &str, spec: &Value, state: &str) -> Object {
+    fn object(name: &str, spec: &Value, state: &str) -> MesosTaskVersion {
         let task = json!({
             "apiVersion": "stoa.dev/v1", "kind": "Task", "spec": spec, "status": {"state": state},
             "metadata": {"name": name, "namespace": "d", "uid": name.replace('.', "-"), "resourceVersion": "1"},
         });
-        Object::new(Arc::new(serde_json::from_value(task).unwrap())).unwrap()
+        MesosTaskVersion::new(Arc::new(serde_json::from_value(task).unwrap())).unwrap()
     }
 
-    fn objects() -> Vec<Object> {
+    fn objects() -> Vec<MesosTaskVersion> {
         let info = json!({"name": "n", "task_id": {"value": "T"}});
         vec![
             object(
@@ -308,10 +317,10 @@ mod tests {
 
     #[test]
     fn the_page_has_executors_in_frameworks_and_tasks_in_executors() {
-        let place = Place {
+        let place = LocalAgentInfo {
             agent: "a1".to_owned(),
             sandboxes: "/s".to_owned(),
-            ..Place::default()
+            ..LocalAgentInfo::default()
         };
         let page = state(&place, &objects());
         for (path, wanted) in [
@@ -339,8 +348,8 @@ mod tests {
     }
 
     #[test]
-    fn calls_are_answered_in_mesoss_shapes() {
-        let (place, objects) = (Place::default(), objects());
+    fn responses_match_the_mesos_format() {
+        let (place, objects) = (LocalAgentInfo::default(), objects());
         for (call, path, wanted) in [
             ("GET_HEALTH", "/get_health/healthy", json!(true)),
             (
@@ -375,10 +384,10 @@ mod tests {
             ),
             ("GET_STATE", "/get_state/get_tasks/pending_tasks", json!([])),
         ] {
-            let answer = answer(call, &place, &objects).unwrap();
-            assert_eq!(answer["type"], call);
-            assert_eq!(answer.pointer(path), Some(&wanted), "{path}\n{answer}");
+            let response = get_response(call, &place, &objects).unwrap();
+            assert_eq!(response["type"], call);
+            assert_eq!(response.pointer(path), Some(&wanted), "{path}\n{response}");
         }
-        assert_eq!(answer("LAUNCH_CONTAINER", &place, &objects), None);
+        assert_eq!(get_response("LAUNCH_CONTAINER", &place, &objects), None);
     }
 }

@@ -1,46 +1,46 @@
-//! Addresses of the web, fit for a request, and where a redirection leads.
+//! HTTP(S) URLs: parsing, escaping, credentials and redirects.
 
 use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::Uri;
-use manifests::validate::uris::shown;
+use manifests::validate::uris::redacted;
 
-/// An address. It is printed without its credentials and its query.
+/// An HTTP(S) URL. It is displayed without its credentials and query.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Address {
-    /// Without user and fragment.
+pub(crate) struct FetchUrl {
+    /// The URL without userinfo and fragment.
     uri: Uri,
     /// `user:password`, decoded.
     credentials: Option<String>,
-    /// What the server gave out in place of these.
+    /// A bearer token that the server issued in exchange for the credentials.
     token: Option<String>,
 }
 
-impl fmt::Display for Address {
+impl fmt::Display for FetchUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&shown(&self.uri.to_string()))
+        f.write_str(&redacted(&self.uri.to_string()))
     }
 }
 
-impl fmt::Debug for Address {
+impl fmt::Debug for FetchUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Address({self})")
     }
 }
 
-impl Address {
-    /// Reads an address. What an address may not hold, such as a space, is escaped.
+impl FetchUrl {
+    /// Parses a URL. Characters that a URL may not contain, such as spaces, are escaped.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// A description of what is invalid.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim().split('#').next().unwrap_or_default();
-        let (scheme, rest) = text.split_once("://").ok_or("it is no address")?;
+        let (scheme, rest) = text.split_once("://").ok_or("it is not a URL")?;
         let scheme = scheme.to_ascii_lowercase();
         if !matches!(scheme.as_str(), "http" | "https") {
-            return Err(format!("{scheme} is not fetched"));
+            return Err(format!("the scheme {scheme} is not supported"));
         }
         let (place, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
         let (user, host) = match place.rsplit_once('@') {
@@ -48,25 +48,25 @@ impl Address {
             None => (None, place),
         };
         if host.is_empty() {
-            return Err("it names no server".to_owned());
+            return Err("it has no host".to_owned());
         }
-        // An address of IPv6 has colons within its brackets.
+        // An IPv6 address has colons inside its brackets.
         let port = host.rsplit(']').next().and_then(|end| end.split_once(':'));
         if port.is_some_and(|(_, port)| !port.is_empty() && port.parse::<u16>().is_err()) {
-            return Err("its port is no number from 0 to 65535".to_owned());
+            return Err("its port is not a number from 0 to 65535".to_owned());
         }
         let slash = if path.starts_with('/') { "" } else { "/" };
         let uri = format!("{scheme}://{host}{slash}{}", escaped(path));
         Ok(Self {
             uri: uri
                 .parse()
-                .map_err(|error| format!("it is no address: {error}"))?,
+                .map_err(|error| format!("it is not a URL: {error}"))?,
             credentials: user.filter(|user| !user.is_empty()).map(credentials),
             token: None,
         })
     }
 
-    /// The same address, asked for as this user: `user:password`.
+    /// Sets the credentials: `user:password`.
     pub(crate) fn for_user(self, credentials: Option<String>) -> Self {
         Self {
             credentials,
@@ -74,22 +74,22 @@ impl Address {
         }
     }
 
-    /// The same address, asked for with this token.
+    /// Sets the bearer token.
     pub(crate) fn with_token(self, token: Option<String>) -> Self {
         Self { token, ..self }
     }
 
-    /// `https://host:port/`: the part that one connection serves.
+    /// Returns the origin, `https://host:port/`. One connection serves one origin.
     pub(crate) fn server(&self) -> String {
         let scheme = self.uri.scheme_str().unwrap_or_default();
-        let authority = self
+        let host_port = self
             .uri
             .authority()
             .map_or("", http::uri::Authority::as_str);
-        format!("{scheme}://{authority}/")
+        format!("{scheme}://{host_port}/")
     }
 
-    /// Path and query, as the request names them.
+    /// Returns the path and query for the request line.
     pub(crate) fn path(&self) -> &str {
         let path = self.uri.path_and_query();
         path.map_or("/", http::uri::PathAndQuery::as_str)
@@ -100,7 +100,7 @@ impl Address {
         self.credentials.as_deref()
     }
 
-    /// The value of the header `Authorization`, if there is anything to show.
+    /// Returns the `Authorization` header value, if there is a token or credentials.
     pub(crate) fn authorization(&self) -> Option<String> {
         let token = self.token.as_ref().map(|token| format!("Bearer {token}"));
         token.or_else(|| {
@@ -109,15 +109,15 @@ impl Address {
         })
     }
 
-    /// True for an encrypted connection.
+    /// Whether the URL uses HTTPS.
     pub(crate) fn is_secure(&self) -> bool {
         self.uri.scheme_str() == Some("https")
     }
 
-    /// Where a redirection from here leads. Credentials go along to the same server alone.
+    /// Resolves a redirect's `Location`. Credentials are only forwarded to the same origin.
     ///
     /// # Errors
-    /// What is wrong with the place.
+    /// A description of what is invalid in the location.
     pub(crate) fn redirected(&self, location: &str) -> Result<Self, String> {
         let server = self.server();
         let server = server.trim_end_matches('/');
@@ -134,8 +134,8 @@ impl Address {
         } else if location.starts_with('?') {
             format!("{server}{path}{location}")
         } else {
-            let folder = path.rsplit_once('/').map_or("", |(folder, _)| folder);
-            format!("{server}{folder}/{location}")
+            let dir = path.rsplit_once('/').map_or("", |(dir, _)| dir);
+            format!("{server}{dir}/{location}")
         };
         let mut next = Self::parse(&next)?;
         if next.credentials.is_none() && next.server() == self.server() {
@@ -146,13 +146,14 @@ impl Address {
     }
 }
 
-/// `user:password`. Tokens often stand alone, as users without a password, and still need the colon.
+/// Decodes userinfo to `user:password`. A token is often given as a user without a password, and
+/// still needs the colon.
 fn credentials(user: &str) -> String {
     let colon = if user.contains(':') { "" } else { ":" };
     unescaped(user) + colon
 }
 
-/// Escapes what no request may hold. Escapes that are there stay.
+/// Percent-encodes characters that a request may not contain. Existing escapes are kept.
 fn escaped(path: &str) -> String {
     let is_odd = |byte: u8| !byte.is_ascii_graphic() || b"\"<>\\^`{|}".contains(&byte);
     let escape = |byte: u8| match is_odd(byte) {
@@ -162,7 +163,7 @@ fn escaped(path: &str) -> String {
     path.bytes().map(escape).collect()
 }
 
-/// `%40` becomes `@`. What is no escape stays as it is.
+/// Percent-decodes text. Invalid escapes are kept.
 fn unescaped(text: &str) -> String {
     let mut parts = text.split('%');
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
@@ -204,18 +205,18 @@ mod tests {
             ("http://token@h/a", "http://h/", "/a", Some("token:")),
             ("http://@h/a", "http://h/", "/a", None),
         ] {
-            let address = Address::parse(text).unwrap();
+            let address = FetchUrl::parse(text).unwrap();
             let found = (address.server(), address.path(), address.credentials());
             assert_eq!(found, (server.to_owned(), path, credentials), "{text}");
         }
         for wrong in ["", "/a", "ftp://h/a", "http:///a", "http://h:x/"] {
-            assert!(Address::parse(wrong).is_err(), "{wrong}");
+            assert!(FetchUrl::parse(wrong).is_err(), "{wrong}");
         }
     }
 
     #[test]
     fn redirections() {
-        let from = Address::parse("https://u:p@h/x/y?q=1").unwrap();
+        let from = FetchUrl::parse("https://u:p@h/x/y?q=1").unwrap();
         for (location, server, path, keeps_user) in [
             ("z", "https://h/", "/x/z", true),
             ("/z?a=http://b", "https://h/", "/z?a=http://b", true),
@@ -237,7 +238,7 @@ mod tests {
 
     #[test]
     fn credentials_are_shown_to_their_own_server_alone() {
-        let plain = Address::parse("https://h/x").unwrap();
+        let plain = FetchUrl::parse("https://h/x").unwrap();
         assert_eq!(plain.authorization(), None);
         let user = plain.clone().for_user(Some("u:p".to_owned()));
         let token = user.clone().with_token(Some("t".to_owned()));
@@ -252,7 +253,7 @@ mod tests {
 
     #[test]
     fn an_address_is_printed_without_secrets() {
-        let address = Address::parse("https://u:p@h/x?sig=s").unwrap();
+        let address = FetchUrl::parse("https://u:p@h/x?sig=s").unwrap();
         assert_eq!(
             format!("{address} {address:?}"),
             "https://h/x?... Address(https://h/x?...)"

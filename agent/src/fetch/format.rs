@@ -1,20 +1,20 @@
-//! Formats that are unpacked, known by the end of a file's name, as in Mesos.
+//! Archive formats, detected by file extension as in Mesos.
 
-/// How a file is to be unpacked.
+/// How to extract a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Format {
-    /// A tar archive in this packing.
-    Tar(Packing),
+pub(crate) enum ArchiveFormat {
+    /// A tar archive with this compression.
+    Tar(StreamCompression),
     /// A zip archive.
     Zip,
-    /// One file, packed with gzip.
+    /// A single gzip-compressed file.
     Gzip,
 }
 
-/// How a stream is packed.
+/// The compression of a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Packing {
-    /// Not at all.
+pub(crate) enum StreamCompression {
+    /// Uncompressed.
     Plain,
     /// gzip.
     Gzip,
@@ -26,12 +26,12 @@ pub(crate) enum Packing {
     Zstd,
 }
 
-impl Packing {
-    /// The packing of a stream that begins with these bytes.
+impl StreamCompression {
+    /// Detects the compression from a stream's magic bytes.
     pub(crate) fn of(start: &[u8]) -> Self {
         match start {
             [0x1f, 0x8b, ..] => Self::Gzip,
-            // The second is a frame with words for somebody else.
+            // The second pattern is a skippable frame.
             [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Self::Zstd,
             [b'B', b'Z', b'h', ..] => Self::Bzip2,
             [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => Self::Xz,
@@ -40,26 +40,26 @@ impl Packing {
     }
 }
 
-/// The longer ends first: `.tar.gz` ends with `.gz`, too.
-const ENDS: &[(&str, Format)] = &[
-    (".tar", Format::Tar(Packing::Plain)),
-    (".tar.gz", Format::Tar(Packing::Gzip)),
-    (".tgz", Format::Tar(Packing::Gzip)),
-    (".tar.bz2", Format::Tar(Packing::Bzip2)),
-    (".tbz2", Format::Tar(Packing::Bzip2)),
-    (".tar.xz", Format::Tar(Packing::Xz)),
-    (".txz", Format::Tar(Packing::Xz)),
-    (".tar.zst", Format::Tar(Packing::Zstd)),
-    (".tzst", Format::Tar(Packing::Zstd)),
-    (".zip", Format::Zip),
-    (".gz", Format::Gzip),
+/// File extensions, longer ones first because `.tar.gz` also ends with `.gz`.
+const EXTENSIONS: &[(&str, ArchiveFormat)] = &[
+    (".tar", ArchiveFormat::Tar(StreamCompression::Plain)),
+    (".tar.gz", ArchiveFormat::Tar(StreamCompression::Gzip)),
+    (".tgz", ArchiveFormat::Tar(StreamCompression::Gzip)),
+    (".tar.bz2", ArchiveFormat::Tar(StreamCompression::Bzip2)),
+    (".tbz2", ArchiveFormat::Tar(StreamCompression::Bzip2)),
+    (".tar.xz", ArchiveFormat::Tar(StreamCompression::Xz)),
+    (".txz", ArchiveFormat::Tar(StreamCompression::Xz)),
+    (".tar.zst", ArchiveFormat::Tar(StreamCompression::Zstd)),
+    (".tzst", ArchiveFormat::Tar(StreamCompression::Zstd)),
+    (".zip", ArchiveFormat::Zip),
+    (".gz", ArchiveFormat::Gzip),
 ];
 
-impl Format {
-    /// The format of a file of this name; none if it stays as it is.
+impl ArchiveFormat {
+    /// Returns the format for a file name, or `None` if the file is not extracted.
     pub(crate) fn of(name: &str) -> Option<Self> {
         let known = |(end, _): &&(&str, Self)| name.len() > end.len() && name.ends_with(end);
-        ENDS.iter().find(known).map(|(_, format)| *format)
+        EXTENSIONS.iter().find(known).map(|(_, format)| *format)
     }
 }
 
@@ -69,33 +69,42 @@ mod tests {
 
     #[test]
     fn packings_are_known_by_their_first_bytes() {
-        let table: [(&[u8], Packing); 4] = [
-            (&[0x1f, 0x8b, 8, 0], Packing::Gzip),
-            (&[0x28, 0xb5, 0x2f, 0xfd], Packing::Zstd),
-            (b"etc/", Packing::Plain),
-            (b"", Packing::Plain),
+        let table: [(&[u8], StreamCompression); 4] = [
+            (&[0x1f, 0x8b, 8, 0], StreamCompression::Gzip),
+            (&[0x28, 0xb5, 0x2f, 0xfd], StreamCompression::Zstd),
+            (b"etc/", StreamCompression::Plain),
+            (b"", StreamCompression::Plain),
         ];
         for (start, expected) in table {
-            assert_eq!(Packing::of(start), expected, "{start:?}");
+            assert_eq!(StreamCompression::of(start), expected, "{start:?}");
         }
     }
 
     #[test]
     fn formats_are_known_by_the_name() {
         for (name, expected) in [
-            ("a.tar", Some(Format::Tar(Packing::Plain))),
-            ("a.tar.gz", Some(Format::Tar(Packing::Gzip))),
-            ("a-1.0.tgz", Some(Format::Tar(Packing::Gzip))),
-            ("a.tbz2", Some(Format::Tar(Packing::Bzip2))),
-            ("a.tar.xz", Some(Format::Tar(Packing::Xz))),
-            ("a.tar.zst", Some(Format::Tar(Packing::Zstd))),
-            ("a.zip", Some(Format::Zip)),
-            ("a.csv.gz", Some(Format::Gzip)),
+            ("a.tar", Some(ArchiveFormat::Tar(StreamCompression::Plain))),
+            (
+                "a.tar.gz",
+                Some(ArchiveFormat::Tar(StreamCompression::Gzip)),
+            ),
+            (
+                "a-1.0.tgz",
+                Some(ArchiveFormat::Tar(StreamCompression::Gzip)),
+            ),
+            ("a.tbz2", Some(ArchiveFormat::Tar(StreamCompression::Bzip2))),
+            ("a.tar.xz", Some(ArchiveFormat::Tar(StreamCompression::Xz))),
+            (
+                "a.tar.zst",
+                Some(ArchiveFormat::Tar(StreamCompression::Zstd)),
+            ),
+            ("a.zip", Some(ArchiveFormat::Zip)),
+            ("a.csv.gz", Some(ArchiveFormat::Gzip)),
             (".gz", None),
             ("a.jar", None),
             ("tgz", None),
         ] {
-            assert_eq!(Format::of(name), expected, "{name}");
+            assert_eq!(ArchiveFormat::of(name), expected, "{name}");
         }
     }
 }

@@ -1,62 +1,64 @@
-//! What a task's `uris` ask for, checked and spelled out.
+//! A task's `uris`, validated and resolved.
 
 use std::path::{Path, PathBuf};
 
 use manifests::kinds::Uri;
-use manifests::validate::uris::{self, Place};
+use manifests::validate::uris::{self, UriSource};
 
-use super::address::Address;
-use super::format::Format;
-use super::inner::Inner;
-use crate::task::Files;
+use super::address::FetchUrl;
+use super::format::ArchiveFormat;
+use super::sandbox_path::SandboxPath;
+use crate::task::FetchSpec;
 
 /// One file to fetch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Item {
-    /// The address for messages, without secrets.
+pub(crate) struct FetchItem {
+    /// The URL for messages, with secrets removed.
     pub(crate) shown: String,
-    /// Where it comes from.
-    pub(crate) source: Source,
-    /// Where it goes.
-    pub(crate) place: Inner,
-    /// Whether it is to be executable.
+    /// Where to fetch it from.
+    pub(crate) source: FetchSource,
+    /// The destination in the sandbox.
+    pub(crate) destination: SandboxPath,
+    /// Whether to make it executable.
     pub(crate) is_executable: bool,
-    /// How it is unpacked, if it is, and into which folder.
-    pub(crate) unpack: Option<(Format, Inner)>,
-    /// Whether a copy is kept for other tasks.
-    pub(crate) is_kept: bool,
-    /// The digits of the SHA-256 that it must have, in lower case.
+    /// The archive format and target directory, if it is extracted.
+    pub(crate) unpack: Option<(ArchiveFormat, SandboxPath)>,
+    /// Whether to cache it for other tasks.
+    pub(crate) is_cached: bool,
+    /// The expected SHA-256, in lower-case hex.
     pub(crate) digest: Option<String>,
 }
 
-/// Where a file comes from.
+/// Where a file is fetched from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Source {
-    /// A server.
-    Web(Address),
-    /// A file of this machine.
+pub(crate) enum FetchSource {
+    /// An HTTP(S) server.
+    Web(FetchUrl),
+    /// A file on this host.
     Local(PathBuf),
 }
 
-impl Item {
-    /// Its name, for messages.
+impl FetchItem {
+    /// Returns the file name, for messages.
     pub(crate) fn name(&self) -> String {
-        let name = self.place.path().file_name().unwrap_or_default();
+        let name = self.destination.path().file_name().unwrap_or_default();
         name.to_string_lossy().into_owned()
     }
 
     fn new(uri: &Uri, at_top: bool) -> Result<Self, String> {
-        let shown = uris::shown(&uri.value);
+        let shown = uris::redacted(&uri.value);
         let wrong = |why: &str| format!("cannot fetch {shown}: {why}");
-        let source = match uris::place(&uri.value).map_err(|why| wrong(&why))? {
-            Place::Web(address) => Source::Web(Address::parse(address).map_err(|why| wrong(&why))?),
-            Place::Local(path) => Source::Local(path.into()),
+        let source = match uris::parse_source(&uri.value).map_err(|why| wrong(&why))? {
+            UriSource::Web(address) => {
+                FetchSource::Web(FetchUrl::parse(address).map_err(|why| wrong(&why))?)
+            }
+            UriSource::Local(path) => FetchSource::Local(path.into()),
         };
         let name = uri.output.as_deref().unwrap_or(uris::name(&uri.value));
-        if let Some(why) = uris::misplaced(name) {
+        if let Some(why) = uris::output_path_error(name) {
             return Err(wrong(&format!("its output {name:?} {why}")));
         }
-        let place = Inner::parse(Path::new(name)).map_err(wrong)?;
+        let destination = SandboxPath::parse(Path::new(name)).map_err(wrong)?;
         let digest = match &uri.digest {
             Some(digest) => {
                 let digits = uris::sha256(digest);
@@ -65,31 +67,34 @@ impl Item {
             }
             None => None,
         };
-        let folder = if at_top {
-            Inner::default()
+        let dir = if at_top {
+            SandboxPath::default()
         } else {
-            place.folder()
+            destination.parent()
         };
         let is_packed = !uri.executable && uri.extract.unwrap_or(true);
-        let format = Format::of(name).filter(|_| is_packed);
+        let format = ArchiveFormat::of(name).filter(|_| is_packed);
         Ok(Self {
             source,
             is_executable: uri.executable,
-            unpack: format.map(|format| (format, folder)),
-            is_kept: uri.cache,
-            place,
+            unpack: format.map(|format| (format, dir)),
+            is_cached: uri.cache,
+            destination,
             digest,
             shown,
         })
     }
 }
 
-/// Every file that a run needs.
+/// Returns every file that a run needs.
 ///
 /// # Errors
-/// What is wrong with the first that cannot be fetched.
-pub(crate) fn items(files: &Files) -> Result<Vec<Item>, String> {
-    let items = files.uris.iter().map(|uri| Item::new(uri, files.at_top));
+/// A description of the first invalid URI.
+pub(crate) fn items(files: &FetchSpec) -> Result<Vec<FetchItem>, String> {
+    let items = files
+        .uris
+        .iter()
+        .map(|uri| FetchItem::new(uri, files.at_top));
     items.collect()
 }
 
@@ -99,8 +104,8 @@ mod tests {
 
     use super::*;
 
-    fn item(uri: &Value, at_top: bool) -> Result<Item, String> {
-        Item::new(&serde_json::from_value(uri.clone()).unwrap(), at_top)
+    fn item(uri: &Value, at_top: bool) -> Result<FetchItem, String> {
+        FetchItem::new(&serde_json::from_value(uri.clone()).unwrap(), at_top)
     }
 
     #[test]
@@ -139,9 +144,9 @@ mod tests {
             (json!({"value": "file:///a/b.jar"}), false, "b.jar", None),
         ] {
             let item = item(&uri, at_top).unwrap();
-            let folder = item.unpack.as_ref().map(|(_, folder)| folder.path());
+            let dir = item.unpack.as_ref().map(|(_, dir)| dir.path());
             let expected = (Path::new(place), unpacked.map(Path::new));
-            assert_eq!((item.place.path(), folder), expected, "{uri}");
+            assert_eq!((item.destination.path(), dir), expected, "{uri}");
         }
     }
 
@@ -150,13 +155,13 @@ mod tests {
         for (uri, part) in [
             (
                 json!({"value": "s3://u:hunter2@b/a"}),
-                "cannot fetch s3://b/a: s3 is not fetched",
+                "cannot fetch s3://b/a: s3 is not supported",
             ),
-            (json!({"value": "http://h/"}), "names no file"),
-            (json!({"value": "http://h:x/a"}), "its port is no number"),
+            (json!({"value": "http://h/"}), "must name a file"),
+            (json!({"value": "http://h:x/a"}), "its port is not a number"),
             (
                 json!({"value": "/a", "output": "../b"}),
-                "its output \"../b\" leads out",
+                "its output \"../b\" must not leave the sandbox",
             ),
             (
                 json!({"value": "/a", "digest": "md5:1"}),

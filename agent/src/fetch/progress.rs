@@ -1,62 +1,67 @@
-//! How far the files of a run have come, in words for people.
+//! Tracks and describes the progress of a run's downloads.
 
-/// How far one file has come.
+/// The progress of one file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Stage {
-    /// Its turn has not come.
+pub(crate) enum FetchStage {
+    /// Not started yet.
     #[default]
-    Waits,
-    /// So many bytes are there, of so many if that is known.
-    Comes {
-        /// Bytes that have come.
+    Queued,
+    /// Being downloaded.
+    Downloading {
+        /// Bytes received.
         got: u64,
-        /// Bytes of the whole file.
+        /// Total size in bytes, if known.
         whole: Option<u64>,
     },
-    /// It is being unpacked.
-    Unpacks,
-    /// All of it is in the sandbox.
-    There,
+    /// Being extracted.
+    Unpacking,
+    /// Complete and in the sandbox.
+    Done,
 }
 
-/// How far all files of a run have come.
+/// The progress of all files of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Progress(Vec<(String, Stage)>);
+pub(crate) struct FetchProgress(Vec<(String, FetchStage)>);
 
-/// Files that are smaller are there before anybody could read how far they are.
+/// Byte counts are only shown from this size on. Smaller files finish too quickly.
 const LARGE: u64 = 10_000_000;
 
-impl Progress {
-    /// Files with these names, of which none has come.
+impl FetchProgress {
+    /// Creates the progress of these files, all queued.
     pub(crate) fn new(names: impl IntoIterator<Item = String>) -> Self {
-        Self(names.into_iter().map(|name| (name, Stage::Waits)).collect())
+        Self(
+            names
+                .into_iter()
+                .map(|name| (name, FetchStage::Queued))
+                .collect(),
+        )
     }
 
-    /// Notes how far a file has come.
-    pub(crate) fn set(&mut self, index: usize, stage: Stage) {
+    /// Records a file's progress.
+    pub(crate) fn set(&mut self, index: usize, stage: FetchStage) {
         if let Some(file) = self.0.get_mut(index) {
             file.1 = stage;
         }
     }
 
-    /// How far each file is.
-    pub(crate) fn stages(&self) -> impl Iterator<Item = Stage> {
+    /// Returns each file's progress.
+    pub(crate) fn stages(&self) -> impl Iterator<Item = FetchStage> {
         self.0.iter().map(|(_, stage)| *stage)
     }
 
     /// `fetching 12 of 59 files: flink-dist.jar, 84 of 200 MB`.
     pub(crate) fn text(&self) -> String {
-        let is_there = |(_, stage): &&(String, Stage)| *stage == Stage::There;
+        let is_there = |(_, stage): &&(String, FetchStage)| *stage == FetchStage::Done;
         let (there, all) = (self.0.iter().filter(is_there).count(), self.0.len());
-        let is_begun = |stage: Stage| !matches!(stage, Stage::There | Stage::Waits);
+        let is_begun = |stage: FetchStage| !matches!(stage, FetchStage::Done | FetchStage::Queued);
         let begun = self.0.iter().find(|(_, stage)| is_begun(*stage));
         let next = || self.0.iter().find(|file| !is_there(file));
         let Some((name, stage)) = begun.or_else(next) else {
             return format!("fetched {all} files");
         };
         let verb = match stage {
-            Stage::Unpacks => "unpacking",
-            Stage::Waits | Stage::Comes { .. } | Stage::There => "fetching",
+            FetchStage::Unpacking => "unpacking",
+            FetchStage::Queued | FetchStage::Downloading { .. } | FetchStage::Done => "fetching",
         };
         let count = match all {
             1 => String::new(),
@@ -66,15 +71,20 @@ impl Progress {
     }
 }
 
-fn amount(stage: Stage) -> String {
+fn amount(stage: FetchStage) -> String {
     let mega = |bytes: u64| bytes / 1_000_000;
     match stage {
-        Stage::Comes {
+        FetchStage::Downloading {
             got,
             whole: Some(whole),
         } if whole >= LARGE => format!(", {} of {} MB", mega(got), mega(whole)),
-        Stage::Comes { got, whole: None } if got >= LARGE => format!(", {} MB", mega(got)),
-        Stage::Comes { .. } | Stage::Waits | Stage::Unpacks | Stage::There => String::new(),
+        FetchStage::Downloading { got, whole: None } if got >= LARGE => {
+            format!(", {} MB", mega(got))
+        }
+        FetchStage::Downloading { .. }
+        | FetchStage::Queued
+        | FetchStage::Unpacking
+        | FetchStage::Done => String::new(),
     }
 }
 
@@ -84,13 +94,13 @@ mod tests {
 
     #[test]
     fn people_read_which_file_and_how_far() {
-        let comes = |got, whole| Stage::Comes { got, whole };
-        let (waits, there) = (Stage::Waits, Stage::There);
+        let comes = |got, whole| FetchStage::Downloading { got, whole };
+        let (waits, there) = (FetchStage::Queued, FetchStage::Done);
         let large = comes(84_999_999, Some(200_000_000));
         for (stages, expected) in [
             (vec![waits], "fetching a"),
             (vec![large], "fetching a, 84 of 200 MB"),
-            (vec![Stage::Unpacks], "unpacking a"),
+            (vec![FetchStage::Unpacking], "unpacking a"),
             (
                 vec![there, waits, large],
                 "fetching 2 of 3 files: c, 84 of 200 MB",
@@ -106,7 +116,7 @@ mod tests {
             (vec![there, there], "fetched 2 files"),
         ] {
             let names = ["a", "b", "c"].map(str::to_owned);
-            let mut progress = Progress::new(names.into_iter().take(stages.len()));
+            let mut progress = FetchProgress::new(names.into_iter().take(stages.len()));
             for (index, stage) in stages.iter().enumerate() {
                 progress.set(index, *stage);
             }

@@ -1,11 +1,11 @@
-//! Digests: names of contents that nobody can forge.
+//! OCI content digests and chain IDs.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-/// A SHA-256. It is printed as `sha256:` and 64 digits.
+/// A SHA-256 digest, displayed as `sha256:` and 64 hex digits.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub(crate) struct Digest(String);
@@ -31,36 +31,37 @@ impl From<Digest> for String {
 }
 
 impl Digest {
-    /// Reads `sha256:` and 64 digits in lower case. The digits become names of files, so nothing else passes.
+    /// Parses `sha256:` followed by 64 lower-case hex digits. Parsing is strict because the digits
+    /// are used as file names.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// A description of the expected format.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let digits = text.strip_prefix("sha256:").unwrap_or_default();
         Self::of_digits(digits)
-            .ok_or_else(|| format!("{text:?} is no digest; one is sha256: and 64 digits"))
+            .ok_or_else(|| format!("{text:?} is not a digest; expected sha256: and 64 hex digits"))
     }
 
-    /// The digest with these 64 digits.
+    /// Creates a digest from 64 hex digits.
     pub(crate) fn of_digits(digits: &str) -> Option<Self> {
         let is_digit = |b: u8| b.is_ascii_digit() || matches!(b, b'a'..=b'f');
         let fits = digits.len() == 64 && digits.bytes().all(is_digit);
         fits.then(|| Self(digits.to_owned()))
     }
 
-    /// The digest of these bytes.
+    /// Computes the digest of these bytes.
     pub(crate) fn of(bytes: &[u8]) -> Self {
         Self(format!("{:x}", Sha256::digest(bytes)))
     }
 
-    /// Its 64 digits.
+    /// Returns the 64 hex digits.
     pub(crate) fn digits(&self) -> &str {
         &self.0
     }
 }
 
-/// Names of layers that lie on others, from the digests of their contents, the lowest first: a layer counts as
-/// the same only upon the same others (the chain ids of OCI's image specification, `config.md`).
+/// Computes the chain IDs of layers from their diff IDs, lowest layer first (OCI image spec,
+/// `config.md`). A chain ID identifies a layer together with all layers below it.
 pub(crate) fn chains(contents: &[Digest]) -> Vec<Digest> {
     let mut found: Vec<Digest> = Vec::with_capacity(contents.len());
     for content in contents {

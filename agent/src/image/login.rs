@@ -1,6 +1,7 @@
-//! Who one is to a registry: credentials from Secrets, and what the registry wants to see.
+//! Registry authentication: credentials from image pull Secrets, and `WWW-Authenticate` challenges.
 //!
-//! The rules for places are the kubelet's, so that a Secret made by `kubectl create secret docker-registry` works.
+//! Registries are matched by the kubelet's rules, so a Secret made by `kubectl create secret
+//! docker-registry` works.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,9 +10,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 
-use super::name::Reference;
+use super::name::RegistryReference;
 
-/// The credentials of one Secret. They are printed by place alone.
+/// The credentials of one Secret. `Debug` prints only the registries.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct DockerConfig(Vec<(String, String)>);
 
@@ -23,24 +24,27 @@ impl fmt::Debug for DockerConfig {
     }
 }
 
-/// `.dockerconfigjson` has the places in `auths`, the older `.dockercfg` has them alone.
+/// `.dockerconfigjson` nests the registries under `auths`. The older `.dockercfg` has them at the
+/// top level.
 #[derive(Deserialize)]
 #[serde(untagged)]
-enum Text {
-    New { auths: BTreeMap<String, Login> },
-    Old(BTreeMap<String, Login>),
+enum DockerConfigFile {
+    New {
+        auths: BTreeMap<String, DockerAuthEntry>,
+    },
+    Old(BTreeMap<String, DockerAuthEntry>),
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Login {
+struct DockerAuthEntry {
     username: Option<String>,
     password: Option<String>,
-    /// Both of them with a colon between, in base64.
+    /// `user:password` in base64.
     auth: Option<String>,
 }
 
-impl Login {
+impl DockerAuthEntry {
     /// `user:password`.
     fn credentials(self) -> Option<String> {
         match (self.username, self.password) {
@@ -55,28 +59,28 @@ impl Login {
 }
 
 impl DockerConfig {
-    /// Reads the value of a Secret.
+    /// Parses the value of a Secret.
     ///
     /// # Errors
-    /// It cannot be read. The words do not repeat any of it.
+    /// It is malformed. The message does not quote any of its content.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, String> {
-        let text: Text = serde_json::from_slice(bytes).map_err(|_it_would_be_repeated| {
-            "a Secret in imagePullSecrets is no Docker configuration; make it with: kubectl create secret \
-             docker-registry"
+        let text: DockerConfigFile = serde_json::from_slice(bytes).map_err(|_it_would_be_repeated| {
+            "a Secret in imagePullSecrets is not a Docker configuration; create it with: kubectl \
+             create secret docker-registry"
                 .to_owned()
         })?;
         let logins = match text {
-            Text::New { auths } | Text::Old(auths) => auths,
+            DockerConfigFile::New { auths } | DockerConfigFile::Old(auths) => auths,
         };
         let found = logins
             .into_iter()
-            .filter_map(|(place, login)| Some((bare(&place), login.credentials()?)));
+            .filter_map(|(place, login)| Some((normalize_registry(&place), login.credentials()?)));
         Ok(Self(found.collect()))
     }
 }
 
-/// `https://index.docker.io/v1/` is what Docker's own client writes for its registry.
-fn bare(place: &str) -> String {
+/// Normalises a registry key. Docker's client writes `https://index.docker.io/v1/` for Docker Hub.
+fn normalize_registry(place: &str) -> String {
     let rest = place.split_once("://").map_or(place, |(_, rest)| rest);
     let rest = rest.trim_end_matches('/');
     let rest = rest
@@ -90,11 +94,14 @@ fn bare(place: &str) -> String {
     }
 }
 
-/// `user:password` for an image. Of several that fit, those for the longest place count.
-pub(crate) fn credentials<'a>(configs: &'a [DockerConfig], image: &Reference) -> Option<&'a str> {
+/// Returns `user:password` for an image. The longest matching registry key wins.
+pub(crate) fn credentials<'a>(
+    configs: &'a [DockerConfig],
+    image: &RegistryReference,
+) -> Option<&'a str> {
     let all = configs.iter().flat_map(|config| &config.0);
     let fitting = all.filter(|(place, _)| fits(place, image));
-    // The first of those that are as long, as people list them.
+    // On a tie, the first one listed wins.
     let best = fitting.reduce(|best, next| {
         if next.0.len() > best.0.len() {
             next
@@ -105,14 +112,15 @@ pub(crate) fn credentials<'a>(configs: &'a [DockerConfig], image: &Reference) ->
     best.map(|(_, credentials)| credentials.as_str())
 }
 
-/// True if the image lies at that place: a host, in which a star stands for any part, and perhaps a path.
-fn fits(place: &str, image: &Reference) -> bool {
+/// Whether the image matches a registry key: a host, which may contain `*` wildcards, and an
+/// optional path prefix.
+fn fits(place: &str, image: &RegistryReference) -> bool {
     let (host, path) = match place.split_once('/') {
         Some((host, path)) => (host, Some(path)),
         None => (place, None),
     };
-    let (wanted, port) = ported(host);
-    let (found, own_port) = ported(&image.host);
+    let (wanted, port) = split_port(host);
+    let (found, own_port) = split_port(&image.host);
     let is_same = |(pattern, part): (&str, &str)| match pattern.split_once('*') {
         Some((start, end)) => {
             part.len() >= start.len() + end.len() && part.starts_with(start) && part.ends_with(end)
@@ -129,29 +137,29 @@ fn fits(place: &str, image: &Reference) -> bool {
         && path.is_none_or(is_below)
 }
 
-fn ported(host: &str) -> (&str, Option<&str>) {
+fn split_port(host: &str) -> (&str, Option<&str>) {
     match host.rsplit_once(':') {
         Some((name, port)) if !port.ends_with(']') => (name, Some(port)),
         Some(_) | None => (host, None),
     }
 }
 
-/// What a registry wants to see, from the header `WWW-Authenticate`.
+/// The authentication that a registry requires, from its `WWW-Authenticate` header.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Challenge {
     /// User and password.
     Basic,
     /// A token.
     Bearer {
-        /// The address that gives out tokens.
+        /// The URL of the token endpoint.
         realm: String,
-        /// For which service the token is to be.
+        /// The service to request a token for.
         service: Option<String>,
     },
 }
 
 impl Challenge {
-    /// Reads one value of the header. None if the agent cannot do what it wants.
+    /// Parses one header value. Returns `None` for an unsupported scheme.
     pub(crate) fn parse(header: &str) -> Option<Self> {
         let (scheme, rest) = header.trim().split_once(' ').unwrap_or((header.trim(), ""));
         if scheme.eq_ignore_ascii_case("basic") {
@@ -167,7 +175,7 @@ impl Challenge {
         })
     }
 
-    /// The best of several.
+    /// Picks one of several challenges, preferring Bearer.
     pub(crate) fn best<'a>(headers: impl Iterator<Item = &'a str>) -> Option<Self> {
         let mut all: Vec<Self> = headers.filter_map(Self::parse).collect();
         all.sort_by_key(|one| matches!(one, Self::Basic));
@@ -175,7 +183,7 @@ impl Challenge {
     }
 }
 
-/// `a="b,c", d=e`.
+/// Parses challenge parameters such as `a="b,c", d=e`.
 fn parameters(text: &str) -> BTreeMap<String, String> {
     let (mut found, mut rest) = (BTreeMap::new(), text);
     while let Some((name, after)) = rest.split_once('=') {
@@ -190,7 +198,7 @@ fn parameters(text: &str) -> BTreeMap<String, String> {
     found
 }
 
-/// The address that gives out a token to read an image.
+/// Builds the URL that issues a pull token for a repository.
 pub(crate) fn token_address(realm: &str, service: Option<&str>, repository: &str) -> String {
     let sign = if realm.contains('?') { '&' } else { '?' };
     let scope = escaped(&format!("repository:{repository}:pull"));
@@ -198,7 +206,7 @@ pub(crate) fn token_address(realm: &str, service: Option<&str>, repository: &str
     format!("{realm}{sign}{}scope={scope}", service.unwrap_or_default())
 }
 
-/// Escapes everything that may mean something in a query.
+/// Percent-encodes a query value.
 fn escaped(text: &str) -> String {
     let escape = |b: u8| match b {
         b'-' | b'.' | b'_' | b'~' | b'/' | b':' => char::from(b).to_string(),
@@ -208,21 +216,21 @@ fn escaped(text: &str) -> String {
     text.bytes().map(escape).collect()
 }
 
-/// The token in an answer. Registries call it either way.
-pub(crate) fn token(answer: &[u8]) -> Option<String> {
+/// Extracts the token from a token response. Registries use either field name.
+pub(crate) fn token(response: &[u8]) -> Option<String> {
     #[derive(Deserialize)]
-    struct Answer {
+    struct RegistryTokenResponse {
         #[serde(default)]
         token: Option<String>,
         #[serde(default)]
         access_token: Option<String>,
     }
-    let answer: Answer = serde_json::from_slice(answer).ok()?;
+    let response: RegistryTokenResponse = serde_json::from_slice(response).ok()?;
     let is_there = |token: &String| !token.is_empty();
-    answer
+    response
         .token
         .filter(is_there)
-        .or(answer.access_token.filter(is_there))
+        .or(response.access_token.filter(is_there))
 }
 
 #[cfg(test)]
@@ -230,12 +238,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::image::name::Name;
+    use crate::image::name::ImageName;
 
-    fn image(name: &str) -> Reference {
-        match Name::parse(name).unwrap() {
-            Name::Registry(found) => found,
-            Name::Local(_) => panic!("{name}"),
+    fn image(name: &str) -> RegistryReference {
+        match ImageName::parse(name).unwrap() {
+            ImageName::Registry(found) => found,
+            ImageName::Local(_) => panic!("{name}"),
         }
     }
 

@@ -1,7 +1,8 @@
-//! What an image says of itself: indexes, manifests and configurations of OCI and Docker.
+//! Parses OCI and Docker image indexes, manifests and configurations.
 //!
-//! <https://github.com/opencontainers/image-spec>, and Docker's manifest version 2, schema 2, which has the same
-//! fields. Programs leave out what they find clear, `mediaType` among it, so fields tell what a document is.
+//! See <https://github.com/opencontainers/image-spec>. Docker's manifest version 2, schema 2 has
+//! the same fields. Tools often omit `mediaType`, so the document type is inferred from the fields
+//! present.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,48 +10,48 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::digest::Digest;
-use super::name::Name;
-use super::problem::Fault;
-use crate::task::pod::ImageConfig;
+use super::error::ImageErrorKind;
+use super::name::ImageName;
+use crate::task::container_spec::ImageConfig;
 
-/// Longest document that is read.
+/// Size limit of an index, manifest or configuration.
 pub(crate) const DOCUMENT_MAX: u64 = 4 << 20;
 
-/// Most layers: as many as the kernel lays upon each other.
+/// Maximum number of layers, which is the overlayfs limit.
 const LAYERS_MAX: usize = 500;
 
-/// What the agent takes from a registry when it asks for a manifest.
+/// The `Accept` header of a manifest request.
 pub(crate) const ACCEPTED: &str = "application/vnd.oci.image.index.v1+json, \
      application/vnd.docker.distribution.manifest.list.v2+json, \
      application/vnd.oci.image.manifest.v1+json, \
      application/vnd.docker.distribution.manifest.v2+json, */*";
 
-/// The annotation that holds a tag in OCI's layout.
+/// The annotation that holds the tag in an OCI layout.
 const TAG: &str = "org.opencontainers.image.ref.name";
 
-/// Names a part of an image.
+/// An OCI content descriptor: a reference to a blob or manifest.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub(crate) struct Descriptor {
+pub(crate) struct OciDescriptor {
     /// The digest of its bytes.
     pub(crate) digest: Digest,
-    /// Their number.
+    /// Its size in bytes.
     #[serde(default)]
     pub(crate) size: u64,
-    /// For which machines it is.
+    /// The platform that it is for.
     #[serde(default)]
     platform: Option<Platform>,
     #[serde(default)]
     annotations: Option<BTreeMap<String, String>>,
 }
 
-impl Descriptor {
-    /// The name of an image in OCI's layout.
+impl OciDescriptor {
+    /// Returns the image's tag in an OCI layout.
     fn tag(&self) -> Option<&str> {
         self.annotations.as_ref()?.get(TAG).map(String::as_str)
     }
 }
 
-/// A kind of machine.
+/// An OS, architecture and variant.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub(crate) struct Platform {
@@ -61,71 +62,72 @@ pub(crate) struct Platform {
 
 /// The manifest of an image.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Manifest {
+pub(crate) struct ImageManifest {
     /// Its configuration, whose digest is the image's id.
-    pub(crate) config: Descriptor,
+    pub(crate) config: OciDescriptor,
     /// Its layers, the lowest first.
-    pub(crate) layers: Vec<Descriptor>,
+    pub(crate) layers: Vec<OciDescriptor>,
 }
 
-/// What a digest or tag leads to.
+/// The document that a digest or tag resolves to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Document {
-    /// Several images, such as one for each kind of machine.
-    Index(Vec<Descriptor>),
+pub(crate) enum ImageDocument {
+    /// An index of several images, typically one per platform.
+    Index(Vec<OciDescriptor>),
     /// One image.
-    Manifest(Manifest),
+    Manifest(ImageManifest),
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Fields {
+struct ImageDocumentFields {
     #[serde(default)]
-    manifests: Option<Vec<Descriptor>>,
+    manifests: Option<Vec<OciDescriptor>>,
     #[serde(default)]
-    config: Option<Descriptor>,
+    config: Option<OciDescriptor>,
     #[serde(default)]
-    layers: Option<Vec<Descriptor>>,
-    /// Only the first version has it.
+    layers: Option<Vec<OciDescriptor>>,
+    /// Only present in schema 1.
     #[serde(default)]
     fs_layers: Option<IgnoredAny>,
 }
 
-impl Document {
-    /// Reads a document.
+impl ImageDocument {
+    /// Parses an index or manifest.
     ///
     /// # Errors
-    /// It is none of an image that can run.
-    pub(crate) fn parse(bytes: &[u8]) -> Result<Self, Fault> {
-        let fields: Fields = serde_json::from_slice(bytes)
-            .map_err(|error| Fault::Damaged(format!("its manifest cannot be read: {error}")))?;
+    /// It does not describe a runnable image.
+    pub(crate) fn parse(bytes: &[u8]) -> Result<Self, ImageErrorKind> {
+        let fields: ImageDocumentFields = serde_json::from_slice(bytes).map_err(|error| {
+            ImageErrorKind::Malformed(format!("its manifest cannot be read: {error}"))
+        })?;
         match fields {
-            Fields {
+            ImageDocumentFields {
                 manifests: Some(manifests),
                 ..
             } => Ok(Self::Index(manifests)),
-            Fields {
+            ImageDocumentFields {
                 config: Some(config),
                 layers,
                 ..
-            } => Ok(Self::Manifest(Manifest {
+            } => Ok(Self::Manifest(ImageManifest {
                 config,
                 layers: layers.unwrap_or_default(),
             })),
-            Fields {
+            ImageDocumentFields {
                 fs_layers: Some(_), ..
-            } => Err(Fault::Damaged(
-                "its manifest has the first version, which no program writes since 2016".to_owned(),
+            } => Err(ImageErrorKind::Malformed(
+                "its manifest uses schema 1, which has been obsolete since 2016".to_owned(),
             )),
-            Fields { .. } => Err(Fault::Damaged(
-                "it is no image, but something else".to_owned(),
+            ImageDocumentFields { .. } => Err(ImageErrorKind::Malformed(
+                "it is not a container image".to_owned(),
             )),
         }
     }
 }
 
 impl Platform {
-    /// The machine with this architecture, as Rust names it.
+    /// Returns the platform for a Rust architecture name.
     pub(crate) fn of(architecture: &str) -> Self {
         let (architecture, variant) = match architecture {
             "x86_64" => ("amd64", None),
@@ -142,7 +144,8 @@ impl Platform {
         }
     }
 
-    /// How well an image for `offered` runs here: the lower the better.
+    /// Ranks an image's platform for this host; lower is better. Returns `None` if it cannot run
+    /// here.
     fn rank(&self, offered: &Self) -> Option<usize> {
         if offered.os != self.os || offered.architecture != self.architecture {
             return None;
@@ -168,16 +171,16 @@ impl Platform {
     }
 }
 
-/// The image of an index for this machine. One alone that does not say for which machines it is will say so in its
-/// configuration.
+/// Picks the image for this host from an index. A sole entry without a platform is accepted, and
+/// checked later against its configuration.
 ///
 /// # Errors
-/// There is none.
+/// No image matches.
 pub(crate) fn pick<'a>(
-    offered: &'a [Descriptor],
+    offered: &'a [OciDescriptor],
     here: &Platform,
-) -> Result<&'a Descriptor, Fault> {
-    let rank = |one: &&Descriptor| {
+) -> Result<&'a OciDescriptor, ImageErrorKind> {
+    let rank = |one: &&OciDescriptor| {
         one.platform
             .as_ref()
             .and_then(|platform| here.rank(platform))
@@ -192,15 +195,15 @@ pub(crate) fn pick<'a>(
         return Ok(one);
     }
     let platforms = offered.iter().filter_map(|one| one.platform.as_ref());
-    // Signatures and other notes are for the platform `unknown`.
+    // Signatures and attestations use the platform `unknown`.
     let platforms = platforms.filter(|platform| platform.os != "unknown");
     let mut texts: Vec<String> = platforms.map(Platform::text).collect();
     texts.sort();
     texts.dedup();
     texts.truncate(10);
-    Err(Fault::OtherPlatform {
+    Err(ImageErrorKind::OtherPlatform {
         offered: if texts.is_empty() {
-            "machines that it does not name".to_owned()
+            "unspecified platforms".to_owned()
         } else {
             texts.join(", ")
         },
@@ -208,28 +211,28 @@ pub(crate) fn pick<'a>(
     })
 }
 
-/// Those images of a layout that have this tag; all of them without one.
-pub(crate) fn tagged(images: Vec<Descriptor>, tag: Option<&str>) -> Vec<Descriptor> {
+/// Returns the images of a layout that have this tag, or all of them if no tag is given.
+pub(crate) fn tagged(images: Vec<OciDescriptor>, tag: Option<&str>) -> Vec<OciDescriptor> {
     let Some(tag) = tag else {
         return images;
     };
-    let has_tag = |image: &Descriptor| image.tag() == Some(tag);
+    let has_tag = |image: &OciDescriptor| image.tag() == Some(tag);
     images.into_iter().filter(has_tag).collect()
 }
 
-/// True if these images have different names, so that somebody has to choose one. Those with the same name are for
-/// different machines.
-pub(crate) fn is_choice(images: &[Descriptor]) -> bool {
-    let names: BTreeSet<Option<&str>> = images.iter().map(Descriptor::tag).collect();
+/// Whether the images have different tags, so that the user must choose one. Images with the same
+/// tag differ only by platform.
+pub(crate) fn is_ambiguous(images: &[OciDescriptor]) -> bool {
+    let names: BTreeSet<Option<&str>> = images.iter().map(OciDescriptor::tag).collect();
     names.len() > 1
 }
 
 /// The configuration of an image.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Config {
-    /// The digests of the unpacked layers, the lowest first.
+pub(crate) struct ParsedImageConfig {
+    /// The diff IDs: digests of the uncompressed layers, the lowest first.
     pub(crate) contents: Vec<Digest>,
-    /// What it says of the process that it is for.
+    /// The defaults for the container's process.
     pub(crate) process: ImageConfig,
 }
 
@@ -241,7 +244,7 @@ struct ConfigFields {
     architecture: String,
     rootfs: RootFs,
     #[serde(default)]
-    config: Option<Process>,
+    config: Option<OciProcessConfig>,
 }
 
 #[derive(Deserialize)]
@@ -252,7 +255,7 @@ struct RootFs {
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-struct Process {
+struct OciProcessConfig {
     entrypoint: Option<Vec<String>>,
     cmd: Option<Vec<String>>,
     env: Option<Vec<String>>,
@@ -262,14 +265,14 @@ struct Process {
     volumes: Option<BTreeMap<String, serde_json::Value>>,
 }
 
-impl Config {
-    /// Reads a configuration.
+impl ParsedImageConfig {
+    /// Parses an image configuration.
     ///
     /// # Errors
-    /// It cannot be read, or the image is for other machines.
-    pub(crate) fn parse(bytes: &[u8], here: &Platform) -> Result<Self, Fault> {
+    /// It is malformed, or the image is for another platform.
+    pub(crate) fn parse(bytes: &[u8], here: &Platform) -> Result<Self, ImageErrorKind> {
         let fields: ConfigFields = serde_json::from_slice(bytes).map_err(|error| {
-            Fault::Damaged(format!("its configuration cannot be read: {error}"))
+            ImageErrorKind::Malformed(format!("its configuration cannot be read: {error}"))
         })?;
         let own = Platform {
             os: fields.os,
@@ -278,7 +281,7 @@ impl Config {
         };
         let is_known = !own.os.is_empty() && !own.architecture.is_empty();
         if is_known && (&own.os, &own.architecture) != (&here.os, &here.architecture) {
-            return Err(Fault::OtherPlatform {
+            return Err(ImageErrorKind::OtherPlatform {
                 offered: own.text(),
                 here: here.text(),
             });
@@ -286,8 +289,8 @@ impl Config {
         let contents = fields.rootfs.diff_ids.unwrap_or_default();
         if contents.len() > LAYERS_MAX {
             let count = contents.len();
-            return Err(Fault::Damaged(format!(
-                "it has {count} layers, and the kernel takes {LAYERS_MAX}"
+            return Err(ImageErrorKind::Malformed(format!(
+                "it has {count} layers, but the kernel supports at most {LAYERS_MAX}"
             )));
         }
         Ok(Self {
@@ -297,8 +300,8 @@ impl Config {
     }
 }
 
-impl From<Process> for ImageConfig {
-    fn from(process: Process) -> Self {
+impl From<OciProcessConfig> for ImageConfig {
+    fn from(process: OciProcessConfig) -> Self {
         let variable = |text: String| match text.split_once('=') {
             Some((name, value)) => (name.to_owned(), value.to_owned()),
             None => (text, String::new()),
@@ -316,26 +319,26 @@ impl From<Process> for ImageConfig {
     }
 }
 
-/// An image of an archive that `docker save` wrote: an item of its `manifest.json`.
+/// An entry in the `manifest.json` of a `docker save` archive.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(crate) struct Saved {
-    /// The file with its configuration.
+pub(crate) struct DockerArchiveEntry {
+    /// Path of its configuration file.
     pub(crate) config: String,
     /// Its names.
     #[serde(default)]
     repo_tags: Option<Vec<String>>,
-    /// The files with its layers, the lowest first.
+    /// Paths of its layers, the lowest first.
     #[serde(default)]
     pub(crate) layers: Option<Vec<String>>,
 }
 
-impl Saved {
-    /// True if it has this name, with or without its tag and its registry.
+impl DockerArchiveEntry {
+    /// Whether it has this name. The default tag and registry may be omitted.
     pub(crate) fn is_named(&self, name: &str) -> bool {
-        let wanted = Name::parse(name).ok();
+        let wanted = ImageName::parse(name).ok();
         let mut tags = self.repo_tags.iter().flatten();
-        tags.any(|tag| tag == name || (wanted.is_some() && Name::parse(tag).ok() == wanted))
+        tags.any(|tag| tag == name || (wanted.is_some() && ImageName::parse(tag).ok() == wanted))
     }
 }
 
@@ -359,13 +362,19 @@ mod tests {
             ),
             (json!({"config": part, "layers": [part]}), Ok("manifest")),
             (json!({"config": part, "layers": null}), Ok("manifest")),
-            (json!({"fsLayers": []}), Err("first version")),
-            (json!({"a": 1}), Err("no image")),
-            (json!({"config": {"digest": "sha512:00"}}), Err("no digest")),
+            (json!({"fsLayers": []}), Err("schema 1")),
+            (json!({"a": 1}), Err("not a container image")),
+            (
+                json!({"config": {"digest": "sha512:00"}}),
+                Err("not a digest"),
+            ),
         ] {
-            match (Document::parse(document.to_string().as_bytes()), expected) {
-                (Ok(Document::Index(_)), Ok("index"))
-                | (Ok(Document::Manifest(_)), Ok("manifest")) => {}
+            match (
+                ImageDocument::parse(document.to_string().as_bytes()),
+                expected,
+            ) {
+                (Ok(ImageDocument::Index(_)), Ok("index"))
+                | (Ok(ImageDocument::Manifest(_)), Ok("manifest")) => {}
                 (Err(fault), Err(part)) if fault.to_string().contains(part) => {}
                 (found, _) => panic!("{document}: {found:?}"),
             }
@@ -373,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn the_image_for_this_machine_is_picked() {
+    fn the_image_for_this_platform_is_picked() {
         let offer = |os: &str, architecture: &str, variant: Option<&str>| {
             let name = format!("{os}{architecture}{variant:?}");
             json!({"digest": digest(&name), "platform": {"os": os, "architecture": architecture, "variant": variant}})
@@ -387,7 +396,7 @@ mod tests {
             offer("linux", "arm64", None),
             offer("unknown", "unknown", None),
         ]);
-        let all: Vec<Descriptor> = serde_json::from_value(all).unwrap();
+        let all: Vec<OciDescriptor> = serde_json::from_value(all).unwrap();
         for (here, index) in [("x86_64", 2), ("arm", 4), ("aarch64", 5)] {
             let found = pick(&all, &Platform::of(here)).unwrap();
             assert_eq!(*found, all[index], "{here}");
@@ -401,7 +410,7 @@ mod tests {
             fault.contains(offered) && fault.contains("linux/riscv64"),
             "{fault}"
         );
-        let silent: Vec<Descriptor> =
+        let silent: Vec<OciDescriptor> =
             serde_json::from_value(json!([{"digest": digest("a")}])).unwrap();
         assert!(pick(&silent, &Platform::of("arm")).is_ok());
         assert!(pick(&[], &Platform::of("arm")).is_err());
@@ -411,7 +420,7 @@ mod tests {
     fn images_of_a_layout_have_names() {
         let image = |tag: &str| json!({"digest": digest(tag), "annotations": {TAG: tag}});
         let all = json!([image("a"), image("b"), image("b")]);
-        let all: Vec<Descriptor> = serde_json::from_value(all).unwrap();
+        let all: Vec<OciDescriptor> = serde_json::from_value(all).unwrap();
         for (tag, count, must_choose) in [
             (None, 3, true),
             (Some("a"), 1, false),
@@ -420,7 +429,7 @@ mod tests {
         ] {
             let found = tagged(all.clone(), tag);
             assert_eq!(
-                (found.len(), is_choice(&found)),
+                (found.len(), is_ambiguous(&found)),
                 (count, must_choose),
                 "{tag:?}"
             );
@@ -437,7 +446,7 @@ mod tests {
             },
         });
         let bytes = config.to_string();
-        let found = Config::parse(bytes.as_bytes(), &Platform::of("x86_64")).unwrap();
+        let found = ParsedImageConfig::parse(bytes.as_bytes(), &Platform::of("x86_64")).unwrap();
         let expected = ImageConfig {
             entrypoint: vec!["/run".to_owned()],
             cmd: vec![],
@@ -453,14 +462,15 @@ mod tests {
             (found.process, found.contents),
             (expected, vec![Digest::of(b"a")])
         );
-        let fault = Config::parse(bytes.as_bytes(), &Platform::of("aarch64")).unwrap_err();
+        let fault =
+            ParsedImageConfig::parse(bytes.as_bytes(), &Platform::of("aarch64")).unwrap_err();
         assert!(fault.to_string().contains("is for linux/amd64"), "{fault}");
     }
 
     #[test]
     fn saved_images_have_names() {
         let saved = json!({"Config": "c.json", "RepoTags": ["t/bb:1"], "Layers": ["a/layer.tar"]});
-        let saved: Saved = serde_json::from_value(saved).unwrap();
+        let saved: DockerArchiveEntry = serde_json::from_value(saved).unwrap();
         for (name, expected) in [
             ("t/bb:1", true),
             ("docker.io/t/bb:1", true),

@@ -1,4 +1,5 @@
-//! What a task names as its image: a registry's, by Docker's rules, or a folder or archive of this machine.
+//! Parses image references: a registry image by Docker's rules, or a directory or archive on this
+//! host.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -7,83 +8,83 @@ use super::digest::Digest;
 
 /// Where an image comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Name {
+pub(crate) enum ImageName {
     /// A registry.
-    Registry(Reference),
-    /// A folder or archive of this machine.
-    Local(Local),
+    Registry(RegistryReference),
+    /// A directory or archive on this host.
+    Local(LocalImage),
 }
 
-/// An image of a registry.
+/// A reference to an image in a registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Reference {
-    /// The registry, perhaps with a port, as people write it: `docker.io`.
+pub(crate) struct RegistryReference {
+    /// The registry as users write it, with an optional port: `docker.io`.
     pub(crate) host: String,
     /// `library/busybox`.
     pub(crate) repository: String,
-    /// The tag. It says nothing where there is a digest.
+    /// The tag. It is ignored if there is a digest.
     pub(crate) tag: String,
     /// The digest of the manifest.
     pub(crate) digest: Option<Digest>,
 }
 
-/// An image on this machine.
+/// An image on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Local {
-    /// How it is written down.
-    pub(crate) form: Form,
-    /// The folder or file.
+pub(crate) struct LocalImage {
+    /// Its storage format.
+    pub(crate) form: LocalImageFormat,
+    /// The directory or file.
     pub(crate) path: PathBuf,
-    /// Which of several images it is.
+    /// Selects one image if there are several.
     pub(crate) tag: Option<String>,
 }
 
-/// The form of an image on this machine.
+/// The storage format of a local image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Form {
-    /// A folder in OCI's layout.
+pub(crate) enum LocalImageFormat {
+    /// An OCI layout directory.
     Layout,
-    /// A tar archive of such a folder.
+    /// A tar archive of an OCI layout.
     OciArchive,
-    /// What `docker save` writes.
+    /// The output of `docker save`.
     DockerArchive,
 }
 
-/// The forms, as `skopeo` names them.
-const FORMS: [(&str, Form); 3] = [
-    ("oci:", Form::Layout),
-    ("oci-archive:", Form::OciArchive),
-    ("docker-archive:", Form::DockerArchive),
+/// The formats, by their `skopeo` transport prefixes.
+const FORMS: [(&str, LocalImageFormat); 3] = [
+    ("oci:", LocalImageFormat::Layout),
+    ("oci-archive:", LocalImageFormat::OciArchive),
+    ("docker-archive:", LocalImageFormat::DockerArchive),
 ];
 
-/// Docker's own registry, as people write it.
+/// Docker Hub, as users write it.
 const DOCKER: &str = "docker.io";
 
-/// The tag of an image that is named without one.
+/// The default tag.
 const LATEST: &str = "latest";
 
-/// When an image is looked for at its registry.
+/// When the agent contacts the registry for an image.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum PullPolicy {
-    /// For every run. Only what has changed is fetched.
+    /// For every run. Only changed layers are downloaded.
     Always,
-    /// Only when it is not on this machine.
+    /// Only if the image is not on this host.
     #[default]
     IfNotPresent,
-    /// Never: without it the run fails.
+    /// Never. The run fails if the image is missing.
     Never,
 }
 
 impl PullPolicy {
-    /// The policy that a task names, or Kubernetes' default: `Always` for the tag `latest`, which moves. Folders
-    /// and archives of this machine are looked at each time, too, for that costs nothing.
-    pub(crate) fn of(told: Option<&str>, image: &str) -> Self {
-        match told {
+    /// Returns the task's policy, or Kubernetes' default: `Always` for the mutable tag `latest`.
+    /// Local images also default to `Always`, since checking them is cheap.
+    pub(crate) fn of(policy: Option<&str>, image: &str) -> Self {
+        match policy {
             Some("Always") => Self::Always,
             Some("IfNotPresent") => Self::IfNotPresent,
             Some("Never") => Self::Never,
-            Some(_) | None => match Name::parse(image) {
-                Ok(Name::Registry(found)) if found.digest.is_some() || found.tag != LATEST => {
+            Some(_) | None => match ImageName::parse(image) {
+                Ok(ImageName::Registry(found)) if found.digest.is_some() || found.tag != LATEST => {
                     Self::IfNotPresent
                 }
                 Ok(_) | Err(_) => Self::Always,
@@ -92,33 +93,35 @@ impl PullPolicy {
     }
 }
 
-impl Name {
-    /// Reads what a task names.
+impl ImageName {
+    /// Parses a task's image name.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// A description of what is invalid.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let known = |(start, form): &(&str, Form)| Some((text.strip_prefix(start)?, *form));
+        let known =
+            |(start, form): &(&str, LocalImageFormat)| Some((text.strip_prefix(start)?, *form));
         match FORMS.iter().find_map(known) {
-            Some((rest, form)) => Local::parse(rest, form).map(Self::Local),
-            None => Reference::parse(text).map(Self::Registry),
+            Some((rest, form)) => LocalImage::parse(rest, form).map(Self::Local),
+            None => RegistryReference::parse(text).map(Self::Registry),
         }
     }
 }
 
-impl Local {
-    fn parse(rest: &str, form: Form) -> Result<Self, String> {
+impl LocalImage {
+    fn parse(rest: &str, form: LocalImageFormat) -> Result<Self, String> {
         let (path, tag) = match rest.split_once(':') {
             Some((path, tag)) => (path, Some(tag)),
             None => (rest, None),
         };
         if !path.starts_with('/') {
             return Err(format!(
-                "{path:?} is no full path; the agent looks on its own machine, and needs one from / on"
+                "{path:?} is not an absolute path; a local image needs an absolute path on the \
+                 agent's host"
             ));
         }
         if tag == Some("") {
-            return Err("after the last colon there is no name".to_owned());
+            return Err("the name after the last colon is empty".to_owned());
         }
         Ok(Self {
             form,
@@ -128,7 +131,7 @@ impl Local {
     }
 }
 
-impl fmt::Display for Reference {
+impl fmt::Display for RegistryReference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             host, repository, ..
@@ -140,7 +143,7 @@ impl fmt::Display for Reference {
     }
 }
 
-impl Reference {
+impl RegistryReference {
     fn parse(text: &str) -> Result<Self, String> {
         let (rest, digest) = match text.split_once('@') {
             Some((rest, digest)) => (rest, Some(Digest::parse(digest)?)),
@@ -153,7 +156,8 @@ impl Reference {
         };
         if !is_tag(tag) {
             return Err(format!(
-                "{tag:?} is no tag; one has letters, digits, dots, dashes and underscores, 128 at most"
+                "{tag:?} is not a valid tag; use at most 128 letters, digits, dots, dashes and \
+                 underscores"
             ));
         }
         let (host, path) = match place.split_once('/') {
@@ -164,7 +168,7 @@ impl Reference {
             "index.docker.io" | "registry-1.docker.io" => DOCKER,
             host => host,
         };
-        checked(host)?;
+        validate_host(host)?;
         let repository = if host == DOCKER && !path.contains('/') {
             format!("library/{path}")
         } else {
@@ -172,8 +176,8 @@ impl Reference {
         };
         if repository.len() > 255 || !repository.split('/').all(is_part) {
             return Err(format!(
-                "{path:?} is no name of an image; one has small letters and digits, with single dots, dashes, \
-                 underscores or slashes between them"
+                "{path:?} is not a valid image name; use lower-case letters and digits, separated \
+                 by single dots, dashes, underscores or slashes"
             ));
         }
         Ok(Self {
@@ -184,7 +188,7 @@ impl Reference {
         })
     }
 
-    /// The server that has it. That of Docker's registry has another name than people write.
+    /// Returns the server to connect to. For Docker Hub it differs from the name that users write.
     pub(crate) fn server(&self) -> &str {
         match self.host.as_str() {
             DOCKER => "registry-1.docker.io",
@@ -192,7 +196,7 @@ impl Reference {
         }
     }
 
-    /// Tag or digest, as the registry is asked for it.
+    /// Returns the digest or tag to request from the registry.
     pub(crate) fn version(&self) -> String {
         match &self.digest {
             Some(digest) => digest.to_string(),
@@ -201,13 +205,14 @@ impl Reference {
     }
 }
 
-/// Docker's rule: `busybox/x` is an image of Docker's registry, `busybox.org/x` one of another.
+/// Docker's rule for the first component: `busybox/x` is on Docker Hub, while `busybox.org/x` names
+/// a registry.
 fn is_host(text: &str) -> bool {
     text == "localhost" || text.contains(['.', ':']) || text.bytes().any(|b| b.is_ascii_uppercase())
 }
 
-fn checked(host: &str) -> Result<(), String> {
-    // An address of IPv6 has colons within its brackets.
+fn validate_host(host: &str) -> Result<(), String> {
+    // An IPv6 address has colons inside its brackets.
     let end = host.rfind(']').map_or(0, |at| at + 1);
     let (name, port) = match host[end..].split_once(':') {
         Some((rest, port)) => (&host[..end + rest.len()], Some(port)),
@@ -220,9 +225,9 @@ fn checked(host: &str) -> Result<(), String> {
         None => !name.is_empty() && name.bytes().all(plain),
     };
     match port {
-        _ if !fits => Err(format!("{host:?} is no registry")),
+        _ if !fits => Err(format!("{host:?} is not a valid registry")),
         Some(port) if port.parse::<u16>().is_err() => {
-            Err(format!("the port of {host:?} is no number up to 65535"))
+            Err(format!("the port of {host:?} is not a number up to 65535"))
         }
         Some(_) | None => Ok(()),
     }
@@ -252,7 +257,7 @@ mod tests {
     fn names_of_registries_by_dockers_rules() {
         let digest = format!("sha256:{}", "0".repeat(64));
         let pinned = format!("a.io/b:1@{digest}");
-        let told = format!("a.io/b@{digest}");
+        let reported = format!("a.io/b@{digest}");
         for (text, expected, server) in [
             (
                 "busybox",
@@ -286,9 +291,9 @@ mod tests {
                 "quay.io/a/b-c/d__e.f:v1_2-3",
                 "quay.io",
             ),
-            (&pinned, &told, "a.io"),
+            (&pinned, &reported, "a.io"),
         ] {
-            let Name::Registry(found) = Name::parse(text).unwrap() else {
+            let ImageName::Registry(found) = ImageName::parse(text).unwrap() else {
                 panic!("{text}");
             };
             assert_eq!(
@@ -302,56 +307,65 @@ mod tests {
     #[test]
     fn what_is_no_name_says_why() {
         for (text, part) in [
-            ("", "no name"),
-            ("Busybox", "no name"),
-            ("a//b", "no name"),
-            ("a/../b", "no name"),
-            ("a.b_-c", "no name"),
-            ("a b", "no name"),
-            ("a:b c", "no tag"),
-            ("a:", "no tag"),
-            ("a@sha256:12", "no digest"),
+            ("", "not a valid image name"),
+            ("Busybox", "not a valid image name"),
+            ("a//b", "not a valid image name"),
+            ("a/../b", "not a valid image name"),
+            ("a.b_-c", "not a valid image name"),
+            ("a b", "not a valid image name"),
+            ("a:b c", "not a valid tag"),
+            ("a:", "not a valid tag"),
+            ("a@sha256:12", "not a digest"),
             ("h:x/a", "port"),
-            ("h?x.y/a", "no registry"),
-            ("oci:a", "no full path"),
-            ("oci:/a:", "no name"),
+            ("h?x.y/a", "not a valid registry"),
+            ("oci:a", "not an absolute path"),
+            ("oci:/a:", "is empty"),
         ] {
-            let why = Name::parse(text).unwrap_err();
+            let why = ImageName::parse(text).unwrap_err();
             assert!(why.contains(part), "{text}: {why}");
         }
     }
 
     #[test]
-    fn folders_and_archives_of_the_machine() {
+    fn local_directories_and_archives() {
         for (text, form, path, tag) in [
-            ("oci:/images/a", Form::Layout, "/images/a", None),
-            ("oci:/images/a:bb", Form::Layout, "/images/a", Some("bb")),
+            ("oci:/images/a", LocalImageFormat::Layout, "/images/a", None),
+            (
+                "oci:/images/a:bb",
+                LocalImageFormat::Layout,
+                "/images/a",
+                Some("bb"),
+            ),
             (
                 "oci-archive:/a.tar:1",
-                Form::OciArchive,
+                LocalImageFormat::OciArchive,
                 "/a.tar",
                 Some("1"),
             ),
             (
                 "docker-archive:/a.tar:t/bb:1",
-                Form::DockerArchive,
+                LocalImageFormat::DockerArchive,
                 "/a.tar",
                 Some("t/bb:1"),
             ),
         ] {
-            let expected = Local {
+            let expected = LocalImage {
                 form,
                 path: path.into(),
                 tag: tag.map(str::to_owned),
             };
-            assert_eq!(Name::parse(text), Ok(Name::Local(expected)), "{text}");
+            assert_eq!(
+                ImageName::parse(text),
+                Ok(ImageName::Local(expected)),
+                "{text}"
+            );
         }
     }
 
     #[test]
     fn what_may_have_changed_is_looked_for() {
         let digest = format!("busybox@sha256:{}", "0".repeat(64));
-        for (told, image, expected) in [
+        for (reported, image, expected) in [
             (None, "busybox", PullPolicy::Always),
             (None, "busybox:latest", PullPolicy::Always),
             (None, "busybox:1", PullPolicy::IfNotPresent),
@@ -360,7 +374,11 @@ mod tests {
             (Some("Never"), "busybox", PullPolicy::Never),
             (Some("Always"), "busybox:1", PullPolicy::Always),
         ] {
-            assert_eq!(PullPolicy::of(told, image), expected, "{told:?} {image}");
+            assert_eq!(
+                PullPolicy::of(reported, image),
+                expected,
+                "{reported:?} {image}"
+            );
         }
     }
 }

@@ -1,17 +1,17 @@
-//! How far an image is, in words for people.
+//! Describes the progress of an image pull.
 
-use crate::fetch::progress::Stage;
+use crate::fetch::progress::FetchStage;
 
-/// `pulling busybox:1.36: 12 of 40 MB`, from the size of each layer and how far it is.
-pub(crate) fn text(image: &str, layers: impl Iterator<Item = (u64, Stage)>) -> String {
+/// Returns text such as `pulling busybox:1.36: 12 of 40 MB`, from each layer's size and progress.
+pub(crate) fn text(image: &str, layers: impl Iterator<Item = (u64, FetchStage)>) -> String {
     let (mut come, mut whole, mut is_unpacking) = (0_u64, 0_u64, true);
     for (size, stage) in layers {
         let got = match stage {
-            Stage::Waits => 0,
-            Stage::Comes { got, .. } => got.min(size),
-            Stage::Unpacks | Stage::There => size,
+            FetchStage::Queued => 0,
+            FetchStage::Downloading { got, .. } => got.min(size),
+            FetchStage::Unpacking | FetchStage::Done => size,
         };
-        is_unpacking &= matches!(stage, Stage::Unpacks | Stage::There);
+        is_unpacking &= matches!(stage, FetchStage::Unpacking | FetchStage::Done);
         come = come.saturating_add(got);
         whole = whole.saturating_add(size);
     }
@@ -29,16 +29,19 @@ mod tests {
 
     #[test]
     fn people_read_how_far_it_is() {
-        let comes = |got| Stage::Comes { got, whole: None };
+        let comes = |got| FetchStage::Downloading { got, whole: None };
         for (layers, expected) in [
             (vec![], "pulling a"),
-            (vec![(900, Stage::Waits)], "pulling a"),
+            (vec![(900, FetchStage::Queued)], "pulling a"),
             (
-                vec![(30_000_000, comes(2_000_000)), (10_000_000, Stage::There)],
+                vec![
+                    (30_000_000, comes(2_000_000)),
+                    (10_000_000, FetchStage::Done),
+                ],
                 "pulling a: 12 of 40 MB",
             ),
             (
-                vec![(30_000_000, Stage::Unpacks), (1, Stage::There)],
+                vec![(30_000_000, FetchStage::Unpacking), (1, FetchStage::Done)],
                 "unpacking a",
             ),
         ] {

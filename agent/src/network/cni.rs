@@ -1,25 +1,26 @@
-//! CNI: configurations of networks, what each plugin is asked, and what its answer means.
+//! CNI: network configurations, plugin requests and results.
 //!
-//! By the specification 1.1.0 of containernetworking/cni, and its older results.
+//! Follows version 1.1.0 of the containernetworking/cni specification, and also reads older result
+//! formats.
 
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::names::Dns;
-use super::port::Published;
+use super::dns::Dns;
+use super::port::PublishedPort;
 
-/// A network: plugins that are called one after another.
+/// A CNI network configuration list: plugins that are called in order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Chain {
-    /// By this name tasks mean it.
+pub(crate) struct CniConfigList {
+    /// The name by which tasks select the network.
     pub(crate) name: String,
-    /// The version of CNI in which it is written.
+    /// The configuration's CNI version.
     #[serde(default = "oldest")]
     pub(crate) cni_version: String,
-    /// True: its plugins cannot say whether the network is still as they made it.
+    /// Whether CHECK must not be called for this network.
     #[serde(default)]
     pub(crate) disable_check: bool,
     /// The configuration of each plugin.
@@ -30,20 +31,20 @@ fn oldest() -> String {
     "0.2.0".to_owned()
 }
 
-/// What plugins are asked for.
+/// A CNI operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verb {
-    /// Makes the network of a run.
+pub(crate) enum CniCommand {
+    /// Sets up a run's network.
     Add,
-    /// Looks whether it is as it was made.
+    /// Verifies that the network is still as it was set up.
     Check,
-    /// Takes it back.
+    /// Tears the network down.
     Del,
 }
 
-impl Verb {
+impl CniCommand {
     /// The value of `CNI_COMMAND`.
-    pub(crate) const fn word(self) -> &'static str {
+    pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::Add => "ADD",
             Self::Check => "CHECK",
@@ -52,13 +53,14 @@ impl Verb {
     }
 }
 
-impl Chain {
-    /// Reads a file of one network: a list (`.conflist`), or one plugin alone (`.conf`).
+impl CniConfigList {
+    /// Parses a network configuration: a list (`.conflist`) or a single plugin (`.conf`).
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// A description of what is invalid.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let value: Value = serde_json::from_str(text).map_err(|e| format!("is no JSON: {e}"))?;
+        let value: Value =
+            serde_json::from_str(text).map_err(|e| format!("is not valid JSON: {e}"))?;
         let is_list = value.get("plugins").is_some();
         let chain = if is_list {
             value
@@ -69,11 +71,11 @@ impl Chain {
             chain.insert("plugins".to_owned(), json!([value]));
             Value::Object(chain)
         };
-        let chain: Self = serde_json::from_value(chain).map_err(|e| format!("is wrong: {e}"))?;
+        let chain: Self = serde_json::from_value(chain).map_err(|e| format!("is invalid: {e}"))?;
         if chain.name.is_empty() || chain.plugins.is_empty() {
             return Err("needs a name and at least one plugin".to_owned());
         }
-        // A plugin is a program in the folders for plugins, and nowhere else.
+        // A plugin must be a program in a plugin directory, so its type may not be a path.
         let is_plain = |name: &str| !name.is_empty() && !name.contains('/') && name != "..";
         if chain.kinds().all(is_plain) {
             Ok(chain)
@@ -86,16 +88,16 @@ impl Chain {
         self.plugins.iter().map(kind)
     }
 
-    /// True when one of its plugins publishes ports.
+    /// Whether any plugin supports port mappings.
     pub(crate) fn publishes(&self) -> bool {
         self.plugins.iter().any(is_for_ports)
     }
 
-    /// The configuration that a plugin gets, with what the last one answered.
+    /// Builds a plugin's input, with the previous plugin's result as `prevResult`.
     pub(crate) fn request(
         &self,
         plugin: &Map<String, Value>,
-        ports: &[Published],
+        ports: &[PublishedPort],
         result: Option<&Value>,
     ) -> Value {
         let mut request = plugin.clone();
@@ -124,7 +126,7 @@ fn is_for_ports(plugin: &Map<String, Value>) -> bool {
     capabilities.is_some_and(|all| all["portMappings"] == Value::Bool(true))
 }
 
-fn mapping(port: &Published) -> Value {
+fn mapping(port: &PublishedPort) -> Value {
     let mut mapping = json!({
         "hostPort": port.outside,
         "containerPort": port.inside,
@@ -136,9 +138,9 @@ fn mapping(port: &Published) -> Value {
     mapping
 }
 
-/// The run's first address by what the plugins answered.
+/// Returns the run's first address from a CNI result.
 pub(crate) fn address(result: &Value) -> Option<IpAddr> {
-    // Before version 0.3 there was one of each kind.
+    // Before version 0.3 a result had one `ip4` and one `ip6` field.
     let addresses = [
         &result["ips"][0]["address"],
         &result["ip4"]["ip"],
@@ -148,21 +150,22 @@ pub(crate) fn address(result: &Value) -> Option<IpAddr> {
     text.split('/').next()?.parse().ok()
 }
 
-/// What the plugins say of names.
+/// Returns the DNS settings from a CNI result.
 pub(crate) fn dns(result: &Value) -> Dns {
     Dns::deserialize(&result["dns"]).unwrap_or_default()
 }
 
-/// A plugin's own words for its failure. They stand on its output; a program that is no plugin has none.
-pub(crate) fn refusal(output: &[u8], complaints: &[u8], status: &str) -> String {
-    /// A program may say anything.
+/// Extracts a failed plugin's error message from its stdout. Falls back to stderr, then the exit
+/// status.
+pub(crate) fn error_message(output: &[u8], stderr: &[u8], status: &str) -> String {
+    /// Length limit, since the output is arbitrary.
     const WORDS_MAX: usize = 1_000;
-    let answer: Value = serde_json::from_slice(output).unwrap_or_default();
-    let parts = [&answer["msg"], &answer["details"]];
+    let response: Value = serde_json::from_slice(output).unwrap_or_default();
+    let parts = [&response["msg"], &response["details"]];
     let words: Vec<&str> = parts.into_iter().filter_map(Value::as_str).collect();
     let words = words.join(": ");
-    let complaints = String::from_utf8_lossy(complaints);
-    let words = [words.as_str(), complaints.as_ref(), status];
+    let stderr = String::from_utf8_lossy(stderr);
+    let words = [words.as_str(), stderr.as_ref(), status];
     let mut words = words
         .into_iter()
         .map(|words| words.trim_matches([' ', ':', '\n']));
@@ -173,15 +176,15 @@ pub(crate) fn refusal(output: &[u8], complaints: &[u8], status: &str) -> String 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::network::port::Protocol;
+    use crate::network::port::PortProtocol;
 
     const LIST: &str = r#"{"name": "lab", "cniVersion": "1.0.0", "plugins": [
         {"type": "bridge", "ipam": {"type": "host-local"}},
         {"type": "portmap", "capabilities": {"portMappings": true}}]}"#;
 
-    fn port() -> Published {
-        Published {
-            protocol: Protocol::Tcp,
+    fn port() -> PublishedPort {
+        PublishedPort {
+            protocol: PortProtocol::Tcp,
             address: None,
             outside: 8088,
             inside: 80,
@@ -190,10 +193,11 @@ mod tests {
 
     #[test]
     fn a_list_and_a_plugin_alone_are_networks() {
-        let chain = Chain::parse(LIST).unwrap();
+        let chain = CniConfigList::parse(LIST).unwrap();
         assert_eq!(chain.kinds().collect::<Vec<_>>(), ["bridge", "portmap"]);
         assert!(chain.publishes());
-        let alone = Chain::parse(r#"{"name": "one", "type": "bridge", "bridge": "b0"}"#).unwrap();
+        let alone =
+            CniConfigList::parse(r#"{"name": "one", "type": "bridge", "bridge": "b0"}"#).unwrap();
         assert_eq!(
             (alone.name.as_str(), alone.cni_version.as_str()),
             ("one", "0.2.0")
@@ -205,22 +209,22 @@ mod tests {
     #[test]
     fn what_is_no_network_says_why() {
         let table = [
-            ("{", "is no JSON"),
-            ("[]", "is wrong"),
+            ("{", "is not valid JSON"),
+            ("[]", "is invalid"),
             (r#"{"type": "bridge"}"#, "is wrong: missing field `name`"),
             (r#"{"name": "x", "plugins": []}"#, "needs a name"),
             (r#"{"name": "x", "plugins": [{}]}"#, "has a plugin"),
             (r#"{"name": "x", "type": "../../bin/sh"}"#, "has a plugin"),
         ];
         for (text, wanted) in table {
-            let refused = Chain::parse(text).unwrap_err();
+            let refused = CniConfigList::parse(text).unwrap_err();
             assert!(refused.starts_with(wanted), "{text}: {refused}");
         }
     }
 
     #[test]
     fn each_plugin_gets_what_it_is_for() {
-        let chain = Chain::parse(LIST).unwrap();
+        let chain = CniConfigList::parse(LIST).unwrap();
         let last = json!({"ips": []});
         let request = |index: usize| chain.request(&chain.plugins[index], &[port()], Some(&last));
         let wanted = json!({
@@ -237,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_of_all_versions_are_read() {
+    fn results_of_all_versions_are_parsed() {
         let table = [
             (
                 json!({"ips": [{"address": "10.1.0.5/24"}]}),
@@ -264,7 +268,7 @@ mod tests {
             (b"?", b"", "exit status: 1"),
         ];
         for (output, complaints, wanted) in table {
-            assert_eq!(refusal(output, complaints, "exit status: 1"), wanted);
+            assert_eq!(error_message(output, complaints, "exit status: 1"), wanted);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Interfaces, addresses and routes: what the kernel is asked for (`linux/rtnetlink.h`).
+//! Builds and parses rtnetlink messages for links, addresses and routes (`linux/rtnetlink.h`).
 
 use std::net::Ipv4Addr;
 
@@ -7,16 +7,16 @@ use super::message::{
 };
 use super::subnet::Subnet;
 
-/// The number of an interface in its namespace.
-pub(crate) type Index = u32;
+/// An interface index, unique within a network namespace.
+pub(crate) type InterfaceIndex = u32;
 
-/// The address of a network card.
+/// A MAC address.
 pub(crate) type Mac = [u8; 6];
 
 /// Loopback is the first interface of every namespace.
-pub(crate) const LOOPBACK: Index = 1;
+pub(crate) const LOOPBACK: InterfaceIndex = 1;
 
-/// The name of a run's interface, as it sees it.
+/// The name of a run's interface inside its namespace.
 pub(crate) const INSIDE: &str = "eth0";
 
 const NEW_LINK: u16 = 16;
@@ -30,48 +30,49 @@ const NEW_ROUTE: u16 = 24;
 const IPV4: u8 = 2;
 const BRIDGE: u8 = 7;
 
-/// Attributes of an interface.
+/// Link attributes (`IFLA_*`).
 const ADDRESS: u16 = 1;
 const NAME: u16 = 3;
 const MASTER: u16 = 10;
-const PORT: u16 = 12;
-const DETAILS: u16 = 18;
+const PROTINFO: u16 = 12;
+const LINK_INFO: u16 = 18;
 const ALIAS: u16 = 20;
 const NAMESPACE: u16 = 28;
 
-/// The fixed part of messages about interfaces. `true`: it is switched on.
-fn interface(family: u8, index: Index, up: bool) -> Vec<u8> {
+/// Builds an `ifinfomsg` header. With `up`, it sets `IFF_UP`.
+fn interface(family: u8, index: InterfaceIndex, up: bool) -> Vec<u8> {
     let up = u32::from(up).to_ne_bytes();
     let index = index.to_ne_bytes();
     [[family, 0, 0, 0].as_slice(), &index, &up, &up].concat()
 }
 
-/// Makes a bridge that is switched on. Its card's address tells whose it is.
+/// Creates a bridge and brings it up. Its MAC address identifies the agent that owns it.
 pub(crate) fn bridge(name: &str, owner: Mac) -> Vec<u8> {
-    let kind = nest(DETAILS, &[text(1, "bridge")]);
+    let kind = nest(LINK_INFO, &[text(1, "bridge")]);
     let attributes = [text(NAME, name), attribute(ADDRESS, &owner), kind];
     let flags = ACKNOWLEDGE | CREATE | EXCLUSIVE;
     message(NEW_LINK, flags, &interface(0, 0, true), &attributes)
 }
 
-/// Makes a cable from a bridge into the namespace that this process has open under the number `namespace`.
-pub(crate) fn cable(name: &str, bridge: Index, namespace: u32, inner: Mac) -> Vec<u8> {
+/// Creates a veth pair from a bridge into the network namespace that is open as file descriptor
+/// `namespace`.
+pub(crate) fn veth_pair(name: &str, bridge: InterfaceIndex, namespace: u32, inner: Mac) -> Vec<u8> {
     let ends = [
         interface(0, 0, false),
         text(NAME, INSIDE),
         attribute(ADDRESS, &inner),
         native(NAMESPACE, namespace),
     ];
-    let kind = nest(DETAILS, &[text(1, "veth"), nest(2, &[nest(1, &ends)])]);
+    let kind = nest(LINK_INFO, &[text(1, "veth"), nest(2, &[nest(1, &ends)])]);
     let attributes = [text(NAME, name), native(MASTER, bridge), kind];
     let flags = ACKNOWLEDGE | CREATE | EXCLUSIVE;
     message(NEW_LINK, flags, &interface(0, 0, true), &attributes)
 }
 
-/// Lets a bridge send back through the port of this interface what came from it. A run that calls its own published
-/// port needs that on machines whose bridges pass packets to the packet filter.
-pub(crate) fn hairpin(index: Index) -> Vec<u8> {
-    let port = nest(PORT, &[attribute(4, &[1])]);
+/// Enables hairpin mode on a bridge port. A run needs it to reach its own published port on hosts
+/// where bridged traffic passes through netfilter.
+pub(crate) fn hairpin(index: InterfaceIndex) -> Vec<u8> {
+    let port = nest(PROTINFO, &[attribute(4, &[1])]);
     message(
         SET_LINK,
         ACKNOWLEDGE,
@@ -80,18 +81,18 @@ pub(crate) fn hairpin(index: Index) -> Vec<u8> {
     )
 }
 
-/// Words for people who list the machine's interfaces.
-pub(crate) fn describe(index: Index, words: &str) -> Vec<u8> {
+/// Sets an interface's alias, which `ip link` shows.
+pub(crate) fn set_alias(index: InterfaceIndex, words: &str) -> Vec<u8> {
     let words = attribute(ALIAS, words.as_bytes());
     message(SET_LINK, ACKNOWLEDGE, &interface(0, index, false), &[words])
 }
 
-/// Switches an interface on.
-pub(crate) fn switch_on(index: Index) -> Vec<u8> {
+/// Brings an interface up.
+pub(crate) fn set_up(index: InterfaceIndex) -> Vec<u8> {
     message(SET_LINK, ACKNOWLEDGE, &interface(0, index, true), &[])
 }
 
-/// Asks for an interface by its name.
+/// Requests an interface by name.
 pub(crate) fn look_up(name: &str) -> Vec<u8> {
     message(
         GET_LINK,
@@ -101,13 +102,13 @@ pub(crate) fn look_up(name: &str) -> Vec<u8> {
     )
 }
 
-/// Removes an interface, and with it the other end of its cable.
-pub(crate) fn delete(index: Index) -> Vec<u8> {
+/// Deletes an interface, and with it its veth peer.
+pub(crate) fn delete(index: InterfaceIndex) -> Vec<u8> {
     message(DELETE_LINK, ACKNOWLEDGE, &interface(0, index, false), &[])
 }
 
-/// Gives an interface an address in a subnet.
-pub(crate) fn assign(index: Index, address: Ipv4Addr, subnet: Subnet) -> Vec<u8> {
+/// Assigns an address in a subnet to an interface.
+pub(crate) fn assign(index: InterfaceIndex, address: Ipv4Addr, subnet: Subnet) -> Vec<u8> {
     let fixed = [[IPV4, subnet.prefix(), 0, 0], index.to_ne_bytes()].concat();
     let octets = address.octets();
     let attributes = [attribute(2, &octets), attribute(1, &octets)];
@@ -115,36 +116,36 @@ pub(crate) fn assign(index: Index, address: Ipv4Addr, subnet: Subnet) -> Vec<u8>
     message(NEW_ADDRESS, flags, &fixed, &attributes)
 }
 
-/// Sends everything that has no other way to this gateway.
-pub(crate) fn default_route(index: Index, gateway: Ipv4Addr) -> Vec<u8> {
-    /// The main table, a route by an administrator, to everywhere, to one host at a time.
+/// Adds a default route through this gateway.
+pub(crate) fn default_route(index: InterfaceIndex, gateway: Ipv4Addr) -> Vec<u8> {
+    /// The `rtmsg` header: main table, `RTPROT_STATIC`, universe scope, unicast.
     const FIXED: [u8; 12] = [IPV4, 0, 0, 0, 254, 4, 0, 1, 0, 0, 0, 0];
     let attributes = [attribute(5, &gateway.octets()), native(4, index)];
     let flags = ACKNOWLEDGE | CREATE | EXCLUSIVE;
     message(NEW_ROUTE, flags, &FIXED, &attributes)
 }
 
-/// Asks for all IPv4 addresses of the machine.
+/// Requests all IPv4 addresses of the host.
 pub(crate) fn addresses() -> Vec<u8> {
     message(GET_ADDRESS, DUMP, &[IPV4, 0, 0, 0, 0, 0, 0, 0], &[])
 }
 
-/// An interface that was asked for.
+/// An interface, as the kernel reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Found {
-    pub(crate) index: Index,
-    /// None for interfaces that are no cards.
+pub(crate) struct LinkInfo {
+    pub(crate) index: InterfaceIndex,
+    /// `None` for interfaces without an Ethernet address.
     pub(crate) mac: Option<Mac>,
 }
 
-/// Reads the answer to [`look_up`].
-pub(crate) fn read_link(body: &[u8]) -> Option<Found> {
+/// Parses the response to [`look_up`].
+pub(crate) fn read_link(body: &[u8]) -> Option<LinkInfo> {
     let index = u32::try_from(integer(body, 4)?).ok()?;
     let mac = find(body.get(16..)?, ADDRESS).and_then(|mac| mac.try_into().ok());
-    Some(Found { index, mac })
+    Some(LinkInfo { index, mac })
 }
 
-/// Reads one answer to [`addresses`]: the address and the length of its network's prefix.
+/// Parses one response to [`addresses`] into an address and a prefix length.
 pub(crate) fn read_address(body: &[u8]) -> Option<(Ipv4Addr, u8)> {
     let attributes = body.get(8..)?;
     let octets: [u8; 4] = find(attributes, 2)
@@ -154,10 +155,11 @@ pub(crate) fn read_address(body: &[u8]) -> Option<(Ipv4Addr, u8)> {
     Some((octets.into(), *body.get(1)?))
 }
 
-/// The card of a run: the same address has the same card, so that nobody remembers a wrong one.
-pub(crate) fn card(address: Ipv4Addr) -> Mac {
+/// Derives a run's MAC address from its IP address, so that ARP caches stay valid when the address
+/// is reused.
+pub(crate) fn mac_for(address: Ipv4Addr) -> Mac {
     let [a, b, c, d] = address.octets();
-    // The first bits say that no maker gave it.
+    // 0x02 marks a locally administered address.
     [0x02, 0, a, b, c, d]
 }
 
@@ -175,7 +177,7 @@ mod tests {
         })
     }
 
-    /// Taken from messages that a kernel has accepted.
+    /// The expected bytes come from messages that a kernel accepted.
     #[test]
     fn messages_are_what_the_kernel_takes() {
         let address = Ipv4Addr::new(10, 209, 0, 2);
@@ -187,7 +189,7 @@ mod tests {
                  0001000201020304050000100012800b0001006272696467650000",
             ),
             (
-                cable("stoa0-0002", 3, 9, card(address)),
+                veth_pair("stoa0-0002", 3, 9, mac_for(address)),
                 "80000000100005060000000000000000000000000000000001000000010000000f00030073746f61302d303030\
                  32000008000a0003000000480012800900010076657468000000003800028034000180000000000000000000000000\
                  000000000900030065746830000000000a00010002000ad10002000008001c0009000000",
@@ -207,13 +209,13 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_read() {
+    fn responses_are_parsed() {
         let link = [
             interface(0, 7, true),
             attribute(ADDRESS, &[2, 0, 0, 0, 0, 1]),
         ]
         .concat();
-        let found = Found {
+        let found = LinkInfo {
             index: 7,
             mac: Some([2, 0, 0, 0, 0, 1]),
         };

@@ -1,26 +1,28 @@
-//! Netlink messages as bytes: a header, a fixed part, and attributes that may hold others.
+//! Encodes and decodes netlink messages: a header, a family-specific fixed part, and attributes
+//! that may be nested.
 //!
-//! Formats: `linux/netlink.h`. Numbers are the machine's own, except where a function says otherwise.
+//! See `linux/netlink.h`. Integers use native byte order unless a function says otherwise.
 
-/// The kernel is asked for something.
+/// `NLM_F_REQUEST`: the message is a request.
 pub(crate) const REQUEST: u16 = 0x1;
-/// It says when it is done.
+/// `NLM_F_ACK`: request an acknowledgement.
 pub(crate) const ACKNOWLEDGE: u16 = 0x4;
-/// What is named is made.
+/// `NLM_F_CREATE`: create the object.
 pub(crate) const CREATE: u16 = 0x400;
-/// It must not be there yet.
+/// `NLM_F_EXCL`: fail if the object exists.
 pub(crate) const EXCLUSIVE: u16 = 0x200;
-/// All of a kind are asked for.
+/// `NLM_F_DUMP`: return all objects of this type.
 pub(crate) const DUMP: u16 = 0x300;
-/// It is added behind those that are there.
+/// `NLM_F_APPEND`: add to the end of the list.
 pub(crate) const APPEND: u16 = 0x800;
 
-/// Marks an attribute that holds others.
+/// `NLA_F_NESTED`: the attribute contains other attributes.
 const NESTED: u16 = 0x8000;
 
 const HEADER: usize = 16;
 
-/// An attribute. Values are shorter than 64 KiB: a longer one is refused by the kernel, as its length is wrong.
+/// Encodes an attribute. The value must be under 64 KiB. A longer one gets a wrong length, which
+/// the kernel rejects.
 pub(crate) fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
     let length = u16::try_from(value.len() + 4).unwrap_or(u16::MAX);
     let mut bytes = Vec::with_capacity(padded(value.len() + 4));
@@ -31,27 +33,27 @@ pub(crate) fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// An attribute that holds others.
+/// Encodes a nested attribute.
 pub(crate) fn nest(kind: u16, items: &[Vec<u8>]) -> Vec<u8> {
     attribute(kind | NESTED, &items.concat())
 }
 
-/// A text with its end mark.
+/// Encodes a NUL-terminated string attribute.
 pub(crate) fn text(kind: u16, value: &str) -> Vec<u8> {
     attribute(kind, &[value.as_bytes(), b"\0"].concat())
 }
 
-/// A number.
+/// Encodes a `u32` attribute in native byte order.
 pub(crate) fn native(kind: u16, value: u32) -> Vec<u8> {
     attribute(kind, &value.to_ne_bytes())
 }
 
-/// A number in network order, as the packet filter has them.
+/// Encodes a `u32` attribute in network byte order, as nftables expects.
 pub(crate) fn number(kind: u16, value: u32) -> Vec<u8> {
     attribute(kind, &value.to_be_bytes())
 }
 
-/// A message of this kind with its fixed part.
+/// Encodes a message from its type, flags, fixed part and attributes.
 pub(crate) fn message(kind: u16, flags: u16, fixed: &[u8], attributes: &[Vec<u8>]) -> Vec<u8> {
     let attributes = attributes.concat();
     let length = HEADER + fixed.len() + attributes.len();
@@ -60,7 +62,7 @@ pub(crate) fn message(kind: u16, flags: u16, fixed: &[u8], attributes: &[Vec<u8>
     bytes.extend(length.to_ne_bytes());
     bytes.extend(kind.to_ne_bytes());
     bytes.extend((flags | REQUEST).to_ne_bytes());
-    // Sequence and sender: each socket asks one thing.
+    // Sequence number and port ID stay zero, since each socket carries one request.
     bytes.extend([0; 8]);
     bytes.extend(fixed);
     bytes.extend(attributes);
@@ -71,54 +73,54 @@ const fn padded(length: usize) -> usize {
     length.next_multiple_of(4)
 }
 
-/// What the kernel says.
+/// A netlink message from the kernel.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Answer {
-    /// It is done, or that was all.
+pub(crate) enum NetlinkResponse {
+    /// An acknowledgement, or the end of a dump.
     Done,
-    /// The system's number of the error.
-    Refused(i32),
-    /// Something that was asked for: the fixed part and the attributes.
-    Found(Vec<u8>),
+    /// The request failed with this errno.
+    Errno(i32),
+    /// A requested object: its fixed part and attributes.
+    Payload(Vec<u8>),
 }
 
-/// The messages in what was received. Anything cut short ends the list.
-pub(crate) fn answers(mut bytes: &[u8]) -> Vec<Answer> {
+/// Splits received bytes into messages. Stops at a truncated one.
+pub(crate) fn parse_responses(mut bytes: &[u8]) -> Vec<NetlinkResponse> {
     const ERROR: u16 = 2;
     const DONE: u16 = 3;
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     while let Some((length, kind)) = head(bytes) {
         let Some(body) = bytes.get(HEADER..length) else {
             break;
         };
-        answers.push(match kind {
+        responses.push(match kind {
             ERROR => match integer(body, 0) {
-                Some(0) => Answer::Done,
-                Some(error) => Answer::Refused(error.saturating_neg()),
+                Some(0) => NetlinkResponse::Done,
+                Some(error) => NetlinkResponse::Errno(error.saturating_neg()),
                 None => break,
             },
-            DONE => Answer::Done,
-            _ => Answer::Found(body.to_vec()),
+            DONE => NetlinkResponse::Done,
+            _ => NetlinkResponse::Payload(body.to_vec()),
         });
         bytes = bytes.get(padded(length)..).unwrap_or_default();
     }
-    answers
+    responses
 }
 
-/// Length and kind of the first message.
+/// Returns the length and type of the first message.
 fn head(bytes: &[u8]) -> Option<(usize, u16)> {
     let length = usize::try_from(integer(bytes, 0)?).ok()?;
     let kind = bytes.get(4..6)?.first_chunk()?;
     (length >= HEADER).then_some((length, u16::from_ne_bytes(*kind)))
 }
 
-/// The number at this place.
+/// Reads a native-endian `i32` at this offset.
 pub(crate) fn integer(bytes: &[u8], at: usize) -> Option<i32> {
     let bytes = bytes.get(at..)?.first_chunk()?;
     Some(i32::from_ne_bytes(*bytes))
 }
 
-/// The value of the first attribute of this kind.
+/// Returns the value of the first attribute of this type.
 pub(crate) fn find(mut attributes: &[u8], wanted: u16) -> Option<&[u8]> {
     loop {
         let length = usize::from(u16::from_ne_bytes(*attributes.first_chunk()?));
@@ -155,21 +157,21 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_told_apart() {
+    fn responses_are_classified() {
         let found = message(16, 0, &[1; 4], &[native(1, 5)]);
         let refused = message(2, 0, &(-17_i32).to_ne_bytes(), &[]);
         let done = message(2, 0, &[0; 4], &[]);
         let all = [found.clone(), refused, done, message(3, 0, &[0; 4], &[])].concat();
         let wanted = [
-            Answer::Found(found[HEADER..].to_vec()),
-            Answer::Refused(17),
-            Answer::Done,
-            Answer::Done,
+            NetlinkResponse::Payload(found[HEADER..].to_vec()),
+            NetlinkResponse::Errno(17),
+            NetlinkResponse::Done,
+            NetlinkResponse::Done,
         ];
-        assert_eq!(answers(&all), wanted);
+        assert_eq!(parse_responses(&all), wanted);
         for cut in 0..all.len() {
-            assert!(answers(&all[..cut]).len() < 4, "{cut}");
+            assert!(parse_responses(&all[..cut]).len() < 4, "{cut}");
         }
-        assert!(answers(&[0; 64]).is_empty());
+        assert!(parse_responses(&[0; 64]).is_empty());
     }
 }

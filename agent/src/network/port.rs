@@ -1,4 +1,4 @@
-//! Ports of the machine that lead to a run.
+//! Published ports: host ports that are forwarded to a run.
 
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -6,33 +6,33 @@ use std::net::Ipv4Addr;
 use k8s_openapi::api::core::v1::ContainerPort;
 use serde::{Deserialize, Serialize};
 
-/// A port of the machine that leads to one of a run.
+/// A host port that is forwarded to a port of a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Published {
-    /// What is spoken there.
-    pub(crate) protocol: Protocol,
-    /// The one address of the machine where it is open; none: all of them.
+pub(crate) struct PublishedPort {
+    /// The transport protocol.
+    pub(crate) protocol: PortProtocol,
+    /// The host address to publish on. `None` means all addresses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) address: Option<Ipv4Addr>,
-    /// Its number on the machine.
+    /// The host port.
     pub(crate) outside: u16,
-    /// Its number in the run.
+    /// The container port.
     pub(crate) inside: u16,
 }
 
-/// What is spoken at a port.
+/// A transport protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Protocol {
-    /// Streams.
+pub(crate) enum PortProtocol {
+    /// TCP.
     Tcp,
-    /// Datagrams.
+    /// UDP.
     Udp,
 }
 
-impl Protocol {
-    /// Its number in IP packets.
+impl PortProtocol {
+    /// Returns the IP protocol number.
     pub(crate) const fn number(self) -> u8 {
         match self {
             Self::Tcp => 6,
@@ -41,7 +41,7 @@ impl Protocol {
     }
 }
 
-impl fmt::Display for Protocol {
+impl fmt::Display for PortProtocol {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Tcp => "tcp",
@@ -50,26 +50,26 @@ impl fmt::Display for Protocol {
     }
 }
 
-/// The ports among these that are open on the machine: those with a `hostPort`.
+/// Returns the ports to publish: those with a `hostPort`.
 ///
 /// # Errors
-/// What cannot be published, and what can.
-pub(crate) fn published(ports: &[ContainerPort]) -> Result<Vec<Published>, String> {
+/// A message that says which port is invalid and what is supported.
+pub(crate) fn published(ports: &[ContainerPort]) -> Result<Vec<PublishedPort>, String> {
     let open = ports
         .iter()
         .filter(|port| port.host_port.is_some_and(|port| port != 0));
     open.map(publish).collect()
 }
 
-fn publish(port: &ContainerPort) -> Result<Published, String> {
+fn publish(port: &ContainerPort) -> Result<PublishedPort, String> {
     let number = |port: i32| {
         let number = u16::try_from(port).ok().filter(|port| *port != 0);
         number.ok_or_else(|| format!("cannot publish port {port}: ports are 1 to 65535"))
     };
     let inside = number(port.container_port)?;
     let protocol = match port.protocol.as_deref().unwrap_or("TCP") {
-        "TCP" | "tcp" | "" => Protocol::Tcp,
-        "UDP" | "udp" => Protocol::Udp,
+        "TCP" | "tcp" | "" => PortProtocol::Tcp,
+        "UDP" | "udp" => PortProtocol::Udp,
         other => {
             return Err(format!(
                 "cannot publish port {inside}: its protocol is {other}, and this agent publishes TCP and UDP"
@@ -79,10 +79,13 @@ fn publish(port: &ContainerPort) -> Result<Published, String> {
     let address = match port.host_ip.as_deref() {
         None | Some("" | "0.0.0.0") => None,
         Some(text) => Some(text.parse().map_err(|_not_one| {
-            format!("cannot publish port {inside}: hostIP is {text}, and has to be an IPv4 address of the machine")
+            format!(
+                "cannot publish port {inside}: hostIP is {text}, but must be an IPv4 address of \
+                 the host"
+            )
         })?),
     };
-    Ok(Published {
+    Ok(PublishedPort {
         protocol,
         address,
         outside: number(port.host_port.unwrap_or(0))?,
@@ -109,7 +112,7 @@ mod tests {
     fn ports_as_tasks_name_them() {
         let one = |port| published(&[port]).map(|mut ports| ports.pop());
         let open = |protocol, address, outside, inside| {
-            Ok(Some(Published {
+            Ok(Some(PublishedPort {
                 protocol,
                 address,
                 outside,
@@ -119,14 +122,17 @@ mod tests {
         let local = Some(Ipv4Addr::LOCALHOST);
         assert_eq!(one(port(80, 0, "", "")), Ok(None));
         let table = [
-            (port(80, 8080, "", ""), open(Protocol::Tcp, None, 8080, 80)),
+            (
+                port(80, 8080, "", ""),
+                open(PortProtocol::Tcp, None, 8080, 80),
+            ),
             (
                 port(53, 53, "UDP", "127.0.0.1"),
-                open(Protocol::Udp, local, 53, 53),
+                open(PortProtocol::Udp, local, 53, 53),
             ),
             (
                 port(80, 81, "TCP", "0.0.0.0"),
-                open(Protocol::Tcp, None, 81, 80),
+                open(PortProtocol::Tcp, None, 81, 80),
             ),
         ];
         for (port, wanted) in table {

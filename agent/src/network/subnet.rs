@@ -1,4 +1,4 @@
-//! Subnets, the block that each agent takes, and the addresses in it.
+//! IP address management: subnets, each agent's block, and the leases within it.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -15,16 +15,16 @@ pub struct Subnet {
     prefix: u8,
 }
 
-/// Each agent takes a block of this size, which has room for 2,045 runs. The default subnet has 32 of them.
+/// The size of each agent's block, enough for 2,045 runs. The default subnet has 32 blocks.
 const BLOCK_PREFIX: u8 = 21;
 
-/// Most blocks that are looked at. A machine has fewer agents.
+/// Maximum number of blocks to try. No host has that many agents.
 const BLOCKS_MAX: u32 = 256;
 
-/// Smallest subnet: the bridge and a run.
+/// The smallest subnet holds the bridge and one run.
 const PREFIX_MAX: u8 = 30;
 
-/// Docker, Podman, Kubernetes and their usual networks take others.
+/// A range that Docker, Podman, Kubernetes and their common network plugins do not use.
 impl Default for Subnet {
     fn default() -> Self {
         Self {
@@ -34,9 +34,12 @@ impl Default for Subnet {
     }
 }
 
-/// A text that is no subnet.
+/// The error for an invalid subnet string.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no subnet; write an IPv4 network with 8 to 30 bits, such as 10.209.0.0/16")]
+#[error(
+    "{0:?} is not a valid subnet; use an IPv4 network with a prefix of 8 to 30 bits, such as \
+     10.209.0.0/16"
+)]
 pub struct NotASubnet(String);
 
 impl FromStr for Subnet {
@@ -86,17 +89,17 @@ impl Subnet {
             .unwrap_or(0)
     }
 
-    /// Its first address.
+    /// Returns the network address.
     pub(crate) const fn network(self) -> Ipv4Addr {
         self.network
     }
 
-    /// Bits that all of its addresses share.
+    /// Returns the prefix length.
     pub(crate) const fn prefix(self) -> u8 {
         self.prefix
     }
 
-    /// These bits as a mask.
+    /// Returns the netmask.
     pub(crate) fn mask(self) -> Ipv4Addr {
         Ipv4Addr::from_bits(self.mask_bits())
     }
@@ -110,13 +113,13 @@ impl Subnet {
         Ipv4Addr::from_bits(self.bits().saturating_add(offset))
     }
 
-    /// The place of an address in it.
+    /// Returns the offset of an address within the subnet.
     pub(crate) fn offset(self, address: Ipv4Addr) -> Option<u32> {
         let is_inside = address.to_bits() & self.mask_bits() == self.bits();
         is_inside.then(|| address.to_bits() - self.bits())
     }
 
-    /// True when the two share addresses. An interface's address and prefix may be given as they are.
+    /// Whether the subnet overlaps the given network. `address` may be any address in that network.
     pub(crate) fn overlaps(self, address: Ipv4Addr, prefix: u8) -> bool {
         let shared = self.prefix.min(prefix).min(32);
         let mask = u32::MAX.checked_shl(32 - u32::from(shared)).unwrap_or(0);
@@ -139,7 +142,8 @@ impl Subnet {
     }
 }
 
-/// The addresses of a block. They are given out in turn, so that each one rests before its next run.
+/// The address allocator of a block. It allocates round-robin, so that a released address is not
+/// reused at once.
 #[derive(Debug)]
 pub(crate) struct Leases {
     subnet: Subnet,
@@ -147,11 +151,11 @@ pub(crate) struct Leases {
     next: u32,
 }
 
-/// The network's own address and the bridge's come first.
+/// The first allocatable offset, after the network address and the bridge.
 const FIRST: u32 = 2;
 
 impl Leases {
-    /// With these addresses taken.
+    /// Creates an allocator with these addresses already leased.
     pub(crate) fn new(subnet: Subnet, taken: impl IntoIterator<Item = Ipv4Addr>) -> Self {
         let taken: BTreeSet<u32> = taken
             .into_iter()
@@ -165,9 +169,9 @@ impl Leases {
         }
     }
 
-    /// A free address, or none.
+    /// Leases a free address, if there is one.
     pub(crate) fn take(&mut self) -> Option<Ipv4Addr> {
-        // The last address is for all of the network.
+        // The last address is the broadcast address.
         let end = !self.subnet.mask_bits();
         let from = self.next.clamp(FIRST, end);
         let mut places = (from..end).chain(FIRST..from);
@@ -177,14 +181,14 @@ impl Leases {
         Some(self.subnet.at(free))
     }
 
-    /// The run with this address is over.
-    pub(crate) fn give_back(&mut self, address: Ipv4Addr) {
+    /// Releases an address.
+    pub(crate) fn release(&mut self, address: Ipv4Addr) {
         if let Some(place) = self.subnet.offset(address) {
             self.taken.remove(&place);
         }
     }
 
-    /// True when no run has an address.
+    /// Whether no address is leased.
     pub(crate) fn is_idle(&self) -> bool {
         self.taken.is_empty()
     }
@@ -254,7 +258,7 @@ mod tests {
         assert_eq!([take(), take()], [Some(2), None]);
         for last in [2, 3, 4, 5, 6] {
             assert!(!leases.is_idle());
-            leases.give_back(Ipv4Addr::new(10, 1, 2, last));
+            leases.release(Ipv4Addr::new(10, 1, 2, last));
         }
         assert!(leases.is_idle());
         assert_eq!(leases.take(), Some(Ipv4Addr::new(10, 1, 2, 3)));

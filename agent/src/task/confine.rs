@@ -1,9 +1,11 @@
-//! The steps that confine a process, as data.
+//! The isolation steps applied to a process before exec, as data: cgroups, rlimits, namespaces,
+//! mounts, users and seccomp.
 //!
-//! [`super::RunSpec::plan`] makes the list for a plain command and [`super::isolate`] for everything else. Both
-//! check every step against the machine's abilities, so that a run which the machine cannot confine fails before
-//! anything is started. The supervisor's second stage takes the steps in order (`edge/process/steps.rs`). A new
-//! step is a variant here, a line in the plan, its check, and its execution there.
+//! [`super::RunSpec::plan`] builds the list for a plain command, and [`super::isolate`] for
+//! everything else. Both check each step against the host's features, so a run that cannot be
+//! isolated fails before anything starts. The supervisor's second stage applies the steps in order
+//! (`edge/process/steps.rs`). To add a step, add a variant here, a line in the plan, its check, and
+//! its implementation in that file.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -11,141 +13,145 @@ use std::path::PathBuf;
 use manifests::kinds::Ability;
 use serde::{Deserialize, Serialize};
 
-use self::filter::Profile;
-use self::tree::Tree;
+use self::rootfs::MountTree;
+use self::seccomp::SeccompPolicy;
 
-mod calls;
 pub(crate) mod capability;
-pub mod filter;
-pub mod tree;
+pub mod rootfs;
+pub mod seccomp;
+mod syscalls;
 
-/// One thing that a process does to itself before it becomes the command.
+/// One isolation step that a process applies to itself before it execs the command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "camelCase")]
-pub enum Step {
-    /// Leads a session of its own, without a terminal.
+pub enum IsolationStep {
+    /// Starts a new session without a controlling terminal (`setsid`).
     Session,
-    /// Joins a control group, which the agent has made.
+    /// Joins a cgroup that the agent has created.
     Cgroup {
         /// Its directory.
         path: PathBuf,
     },
-    /// Sets a limit, which the command may raise as far as the machine allows.
+    /// Sets a soft rlimit, which the command may raise up to the hard limit.
     Limit {
-        /// What is limited.
-        of: Limited,
-        /// In bytes or pieces.
+        /// The limited resource.
+        of: RlimitResource,
+        /// The limit, in bytes or as a count.
         to: u64,
     },
-    /// Withholds permissions from new files.
+    /// Sets the umask.
     Umask {
-        /// Their bits.
+        /// The mask.
         mask: u32,
     },
-    /// Passes no descriptor on but its input and outputs. Until it is the command, nobody in the same namespaces
-    /// looks into it or reaches the machine's program through it.
+    /// Passes on no file descriptors except stdin, stdout and stderr. Until exec, other processes
+    /// in the same namespaces cannot inspect the process or reach the host's binary through it.
     Descriptors,
-    /// Leaves namespaces of the machine for new ones.
+    /// Unshares these namespaces.
     Namespaces {
-        /// Their kinds.
-        of: Vec<Namespace>,
+        /// The namespace types.
+        of: Vec<UnsharedNamespace>,
     },
-    /// Joins a network namespace, which the agent has made.
+    /// Joins a network namespace that the agent has created.
     Network {
-        /// The file that holds it.
+        /// The namespace's file.
         path: PathBuf,
     },
-    /// Has a host name of its own.
+    /// Sets the hostname in a new UTS namespace.
     Hostname {
         /// The name.
         name: String,
     },
-    /// Sees these files and no others, in a mount namespace of its own.
-    Root(Tree),
-    /// Becomes root of the run's user namespace. The files of [`Step::Root`] are shown as that namespace's.
+    /// Switches to this root file system in a new mount namespace.
+    Root(MountTree),
+    /// Becomes root of the run's user namespace. The mounts of [`IsolationStep::Root`] are idmapped
+    /// to that namespace.
     Users,
-    /// Becomes another user, or gives up rights of its own.
-    Identity(Identity),
-    /// Becomes the unprivileged user of the task's namespace, without further groups or any capability. Unlike
-    /// [`Step::Identity`] it reads no file: the task's volumes may cover `/etc` by now.
+    /// Changes user, or drops capabilities.
+    Identity(ProcessIdentity),
+    /// Becomes the unprivileged user of the task's namespace, with no supplementary groups or
+    /// capabilities. Unlike [`IsolationStep::Identity`] it reads no file, since the task's volumes
+    /// may cover `/etc` by now.
     NamespaceUser {
         /// Its uid and gid.
         id: u32,
     },
-    /// Gains no rights by starting a program, for ever.
+    /// Sets `no_new_privs`, so that exec can never grant privileges.
     NoNewPrivileges,
-    /// Has its system calls filtered, for ever.
+    /// Installs a seccomp filter, which cannot be removed.
     SystemCalls {
-        /// Which are allowed.
-        profile: Profile,
+        /// The seccomp profile.
+        profile: SeccompPolicy,
     },
-    /// A step of a later release. This release refuses to start the run.
+    /// A step from a newer release. This release refuses to start the run.
     #[serde(other)]
     Unknown,
 }
 
-/// A resource that the kernel limits for each process.
+/// A resource with a per-process rlimit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Limited {
-    /// Bytes of the file that a crash leaves.
+pub enum RlimitResource {
+    /// The core dump size in bytes.
     CoreFile,
-    /// Open files.
+    /// The number of open files.
     OpenFiles,
 }
 
-/// A kind of namespace that a process can leave by itself.
+/// A namespace type that a process can unshare by itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Namespace {
+pub enum UnsharedNamespace {
     /// Shared memory, semaphores and message queues.
     Ipc,
-    /// The control group in which everything seems to begin.
+    /// The cgroup namespace, which hides the cgroups above the process's own.
     Cgroup,
 }
 
-/// Who a process is, and what it may do.
+/// A process's user, groups and capabilities.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Identity {
-    /// A name or number, perhaps with `:group`. Names are looked up in the files that the process sees.
-    /// `None`: it stays who it is.
+pub struct ProcessIdentity {
+    /// A user name or uid, with an optional `:group`. Names are resolved in the process's own root
+    /// file system. `None` keeps the current user.
     pub user: Option<String>,
-    /// The number of its group, whatever the user's own is.
+    /// The gid, overriding the user's primary group.
     pub group: Option<u32>,
-    /// Further groups.
+    /// Supplementary groups.
     pub groups: Vec<u32>,
-    /// True: it refuses to be root.
+    /// Whether to refuse to run as root (`runAsNonRoot`).
     pub not_root: bool,
-    /// The capabilities that it keeps, one bit for each. `None`: all.
+    /// The capabilities to keep, as a bit mask. `None` keeps all.
     pub capabilities: Option<u64>,
-    /// A folder that the user may write to, unless that is root.
+    /// A directory to make writable for the user, unless the user is root.
     pub sandbox: Option<PathBuf>,
 }
 
-/// The abilities of a machine that steps depend on.
+/// The host features that isolation steps depend on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Abilities {
-    /// Most files that a process may have open; `None`: no bound.
+pub struct HostFeatures {
+    /// The hard limit on open files. `None` means unlimited.
     pub open_files_max: Option<u64>,
-    /// The agent is root, so that its commands can be others.
+    /// The agent is root, so it can run commands as other users.
     pub users: bool,
-    /// It may mount, and the kernel changes mounts before they are seen (5.12 or newer).
+    /// The agent may mount, and the kernel can set mount attributes before attaching (Linux 5.12 or
+    /// newer).
     pub mounts: bool,
-    /// Layers of images can be laid over each other.
+    /// overlayfs is available for image layers.
     pub overlay: bool,
-    /// System calls can be filtered.
+    /// seccomp filters are available.
     pub filters: bool,
-    /// There may be user namespaces, and layers can be shown as theirs (5.19 or newer).
+    /// User namespaces and idmapped layers are available (Linux 5.19 or newer).
     pub user_namespaces: bool,
-    /// The ids for the users of namespaces exist in the agent's own user namespace.
+    /// The uids of the per-namespace users are mapped in the agent's own user namespace.
     pub namespace_user_ids: bool,
 }
 
-impl Abilities {
-    /// What the agent tells the servers, so that it is given only tasks that it can run.
+impl HostFeatures {
+    /// Returns the abilities that the agent reports to the servers, so that it only gets tasks that
+    /// it can run.
     #[must_use]
-    pub fn told(&self) -> Vec<&'static str> {
+    pub fn reported(&self) -> Vec<&'static str> {
         let images = self.users && self.mounts && self.overlay;
         let table = [
             (images, Ability::Images),
@@ -159,13 +165,14 @@ impl Abilities {
         able.map(|(_, ability)| ability.name()).collect()
     }
 
-    /// True if commands can run as the user of their namespace. Mounts hide the agent's files from them.
+    /// Whether commands can run as their namespace's user. This needs mounts, which hide the
+    /// agent's files from them.
     #[must_use]
     pub const fn has_namespace_users(&self) -> bool {
         self.users && self.mounts && self.namespace_user_ids
     }
 
-    /// What tasks cannot have on this machine, in words.
+    /// Describes the features that tasks cannot use on this host.
     #[must_use]
     pub fn missing(&self) -> Vec<String> {
         let table = [
@@ -179,24 +186,24 @@ impl Abilities {
     }
 }
 
-const USERS: &str = "users: only an agent that runs as root starts commands as another user";
+const USERS: &str = "users: only an agent that runs as root can start commands as another user";
 const MOUNTS: &str = "images and volumes: the agent may not mount here; it has to run as root, outside of \
                       containers that forbid it, on Linux 5.12 or newer";
 const OVERLAY: &str = "images: this kernel has no overlayfs";
 const USER_NAMESPACES: &str =
-    "hostUsers: this takes Linux 5.19 or newer, and user.max_user_namespaces above 0";
+    "hostUsers: this requires Linux 5.19 or newer, and user.max_user_namespaces above 0";
 pub(super) const NAMESPACE_USER: &str = "namespaceUser: this agent cannot run a command as the unprivileged user of its \
                                          namespace; it has to run as the host's root, with the permission to mount";
 const FILTERS: &str = "seccomp: this kernel does not filter system calls";
 
-/// Checks that this machine can take all of these steps.
+/// Checks that this host supports all of these steps.
 ///
 /// # Errors
-/// Everything that it cannot do, as one text.
-pub(super) fn check(steps: &[Step], can: &Abilities) -> Result<(), String> {
+/// One message that lists every unsupported feature.
+pub(super) fn check(steps: &[IsolationStep], can: &HostFeatures) -> Result<(), String> {
     let mut problems: Vec<String> = Vec::new();
     for problem in steps.iter().filter_map(|step| step.problem(can)) {
-        // Several steps may want the same of the machine.
+        // Several steps may need the same feature.
         if !problems.contains(&problem) {
             problems.push(problem);
         }
@@ -208,17 +215,17 @@ pub(super) fn check(steps: &[Step], can: &Abilities) -> Result<(), String> {
     }
 }
 
-impl Step {
-    /// Why this machine cannot take the step.
-    fn problem(&self, can: &Abilities) -> Option<String> {
+impl IsolationStep {
+    /// Returns why this host cannot apply the step, if it cannot.
+    fn problem(&self, can: &HostFeatures) -> Option<String> {
         let unless = |able: bool, words: &str| (!able).then(|| words.to_owned());
         match self {
             Self::Limit {
-                of: Limited::OpenFiles,
+                of: RlimitResource::OpenFiles,
                 to,
             } => {
                 let most = can.open_files_max.filter(|most| to > most)?;
-                Some(format!("{self}: this machine allows {most}"))
+                Some(format!("{self}: this host allows {most}"))
             }
             Self::Unknown => Some(self.to_string()),
             Self::Root(tree) if tree.has_layers() => {
@@ -235,7 +242,7 @@ impl Step {
             Self::Session
             | Self::Cgroup { .. }
             | Self::Limit {
-                of: Limited::CoreFile,
+                of: RlimitResource::CoreFile,
                 ..
             }
             | Self::Umask { .. }
@@ -244,10 +251,10 @@ impl Step {
         }
     }
 
-    /// True for what a process does to itself alone. The other steps change what it sees, and hold for every
-    /// process that joins it there.
+    /// Whether the step affects only the process itself. The other steps set up its environment,
+    /// and also apply to every process that joins it.
     #[must_use]
-    pub const fn is_of_process(&self) -> bool {
+    pub const fn is_per_process(&self) -> bool {
         match self {
             Self::Session
             | Self::Limit { .. }
@@ -268,13 +275,13 @@ impl Step {
     }
 }
 
-impl Step {
-    /// True for what the processes of a run have in common, as those of a Pod do. Their supervisor takes such a
-    /// step before it starts the first of them.
+impl IsolationStep {
+    /// Whether the step is shared by all containers of a run, as in a Pod. The supervisor applies
+    /// such steps before it starts the first container.
     #[must_use]
-    pub fn is_of_run(&self) -> bool {
+    pub fn is_per_run(&self) -> bool {
         match self {
-            Self::Namespaces { of } => of.iter().all(|kind| *kind == Namespace::Ipc),
+            Self::Namespaces { of } => of.iter().all(|kind| *kind == UnsharedNamespace::Ipc),
             Self::Network { .. } | Self::Hostname { .. } => true,
             Self::Session
             | Self::Cgroup { .. }
@@ -292,17 +299,17 @@ impl Step {
     }
 }
 
-impl fmt::Display for Step {
+impl fmt::Display for IsolationStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Session => write!(f, "a session of its own"),
-            Self::Cgroup { path } => write!(f, "the control group {}", path.display()),
+            Self::Cgroup { path } => write!(f, "the cgroup {}", path.display()),
             Self::Limit {
-                of: Limited::CoreFile,
+                of: RlimitResource::CoreFile,
                 to,
             } => write!(f, "a limit of {to} bytes for core files"),
             Self::Limit {
-                of: Limited::OpenFiles,
+                of: RlimitResource::OpenFiles,
                 to,
             } => write!(f, "a limit of {to} open files"),
             Self::Umask { mask } => write!(f, "the file mode mask {mask:03o}"),
@@ -321,14 +328,18 @@ impl fmt::Display for Step {
     }
 }
 
-impl fmt::Display for Identity {
+impl fmt::Display for ProcessIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.user {
             Some(user) => write!(f, "the user {user}")?,
             None => write!(f, "the agent's user")?,
         }
         if let Some(kept) = self.capabilities {
-            write!(f, " with the capabilities {}", capability::words(kept))?;
+            write!(
+                f,
+                " with the capabilities {}",
+                capability::format_names(kept)
+            )?;
         }
         Ok(())
     }
@@ -347,7 +358,7 @@ mod tests {
         }
     }
 
-    const CAN: Abilities = Abilities {
+    const CAN: HostFeatures = HostFeatures {
         open_files_max: Some(4_096),
         users: false,
         mounts: false,
@@ -360,11 +371,11 @@ mod tests {
     #[test]
     fn a_plan_is_a_list_that_reads_and_is_written_whole() {
         let steps = spec(1_024).plan(&CAN).unwrap();
-        let words: Vec<String> = steps.iter().map(Step::to_string).collect();
+        let words: Vec<String> = steps.iter().map(IsolationStep::to_string).collect();
         let wanted = [
             "a session of its own",
-            "the control group /c/cpu/u.0",
-            "the control group /c/pids/u.0",
+            "the cgroup /c/cpu/u.0",
+            "the cgroup /c/pids/u.0",
             "a limit of 0 bytes for core files",
             "a limit of 1024 open files",
             "the file mode mask 022",
@@ -372,37 +383,38 @@ mod tests {
         assert_eq!(words, wanted);
         let written = serde_json::to_string(&steps).unwrap();
         assert_eq!(
-            serde_json::from_str::<Vec<Step>>(&written).unwrap(),
+            serde_json::from_str::<Vec<IsolationStep>>(&written).unwrap(),
             steps,
             "{written}"
         );
     }
 
     #[test]
-    fn what_the_machine_cannot_do_is_said() {
+    fn unsupported_steps_are_reported() {
         let refused = spec(5_000).plan(&CAN).unwrap_err();
-        assert_eq!(
-            refused,
-            "a limit of 5000 open files: this machine allows 4096"
-        );
-        assert!(spec(5_000).plan(&Abilities::default()).is_ok());
+        assert_eq!(refused, "a limit of 5000 open files: this host allows 4096");
+        assert!(spec(5_000).plan(&HostFeatures::default()).is_ok());
         assert_eq!(CAN.missing(), [USERS, MOUNTS, FILTERS]);
-        let identity = Step::Identity(Identity::default());
+        let identity = IsolationStep::Identity(ProcessIdentity::default());
         assert_eq!(identity.problem(&CAN).as_deref(), Some(USERS));
-        let layered = Step::Root(Tree::of_layers(vec!["/l".into()], "/c".into()));
+        let layered = IsolationStep::Root(MountTree::of_layers(vec!["/l".into()], "/c".into()));
         assert_eq!(layered.problem(&CAN).as_deref(), Some(MOUNTS));
-        let mounts = Abilities {
+        let mounts = HostFeatures {
             mounts: true,
             ..CAN
         };
         assert_eq!(layered.problem(&mounts).as_deref(), Some(OVERLAY));
-        assert_eq!(Step::Root(Tree::default()).problem(&mounts), None);
+        assert_eq!(
+            IsolationStep::Root(MountTree::default()).problem(&mounts),
+            None
+        );
     }
 
     #[test]
     fn a_step_of_a_later_release_is_read_and_refused() {
-        let step: Step = serde_json::from_str(r#"{"type": "seccomp", "deny": ["x"]}"#).unwrap();
-        assert_eq!(step, Step::Unknown);
+        let step: IsolationStep =
+            serde_json::from_str(r#"{"type": "seccomp", "deny": ["x"]}"#).unwrap();
+        assert_eq!(step, IsolationStep::Unknown);
         assert!(step.problem(&CAN).is_some());
     }
 }

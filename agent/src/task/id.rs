@@ -1,23 +1,23 @@
-//! `RunId`: the name of one run of one task.
+//! `RunId`: identifies one run of one task.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// One run: the task's uid and its attempt. The agent never starts the same run twice.
+/// Identifies a run by task uid and attempt. The agent never starts the same run twice.
 ///
-/// Ordered by uid first, so that the runs of one task are neighbours.
+/// Ordered by uid first, so that the runs of one task are adjacent.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RunId {
     uid: String,
     attempt: u32,
 }
 
-/// Longest uid taken; a UUID has 36 characters.
+/// Maximum uid length. A UUID has 36 characters.
 const UID_MAX: usize = 64;
 
 impl RunId {
-    /// The run's name, or `None` when the uid could not be a directory name: uids become paths
-    /// here, and a server is not trusted to write outside of the agent's own directory.
+    /// Returns `None` if the uid is not a safe directory name. Uids become paths, and a server must
+    /// not be able to make the agent write outside its data directory.
     #[must_use]
     pub fn new(uid: &str, attempt: u32) -> Option<Self> {
         let plain = |b: u8| b.is_ascii_alphanumeric() || b == b'-' || b == b'_';
@@ -34,7 +34,7 @@ impl RunId {
         &self.uid
     }
 
-    /// Runs begun before this one.
+    /// The number of earlier runs of the task.
     #[must_use]
     pub const fn attempt(&self) -> u32 {
         self.attempt
@@ -48,7 +48,7 @@ impl fmt::Display for RunId {
     }
 }
 
-/// A text that names no run.
+/// The error for an invalid run ID string.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a run; its form is <uid>.<attempt>")]
 pub struct NotARun(String);

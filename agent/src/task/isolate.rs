@@ -1,61 +1,68 @@
-//! From a run and what was gathered for it to the plan of each of its processes.
+//! Builds the plan of each container from the run's spec and its prepared resources.
 //!
-//! `command.rs` says what runs, `files.rs` what it sees, `rights.rs` who it is and what it may do. The steps
-//! themselves are in `confine.rs`.
+//! `command.rs` decides what runs, `files.rs` its mounts, and `privileges.rs` its user and
+//! privileges. The steps themselves are defined in `confine.rs`.
 
 mod account;
 mod command;
 mod expand;
 mod files;
 mod namespace_user;
+mod privileges;
 mod profile;
-mod rights;
 
 use std::path::Path;
 
 use k8s_openapi::api::core::v1::LifecycleHandler;
 
-pub(crate) use self::account::{Account, find as find_account};
+pub(crate) use self::account::{ResolvedUser, find as find_account};
 pub(crate) use self::command::port_variables;
 pub(crate) use self::expand::expand;
 pub(crate) use self::files::SANDBOX;
 pub(crate) use self::namespace_user::command_steps;
-use self::rights::Rights;
-use super::confine::{self, Abilities, Namespace, Step};
-use super::pod::{Again, Gathered, Hooks, Image, Member, Plan, Pod, Role};
+use self::privileges::ContainerPrivileges;
+use super::confine::{self, HostFeatures, IsolationStep, UnsharedNamespace};
+use super::container_spec::{
+    ContainerRole, LifecycleHooks, PreparedResources, ProcessPlan, ProcessRestartPolicy,
+    RunContainer, RunContainers, UnpackedImage,
+};
 use super::spec::{NamespaceUser, RunSpec};
 
 /// The name of the only process of a task with `command`.
 const MAIN: &str = "main";
 
-/// Everything that the plan of a process is made from.
+/// The inputs to the plan of one container.
 #[derive(Clone, Copy)]
-struct Context<'a> {
+struct PlanContext<'a> {
     spec: &'a RunSpec,
-    pod: &'a Pod,
-    gathered: &'a Gathered,
-    member: &'a Member,
-    /// None: it sees the machine's files.
-    image: Option<&'a Image>,
+    pod: &'a RunContainers,
+    prepared: &'a PreparedResources,
+    container: &'a RunContainer,
+    /// `None` if it uses the host's file system.
+    image: Option<&'a UnpackedImage>,
 }
 
-/// How each process of a run is started.
+/// Returns the plan of each container of a run.
 ///
 /// # Errors
-/// Everything that the task asks for and cannot have on this machine, as one text.
-pub fn plans(spec: &RunSpec, gathered: &Gathered, can: &Abilities) -> Result<Vec<Plan>, String> {
-    let Some(pod) = &spec.pod else {
+/// One message that lists everything in the task that this host cannot provide.
+pub fn plans(
+    spec: &RunSpec,
+    prepared: &PreparedResources,
+    can: &HostFeatures,
+) -> Result<Vec<ProcessPlan>, String> {
+    let Some(pod) = &spec.container_spec else {
         return Ok(vec![plain(spec, can)?]);
     };
     let (mut plans, mut problems) = (Vec::new(), Vec::new());
-    for member in &pod.members {
-        let name = &member.container.name;
-        let context = Context {
+    for container in &pod.containers {
+        let name = &container.spec.name;
+        let context = PlanContext {
             spec,
             pod,
-            gathered,
-            member,
-            image: gathered.images.get(name),
+            prepared,
+            container,
+            image: prepared.images.get(name),
         };
         match context.plan(can) {
             Ok(plan) => plans.push(plan),
@@ -70,20 +77,20 @@ pub fn plans(spec: &RunSpec, gathered: &Gathered, can: &Abilities) -> Result<Vec
     }
 }
 
-/// A command without any further wishes.
-fn plain(spec: &RunSpec, can: &Abilities) -> Result<Plan, String> {
-    Ok(Plan {
+/// Builds the plan of a plain command without container settings.
+fn plain(spec: &RunSpec, can: &HostFeatures) -> Result<ProcessPlan, String> {
+    Ok(ProcessPlan {
         name: MAIN.to_owned(),
         command: spec.command.clone(),
         env: spec.env.clone(),
         working_dir: spec.sandbox.clone(),
         steps: command_steps(spec, can)?,
         stop_signal: command::TERM,
-        ..Plan::default()
+        ..ProcessPlan::default()
     })
 }
 
-impl Context<'_> {
+impl PlanContext<'_> {
     /// Set if this process runs as the user of its namespace.
     fn namespace_user(&self) -> Option<&NamespaceUser> {
         self.spec
@@ -92,81 +99,87 @@ impl Context<'_> {
             .filter(|_| self.image.is_none())
     }
 
-    fn plan(&self, can: &Abilities) -> Result<Plan, String> {
-        let container = &self.member.container;
+    fn plan(&self, can: &HostFeatures) -> Result<ProcessPlan, String> {
+        let container = &self.container.spec;
         let env = self.env();
-        let rights = self.rights()?;
+        let privileges = self.privileges()?;
         let working_dir = self.working_dir();
-        let steps = self.steps(&rights, &working_dir, can)?;
-        Ok(Plan {
+        let steps = self.steps(&privileges, &working_dir, can)?;
+        Ok(ProcessPlan {
             name: container.name.clone(),
-            role: self.member.role,
+            role: self.container.role,
             command: self.command(&env)?,
             working_dir,
             steps,
             own_pids: self.image.is_some(),
             stop_signal: self.stop_signal()?,
-            again: self.again(),
+            restart: self.restart_policy(),
             hooks: self.hooks()?,
             env,
         })
     }
 
-    /// The order matters: a process that has given up its rights can take no step that needs them.
+    /// The order matters: after dropping privileges, a process cannot apply steps that need them.
     fn steps(
         &self,
-        rights: &Rights,
+        privileges: &ContainerPrivileges,
         working_dir: &Path,
-        can: &Abilities,
-    ) -> Result<Vec<Step>, String> {
+        can: &HostFeatures,
+    ) -> Result<Vec<IsolationStep>, String> {
         let mut steps = self.spec.plan(can)?;
-        steps.push(Step::Descriptors);
+        steps.push(IsolationStep::Descriptors);
         if self.image.is_some() {
-            let of = vec![Namespace::Ipc];
-            steps.push(Step::Namespaces { of });
+            let of = vec![UnsharedNamespace::Ipc];
+            steps.push(IsolationStep::Namespaces { of });
         }
-        if let Some(network) = &self.gathered.network {
+        if let Some(network) = &self.prepared.network {
             let path = network.namespace.clone();
-            steps.push(Step::Network { path });
+            steps.push(IsolationStep::Network { path });
         }
         if let Some(name) = self.pod.hostname.clone() {
-            steps.push(Step::Hostname { name });
+            steps.push(IsolationStep::Hostname { name });
         }
         if self.image.is_some() {
-            // Each process has groups, and sees them as the top.
-            let of = vec![Namespace::Cgroup];
-            steps.push(Step::Namespaces { of });
+            // Each container has its own cgroups, and sees them as the root.
+            let of = vec![UnsharedNamespace::Cgroup];
+            steps.push(IsolationStep::Namespaces { of });
         }
-        steps.extend(self.tree(rights, working_dir)?.map(Step::Root));
-        steps.extend(self.pod.own_users.then_some(Step::Users));
-        steps.extend(rights.steps());
+        steps.extend(self.tree(privileges, working_dir)?.map(IsolationStep::Root));
+        steps.extend(self.pod.own_users.then_some(IsolationStep::Users));
+        steps.extend(privileges.steps());
         confine::check(&steps, can).map(|()| steps)
     }
 
-    fn again(&self) -> Again {
+    fn restart_policy(&self) -> ProcessRestartPolicy {
         match (
-            self.member.container.restart_policy.as_deref(),
-            self.member.role,
+            self.container.spec.restart_policy.as_deref(),
+            self.container.role,
         ) {
-            (Some("Always"), _) | (None, Role::Sidecar) => Again::Always,
-            (Some("OnFailure"), _) => Again::OnFailure,
-            (Some(_), _) | (None, Role::Init | Role::Main) => Again::Never,
+            (Some("Always"), _) | (None, ContainerRole::Sidecar) => ProcessRestartPolicy::Always,
+            (Some("OnFailure"), _) => ProcessRestartPolicy::OnFailure,
+            (Some(_), _) | (None, ContainerRole::Init | ContainerRole::Main) => {
+                ProcessRestartPolicy::Never
+            }
         }
     }
 
-    fn hooks(&self) -> Result<Hooks, String> {
-        let lifecycle = self.member.container.lifecycle.as_ref();
+    fn hooks(&self) -> Result<LifecycleHooks, String> {
+        let lifecycle = self.container.spec.lifecycle.as_ref();
         let started = lifecycle.and_then(|lifecycle| lifecycle.post_start.as_ref());
         let stopping = lifecycle.and_then(|lifecycle| lifecycle.pre_stop.as_ref());
-        Ok(Hooks {
-            started: started.map(|hook| words("postStart", hook)).transpose()?,
-            stopping: stopping.map(|hook| words("preStop", hook)).transpose()?,
+        Ok(LifecycleHooks {
+            started: started
+                .map(|hook| hook_command("postStart", hook))
+                .transpose()?,
+            stopping: stopping
+                .map(|hook| hook_command("preStop", hook))
+                .transpose()?,
         })
     }
 }
 
-/// The command of a hook.
-fn words(field: &str, hook: &LifecycleHandler) -> Result<Vec<String>, String> {
+/// Returns the command of a lifecycle hook.
+fn hook_command(field: &str, hook: &LifecycleHandler) -> Result<Vec<String>, String> {
     let command = hook.exec.as_ref().and_then(|exec| exec.command.clone());
     let unsupported = || format!("lifecycle.{field}: the agent runs commands only; use exec");
     command

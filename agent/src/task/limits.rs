@@ -1,31 +1,31 @@
-//! From a task's resources to the values of cgroup files.
+//! Converts a task's resources to cgroup v1 and v2 settings, and detects OOM kills.
 
 use manifests::resources::{CPUS, MEM, PIDS, Resources};
 use serde::{Deserialize, Serialize};
 
-/// Shares and limits of a run.
+/// The CPU shares and limits of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Ceilings {
-    /// Share of the processors when they are contended, in thousandths of a core.
+pub struct CgroupLimits {
+    /// The CPU share under contention, in millicores.
     pub cpu_request: u64,
-    /// Hard limit of processor time, in thousandths of a core.
+    /// The hard CPU limit, in millicores.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu_limit: Option<u64>,
-    /// Hard limit of memory.
+    /// The hard memory limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_bytes: Option<u64>,
-    /// Most processes and threads at a time.
+    /// Maximum number of processes and threads.
     pub pids_max: u64,
-    /// True: only the devices that every program expects can be opened, where the machine can see to that.
+    /// Whether only the standard devices may be opened, if the host can enforce that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub few_devices: bool,
 }
 
-impl Ceilings {
-    /// Memory is limited to the request unless the task names a limit. Processor time is limited
-    /// only if the task names a limit, so that tasks may use idle cores (as by default in Mesos).
-    /// `pids_max` holds for tasks that name no limit of processes.
+impl CgroupLimits {
+    /// Memory is limited to the request unless the task sets a limit. CPU is limited only if the
+    /// task sets a limit, so that tasks can use idle cores (the Mesos default). `pids_max` applies
+    /// if the task sets no PID limit.
     #[must_use]
     pub fn new(request: &Resources, limits: &Resources, pids_max: u64) -> Self {
         let thousandths = |from: &Resources| u64::try_from(from.get(CPUS).get()).unwrap_or(0);
@@ -41,30 +41,30 @@ impl Ceilings {
     }
 }
 
-/// Which generation of the kernel's interface.
+/// The cgroup version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Hierarchy {
-    /// One mount for each controller.
+pub enum CgroupVersion {
+    /// cgroup v1: one mount per controller.
     V1,
-    /// One mount for all.
+    /// cgroup v2: one unified mount.
     V2,
 }
 
 /// A cgroup controller that Stoa uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Controller {
-    /// Processor time.
+pub enum CgroupController {
+    /// CPU time.
     Cpu,
     /// Memory.
     Memory,
-    /// Which devices can be opened. Only the first generation has it.
+    /// Device access. Only cgroup v1 has this controller.
     Devices,
     /// Number of processes.
     Pids,
 }
 
-impl Controller {
-    /// All of them.
+impl CgroupController {
+    /// All controllers.
     pub const ALL: [Self; 4] = [Self::Cpu, Self::Memory, Self::Devices, Self::Pids];
 
     /// The kernel's name.
@@ -79,58 +79,62 @@ impl Controller {
     }
 }
 
-/// One file to write.
+/// A write to one cgroup file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Setting {
-    /// Its name.
+pub struct CgroupSetting {
+    /// The file name.
     pub file: &'static str,
     /// What to write.
     pub value: String,
-    /// False for a file that not every kernel has and whose absence leaves the limit in force.
+    /// False if some kernels lack the file and the limit still holds without it.
     pub required: bool,
 }
 
-/// The kernel has no more process ids than this, and refuses a greater limit.
+/// The kernel's maximum number of PIDs. It rejects a higher limit.
 const PIDS_TOP: u64 = 1 << 22;
 
-/// Length of the accounting period of a hard processor limit: the kernel's default and Mesos'.
+/// The CFS period for a hard CPU limit: the default of both the kernel and Mesos.
 const PERIOD_US: u64 = 100_000;
 
-/// The kernel refuses shorter slices.
+/// The kernel rejects a smaller quota.
 const QUOTA_MIN_US: u64 = 1_000;
 
-/// The files to write for one controller; none when the run has no such limit.
+/// Returns the files to write for one controller. It is empty if the run has no such limit.
 #[must_use]
-pub fn settings(of: Controller, hierarchy: Hierarchy, ceilings: &Ceilings) -> Vec<Setting> {
+pub fn settings(
+    of: CgroupController,
+    hierarchy: CgroupVersion,
+    limits: &CgroupLimits,
+) -> Vec<CgroupSetting> {
     match (of, hierarchy) {
-        (Controller::Cpu, Hierarchy::V1) => cpu_v1(ceilings),
-        (Controller::Cpu, Hierarchy::V2) => cpu_v2(ceilings),
-        (Controller::Memory, Hierarchy::V1) => memory(
-            ceilings,
+        (CgroupController::Cpu, CgroupVersion::V1) => cpu_v1(limits),
+        (CgroupController::Cpu, CgroupVersion::V2) => cpu_v2(limits),
+        (CgroupController::Memory, CgroupVersion::V1) => memory(
+            limits,
             "memory.limit_in_bytes",
             "memory.memsw.limit_in_bytes",
             false,
         ),
-        (Controller::Memory, Hierarchy::V2) => {
-            memory(ceilings, "memory.max", "memory.swap.max", true)
+        (CgroupController::Memory, CgroupVersion::V2) => {
+            memory(limits, "memory.max", "memory.swap.max", true)
         }
-        (Controller::Devices, Hierarchy::V1) => devices(ceilings),
-        (Controller::Devices, Hierarchy::V2) => vec![],
-        (Controller::Pids, Hierarchy::V1 | Hierarchy::V2) => {
-            vec![required("pids.max", ceilings.pids_max.to_string())]
+        (CgroupController::Devices, CgroupVersion::V1) => devices(limits),
+        (CgroupController::Devices, CgroupVersion::V2) => vec![],
+        (CgroupController::Pids, CgroupVersion::V1 | CgroupVersion::V2) => {
+            vec![required("pids.max", limits.pids_max.to_string())]
         }
     }
 }
 
-fn required(file: &'static str, value: String) -> Setting {
-    Setting {
+fn required(file: &'static str, value: String) -> CgroupSetting {
+    CgroupSetting {
         file,
         value,
         required: true,
     }
 }
 
-/// Nodes of any device may be made. Memory, random numbers and terminals can be opened.
+/// Allows `mknod` for any device, and access to null, zero, full, the random devices and terminals.
 const DEVICES: [&str; 11] = [
     "c *:* m",
     "b *:* m",
@@ -145,9 +149,9 @@ const DEVICES: [&str; 11] = [
     "c 136:* rwm",
 ];
 
-/// The kernel takes one device at a time.
-fn devices(ceilings: &Ceilings) -> Vec<Setting> {
-    if !ceilings.few_devices {
+/// The kernel accepts one device rule per write.
+fn devices(limits: &CgroupLimits) -> Vec<CgroupSetting> {
+    if !limits.few_devices {
         return vec![];
     }
     let allowed = DEVICES.map(|device| required("devices.allow", device.to_owned()));
@@ -156,29 +160,29 @@ fn devices(ceilings: &Ceilings) -> Vec<Setting> {
     settings
 }
 
-/// 1,024 shares a core, at least the kernel's minimum of 2.
-fn shares(ceilings: &Ceilings) -> u64 {
-    (ceilings.cpu_request.saturating_mul(1_024) / 1_000).clamp(2, 262_144)
+/// 1,024 shares per core, and at least the kernel's minimum of 2.
+fn shares(limits: &CgroupLimits) -> u64 {
+    (limits.cpu_request.saturating_mul(1_024) / 1_000).clamp(2, 262_144)
 }
 
 fn quota_us(limit: u64) -> u64 {
     (limit.saturating_mul(PERIOD_US) / 1_000).max(QUOTA_MIN_US)
 }
 
-fn cpu_v1(ceilings: &Ceilings) -> Vec<Setting> {
-    let mut files = vec![required("cpu.shares", shares(ceilings).to_string())];
-    if let Some(limit) = ceilings.cpu_limit {
+fn cpu_v1(limits: &CgroupLimits) -> Vec<CgroupSetting> {
+    let mut files = vec![required("cpu.shares", shares(limits).to_string())];
+    if let Some(limit) = limits.cpu_limit {
         files.push(required("cpu.cfs_period_us", PERIOD_US.to_string()));
         files.push(required("cpu.cfs_quota_us", quota_us(limit).to_string()));
     }
     files
 }
 
-/// Weight 1..10,000 for shares 2..262,144, by the line that runc and systemd draw.
-fn cpu_v2(ceilings: &Ceilings) -> Vec<Setting> {
-    let weight = 1 + (shares(ceilings) - 2) * 9_999 / 262_142;
+/// Maps shares 2..262,144 linearly to weights 1..10,000, as runc and systemd do.
+fn cpu_v2(limits: &CgroupLimits) -> Vec<CgroupSetting> {
+    let weight = 1 + (shares(limits) - 2) * 9_999 / 262_142;
     let mut files = vec![required("cpu.weight", weight.to_string())];
-    if let Some(limit) = ceilings.cpu_limit {
+    if let Some(limit) = limits.cpu_limit {
         files.push(required(
             "cpu.max",
             format!("{} {PERIOD_US}", quota_us(limit)),
@@ -187,15 +191,20 @@ fn cpu_v2(ceilings: &Ceilings) -> Vec<Setting> {
     files
 }
 
-/// v1 limits memory and swap together; v2 limits swap by itself, where none is wanted.
-fn memory(ceilings: &Ceilings, file: &'static str, swap: &'static str, v2: bool) -> Vec<Setting> {
-    let Some(bytes) = ceilings.memory_bytes else {
+/// cgroup v1 limits memory plus swap. v2 limits swap separately, and it is set to zero.
+fn memory(
+    limits: &CgroupLimits,
+    file: &'static str,
+    swap: &'static str,
+    v2: bool,
+) -> Vec<CgroupSetting> {
+    let Some(bytes) = limits.memory_bytes else {
         return vec![];
     };
     let swap_value = if v2 { 0 } else { bytes };
     vec![
         required(file, bytes.to_string()),
-        Setting {
+        CgroupSetting {
             file: swap,
             value: swap_value.to_string(),
             required: false,
@@ -203,21 +212,21 @@ fn memory(ceilings: &Ceilings, file: &'static str, swap: &'static str, v2: bool)
     ]
 }
 
-/// Whose memory had run out when the kernel killed a process.
+/// Which memory was exhausted in an OOM kill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shortage {
+pub enum OomScope {
     /// The run had reached its limit.
     Limit,
-    /// The machine had none left, or the group around all runs.
-    Machine,
+    /// The host, or the parent cgroup of all runs, was out of memory.
+    Host,
 }
 
-/// From the counters of a run's control group; `None` if the kernel killed no process of it.
+/// Classifies an OOM kill from a run's cgroup counters. Returns `None` if there was none.
 ///
-/// `events` is the text of `memory.events` (v2) or `memory.oom_control` (v1). v1 has no counter
-/// `oom`, so `hits` says how often the group reached its limit there.
+/// `events` is the content of `memory.events` (v2) or `memory.oom_control` (v1). v1 has no `oom`
+/// counter, so there `hits` says how often the cgroup reached its limit.
 #[must_use]
-pub fn shortage(events: &str, hits: u64) -> Option<Shortage> {
+pub fn oom_scope(events: &str, hits: u64) -> Option<OomScope> {
     let count = |name: &str| {
         let mut lines = events.lines().filter_map(|line| line.split_once(' '));
         let count = lines.find_map(|(key, count)| (key == name).then_some(count));
@@ -227,9 +236,9 @@ pub fn shortage(events: &str, hits: u64) -> Option<Shortage> {
     };
     let is_limit = hits + count("oom") > 0;
     (count("oom_kill") > 0).then_some(if is_limit {
-        Shortage::Limit
+        OomScope::Limit
     } else {
-        Shortage::Machine
+        OomScope::Host
     })
 }
 
@@ -253,8 +262,8 @@ mod tests {
             (None, None, None),
         ];
         for (request, limit, wanted) in table {
-            let ceilings = Ceilings::new(&exact(request), &exact(limit), 64);
-            assert_eq!(ceilings.memory_bytes, wanted, "{request:?} {limit:?}");
+            let limits = CgroupLimits::new(&exact(request), &exact(limit), 64);
+            assert_eq!(limits.memory_bytes, wanted, "{request:?} {limit:?}");
         }
     }
 
@@ -270,9 +279,9 @@ mod tests {
         ] {
             let list: ResourceList = limit.map(|text| ("pids", text)).into_iter().collect();
             let none = Resources::default();
-            let ceilings = Ceilings::new(&none, &list.exact().unwrap(), 64);
-            for hierarchy in [Hierarchy::V1, Hierarchy::V2] {
-                let files = settings(Controller::Pids, hierarchy, &ceilings);
+            let limits = CgroupLimits::new(&none, &list.exact().unwrap(), 64);
+            for hierarchy in [CgroupVersion::V1, CgroupVersion::V2] {
+                let files = settings(CgroupController::Pids, hierarchy, &limits);
                 assert_eq!(
                     files,
                     [required("pids.max", wanted.to_owned())],
@@ -284,7 +293,7 @@ mod tests {
 
     #[test]
     fn a_kill_for_lack_of_memory_is_blamed_on_whoever_lacked_it() {
-        use Shortage::{Limit, Machine};
+        use OomScope::{Host, Limit};
         let v1 = |kills| format!("oom_kill_disable 0\nunder_oom 0\noom_kill {kills}\n");
         let v2 = |max, oom, kills| {
             format!("low 0\nhigh 0\nmax {max}\noom {oom}\noom_kill {kills}\noom_group_kill 0\n")
@@ -293,15 +302,15 @@ mod tests {
             (v2(0, 0, 0), 0, None),
             (v2(9, 0, 0), 0, None),
             (v2(9, 2, 1), 0, Some(Limit)),
-            (v2(0, 0, 1), 0, Some(Machine)),
-            // It was at its limit before, and had memory reclaimed.
-            (v2(9, 0, 1), 0, Some(Machine)),
+            (v2(0, 0, 1), 0, Some(Host)),
+            // It hit its limit earlier, and memory was reclaimed.
+            (v2(9, 0, 1), 0, Some(Host)),
             (v1(0), 7, None),
             (v1(1), 7, Some(Limit)),
-            (v1(1), 0, Some(Machine)),
+            (v1(1), 0, Some(Host)),
             (String::new(), 0, None),
         ] {
-            assert_eq!(shortage(&events, hits), wanted, "{events} {hits}");
+            assert_eq!(oom_scope(&events, hits), wanted, "{events} {hits}");
         }
     }
 }

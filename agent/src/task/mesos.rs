@@ -1,5 +1,5 @@
-//! The variables that Mesos's agent gives the programs of its frameworks: where they are, who they are, and
-//! how they reach the agent.
+//! The `MESOS_*` environment variables of Mesos tasks and executors: their sandbox, their IDs, and
+//! the agent's endpoint.
 
 use std::collections::BTreeMap;
 
@@ -9,37 +9,37 @@ use sha2::{Digest, Sha256};
 
 use super::id::RunId;
 
-/// What is the same for every run of this agent.
+/// The values that are the same for every run of this agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Surroundings {
+pub struct MesosEnvironment {
     /// `ip:port` of the executor API.
     pub endpoint: String,
-    /// The path of `libmesos.so`, which programs in Java load, if this agent has one.
+    /// The path of `libmesos.so` for Java programs, if this agent has it.
     pub library: Option<String>,
-    /// What the secrets of executors are made from. It is drawn once for each data directory.
+    /// The key from which executor secrets are derived. It is generated once per data directory.
     pub key: String,
 }
 
-/// How long an executor waits for an agent that is away, as in Mesos.
+/// How long an executor waits for a disconnected agent, as in Mesos.
 const RECOVERY_TIMEOUT: &str = "15mins";
 
-/// Longest pause between an executor's attempts to subscribe, as in Mesos.
+/// The maximum backoff between an executor's subscription attempts, as in Mesos.
 const BACKOFF_MAX: &str = "2secs";
 
-/// Time that an executor has to shut down unless it says otherwise, in nanoseconds, as in Mesos.
+/// The default executor shutdown grace period in nanoseconds, as in Mesos.
 const GRACE_NS: i64 = 5_000_000_000;
 
-impl Surroundings {
-    /// The secret by which the processes of an executor's run can prove that they belong to it.
+impl MesosEnvironment {
+    /// Returns the secret with which an executor's processes authenticate as this run.
     #[must_use]
     pub fn secret(&self, id: &RunId) -> String {
-        // Twice, so that nobody can make the secret of a longer name from that of a shorter one.
+        // Hash twice to prevent length extension attacks.
         let inner = Sha256::digest(format!("{} {id}", self.key));
         format!("{:x}", Sha256::digest(inner))
     }
 
-    /// Adds the variables to the environment of a run whose task is of a Mesos framework. A task may name its
-    /// own library, and nothing else of them.
+    /// Adds the variables to the environment of a Mesos task's run. A task may override only the
+    /// library path.
     pub(super) fn add_to(
         &self,
         env: &mut BTreeMap<String, String>,
@@ -69,12 +69,12 @@ impl Surroundings {
         let grace = duration(grace_ns.unwrap_or(GRACE_NS));
         set("MESOS_EXECUTOR_SHUTDOWN_GRACE_PERIOD", &grace);
         if let Some(info) = executor {
-            set("MESOS_EXECUTOR_ID", word(info, "/executor_id/value"));
+            set("MESOS_EXECUTOR_ID", string_at(info, "/executor_id/value"));
             set("MESOS_EXECUTOR_AUTHENTICATION_TOKEN", &self.secret(id));
         } else if let Some(info) = &mesos.task {
-            // Mesos names the executor of a command after its task.
-            set("MESOS_TASK_ID", word(info, "/task_id/value"));
-            set("MESOS_EXECUTOR_ID", word(info, "/task_id/value"));
+            // Mesos names a command executor after its task.
+            set("MESOS_TASK_ID", string_at(info, "/task_id/value"));
+            set("MESOS_EXECUTOR_ID", string_at(info, "/task_id/value"));
         }
         if let Some(library) = &self.library {
             for name in ["MESOS_NATIVE_JAVA_LIBRARY", "MESOS_NATIVE_LIBRARY"] {
@@ -85,13 +85,13 @@ impl Surroundings {
     }
 }
 
-fn word<'a>(info: &'a Value, path: &str) -> &'a str {
+fn string_at<'a>(info: &'a Value, path: &str) -> &'a str {
     info.pointer(path)
         .and_then(Value::as_str)
         .unwrap_or_default()
 }
 
-/// A duration as Mesos writes it, in the largest unit in which it is whole.
+/// Formats a duration as Mesos does, in the largest unit that gives a whole number.
 fn duration(ns: i64) -> String {
     let units = [(1_000_000_000, "secs"), (1_000_000, "ms"), (1_000, "us")];
     let whole = units.into_iter().find(|(size, _)| ns % size == 0);
@@ -111,7 +111,7 @@ mod tests {
         let task = json!({
             "apiVersion": "stoa.dev/v1", "kind": "Task", "metadata": {"name": "t"}, "spec": spec,
         });
-        let around = Surroundings {
+        let around = MesosEnvironment {
             endpoint: "127.0.0.1:7".to_owned(),
             library: Some("/opt/libmesos.so".to_owned()),
             key: "k".to_owned(),

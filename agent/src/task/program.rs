@@ -1,50 +1,50 @@
-//! Where a program is looked for, and why one could not be started: in words, and with an exit code
-//! as shells have it.
+//! `PATH` lookup, and diagnosis of a failed exec as a message and a shell-style exit code.
 
-/// The exit code when there is no such program, or a part of it is missing.
+/// The exit code if the program, or its interpreter or loader, does not exist.
 pub const NOT_FOUND: u8 = 127;
 
-/// The exit code when there is one, and it cannot be run.
+/// The exit code if the program exists but cannot be executed.
 pub const NOT_EXECUTABLE: u8 = 126;
 
-/// The files in which a shell would look for this program, in order. `path` is its `PATH`.
+/// Returns the paths that a shell would try for this program, in order. `path` is the value of
+/// `PATH`.
 #[must_use]
-pub fn places(program: &str, path: &str) -> Vec<String> {
+pub fn candidates(program: &str, path: &str) -> Vec<String> {
     if program.contains('/') {
         return vec![program.to_owned()];
     }
-    let folders = path.split(':').map(|folder| match folder {
-        // An empty name stands for the working directory.
+    let dirs = path.split(':').map(|dir| match dir {
+        // An empty entry means the working directory.
         "" => format!("./{program}"),
-        folder => format!("{folder}/{program}"),
+        dir => format!("{dir}/{program}"),
     });
-    folders.collect()
+    dirs.collect()
 }
 
-/// A file that the kernel did not run, and what is known of it.
+/// A file that failed to exec, with the facts needed to explain why.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Refused {
+pub struct ExecFailure {
     /// Its path.
     pub file: String,
-    /// The system's word for the fault.
+    /// The OS error.
     pub error: String,
-    /// True when the system says that something is not there. The file itself is.
+    /// Whether exec failed with ENOENT although the file exists.
     pub is_part_missing: bool,
-    /// True for a directory.
+    /// Whether it is a directory.
     pub is_directory: bool,
-    /// True when its mode has an execute bit.
+    /// Whether its mode has an execute bit.
     pub is_executable: bool,
-    /// What it begins with, if it can be read.
+    /// Its first bytes, if it is readable.
     pub head: Vec<u8>,
 }
 
-/// What a file is, by what it begins with.
-enum Format<'a> {
-    /// A text for the interpreter that its first line names. The line is without its `#!`.
+/// A file's format, detected from its first bytes.
+enum ExecutableFormat<'a> {
+    /// A script. Holds the shebang line without `#!`.
     Script(&'a [u8]),
-    /// A program for a kind of processor, which another file loads.
+    /// An ELF binary, with its architecture and dynamic loader.
     Elf {
-        machine: Option<&'static str>,
+        arch: Option<&'static str>,
         loader: Option<&'a [u8]>,
     },
     Utf16,
@@ -52,35 +52,35 @@ enum Format<'a> {
     Other,
 }
 
-/// True for a text without an interpreter. A shell runs such a file by itself.
+/// Whether the file is text without a shebang, which a shell runs as a script.
 #[must_use]
 pub fn is_plain_text(head: &[u8]) -> bool {
-    matches!(format(head), Format::Text)
+    matches!(format(head), ExecutableFormat::Text)
 }
 
-/// The message for a script whose lines end as on Windows, if it is one.
+/// Returns the error message for a script with CRLF line endings, if it is one.
 #[must_use]
 pub fn windows_script(program: &str, file: &str, head: &[u8]) -> Option<String> {
-    let Format::Script(line) = format(head) else {
+    let ExecutableFormat::Script(line) = format(head) else {
         return None;
     };
     let line = line.strip_suffix(b"\r")?;
     let interpreter = line.rsplit(|byte| byte.is_ascii_whitespace()).next()?;
     Some(format!(
-        "cannot run {program:?}: its lines end as on Windows, so its interpreter is looked for under \
-         the name \"{}\\r\"; convert it, for instance with: sed -i 's/\\r$//' {file}",
+        "cannot run {program:?}: it has Windows line endings, so its interpreter is looked up as \
+         \"{}\\r\"; convert it, for example with: sed -i 's/\\r$//' {file}",
         String::from_utf8_lossy(interpreter)
     ))
 }
 
-/// The exit code and the message for a program of which no file was started. `refused` is the first
-/// that was found; `path` and `sandbox` say where was looked.
+/// Returns the exit code and message for a program that could not be started. `refused` is the
+/// first candidate that exists. `path` and `sandbox` say where it was searched for.
 #[must_use]
 pub fn explain(
     program: &str,
     path: &str,
     sandbox: &str,
-    refused: Option<&Refused>,
+    refused: Option<&ExecFailure>,
 ) -> (u8, String) {
     let Some(refused) = refused else {
         let why = missing(program, path, sandbox);
@@ -101,7 +101,7 @@ pub fn explain(
 
 fn missing(program: &str, path: &str, sandbox: &str) -> String {
     if program.starts_with('/') {
-        return "there is no such file on this machine".to_owned();
+        return "there is no such file on this host".to_owned();
     }
     if program.contains('/') {
         return format!(
@@ -110,12 +110,12 @@ fn missing(program: &str, path: &str, sandbox: &str) -> String {
     }
     let why = format!("there is no program of this name in PATH={path}");
     if program.contains(char::is_whitespace) {
-        return format!("{why}; each argument is an item of its own in spec.command");
+        return format!("{why}; each argument must be a separate item in spec.command");
     }
     why
 }
 
-impl Refused {
+impl ExecFailure {
     fn why(&self) -> String {
         let Self { file, error, .. } = self;
         let text = String::from_utf8_lossy;
@@ -124,63 +124,68 @@ impl Refused {
         }
         if self.is_part_missing {
             return match format(&self.head) {
-                Format::Script(line) => {
+                ExecutableFormat::Script(line) => {
                     let mut words = line.split(|byte| byte.is_ascii_whitespace());
                     let interpreter = words.find(|word| !word.is_empty()).unwrap_or_default();
                     let interpreter = text(interpreter);
-                    format!("its interpreter {interpreter} is not on this machine")
+                    format!("its interpreter {interpreter} is not on this host")
                 }
-                Format::Elf {
+                ExecutableFormat::Elf {
                     loader: Some(loader),
                     ..
                 } => format!(
-                    "its loader {} is not on this machine: it was built for another C library",
+                    "its loader {} is not on this host: it was built for another C library",
                     text(loader)
                 ),
-                Format::Elf { .. } | Format::Utf16 | Format::Text | Format::Other => error.clone(),
+                ExecutableFormat::Elf { .. }
+                | ExecutableFormat::Utf16
+                | ExecutableFormat::Text
+                | ExecutableFormat::Other => error.clone(),
             };
         }
         if !self.is_executable {
             return format!("{file} has no execute permission; give it one with: chmod +x {file}");
         }
         match format(&self.head) {
-            Format::Elf {
-                machine: Some(machine),
-                ..
-            } if machine != std::env::consts::ARCH => format!(
-                "it was built for {machine} processors, and this machine has {}",
+            ExecutableFormat::Elf {
+                arch: Some(arch), ..
+            } if arch != std::env::consts::ARCH => format!(
+                "it was built for the {arch} architecture, but this host is {}",
                 std::env::consts::ARCH
             ),
-            Format::Utf16 => "it is a text in UTF-16; save it as UTF-8".to_owned(),
-            Format::Elf { .. } | Format::Script(_) | Format::Text | Format::Other => error.clone(),
+            ExecutableFormat::Utf16 => "it is UTF-16 text; save it as UTF-8".to_owned(),
+            ExecutableFormat::Elf { .. }
+            | ExecutableFormat::Script(_)
+            | ExecutableFormat::Text
+            | ExecutableFormat::Other => error.clone(),
         }
     }
 }
 
-fn format(head: &[u8]) -> Format<'_> {
+fn format(head: &[u8]) -> ExecutableFormat<'_> {
     if let Some(text) = head.strip_prefix(b"#!") {
         let line = text.split(|byte| *byte == b'\n').next();
-        return Format::Script(line.unwrap_or_default());
+        return ExecutableFormat::Script(line.unwrap_or_default());
     }
     if head.starts_with(b"\x7fELF") {
         let mut texts = head.split(|byte| *byte == 0);
         let loader =
             texts.find(|text| text.starts_with(b"/") && text.windows(3).any(|w| w == b"/ld"));
-        let machine = machine(head);
-        return Format::Elf { machine, loader };
+        let arch = elf_arch(head);
+        return ExecutableFormat::Elf { arch, loader };
     }
     if head.starts_with(b"\xff\xfe") || head.starts_with(b"\xfe\xff") {
-        return Format::Utf16;
+        return ExecutableFormat::Utf16;
     }
     if head.contains(&0) {
-        Format::Other
+        ExecutableFormat::Other
     } else {
-        Format::Text
+        ExecutableFormat::Text
     }
 }
 
-/// The processors of an ELF file, by the names that Rust has for them.
-fn machine(head: &[u8]) -> Option<&'static str> {
+/// Returns an ELF file's architecture, by its Rust name.
+fn elf_arch(head: &[u8]) -> Option<&'static str> {
     let bytes = head.get(18..20)?.try_into().ok()?;
     let number = if head[5] == 2 {
         u16::from_be_bytes(bytes)

@@ -1,44 +1,44 @@
-//! From the files of a run to its state, after a restart of the agent.
+//! Recovers a run's state from its files after an agent restart.
 
-use super::end::{Cause, End};
-use super::run::{Action, HANGS_MS, Run, Started};
-use super::stop::{Kill, Stage, Stop};
+use super::exit::{ExitCause, RunExit};
+use super::run::{HANGS_MS, RunAction, RunState, Started};
+use super::stop::{Kill, KillStage, StopReason};
 
-/// The facts that the files of a run prove.
+/// What a run's files show.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Evidence {
-    /// Some supervisor claimed the run (or the agent did, to forbid a start).
+pub struct RunDiskState {
+    /// Whether a supervisor claimed the run, or the agent did to prevent a start.
     pub claimed: bool,
-    /// The command was started.
+    /// Set if the command was started.
     pub started: Option<Started>,
-    /// The run is over.
-    pub end: Option<End>,
-    /// Time since then, in milliseconds.
+    /// Set if the run has ended.
+    pub end: Option<RunExit>,
+    /// The time since it ended, in milliseconds.
     pub ended_for_ms: u64,
-    /// The kill that had begun.
+    /// The kill that was in progress.
     pub kill: Option<Kill>,
-    /// The servers know.
+    /// Whether the servers have the terminal status.
     pub reported: bool,
 }
 
-/// What happened to the machine while no agent was there.
+/// What happened to the host while the agent was down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Absence {
-    /// Nothing that is known of: the agent alone had died.
-    Plain,
-    /// The agent was stopped in order, perhaps with all that belongs to its service.
+pub enum DowntimeCause {
+    /// Only the agent died, as far as is known.
+    Crashed,
+    /// The agent shut down cleanly, possibly along with all processes of its service.
     Stopped,
-    /// Its container was restarted, so that no process is left. Files are as they were.
+    /// The agent's container was restarted. No process survived, but the files are intact.
     Restarted,
-    /// The machine was restarted. Files that were not synced may be damaged.
+    /// The host rebooted. Files that were not fsynced may be corrupt.
     Rebooted,
 }
 
-/// The state that the evidence proves, and what to do at once. A claimed run without an end has
-/// a living supervisor: for a dead one the edge first writes the end that [`lost`] gives.
+/// Returns the recovered state and the actions to take at once. A claimed run that has not ended
+/// must have a live supervisor: for a dead one, the I/O layer first writes the exit from [`lost`].
 #[must_use]
-pub fn recover(evidence: Evidence, now_ms: u64) -> (Run, Vec<Action>) {
-    let Evidence {
+pub fn recover(evidence: RunDiskState, now_ms: u64) -> (RunState, Vec<RunAction>) {
+    let RunDiskState {
         claimed,
         started,
         end,
@@ -48,62 +48,67 @@ pub fn recover(evidence: Evidence, now_ms: u64) -> (Run, Vec<Action>) {
     } = evidence;
     let killed = kill.map(|kill| kill.stop);
     if reported {
-        return (Run::Reported { end, killed }, vec![]);
+        return (RunState::Reported { end, killed }, vec![]);
     }
     if let Some(end) = end {
-        return (Run::Ended { end, killed }, vec![]);
+        return (RunState::Ended { end, killed }, vec![]);
     }
     match (claimed, started, kill) {
         (true, Some(started), Some(kill)) => {
-            let run = Run::Killing {
+            let run = RunState::Killing {
                 started,
                 kill,
-                stage: Stage::Asked,
+                stage: KillStage::Signaled,
             };
-            let actions = vec![Action::Terminate(kill), Action::WakeAt(kill.deadline_ms)];
+            let actions = vec![
+                RunAction::Terminate(kill),
+                RunAction::WakeAt(kill.deadline_ms),
+            ];
             (run, actions)
         }
-        (true, Some(started), None) => (Run::Running { started }, vec![]),
+        (true, Some(started), None) => (RunState::Running { started }, vec![]),
         (true, None, kill) => {
-            let run = Run::Launching {
+            let run = RunState::Launching {
                 since_ms: now_ms,
                 kill,
             };
-            (run, vec![Action::WakeAt(now_ms + HANGS_MS)])
+            (run, vec![RunAction::WakeAt(now_ms + HANGS_MS)])
         }
-        (false, Some(_) | None, Some(_) | None) => (Run::Held, vec![]),
+        (false, Some(_) | None, Some(_) | None) => (RunState::Held, vec![]),
     }
 }
 
-/// The end of a run whose supervisor died without writing one.
+/// Builds the exit of a run whose supervisor died without writing one.
 #[must_use]
-pub fn lost(absence: Absence, started: Option<Started>, now_us: i64) -> End {
+pub fn lost(absence: DowntimeCause, started: Option<Started>, now_us: i64) -> RunExit {
     let (cause, stopped) = match absence {
-        Absence::Plain => (Cause::SupervisorLost, None),
-        Absence::Stopped => (Cause::SupervisorLost, Some(Stop::AgentStopped)),
-        Absence::Restarted | Absence::Rebooted => (Cause::AgentRebooted, None),
+        DowntimeCause::Crashed => (ExitCause::SupervisorLost, None),
+        DowntimeCause::Stopped => (ExitCause::SupervisorLost, Some(StopReason::AgentStopped)),
+        DowntimeCause::Restarted | DowntimeCause::Rebooted => (ExitCause::AgentRebooted, None),
     };
     let started_us = started.map(|started| started.at_us);
-    End {
+    RunExit {
         stopped,
-        ..End::new(cause, started_us, now_us)
+        ..RunExit::new(cause, started_us, now_us)
     }
 }
 
-/// The signals by which everything on a machine, or of a service, is stopped.
-const OF_A_SHUTDOWN: [i32; 2] = [9, 15];
+/// The signals that a host or service shutdown sends.
+const SHUTDOWN_SIGNALS: [i32; 2] = [9, 15];
 
-/// An end that was written while no agent was there, seen in the light of what else happened then.
-/// What a shutdown ended was stopped, and has not failed.
+/// Reinterprets an exit that was written while the agent was down. A run killed by a shutdown
+/// counts as stopped, not failed.
 #[must_use]
-pub fn reviewed(end: End, absence: Absence) -> End {
+pub fn reinterpret_exit(end: RunExit, absence: DowntimeCause) -> RunExit {
     let is_stopped = end.stopped.is_some()
-        || matches!(end.cause, Cause::Signaled { signal, out_of_memory: false }
-            if OF_A_SHUTDOWN.contains(&signal) && !end.machine_out_of_memory);
+        || matches!(end.cause, ExitCause::Signaled { signal, out_of_memory: false }
+            if SHUTDOWN_SIGNALS.contains(&signal) && !end.host_out_of_memory);
     let stopped = match absence {
-        Absence::Plain => end.stopped,
-        Absence::Stopped => is_stopped.then_some(Stop::AgentStopped),
-        Absence::Restarted | Absence::Rebooted => is_stopped.then_some(Stop::AgentRebooted),
+        DowntimeCause::Crashed => end.stopped,
+        DowntimeCause::Stopped => is_stopped.then_some(StopReason::AgentStopped),
+        DowntimeCause::Restarted | DowntimeCause::Rebooted => {
+            is_stopped.then_some(StopReason::AgentRebooted)
+        }
     };
-    End { stopped, ..end }
+    RunExit { stopped, ..end }
 }

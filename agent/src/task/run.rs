@@ -1,178 +1,177 @@
-//! One run's life: a data enum and its one table of moves.
+//! The lifecycle state machine of one run: its states, events and transitions.
 
 mod enter;
-mod told;
+mod reported;
 
 use serde::{Deserialize, Serialize};
 
-use super::end::{Cause, End};
-use super::stop::{Kill, Stage, Stop};
+use super::exit::{ExitCause, RunExit};
+use super::stop::{Kill, KillStage, StopReason};
 use enter::{fetch, force, launch, settle, terminate};
 
 pub(super) use enter::HANGS_MS;
 
-/// A command that was started: the content of a run's `pid` file.
+/// A started command: the content of a run's `pid` file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Started {
-    /// Process id of the command, which is also its session and process group.
+    /// The command's PID, which is also its session and process group ID.
     pub pid: i32,
-    /// Start time of that process in clock ticks since boot: tells it from a later process with
-    /// the same id.
+    /// The process's start time in clock ticks since boot, to detect PID reuse.
     pub ticks: u64,
-    /// Microseconds since 1970 at which the command was started.
+    /// When the command started, in Unix microseconds.
     pub at_us: i64,
 }
 
-/// Where a run is.
+/// The state of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Run {
-    /// Wanted here, and waits for its turn. A kill does not wait with it.
+pub enum RunState {
+    /// Waiting for a launch slot. A kill takes effect at once.
     Waiting {
-        /// True when its checkpoint is on disk, from before a restart of the agent.
+        /// Whether its checkpoint is already on disk.
         checkpointed: bool,
     },
     /// Its checkpoint is being written.
     Accepted {
-        /// Why it is not to be started after all, if a kill came meanwhile.
-        kill: Option<Stop>,
+        /// Set if a kill arrived meanwhile, in which case it will not start.
+        kill: Option<StopReason>,
     },
-    /// Found on disk after a restart of the agent, not started: waits for the servers to confirm
-    /// that it is still wanted here.
+    /// Found on disk after an agent restart, and not started. Waits for the servers to confirm that
+    /// it is still bound here.
     Held,
-    /// On disk; its files, images, volumes and network are being gathered. That may take hours, and holds up no
-    /// other run.
+    /// Checkpointed. Its files, images, volumes and network are being prepared, which may take
+    /// hours and blocks no other run.
     Fetching {
         /// Since when, in milliseconds.
         since_ms: u64,
     },
-    /// On disk; its supervisor is being started.
+    /// Checkpointed. Its supervisor is being started.
     Launching {
         /// Since when, in milliseconds.
         since_ms: u64,
-        /// The kill that came meanwhile.
+        /// A kill that arrived meanwhile.
         kill: Option<Kill>,
     },
-    /// Will not be started; that is being written down.
+    /// It will not be started, and that is being written to disk.
     Settling {
-        /// Why, should a supervisor have been quicker.
-        stop: Stop,
+        /// The stop reason, in case a supervisor has started it anyway.
+        stop: StopReason,
     },
-    /// The command runs.
+    /// The command is running.
     Running {
         /// Its process.
         started: Started,
     },
-    /// The command was asked to stop.
+    /// The command has been sent its stop signal.
     Killing {
         /// Its process.
         started: Started,
-        /// Why, and when force is used next.
+        /// The reason, and the deadline for SIGKILL.
         kill: Kill,
-        /// How far that has come.
-        stage: Stage,
+        /// The progress of the kill.
+        stage: KillStage,
     },
-    /// Over, and the servers may not know yet.
+    /// Ended, and the servers may not know yet.
     Ended {
-        /// How.
-        end: End,
+        /// How it ended.
+        end: RunExit,
         /// Why it was stopped, if it was.
-        killed: Option<Stop>,
+        killed: Option<StopReason>,
     },
-    /// Over, and the servers know or do not care.
+    /// Ended, and the servers know or no longer need to.
     Reported {
-        /// How; unknown when only the marker is left.
-        end: Option<End>,
+        /// How it ended. `None` if only the marker file is left.
+        end: Option<RunExit>,
         /// Why it was stopped, if it was.
-        killed: Option<Stop>,
+        killed: Option<StopReason>,
     },
 }
 
-/// An event in a run's life.
+/// An event in a run's lifecycle.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Happening {
-    /// There is a slot for its launch.
-    Turn,
+pub enum RunEvent {
+    /// A launch slot is free.
+    SlotGranted,
     /// The checkpoint is on disk.
     Checkpointed {
-        /// True when files have to be fetched before the command starts.
+        /// Whether files must be fetched before the command starts.
         lacks_files: bool,
     },
     /// The servers still want a held run here.
     Confirmed {
-        /// True when files have to be fetched before the command starts. Nobody knows how far the last
-        /// agent came, so they are fetched anew.
+        /// Whether files must be fetched before the command starts. The previous agent's progress
+        /// is unknown, so they are fetched again.
         lacks_files: bool,
     },
-    /// All its files are there.
+    /// All its files have been fetched.
     Fetched,
     /// The supervisor has started the command.
     Started(Started),
-    /// It is over, and that is on disk.
-    Ended(End),
-    /// A user, or the servers, want it stopped.
+    /// The run has ended, and its exit is on disk.
+    Ended(RunExit),
+    /// A stop was requested.
     Kill {
-        /// Time between asking and force, in milliseconds.
+        /// The grace period, in milliseconds.
         grace_ms: u64,
-        /// Why.
-        stop: Stop,
+        /// The reason.
+        stop: StopReason,
     },
-    /// The command had ended before it could be asked to stop.
+    /// The command exited before it could be signalled.
     TooLate,
-    /// A time set by [`Action::WakeAt`] has come.
+    /// The time set by [`RunAction::WakeAt`] has been reached.
     Tick,
-    /// The servers have its terminal state, or have no use for it.
+    /// The servers have stored its terminal state, or do not need it.
     Acknowledged,
-    /// The servers do not know its end after all: they were restored from an earlier state.
+    /// The servers have lost its terminal state in a restore from a snapshot.
     Reopened,
 }
 
-/// An action that a move requires. The edge has one function for each.
+/// An action that a transition requires. The I/O layer has one function for each.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Action {
-    /// Write the checkpoint; answer with Checkpointed, or with Ended when that cannot be.
+pub enum RunAction {
+    /// Write the checkpoint. Reply with `Checkpointed`, or with `Ended` on failure.
     Checkpoint,
-    /// Fetch its files; answer with Fetched, or with Ended when that cannot be.
+    /// Fetch its files. Reply with `Fetched`, or with `Ended` on failure.
     Fetch,
-    /// Start the supervisor; answer with Started and Ended.
+    /// Start the supervisor. Reply with `Started` and later `Ended`.
     Spawn,
-    /// Stop fetching its files, and write down that the run is over and will never be started; answer
-    /// with Ended.
-    Settle(Cause),
-    /// Write down the kill, then ask every process of the run to stop; answer with TooLate when the
-    /// command has ended.
+    /// Cancel any fetch, and record on disk that the run has ended without starting. Reply with
+    /// `Ended`.
+    Settle(ExitCause),
+    /// Record the kill on disk, then send every process its stop signal. Reply with `TooLate` if
+    /// the command has already exited.
     Terminate(Kill),
     /// Kill every process of the run, or its supervisor if there is none.
     Destroy,
     /// Send Tick at this time, in milliseconds.
     WakeAt(u64),
-    /// Write down that the servers know.
+    /// Record on disk that the servers have the terminal status.
     MarkReported,
 }
 
-impl Run {
-    /// The one table of moves.
+impl RunState {
+    /// Applies an event. Returns the next state and the actions to perform.
     #[must_use]
-    pub fn step(self, happening: Happening, now_ms: u64) -> (Self, Vec<Action>) {
-        match happening {
-            Happening::Turn => self.turn(now_ms),
-            Happening::Checkpointed { lacks_files } => self.checkpointed(lacks_files, now_ms),
-            Happening::Confirmed { lacks_files } => self.confirmed(lacks_files, now_ms),
-            Happening::Fetched => self.fetched(),
-            Happening::Started(started) => self.started(started, now_ms),
-            Happening::Ended(end) => self.ended(end),
-            Happening::Kill { grace_ms, stop } => {
+    pub fn step(self, event: RunEvent, now_ms: u64) -> (Self, Vec<RunAction>) {
+        match event {
+            RunEvent::SlotGranted => self.slot_granted(now_ms),
+            RunEvent::Checkpointed { lacks_files } => self.checkpointed(lacks_files, now_ms),
+            RunEvent::Confirmed { lacks_files } => self.confirmed(lacks_files, now_ms),
+            RunEvent::Fetched => self.fetched(),
+            RunEvent::Started(started) => self.started(started, now_ms),
+            RunEvent::Ended(end) => self.ended(end),
+            RunEvent::Kill { grace_ms, stop } => {
                 let deadline_ms = now_ms.saturating_add(grace_ms);
                 self.kill(Kill { deadline_ms, stop })
             }
-            Happening::TooLate => self.too_late(),
-            Happening::Tick => self.tick(now_ms),
-            Happening::Acknowledged => self.acknowledged(),
-            Happening::Reopened => self.reopened(),
+            RunEvent::TooLate => self.too_late(),
+            RunEvent::Tick => self.tick(now_ms),
+            RunEvent::Acknowledged => self.acknowledged(),
+            RunEvent::Reopened => self.reopened(),
         }
     }
 
-    /// True when nothing of the run is left on the machine and nothing will be.
+    /// Whether the run has ended, so that none of its processes exists or will start.
     #[must_use]
     pub const fn is_over(&self) -> bool {
         match self {
@@ -188,15 +187,15 @@ impl Run {
         }
     }
 
-    fn turn(self, now_ms: u64) -> (Self, Vec<Action>) {
+    fn slot_granted(self, now_ms: u64) -> (Self, Vec<RunAction>) {
         match self {
             // Waiting → Accepted
             Self::Waiting {
                 checkpointed: false,
-            } => (Self::Accepted { kill: None }, vec![Action::Checkpoint]),
+            } => (Self::Accepted { kill: None }, vec![RunAction::Checkpoint]),
             // Waiting → Launching
             Self::Waiting { checkpointed: true } => launch(now_ms),
-            // It waits no longer.
+            // No longer waiting.
             Self::Accepted { .. }
             | Self::Held
             | Self::Fetching { .. }
@@ -209,7 +208,7 @@ impl Run {
         }
     }
 
-    fn checkpointed(self, lacks_files: bool, now_ms: u64) -> (Self, Vec<Action>) {
+    fn checkpointed(self, lacks_files: bool, now_ms: u64) -> (Self, Vec<RunAction>) {
         match self {
             // Accepted → Fetching
             Self::Accepted { kill: None } if lacks_files => fetch(now_ms),
@@ -217,7 +216,7 @@ impl Run {
             Self::Accepted { kill: None } => launch(now_ms),
             // Accepted → Settling
             Self::Accepted { kill: Some(stop) } => settle(stop),
-            // Late word of a step that is past.
+            // A stale event.
             Self::Waiting { .. }
             | Self::Held
             | Self::Fetching { .. }
@@ -230,13 +229,13 @@ impl Run {
         }
     }
 
-    fn confirmed(self, lacks_files: bool, now_ms: u64) -> (Self, Vec<Action>) {
+    fn confirmed(self, lacks_files: bool, now_ms: u64) -> (Self, Vec<RunAction>) {
         match self {
             // Held → Fetching
             Self::Held if lacks_files => fetch(now_ms),
             // Held → Waiting
             Self::Held => (Self::Waiting { checkpointed: true }, vec![]),
-            // Confirmed before, or started.
+            // Already confirmed or started.
             Self::Waiting { .. }
             | Self::Accepted { .. }
             | Self::Fetching { .. }
@@ -249,11 +248,11 @@ impl Run {
         }
     }
 
-    fn fetched(self) -> (Self, Vec<Action>) {
+    fn fetched(self) -> (Self, Vec<RunAction>) {
         match self {
             // Fetching → Waiting
             Self::Fetching { .. } => (Self::Waiting { checkpointed: true }, vec![]),
-            // A kill was quicker.
+            // A kill arrived first.
             Self::Waiting { .. }
             | Self::Accepted { .. }
             | Self::Held
@@ -266,7 +265,7 @@ impl Run {
         }
     }
 
-    fn started(self, started: Started, now_ms: u64) -> (Self, Vec<Action>) {
+    fn started(self, started: Started, now_ms: u64) -> (Self, Vec<RunAction>) {
         match self {
             // Launching → Running
             Self::Launching { kill: None, .. } => (Self::Running { started }, vec![]),
@@ -274,17 +273,18 @@ impl Run {
             Self::Launching {
                 kill: Some(kill), ..
             } => terminate(started, kill),
-            // Settling, Accepted → Killing: a supervisor of an earlier agent process was quicker.
+            // Settling, Accepted → Killing: a supervisor from an earlier agent process started it
+            // first.
             Self::Settling { stop } | Self::Accepted { kill: Some(stop) } => {
                 let deadline_ms = now_ms;
                 terminate(started, Kill { deadline_ms, stop })
             }
-            // The process is there, so the run is.
+            // → Running: the process exists.
             Self::Waiting { .. }
             | Self::Accepted { kill: None }
             | Self::Held
             | Self::Fetching { .. } => (Self::Running { started }, vec![]),
-            // Said twice.
+            // A duplicate event.
             Self::Running { .. }
             | Self::Killing { .. }
             | Self::Ended { .. }
@@ -292,62 +292,62 @@ impl Run {
         }
     }
 
-    fn ended(self, end: End) -> (Self, Vec<Action>) {
+    fn ended(self, end: RunExit) -> (Self, Vec<RunAction>) {
         let killed = match &self {
             Self::Accepted { kill } => *kill,
             Self::Launching { kill, .. } => kill.map(|kill| kill.stop),
-            // Nobody stopped what had done its work.
+            // It succeeded before the signal, so it does not count as stopped.
             Self::Killing {
-                stage: Stage::TooLate,
+                stage: KillStage::TooLate,
                 ..
-            } if end.is_well() => None,
+            } if end.is_success() => None,
             Self::Killing { kill, .. } => Some(kill.stop),
             Self::Waiting { .. }
             | Self::Held
             | Self::Fetching { .. }
             | Self::Settling { .. }
             | Self::Running { .. } => None,
-            // A run ends once.
+            // A run ends only once.
             Self::Ended { .. } | Self::Reported { .. } => return (self, vec![]),
         };
         // → Ended
         (Self::Ended { end, killed }, vec![])
     }
 
-    fn kill(self, wish: Kill) -> (Self, Vec<Action>) {
+    fn kill(self, requested: Kill) -> (Self, Vec<RunAction>) {
         match self {
-            // Accepted, killed as soon as its checkpoint is there.
+            // Accepted: it is killed as soon as its checkpoint is written.
             Self::Accepted { kill } => {
-                let stop = kill.map_or(wish.stop, |earlier| earlier.min(wish.stop));
+                let stop = kill.map_or(requested.stop, |earlier| earlier.min(requested.stop));
                 (Self::Accepted { kill: Some(stop) }, vec![])
             }
             // Waiting, Held, Fetching → Settling
-            Self::Waiting { .. } | Self::Held | Self::Fetching { .. } => settle(wish.stop),
-            // Launching, killed as soon as there is a process, or when the launch hangs.
+            Self::Waiting { .. } | Self::Held | Self::Fetching { .. } => settle(requested.stop),
+            // Launching: it is killed as soon as it has a process, or when the launch hangs.
             Self::Launching { since_ms, kill } => {
-                let kill = kill.map_or(wish, |earlier| earlier.and(wish));
+                let kill = kill.map_or(requested, |earlier| earlier.and(requested));
                 let hangs_ms = kill.deadline_ms.max(since_ms + HANGS_MS);
                 let kill = Some(kill);
                 let run = Self::Launching { since_ms, kill };
-                (run, vec![Action::WakeAt(hangs_ms)])
+                (run, vec![RunAction::WakeAt(hangs_ms)])
             }
             // Running → Killing
-            Self::Running { started } => terminate(started, wish),
-            // Killing, perhaps with less grace or for another reason.
+            Self::Running { started } => terminate(started, requested),
+            // Killing: shorten the grace period or change the reason.
             Self::Killing {
                 started,
                 kill,
-                stage: stage @ (Stage::Asked | Stage::TooLate),
-            } if kill.and(wish) != kill => {
-                let kill = kill.and(wish);
+                stage: stage @ (KillStage::Signaled | KillStage::TooLate),
+            } if kill.and(requested) != kill => {
+                let kill = kill.and(requested);
                 let run = Self::Killing {
                     started,
                     kill,
                     stage,
                 };
-                (run, vec![Action::WakeAt(kill.deadline_ms)])
+                (run, vec![RunAction::WakeAt(kill.deadline_ms)])
             }
-            // Already so.
+            // Already stopping or ended.
             Self::Killing { .. }
             | Self::Settling { .. }
             | Self::Ended { .. }
@@ -355,15 +355,15 @@ impl Run {
         }
     }
 
-    fn too_late(self) -> (Self, Vec<Action>) {
+    fn too_late(self) -> (Self, Vec<RunAction>) {
         match self {
-            // Killing, in vain.
+            // Killing: the signal came too late.
             Self::Killing {
                 started,
                 kill,
-                stage: Stage::Asked,
+                stage: KillStage::Signaled,
             } => {
-                let stage = Stage::TooLate;
+                let stage = KillStage::TooLate;
                 let run = Self::Killing {
                     started,
                     kill,
@@ -371,7 +371,7 @@ impl Run {
                 };
                 (run, vec![])
             }
-            // Its end, or force, was quicker than this word.
+            // The exit or SIGKILL came before this event.
             Self::Killing { .. }
             | Self::Waiting { .. }
             | Self::Accepted { .. }
@@ -385,9 +385,10 @@ impl Run {
         }
     }
 
-    fn tick(self, now_ms: u64) -> (Self, Vec<Action>) {
+    fn tick(self, now_ms: u64) -> (Self, Vec<RunAction>) {
         match self {
-            // Killing → Killing by force; again each second, in case a process was born meanwhile.
+            // Killing: send SIGKILL, and repeat every second in case a process was forked
+            // meanwhile.
             Self::Killing {
                 started,
                 kill,
@@ -402,7 +403,7 @@ impl Run {
                 };
                 (run, actions)
             }
-            // Launching, and hanging: its supervisor is killed.
+            // Launching, and hung: kill its supervisor.
             Self::Launching {
                 since_ms,
                 kill: Some(kill),
@@ -411,7 +412,7 @@ impl Run {
                 let kill = Some(kill);
                 (Self::Launching { since_ms, kill }, actions)
             }
-            // No time was set, or another.
+            // No deadline is due.
             Self::Killing { .. }
             | Self::Waiting { .. }
             | Self::Accepted { .. }

@@ -7,11 +7,11 @@ use manifests::kinds::{Task, Uri};
 use manifests::resources::{DISK, ResourceList, Resources};
 use serde::{Deserialize, Serialize};
 
-use super::asked::Asked;
-use super::confine::{self, Abilities, Limited, Step};
+use super::confine::{self, HostFeatures, IsolationStep, RlimitResource};
+use super::container_spec::RunContainers;
 use super::id::RunId;
-use super::limits::Ceilings;
-use super::pod::Pod;
+use super::limits::CgroupLimits;
+use super::requests::RunRequests;
 
 /// Everything a supervisor needs to know: the content of a run's `spec.json`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -24,7 +24,7 @@ pub struct RunSpec {
     /// The reservation whose resources it uses, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reservation: Option<String>,
-    /// The pool that is charged, if it is not its framework's first.
+    /// The pool that is charged, if it is not the framework's first pool.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pool: Option<String>,
     /// Program and arguments.
@@ -33,40 +33,43 @@ pub struct RunSpec {
     pub env: BTreeMap<String, String>,
     /// Working directory, with the files `stdout` and `stderr`.
     pub sandbox: PathBuf,
-    /// Shares and limits of the run's control groups.
-    pub ceilings: Ceilings,
-    /// Arguments under which the supervisor's program runs the supervisor.
+    /// The CPU shares and limits of the run's cgroups.
+    #[serde(rename = "ceilings")]
+    pub limits: CgroupLimits,
+    /// The arguments that make the supervisor's binary run as the supervisor.
     pub supervisor: Vec<String>,
-    /// The run's control groups: directories, made by the agent. Its processes are found there.
+    /// The run's cgroup directories, created by the agent. They are used to find its processes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cgroups: Vec<PathBuf>,
-    /// How many files the command may open unless it asks for more. The agent's own limit is
-    /// higher, and not for commands: some cannot cope with large descriptors.
+    /// The command's soft limit on open files. The agent's higher limit is not inherited, because
+    /// some programs cannot handle large descriptor numbers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub open_files: Option<u64>,
-    /// What the process does to itself before it becomes the command, as [`Self::plan`] made it.
-    /// The first release's checkpoints have no such list.
+    /// The isolation steps from [`Self::plan`]. Checkpoints of the first release have none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub steps: Vec<Step>,
-    /// Limits that the machine does not enforce, in words.
+    pub steps: Vec<IsolationStep>,
+    /// Descriptions of the limits that this host does not enforce.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub not_enforced: Vec<String>,
-    /// How much of its output is kept.
+    /// The log rotation settings.
     #[serde(default)]
-    pub kept: Kept,
-    /// Time between asking and force when the run stops by itself, because one of its processes has ended;
-    /// none where the task names none.
+    #[serde(rename = "kept")]
+    pub log_rotation: LogRotation,
+    /// The grace period when the run stops because one of its processes exited. `None` if the task
+    /// sets none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grace_ms: Option<u64>,
-    /// What is fetched into the sandbox before the command starts.
-    #[serde(default, skip_serializing_if = "Files::is_empty")]
-    pub files: Files,
-    /// What it wants beyond a command; `None` for a plain command.
+    /// The files to fetch into the sandbox before the command starts.
+    #[serde(default, skip_serializing_if = "FetchSpec::is_empty")]
+    pub files: FetchSpec,
+    /// The container settings. `None` for a plain command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pod: Option<Pod>,
-    /// What it asked for; `None` in checkpoints of earlier releases.
+    #[serde(rename = "pod")]
+    pub container_spec: Option<RunContainers>,
+    /// Its resource requests. `None` in checkpoints of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub asked: Option<Asked>,
+    #[serde(rename = "asked")]
+    pub requests: Option<RunRequests>,
     /// Set if its commands without an image run as the user of its namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace_user: Option<NamespaceUser>,
@@ -78,8 +81,8 @@ pub struct RunSpec {
 pub struct NamespaceUser {
     /// Its uid and gid.
     pub id: Option<u32>,
-    /// The directory that is hidden, except for the sandbox: the data directory, or one above it that is closed to
-    /// this user.
+    /// The directory to hide, except for the sandbox: the data directory, or a parent of it that
+    /// this user cannot access.
     pub hidden: PathBuf,
     /// The directory with copies of [`Self::ACCOUNT_FILES`] that list this user.
     pub accounts: PathBuf,
@@ -99,27 +102,27 @@ impl NamespaceUser {
 /// Files to fetch into a sandbox.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Files {
-    /// Each of them, as the task names it.
+pub struct FetchSpec {
+    /// The task's `uris`.
     pub uris: Vec<Uri>,
-    /// How many bytes all of them may take, with what is unpacked: the disk that the task asked for. Mesos's agents
-    /// hold no task to that, so for tasks of its frameworks only a limit counts.
+    /// The limit on their total size, including extracted files: the task's disk limit or else its
+    /// request. Mesos does not enforce disk requests, so only a limit applies to Mesos tasks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes_max: Option<u64>,
-    /// True for tasks of Mesos frameworks: every archive is unpacked at the top of the sandbox, and not
-    /// beside its file.
+    /// Whether archives are extracted at the sandbox root instead of next to the file. True for
+    /// Mesos tasks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub at_top: bool,
 }
 
-impl Files {
+impl FetchSpec {
     fn new(task: &Task, request: &Resources, limits: &Resources) -> Self {
         let bytes = |from: &Resources| Some(from.get(DISK).floor()).filter(|bytes| *bytes > 0);
         let of_mesos = task.spec.mesos.is_some();
-        let asked = bytes(request).filter(|_| !of_mesos);
+        let requested = bytes(request).filter(|_| !of_mesos);
         Self {
             uris: task.spec.uris.clone(),
-            bytes_max: bytes(limits).or(asked),
+            bytes_max: bytes(limits).or(requested),
             at_top: of_mesos,
         }
     }
@@ -131,18 +134,18 @@ impl Files {
     }
 }
 
-/// How much is kept of each output of a run.
+/// Log rotation settings for each output stream of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Kept {
-    /// The size at which an output goes on in a new file.
+pub struct LogRotation {
+    /// The size at which a log file is rotated.
     pub file_bytes: u64,
-    /// How many files there are of it; older ones are removed.
+    /// How many files are kept per stream. Older ones are removed.
     pub files: u32,
 }
 
-impl Default for Kept {
-    /// As the kubelet.
+impl Default for LogRotation {
+    /// The kubelet's defaults.
     fn default() -> Self {
         Self {
             file_bytes: 10 << 20,
@@ -151,14 +154,14 @@ impl Default for Kept {
     }
 }
 
-/// Where programs are looked for when the task does not say.
+/// The default `PATH`.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 impl RunSpec {
-    /// The checkpoint of a run, without its control groups.
+    /// Builds the checkpoint of a run, without its cgroups.
     ///
     /// # Errors
-    /// Everything that is wrong with the task, as one text.
+    /// One message that lists everything that is invalid in the task.
     pub fn new(
         task: &Task,
         id: &RunId,
@@ -167,7 +170,7 @@ impl RunSpec {
         pids_max: u64,
     ) -> Result<Self, String> {
         let mut problems = Vec::new();
-        // An image says itself what runs in it.
+        // An image can supply the command.
         let may_lack_command = task.spec.image.is_some() || !task.spec.containers.is_empty();
         let program = task.spec.command.first();
         if program.is_some_and(String::is_empty) || (program.is_none() && !may_lack_command) {
@@ -178,11 +181,11 @@ impl RunSpec {
             .chain(task.spec.env.keys())
             .any(|text| text.contains('\0'))
         {
-            problems.push("spec: a zero byte can be neither in arguments nor in env".to_owned());
+            problems.push("spec: arguments and env may not contain a zero byte".to_owned());
         }
         let named = |name: &&String| name.is_empty() || name.contains('=');
         if let Some(name) = task.spec.env.keys().find(named) {
-            problems.push(format!("spec.env: {name:?} is no name of a variable"));
+            problems.push(format!("spec.env: {name:?} is not a valid variable name"));
         }
         let request = exact("resources", &task.spec.resources, &mut problems);
         let limits = exact("limits", &task.spec.limits, &mut problems);
@@ -191,13 +194,13 @@ impl RunSpec {
         }
         let mut spec = Self::empty(task);
         spec.command.clone_from(&task.spec.command);
-        spec.ceilings = Ceilings::new(&request, &limits, pids_max);
-        spec.files = Files::new(task, &request, &limits);
+        spec.limits = CgroupLimits::new(&request, &limits, pids_max);
+        spec.files = FetchSpec::new(task, &request, &limits);
         let grace = task.spec.kill_policy.as_ref();
         let grace = grace.and_then(|policy| policy.grace_period);
         spec.grace_ms = grace.map(|grace| grace.ms());
-        spec.pod = Pod::of(task);
-        spec.asked = Some(Asked::new(task, &request));
+        spec.container_spec = RunContainers::of(task);
+        spec.requests = Some(RunRequests::new(task, &request));
         spec.namespace_user = task
             .spec
             .runs_as_namespace_user()
@@ -207,31 +210,31 @@ impl RunSpec {
         Ok(spec)
     }
 
-    /// The steps that confine the run's process on a machine that can do this.
+    /// Returns the isolation steps of the run's process on a host with these features.
     ///
     /// # Errors
-    /// Everything that the machine cannot do, as one text.
-    pub fn plan(&self, can: &Abilities) -> Result<Vec<Step>, String> {
-        let mut steps = vec![Step::Session];
+    /// One message that lists every unsupported feature.
+    pub fn plan(&self, can: &HostFeatures) -> Result<Vec<IsolationStep>, String> {
+        let mut steps = vec![IsolationStep::Session];
         let groups = self.cgroups.iter().cloned();
-        steps.extend(groups.map(|path| Step::Cgroup { path }));
-        // A crash leaves no core file in the sandbox unless the command asks for one.
-        steps.push(Step::Limit {
-            of: Limited::CoreFile,
+        steps.extend(groups.map(|path| IsolationStep::Cgroup { path }));
+        // Disable core dumps, unless the command raises the limit itself.
+        steps.push(IsolationStep::Limit {
+            of: RlimitResource::CoreFile,
             to: 0,
         });
-        steps.extend(self.open_files.map(|to| Step::Limit {
-            of: Limited::OpenFiles,
+        steps.extend(self.open_files.map(|to| IsolationStep::Limit {
+            of: RlimitResource::OpenFiles,
             to,
         }));
-        steps.push(Step::Umask { mask: 0o022 });
+        steps.push(IsolationStep::Umask { mask: 0o022 });
         confine::check(&steps, can).map(|()| steps)
     }
 
-    /// True when something has to be gathered before the run can start.
+    /// Whether anything must be fetched or prepared before the run can start.
     #[must_use]
     pub fn lacks_files(&self) -> bool {
-        !self.files.is_empty() || self.pod.is_some()
+        !self.files.is_empty() || self.container_spec.is_some()
     }
 
     /// The checkpoint of a run that will not be started.
@@ -258,8 +261,8 @@ fn exact(field: &str, list: &ResourceList, problems: &mut Vec<String>) -> Resour
     })
 }
 
-/// The command inherits nothing from the agent. A task may override PATH and HOME, but none of
-/// the variables that begin with `STOA_`.
+/// Builds the command's environment. Nothing is inherited from the agent. A task may override PATH
+/// and HOME, but not the `STOA_*` variables.
 fn environment(task: &Task, id: &RunId, agent: &str, home: &Path) -> BTreeMap<String, String> {
     let home = home.display().to_string();
     let mut env = BTreeMap::from([

@@ -1,4 +1,4 @@
-//! The status of a task, as the agent reports it: a merge patch.
+//! Builds the merge patch with which the agent reports a task's status.
 
 use std::sync::Arc;
 
@@ -9,47 +9,47 @@ use manifests::kinds::TaskStatus;
 use manifests::lifecycle::{self, TaskState};
 use serde_json::{Value, json};
 
-use super::end::{End, Verdict};
-use super::obstacle::Obstacle;
-use super::run::Run;
-use super::standing::Standing;
-use super::stop::{Stage, Stop};
+use super::containers_report::ContainersReport;
+use super::exit::{RunExit, TerminalStatus};
+use super::run::RunState;
+use super::start_blocker::StartBlocker;
+use super::stop::{KillStage, StopReason};
 
-/// How long a launch, or a fetch, may take before the servers hear of it: most runs are Running sooner, and
-/// one report less for each task doubles the number of tasks that the servers can take.
+/// How long a launch or fetch may take before Starting is reported. Most runs reach Running sooner,
+/// and saving one write per task doubles the servers' task throughput.
 pub(super) const STARTING_AFTER_MS: u64 = 200;
 
-/// News of a run that change nothing in its life.
+/// A status detail of a run that does not change its state.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Note {
-    /// A sentence on the run's present state. It is dropped when the run leaves that state.
+pub enum RunNote {
+    /// A message about the run's current state. It is cleared when the state changes.
     Message(Option<String>),
-    /// What keeps the run from starting for now, and a sentence on it. It is dropped in the same way, and by
-    /// the next message.
-    Obstacle(Obstacle, String),
-    /// One aspect, such as healthiness or progress. It holds until the next note of its kind.
+    /// Why the run cannot start yet, with a message. It is cleared by a state change or the next
+    /// message.
+    Blocked(StartBlocker, String),
+    /// A condition, such as health or progress. It lasts until the next condition of the same type.
     Condition(Condition),
-    /// How its processes stand. It holds until the next note of its kind.
-    Standing(Arc<Standing>),
-    /// Why the agent itself ends the run, in a sentence. It holds for good.
+    /// The status of its containers. It lasts until the next such note.
+    Containers(Arc<ContainersReport>),
+    /// Why the agent itself is stopping the run. It is never cleared.
     Fault(String),
-    /// Why the agent has paused the run, in a sentence; `None` once it goes on.
+    /// Why the agent has frozen the run, or `None` once it is thawed.
     Paused(Option<String>),
 }
 
-/// The notes on a run that are reported beside its state.
+/// The details of a run that are reported along with its state.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Notes {
+pub(super) struct RunNotes {
     not_enforced: Vec<String>,
     message: Option<String>,
-    obstacle: Option<Obstacle>,
+    blocker: Option<StartBlocker>,
     conditions: Vec<Condition>,
-    standing: Option<Arc<Standing>>,
+    containers: Option<Arc<ContainersReport>>,
     fault: Option<String>,
     paused: Option<String>,
 }
 
-impl Notes {
+impl RunNotes {
     pub(super) fn new(not_enforced: Vec<String>) -> Self {
         Self {
             not_enforced,
@@ -57,52 +57,59 @@ impl Notes {
         }
     }
 
-    pub(super) fn take(&mut self, note: Note) {
+    pub(super) fn take(&mut self, note: RunNote) {
         match note {
-            Note::Message(message) => (self.message, self.obstacle) = (message, None),
-            Note::Obstacle(obstacle, message) => {
-                (self.message, self.obstacle) = (Some(message), Some(obstacle));
+            RunNote::Message(message) => (self.message, self.blocker) = (message, None),
+            RunNote::Blocked(obstacle, message) => {
+                (self.message, self.blocker) = (Some(message), Some(obstacle));
             }
-            Note::Condition(condition) => _ = condition::set(&mut self.conditions, condition),
-            Note::Standing(standing) => self.standing = Some(standing),
-            Note::Fault(fault) => self.fault = Some(fault),
-            Note::Paused(paused) => self.paused = paused,
+            RunNote::Condition(condition) => _ = condition::set(&mut self.conditions, condition),
+            RunNote::Containers(containers_report) => self.containers = Some(containers_report),
+            RunNote::Fault(fault) => self.fault = Some(fault),
+            RunNote::Paused(paused) => self.paused = paused,
         }
     }
 }
 
-/// What the servers show of a task, as far as it bears on what the agent may report.
+/// The part of a task's stored status that limits what the agent may report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Account {
+pub(super) struct StoredTaskState {
     pub(super) state: TaskState,
-    /// Why the run is to be stopped, by the servers' account.
-    pub(super) stop: Option<Stop>,
+    /// Why the run must be stopped, according to the stored task.
+    pub(super) stop: Option<StopReason>,
 }
 
-/// All that the agent reports of a run.
+/// Everything that the agent reports about a run.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Truth {
-    verdict: Verdict,
+pub(super) struct ObservedStatus {
+    verdict: TerminalStatus,
     started_us: Option<i64>,
     finished_us: Option<i64>,
     not_enforced: Vec<String>,
     conditions: Vec<Condition>,
-    standing: Option<Arc<Standing>>,
+    containers: Option<Arc<ContainersReport>>,
 }
 
-impl Truth {
-    /// `None` while there is nothing to tell.
-    pub(super) fn of(run: &Run, notes: &Notes, shown: Account, now_ms: u64) -> Option<Self> {
+impl ObservedStatus {
+    /// Returns `None` while there is nothing to report.
+    pub(super) fn of(
+        run: &RunState,
+        notes: &RunNotes,
+        shown: StoredTaskState,
+        now_ms: u64,
+    ) -> Option<Self> {
         let (started_us, finished_us) = match run {
-            Run::Running { started } | Run::Killing { started, .. } => (Some(started.at_us), None),
-            Run::Ended { end, .. } => (end.started_us, Some(end.finished_us)),
-            Run::Waiting { .. }
-            | Run::Accepted { .. }
-            | Run::Held
-            | Run::Fetching { .. }
-            | Run::Launching { .. }
-            | Run::Settling { .. }
-            | Run::Reported { .. } => (None, None),
+            RunState::Running { started } | RunState::Killing { started, .. } => {
+                (Some(started.at_us), None)
+            }
+            RunState::Ended { end, .. } => (end.started_us, Some(end.finished_us)),
+            RunState::Waiting { .. }
+            | RunState::Accepted { .. }
+            | RunState::Held
+            | RunState::Fetching { .. }
+            | RunState::Launching { .. }
+            | RunState::Settling { .. }
+            | RunState::Reported { .. } => (None, None),
         };
         Some(Self {
             verdict: verdict(run, notes, shown, now_ms)?,
@@ -110,7 +117,7 @@ impl Truth {
             finished_us,
             not_enforced: notes.not_enforced.clone(),
             conditions: notes.conditions.clone(),
-            standing: notes.standing.clone(),
+            containers: notes.containers.clone(),
         })
     }
 
@@ -118,15 +125,15 @@ impl Truth {
         self.verdict.state
     }
 
-    /// The conditions after this report. A merge patch replaces lists, so those of others are
-    /// carried along.
+    /// Returns the conditions after this report. A merge patch replaces whole lists, so other
+    /// writers' conditions are included.
     pub(super) fn conditions(&self, present: &[Condition]) -> Vec<Condition> {
         let mut conditions = present.to_vec();
         for noted in &self.conditions {
             condition::set(&mut conditions, noted.clone());
         }
-        let standing = self.standing.as_ref();
-        if let Some(ready) = standing.and_then(|all| all.condition(self.finished_us)) {
+        let containers_report = self.containers.as_ref();
+        if let Some(ready) = containers_report.and_then(|all| all.condition(self.finished_us)) {
             condition::set(&mut conditions, ready);
         }
         if let Some(started_us) = self.started_us {
@@ -141,21 +148,21 @@ impl Truth {
         }
         if let Some(finished_us) = self.finished_us {
             let at = timestamp(finished_us).map(Time);
-            let Verdict {
+            let TerminalStatus {
                 state,
                 reason,
                 message,
                 ..
             } = &self.verdict;
-            for told in lifecycle::outcome(*state, *reason, message.as_deref(), at.as_ref()) {
-                condition::set(&mut conditions, told);
+            for outcome in lifecycle::outcome(*state, *reason, message.as_deref(), at.as_ref()) {
+                condition::set(&mut conditions, outcome);
             }
         }
         conditions
     }
 
-    /// The merge patch of `status`. Fields without a value are null, which removes the words of
-    /// other writers, such as those of a controller that took the agent for unreachable.
+    /// Returns the merge patch of `status`. Unset fields are null, which clears values from other
+    /// writers, such as a controller that marked the agent unreachable.
     pub(super) fn patch(&self, agent: &str, present: &[Condition]) -> Value {
         let micros = |at: Option<i64>| at.and_then(timestamp).map(MicroTime);
         let limits = if self.not_enforced.is_empty() {
@@ -176,13 +183,13 @@ impl Truth {
             "notEnforced": limits,
             "conditions": self.conditions(present),
         });
-        if let (Some(standing), Some(fields)) = (&self.standing, patch.as_object_mut()) {
-            fields.extend(standing.fields(self.finished_us));
+        if let (Some(containers_report), Some(fields)) = (&self.containers, patch.as_object_mut()) {
+            fields.extend(containers_report.fields(self.finished_us));
         }
         patch
     }
 
-    /// True when the patch would change nothing of this status.
+    /// Whether the patch would leave this status unchanged.
     pub(super) fn is_shown_in(&self, status: &TaskStatus, agent: &str) -> bool {
         let patch = self.patch(agent, &status.conditions);
         let shown = serde_json::to_value(status).unwrap_or_default();
@@ -193,71 +200,82 @@ impl Truth {
     }
 }
 
-/// The state and its explanation; `None` while there is nothing to tell.
-fn verdict(run: &Run, notes: &Notes, shown: Account, now_ms: u64) -> Option<Verdict> {
+/// Returns the state with its reason and message, or `None` while there is nothing to report.
+fn verdict(
+    run: &RunState,
+    notes: &RunNotes,
+    shown: StoredTaskState,
+    now_ms: u64,
+) -> Option<TerminalStatus> {
     let (state, reason, message) = match run {
-        Run::Launching { since_ms, .. } | Run::Fetching { since_ms }
+        RunState::Launching { since_ms, .. } | RunState::Fetching { since_ms }
             if now_ms >= since_ms + STARTING_AFTER_MS =>
         {
-            let reason = notes.obstacle.map(Obstacle::word);
+            let reason = notes.blocker.map(StartBlocker::reason);
             (TaskState::Starting, reason, None)
         }
-        Run::Running { .. } => {
+        RunState::Running { .. } => {
             let paused = notes.paused.clone();
             (TaskState::Running, paused.as_ref().map(|_| PAUSED), paused)
         }
-        // Nobody asked for its end. The servers would take a task that they know to be Killing for killed.
-        Run::Killing { kill, .. } if kill.stop.is_failure() => {
+        // No user requested this stop, so report Running. The servers would treat a task in Killing
+        // as killed, not failed.
+        RunState::Killing { kill, .. } if kill.stop.is_failure() => {
             let message = notes.fault.clone();
             (TaskState::Running, Some(kill.stop.reason()), message)
         }
-        Run::Killing { kill, stage, .. } => {
-            let message = (*stage == Stage::Forced).then(|| FORCED.to_owned());
+        RunState::Killing { kill, stage, .. } => {
+            let message = (*stage == KillStage::Forced).then(|| FORCED.to_owned());
             (TaskState::Killing, Some(kill.stop.reason()), message)
         }
-        Run::Ended { end, killed } => return Some(last(end, *killed, notes, shown)),
-        Run::Launching { .. }
-        | Run::Fetching { .. }
-        | Run::Waiting { .. }
-        | Run::Accepted { .. }
-        | Run::Held
-        | Run::Settling { .. }
-        | Run::Reported { .. } => return None,
+        RunState::Ended { end, killed } => return Some(final_status(end, *killed, notes, shown)),
+        RunState::Launching { .. }
+        | RunState::Fetching { .. }
+        | RunState::Waiting { .. }
+        | RunState::Accepted { .. }
+        | RunState::Held
+        | RunState::Settling { .. }
+        | RunState::Reported { .. } => return None,
     };
-    Some(Verdict {
+    Some(TerminalStatus {
         state,
         reason,
         message: notes.message.clone().or(message),
-        ..Verdict::default()
+        ..TerminalStatus::default()
     })
 }
 
-/// The state of an ended run that the servers take after the one that they show.
-fn last(end: &End, killed: Option<Stop>, notes: &Notes, shown: Account) -> Verdict {
-    // They know that it was asked to stop, though the agent may have died, or its disk been full,
-    // before it noted that. If no person wanted it, the agent was leaving.
-    let is_asked = shown.state == TaskState::Killing;
-    let is_known = is_asked && !end.is_well();
-    let by_their_account = is_known.then(|| shown.stop.unwrap_or(Stop::AgentStopped));
-    // They take no failure of a task that was asked to stop.
-    let by_ours = killed.filter(|stop| !(is_asked && stop.is_failure()));
-    let told = by_ours.or(by_their_account);
-    let verdict = end.verdict(told);
-    if let (Some(fault), Some(true)) = (&notes.fault, told.map(Stop::is_failure)) {
+/// Returns a terminal status that is a valid transition from the stored state.
+fn final_status(
+    end: &RunExit,
+    killed: Option<StopReason>,
+    notes: &RunNotes,
+    shown: StoredTaskState,
+) -> TerminalStatus {
+    // The stored state shows a stop that the agent may not have recorded, because it died or its
+    // disk was full. If no user requested it, the agent was shutting down.
+    let is_killing = shown.state == TaskState::Killing;
+    let is_known = is_killing && !end.is_success();
+    let by_their_account = is_known.then(|| shown.stop.unwrap_or(StopReason::AgentStopped));
+    // The servers reject a failure for a task that is Killing.
+    let by_ours = killed.filter(|stop| !(is_killing && stop.is_failure()));
+    let stop_reason = by_ours.or(by_their_account);
+    let verdict = end.terminal_status(stop_reason);
+    if let (Some(fault), Some(true)) = (&notes.fault, stop_reason.map(StopReason::is_failure)) {
         let message = Some(fault.clone());
-        return Verdict { message, ..verdict };
+        return TerminalStatus { message, ..verdict };
     }
     if end.is_refusal() && killed.is_none() && shown.state == TaskState::Staging {
         let state = TaskState::Dropped;
-        return Verdict { state, ..verdict };
+        return TerminalStatus { state, ..verdict };
     }
     verdict
 }
 
-/// Reason of a run that the agent has paused.
+/// The reason of a run that the agent has frozen.
 const PAUSED: &str = "Paused";
 
-/// Reported of a run that has outlived a SIGKILL for a second: it hangs in the kernel.
+/// The message of a run that has survived SIGKILL for a second, and so is stuck in the kernel.
 const FORCED: &str = "outlived its grace period, and SIGKILL has not ended it yet";
 
 fn timestamp(at_us: i64) -> Option<Timestamp> {

@@ -1,42 +1,42 @@
-//! Why and how a run is stopped before it has ended by itself.
+//! Why and how a run is stopped before it exits on its own.
 
 use manifests::lifecycle::{AGENT_REBOOTED, AGENT_STOPPED, KILL_REQUESTED, SPEC_CHANGED};
 use serde::{Deserialize, Serialize};
 
-/// Why a run is stopped. Of two reasons the first one here is told: what a person wishes is final,
-/// and after the others a task may run again.
+/// Why a run is stopped. If several reasons apply, the one listed first is reported: a user's
+/// request is final, while the others allow the task to run again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Stop {
-    /// A person killed or deleted the task, or the servers have no use for the run.
+pub enum StopReason {
+    /// A user killed or deleted the task, or the servers no longer want the run.
     #[default]
     Requested,
-    /// The task was changed, and needs another process.
+    /// The task's spec changed and needs a new process.
     SpecChanged,
-    /// The agent is stopped, and its tasks with it.
+    /// The agent is shutting down and stopping its tasks.
     AgentStopped,
-    /// The machine is restarted.
+    /// The host rebooted.
     AgentRebooted,
-    /// A check failed for good.
+    /// A probe reached its failure threshold.
     Unhealthy,
-    /// It took longer than its task allows.
+    /// The run exceeded its `maxRunTime`.
     DeadlineExceeded,
-    /// It took more of the machine than it may.
+    /// The run was evicted under resource pressure.
     Evicted,
 }
 
-/// Reason of a run whose checks failed, by Kubernetes' name for the event.
+/// The reason of a run whose probe failed. It is the name of Kubernetes' event.
 const UNHEALTHY: &str = "Unhealthy";
 
-/// Reason of a run that took too long, as of Pods and Jobs.
+/// The reason of a run that exceeded its deadline, as for Pods and Jobs.
 const DEADLINE_EXCEEDED: &str = "DeadlineExceeded";
 
-/// Reason of a run that took too much, as of Pods.
+/// The reason of an evicted run, as for Pods.
 const EVICTED: &str = "Evicted";
 
-impl Stop {
-    /// True when the run is stopped for a fault of its own. It has failed then, whatever its exit code, and
-    /// the restart policy decides what follows.
+impl StopReason {
+    /// Whether the stop is the run's own fault. The run then fails whatever its exit code, and the
+    /// restart policy applies.
     #[must_use]
     pub const fn is_failure(self) -> bool {
         match self {
@@ -45,7 +45,7 @@ impl Stop {
         }
     }
 
-    /// The word for `status.reason`.
+    /// Returns the value for `status.reason`.
     #[must_use]
     pub const fn reason(self) -> &'static str {
         match self {
@@ -59,47 +59,48 @@ impl Stop {
         }
     }
 
-    /// The sentence for `status.message` of a run that had begun.
+    /// Returns `status.message` for a run that had started.
     pub(super) const fn message(self) -> &'static str {
         match self {
             Self::Requested => "stopped on request",
             Self::SpecChanged => "stopped because the task was changed",
             Self::AgentStopped => "stopped together with its agent",
-            Self::AgentRebooted => "the machine restarted during the run",
-            Self::Unhealthy => "stopped because a check of it failed",
+            Self::AgentRebooted => "the host restarted during the run",
+            Self::Unhealthy => "stopped because one of its probes failed",
             Self::DeadlineExceeded => "stopped because it ran longer than maxRunTime allows",
-            Self::Evicted => "stopped because it took more of the machine than it may",
+            Self::Evicted => "evicted because it used more of the host's resources than allowed",
         }
     }
 
-    /// The sentence for `status.message` of a run that had not.
+    /// Returns `status.message` for a run that had not started.
     pub(super) const fn message_before_start(self) -> &'static str {
         match self {
             Self::Requested => "stopped on request before its command was started",
             Self::SpecChanged => "the task was changed before its command was started",
             Self::AgentStopped => "its agent was stopped before the command was started",
-            Self::AgentRebooted => "the machine restarted before the command was started",
-            Self::Unhealthy => "a check of it failed before the command was started",
-            Self::DeadlineExceeded => "its time was over before the command was started",
+            Self::AgentRebooted => "the host restarted before the command was started",
+            Self::Unhealthy => "one of its probes failed before the command was started",
+            Self::DeadlineExceeded => "its maxRunTime expired before the command was started",
             Self::Evicted => {
-                "it took more of the machine than it may before the command was started"
+                "it used more of the host's resources than allowed before the command was started"
             }
         }
     }
 }
 
-/// A kill under way: the content of a run's `killing` file.
+/// A kill in progress: the content of a run's `killing` file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Kill {
-    /// When asking turns into force, in milliseconds of the agent's steady clock.
+    /// When the grace period ends and SIGKILL is sent, in milliseconds on the agent's monotonic
+    /// clock.
     pub deadline_ms: u64,
-    /// Why.
-    pub stop: Stop,
+    /// The reason.
+    pub stop: StopReason,
 }
 
 impl Kill {
-    /// This kill after another came. That may only shorten the grace, as in Mesos.
+    /// Merges a second kill into this one. As in Mesos, it can only shorten the grace period.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self {
@@ -109,23 +110,23 @@ impl Kill {
     }
 }
 
-/// How far a kill has come.
+/// The progress of a kill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stage {
-    /// The command was asked to stop.
-    Asked,
-    /// It had ended before it could be asked, and its end is being written down.
+pub enum KillStage {
+    /// The command was sent its stop signal.
+    Signaled,
+    /// It exited before it could be signalled, and its exit is being recorded.
     TooLate,
-    /// It was killed by force.
+    /// It was sent SIGKILL.
     Forced,
 }
 
-impl Stage {
-    /// After force was used. What the command has left behind may need it though the command had
-    /// ended.
+impl KillStage {
+    /// Returns the stage after SIGKILL. Even if the command has exited, processes that it left
+    /// behind may need it.
     pub(super) const fn forced(self) -> Self {
         match self {
-            Self::Asked | Self::Forced => Self::Forced,
+            Self::Signaled | Self::Forced => Self::Forced,
             Self::TooLate => Self::TooLate,
         }
     }

@@ -1,5 +1,8 @@
-//! Tables and scenarios of the agent's decisions.
-#![allow(clippy::too_many_lines, reason = "a scenario is told in one piece")]
+//! Table and scenario tests of the run state machine and the task manager.
+#![allow(
+    clippy::too_many_lines,
+    reason = "a scenario reads best as one function"
+)]
 
 mod faults;
 mod restored;
@@ -16,69 +19,69 @@ const STARTED: Started = Started {
     at_us: 1_000_000,
 };
 
-fn end(cause: Cause) -> End {
-    End::new(cause, Some(1_000_000), 2_000_000)
+fn end(cause: ExitCause) -> RunExit {
+    RunExit::new(cause, Some(1_000_000), 2_000_000)
 }
 
-fn exited(code: i32) -> End {
-    end(Cause::Exited {
+fn exited(code: i32) -> RunExit {
+    end(ExitCause::Exited {
         code,
         out_of_memory: false,
     })
 }
 
-/// A kill that a person wants.
+/// A kill that a user requested.
 fn by(deadline_ms: u64) -> Kill {
     Kill {
         deadline_ms,
-        stop: Stop::Requested,
+        stop: StopReason::Requested,
     }
 }
 
-fn brief(run: &Run) -> String {
+fn brief(run: &RunState) -> String {
     match run {
-        Run::Waiting { checkpointed } => {
+        RunState::Waiting { checkpointed } => {
             let found = if *checkpointed { " on disk" } else { "" };
             format!("Waiting{found}")
         }
-        Run::Accepted { kill } => format!("Accepted{}", kill.map_or("", |_| "+kill")),
-        Run::Held => "Held".to_owned(),
-        Run::Fetching { .. } => "Fetching".to_owned(),
-        Run::Launching { kill, .. } => {
+        RunState::Accepted { kill } => format!("Accepted{}", kill.map_or("", |_| "+kill")),
+        RunState::Held => "Held".to_owned(),
+        RunState::Fetching { .. } => "Fetching".to_owned(),
+        RunState::Launching { kill, .. } => {
             format!(
                 "Launching{}",
                 kill.map_or(String::new(), |kill| format!("+kill {}", kill.deadline_ms))
             )
         }
-        Run::Settling { .. } => "Settling".to_owned(),
-        Run::Running { .. } => "Running".to_owned(),
-        Run::Killing { kill, stage, .. } => {
+        RunState::Settling { .. } => "Settling".to_owned(),
+        RunState::Running { .. } => "Running".to_owned(),
+        RunState::Killing { kill, stage, .. } => {
             let stage = match stage {
-                Stage::Asked => "",
-                Stage::TooLate => " too late",
-                Stage::Forced => " forced",
+                KillStage::Signaled => "",
+                KillStage::TooLate => " too late",
+                KillStage::Forced => " forced",
             };
             format!("Killing {}{stage}", kill.deadline_ms)
         }
-        Run::Ended { killed, .. } => format!("Ended{}", killed.map_or("", |_| " killed")),
-        Run::Reported { .. } => "Reported".to_owned(),
+        RunState::Ended { killed, .. } => format!("Ended{}", killed.map_or("", |_| " killed")),
+        RunState::Reported { .. } => "Reported".to_owned(),
     }
 }
 
-fn brief_action(action: &Action) -> String {
+fn brief_action(action: &RunAction) -> String {
     match action {
-        Action::Checkpoint => "checkpoint".to_owned(),
-        Action::Fetch => "fetch".to_owned(),
-        Action::Spawn => "spawn".to_owned(),
-        Action::Settle(_) => "settle".to_owned(),
-        Action::Terminate(kill) => format!("terminate by {}", kill.deadline_ms),
-        Action::Destroy => "destroy".to_owned(),
-        Action::WakeAt(at_ms) => format!("wake {at_ms}"),
-        Action::MarkReported => "mark".to_owned(),
+        RunAction::Checkpoint => "checkpoint".to_owned(),
+        RunAction::Fetch => "fetch".to_owned(),
+        RunAction::Spawn => "spawn".to_owned(),
+        RunAction::Settle(_) => "settle".to_owned(),
+        RunAction::Terminate(kill) => format!("terminate by {}", kill.deadline_ms),
+        RunAction::Destroy => "destroy".to_owned(),
+        RunAction::WakeAt(at_ms) => format!("wake {at_ms}"),
+        RunAction::MarkReported => "mark".to_owned(),
     }
 }
 
-/// Every state × everything that can happen, at time 1,000; moves that change nothing are left out.
+/// Every state × every event at time 1,000. Transitions that change nothing are omitted.
 const MOVES: &str = "\
 Waiting × turn → Accepted; checkpoint
 Waiting × started → Running
@@ -134,87 +137,87 @@ Reported × reopened → Ended killed
 
 #[test]
 fn every_state_and_everything_that_can_happen() {
-    let killing = |deadline_ms, stage| Run::Killing {
+    let killing = |deadline_ms, stage| RunState::Killing {
         started: STARTED,
         kill: by(deadline_ms),
         stage,
     };
     let runs = [
-        Run::Waiting {
+        RunState::Waiting {
             checkpointed: false,
         },
-        Run::Waiting { checkpointed: true },
-        Run::Accepted { kill: None },
-        Run::Accepted {
-            kill: Some(Stop::Requested),
+        RunState::Waiting { checkpointed: true },
+        RunState::Accepted { kill: None },
+        RunState::Accepted {
+            kill: Some(StopReason::Requested),
         },
-        Run::Held,
-        Run::Fetching { since_ms: 0 },
-        Run::Launching {
+        RunState::Held,
+        RunState::Fetching { since_ms: 0 },
+        RunState::Launching {
             since_ms: 0,
             kill: None,
         },
-        Run::Launching {
+        RunState::Launching {
             since_ms: 0,
             kill: Some(by(1_090)),
         },
-        Run::Settling {
-            stop: Stop::Requested,
+        RunState::Settling {
+            stop: StopReason::Requested,
         },
-        Run::Running { started: STARTED },
-        killing(1_000, Stage::Asked),
-        killing(5_000, Stage::Asked),
-        killing(1_000, Stage::TooLate),
-        killing(900, Stage::Forced),
-        Run::Ended {
+        RunState::Running { started: STARTED },
+        killing(1_000, KillStage::Signaled),
+        killing(5_000, KillStage::Signaled),
+        killing(1_000, KillStage::TooLate),
+        killing(900, KillStage::Forced),
+        RunState::Ended {
             end: exited(0),
             killed: None,
         },
-        Run::Ended {
+        RunState::Ended {
             end: exited(0),
-            killed: Some(Stop::Requested),
+            killed: Some(StopReason::Requested),
         },
-        Run::Reported {
+        RunState::Reported {
             end: None,
             killed: None,
         },
-        Run::Reported {
+        RunState::Reported {
             end: Some(exited(0)),
-            killed: Some(Stop::Requested),
+            killed: Some(StopReason::Requested),
         },
     ];
-    let kill = Happening::Kill {
+    let kill = RunEvent::Kill {
         grace_ms: 50,
-        stop: Stop::Requested,
+        stop: StopReason::Requested,
     };
-    let happenings = [
-        ("turn", Happening::Turn),
+    let events = [
+        ("turn", RunEvent::SlotGranted),
         (
             "checkpointed",
-            Happening::Checkpointed { lacks_files: false },
+            RunEvent::Checkpointed { lacks_files: false },
         ),
         (
             "checkpointed, lacks files",
-            Happening::Checkpointed { lacks_files: true },
+            RunEvent::Checkpointed { lacks_files: true },
         ),
-        ("confirmed", Happening::Confirmed { lacks_files: false }),
+        ("confirmed", RunEvent::Confirmed { lacks_files: false }),
         (
             "confirmed, lacks files",
-            Happening::Confirmed { lacks_files: true },
+            RunEvent::Confirmed { lacks_files: true },
         ),
-        ("fetched", Happening::Fetched),
-        ("started", Happening::Started(STARTED)),
-        ("ended", Happening::Ended(exited(0))),
+        ("fetched", RunEvent::Fetched),
+        ("started", RunEvent::Started(STARTED)),
+        ("ended", RunEvent::Ended(exited(0))),
         ("kill", kill),
-        ("too late", Happening::TooLate),
-        ("tick", Happening::Tick),
-        ("acknowledged", Happening::Acknowledged),
-        ("reopened", Happening::Reopened),
+        ("too late", RunEvent::TooLate),
+        ("tick", RunEvent::Tick),
+        ("acknowledged", RunEvent::Acknowledged),
+        ("reopened", RunEvent::Reopened),
     ];
     let mut table = String::new();
     for run in &runs {
-        for (name, happening) in &happenings {
-            let (after, actions) = run.clone().step(happening.clone(), 1_000);
+        for (name, event) in &events {
+            let (after, actions) = run.clone().step(event.clone(), 1_000);
             let actions: Vec<String> = actions.iter().map(brief_action).collect();
             if after == *run && actions.is_empty() {
                 continue;
@@ -229,12 +232,12 @@ fn every_state_and_everything_that_can_happen() {
 
 #[test]
 fn a_kill_ends_a_launch_that_hangs() {
-    let launching = |kill| Run::Launching {
+    let launching = |kill| RunState::Launching {
         since_ms: 1_000,
         kill: Some(by(kill)),
     };
-    let tick = |run: Run, now_ms| {
-        let (after, actions) = run.step(Happening::Tick, now_ms);
+    let tick = |run: RunState, now_ms| {
+        let (after, actions) = run.step(RunEvent::Tick, now_ms);
         let actions: Vec<String> = actions.iter().map(brief_action).collect();
         format!("{}: {}", brief(&after), actions.join(", "))
     };
@@ -246,16 +249,16 @@ fn a_kill_ends_a_launch_that_hangs() {
 
 #[test]
 fn what_the_files_of_a_run_prove() {
-    let none = Evidence::default();
-    let claimed = Evidence {
+    let none = RunDiskState::default();
+    let claimed = RunDiskState {
         claimed: true,
-        ..Evidence::default()
+        ..RunDiskState::default()
     };
-    let running = Evidence {
+    let running = RunDiskState {
         started: Some(STARTED),
         ..claimed.clone()
     };
-    let ended = Evidence {
+    let ended = RunDiskState {
         end: Some(exited(1)),
         ..running.clone()
     };
@@ -263,7 +266,7 @@ fn what_the_files_of_a_run_prove() {
         (none, "Held", 0),
         (claimed.clone(), "Launching", 1),
         (
-            Evidence {
+            RunDiskState {
                 kill: Some(by(1_500)),
                 ..claimed
             },
@@ -272,7 +275,7 @@ fn what_the_files_of_a_run_prove() {
         ),
         (running.clone(), "Running", 0),
         (
-            Evidence {
+            RunDiskState {
                 kill: Some(by(1_500)),
                 ..running
             },
@@ -281,7 +284,7 @@ fn what_the_files_of_a_run_prove() {
         ),
         (ended.clone(), "Ended", 0),
         (
-            Evidence {
+            RunDiskState {
                 kill: Some(by(9)),
                 ..ended.clone()
             },
@@ -289,7 +292,7 @@ fn what_the_files_of_a_run_prove() {
             0,
         ),
         (
-            Evidence {
+            RunDiskState {
                 reported: true,
                 ..ended
             },
@@ -297,9 +300,9 @@ fn what_the_files_of_a_run_prove() {
             0,
         ),
         (
-            Evidence {
+            RunDiskState {
                 reported: true,
-                ..Evidence::default()
+                ..RunDiskState::default()
             },
             "Reported",
             0,
@@ -317,27 +320,27 @@ fn what_the_files_of_a_run_prove() {
 
 #[test]
 fn what_an_end_means() {
-    let exited = |code, out_of_memory| Cause::Exited {
+    let exited = |code, out_of_memory| ExitCause::Exited {
         code,
         out_of_memory,
     };
-    let signaled = |signal, out_of_memory| Cause::Signaled {
+    let signaled = |signal, out_of_memory| ExitCause::Signaled {
         signal,
         out_of_memory,
     };
-    let launch = Cause::NotLaunched {
+    let launch = ExitCause::NotLaunched {
         code: 127,
         message: "no".to_owned(),
     };
-    let invalid = Cause::Invalid {
+    let invalid = ExitCause::Invalid {
         message: "x".to_owned(),
     };
-    let unfetched = Cause::NotFetched {
+    let unfetched = ExitCause::NotFetched {
         message: "x".to_owned(),
     };
-    let unstarted = |stop| Cause::KilledBeforeStart { stop };
-    let (person, change) = (Some(Stop::Requested), Some(Stop::SpecChanged));
-    let agent = Some(Stop::AgentStopped);
+    let unstarted = |stop| ExitCause::KilledBeforeStart { stop };
+    let (person, change) = (Some(StopReason::Requested), Some(StopReason::SpecChanged));
+    let agent = Some(StopReason::AgentStopped);
     let table = [
         (exited(0, false), None, "Finished - Some(0)"),
         (exited(3, false), None, "Failed CommandFailed Some(3)"),
@@ -355,49 +358,57 @@ fn what_an_end_means() {
         (signaled(15, false), agent, "Killed AgentStopped Some(143)"),
         (launch, None, "Failed LaunchFailed Some(127)"),
         (
-            unstarted(Stop::Requested),
+            unstarted(StopReason::Requested),
             None,
             "Killed KillRequested None",
         ),
         (
-            unstarted(Stop::SpecChanged),
+            unstarted(StopReason::SpecChanged),
             None,
             "Killed SpecChanged None",
         ),
         (
-            unstarted(Stop::AgentStopped),
+            unstarted(StopReason::AgentStopped),
             None,
             "Killed AgentStopped None",
         ),
-        // Even one that exits with 0 when it is told to stop.
+        // Even if it exits with 0 on the stop signal.
         (
             exited(0, false),
-            Some(Stop::Unhealthy),
+            Some(StopReason::Unhealthy),
             "Failed Unhealthy Some(0)",
         ),
         (
             signaled(15, false),
-            Some(Stop::DeadlineExceeded),
+            Some(StopReason::DeadlineExceeded),
             "Failed DeadlineExceeded Some(143)",
         ),
         (
-            Cause::NotGathered {
-                obstacle: Obstacle::Image,
+            ExitCause::NotProvisioned {
+                obstacle: StartBlocker::Image,
                 message: "x".to_owned(),
             },
             None,
             "Failed ErrImagePull None",
         ),
-        (Cause::SupervisorLost, None, "Failed SupervisorLost None"),
-        (Cause::SupervisorLost, agent, "Killed AgentStopped None"),
-        (Cause::AgentRebooted, None, "Killed AgentRebooted None"),
-        (Cause::AgentRebooted, person, "Killed KillRequested None"),
-        (Cause::Forgotten, None, "Lost TaskUnknown None"),
+        (
+            ExitCause::SupervisorLost,
+            None,
+            "Failed SupervisorLost None",
+        ),
+        (ExitCause::SupervisorLost, agent, "Killed AgentStopped None"),
+        (ExitCause::AgentRebooted, None, "Killed AgentRebooted None"),
+        (
+            ExitCause::AgentRebooted,
+            person,
+            "Killed KillRequested None",
+        ),
+        (ExitCause::Forgotten, None, "Lost TaskUnknown None"),
         (invalid, None, "Error TaskInvalid None"),
         (unfetched, None, "Failed FetchFailed None"),
     ];
-    let brief = |end: &End, killed| {
-        let verdict = end.verdict(killed);
+    let brief = |end: &RunExit, killed| {
+        let verdict = end.terminal_status(killed);
         let reason = verdict.reason.unwrap_or("-");
         format!("{} {reason} {:?}", verdict.state, verdict.exit_code)
     };
@@ -405,27 +416,27 @@ fn what_an_end_means() {
         let end = end(cause);
         assert_eq!(brief(&end, killed), wanted, "{end:?} {killed:?}");
     }
-    let mut of_machine = end(signaled(9, false));
-    of_machine.machine_out_of_memory = true;
+    let mut of_host = end(signaled(9, false));
+    of_host.host_out_of_memory = true;
     let wanted = "Failed MachineOutOfMemory Some(137)";
-    assert_eq!(brief(&of_machine, None), wanted);
+    assert_eq!(brief(&of_host, None), wanted);
 }
 
 #[test]
 fn what_ended_while_no_agent_was_there() {
     let signaled = |signal| {
-        end(Cause::Signaled {
+        end(ExitCause::Signaled {
             signal,
             out_of_memory: false,
         })
     };
-    // A service that stops in order, told to by whoever shut down the machine.
-    let told = End {
-        stopped: Some(Stop::AgentStopped),
+    // A service that exits cleanly because the host is shutting down.
+    let reported = RunExit {
+        stopped: Some(StopReason::AgentStopped),
         ..exited(0)
     };
-    let of_machine = End {
-        machine_out_of_memory: true,
+    let of_manager = RunExit {
+        host_out_of_memory: true,
         ..signaled(9)
     };
     let ends = [
@@ -433,30 +444,32 @@ fn what_ended_while_no_agent_was_there() {
         signaled(9),
         signaled(11),
         exited(0),
-        told,
-        of_machine,
+        reported,
+        of_manager,
     ];
     let table = [
         (
-            Absence::Plain,
+            DowntimeCause::Crashed,
             "SupervisorLost: CommandSignaled CommandSignaled CommandSignaled - AgentStopped MachineOutOfMemory",
         ),
         (
-            Absence::Stopped,
+            DowntimeCause::Stopped,
             "AgentStopped: AgentStopped AgentStopped CommandSignaled - AgentStopped MachineOutOfMemory",
         ),
         (
-            Absence::Restarted,
+            DowntimeCause::Restarted,
             "AgentRebooted: AgentRebooted AgentRebooted CommandSignaled - AgentRebooted MachineOutOfMemory",
         ),
         (
-            Absence::Rebooted,
+            DowntimeCause::Rebooted,
             "AgentRebooted: AgentRebooted AgentRebooted CommandSignaled - AgentRebooted MachineOutOfMemory",
         ),
     ];
-    let reason = |end: End| end.verdict(None).reason.unwrap_or("-");
+    let reason = |end: RunExit| end.terminal_status(None).reason.unwrap_or("-");
     for (absence, wanted) in table {
-        let found = ends.clone().map(|end| reason(reviewed(end, absence)));
+        let found = ends
+            .clone()
+            .map(|end| reason(reinterpret_exit(end, absence)));
         let lost = reason(lost(absence, Some(STARTED), 2_000_000));
         assert_eq!(
             format!("{lost}: {}", found.join(" ")),
@@ -478,13 +491,13 @@ fn run_ids_are_harmless_file_names() {
     }
 }
 
-/// A machine and the tests' way of talking to it.
-struct Scene {
-    machine: Machine,
+/// A task manager with helpers for driving it.
+struct ManagerFixture {
+    manager: TaskManager,
     now_ms: u64,
 }
 
-fn seen(attempt: u32, version: u64, state: &str, more: &serde_json::Value) -> Seen {
+fn seen(attempt: u32, version: u64, state: &str, more: &serde_json::Value) -> ObservedTask {
     let mut task = json!({
         "apiVersion": "stoa.dev/v1", "kind": "Task",
         "metadata": {"name": "t", "namespace": "n", "uid": "u", "resourceVersion": version.to_string()},
@@ -492,7 +505,7 @@ fn seen(attempt: u32, version: u64, state: &str, more: &serde_json::Value) -> Se
         "status": {"state": state, "attempt": attempt},
     });
     json_merge(&mut task, more);
-    Seen::new(serde_json::from_value(task).unwrap()).unwrap()
+    ObservedTask::new(serde_json::from_value(task).unwrap()).unwrap()
 }
 
 fn json_merge(into: &mut serde_json::Value, more: &serde_json::Value) {
@@ -506,29 +519,29 @@ fn json_merge(into: &mut serde_json::Value, more: &serde_json::Value) {
     }
 }
 
-impl Scene {
+impl ManagerFixture {
     fn new() -> Self {
-        let settings = Settings {
+        let settings = TaskManagerSettings {
             agent: "a1".to_owned(),
             sandboxes: "/s".into(),
             pids_max: 64,
             retention_ms: 60_000,
-            mesos: Surroundings::default(),
+            mesos: MesosEnvironment::default(),
         };
         Self {
-            machine: Machine::new(settings),
+            manager: TaskManager::new(settings),
             now_ms: 1_000,
         }
     }
 
-    /// One event in; effects out as words.
+    /// Handles one event and describes its effects.
     fn after(&mut self, event: Event) -> String {
-        let effects = self.machine.handle(event, self.now_ms);
+        let effects = self.manager.handle(event, self.now_ms);
         let word = |effect: &Effect| match effect {
             Effect::Checkpoint(id, _) => format!("checkpoint {}", id.attempt()),
             Effect::Fetch(id) => format!("fetch {}", id.attempt()),
             Effect::Spawn(id) => format!("spawn {}", id.attempt()),
-            Effect::Settle(id, _, Cause::KilledBeforeStart { stop }) => {
+            Effect::Settle(id, _, ExitCause::KilledBeforeStart { stop }) => {
                 format!("settle {} KilledBeforeStart {stop:?}", id.attempt())
             }
             Effect::Settle(id, _, cause) => format!("settle {} {cause:?}", id.attempt()),
@@ -551,8 +564,8 @@ impl Scene {
         ))))
     }
 
-    fn run(&mut self, attempt: u32, happening: Happening) -> String {
-        self.after(Event::Run(RunId::new("u", attempt).unwrap(), happening))
+    fn run(&mut self, attempt: u32, event: RunEvent) -> String {
+        self.after(Event::Run(RunId::new("u", attempt).unwrap(), event))
     }
 
     fn prepared(&mut self, attempt: u32) -> String {
@@ -562,59 +575,63 @@ impl Scene {
         ))
     }
 
-    /// The states reported now, answered as stored in `version`.
+    /// Returns the states that are reported now, and responds that they were stored as `version`.
     fn report(&mut self, version: u64) -> String {
-        let Some(batch) = self.machine.take_reports(self.now_ms) else {
+        let Some(batch) = self.manager.take_reports(self.now_ms) else {
             return String::new();
         };
-        let told: Vec<String> = batch
+        let reported: Vec<String> = batch
             .iter()
             .map(|r| format!("{} {}", r.id.attempt(), r.state()))
             .collect();
-        let answers = batch
+        let responses = batch
             .into_iter()
-            .map(|r| (r, Answer::Taken { version }))
+            .map(|r| (r, ReportResponse::Stored { version }))
             .collect();
-        let effects = self.after(Event::Answered(answers));
-        [told.join(", "), effects].join("; ")
+        let effects = self.after(Event::ReportResponses(responses));
+        [reported.join(", "), effects].join("; ")
     }
 
-    /// A running first attempt, reported as such in version 12.
+    /// Creates a running first attempt, reported as Running in version 12.
     fn running() -> Self {
-        let mut scene = Self::new();
-        assert_eq!(scene.seen(0, 10, "Staging"), "checkpoint 0");
-        assert_eq!(scene.report(11), "");
-        assert_eq!(scene.prepared(0), "spawn 0");
-        assert_eq!(scene.report(11), "", "a quick launch is not worth a report");
-        assert_eq!(scene.run(0, Happening::Started(STARTED)), "");
-        assert_eq!(scene.report(12), "0 Running; ");
-        scene
+        let mut fixture = Self::new();
+        assert_eq!(fixture.seen(0, 10, "Staging"), "checkpoint 0");
+        assert_eq!(fixture.report(11), "");
+        assert_eq!(fixture.prepared(0), "spawn 0");
+        assert_eq!(
+            fixture.report(11),
+            "",
+            "a quick launch is not worth a report"
+        );
+        assert_eq!(fixture.run(0, RunEvent::Started(STARTED)), "");
+        assert_eq!(fixture.report(12), "0 Running; ");
+        fixture
     }
 }
 
 #[test]
 fn a_task_from_binding_to_its_end() {
-    let mut scene = Scene::running();
-    assert_eq!(scene.seen(0, 12, "Running"), "");
-    assert_eq!(scene.report(13), "", "nothing is said twice");
-    assert_eq!(scene.run(0, Happening::Ended(exited(0))), "");
-    assert!(scene.machine.is_busy());
-    assert_eq!(scene.report(13), "0 Finished; mark 0");
-    assert!(!scene.machine.is_busy());
-    assert_eq!(scene.seen(0, 13, "Finished"), "");
-    assert_eq!(scene.after(Event::Gone("u".to_owned())), "");
-    scene.now_ms += 60_000;
-    assert_eq!(scene.after(Event::Tick), "remove 0");
+    let mut fixture = ManagerFixture::running();
+    assert_eq!(fixture.seen(0, 12, "Running"), "");
+    assert_eq!(fixture.report(13), "", "nothing is said twice");
+    assert_eq!(fixture.run(0, RunEvent::Ended(exited(0))), "");
+    assert!(fixture.manager.is_busy());
+    assert_eq!(fixture.report(13), "0 Finished; mark 0");
+    assert!(!fixture.manager.is_busy());
+    assert_eq!(fixture.seen(0, 13, "Finished"), "");
+    assert_eq!(fixture.after(Event::Gone("u".to_owned())), "");
+    fixture.now_ms += 60_000;
+    assert_eq!(fixture.after(Event::Tick), "remove 0");
 }
 
 #[test]
 fn a_report_is_the_whole_truth_against_a_version() {
-    let mut scene = Scene::new();
+    let mut fixture = ManagerFixture::new();
     let bound = json!({"status": {"conditions": [{"type": "Scheduled", "status": "True"}]}});
-    scene.after(Event::Seen(Box::new(seen(0, 10, "Staging", &bound))));
-    scene.prepared(0);
-    scene.run(0, Happening::Ended(exited(3)));
-    let batch = scene.machine.take_reports(1_000).unwrap();
+    fixture.after(Event::Seen(Box::new(seen(0, 10, "Staging", &bound))));
+    fixture.prepared(0);
+    fixture.run(0, RunEvent::Ended(exited(3)));
+    let batch = fixture.manager.take_reports(1_000).unwrap();
     assert_eq!(
         (batch.len(), batch[0].version, batch[0].name.as_str()),
         (1, 10, "t")
@@ -637,7 +654,7 @@ fn a_report_is_the_whole_truth_against_a_version() {
     });
     assert_eq!(batch[0].status, wanted);
     assert_eq!(
-        scene.machine.take_reports(1_000),
+        fixture.manager.take_reports(1_000),
         None,
         "one batch is under way at a time"
     );
@@ -645,152 +662,152 @@ fn a_report_is_the_whole_truth_against_a_version() {
 
 #[test]
 fn a_slow_launch_is_reported_as_starting() {
-    let mut scene = Scene::new();
-    scene.seen(0, 10, "Staging");
-    scene.prepared(0);
-    assert_eq!(scene.machine.wake_ms(), Some(1_200));
-    scene.now_ms = 1_200;
-    assert_eq!(scene.after(Event::Tick), "");
-    assert_eq!(scene.report(11), "0 Starting; ");
+    let mut fixture = ManagerFixture::new();
+    fixture.seen(0, 10, "Staging");
+    fixture.prepared(0);
+    assert_eq!(fixture.manager.wake_ms(), Some(1_200));
+    fixture.now_ms = 1_200;
+    assert_eq!(fixture.after(Event::Tick), "");
+    assert_eq!(fixture.report(11), "0 Starting; ");
 }
 
 #[test]
 fn a_delete_kills_with_grace_and_then_by_force() {
-    let mut scene = Scene::running();
+    let mut fixture = ManagerFixture::running();
     let deleted = json!({
         "metadata": {"deletionTimestamp": "2024-01-01T00:00:00Z"},
         "spec": {"killPolicy": {"gracePeriod": "5s"}},
     });
     let event = Event::Seen(Box::new(seen(0, 13, "Running", &deleted)));
-    assert_eq!(scene.after(event), "terminate 0 by 6000");
-    assert_eq!(scene.report(14), "0 Killing; ");
-    scene.now_ms = 6_000;
-    assert_eq!(scene.after(Event::Tick), "destroy 0");
-    let killed = end(Cause::Signaled {
+    assert_eq!(fixture.after(event), "terminate 0 by 6000");
+    assert_eq!(fixture.report(14), "0 Killing; ");
+    fixture.now_ms = 6_000;
+    assert_eq!(fixture.after(Event::Tick), "destroy 0");
+    let killed = end(ExitCause::Signaled {
         signal: 9,
         out_of_memory: false,
     });
-    assert_eq!(scene.run(0, Happening::Ended(killed)), "");
-    assert_eq!(scene.report(15), "0 Killed; mark 0");
+    assert_eq!(fixture.run(0, RunEvent::Ended(killed)), "");
+    assert_eq!(fixture.report(15), "0 Killed; mark 0");
 }
 
 #[test]
 fn force_comes_at_its_time_though_the_launch_had_a_timer_for_it_too() {
-    let mut scene = Scene::new();
-    scene.seen(0, 10, "Staging");
-    scene.prepared(0);
+    let mut fixture = ManagerFixture::new();
+    fixture.seen(0, 10, "Staging");
+    fixture.prepared(0);
     let killed = json!({"spec": {"killed": true, "killPolicy": {"gracePeriod": "5s"}}});
     let event = Event::Seen(Box::new(seen(0, 11, "Staging", &killed)));
-    assert_eq!(scene.after(event), "");
+    assert_eq!(fixture.after(event), "");
     assert_eq!(
-        scene.run(0, Happening::Started(STARTED)),
+        fixture.run(0, RunEvent::Started(STARTED)),
         "terminate 0 by 6000"
     );
     // The timer for a slow launch.
-    scene.now_ms = 1_200;
-    assert_eq!(scene.after(Event::Tick), "");
-    assert_eq!(scene.machine.wake_ms(), Some(6_000));
-    scene.now_ms = 6_000;
-    assert_eq!(scene.after(Event::Tick), "destroy 0");
+    fixture.now_ms = 1_200;
+    assert_eq!(fixture.after(Event::Tick), "");
+    assert_eq!(fixture.manager.wake_ms(), Some(6_000));
+    fixture.now_ms = 6_000;
+    assert_eq!(fixture.after(Event::Tick), "destroy 0");
 }
 
 #[test]
 fn a_kill_before_the_start_is_written_down_first() {
-    let mut scene = Scene::new();
+    let mut fixture = ManagerFixture::new();
     let killed = json!({"spec": {"killed": true}});
     let event = Event::Seen(Box::new(seen(0, 10, "Staging", &killed)));
-    assert_eq!(scene.after(event), "settle 0 KilledBeforeStart Requested");
-    assert_eq!(scene.report(11), "", "not said before it is on disk");
-    let stop = Stop::Requested;
-    let end = End::without_start(Cause::KilledBeforeStart { stop }, 5);
-    scene.run(0, Happening::Ended(end));
-    assert_eq!(scene.report(11), "0 Killed; mark 0");
+    assert_eq!(fixture.after(event), "settle 0 KilledBeforeStart Requested");
+    assert_eq!(fixture.report(11), "", "not said before it is on disk");
+    let stop = StopReason::Requested;
+    let end = RunExit::without_start(ExitCause::KilledBeforeStart { stop }, 5);
+    fixture.run(0, RunEvent::Ended(end));
+    assert_eq!(fixture.report(11), "0 Killed; mark 0");
 }
 
 #[test]
-fn the_truth_is_told_again_when_the_servers_believe_otherwise() {
-    let mut scene = Scene::running();
-    assert_eq!(scene.seen(0, 20, "Unreachable"), "");
-    assert_eq!(scene.report(21), "0 Running; ");
-    assert_eq!(scene.seen(0, 19, "Staging"), "", "old news");
-    assert_eq!(scene.report(22), "");
+fn the_state_is_reported_again_if_the_stored_one_differs() {
+    let mut fixture = ManagerFixture::running();
+    assert_eq!(fixture.seen(0, 20, "Unreachable"), "");
+    assert_eq!(fixture.report(21), "0 Running; ");
+    assert_eq!(fixture.seen(0, 19, "Staging"), "", "a stale version");
+    assert_eq!(fixture.report(22), "");
 }
 
 #[test]
 fn a_stale_report_waits_for_the_next_version() {
-    let mut scene = Scene::running();
-    scene.run(0, Happening::Ended(exited(0)));
-    let batch = scene.machine.take_reports(1_000).unwrap();
-    let answers = batch
+    let mut fixture = ManagerFixture::running();
+    fixture.run(0, RunEvent::Ended(exited(0)));
+    let batch = fixture.manager.take_reports(1_000).unwrap();
+    let responses = batch
         .into_iter()
-        .map(|report| (report, Answer::Stale))
+        .map(|report| (report, ReportResponse::Stale))
         .collect();
-    assert_eq!(scene.after(Event::Answered(answers)), "");
-    assert_eq!(scene.report(14), "", "the same would fail the same way");
-    scene.seen(0, 15, "Running");
-    assert_eq!(scene.report(16), "0 Finished; mark 0");
+    assert_eq!(fixture.after(Event::ReportResponses(responses)), "");
+    assert_eq!(fixture.report(14), "", "the same would fail the same way");
+    fixture.seen(0, 15, "Running");
+    assert_eq!(fixture.report(16), "0 Finished; mark 0");
 }
 
 #[test]
 fn a_refused_report_waits_longer_each_time_and_is_never_dropped() {
-    let mut scene = Scene::running();
-    scene.now_ms = 2_000;
-    scene.after(Event::Tick);
-    scene.run(0, Happening::Ended(exited(0)));
+    let mut fixture = ManagerFixture::running();
+    fixture.now_ms = 2_000;
+    fixture.after(Event::Tick);
+    fixture.run(0, RunEvent::Ended(exited(0)));
     for pause_s in [1, 2, 4, 8, 16, 32, 60, 60] {
-        let batch = scene.machine.take_reports(scene.now_ms).unwrap();
+        let batch = fixture.manager.take_reports(fixture.now_ms).unwrap();
         let message = "no".to_owned();
-        let refused = Answer::Refused { message };
-        let answers = batch.into_iter().map(|r| (r, refused.clone())).collect();
-        assert_eq!(scene.after(Event::Answered(answers)), "");
-        assert_eq!(scene.report(14), "");
+        let refused = ReportResponse::Refused { message };
+        let responses = batch.into_iter().map(|r| (r, refused.clone())).collect();
+        assert_eq!(fixture.after(Event::ReportResponses(responses)), "");
+        assert_eq!(fixture.report(14), "");
         assert_eq!(
-            scene.machine.wake_ms(),
-            Some(scene.now_ms + pause_s * 1_000)
+            fixture.manager.wake_ms(),
+            Some(fixture.now_ms + pause_s * 1_000)
         );
-        scene.now_ms += pause_s * 1_000 - 1;
-        scene.after(Event::Tick);
-        assert_eq!(scene.report(14), "", "not before its time");
-        scene.now_ms += 1;
-        scene.after(Event::Tick);
+        fixture.now_ms += pause_s * 1_000 - 1;
+        fixture.after(Event::Tick);
+        assert_eq!(fixture.report(14), "", "not before its time");
+        fixture.now_ms += 1;
+        fixture.after(Event::Tick);
     }
-    assert_eq!(scene.report(14), "0 Finished; mark 0");
+    assert_eq!(fixture.report(14), "0 Finished; mark 0");
 }
 
 #[test]
 fn another_state_does_not_wait_for_a_refused_one() {
-    let mut scene = Scene::running();
-    scene.seen(0, 20, "Unreachable");
-    let batch = scene.machine.take_reports(1_000).unwrap();
+    let mut fixture = ManagerFixture::running();
+    fixture.seen(0, 20, "Unreachable");
+    let batch = fixture.manager.take_reports(1_000).unwrap();
     assert_eq!(batch[0].state().to_string(), "Running");
     let message = "no".to_owned();
-    let refused = Answer::Refused { message };
-    let answers = batch.into_iter().map(|r| (r, refused.clone())).collect();
-    scene.after(Event::Answered(answers));
-    assert_eq!(scene.report(21), "");
-    scene.run(0, Happening::Ended(exited(0)));
-    assert_eq!(scene.report(21), "0 Finished; mark 0");
+    let refused = ReportResponse::Refused { message };
+    let responses = batch.into_iter().map(|r| (r, refused.clone())).collect();
+    fixture.after(Event::ReportResponses(responses));
+    assert_eq!(fixture.report(21), "");
+    fixture.run(0, RunEvent::Ended(exited(0)));
+    assert_eq!(fixture.report(21), "0 Finished; mark 0");
 }
 
 #[test]
 fn a_later_attempt_ends_what_is_left_of_the_earlier() {
-    let mut scene = Scene::running();
-    assert_eq!(scene.seen(1, 30, "Staging"), "terminate 0 by 4000");
+    let mut fixture = ManagerFixture::running();
+    assert_eq!(fixture.seen(1, 30, "Staging"), "terminate 0 by 4000");
     assert_eq!(
-        scene.seen(0, 31, "Running"),
+        fixture.seen(0, 31, "Running"),
         "",
         "late word of the first attempt"
     );
     assert_eq!(
-        scene.run(0, Happening::Ended(exited(0))),
+        fixture.run(0, RunEvent::Ended(exited(0))),
         "mark 0, checkpoint 1"
     );
-    scene.prepared(1);
-    scene.run(1, Happening::Started(STARTED));
+    fixture.prepared(1);
+    fixture.run(1, RunEvent::Started(STARTED));
     assert_eq!(
-        scene.report(32),
+        fixture.report(32),
         "1 Running; ",
-        "the first attempt's end is told to nobody"
+        "the first attempt's exit is not reported"
     );
 }
 
@@ -798,7 +815,7 @@ fn a_later_attempt_ends_what_is_left_of_the_earlier() {
 fn a_later_attempt_begins_when_the_earlier_is_over() {
     let killed = json!({"spec": {"killed": true}});
     let kill = Event::Seen(Box::new(seen(1, 31, "Staging", &killed)));
-    let ended = || Event::Run(RunId::new("u", 0).unwrap(), Happening::Ended(exited(0)));
+    let ended = || Event::Run(RunId::new("u", 0).unwrap(), RunEvent::Ended(exited(0)));
     let again = Event::Seen(Box::new(seen(1, 31, "Staging", &json!({}))));
     let third = Event::Seen(Box::new(seen(2, 31, "Staging", &json!({}))));
     let given_up = "settle 1 KilledBeforeStart Requested";
@@ -820,75 +837,77 @@ fn a_later_attempt_begins_when_the_earlier_is_over() {
         ),
     ];
     for (events, wanted) in table {
-        let mut scene = Scene::running();
-        assert_eq!(scene.seen(1, 30, "Staging"), "terminate 0 by 4000");
-        let found: Vec<String> = events.iter().map(|e| scene.after(e.clone())).collect();
+        let mut fixture = ManagerFixture::running();
+        assert_eq!(fixture.seen(1, 30, "Staging"), "terminate 0 by 4000");
+        let found: Vec<String> = events.iter().map(|e| fixture.after(e.clone())).collect();
         assert_eq!(found.join("; "), wanted, "{events:?}");
     }
 }
 
 #[test]
 fn a_held_run_waits_for_the_earlier_attempt_too() {
-    let mut scene = Scene::running();
+    let mut fixture = ManagerFixture::running();
     let id = RunId::new("u", 1).unwrap();
-    let held = (RunSpec::default(), Evidence::default());
-    scene.machine.adopt(&id, held.0, held.1, 1_000);
-    assert_eq!(scene.seen(1, 30, "Staging"), "terminate 0 by 4000");
-    let effects = scene.run(0, Happening::Ended(exited(0)));
+    let held = (RunSpec::default(), RunDiskState::default());
+    fixture.manager.adopt(&id, held.0, held.1, 1_000);
+    assert_eq!(fixture.seen(1, 30, "Staging"), "terminate 0 by 4000");
+    let effects = fixture.run(0, RunEvent::Ended(exited(0)));
     assert_eq!(effects, "mark 0, spawn 1");
 }
 
-/// A task that wants a file, and has none yet.
+/// A task with a file that has not been fetched yet.
 fn with_file() -> serde_json::Value {
     json!({"spec": {"uris": [{"value": "http://h/f"}], "resources": {"disk": "1Mi"}}})
 }
 
 #[test]
 fn files_are_fetched_between_checkpoint_and_launch_and_hold_up_nobody() {
-    let mut scene = Scene::new();
+    let mut fixture = ManagerFixture::new();
     let bound = Event::Seen(Box::new(seen(0, 10, "Staging", &with_file())));
-    assert_eq!(scene.after(bound), "checkpoint 0");
-    assert_eq!(scene.prepared(0), "fetch 0");
+    assert_eq!(fixture.after(bound), "checkpoint 0");
+    assert_eq!(fixture.prepared(0), "fetch 0");
     for n in 0..LAUNCHES_MAX {
         let mut other = seen(0, 10, "Staging", &json!({}));
         other.id = RunId::new(&format!("t{n:02}"), 0).unwrap();
-        let begins = scene.after(Event::Seen(Box::new(other)));
+        let begins = fixture.after(Event::Seen(Box::new(other)));
         assert_eq!(begins, "checkpoint 0", "{n}");
     }
-    scene.now_ms += 200;
-    scene.after(Event::Tick);
+    fixture.now_ms += 200;
+    fixture.after(Event::Tick);
     let id = RunId::new("u", 0).unwrap();
-    let note = Note::Message(Some("fetching f".to_owned()));
-    scene.after(Event::Noted(id, note));
-    let batch = scene.machine.take_reports(scene.now_ms).unwrap();
-    let told = &batch[0].status;
+    let note = RunNote::Message(Some("fetching f".to_owned()));
+    fixture.after(Event::Noted(id, note));
+    let batch = fixture.manager.take_reports(fixture.now_ms).unwrap();
+    let reported = &batch[0].status;
     assert_eq!(
-        (&told["state"], &told["message"]),
+        (&reported["state"], &reported["message"]),
         (&json!("Starting"), &json!("fetching f"))
     );
     assert_eq!(
-        scene.run(0, Happening::Fetched),
+        fixture.run(0, RunEvent::Fetched),
         "",
         "it lines up for its launch"
     );
 }
 
 #[test]
-fn a_kill_does_not_wait_for_files_and_a_new_agent_fetches_them_anew() {
-    let mut scene = Scene::new();
+fn a_kill_does_not_wait_for_files_and_a_new_agent_fetches_them_again() {
+    let mut fixture = ManagerFixture::new();
     let bound = || seen(0, 10, "Staging", &with_file());
     let id = RunId::new("u", 0).unwrap();
     let spec = RunSpec::new(&bound().task, &id, "a1", "/s".as_ref(), 64).unwrap();
     assert_eq!(spec.files.bytes_max, Some(1 << 20));
-    scene.machine.adopt(&id, spec, Evidence::default(), 1_000);
-    assert_eq!(scene.after(Event::Seen(Box::new(bound()))), "fetch 0");
+    fixture
+        .manager
+        .adopt(&id, spec, RunDiskState::default(), 1_000);
+    assert_eq!(fixture.after(Event::Seen(Box::new(bound()))), "fetch 0");
     let settled = "settle 0 KilledBeforeStart Requested";
-    assert_eq!(scene.after(Event::Gone("u".to_owned())), settled);
-    assert_eq!(scene.run(0, Happening::Fetched), "");
+    assert_eq!(fixture.after(Event::Gone("u".to_owned())), settled);
+    assert_eq!(fixture.run(0, RunEvent::Fetched), "");
 }
 
 #[test]
-fn files_may_take_the_disk_that_was_asked_for_unless_mesos_would_not_mind() {
+fn the_disk_request_limits_fetched_files_except_for_mesos_tasks() {
     for (more, expected) in [
         (json!({}), Some(1 << 20)),
         (json!({"limits": {"disk": "2Mi"}}), Some(2 << 20)),
@@ -907,44 +926,44 @@ fn files_may_take_the_disk_that_was_asked_for_unless_mesos_would_not_mind() {
     }
 }
 
-/// Binds this many tasks at once. Answers with the number of checkpoints that begin.
-fn bind(scene: &mut Scene, tasks: usize) -> usize {
+/// Binds this many tasks at once. Returns the number of checkpoints started.
+fn bind(fixture: &mut ManagerFixture, tasks: usize) -> usize {
     let all = (0..tasks).map(|n| {
         let uid = format!("t{n:02}");
         let mut one = seen(0, 10, "Staging", &json!({"metadata": {"uid": uid}}));
         one.id = RunId::new(&uid, 0).unwrap();
         one
     });
-    let effects = scene.after(Event::Synced(all.collect()));
+    let effects = fixture.after(Event::Synced(all.collect()));
     effects.matches("checkpoint").count()
 }
 
 #[test]
 fn so_many_are_launched_at_a_time_in_the_order_in_which_they_came() {
-    let mut scene = Scene::new();
-    assert_eq!(bind(&mut scene, LAUNCHES_MAX + 3), LAUNCHES_MAX);
+    let mut fixture = ManagerFixture::new();
+    assert_eq!(bind(&mut fixture, LAUNCHES_MAX + 3), LAUNCHES_MAX);
     let id = |n: usize| RunId::new(&format!("t{n:02}"), 0).unwrap();
     let of = |effects: Vec<Effect>| match &effects[..] {
         [Effect::Checkpoint(id, _)] => id.to_string(),
         other => panic!("{other:?}"),
     };
-    let machine = &mut scene.machine;
+    let manager = &mut fixture.manager;
     assert_eq!(
-        machine.handle(Event::Prepared(id(0), vec![]), 1_000),
+        manager.handle(Event::Prepared(id(0), vec![]), 1_000),
         [Effect::Spawn(id(0))],
         "it keeps its slot until the command runs"
     );
-    let started = Event::Run(id(0), Happening::Started(STARTED));
-    assert_eq!(of(machine.handle(started, 1_000)), "t16.0");
-    let ended = Event::Run(id(1), Happening::Ended(exited(0)));
-    assert_eq!(of(machine.handle(ended, 1_000)), "t17.0");
-    // Launches that hang give their slots up.
-    assert_eq!(of(machine.handle(Event::Tick, 6_000)), "t18.0");
+    let started = Event::Run(id(0), RunEvent::Started(STARTED));
+    assert_eq!(of(manager.handle(started, 1_000)), "t16.0");
+    let ended = Event::Run(id(1), RunEvent::Ended(exited(0)));
+    assert_eq!(of(manager.handle(ended, 1_000)), "t17.0");
+    // Hung launches lose their slots.
+    assert_eq!(of(manager.handle(Event::Tick, 6_000)), "t18.0");
 }
 
 #[test]
 fn a_kill_waits_for_no_launch() {
-    let mut scene = Scene::running();
+    let mut fixture = ManagerFixture::running();
     let last = format!("t{LAUNCHES_MAX:02}");
     let mut all = vec![seen(0, 12, "Running", &json!({}))];
     all.extend((0..=LAUNCHES_MAX).map(|n| {
@@ -952,69 +971,74 @@ fn a_kill_waits_for_no_launch() {
         one.id = RunId::new(&format!("t{n:02}"), 0).unwrap();
         one
     }));
-    scene.after(Event::Synced(all));
+    fixture.after(Event::Synced(all));
     let id = RunId::new(&last, 0).unwrap();
-    assert!(matches!(scene.machine.run(&id), Some(Run::Waiting { .. })));
+    assert!(matches!(
+        fixture.manager.run(&id),
+        Some(RunState::Waiting { .. })
+    ));
     assert_eq!(
-        scene.after(Event::Gone(last)),
+        fixture.after(Event::Gone(last)),
         "settle 0 KilledBeforeStart Requested",
         "one that waits for its turn"
     );
     assert_eq!(
-        scene.after(Event::Gone("u".to_owned())),
+        fixture.after(Event::Gone("u".to_owned())),
         "terminate 0 by 4000",
         "one that runs"
     );
 }
 
-/// A note on the first attempt.
-fn noted(scene: &mut Scene, note: Note) {
+/// Sends a note for the first attempt.
+fn noted(fixture: &mut ManagerFixture, note: RunNote) {
     let id = RunId::new("u", 0).unwrap();
-    assert_eq!(scene.after(Event::Noted(id, note)), "");
+    assert_eq!(fixture.after(Event::Noted(id, note)), "");
 }
 
-fn message(text: &str) -> Note {
-    Note::Message(Some(text.to_owned()))
+fn message(text: &str) -> RunNote {
+    RunNote::Message(Some(text.to_owned()))
 }
 
 #[test]
-fn whatever_changes_is_told_once_a_second_and_the_last_of_it_always() {
-    let mut scene = Scene::running();
-    let mut told = Vec::new();
-    // Ten changes a second for three seconds and a half.
+fn details_are_reported_once_a_second_including_the_last() {
+    let mut fixture = ManagerFixture::running();
+    let mut reported = Vec::new();
+    // Ten changes per second for 3.5 seconds.
     for n in 0..35 {
-        noted(&mut scene, message(&format!("step {n}")));
-        if let Some(batch) = scene.machine.take_reports(scene.now_ms) {
-            told.push(batch[0].status["message"].as_str().unwrap().to_owned());
-            let version = 13 + told.len() as u64;
-            let taken = |report| (report, Answer::Taken { version });
-            scene.after(Event::Answered(batch.into_iter().map(taken).collect()));
+        noted(&mut fixture, message(&format!("step {n}")));
+        if let Some(batch) = fixture.manager.take_reports(fixture.now_ms) {
+            reported.push(batch[0].status["message"].as_str().unwrap().to_owned());
+            let version = 13 + reported.len() as u64;
+            let taken = |report| (report, ReportResponse::Stored { version });
+            fixture.after(Event::ReportResponses(
+                batch.into_iter().map(taken).collect(),
+            ));
         }
-        scene.now_ms += 100;
+        fixture.now_ms += 100;
     }
-    assert_eq!(told, ["step 10", "step 21", "step 32"]);
-    scene.now_ms = 5_299;
-    scene.after(Event::Tick);
-    assert_eq!(scene.report(20), "", "not before its time");
-    assert_eq!(scene.machine.wake_ms(), Some(5_300));
-    scene.now_ms = 5_300;
-    scene.after(Event::Tick);
-    let batch = scene.machine.take_reports(scene.now_ms).unwrap();
+    assert_eq!(reported, ["step 10", "step 21", "step 32"]);
+    fixture.now_ms = 5_299;
+    fixture.after(Event::Tick);
+    assert_eq!(fixture.report(20), "", "not before its time");
+    assert_eq!(fixture.manager.wake_ms(), Some(5_300));
+    fixture.now_ms = 5_300;
+    fixture.after(Event::Tick);
+    let batch = fixture.manager.take_reports(fixture.now_ms).unwrap();
     assert_eq!(batch[0].status["message"], "step 34");
 }
 
 #[test]
 fn a_change_of_state_takes_everything_along_at_once() {
-    let mut scene = Scene::running();
+    let mut fixture = ManagerFixture::running();
     let healthy = |status: &str| {
         let condition = json!({"type": "Healthy", "status": status});
-        Note::Condition(serde_json::from_value(condition).unwrap())
+        RunNote::Condition(serde_json::from_value(condition).unwrap())
     };
-    noted(&mut scene, healthy("True"));
-    noted(&mut scene, message("warming up"));
-    assert_eq!(scene.report(13), "");
-    scene.run(0, Happening::Ended(exited(0)));
-    let batch = scene.machine.take_reports(scene.now_ms).unwrap();
+    noted(&mut fixture, healthy("True"));
+    noted(&mut fixture, message("warming up"));
+    assert_eq!(fixture.report(13), "");
+    fixture.run(0, RunEvent::Ended(exited(0)));
+    let batch = fixture.manager.take_reports(fixture.now_ms).unwrap();
     let status = &batch[0].status;
     assert_eq!(
         (&status["state"], &status["message"]),
@@ -1028,31 +1052,31 @@ fn a_change_of_state_takes_everything_along_at_once() {
 }
 
 #[test]
-fn what_changed_while_the_agent_was_away_is_told() {
+fn changes_during_agent_downtime_are_reported() {
     let status = json!({"status": {
         "source": "Agent", "agent": "a1", "startedAt": "1970-01-01T00:00:01.000000Z",
         "conditions": [{"type": "Started", "status": "True",
                         "lastTransitionTime": "1970-01-01T00:00:01Z"}],
     }});
     for (not_enforced, wanted) in [(vec![], ""), (vec!["mem: no".to_owned()], "0 Running; ")] {
-        let mut scene = Scene::new();
+        let mut fixture = ManagerFixture::new();
         let spec = RunSpec {
             name: "t".to_owned(),
             not_enforced,
             ..RunSpec::default()
         };
-        let evidence = Evidence {
+        let evidence = RunDiskState {
             claimed: true,
             started: Some(STARTED),
-            ..Evidence::default()
+            ..RunDiskState::default()
         };
         let id = RunId::new("u", 0).unwrap();
-        scene.machine.adopt(&id, spec, evidence, 1_000);
-        scene.after(Event::Seen(Box::new(seen(0, 12, "Running", &status))));
-        assert_eq!(scene.report(13), "");
-        scene.now_ms = 2_000;
-        scene.after(Event::Tick);
-        assert_eq!(scene.report(13), wanted);
+        fixture.manager.adopt(&id, spec, evidence, 1_000);
+        fixture.after(Event::Seen(Box::new(seen(0, 12, "Running", &status))));
+        assert_eq!(fixture.report(13), "");
+        fixture.now_ms = 2_000;
+        fixture.after(Event::Tick);
+        assert_eq!(fixture.report(13), wanted);
     }
 }
 
@@ -1069,46 +1093,50 @@ fn what_the_servers_gave_up_is_stopped() {
             &json!({"spec": {"agent": "a2"}}),
         ))),
     ] {
-        let mut scene = Scene::running();
+        let mut fixture = ManagerFixture::running();
         assert_eq!(
-            scene.after(event.clone()),
+            fixture.after(event.clone()),
             "terminate 0 by 4000",
             "{event:?}"
         );
-        assert_eq!(scene.report(31), "");
-        assert_eq!(scene.run(0, Happening::Ended(exited(0))), "mark 0");
-        scene.now_ms = 61_000;
-        assert_eq!(scene.after(Event::Tick), "remove 0");
+        assert_eq!(fixture.report(31), "");
+        assert_eq!(fixture.run(0, RunEvent::Ended(exited(0))), "mark 0");
+        fixture.now_ms = 61_000;
+        assert_eq!(fixture.after(Event::Tick), "remove 0");
     }
 }
 
 #[test]
 fn files_that_nobody_needs_go_at_once_when_space_is_short() {
-    let mut scene = Scene::running();
-    assert_eq!(scene.after(Event::SpaceShort), "", "it runs");
-    scene.run(0, Happening::Ended(exited(0)));
-    scene.now_ms += 60_000;
-    assert_eq!(scene.after(Event::SpaceShort), "", "its end is not told");
-    assert_eq!(scene.report(13), "0 Finished; mark 0");
+    let mut fixture = ManagerFixture::running();
+    assert_eq!(fixture.after(Event::SpaceShort), "", "it runs");
+    fixture.run(0, RunEvent::Ended(exited(0)));
+    fixture.now_ms += 60_000;
     assert_eq!(
-        scene.after(Event::SpaceShort),
+        fixture.after(Event::SpaceShort),
+        "",
+        "its exit has not been reported"
+    );
+    assert_eq!(fixture.report(13), "0 Finished; mark 0");
+    assert_eq!(
+        fixture.after(Event::SpaceShort),
         "remove 0",
         "it ended long ago"
     );
-    assert_eq!(scene.seen(0, 14, "Finished"), "", "and is not missed");
+    assert_eq!(fixture.seen(0, 14, "Finished"), "", "and is not missed");
 
-    let mut scene = Scene::running();
-    scene.run(0, Happening::Ended(exited(0)));
-    scene.report(13);
+    let mut fixture = ManagerFixture::running();
+    fixture.run(0, RunEvent::Ended(exited(0)));
+    fixture.report(13);
     assert_eq!(
-        scene.after(Event::SpaceShort),
+        fixture.after(Event::SpaceShort),
         "",
         "somebody may look at it"
     );
-    scene.after(Event::Gone("u".to_owned()));
-    assert_eq!(scene.after(Event::SpaceShort), "remove 0");
-    scene.now_ms += 60_000;
-    assert_eq!(scene.after(Event::Tick), "", "they go once");
+    fixture.after(Event::Gone("u".to_owned()));
+    assert_eq!(fixture.after(Event::SpaceShort), "remove 0");
+    fixture.now_ms += 60_000;
+    assert_eq!(fixture.after(Event::Tick), "", "they go once");
 }
 
 #[test]
@@ -1121,7 +1149,7 @@ fn a_run_without_a_record() {
             json!({"status": {"startedAt": "2024-01-01T00:00:00Z"}}),
             "settle 0 Forgotten",
         ),
-        // Started by a clock that is behind that of the servers.
+        // The agent's clock is behind the servers'.
         (
             "Unreachable",
             json!({"status": {
@@ -1140,20 +1168,21 @@ fn a_run_without_a_record() {
     ];
     for (state, more, wanted) in table {
         let event = Event::Seen(Box::new(seen(0, 10, state, &more)));
-        assert_eq!(Scene::new().after(event), wanted, "{state} {more}");
+        assert_eq!(ManagerFixture::new().after(event), wanted, "{state} {more}");
     }
 }
 
 #[test]
 fn a_held_run_starts_only_when_the_servers_still_want_it() {
     let held = || {
-        let mut scene = Scene::new();
+        let mut fixture = ManagerFixture::new();
         let id = RunId::new("u", 0).unwrap();
-        let effects = scene
-            .machine
-            .adopt(&id, RunSpec::default(), Evidence::default(), 1_000);
+        let effects =
+            fixture
+                .manager
+                .adopt(&id, RunSpec::default(), RunDiskState::default(), 1_000);
         assert_eq!(effects, []);
-        scene
+        fixture
     };
     assert_eq!(held().seen(0, 10, "Staging"), "spawn 0");
     assert_eq!(
@@ -1172,13 +1201,13 @@ fn a_held_run_starts_only_when_the_servers_still_want_it() {
 
 #[test]
 fn leaving_stops_everything() {
-    let mut scene = Scene::running();
-    assert_eq!(scene.after(Event::KillAll), "terminate 0 by 4000");
-    assert!(scene.machine.is_busy());
+    let mut fixture = ManagerFixture::running();
+    assert_eq!(fixture.after(Event::KillAll), "terminate 0 by 4000");
+    assert!(fixture.manager.is_busy());
     let mut another = seen(0, 30, "Staging", &json!({"metadata": {"uid": "v"}}));
     another.id = RunId::new("v", 0).unwrap();
     let event = Event::Seen(Box::new(another));
-    assert_eq!(scene.after(event), "", "nothing is started any more");
+    assert_eq!(fixture.after(event), "", "nothing is started any more");
 }
 
 /// A task whose command changed after its run was bound.
@@ -1192,13 +1221,13 @@ fn changed(more: &serde_json::Value) -> Event {
 #[test]
 fn a_changed_task_has_its_run_stopped_by_its_kill_policy() {
     let policy = json!({"spec": {"killPolicy": {"gracePeriod": "5s"}}});
-    let mut scene = Scene::running();
-    assert_eq!(scene.after(changed(&policy)), "terminate 0 by 6000");
-    assert_eq!(scene.report(21), "0 Killing; ");
-    scene.run(0, Happening::Ended(exited(0)));
-    let batch = scene.machine.take_reports(scene.now_ms).unwrap();
+    let mut fixture = ManagerFixture::running();
+    assert_eq!(fixture.after(changed(&policy)), "terminate 0 by 6000");
+    assert_eq!(fixture.report(21), "0 Killing; ");
+    fixture.run(0, RunEvent::Ended(exited(0)));
+    let batch = fixture.manager.take_reports(fixture.now_ms).unwrap();
     let status = &batch[0].status;
-    assert_eq!(status["state"], "Killed", "though it ended well");
+    assert_eq!(status["state"], "Killed", "although it succeeded");
     assert_eq!(status["reason"], "SpecChanged");
     let complete = &status["conditions"][1];
     assert_eq!(
@@ -1206,63 +1235,63 @@ fn a_changed_task_has_its_run_stopped_by_its_kill_policy() {
         (&json!("Complete"), &json!("False"))
     );
 
-    let mut scene = Scene::new();
+    let mut fixture = ManagerFixture::new();
     let staging = json!({"status": {"state": "Staging"}});
     let refused = "settle 0 KilledBeforeStart SpecChanged";
     assert_eq!(
-        scene.after(changed(&staging)),
+        fixture.after(changed(&staging)),
         refused,
         "one that was not started"
     );
 }
 
 #[test]
-fn a_persons_wish_is_the_reason_that_is_told() {
+fn a_user_request_is_the_reported_reason() {
     for first in [changed(&json!({})), Event::KillAll] {
-        let mut scene = Scene::running();
-        scene.after(first);
+        let mut fixture = ManagerFixture::running();
+        fixture.after(first);
         let killed = json!({"spec": {"killed": true}});
-        scene.after(Event::Seen(Box::new(seen(0, 21, "Running", &killed))));
-        scene.run(0, Happening::Ended(exited(3)));
-        let batch = scene.machine.take_reports(scene.now_ms).unwrap();
+        fixture.after(Event::Seen(Box::new(seen(0, 21, "Running", &killed))));
+        fixture.run(0, RunEvent::Ended(exited(3)));
+        let batch = fixture.manager.take_reports(fixture.now_ms).unwrap();
         assert_eq!(batch[0].status["reason"], "KillRequested");
     }
 }
 
 #[test]
 fn a_task_that_is_stopped_with_its_agent_has_not_done_its_work() {
-    let code = |code| Happening::Ended(exited(code));
+    let code = |code| RunEvent::Ended(exited(code));
     let table = [
         (vec![code(0)], "Killed AgentStopped"),
         (vec![code(3)], "Killed AgentStopped"),
-        // It had ended by itself just before.
-        (vec![Happening::TooLate, code(0)], "Finished null"),
-        (vec![Happening::TooLate, code(3)], "Killed AgentStopped"),
+        // It had exited on its own just before.
+        (vec![RunEvent::TooLate, code(0)], "Finished null"),
+        (vec![RunEvent::TooLate, code(3)], "Killed AgentStopped"),
     ];
-    for (happenings, wanted) in table {
-        let mut scene = Scene::running();
-        assert_eq!(scene.after(Event::KillAll), "terminate 0 by 4000");
-        assert_eq!(scene.report(13), "0 Killing; ");
-        for happening in &happenings {
-            scene.run(0, happening.clone());
+    for (events, wanted) in table {
+        let mut fixture = ManagerFixture::running();
+        assert_eq!(fixture.after(Event::KillAll), "terminate 0 by 4000");
+        assert_eq!(fixture.report(13), "0 Killing; ");
+        for event in &events {
+            fixture.run(0, event.clone());
         }
-        let batch = scene.machine.take_reports(scene.now_ms).unwrap();
+        let batch = fixture.manager.take_reports(fixture.now_ms).unwrap();
         let status = &batch[0].status;
         let reason = status["reason"].as_str().unwrap_or("null");
         let found = format!("{} {reason}", status["state"].as_str().unwrap());
-        assert_eq!(found, wanted, "{happenings:?}");
+        assert_eq!(found, wanted, "{events:?}");
     }
 }
 
-/// The servers take `Killed` alone of a run that they know to be Killing, and `Dropped` only of one
-/// that they believe to be Staging.
+/// The servers accept only `Killed` for a run that is Killing, and `Dropped` only for one that is
+/// Staging.
 #[test]
 fn an_end_fits_what_the_servers_know() {
-    let full = || Cause::NoRoom {
+    let full = || ExitCause::DiskFull {
         message: "full".to_owned(),
     };
     let killed = json!({"spec": {"killed": true}});
-    let stop = Stop::AgentStopped;
+    let stop = StopReason::AgentStopped;
     let table = [
         ("Staging", json!({}), full(), "Dropped DiskFull"),
         ("Starting", json!({}), full(), "Failed DiskFull"),
@@ -1270,13 +1299,13 @@ fn an_end_fits_what_the_servers_know() {
         (
             "Staging",
             json!({}),
-            Cause::KilledBeforeStart { stop },
+            ExitCause::KilledBeforeStart { stop },
             "Dropped AgentStopped",
         ),
         (
             "Starting",
             json!({}),
-            Cause::KilledBeforeStart { stop },
+            ExitCause::KilledBeforeStart { stop },
             "Killed AgentStopped",
         ),
         ("Killing", killed, exited(3).cause, "Killed KillRequested"),
@@ -1289,18 +1318,18 @@ fn an_end_fits_what_the_servers_know() {
         ),
     ];
     for (state, more, cause, wanted) in table {
-        let mut scene = Scene::new();
+        let mut fixture = ManagerFixture::new();
         let id = RunId::new("u", 0).unwrap();
-        let evidence = Evidence {
+        let evidence = RunDiskState {
             claimed: true,
             end: Some(end(cause)),
-            ..Evidence::default()
+            ..RunDiskState::default()
         };
-        scene
-            .machine
+        fixture
+            .manager
             .adopt(&id, RunSpec::default(), evidence, 1_000);
-        scene.after(Event::Seen(Box::new(seen(0, 20, state, &more))));
-        let batch = scene.machine.take_reports(scene.now_ms).unwrap();
+        fixture.after(Event::Seen(Box::new(seen(0, 20, state, &more))));
+        let batch = fixture.manager.take_reports(fixture.now_ms).unwrap();
         let status = &batch[0].status;
         let found = format!("{} {}", status["state"], status["reason"]).replace('"', "");
         assert_eq!(found, wanted, "{state} {more}");

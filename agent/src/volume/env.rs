@@ -1,30 +1,31 @@
-//! The environment of a process: `envFrom` first, then `env` in its order, and the later one wins.
+//! Builds a container's environment: `envFrom` first, then `env` in order. Later values win.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{Container, EnvFromSource, EnvVar, EnvVarSource};
 
-use super::Problem;
-use super::known::{Kind, Known};
+use super::VolumeConfigError;
+use super::sources::{ConfigObjectKind, ConfigSources};
 use crate::task::isolate::expand;
 
-/// Stands for the run's own address until its network is there. No variable can hold a zero byte otherwise.
+/// Placeholder for the run's address until its network exists. No real variable can contain a zero
+/// byte.
 pub(super) const OWN_ADDRESS: &str = "\0own\0";
 
-/// Stands for the machine's address.
+/// Placeholder for the host's address.
 pub(super) const HOST_ADDRESS: &str = "\0host\0";
 
-/// The environment that a process asks for, without what every process has: those variables are `given`, and can be
-/// referred to.
+/// Returns the variables that a container declares. The implicit variables in `given` can be
+/// referred to, but are not included.
 ///
 /// # Errors
-/// The first thing that is missing or wrong.
+/// The first missing object or invalid field.
 pub(crate) fn environment(
     container: &Container,
-    known: &Known,
+    known: &ConfigSources,
     given: &BTreeMap<String, String>,
-) -> Result<BTreeMap<String, String>, Problem> {
+) -> Result<BTreeMap<String, String>, VolumeConfigError> {
     let mut env = BTreeMap::new();
     for source in container.env_from.iter().flatten() {
         add_all(&mut env, source, known)?;
@@ -32,8 +33,8 @@ pub(crate) fn environment(
     for variable in container.env.iter().flatten() {
         let name = &variable.name;
         if name.is_empty() || name.contains(['=', '\0']) {
-            let text = format!("env: {name:?} is no name of a variable");
-            return Err(Problem::Wrong(text));
+            let text = format!("env: {name:?} is not a valid variable name");
+            return Err(VolumeConfigError::Invalid(text));
         }
         if let Some(value) = value(variable, container, known, &env, given)? {
             env.insert(name.clone(), value);
@@ -42,9 +43,9 @@ pub(crate) fn environment(
     Ok(env)
 }
 
-/// Fills in the addresses, which are known only once the network is there. A run in the machine's network has the
-/// machine's address.
-pub(crate) fn addressed(
+/// Replaces the address placeholders once the network exists. A run on the host network has the
+/// host's address.
+pub(crate) fn fill_addresses(
     env: &mut BTreeMap<String, BTreeMap<String, String>>,
     host: Option<IpAddr>,
     own: Option<IpAddr>,
@@ -60,12 +61,13 @@ pub(crate) fn addressed(
     }
 }
 
-/// Adds every key that can be a variable, as Kubernetes does. Binary data of a ConfigMap are files only.
+/// Adds every key that is a valid variable, as Kubernetes does. A ConfigMap's `binaryData` is only
+/// available as files.
 fn add_all(
     env: &mut BTreeMap<String, String>,
     source: &EnvFromSource,
-    known: &Known,
-) -> Result<(), Problem> {
+    known: &ConfigSources,
+) -> Result<(), VolumeConfigError> {
     let prefix = source.prefix.as_deref().unwrap_or_default();
     let mut add = |key: &str, value: &str| {
         let name = format!("{prefix}{key}");
@@ -74,12 +76,12 @@ fn add_all(
         }
     };
     if let Some(one) = &source.config_map_ref
-        && let Some(object) = known.object(Kind::ConfigMap, &one.name, one.optional)?
+        && let Some(object) = known.object(ConfigObjectKind::ConfigMap, &one.name, one.optional)?
     {
         object.text.iter().for_each(|(key, value)| add(key, value));
     }
     if let Some(one) = &source.secret_ref
-        && let Some(object) = known.object(Kind::Secret, &one.name, one.optional)?
+        && let Some(object) = known.object(ConfigObjectKind::Secret, &one.name, one.optional)?
     {
         for (key, value) in &object.bytes {
             if let Ok(text) = std::str::from_utf8(&value.0) {
@@ -90,26 +92,30 @@ fn add_all(
     Ok(())
 }
 
-/// The value of a variable; `None` if what it refers to may be missing, and is.
+/// Returns a variable's value, or `None` if its source is optional and missing.
 fn value(
     variable: &EnvVar,
     container: &Container,
-    known: &Known,
+    known: &ConfigSources,
     env: &BTreeMap<String, String>,
     given: &BTreeMap<String, String>,
-) -> Result<Option<String>, Problem> {
+) -> Result<Option<String>, VolumeConfigError> {
     let name = &variable.name;
     if let Some(source) = &variable.value_from {
         let found = from(source, container, known);
         return found.map_err(|problem| match problem {
-            Problem::Missing(text) => Problem::Missing(format!("{text}, for the variable {name}")),
-            Problem::Wrong(text) => Problem::Wrong(format!("env {name}: {text}")),
+            VolumeConfigError::Missing(text) => {
+                VolumeConfigError::Missing(format!("{text}, for the variable {name}"))
+            }
+            VolumeConfigError::Invalid(text) => {
+                VolumeConfigError::Invalid(format!("env {name}: {text}"))
+            }
         });
     }
     let text = variable.value.as_deref().unwrap_or_default();
     if text.contains('\0') {
         let text = format!("env {name}: a variable cannot hold a zero byte");
-        return Err(Problem::Wrong(text));
+        return Err(VolumeConfigError::Invalid(text));
     }
     let value = |name: &str| {
         env.get(name)
@@ -118,8 +124,8 @@ fn value(
     };
     let expanded = expand(text, value);
     let too_long = || {
-        let text = format!("env {name}: with what it refers to it has more than 128 KiB");
-        Problem::Wrong(text)
+        let text = format!("env {name}: it has more than 128 KiB after expansion");
+        VolumeConfigError::Invalid(text)
     };
     expanded.map(Some).ok_or_else(too_long)
 }
@@ -127,34 +133,43 @@ fn value(
 fn from(
     source: &EnvVarSource,
     container: &Container,
-    known: &Known,
-) -> Result<Option<String>, Problem> {
+    known: &ConfigSources,
+) -> Result<Option<String>, VolumeConfigError> {
     if let Some(one) = &source.config_map_key_ref {
         let place = (one.name.as_str(), one.key.as_str());
-        return text(place, known.value(Kind::ConfigMap, place, one.optional)?);
+        return text(
+            place,
+            known.value(ConfigObjectKind::ConfigMap, place, one.optional)?,
+        );
     }
     if let Some(one) = &source.secret_key_ref {
         let place = (one.name.as_str(), one.key.as_str());
-        return text(place, known.value(Kind::Secret, place, one.optional)?);
+        return text(
+            place,
+            known.value(ConfigObjectKind::Secret, place, one.optional)?,
+        );
     }
     if let Some(one) = &source.field_ref {
-        return known.fact(&one.field_path).map(Some);
+        return known.field_value(&one.field_path).map(Some);
     }
     if let Some(one) = &source.resource_field_ref {
         return known.amount(container, one).map(Some);
     }
     let text = "valueFrom names no source that the agent knows: use configMapKeyRef, secretKeyRef, fieldRef or \
                 resourceFieldRef";
-    Err(Problem::Wrong(text.to_owned()))
+    Err(VolumeConfigError::Invalid(text.to_owned()))
 }
 
-fn text((name, key): (&str, &str), value: Option<&[u8]>) -> Result<Option<String>, Problem> {
+fn text(
+    (name, key): (&str, &str),
+    value: Option<&[u8]>,
+) -> Result<Option<String>, VolumeConfigError> {
     let Some(value) = value else {
         return Ok(None);
     };
     match std::str::from_utf8(value) {
         Ok(text) if !text.contains('\0') => Ok(Some(text.to_owned())),
-        Ok(_) | Err(_) => Err(Problem::Wrong(format!(
+        Ok(_) | Err(_) => Err(VolumeConfigError::Invalid(format!(
             "the key \"{key}\" of \"{name}\" is not text: mount it as a file"
         ))),
     }

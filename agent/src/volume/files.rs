@@ -1,4 +1,4 @@
-//! The files of a volume that is made of ConfigMaps, Secrets and facts.
+//! Builds the files of a ConfigMap, Secret, downward API or projected volume.
 
 use std::collections::BTreeMap;
 use std::path::{Component, Path};
@@ -9,34 +9,34 @@ use k8s_openapi::api::core::v1::{
 };
 use manifests::kinds::Volume;
 
-use super::Problem;
-use super::known::{Kind, Known};
-use crate::task::pod::Pod;
+use super::VolumeConfigError;
+use super::sources::{ConfigObjectKind, ConfigSources};
+use crate::task::container_spec::RunContainers;
 
-/// Permissions of files, unless the task names others.
+/// The default file mode.
 const MODE: i32 = 0o644;
 
 /// One file.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct File {
+pub(crate) struct VolumeFile {
     /// Its permissions.
     pub(crate) mode: u32,
     /// Its content.
     pub(crate) bytes: Vec<u8>,
 }
 
-/// Shows no content, for it may be a Secret's.
-impl std::fmt::Debug for File {
+/// Omits the content, which may come from a Secret.
+impl std::fmt::Debug for VolumeFile {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{:o} {} bytes", self.mode, self.bytes.len())
     }
 }
 
-/// Files by their path in the volume. No path leads out of it.
-pub(crate) type Files = BTreeMap<String, File>;
+/// Files by their path in the volume. No path escapes the volume.
+pub(crate) type VolumeFiles = BTreeMap<String, VolumeFile>;
 
-/// True for a volume that is made of such files.
-pub(crate) fn is_made(volume: &Volume) -> bool {
+/// Whether the agent generates the volume's files.
+pub(crate) fn is_generated(volume: &Volume) -> bool {
     volume.config_map.is_some()
         || volume.secret.is_some()
         || volume.downward_api.is_some()
@@ -52,17 +52,21 @@ pub(crate) fn is_secret(volume: &Volume) -> bool {
     volume.secret.is_some() || parts.any(|part| part.secret.is_some())
 }
 
-/// Makes the files of a volume.
+/// Builds the files of a volume.
 ///
 /// # Errors
-/// What is missing, or cannot be.
-pub(crate) fn files(volume: &Volume, pod: &Pod, known: &Known) -> Result<Files, Problem> {
+/// The first missing object or invalid field.
+pub(crate) fn files(
+    volume: &Volume,
+    pod: &RunContainers,
+    known: &ConfigSources,
+) -> Result<VolumeFiles, VolumeConfigError> {
     let (parts, mode) = parts(volume);
-    let mut making = Making {
+    let mut making = VolumeFilesBuilder {
         known,
         pod,
         mode: mode.unwrap_or(MODE),
-        files: Files::new(),
+        files: VolumeFiles::new(),
     };
     for part in &parts {
         making.add(part)?;
@@ -70,7 +74,7 @@ pub(crate) fn files(volume: &Volume, pod: &Pod, known: &Known) -> Result<Files, 
     Ok(making.files)
 }
 
-/// The volume's sources as those of a projected volume, and its default for permissions.
+/// Converts the volume's sources to projections, and returns them with its default mode.
 fn parts(volume: &Volume) -> (Vec<VolumeProjection>, Option<i32>) {
     if let Some(projected) = &volume.projected {
         let sources = projected.sources.clone().unwrap_or_default();
@@ -103,49 +107,54 @@ fn parts(volume: &Volume) -> (Vec<VolumeProjection>, Option<i32>) {
     (vec![part], mode)
 }
 
-struct Making<'a> {
-    known: &'a Known,
-    pod: &'a Pod,
+struct VolumeFilesBuilder<'a> {
+    known: &'a ConfigSources,
+    pod: &'a RunContainers,
     mode: i32,
-    files: Files,
+    files: VolumeFiles,
 }
 
-impl Making<'_> {
-    fn add(&mut self, part: &VolumeProjection) -> Result<(), Problem> {
+impl VolumeFilesBuilder<'_> {
+    fn add(&mut self, part: &VolumeProjection) -> Result<(), VolumeConfigError> {
         let unsupported = part.cluster_trust_bundle.is_some()
             || part.pod_certificate.is_some()
             || part.service_account_token.is_some();
         if unsupported {
             let text = "only configMap, secret and downwardAPI can be projected";
-            return Err(Problem::Wrong(text.to_owned()));
+            return Err(VolumeConfigError::Invalid(text.to_owned()));
         }
         if let Some(one) = &part.config_map {
             self.add_object(
-                Kind::ConfigMap,
+                ConfigObjectKind::ConfigMap,
                 &one.name,
                 one.optional,
                 one.items.as_deref(),
             )?;
         }
         if let Some(one) = &part.secret {
-            self.add_object(Kind::Secret, &one.name, one.optional, one.items.as_deref())?;
+            self.add_object(
+                ConfigObjectKind::Secret,
+                &one.name,
+                one.optional,
+                one.items.as_deref(),
+            )?;
         }
         let facts = part.downward_api.iter();
         for one in facts.flat_map(|part| part.items.iter().flatten()) {
-            let text = self.fact(one)?;
+            let text = self.downward_value(one)?;
             self.put(&one.path, one.mode, text.as_bytes())?;
         }
         Ok(())
     }
 
-    /// All keys of an object, or those that are chosen.
+    /// Adds all keys of an object, or only those in `items`.
     fn add_object(
         &mut self,
-        kind: Kind,
+        kind: ConfigObjectKind,
         name: &str,
         optional: Option<bool>,
         items: Option<&[KeyToPath]>,
-    ) -> Result<(), Problem> {
+    ) -> Result<(), VolumeConfigError> {
         let known = self.known;
         let Some(object) = known.object(kind, name, optional)? else {
             return Ok(());
@@ -167,43 +176,49 @@ impl Making<'_> {
         Ok(())
     }
 
-    fn fact(&self, file: &DownwardAPIVolumeFile) -> Result<String, Problem> {
+    fn downward_value(&self, file: &DownwardAPIVolumeFile) -> Result<String, VolumeConfigError> {
         if let Some(field) = &file.field_ref {
             let path = &field.field_path;
             if path.starts_with("status.") {
-                let text = format!("{path} is known too late for a file: use a variable");
-                return Err(Problem::Wrong(text));
+                let text =
+                    format!("{path} is not known yet when files are written: use a variable");
+                return Err(VolumeConfigError::Invalid(text));
             }
-            return self.known.fact(path);
+            return self.known.field_value(path);
         }
         let Some(resource) = &file.resource_field_ref else {
             let text = format!("\"{}\" needs fieldRef or resourceFieldRef", file.path);
-            return Err(Problem::Wrong(text));
+            return Err(VolumeConfigError::Invalid(text));
         };
         let name = resource.container_name.as_deref();
         self.known.amount(self.container(name)?, resource)
     }
 
-    /// The process of this name. One that is alone need not be named.
-    fn container(&self, name: Option<&str>) -> Result<&Container, Problem> {
-        let members = &self.pod.members;
+    /// Finds a container by name. The name is optional if there is only one.
+    fn container(&self, name: Option<&str>) -> Result<&Container, VolumeConfigError> {
+        let members = &self.pod.containers;
         let found = match (name, members.as_slice()) {
             (None, [only]) => Some(only),
             (name, _) => members
                 .iter()
-                .find(|member| Some(member.container.name.as_str()) == name),
+                .find(|member| Some(member.spec.name.as_str()) == name),
         };
         let unknown = || {
             let name = name.unwrap_or_default();
-            Problem::Wrong(format!("containerName \"{name}\" names no container"))
+            VolumeConfigError::Invalid(format!("containerName \"{name}\" names no container"))
         };
-        found.map(|member| &member.container).ok_or_else(unknown)
+        found.map(|member| &member.spec).ok_or_else(unknown)
     }
 
-    fn put(&mut self, path: &str, mode: Option<i32>, bytes: &[u8]) -> Result<(), Problem> {
-        let path = place(path)?;
+    fn put(
+        &mut self,
+        path: &str,
+        mode: Option<i32>,
+        bytes: &[u8],
+    ) -> Result<(), VolumeConfigError> {
+        let path = validate_path(path)?;
         let mode = u32::try_from(mode.unwrap_or(self.mode)).unwrap_or_default();
-        let file = File {
+        let file = VolumeFile {
             mode: mode & 0o777,
             bytes: bytes.to_vec(),
         };
@@ -212,8 +227,9 @@ impl Making<'_> {
     }
 }
 
-/// A path of names alone. The names that begin with two dots are the agent's own.
-fn place(path: &str) -> Result<String, Problem> {
+/// Validates and normalises a path in the volume. Names that start with two dots are reserved for
+/// the agent.
+fn validate_path(path: &str) -> Result<String, VolumeConfigError> {
     let mut names = Vec::new();
     for part in Path::new(path).components() {
         match part {
@@ -228,7 +244,7 @@ fn place(path: &str) -> Result<String, Problem> {
     let is_ours = names.first().is_some_and(|name| name.starts_with(".."));
     if names.is_empty() || is_ours || path.contains('\0') {
         let text = format!("path {path:?} must stay in the volume, and not begin with two dots");
-        return Err(Problem::Wrong(text));
+        return Err(VolumeConfigError::Invalid(text));
     }
     Ok(names.join("/"))
 }

@@ -1,24 +1,24 @@
-//! Which mounts lie in a folder, so that nothing is ever removed through one.
+//! Finds the mounts under a directory, so that cleanup never deletes files through a mount.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
-/// The mount points at or below a folder in `/proc/self/mountinfo`, the innermost first.
-pub(crate) fn mounts_below(table: &[u8], folder: &Path) -> Vec<PathBuf> {
+/// Returns the mount points at or below a directory from `/proc/self/mountinfo`, the deepest first.
+pub(crate) fn mounts_below(table: &[u8], dir: &Path) -> Vec<PathBuf> {
     let lines = table.split(|&byte| byte == b'\n');
     // The fifth field is the mount point (proc_pid_mountinfo(5)).
     let points = lines.filter_map(|line| line.split(|&byte| byte == b' ').nth(4));
-    let points = points.map(|point| PathBuf::from(OsString::from_vec(plain(point))));
-    let mut found: Vec<PathBuf> = points.filter(|point| point.starts_with(folder)).collect();
-    // Of two mounts at one place the later one lies on top.
+    let points = points.map(|point| PathBuf::from(OsString::from_vec(unescape(point))));
+    let mut found: Vec<PathBuf> = points.filter(|point| point.starts_with(dir)).collect();
+    // Of two mounts at the same path, the later one is on top.
     found.reverse();
     found.sort_by_key(|point| std::cmp::Reverse(point.components().count()));
     found
 }
 
-/// A field without its octal escapes, such as `\040` for a space.
-fn plain(field: &[u8]) -> Vec<u8> {
+/// Decodes a field's octal escapes, such as `\040` for a space.
+fn unescape(field: &[u8]) -> Vec<u8> {
     let (mut out, mut rest) = (Vec::with_capacity(field.len()), field);
     while let Some((&first, after)) = rest.split_first() {
         let escaped = after.get(..3).filter(|_| first == b'\\');
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_lies_in_the_folder_counts() {
+    fn only_mounts_under_the_directory_count() {
         let table = b"22 1 8:1 / / rw - ext4 /dev/sda1 rw\n\
             30 22 0:5 / /data/volumes/r rw shared:1 - tmpfs tmpfs rw\n\
             31 30 0:6 / /data/volumes/r/in\\040side rw - tmpfs tmpfs rw\n\

@@ -1,4 +1,4 @@
-//! Environment and files by Kubernetes' rules, as tables.
+//! Table tests of environments and volume files against Kubernetes' rules.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -8,11 +8,11 @@ use manifests::wire::{ConfigData, config_key};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::detect::Found;
-use crate::task::pod::Member;
+use crate::detect::DetectedResources;
+use crate::task::container_spec::RunContainer;
 
-/// The ConfigMap `c` and the Secret `s`, with a key of text and one of other bytes each.
-fn known() -> Known {
+/// The ConfigMap `c` and the Secret `s`, each with one text key and one binary key.
+fn known() -> ConfigSources {
     let word = |text: &str| text.to_owned();
     let binary = ByteString(vec![0xff, 0]);
     let map = ConfigData {
@@ -38,8 +38,8 @@ fn known() -> Known {
         (config_key("secrets", "ns", "old"), old),
         (config_key("secrets", "other", "far"), ConfigData::default()),
     ];
-    Known {
-        me: Me {
+    ConfigSources {
+        identity: DownwardIdentity {
             namespace: "ns".into(),
             name: "t".into(),
             uid: "u".into(),
@@ -52,7 +52,7 @@ fn known() -> Known {
         .into(),
         annotations: BTreeMap::new(),
         objects: Arc::new(objects.into()),
-        machine: Found {
+        host: DetectedResources {
             cores: 4,
             memory_bytes: 1 << 30,
             disk_bytes: 0,
@@ -65,7 +65,7 @@ fn shown(env: &BTreeMap<String, String>) -> String {
     words.collect::<Vec<_>>().join(" ")
 }
 
-/// The environment as text, or a part of the problem: `?` for what is missing, `!` for what is wrong.
+/// Returns the environment as text, or part of the error: `?` for missing, `!` for invalid.
 fn env_of(container: Value) -> String {
     let mut container = container;
     container["name"] = "main".into();
@@ -73,8 +73,8 @@ fn env_of(container: Value) -> String {
     let given = [("STOA_TASK".to_owned(), "t".to_owned())].into();
     match environment(&container, &known(), &given) {
         Ok(env) => shown(&env),
-        Err(Problem::Missing(text)) => format!("?{text}"),
-        Err(Problem::Wrong(text)) => format!("!{text}"),
+        Err(VolumeConfigError::Missing(text)) => format!("?{text}"),
+        Err(VolumeConfigError::Invalid(text)) => format!("!{text}"),
     }
 }
 
@@ -92,7 +92,7 @@ fn variables_by_kubernetes_rules() {
             json!({"envFrom": [{"prefix": "P_", "configMapRef": {"name": "c"}}], "env": [{"name": "P_A", "value": "b"}]}),
             "P_A=b P_app.conf=x=1",
         ),
-        // Values from elsewhere are not looked into.
+        // Values from other sources are not expanded.
         (
             json!({"env": [
                 {"name": "A", "value": "1"},
@@ -132,7 +132,7 @@ fn variables_by_kubernetes_rules() {
         (field("metadata.annotations['none']"), "X="),
         (
             json!({"env": [{"name": "A=B", "value": ""}]}),
-            "!env: \"A=B\" is no name of a variable",
+            "!env: \"A=B\" is not a valid variable name",
         ),
     ] {
         assert_eq!(env_of(container.clone()), expected, "{container}");
@@ -153,13 +153,13 @@ fn variables_of_the_run_can_be_referred_to() {
     ] {
         let container = json!({"name": "main", "env": env, "image": image});
         let port = json!({"name": "web", "containerPort": 80, "hostPort": 31000});
-        let pod = Pod {
-            members: vec![Member {
-                container: serde_json::from_value(container).unwrap(),
-                ..Member::default()
+        let pod = RunContainers {
+            containers: vec![RunContainer {
+                spec: serde_json::from_value(container).unwrap(),
+                ..RunContainer::default()
             }],
             ports: vec![serde_json::from_value(port).unwrap()],
-            ..Pod::default()
+            ..RunContainers::default()
         };
         let made = content(&pod, &known(), &all.clone().into());
         let made = made.unwrap_or_else(|problem| panic!("{problem:?}"));
@@ -206,7 +206,7 @@ fn amounts_are_rounded_up() {
     }
     let source = json!({"resourceFieldRef": {"resource": "limits.cpu"}});
     let free = env_of(json!({"env": [{"name": "X", "valueFrom": source}]}));
-    assert_eq!(free, "X=4", "the machine's own");
+    assert_eq!(free, "X=4", "the host's capacity");
 }
 
 #[test]
@@ -238,31 +238,31 @@ fn addresses_come_last() {
         (None, None, "HOST= IP= URL=http://:80"),
     ] {
         let mut all = [("main".to_owned(), env.clone())].into();
-        addressed(&mut all, host, own);
+        fill_addresses(&mut all, host, own);
         assert_eq!(shown(&all["main"]), expected);
     }
 }
 
-/// The files of a volume as text, or a part of the problem.
+/// Returns a volume's files as text, or part of the error.
 fn files_of(source: Value) -> String {
     let mut volume = source;
     volume["name"] = "v".into();
     let volume: Volume = serde_json::from_value(volume).unwrap();
-    assert!(is_made(&volume));
-    let pod = Pod {
-        members: vec![Member::default()],
-        ..Pod::default()
+    assert!(is_generated(&volume));
+    let pod = RunContainers {
+        containers: vec![RunContainer::default()],
+        ..RunContainers::default()
     };
     match files(&volume, &pod, &known()) {
         Ok(files) => {
-            let line = |(path, file): (&String, &File)| {
+            let line = |(path, file): (&String, &VolumeFile)| {
                 let text = String::from_utf8_lossy(&file.bytes);
                 format!("{path} {:o} {text}", file.mode)
             };
             files.iter().map(line).collect::<Vec<_>>().join(", ")
         }
-        Err(Problem::Missing(text)) => format!("?{text}"),
-        Err(Problem::Wrong(text)) => format!("!{text}"),
+        Err(VolumeConfigError::Missing(text)) => format!("?{text}"),
+        Err(VolumeConfigError::Invalid(text)) => format!("!{text}"),
     }
 }
 
@@ -335,13 +335,13 @@ fn secrets_lie_in_memory() {
 #[test]
 fn credentials_of_both_types() {
     for (name, expected) in [("s", "{}"), ("old", "{\"auths\":{}}")] {
-        let pod = Pod {
+        let pod = RunContainers {
             pull_secrets: vec![name.to_owned()],
-            ..Pod::default()
+            ..RunContainers::default()
         };
         let made = content(&pod, &known(), &BTreeMap::new());
         let made = made.unwrap_or_else(|problem| panic!("{problem:?}"));
         assert_eq!(made.pull_secrets, [expected.as_bytes()]);
-        assert!(references(&pod).secrets.contains(name) && !is_followed(&pod));
+        assert!(references(&pod).secrets.contains(name) && !needs_refresh(&pod));
     }
 }

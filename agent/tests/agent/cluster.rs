@@ -1,4 +1,4 @@
-//! A stand-in for the servers: enough of the API for one agent, over real TLS, with faults on order.
+//! A fake cluster: enough of the API for one agent, over real TLS, with fault injection.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
@@ -24,9 +24,9 @@ use sha2::{Digest, Sha256};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-/// Everything the servers know, and everything that ever changed.
+/// The stored objects and the history of all changes.
 #[derive(Default)]
-struct Store {
+struct FakeStore {
     version: u64,
     tasks: Vec<Value>,
     history: Vec<(u64, Value)>,
@@ -35,15 +35,16 @@ struct Store {
     transactions: u64,
 }
 
-/// One of the servers.
-pub(crate) struct Door {
+/// One server of the fake cluster.
+pub(crate) struct FakeClusterServer {
     pub(crate) address: SocketAddr,
-    /// It has lost the others: heartbeats are refused, and open watches hear no news.
+    /// Partitions this server from the others: it rejects heartbeats, and open watches get no
+    /// events.
     is_cut: AtomicBool,
     heartbeats: AtomicU64,
 }
 
-impl Door {
+impl FakeClusterServer {
     pub(crate) fn cut(&self) {
         self.is_cut.store(true, Ordering::SeqCst);
     }
@@ -53,20 +54,20 @@ impl Door {
     }
 }
 
-pub(crate) struct Cluster {
-    store: Mutex<Store>,
+pub(crate) struct FakeCluster {
+    store: Mutex<FakeStore>,
     changed: watch::Sender<u64>,
     down: AtomicBool,
-    /// Transactions that speak of this task are answered with this code.
+    /// Transactions that include this task fail with this code.
     refused: Mutex<Option<(String, u16)>>,
     issuer: Issuer<'static, KeyPair>,
     ca: CertificateDer<'static>,
     ca_pem: String,
     pub(crate) address: SocketAddr,
-    doors: Mutex<Vec<Arc<Door>>>,
-    /// The year in which the next certificates of agents expire. They all begin in 1975.
+    servers: Mutex<Vec<Arc<FakeClusterServer>>>,
+    /// The year in which newly issued agent certificates expire. They are all valid from 1975.
     last_year: AtomicI32,
-    /// The certificate that somebody has shown last.
+    /// The last client certificate that was presented.
     shown: Mutex<Option<CertificateDer<'static>>>,
     /// How often a token was used.
     tokens: AtomicU64,
@@ -85,7 +86,7 @@ fn names(common: &str, organisation: &str) -> CertificateParams {
     params
 }
 
-impl Cluster {
+impl FakeCluster {
     pub(crate) async fn start() -> Arc<Self> {
         let mut params = CertificateParams::new(vec![]).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -104,7 +105,7 @@ impl Cluster {
             ca: ca.der().clone(),
             ca_pem: ca.pem(),
             address: listener.local_addr().unwrap(),
-            doors: Mutex::default(),
+            servers: Mutex::default(),
             last_year: AtomicI32::new(4_000),
             shown: Mutex::default(),
             tokens: AtomicU64::new(0),
@@ -120,24 +121,24 @@ impl Cluster {
         next
     }
 
-    /// Another server of this cluster.
+    /// Adds a server to the cluster.
     pub(crate) async fn grow(self: &Arc<Self>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         self.open(listener);
     }
 
     fn open(self: &Arc<Self>, listener: TcpListener) {
-        let door = Arc::new(Door {
+        let server = Arc::new(FakeClusterServer {
             address: listener.local_addr().unwrap(),
             is_cut: AtomicBool::new(false),
             heartbeats: AtomicU64::new(0),
         });
-        self.doors.lock().unwrap().push(door.clone());
-        tokio::spawn(serve(listener, self.clone(), door));
+        self.servers.lock().unwrap().push(server.clone());
+        tokio::spawn(serve(listener, self.clone(), server));
     }
 
-    pub(crate) fn doors(&self) -> Vec<Arc<Door>> {
-        self.doors.lock().unwrap().clone()
+    pub(crate) fn servers(&self) -> Vec<Arc<FakeClusterServer>> {
+        self.servers.lock().unwrap().clone()
     }
 
     /// Agents get certificates that expire in this year from now on.
@@ -153,12 +154,12 @@ impl Cluster {
         self.tokens.load(Ordering::SeqCst)
     }
 
-    /// As if somebody had deleted the agent's object.
+    /// Simulates deletion of the Agent object.
     pub(crate) fn forget_agent(&self) {
         self.store.lock().unwrap().agent = None;
     }
 
-    /// Chain and key of a certificate of this cluster.
+    /// Issues a certificate from the cluster's CA. Returns the chain and key.
     pub(crate) fn issue(
         &self,
         organisation: &str,
@@ -186,12 +187,12 @@ impl Cluster {
         )
     }
 
-    /// While true every request is answered with 503.
+    /// While true, every request fails with 503.
     pub(crate) fn set_down(&self, down: bool) {
         self.down.store(down, Ordering::SeqCst);
     }
 
-    /// From now on every report of this task is answered with this code, until there is none.
+    /// Makes every report of this task fail with this code, until called with `None`.
     pub(crate) fn refuse(&self, refused: Option<(&str, u16)>) {
         *self.refused.lock().unwrap() = refused.map(|(name, code)| (name.to_owned(), code));
     }
@@ -215,7 +216,7 @@ impl Cluster {
         self.commit(&mut store, task, change);
     }
 
-    fn commit(&self, store: &mut Store, mut task: Value, change: &Value) -> Value {
+    fn commit(&self, store: &mut FakeStore, mut task: Value, change: &Value) -> Value {
         merge(&mut task, change);
         store.version += 1;
         task["metadata"]["resourceVersion"] = json!(store.version.to_string());
@@ -253,7 +254,7 @@ impl Cluster {
             .unwrap()
     }
 
-    /// Every state the task was ever shown in, in order, without repeats.
+    /// Returns every state that the task has had, in order, without repeats.
     pub(crate) fn states(&self, name: &str) -> Vec<String> {
         let store = self.store.lock().unwrap();
         let of_task = store.history.iter().map(|(_, event)| &event["object"]);
@@ -295,7 +296,7 @@ fn merge(into: &mut Value, patch: &Value) {
     }
 }
 
-async fn serve(listener: TcpListener, cluster: Arc<Cluster>, door: Arc<Door>) {
+async fn serve(listener: TcpListener, cluster: Arc<FakeCluster>, server: Arc<FakeClusterServer>) {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(cluster.ca.clone()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -312,7 +313,7 @@ async fn serve(listener: TcpListener, cluster: Arc<Cluster>, door: Arc<Door>) {
         .unwrap();
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
-    let router = router(cluster.clone()).layer(Extension(door));
+    let router = router(cluster.clone()).layer(Extension(server));
     loop {
         let (stream, _) = listener.accept().await.unwrap();
         let (acceptor, router) = (acceptor.clone(), router.clone());
@@ -333,7 +334,7 @@ async fn serve(listener: TcpListener, cluster: Arc<Cluster>, door: Arc<Door>) {
     }
 }
 
-fn router(cluster: Arc<Cluster>) -> Router {
+fn router(cluster: Arc<FakeCluster>) -> Router {
     Router::new()
         .route("/version", get(async || "{}"))
         .route("/apis/stoa.dev/v1/join", post(join))
@@ -351,7 +352,7 @@ fn router(cluster: Arc<Cluster>) -> Router {
 }
 
 async fn unless_down(
-    State(cluster): State<Arc<Cluster>>,
+    State(cluster): State<Arc<FakeCluster>>,
     request: Request,
     next: Next,
 ) -> Response {
@@ -370,8 +371,12 @@ fn status(code: u16, message: &str) -> Response {
     (StatusCode::from_u16(code).unwrap(), axum::Json(body)).into_response()
 }
 
-/// Whoever shows a certificate, or a token, gets another.
-async fn join(State(cluster): State<Arc<Cluster>>, headers: HeaderMap, body: Bytes) -> Response {
+/// Issues a certificate to a caller that presents a certificate or a token.
+async fn join(
+    State(cluster): State<Arc<FakeCluster>>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Response {
     if headers.contains_key("authorization") {
         cluster.tokens.fetch_add(1, Ordering::SeqCst);
     }
@@ -394,8 +399,8 @@ struct ListQuery {
 }
 
 async fn tasks(
-    State(cluster): State<Arc<Cluster>>,
-    Extension(door): Extension<Arc<Door>>,
+    State(cluster): State<Arc<FakeCluster>>,
+    Extension(server): Extension<Arc<FakeClusterServer>>,
     Query(query): Query<ListQuery>,
 ) -> Response {
     assert_eq!(query.field_selector, "spec.agent=a1");
@@ -412,11 +417,11 @@ async fn tasks(
     let from: u64 = query.resource_version.unwrap().parse().unwrap();
     let changes = cluster.changed.subscribe();
     let stream = futures::stream::unfold(
-        (cluster, door, changes, from),
-        |(cluster, door, mut changes, from)| async move {
+        (cluster, server, changes, from),
+        |(cluster, server, mut changes, from)| async move {
             loop {
                 changes.borrow_and_update();
-                if door.is_cut.load(Ordering::SeqCst) {
+                if server.is_cut.load(Ordering::SeqCst) {
                     std::future::pending::<()>().await;
                 }
                 let next = {
@@ -429,7 +434,7 @@ async fn tasks(
                 };
                 if let Some((version, event)) = next {
                     let line = Ok::<_, std::io::Error>(Bytes::from(format!("{event}\n")));
-                    return Some((line, (cluster, door, changes, version)));
+                    return Some((line, (cluster, server, changes, version)));
                 }
                 changes.changed().await.ok()?;
             }
@@ -438,7 +443,7 @@ async fn tasks(
     Body::from_stream(stream).into_response()
 }
 
-async fn transaction(State(cluster): State<Arc<Cluster>>, body: Bytes) -> Response {
+async fn transaction(State(cluster): State<Arc<FakeCluster>>, body: Bytes) -> Response {
     let body: Value = serde_json::from_slice(&body).unwrap();
     let mut store = cluster.store.lock().unwrap();
     store.transactions += 1;
@@ -477,7 +482,7 @@ async fn transaction(State(cluster): State<Arc<Cluster>>, body: Bytes) -> Respon
         let task = store.tasks.remove(index.unwrap());
         let mut status = operation["body"]["status"].clone();
         if !status["report"].is_null() {
-            // What an executor says is kept until its framework has it.
+            // Executor updates are kept until the framework acknowledges them.
             let mut updates = task["status"]["updates"]
                 .as_array()
                 .cloned()
@@ -489,24 +494,24 @@ async fn transaction(State(cluster): State<Arc<Cluster>>, body: Bytes) -> Respon
         }
         results.push(cluster.commit(&mut store, task, &json!({"status": status})));
     }
-    let answer = json!({"apiVersion": "stoa.dev/v1", "kind": "TransactionResult", "revision": store.version.to_string(), "results": results});
-    axum::Json(answer).into_response()
+    let response = json!({"apiVersion": "stoa.dev/v1", "kind": "TransactionResult", "revision": store.version.to_string(), "results": results});
+    axum::Json(response).into_response()
 }
 
-async fn create_agent(State(cluster): State<Arc<Cluster>>, body: Bytes) -> Response {
+async fn create_agent(State(cluster): State<Arc<FakeCluster>>, body: Bytes) -> Response {
     let agent: Value = serde_json::from_slice(&body).unwrap();
     cluster.store.lock().unwrap().agent = Some(agent.clone());
     axum::Json(agent).into_response()
 }
 
-async fn get_agent(State(cluster): State<Arc<Cluster>>, Path(_): Path<String>) -> Response {
+async fn get_agent(State(cluster): State<Arc<FakeCluster>>, Path(_): Path<String>) -> Response {
     cluster.agent().map_or_else(
         || status(404, "no such agent"),
         |agent| axum::Json(agent).into_response(),
     )
 }
 
-async fn patch_agent(State(cluster): State<Arc<Cluster>>, body: Bytes) -> Response {
+async fn patch_agent(State(cluster): State<Arc<FakeCluster>>, body: Bytes) -> Response {
     let mut store = cluster.store.lock().unwrap();
     let agent = store.agent.as_mut().unwrap();
     merge(agent, &serde_json::from_slice(&body).unwrap());
@@ -514,10 +519,10 @@ async fn patch_agent(State(cluster): State<Arc<Cluster>>, body: Bytes) -> Respon
 }
 
 async fn heartbeat(
-    State(cluster): State<Arc<Cluster>>,
-    Extension(door): Extension<Arc<Door>>,
+    State(cluster): State<Arc<FakeCluster>>,
+    Extension(server): Extension<Arc<FakeClusterServer>>,
 ) -> Response {
-    if door.is_cut.load(Ordering::SeqCst) {
+    if server.is_cut.load(Ordering::SeqCst) {
         return status(503, "the other servers are out of reach");
     }
     let mut store = cluster.store.lock().unwrap();
@@ -525,8 +530,10 @@ async fn heartbeat(
         return status(404, "no such agent");
     }
     store.heartbeats += 1;
-    door.heartbeats.fetch_add(1, Ordering::SeqCst);
-    let doors = cluster.doors();
-    let servers = doors.iter().map(|door| format!("https://{}", door.address));
+    server.heartbeats.fetch_add(1, Ordering::SeqCst);
+    let listeners = cluster.servers();
+    let servers = listeners
+        .iter()
+        .map(|server| format!("https://{}", server.address));
     axum::Json(json!({"servers": servers.collect::<Vec<_>>()})).into_response()
 }

@@ -1,4 +1,4 @@
-//! Executors of Mesos frameworks against a real agent. The executor is this program itself, started by the agent.
+//! Mesos executors against a real agent. The agent starts this test binary as the executor.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::machine::Machine;
+use super::test_host::TestHost;
 use super::wait;
 
-/// True when an agent has started this program as an executor.
+/// Whether an agent has started this binary as an executor.
 pub(crate) fn is_one() -> bool {
     std::env::var_os("MESOS_EXECUTOR_ID").is_some()
 }
@@ -21,27 +21,28 @@ fn variable(name: &str) -> String {
     std::env::var(name).unwrap()
 }
 
-/// Runs every task until it is killed, sends messages back, and writes down what it hears.
+/// Runs each task until it is killed, echoes framework messages, and logs the events that it
+/// receives.
 pub(crate) fn run() -> ExitCode {
-    let mut executor = Executor::default();
+    let mut executor = SelfExecExecutor::default();
     loop {
         match executor.hear() {
             Ok(true) => return ExitCode::SUCCESS,
-            // The agent is away.
+            // The agent is down.
             Ok(false) | Err(_) => thread::sleep(Duration::from_millis(20)),
         }
     }
 }
 
 #[derive(Default)]
-struct Executor {
-    /// Tasks without an acknowledgement, as the agent has to know them after it was away.
+struct SelfExecExecutor {
+    /// Unacknowledged tasks, which are resent when subscribing again.
     tasks: Vec<Value>,
     said: u64,
 }
 
-impl Executor {
-    /// Subscribes, and hears events until the stream ends; true when it is told to shut down.
+impl SelfExecExecutor {
+    /// Subscribes and handles events until the stream ends. Returns true on SHUTDOWN.
     fn hear(&mut self) -> std::io::Result<bool> {
         let subscribe = json!({"unacknowledged_tasks": self.tasks, "unacknowledged_updates": []});
         let stream = send(&call("SUBSCRIBE", "subscribe", &subscribe), "")?;
@@ -64,7 +65,7 @@ impl Executor {
                 }
                 "MESSAGE" => {
                     let data = json!({"data": event["message"]["data"]});
-                    assert_eq!(ask(&call("MESSAGE", "message", &data), "").0, 202);
+                    assert_eq!(round_trip(&call("MESSAGE", "message", &data), "").0, 202);
                 }
                 "SHUTDOWN" => return Ok(true),
                 _ => {}
@@ -79,7 +80,7 @@ impl Executor {
         let status =
             json!({"task_id": task, "state": state, "uuid": uuid, "source": "SOURCE_EXECUTOR"});
         let update = call("UPDATE", "update", &json!({"status": status}));
-        assert_eq!(ask(&update, "").0, 202);
+        assert_eq!(round_trip(&update, "").0, 202);
     }
 }
 
@@ -90,7 +91,7 @@ fn call(kind: &str, field: &str, body: &Value) -> Value {
     })
 }
 
-/// Posts a call to this program's own agent.
+/// Posts a call to this executor's agent.
 fn send(call: &Value, headers: &str) -> std::io::Result<TcpStream> {
     let headers = format!("Content-Type: application/json\r\n{headers}");
     let address = variable("MESOS_AGENT_ENDPOINT");
@@ -102,8 +103,8 @@ fn send(call: &Value, headers: &str) -> std::io::Result<TcpStream> {
     )
 }
 
-fn ask(call: &Value, headers: &str) -> (u16, String) {
-    answer(send(call, headers).unwrap())
+fn round_trip(call: &Value, headers: &str) -> (u16, String) {
+    read_response(send(call, headers).unwrap())
 }
 
 fn request(address: &str, line: &str, headers: &str, body: &str) -> std::io::Result<TcpStream> {
@@ -116,8 +117,8 @@ fn request(address: &str, line: &str, headers: &str, body: &str) -> std::io::Res
     Ok(stream)
 }
 
-/// The status and the body of an answer that is no stream.
-fn answer(mut stream: TcpStream) -> (u16, String) {
+/// Reads the status and body of a non-streaming response.
+fn read_response(mut stream: TcpStream) -> (u16, String) {
     let mut text = String::new();
     stream.read_to_string(&mut text).unwrap();
     let (head, body) = text.split_once("\r\n\r\n").unwrap();
@@ -135,7 +136,7 @@ fn head(stream: &mut impl BufRead) -> std::io::Result<String> {
     Ok(head)
 }
 
-/// The next event: one chunk is one record.
+/// Reads the next event. Each chunk is one record.
 fn next(stream: &mut impl BufRead) -> std::io::Result<Option<Value>> {
     let mut length = String::new();
     if stream.read_line(&mut length)? == 0 {
@@ -153,24 +154,24 @@ fn next(stream: &mut impl BufRead) -> std::io::Result<Option<Value>> {
     Ok(Some(serde_json::from_str(record).unwrap()))
 }
 
-/// An executor, as a framework's server makes one.
-fn launch_executor(machine: &Machine) {
+/// Creates an executor task, as the Mesos API server would.
+fn launch_executor(host: &TestHost) {
     let info =
         json!({"executor_id": {"value": "E"}, "framework_id": {"value": "f"}, "type": "CUSTOM"});
     let program = std::env::current_exe().unwrap();
     let spec = json!({"command": [program], "mesos": {"executor": info}});
-    machine.cluster.put("host", &json!({"spec": spec}));
+    host.cluster.put("host", &json!({"spec": spec}));
 }
 
-fn launch(machine: &Machine, name: &str) {
+fn launch(host: &TestHost, name: &str) {
     let info = json!({"name": name, "task_id": {"value": name}, "agent_id": {"value": "a1"}});
     let spec = json!({"executor": "host", "mesos": {"task": info}});
-    machine.cluster.put(name, &json!({"spec": spec}));
+    host.cluster.put(name, &json!({"spec": spec}));
 }
 
-/// Waits until the executor has heard of so many events of a kind.
-fn until_heard(machine: &Machine, kind: &str, count: usize) {
-    let path = machine.sandbox("host", 0).join("stdout");
+/// Waits until the executor has received this many events of a type.
+fn until_heard(host: &TestHost, kind: &str, count: usize) {
+    let path = host.sandbox("host", 0).join("stdout");
     wait::until(|| {
         let heard = fs::read_to_string(&path).unwrap_or_default();
         if heard.lines().filter(|line| *line == kind).count() >= count {
@@ -181,40 +182,35 @@ fn until_heard(machine: &Machine, kind: &str, count: usize) {
     });
 }
 
-fn endpoint(machine: &Machine) -> String {
-    let port = fs::read_to_string(machine.data.path().join("executors/port")).unwrap();
+fn endpoint(host: &TestHost) -> String {
+    let port = fs::read_to_string(host.data.path().join("executors/port")).unwrap();
     format!("127.0.0.1:{port}")
 }
 
 pub(crate) fn an_executor_runs_its_tasks_and_outlives_its_agent() {
-    let mut machine = Machine::started();
-    launch_executor(&machine);
-    launch(&machine, "one");
-    let status = machine.until_state("one", "Running");
+    let mut host = TestHost::started();
+    launch_executor(&host);
+    launch(&host, "one");
+    let status = host.until_state("one", "Running");
     let update = &status["updates"][0];
     assert_eq!(update["state"], "TASK_RUNNING");
     assert_eq!(update["agent_id"], json!({"value": "a1"}));
     assert_eq!(update["executor_id"], json!({"value": "E"}));
     assert!(update["timestamp"].as_f64().unwrap() > 1.0e9);
-    machine
-        .cluster
-        .put("one", &json!({"status": {"updates": []}}));
-    until_heard(&machine, "ACKNOWLEDGED", 1);
-    machine.kill();
-    machine.start();
-    until_heard(&machine, "SUBSCRIBED", 2);
-    launch(&machine, "two");
-    machine.until_state("two", "Running");
-    machine
-        .cluster
-        .put("one", &json!({"spec": {"killed": true}}));
-    machine.until_state("one", "Killed");
+    host.cluster.put("one", &json!({"status": {"updates": []}}));
+    until_heard(&host, "ACKNOWLEDGED", 1);
+    host.kill();
+    host.start();
+    until_heard(&host, "SUBSCRIBED", 2);
+    launch(&host, "two");
+    host.until_state("two", "Running");
+    host.cluster.put("one", &json!({"spec": {"killed": true}}));
+    host.until_state("one", "Killed");
     let letter = json!({"id": "1", "data": "aGVsbG8="});
-    machine
-        .cluster
+    host.cluster
         .put("host", &json!({"status": {"inbox": [letter]}}));
     wait::until(|| {
-        let status = machine.cluster.task("host")["status"].clone();
+        let status = host.cluster.task("host")["status"].clone();
         let is_back = status["outbox"][0]["data"] == "aGVsbG8=" && status["inbox"] == json!([]);
         if is_back {
             Ok(())
@@ -222,11 +218,8 @@ pub(crate) fn an_executor_runs_its_tasks_and_outlives_its_agent() {
             Err(status.to_string())
         }
     });
-    assert_eq!(
-        machine.cluster.states("one"),
-        ["Staging", "Running", "Killed"]
-    );
-    let heard = fs::read_to_string(machine.sandbox("host", 0).join("stdout")).unwrap();
+    assert_eq!(host.cluster.states("one"), ["Staging", "Running", "Killed"]);
+    let heard = fs::read_to_string(host.sandbox("host", 0).join("stdout")).unwrap();
     assert_eq!(
         heard.lines().filter(|line| *line == "LAUNCH").count(),
         2,
@@ -235,32 +228,30 @@ pub(crate) fn an_executor_runs_its_tasks_and_outlives_its_agent() {
 }
 
 pub(crate) fn an_executor_that_is_stopped_shuts_down_and_its_tasks_end() {
-    let machine = Machine::started();
-    launch_executor(&machine);
-    launch(&machine, "one");
-    machine.until_state("one", "Running");
-    machine
-        .cluster
-        .put("host", &json!({"spec": {"killed": true}}));
-    let status = machine.until_state("host", "Finished");
+    let host = TestHost::started();
+    launch_executor(&host);
+    launch(&host, "one");
+    host.until_state("one", "Running");
+    host.cluster.put("host", &json!({"spec": {"killed": true}}));
+    let status = host.until_state("host", "Finished");
     assert_eq!(status["exitCode"], 0, "it had the time to end by itself");
-    until_heard(&machine, "SHUTDOWN", 1);
-    let status = machine.until_state("one", "Failed");
+    until_heard(&host, "SHUTDOWN", 1);
+    let status = host.until_state("one", "Failed");
     assert_eq!(status["reason"], "ExecutorTerminated");
 }
 
 pub(crate) fn nobody_else_speaks_for_an_executor() {
-    let machine = Machine::started();
-    launch_executor(&machine);
-    until_heard(&machine, "SUBSCRIBED", 1);
-    let address = endpoint(&machine);
+    let host = TestHost::started();
+    launch_executor(&host);
+    until_heard(&host, "SUBSCRIBED", 1);
+    let address = endpoint(&host);
     let message = json!({
         "type": "MESSAGE", "message": {"data": "aGVsbG8="}, "framework_id": {"value": "f"},
         "executor_id": {"value": "E"},
     });
     let post = |headers: &str| {
         let headers = format!("Content-Type: application/json\r\n{headers}");
-        answer(
+        read_response(
             request(
                 &address,
                 "POST /api/v1/executor",
@@ -275,32 +266,32 @@ pub(crate) fn nobody_else_speaks_for_an_executor() {
     assert!(why.contains("MESOS_EXECUTOR_AUTHENTICATION_TOKEN"), "{why}");
     assert_eq!(post("Authorization: Bearer wrong\r\n").0, 401);
     let spec: Value =
-        serde_json::from_slice(&fs::read(machine.run_dir("host", 0).join("spec.json")).unwrap())
+        serde_json::from_slice(&fs::read(host.run_dir("host", 0).join("spec.json")).unwrap())
             .unwrap();
     let token = spec["env"]["MESOS_EXECUTOR_AUTHENTICATION_TOKEN"]
         .as_str()
         .unwrap();
     assert_eq!(post(&format!("Authorization: Bearer {token}\r\n")).0, 202);
-    // Tools of the same user may look.
-    let (code, state) = answer(request(&address, "GET /slave(1)/state", "", "").unwrap());
+    // Tools that run as the same user may read the sandbox.
+    let (code, state) = read_response(request(&address, "GET /slave(1)/state", "", "").unwrap());
     let state: Value = serde_json::from_str(&state).unwrap();
     assert_eq!(
         (code, &state["frameworks"][0]["executors"][0]["id"]),
         (200, &json!("E"))
     );
-    let folder = state["frameworks"][0]["executors"][0]["directory"]
+    let dir = state["frameworks"][0]["executors"][0]["directory"]
         .as_str()
         .unwrap();
-    let read = format!("GET /files/read?path={folder}/stdout&offset=0");
-    let (code, text) = answer(request(&address, &read, "", "").unwrap());
+    let read = format!("GET /files/read?path={dir}/stdout&offset=0");
+    let (code, text) = read_response(request(&address, &read, "", "").unwrap());
     assert!(code == 200 && text.contains("SUBSCRIBED"), "{code} {text}");
 }
 
-pub(crate) fn bad_calls_have_the_answers_of_mesos() {
-    let machine = Machine::started();
-    launch_executor(&machine);
-    until_heard(&machine, "SUBSCRIBED", 1);
-    let address = endpoint(&machine);
+pub(crate) fn bad_calls_get_the_same_responses_as_in_mesos() {
+    let host = TestHost::started();
+    launch_executor(&host);
+    until_heard(&host, "SUBSCRIBED", 1);
+    let address = endpoint(&host);
     let json = "Content-Type: application/json\r\n";
     let named = |kind: &str, framework: &str, executor: &str| {
         json!({"type": kind, "framework_id": {"value": framework}, "executor_id": {"value": executor},
@@ -375,7 +366,7 @@ pub(crate) fn bad_calls_have_the_answers_of_mesos() {
         ("GET /files/browse?path=/etc", "", String::new(), 403),
         ("GET /nothing", "", String::new(), 404),
     ] {
-        let (answered, text) = answer(request(&address, line, headers, &body).unwrap());
-        assert_eq!(answered, code, "{line} {headers} {body}: {text}");
+        let (responded, text) = read_response(request(&address, line, headers, &body).unwrap());
+        assert_eq!(responded, code, "{line} {headers} {body}: {text}");
     }
 }

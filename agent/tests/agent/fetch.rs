@@ -1,4 +1,4 @@
-//! Tasks that bring files along.
+//! Tasks with `uris` to fetch.
 
 use std::fs;
 use std::io::Write;
@@ -8,7 +8,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde_json::{Value, json};
 
-use super::machine::Machine;
+use super::test_host::TestHost;
 use super::wait;
 
 fn task(words: &[&str], uris: &Value) -> Value {
@@ -28,20 +28,20 @@ fn archive() -> Vec<u8> {
 }
 
 pub(crate) fn a_task_has_its_files_before_its_command_starts() {
-    let machine = Machine::started();
-    let path = machine.data.path().join("app.tgz");
+    let host = TestHost::started();
+    let path = host.data.path().join("app.tgz");
     fs::File::create(&path)
         .unwrap()
         .write_all(&archive())
         .unwrap();
     let uris = json!([{"value": format!("file://{}", path.display())}]);
-    machine.cluster.put("t", &task(&["bin/hello"], &uris));
-    machine.until_state("t", "Finished");
-    let output = fs::read_to_string(machine.sandbox("t", 0).join("stdout")).unwrap();
+    host.cluster.put("t", &task(&["bin/hello"], &uris));
+    host.until_state("t", "Finished");
+    let output = fs::read_to_string(host.sandbox("t", 0).join("stdout")).unwrap();
     assert_eq!(output, "hello from bin/hello\n");
     let uris = json!([{"value": "/no/such/file"}]);
-    machine.cluster.put("u", &task(&["true"], &uris));
-    let status = machine.until_state("u", "Failed");
+    host.cluster.put("u", &task(&["true"], &uris));
+    let status = host.until_state("u", "Failed");
     let message = status["message"].as_str().unwrap();
     assert_eq!(status["reason"], "FetchFailed");
     assert!(
@@ -51,7 +51,7 @@ pub(crate) fn a_task_has_its_files_before_its_command_starts() {
     assert_eq!(status["startedAt"], Value::Null);
 }
 
-/// A server that takes connections and never answers, and a task that wants a file from it.
+/// Returns a server that accepts connections and never responds, and a task that fetches from it.
 fn waiting() -> (TcpListener, Value) {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("http://{}/app.jar", silent.local_addr().unwrap());
@@ -59,41 +59,41 @@ fn waiting() -> (TcpListener, Value) {
 }
 
 pub(crate) fn a_task_that_waits_for_files_says_so_and_holds_up_nobody() {
-    let machine = Machine::started();
+    let host = TestHost::started();
     let (_silent, waiting) = waiting();
     let names: Vec<String> = (0..20).map(|n| format!("t{n}")).collect();
     for name in &names {
-        machine.cluster.put(name, &waiting);
+        host.cluster.put(name, &waiting);
     }
-    let status = machine.until_state("t0", "Starting");
+    let status = host.until_state("t0", "Starting");
     assert_eq!(status["message"], "fetching app.jar", "{status}");
-    machine.cluster.put("other", &task(&["true"], &json!([])));
-    machine.until_state("other", "Finished");
+    host.cluster.put("other", &task(&["true"], &json!([])));
+    host.until_state("other", "Finished");
     for name in &names {
         let kill = json!({"spec": {"killed": true}});
-        machine.cluster.put(name, &kill);
+        host.cluster.put(name, &kill);
     }
     for name in &names {
-        let status = machine.until_state(name, "Killed");
+        let status = host.until_state(name, "Killed");
         assert_eq!(status["reason"], "KillRequested", "{status}");
     }
 }
 
 pub(crate) fn a_new_agent_fetches_what_the_last_one_did_not() {
-    let mut machine = Machine::started();
-    let path = machine.data.path().join("file");
+    let mut host = TestHost::started();
+    let path = host.data.path().join("file");
     let (_silent, mut waiting) = waiting();
     let slow = waiting["spec"]["uris"][0].take();
     waiting["spec"]["uris"] = json!([{"value": path}, slow]);
     fs::write(&path, "old").unwrap();
-    machine.cluster.put("t", &waiting);
-    let copy = machine.sandbox("t", 0).join("file");
+    host.cluster.put("t", &waiting);
+    let copy = host.sandbox("t", 0).join("file");
     wait::until_true("the first file", || copy.exists());
-    machine.kill();
+    host.kill();
     fs::write(&path, "new").unwrap();
-    machine.start();
+    host.start();
     let is_new = || fs::read_to_string(&copy).is_ok_and(|text| text == "new");
     wait::until_true("the new file", is_new);
-    machine.cluster.delete("t");
-    wait::until_true("its end", || machine.run_dir("t", 0).join("exit").exists());
+    host.cluster.delete("t");
+    wait::until_true("its end", || host.run_dir("t", 0).join("exit").exists());
 }

@@ -1,35 +1,37 @@
-//! What a process sees and may do: plans carried out by a real supervisor, and looked at from inside.
+//! Isolation tests: a real supervisor executes plans, and scripts inspect the result from inside.
 //!
-//! The image is a folder with links into `/usr`, and the machine's own `/usr` is a volume in it: every program of
-//! the machine runs there, and nothing has to be copied.
+//! The image is a directory of symlinks into `/usr`, with the host's `/usr` mounted as a volume. So
+//! every host program runs in it, and nothing needs to be copied.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
 use std::process::Command;
 
+use agent::task::container_spec::{
+    ImageConfig, PreparedResources, ProcessPlan, RunContainer, RunContainers, UnpackedImage,
+};
 use agent::task::isolate::plans;
-use agent::task::pod::{Gathered, Image, ImageConfig, Member, Plan, Pod};
-use agent::task::{Abilities, Cause, End, RunSpec};
+use agent::task::{ExitCause, HostFeatures, RunExit, RunSpec};
 use k8s_openapi::api::core::v1::{Capabilities, Container, VolumeMount};
 use tempfile::TempDir;
 
 use super::supervisor::SUPERVISOR;
 
-/// Everything here needs mounts.
+/// All of these tests need mounts.
 pub(crate) const TESTS: [(&str, fn()); 9] = [
     (
-        "isolate::root_of_a_user_namespace_is_nobody_on_the_machine",
-        root_of_a_user_namespace_is_nobody_on_the_machine,
+        "isolate::root_of_a_user_namespace_is_nobody_on_the_host",
+        root_of_a_user_namespace_is_nobody_on_the_host,
     ),
     (
-        "isolate::a_process_has_the_rights_that_its_plan_says",
-        a_process_has_the_rights_that_its_plan_says,
+        "isolate::a_process_has_the_permissions_that_its_plan_says",
+        a_process_has_the_permissions_that_its_plan_says,
     ),
-    ("isolate::the_machine_is_hidden", the_machine_is_hidden),
+    ("isolate::the_host_is_hidden", the_host_is_hidden),
     (
-        "isolate::no_file_of_the_machine_stays_open",
-        no_file_of_the_machine_stays_open,
+        "isolate::no_file_of_the_host_stays_open",
+        no_file_of_the_host_stays_open,
     ),
     (
         "isolate::links_of_an_image_do_not_redirect_mounts",
@@ -44,19 +46,19 @@ pub(crate) const TESTS: [(&str, fn()); 9] = [
         a_user_is_looked_up_in_the_image,
     ),
     (
-        "isolate::calls_that_change_the_machine_are_refused",
-        calls_that_change_the_machine_are_refused,
+        "isolate::calls_that_change_the_host_are_refused",
+        calls_that_change_the_host_are_refused,
     ),
     (
-        "isolate::another_user_has_the_machines_files_but_not_the_agents",
-        another_user_has_the_machines_files_but_not_the_agents,
+        "isolate::another_user_has_the_hosts_files_but_not_the_agents",
+        another_user_has_the_hosts_files_but_not_the_agents,
     ),
 ];
 
-/// Whether this machine lets a test lay an image's layers over each other, or why not.
+/// Checks whether this host lets a test mount overlayfs.
 pub(crate) fn can_isolate() -> Result<(), String> {
     if !Path::new("/usr/bin/sh").exists() {
-        return Err("the programs of this machine are not all below /usr".to_owned());
+        return Err("the programs of this host are not all below /usr".to_owned());
     }
     let root = tempfile::tempdir().unwrap();
     let script = "mkdir l u w r && mount -t overlay -o lowerdir=l,upperdir=u,workdir=w o r";
@@ -71,7 +73,7 @@ pub(crate) fn can_isolate() -> Result<(), String> {
     Err(String::from_utf8_lossy(&done.stderr).trim().to_owned())
 }
 
-const CAN: Abilities = Abilities {
+const CAN: HostFeatures = HostFeatures {
     open_files_max: None,
     users: true,
     mounts: true,
@@ -82,20 +84,20 @@ const CAN: Abilities = Abilities {
 };
 
 /// A run of one process.
-struct Case {
+struct IsolatedRun {
     root: TempDir,
-    pod: Pod,
+    pod: RunContainers,
     container: Container,
-    gathered: Gathered,
+    prepared: PreparedResources,
 }
 
-impl Case {
-    /// A script that sees the machine's files.
-    fn machine(script: &str) -> Self {
+impl IsolatedRun {
+    /// A script that runs on the host's file system.
+    fn host(script: &str) -> Self {
         let root = tempfile::tempdir().unwrap();
-        // As the agent's own folder is, so that its tasks find each other's way barred.
-        for folder in ["agent/sandboxes/u.0", "agent/run", "agent/changes"] {
-            fs::create_dir_all(root.path().join(folder)).unwrap();
+        // Private like the agent's own directory, so that tasks cannot reach each other's files.
+        for dir in ["agent/sandboxes/u.0", "agent/run", "agent/changes"] {
+            fs::create_dir_all(root.path().join(dir)).unwrap();
         }
         fs::set_permissions(root.path(), fs::Permissions::from_mode(0o755)).unwrap();
         fs::set_permissions(root.path().join("agent"), fs::Permissions::from_mode(0o700)).unwrap();
@@ -106,18 +108,18 @@ impl Case {
                 command: Some(command.into()),
                 ..Container::default()
             },
-            gathered: Gathered {
+            prepared: PreparedResources {
                 changes: root.path().join("agent/changes"),
-                ..Gathered::default()
+                ..PreparedResources::default()
             },
-            pod: Pod::default(),
+            pod: RunContainers::default(),
             root,
         }
     }
 
     /// A script in an image.
     fn image(script: &str) -> Self {
-        let mut case = Self::machine(script);
+        let mut case = Self::host(script);
         let layer = case.root.path().join("layer");
         fs::create_dir_all(layer.join("etc")).unwrap();
         for name in ["bin", "lib", "lib64"] {
@@ -126,18 +128,18 @@ impl Case {
         let users = "root:x:0:0::/root:/bin/sh\nweb:x:1033:1034::/srv:/bin/sh\n";
         fs::write(layer.join("etc/passwd"), users).unwrap();
         fs::write(layer.join("etc/group"), "web:x:1034:\nlogs:x:1050:web\n").unwrap();
-        let image = Image {
+        let image = UnpackedImage {
             layers: vec![layer],
             config: ImageConfig::default(),
-            ..Image::default()
+            ..UnpackedImage::default()
         };
-        case.gathered.images.insert("main".to_owned(), image);
+        case.prepared.images.insert("main".to_owned(), image);
         case.volume("usr", Path::new("/usr"), "/usr");
         case
     }
 
     fn volume(&mut self, name: &str, path: &Path, at: &str) {
-        self.gathered
+        self.prepared
             .volumes
             .insert(name.to_owned(), path.to_path_buf());
         let mounts = self.container.volume_mounts.get_or_insert_default();
@@ -154,28 +156,28 @@ impl Case {
         self
     }
 
-    /// Runs it. Answers with its output and the folder in which everything happened.
+    /// Runs it. Returns its output and its temporary directory.
     fn run(mut self) -> (String, TempDir) {
         let agent = self.root.path().join("agent");
-        self.pod.members.push(Member {
-            container: self.container,
-            ..Member::default()
+        self.pod.containers.push(RunContainer {
+            spec: self.container,
+            ..RunContainer::default()
         });
         let spec = RunSpec {
             env: [("PATH".to_owned(), "/usr/bin:/bin".to_owned())].into(),
             sandbox: agent.join("sandboxes/u.0"),
-            pod: Some(self.pod),
+            container_spec: Some(self.pod),
             ..RunSpec::default()
         };
-        let plans: Vec<Plan> = plans(&spec, &self.gathered, &CAN).unwrap();
+        let plans: Vec<ProcessPlan> = plans(&spec, &self.prepared, &CAN).unwrap();
         let run = agent.join("run");
         fs::write(run.join("spec.json"), serde_json::to_vec(&spec).unwrap()).unwrap();
         fs::write(run.join("plans.json"), serde_json::to_vec(&plans).unwrap()).unwrap();
         let supervisor = Command::new(SUPERVISOR).arg("--dir").arg(&run).status();
         assert!(supervisor.unwrap().success());
-        let end: End = serde_json::from_slice(&fs::read(run.join("exit")).unwrap()).unwrap();
+        let end: RunExit = serde_json::from_slice(&fs::read(run.join("exit")).unwrap()).unwrap();
         let read = |name: &str| fs::read_to_string(spec.sandbox.join(name)).unwrap();
-        let exited = Cause::Exited {
+        let exited = ExitCause::Exited {
             code: 0,
             out_of_memory: false,
         };
@@ -184,18 +186,18 @@ impl Case {
     }
 }
 
-/// Lines of `/proc/self/status`, by their names.
+/// A script that prints selected lines of `/proc/self/status`.
 const STATUS: &str =
     "grep -E '^(Uid|Gid|Groups|CapEff|CapBnd|NoNewPrivs|Seccomp):' /proc/self/status";
 
-fn a_process_has_the_rights_that_its_plan_says() {
+fn a_process_has_the_permissions_that_its_plan_says() {
     // The default capabilities, as bits.
     let usual = "00000000800405fb";
     let root = format!(
         "Uid:\t0\t0\t0\t0\nGid:\t0\t0\t0\t0\nGroups:\t \nCapEff:\t{usual}\nCapBnd:\t{usual}\nNoNewPrivs:\t0\nSeccomp:\t2\n"
     );
-    assert_eq!(Case::image(STATUS).run().0, root);
-    let strict = Case::image(STATUS).with(|case| {
+    assert_eq!(IsolatedRun::image(STATUS).run().0, root);
+    let strict = IsolatedRun::image(STATUS).with(|case| {
         let security = &mut case.pod.security;
         security.run_as_user = Some(5_000);
         security.run_as_group = Some(5_001);
@@ -211,18 +213,19 @@ fn a_process_has_the_rights_that_its_plan_says() {
         "Uid:\t5000\t5000\t5000\t5000\nGid:\t5001\t5001\t5001\t5001\nGroups:\t5002 \nCapEff:\t{none}\nCapBnd:\t{none}\nNoNewPrivs:\t1\nSeccomp:\t2\n"
     );
     assert_eq!(strict.run().0, user);
-    // What is beside it may send signals, and nothing else.
-    let first = Case::image("grep -E '^Cap(Eff|Bnd):' /proc/1/status");
+    // The other process in the namespace may only send signals.
+    let first = IsolatedRun::image("grep -E '^Cap(Eff|Bnd):' /proc/1/status");
     let kill = "0000000000000020";
     assert_eq!(first.run().0, format!("CapEff:\t{kill}\nCapBnd:\t{kill}\n"));
 }
 
-fn the_machine_is_hidden() {
+fn the_host_is_hidden() {
     let script = "uname -n; echo /*; echo /dev/*; cat /proc/keys; \
                   for f in /proc/sys/kernel/hostname /sys/kernel/profiling /usr/x /dev/shm/x; do \
                   (echo x > $f) 2>/dev/null && echo $f; done; echo $$$$; cat /proc/self/mounts";
     // `$$` stands for one `$`, as in Kubernetes.
-    let case = Case::image(script).with(|case| case.pod.hostname = Some("inside".to_owned()));
+    let case =
+        IsolatedRun::image(script).with(|case| case.pod.hostname = Some("inside".to_owned()));
     let (output, root) = case.run();
     let mut lines = output.lines();
     let wanted = [
@@ -230,32 +233,32 @@ fn the_machine_is_hidden() {
         "/bin /dev /etc /lib /lib64 /mnt /proc /sys /usr",
         "/dev/fd /dev/full /dev/mqueue /dev/null /dev/ptmx /dev/pts /dev/random /dev/shm /dev/stderr /dev/stdin \
          /dev/stdout /dev/tty /dev/urandom /dev/zero",
-        // Nothing of the keys, and one place to write to.
+        // The keys are hidden, and only one path is writable.
         "/dev/shm/x",
     ];
     for wanted in wanted {
         assert_eq!(lines.next(), Some(wanted), "{output}");
     }
-    // Beside it is the process that reaps.
+    // The other process is the init that reaps children.
     let number: u32 = lines.next().unwrap().parse().unwrap();
     assert!(number < 10, "{number}");
     let place = root.path().display().to_string();
     assert!(!output.contains(&place), "{output}");
-    // What hides it is the machine's `/dev/null`, whose mode is for nobody here to change.
+    // The mask is the host's `/dev/null`, whose mode must not be changeable from here.
     let cover = lines.find(|line| line.contains(" /proc/keys ")).unwrap();
     assert!(cover.contains(" ro,"), "{cover}");
 }
 
-fn no_file_of_the_machine_stays_open() {
+fn no_file_of_the_host_stays_open() {
     let script = "ls /proc/self/fd | wc -l; readlink /proc/self/cwd; \
                   stat -L -c %d /dev/stdin /dev/null | uniq | wc -l";
-    let (output, _root) = Case::image(script).run();
-    // Input, outputs, and the folder that `ls` reads. The input is the image's own device.
+    let (output, _root) = IsolatedRun::image(script).run();
+    // stdin, stdout, stderr, and the directory that `ls` reads. stdin is the image's own device.
     assert_eq!(output, "4\n/\n1\n");
 }
 
 fn links_of_an_image_do_not_redirect_mounts() {
-    let case = Case::image("cat /data/file /up/file; echo more > /data/new").with(|case| {
+    let case = IsolatedRun::image("cat /data/file /up/file; echo more > /data/new").with(|case| {
         let root = case.root.path().to_path_buf();
         let (outside, volume) = (root.join("outside"), root.join("volume"));
         fs::create_dir_all(&outside).unwrap();
@@ -281,12 +284,12 @@ fn links_of_an_image_do_not_redirect_mounts() {
 
 fn changes_go_with_the_run_and_may_be_forbidden() {
     let script = "(echo x > /new) 2>/dev/null && cat /new; echo y > $STOA_SANDBOX/mine; pwd";
-    let (output, root) = Case::image(script).run();
+    let (output, root) = IsolatedRun::image(script).run();
     assert_eq!(output, "x\n/\n");
     assert!(!root.path().join("layer/new").exists());
     let mine = root.path().join("agent/sandboxes/u.0/mine");
     assert_eq!(fs::read_to_string(mine).unwrap(), "y\n");
-    let closed = Case::image(script).with(|case| {
+    let closed = IsolatedRun::image(script).with(|case| {
         case.pod.security.read_only_root_filesystem = Some(true);
     });
     assert_eq!(closed.run().0, "/\n");
@@ -294,8 +297,8 @@ fn changes_go_with_the_run_and_may_be_forbidden() {
 
 fn a_user_is_looked_up_in_the_image() {
     let script = "id -u; id -g; id -G; echo $HOME; echo z > /dev/stdout; echo > $STOA_SANDBOX/mine";
-    let case = Case::image(script).with(|case| {
-        let image = case.gathered.images.get_mut("main").unwrap();
+    let case = IsolatedRun::image(script).with(|case| {
+        let image = case.prepared.images.get_mut("main").unwrap();
         image.config.user = "web".to_owned();
     });
     let (output, root) = case.run();
@@ -304,30 +307,30 @@ fn a_user_is_looked_up_in_the_image() {
     assert_eq!(fs::metadata(mine).unwrap().uid(), 1_033);
 }
 
-fn calls_that_change_the_machine_are_refused() {
+fn calls_that_change_the_host_are_refused() {
     let script = "for call in 'unshare -U true' 'mount -t tmpfs x /mnt' 'chroot / true'; do \
                   $call 2>/dev/null && echo $call; done; true";
-    assert_eq!(Case::image(script).run().0, "chroot / true\n");
+    assert_eq!(IsolatedRun::image(script).run().0, "chroot / true\n");
 }
 
-fn another_user_has_the_machines_files_but_not_the_agents() {
+fn another_user_has_the_hosts_files_but_not_the_agents() {
     let script = "id -u; cd $STOA_SANDBOX && echo a > mine && cat mine; ls ../..; ls ..; test -e /etc/passwd";
-    let case = Case::machine(script).with(|case| case.pod.security.run_as_user = Some(5_000));
+    let case = IsolatedRun::host(script).with(|case| case.pod.security.run_as_user = Some(5_000));
     assert_eq!(case.run().0, "5000\na\nsandboxes\nu.0\n");
 }
 
-fn root_of_a_user_namespace_is_nobody_on_the_machine() {
+fn root_of_a_user_namespace_is_nobody_on_the_host() {
     let script = "read inside outside count < /proc/self/uid_map
                   echo $(id -u) $inside $((outside >= 0x70000000)) $count
                   stat -c %u /etc/passwd / $STOA_SANDBOX
                   echo more >> /etc/passwd && echo changed > /dev/stdout
                   touch $STOA_SANDBOX/own $STOA_SANDBOX/given && chown 1033 $STOA_SANDBOX/given
                   stat -c %u /proc/sys/kernel";
-    let (said, root) = Case::image(script)
+    let (said, root) = IsolatedRun::image(script)
         .with(|case| case.pod.own_users = true)
         .run();
     assert_eq!(said, "0 0 1 65536\n0\n0\n0\nchanged\n65534\n");
-    // The disk knows nothing of the range.
+    // The ID mapping does not affect ownership on disk.
     let owner = |name| {
         fs::metadata(root.path().join("agent/sandboxes/u.0").join(name))
             .unwrap()
@@ -335,7 +338,7 @@ fn root_of_a_user_namespace_is_nobody_on_the_machine() {
     };
     assert_eq!((owner("own"), owner("given")), (0, 1_033));
 
-    let other = Case::image("id -u > /dev/stdout; touch $STOA_SANDBOX/own").with(|case| {
+    let other = IsolatedRun::image("id -u > /dev/stdout; touch $STOA_SANDBOX/own").with(|case| {
         case.pod.own_users = true;
         case.pod.security.run_as_user = Some(1_033);
     });

@@ -1,5 +1,5 @@
-//! Loopback is no credential for tasks: what their processes get from the executor port, and how a listener such as
-//! the Mesos port sees them.
+//! A loopback connection does not authenticate a task: tests what task processes get from the
+//! executor port, and how a listener such as the Mesos port classifies them.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -7,14 +7,14 @@ use std::net::TcpStream;
 use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex};
 
-use door::owner::Origin;
-use door::{Answer, Asked};
 use futures::future::BoxFuture;
+use mesos_listener::owner::ConnectionOrigin;
+use mesos_listener::{MesosRequest, MesosResponse};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
-use super::machine::Machine;
+use super::test_host::TestHost;
 use super::wait;
 
 /// `send PORT 'METHOD PATH' [BODY]` prints the response on one line.
@@ -27,13 +27,13 @@ const SEND: &str = r#"send() {
 
 /// Records the origin of each request by its path.
 #[derive(Default)]
-struct Origins(Mutex<Vec<(String, Option<Origin>)>>);
+struct Origins(Mutex<Vec<(String, Option<ConnectionOrigin>)>>);
 
-impl door::Service for Origins {
-    fn answer(self: Arc<Self>, asked: Asked) -> BoxFuture<'static, Answer> {
-        let origin = asked.owner.map(|owner| owner.origin);
-        self.0.lock().unwrap().push((asked.path, origin));
-        Box::pin(async { door::text(http::StatusCode::OK, "ok") })
+impl mesos_listener::Service for Origins {
+    fn handle(self: Arc<Self>, requested: MesosRequest) -> BoxFuture<'static, MesosResponse> {
+        let origin = requested.owner.map(|owner| owner.origin);
+        self.0.lock().unwrap().push((requested.path, origin));
+        Box::pin(async { mesos_listener::text(http::StatusCode::OK, "ok") })
     }
 }
 
@@ -43,12 +43,17 @@ impl Origins {
         let listener = listener.unwrap();
         let port = listener.local_addr().unwrap().port();
         let (origins, stop) = (Arc::new(Self::default()), CancellationToken::new());
-        let options = door::Options::default();
-        runtime.spawn(door::serve(listener, options, origins.clone(), stop));
+        let options = mesos_listener::Options::default();
+        runtime.spawn(mesos_listener::serve(
+            listener,
+            options,
+            origins.clone(),
+            stop,
+        ));
         (origins, port)
     }
 
-    fn of(&self, path: &str) -> Option<Origin> {
+    fn of(&self, path: &str) -> Option<ConnectionOrigin> {
         wait::until(|| {
             let seen = self.0.lock().unwrap();
             let found = seen.iter().find(|(own, _)| own == path);
@@ -69,60 +74,60 @@ fn get(mut stream: TcpStream, path: &str) -> String {
     response
 }
 
-fn executor_port(machine: &Machine) -> u16 {
-    let port = fs::read_to_string(machine.data.path().join("executors/port"));
+fn executor_port(host: &TestHost) -> u16 {
+    let port = fs::read_to_string(host.data.path().join("executors/port"));
     port.unwrap().parse().unwrap()
 }
 
 /// Runs a script as a task, and returns the lines of its output.
-fn output(machine: &Machine, name: &str, script: &str) -> Vec<String> {
+fn output(host: &TestHost, name: &str, script: &str) -> Vec<String> {
     let task = json!({"spec": {"command": bash(script)}});
-    machine.cluster.put(name, &task);
-    machine.until_state(name, "Finished");
-    let output = fs::read_to_string(machine.sandbox(name, 0).join("stdout"));
+    host.cluster.put(name, &task);
+    host.until_state(name, "Finished");
+    let output = fs::read_to_string(host.sandbox(name, 0).join("stdout"));
     output.unwrap().lines().map(str::to_owned).collect()
 }
 
 /// An agent with cgroups, if the host allows them, and one whose cgroups cannot be created.
-fn with_and_without_cgroups() -> [Machine; 2] {
-    let mut without = Machine::new();
+fn with_and_without_cgroups() -> [TestHost; 2] {
+    let mut without = TestHost::new();
     without.start_with(|options| options.cgroup_root = "x".repeat(5_000).into());
-    [Machine::started(), without]
+    [TestHost::started(), without]
 }
 
 pub(crate) fn a_process_of_a_task_is_not_the_hosts() {
-    for machine in with_and_without_cgroups() {
+    for host in with_and_without_cgroups() {
         let runtime = Runtime::new().unwrap();
         let (origins, port) = Origins::serve(&runtime);
         let daemon = format!("{SEND}send {port} 'GET /daemon'");
         let script = r#"(env -i setsid -f bash -c "$DAEMON" &); exec sleep 600"#;
         let command = bash(&format!("send {port} 'GET /child'; {script}"));
         let task = json!({"spec": {"command": command, "env": {"DAEMON": daemon}}});
-        machine.cluster.put("t", &task);
-        assert_eq!(origins.of("/child"), Some(Origin::Task));
-        assert_eq!(origins.of("/daemon"), Some(Origin::Task));
+        host.cluster.put("t", &task);
+        assert_eq!(origins.of("/child"), Some(ConnectionOrigin::Task));
+        assert_eq!(origins.of("/daemon"), Some(ConnectionOrigin::Task));
         get(TcpStream::connect(("127.0.0.1", port)).unwrap(), "/tool");
-        assert_eq!(origins.of("/tool"), Some(Origin::Host));
+        assert_eq!(origins.of("/tool"), Some(ConnectionOrigin::Host));
     }
 }
 
 pub(crate) fn what_the_agent_sends_for_a_task_is_not_the_hosts() {
-    let (machine, runtime) = (Machine::started(), Runtime::new().unwrap());
+    let (host, runtime) = (TestHost::started(), Runtime::new().unwrap());
     let (origins, port) = Origins::serve(&runtime);
     let task = json!({"spec": {
         "command": ["sleep", "600"],
         "uris": [{"value": format!("http://127.0.0.1:{port}/fetch")}],
         "readinessProbe": {"httpGet": {"port": port, "path": "/probe"}},
     }});
-    machine.cluster.put("t", &task);
-    assert_eq!(origins.of("/fetch"), Some(Origin::Agent));
-    assert_eq!(origins.of("/probe"), Some(Origin::Agent));
+    host.cluster.put("t", &task);
+    assert_eq!(origins.of("/fetch"), Some(ConnectionOrigin::Agent));
+    assert_eq!(origins.of("/probe"), Some(ConnectionOrigin::Agent));
 
-    let port = executor_port(&machine);
+    let port = executor_port(&host);
     let uris = json!([{"value": format!("http://127.0.0.1:{port}/state")}]);
     let task = json!({"spec": {"command": ["true"], "uris": uris}});
-    machine.cluster.put("u", &task);
-    let status = machine.until_state("u", "Failed");
+    host.cluster.put("u", &task);
+    let status = host.until_state("u", "Failed");
     let message = status["message"].as_str().unwrap();
     assert!(message.contains("403"), "{message}");
     let forwarded = TcpStream::connect(("127.0.0.1", port)).unwrap();
@@ -132,9 +137,9 @@ pub(crate) fn what_the_agent_sends_for_a_task_is_not_the_hosts() {
 }
 
 pub(crate) fn a_task_reads_its_own_sandbox_and_nothing_else() {
-    for machine in with_and_without_cgroups() {
-        output(&machine, "other", "echo marker");
-        let (own, other) = (machine.sandbox("t", 0), machine.sandbox("other", 0));
+    for host in with_and_without_cgroups() {
+        output(&host, "other", "echo marker");
+        let (own, other) = (host.sandbox("t", 0), host.sandbox("other", 0));
         let (own, other) = (own.display(), other.display());
         let read = |path: &str| format!("'GET /files/read?offset=0&path={path}'");
         let call = |call: Value| format!("'POST /api/v1' '{call}'");
@@ -153,11 +158,11 @@ pub(crate) fn a_task_reads_its_own_sandbox_and_nothing_else() {
             ("'GET /state'".to_owned(), 403, "own sandbox"),
             (call(json!({"type": "GET_STATE"})), 403, "own sandbox"),
         ];
-        let port = executor_port(&machine);
+        let port = executor_port(&host);
         let sends = requests.iter().map(|one| format!("send {port} {}", one.0));
         let sends = sends.collect::<Vec<_>>().join("\n");
         let script = format!("echo mine >data; ln -s {other}/stdout link\n{sends}");
-        let responses = output(&machine, "t", &script);
+        let responses = output(&host, "t", &script);
         assert_eq!(responses.len(), requests.len(), "{responses:?}");
         for ((request, code, text), response) in requests.iter().zip(&responses) {
             let is_right = response.contains(&format!(" {code} ")) && response.contains(text);
@@ -169,12 +174,12 @@ pub(crate) fn a_task_reads_its_own_sandbox_and_nothing_else() {
 }
 
 pub(crate) fn ids_do_not_make_a_task_an_executor() {
-    for machine in with_and_without_cgroups() {
+    for host in with_and_without_cgroups() {
         let message = json!({
             "type": "MESSAGE", "message": {"data": "aGVsbG8="}, "framework_id": {"value": "f"},
             "executor_id": {"value": "E"},
         });
-        let port = executor_port(&machine);
+        let port = executor_port(&host);
         let send = format!("send {port} 'POST /api/v1/executor' '{message}'");
         let info = json!({"executor_id": {"value": "E"}, "framework_id": {"value": "f"}});
         // An executor need not be the agent's user.
@@ -186,9 +191,9 @@ pub(crate) fn ids_do_not_make_a_task_an_executor() {
         let spec = json!({
             "command": bash(&script), "env": {"SCRIPT": format!("{SEND}{send}")}, "mesos": {"executor": info},
         });
-        machine.cluster.put("host", &json!({"spec": spec}));
+        host.cluster.put("host", &json!({"spec": spec}));
         let own = wait::until(|| {
-            let output = fs::read_to_string(machine.sandbox("host", 0).join("stdout"));
+            let output = fs::read_to_string(host.sandbox("host", 0).join("stdout"));
             let output = output.ok().filter(|output| output.ends_with('\n'));
             output.ok_or_else(|| "the executor has no response".to_owned())
         });
@@ -197,7 +202,10 @@ pub(crate) fn ids_do_not_make_a_task_an_executor() {
         let script = format!(
             "export -f send; STOA_TASK_UID=uid-host STOA_ATTEMPT=0 bash -s <<'END'\n{send}\nEND"
         );
-        let response = output(&machine, "t", &script).concat();
-        assert!(response.contains("only the executor's own"), "{response}");
+        let response = output(&host, "t", &script).concat();
+        assert!(
+            response.contains("not a process of this executor"),
+            "{response}"
+        );
     }
 }

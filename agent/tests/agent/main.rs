@@ -1,29 +1,30 @@
-//! Agents and supervisors for real: processes, files, TLS, and a stand-in for the servers.
+//! Integration tests of agents and supervisors with real processes, files and TLS, against a fake
+//! cluster.
 //!
-//! A test that the machine does not allow is skipped, and its name says so and why.
+//! A test that the host does not support is skipped, and its name says why.
 #![allow(
     clippy::unwrap_used,
     clippy::disallowed_methods,
     clippy::too_many_lines,
-    reason = "a test's unwrap is its assertion, and a scenario is told in one piece"
+    reason = "a test's unwrap is its assertion, and a scenario reads best as one function"
 )]
 
+mod cgroups;
 mod cluster;
 mod disk;
 mod executor;
 mod fetch;
-mod groups;
+mod fork_server;
 mod isolate;
 mod loopback;
-mod machine;
+mod multi_process;
 mod namespace_user;
 mod network;
-mod nursery;
 mod paused;
 mod servers;
 mod service;
-mod several;
 mod supervisor;
+mod test_host;
 mod upgrade;
 mod wait;
 
@@ -38,7 +39,7 @@ fn main() -> ExitCode {
     libtest_mimic::run(&Arguments::from_args(), trials()).exit_code()
 }
 
-/// One trial for each function named. A test that is left out is dead code, which clippy refuses.
+/// Creates one trial per listed function. An unlisted test is dead code, which clippy rejects.
 macro_rules! trials {
     ($($module:ident { $($test:ident)* })*) => {
         vec![$($(Trial::test(concat!(stringify!($module), "::", stringify!($test)), || {
@@ -55,7 +56,7 @@ fn trials() -> Vec<Trial> {
             a_run_outlives_its_agent_and_its_end_is_reported_later
             a_living_run_is_adopted_and_followed_to_its_end
             however_often_the_agent_dies_each_task_runs_once
-            a_kill_asks_first_and_forces_after_the_grace
+            a_kill_sends_sigterm_and_then_sigkill_after_the_grace
             a_kill_goes_on_after_the_agent_died_in_the_middle_of_it
             a_run_whose_supervisor_died_fails_and_leaves_nothing
             a_run_from_before_a_reboot_is_not_taken_for_alive
@@ -65,9 +66,9 @@ fn trials() -> Vec<Trial> {
             what_cannot_be_launched_says_why
             a_task_that_is_gone_is_stopped_and_collected
             a_retry_is_a_run_of_its_own
-            an_agent_that_leaves_for_good_takes_its_tasks_along
-            what_is_stopped_with_its_agent_is_told_so
-            a_run_whose_container_was_restarted_is_told_so
+            kill_tasks_on_exit_stops_the_tasks
+            a_run_stopped_with_its_agent_reports_that_reason
+            a_run_whose_container_was_restarted_reports_that_reason
             a_damaged_record_costs_one_run_at_most
             a_changed_task_makes_way_for_its_next_run
             two_agents_do_not_share_a_data_directory
@@ -87,7 +88,7 @@ fn trials() -> Vec<Trial> {
             an_executor_runs_its_tasks_and_outlives_its_agent
             an_executor_that_is_stopped_shuts_down_and_its_tasks_end
             nobody_else_speaks_for_an_executor
-            bad_calls_have_the_answers_of_mesos
+            bad_calls_get_the_same_responses_as_in_mesos
         }
         loopback {
             a_process_of_a_task_is_not_the_hosts
@@ -99,11 +100,11 @@ fn trials() -> Vec<Trial> {
             output_is_kept_within_its_bound_and_reads_as_one
         }
         supervisor {
-            ends_are_told_apart
+            exit_causes_are_distinguished
             a_program_that_cannot_be_started_says_why
             signals_of_a_command_are_as_usual
             an_end_is_seen_though_ends_of_children_were_ignored
-            a_supervisor_that_is_told_to_stop_lets_its_command_finish
+            a_supervisor_that_gets_sigterm_lets_its_command_finish
             a_command_has_its_sandbox_outputs_session_and_nothing_else
             a_run_is_never_started_twice
             of_many_supervisors_one_starts_the_command
@@ -111,11 +112,11 @@ fn trials() -> Vec<Trial> {
             a_command_dies_with_its_supervisor
             supervisors_are_small
         }
-        nursery {
-            runs_outlive_the_nursery_and_the_next_one_makes_supervisors_too
-            a_nursery_that_dies_in_the_midst_of_launches_costs_no_run
+        fork_server {
+            runs_outlive_the_fork_server_and_the_next_one_makes_supervisors_too
+            a_fork_server_that_dies_in_the_midst_of_launches_costs_no_run
         }
-        several {
+        multi_process {
             processes_start_in_order_and_stop_in_reverse
             the_first_failure_ends_the_run_for_all
             hooks_run_beside_their_process
@@ -130,39 +131,39 @@ fn trials() -> Vec<Trial> {
             an_output_that_is_no_file_holds_up_nothing
             a_run_of_the_first_release_is_followed_to_its_end
             a_kill_that_the_first_release_began_goes_on
-            ends_that_the_first_release_did_not_report_are_told
+            exits_that_the_first_release_did_not_report_are_reported
         }
     };
     let allowed = isolate::can_isolate();
     for (name, test) in isolate::TESTS.into_iter().chain(namespace_user::TESTS) {
-        trials.push(on_machines_that(allowed.clone(), name, test));
+        trials.push(if_supported(allowed.clone(), name, test));
     }
-    trials.push(on_machines_that(
-        groups::limit_memory(),
+    trials.push(if_supported(
+        cgroups::limit_memory(),
         "service::memory_beyond_the_limit_fails_the_task_for_that_reason",
         service::memory_beyond_the_limit_fails_the_task_for_that_reason,
     ));
-    trials.push(on_machines_that(
+    trials.push(if_supported(
         disk::can_mount(),
         "disk::on_a_full_disk_tasks_are_stopped_and_deleted_and_the_next_one_runs",
         disk::on_a_full_disk_tasks_are_stopped_and_deleted_and_the_next_one_runs,
     ));
-    trials.push(on_machines_that(
+    trials.push(if_supported(
         disk::can_mount(),
-        "disk::an_agent_without_any_room_ends_runs_refuses_others_and_starts_again",
-        disk::an_agent_without_any_room_ends_runs_refuses_others_and_starts_again,
+        "disk::an_agent_with_a_full_disk_ends_runs_rejects_new_ones_and_restarts",
+        disk::an_agent_with_a_full_disk_ends_runs_rejects_new_ones_and_restarts,
     ));
-    trials.push(on_machines_that(
-        groups::limit_memory(),
-        "service::a_lack_of_memory_of_the_machine_is_not_blamed_on_the_task",
-        service::a_lack_of_memory_of_the_machine_is_not_blamed_on_the_task,
+    trials.push(if_supported(
+        cgroups::limit_memory(),
+        "service::a_lack_of_memory_of_the_host_is_not_blamed_on_the_task",
+        service::a_lack_of_memory_of_the_host_is_not_blamed_on_the_task,
     ));
-    trials.push(on_machines_that(
-        several::can_separate(),
-        "several::process_1_passes_signals_on_and_tells_the_end",
-        several::process_1_passes_signals_on_and_tells_the_end,
+    trials.push(if_supported(
+        multi_process::can_separate(),
+        "multi_process::pid_1_forwards_signals_and_reports_the_exit",
+        multi_process::pid_1_forwards_signals_and_reports_the_exit,
     ));
-    trials.push(on_machines_that(
+    trials.push(if_supported(
         paused::can_pause(),
         "paused::a_paused_run_goes_on_with_the_next_agent_and_when_it_is_stopped",
         paused::a_paused_run_goes_on_with_the_next_agent_and_when_it_is_stopped,
@@ -181,8 +182,8 @@ fn trials() -> Vec<Trial> {
             network::networks_outlive_their_agent,
         ),
         (
-            "network::agents_of_one_machine_have_bridges_of_their_own",
-            network::agents_of_one_machine_have_bridges_of_their_own,
+            "network::agents_of_one_host_have_bridges_of_their_own",
+            network::agents_of_one_host_have_bridges_of_their_own,
         ),
         (
             "network::plugins_make_and_remove_a_network",
@@ -190,12 +191,12 @@ fn trials() -> Vec<Trial> {
         ),
     ];
     let allow = network::can_make_namespaces();
-    trials.extend(networks.map(|(name, test)| on_machines_that(allow.clone(), name, test)));
+    trials.extend(networks.map(|(name, test)| if_supported(allow.clone(), name, test)));
     trials
 }
 
-/// A test of something that not every machine allows; where it is refused, the name says why.
-fn on_machines_that(allow: Result<(), String>, name: &str, test: fn()) -> Trial {
+/// Creates a test that not every host supports. If it is skipped, its name says why.
+fn if_supported(allow: Result<(), String>, name: &str, test: fn()) -> Trial {
     match allow {
         Ok(()) => Trial::test(name, move || {
             test();

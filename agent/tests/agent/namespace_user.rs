@@ -6,8 +6,8 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use super::machine::Machine;
 use super::supervisor::SUPERVISOR;
+use super::test_host::TestHost;
 
 /// All of them need root and mounts.
 pub(crate) const TESTS: [(&str, fn()); 5] = [
@@ -34,42 +34,42 @@ pub(crate) const TESTS: [(&str, fn()); 5] = [
 ];
 
 /// Binds a task with this script and further fields of its spec.
-fn put(machine: &Machine, name: &str, namespace: &str, script: &str, mut spec: Value) {
+fn put(host: &TestHost, name: &str, namespace: &str, script: &str, mut spec: Value) {
     spec["command"] = json!(["sh", "-ec", script]);
     spec["namespaceUser"] = json!(true);
     let task = json!({"metadata": {"namespace": namespace}, "spec": spec});
-    machine.cluster.put(name, &task);
+    host.cluster.put(name, &task);
 }
 
-fn output(machine: &Machine, name: &str) -> String {
-    machine.until_state(name, "Finished");
-    fs::read_to_string(machine.sandbox(name, 0).join("stdout")).unwrap()
+fn output(host: &TestHost, name: &str) -> String {
+    host.until_state(name, "Finished");
+    fs::read_to_string(host.sandbox(name, 0).join("stdout")).unwrap()
 }
 
 /// Runs a script as `stoa exec` and exec probes do, and returns its output.
-fn exec(machine: &Machine, name: &str, script: &str) -> String {
+fn exec(host: &TestHost, name: &str, script: &str) -> String {
     let mut command = Command::new(SUPERVISOR);
     command
         .args(["--enter", "--dir"])
-        .arg(machine.run_dir(name, 0));
+        .arg(host.run_dir(name, 0));
     command.args(["--member", "main", "--", "sh", "-c", script]);
     String::from_utf8(command.output().unwrap().stdout).unwrap()
 }
 
 fn every_process_is_unprivileged() {
-    let machine = Machine::started();
+    let host = TestHost::started();
     let status =
         "grep -E '^(Uid|Gid|Groups|Cap...|NoNewPrivs):' /proc/self/status; echo $USER `id -un`";
     let report = |file: &str| json!(["sh", "-c", format!("({status}) > draft; mv draft {file}")]);
-    put(&machine, "plain", "default", "sleep 1000", json!({}));
+    put(&host, "plain", "default", "sleep 1000", json!({}));
     let spec = json!({
         "initContainers": [{"name": "init", "command": report("init")}],
         "lifecycle": {"postStart": {"exec": {"command": report("hook")}}},
     });
     let script = format!("until [ -e hook ]; do sleep 0.05; done; cat init hook; {status}");
-    put(&machine, "several", "default", &script, spec);
-    machine.until_state("plain", "Running");
-    let id = fs::metadata(machine.sandbox("plain", 0)).unwrap().uid();
+    put(&host, "several", "default", &script, spec);
+    host.until_state("plain", "Running");
+    let id = fs::metadata(host.sandbox("plain", 0)).unwrap().uid();
     assert!(id >= 0x7fff_0000, "{id}");
     let ids = format!("\t{id}").repeat(4);
     let capabilities = ["Inh", "Prm", "Eff", "Bnd", "Amb"]
@@ -78,47 +78,46 @@ fn every_process_is_unprivileged() {
     let expected = format!(
         "Uid:{ids}\nGid:{ids}\nGroups:\t \n{capabilities}NoNewPrivs:\t1\nstoa-default stoa-default\n"
     );
-    assert_eq!(exec(&machine, "plain", status), expected);
-    assert_eq!(output(&machine, "several"), expected.repeat(3));
+    assert_eq!(exec(&host, "plain", status), expected);
+    assert_eq!(output(&host, "several"), expected.repeat(3));
 }
 
 fn each_namespace_keeps_its_own_id() {
-    let mut machine = Machine::started();
-    let id = |machine: &Machine, name, namespace| {
-        put(machine, name, namespace, "id -u", json!({}));
-        output(machine, name)
+    let mut host = TestHost::started();
+    let id = |host: &TestHost, name, namespace| {
+        put(host, name, namespace, "id -u", json!({}));
+        output(host, name)
     };
-    let first = id(&machine, "a", "team-a");
-    machine.kill();
-    machine.start();
-    assert_ne!(id(&machine, "b", "team-b"), first);
-    assert_eq!(id(&machine, "c", "team-a"), first);
+    let first = id(&host, "a", "team-a");
+    host.kill();
+    host.start();
+    assert_ne!(id(&host, "b", "team-b"), first);
+    assert_eq!(id(&host, "c", "team-a"), first);
 }
 
 fn only_its_own_files_and_processes_are_visible() {
-    let mut machine = Machine::new();
-    fs::set_permissions(machine.data.path(), Permissions::from_mode(0o700)).unwrap();
-    let data = machine.data.path().join("below/closed");
-    machine.start_with(|options| options.data_dir.clone_from(&data));
-    put(&machine, "other", "team-a", "sleep 1000", json!({}));
-    machine.until_state("other", "Running");
+    let mut host = TestHost::new();
+    fs::set_permissions(host.data.path(), Permissions::from_mode(0o700)).unwrap();
+    let data = host.data.path().join("below/closed");
+    host.start_with(|options| options.data_dir.clone_from(&data));
+    put(&host, "other", "team-a", "sleep 1000", json!({}));
+    host.until_state("other", "Running");
     // `$$` is the shell's: the command of a plain task is not expanded.
     let script = "cd /; echo own > $HOME/file; cat $STOA_SANDBOX/file; ls $HOME/../..; ls $HOME/..; \
                   test -e /proc/$$; test ! -e /proc/$PPID; echo $$ > /dev/stderr";
-    put(&machine, "t", "team-b", script, json!({}));
-    machine.until_state("t", "Finished");
+    put(&host, "t", "team-b", script, json!({}));
+    host.until_state("t", "Finished");
     let output = fs::read_to_string(data.join("sandboxes/uid-t.0/stdout")).unwrap();
     assert_eq!(output, "own\nsandboxes\nuid-t.0\n");
-    machine
-        .cluster
+    host.cluster
         .put("other", &json!({"spec": {"killed": true}}));
-    machine.until_state("other", "Killed");
+    host.until_state("other", "Killed");
 }
 
 fn fetched_files_and_volumes_are_writable() {
-    let machine = Machine::started();
+    let host = TestHost::started();
     let [source, outside, path] =
-        ["source", "outside", "app.tar"].map(|name| machine.data.path().join(name));
+        ["source", "outside", "app.tar"].map(|name| host.data.path().join(name));
     fs::create_dir_all(source.join("deep")).unwrap();
     fs::write(source.join("deep/file"), "fetched\n").unwrap();
     fs::write(&outside, "").unwrap();
@@ -141,25 +140,19 @@ fn fetched_files_and_volumes_are_writable() {
     });
     let script =
         "echo more >> app/deep/file; cp app/deep/file $HOME/part/; cat whole/a/b/file facts/name";
-    put(&machine, "t", "default", script, spec);
-    assert_eq!(output(&machine, "t"), "fetched\nmore\nt");
+    put(&host, "t", "default", script, spec);
+    assert_eq!(output(&host, "t"), "fetched\nmore\nt");
     assert_eq!(fs::metadata(outside).unwrap().uid(), 0);
 }
 
 fn the_working_directory_is_entered_without_privileges() {
-    let machine = Machine::started();
+    let host = TestHost::started();
     let closed = tempfile::tempdir().unwrap();
     fs::set_permissions(closed.path(), Permissions::from_mode(0o700)).unwrap();
     let inner = closed.path().join("inner");
     fs::create_dir(&inner).unwrap();
-    put(
-        &machine,
-        "t",
-        "default",
-        "true",
-        json!({"workingDir": inner}),
-    );
-    let status = machine.until_state("t", "Failed");
+    put(&host, "t", "default", "true", json!({"workingDir": inner}));
+    let status = host.until_state("t", "Failed");
     assert!(
         status["message"]
             .as_str()
@@ -167,12 +160,12 @@ fn the_working_directory_is_entered_without_privileges() {
             .contains("Permission denied"),
         "{status}"
     );
-    // The same for a command that joins later, when the directory has become a link.
+    // The same for a command that joins later, after the directory has become a symlink.
     let spec = json!({"workingDir": "work", "initContainers": [{"name": "init", "command": ["mkdir", "work"]}]});
-    put(&machine, "u", "default", "sleep 1000", spec);
-    super::wait::until_true("exec works", || exec(&machine, "u", "echo in") == "in\n");
-    let work = machine.sandbox("u", 0).join("work");
+    put(&host, "u", "default", "sleep 1000", spec);
+    super::wait::until_true("exec works", || exec(&host, "u", "echo in") == "in\n");
+    let work = host.sandbox("u", 0).join("work");
     fs::remove_dir(&work).unwrap();
     symlink(&inner, &work).unwrap();
-    assert_eq!(exec(&machine, "u", "echo in"), "");
+    assert_eq!(exec(&host, "u", "echo in"), "");
 }

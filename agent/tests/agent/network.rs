@@ -1,5 +1,5 @@
-//! Networks of runs for real. Each test plays on a machine of its own: a network namespace with loopback alone, in
-//! which nothing of the real one is seen or changed.
+//! Tests of real run networks. Each test runs in its own network namespace with only loopback, so
+//! it neither sees nor changes the host's network.
 
 use std::fs::{self, File, Permissions};
 use std::io::{Read, Write};
@@ -11,48 +11,50 @@ use std::thread;
 use std::time::Duration;
 
 use agent::task::RunId;
-use agent::task::pod::{Attached, NetworkMode, Pod};
-use agent::{NetworkOptions, Networks};
+use agent::task::container_spec::{NetworkMode, RunContainers, RunNetwork};
+use agent::{NetworkManager, NetworkOptions};
 use futures::FutureExt;
 use k8s_openapi::api::core::v1::ContainerPort;
 use nix::sched::{CloneFlags, unshare};
 use rustix::mount::{MountPropagationFlags, mount_bind, mount_change};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-/// Longest wait for a connection.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// Connection timeout.
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Whether this machine lets a test make namespaces and mounts, or why not.
+/// Checks whether this host lets a test create namespaces and mounts.
 pub(crate) fn can_make_namespaces() -> Result<(), String> {
     let attempt = || {
         leave().map_err(|e| format!("namespaces cannot be made here: {e}"))?;
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let refused = |e| format!("mounts cannot be made here: {e}");
-        mount_bind(folder.path(), folder.path()).map_err(refused)?;
-        rustix::mount::unmount(folder.path(), rustix::mount::UnmountFlags::DETACH).map_err(refused)
+        mount_bind(dir.path(), dir.path()).map_err(refused)?;
+        rustix::mount::unmount(dir.path(), rustix::mount::UnmountFlags::DETACH).map_err(refused)
     };
     thread::spawn(attempt).join().unwrap()
 }
 
-/// Takes this thread away from the machine's network and mounts.
+/// Unshares this thread's network and mount namespaces.
 fn leave() -> std::io::Result<()> {
     unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET)?;
     let private = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
     Ok(mount_change("/", private)?)
 }
 
-/// Runs a test on a machine that has nothing but loopback. Its folder is the agent's data directory.
-fn on_a_machine_of_its_own(test: fn(&Path)) {
+/// Runs a test in a network namespace that has only loopback. The test gets the agent's data
+/// directory.
+fn in_own_namespace(test: fn(&Path)) {
     let play = move || {
         leave().unwrap();
-        let folder = tempfile::tempdir().unwrap();
-        // A run without a network has what is needed: its namespace becomes the machine.
-        let maker = Networks::alone(&folder.path().join("maker"), NetworkOptions::default());
-        let machine = attach(&maker.unwrap(), "machine", NetworkMode::None, &[]).unwrap();
-        enter(&machine.namespace);
-        test(&folder.path().join("agent"));
-        // Held by this thread, it goes with it.
-        rustix::mount::unmount(&machine.namespace, rustix::mount::UnmountFlags::DETACH).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        // A loopback-only run has the right setup, so its namespace serves as the test's host.
+        let maker =
+            NetworkManager::standalone(&dir.path().join("maker"), NetworkOptions::default());
+        let host = attach(&maker.unwrap(), "host", NetworkMode::None, &[]).unwrap();
+        enter(&host.namespace);
+        test(&dir.path().join("agent"));
+        // This thread keeps the namespace alive until it exits.
+        rustix::mount::unmount(&host.namespace, rustix::mount::UnmountFlags::DETACH).unwrap();
     };
     thread::spawn(play).join().unwrap();
 }
@@ -62,8 +64,8 @@ fn enter(namespace: &Path) {
     move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
 }
 
-/// Does something as a process of a run would.
-fn inside<T: Send>(run: &Attached, work: impl FnOnce() -> T + Send) -> T {
+/// Runs `work` in a run's network namespace.
+fn inside<T: Send>(run: &RunNetwork, work: impl FnOnce() -> T + Send) -> T {
     let namespace = &run.namespace;
     thread::scope(|scope| {
         let thread = scope.spawn(|| {
@@ -74,7 +76,7 @@ fn inside<T: Send>(run: &Attached, work: impl FnOnce() -> T + Send) -> T {
     })
 }
 
-/// Waits for an answer. Its threads are started here, and so belong to the test's machine.
+/// Blocks on a future. The runtime's threads start here, so they inherit the test's namespace.
 fn wait<T>(future: impl Future<Output = T>) -> T {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime.enable_all().build().unwrap().block_on(future)
@@ -85,15 +87,15 @@ fn id(name: &str) -> RunId {
 }
 
 fn attach(
-    networks: &Networks,
+    networks: &NetworkManager,
     name: &str,
     network: NetworkMode,
     ports: &[ContainerPort],
-) -> Result<Attached, String> {
-    let pod = Pod {
+) -> Result<RunNetwork, String> {
+    let pod = RunContainers {
         network,
         hostname: Some(name.to_owned()),
-        ..Pod::default()
+        ..RunContainers::default()
     };
     wait(networks.attach(&id(name), &pod, ports))
 }
@@ -106,11 +108,12 @@ fn port(outside: i32, inside: i32) -> ContainerPort {
     }
 }
 
-/// Calls an address and has the listener greet. Answers with who called, as the listener sees it.
+/// Connects to an address and has the listener respond. Returns the peer address that the listener
+/// sees.
 fn call(address: impl Into<SocketAddr>, listener: &TcpListener) -> Ipv4Addr {
     let address = address.into();
-    let mut caller = TcpStream::connect_timeout(&address, PATIENCE).unwrap();
-    caller.set_read_timeout(Some(PATIENCE)).unwrap();
+    let mut caller = TcpStream::connect_timeout(&address, TIMEOUT).unwrap();
+    caller.set_read_timeout(Some(TIMEOUT)).unwrap();
     listener.set_nonblocking(true).unwrap();
     let (mut called, from) = super::wait::until(|| listener.accept().map_err(|e| e.to_string()));
     called.write_all(b"hello").unwrap();
@@ -124,7 +127,7 @@ fn call(address: impl Into<SocketAddr>, listener: &TcpListener) -> Ipv4Addr {
     }
 }
 
-/// The bridges and cables in this thread's network.
+/// Returns the bridges and veth interfaces in this thread's network namespace.
 fn interfaces() -> Vec<String> {
     let text = fs::read_to_string("/proc/thread-self/net/dev").unwrap();
     let names = text.lines().filter_map(|line| line.split_once(':'));
@@ -132,7 +135,7 @@ fn interfaces() -> Vec<String> {
     names.filter(|name| name.starts_with("stoa")).collect()
 }
 
-/// The runs' folders that an agent has left.
+/// Returns the run directories that an agent has left behind.
 fn left(data: &Path) -> Vec<String> {
     let entries = fs::read_dir(data.join("networks")).unwrap();
     let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
@@ -140,43 +143,46 @@ fn left(data: &Path) -> Vec<String> {
 }
 
 pub(crate) fn a_published_port_leads_to_its_run() {
-    on_a_machine_of_its_own(|data| {
+    in_own_namespace(|data| {
         let executors = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let own = executors.local_addr().unwrap().port();
         let options = NetworkOptions {
             executors: Some(own),
             ..NetworkOptions::default()
         };
-        let networks = Networks::alone(data, options).unwrap();
+        let networks = NetworkManager::standalone(data, options).unwrap();
         let web = attach(&networks, "web", NetworkMode::Bridge, &[port(8080, 80)]).unwrap();
         let other = attach(&networks, "other", NetworkMode::Bridge, &[]).unwrap();
         let gateway = web.gateway.unwrap();
         let server = inside(&web, || TcpListener::bind(("0.0.0.0", 80)).unwrap());
 
-        // From the machine, by loopback and by the run's own address.
+        // From the host, via loopback and via the run's own address.
         call(([127, 0, 0, 1], 8080), &server);
         call((web.address.unwrap(), 80), &server);
-        // From another run, by both ways; and from itself.
+        // From another run via both addresses, and from the run itself.
         inside(&other, || call((gateway, 8080), &server));
         let from = inside(&other, || call((web.address.unwrap(), 80), &server));
         assert_eq!(other.address.unwrap(), from);
         inside(&web, || call((gateway, 8080), &server));
-        // A run reaches the agent's endpoint for executors, though that listens on loopback.
+        // A run can reach the agent's executor API, although that listens on loopback.
         inside(&other, || call((gateway, own), &executors));
 
         let refused = attach(&networks, "late", NetworkMode::Bridge, &[port(8080, 1)]);
         let refused = refused.unwrap_err();
-        assert!(refused.contains("port 8080/tcp: another task"), "{refused}");
+        assert!(
+            refused.contains("port 8080/tcp: it is in use by another task"),
+            "{refused}"
+        );
 
-        // Ordinary users may listen at every port of their run.
+        // Unprivileged users may bind any port in their run.
         let first = || fs::read_to_string("/proc/sys/net/ipv4/ip_unprivileged_port_start").unwrap();
         assert_eq!(inside(&web, first).trim(), "0");
 
-        // One that is stopped while its network is being made leaves nothing behind.
+        // A run that is stopped during network setup leaves nothing behind.
         wait(async {
-            let pod = Pod {
+            let pod = RunContainers {
                 network: NetworkMode::Bridge,
-                ..Pod::default()
+                ..RunContainers::default()
             };
             let stopped = id("stopped");
             let attaching = networks.attach(&stopped, &pod, &[]).now_or_never();
@@ -186,7 +192,7 @@ pub(crate) fn a_published_port_leads_to_its_run() {
 
         let hosts = fs::read_to_string(&web.files["/etc/hosts"]).unwrap();
         assert!(hosts.contains("\tweb\n"), "{hosts}");
-        assert_eq!(interfaces().len(), 3, "the bridge and two cables");
+        assert_eq!(interfaces().len(), 3, "the bridge and two veth pairs");
         for name in ["web", "web", "other", "never"] {
             wait(networks.release(&id(name))).unwrap();
         }
@@ -196,9 +202,9 @@ pub(crate) fn a_published_port_leads_to_its_run() {
 }
 
 pub(crate) fn datagrams_that_were_early_reach_the_run_later() {
-    on_a_machine_of_its_own(|data| {
-        let networks = Networks::alone(data, NetworkOptions::default()).unwrap();
-        // With the first run the kernel begins to remember who sends where.
+    in_own_namespace(|data| {
+        let networks = NetworkManager::standalone(data, NetworkOptions::default()).unwrap();
+        // The first run activates connection tracking.
         attach(&networks, "first", NetworkMode::Bridge, &[]).unwrap();
         let caller = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let send = || caller.send_to(b"hello", (Ipv4Addr::LOCALHOST, 5353));
@@ -222,8 +228,8 @@ pub(crate) fn datagrams_that_were_early_reach_the_run_later() {
 }
 
 pub(crate) fn networks_outlive_their_agent() {
-    on_a_machine_of_its_own(|data| {
-        let open = || Networks::alone(data, NetworkOptions::default()).unwrap();
+    in_own_namespace(|data| {
+        let open = || NetworkManager::standalone(data, NetworkOptions::default()).unwrap();
         let first = open();
         let web = attach(&first, "web", NetworkMode::Bridge, &[port(8080, 80)]).unwrap();
         let server = inside(&web, || TcpListener::bind(("0.0.0.0", 80)).unwrap());
@@ -242,10 +248,11 @@ pub(crate) fn networks_outlive_their_agent() {
     });
 }
 
-pub(crate) fn agents_of_one_machine_have_bridges_of_their_own() {
-    on_a_machine_of_its_own(|data| {
-        let open =
-            |name: &str| Networks::alone(&data.with_extension(name), NetworkOptions::default());
+pub(crate) fn agents_of_one_host_have_bridges_of_their_own() {
+    in_own_namespace(|data| {
+        let open = |name: &str| {
+            NetworkManager::standalone(&data.with_extension(name), NetworkOptions::default())
+        };
         let (one, two) = (open("one").unwrap(), open("two").unwrap());
         let here = attach(&one, "here", NetworkMode::Bridge, &[]).unwrap();
         let there = attach(&two, "there", NetworkMode::Bridge, &[port(8081, 80)]).unwrap();
@@ -259,44 +266,48 @@ pub(crate) fn agents_of_one_machine_have_bridges_of_their_own() {
     });
 }
 
-/// A plugin that says what it is asked, and gives an address or refuses.
-fn write_plugin(folder: &Path) -> NetworkOptions {
-    fs::create_dir_all(folder).unwrap();
+/// Writes a CNI plugin that logs its input, and returns an address or an error.
+fn write_plugin(dir: &Path) -> NetworkOptions {
+    fs::create_dir_all(dir).unwrap();
     let script = format!(
         "#!/bin/sh\necho $CNI_COMMAND $CNI_CONTAINERID $CNI_IFNAME >> {}/calls\ninput=$(cat)\n\
          case $CNI_COMMAND$input in ADD*'\"full\":true'*) echo '{{\"msg\": \"no free address\"}}'; exit 1;; esac\n\
          echo '{{\"cniVersion\": \"1.0.0\", \"ips\": [{{\"address\": \"10.5.0.2/24\"}}]}}'\n",
-        folder.display()
+        dir.display()
     );
-    fs::write(folder.join("made-up"), script).unwrap();
-    fs::set_permissions(folder.join("made-up"), Permissions::from_mode(0o755)).unwrap();
+    fs::write(dir.join("made-up"), script).unwrap();
+    fs::set_permissions(dir.join("made-up"), Permissions::from_mode(0o755)).unwrap();
     for (name, full) in [("lab", false), ("crowded", true)] {
         let config = format!(
             r#"{{"cniVersion": "1.0.0", "name": "{name}", "plugins": [{{"type": "made-up", "full": {full}}}]}}"#
         );
-        fs::write(folder.join(format!("{name}.conflist")), config).unwrap();
+        fs::write(dir.join(format!("{name}.conflist")), config).unwrap();
     }
     NetworkOptions {
-        cni_configs: folder.to_owned(),
-        cni_plugins: vec![PathBuf::from("/nowhere"), folder.to_owned()],
+        cni_configs: dir.to_owned(),
+        cni_plugins: vec![PathBuf::from("/nowhere"), dir.to_owned()],
         ..NetworkOptions::default()
     }
 }
 
 pub(crate) fn plugins_make_and_remove_a_network() {
-    on_a_machine_of_its_own(|data| {
-        let folder = data.with_extension("cni");
-        let networks = Networks::alone(data, write_plugin(&folder)).unwrap();
+    in_own_namespace(|data| {
+        let dir = data.with_extension("cni");
+        let networks = NetworkManager::standalone(data, write_plugin(&dir)).unwrap();
         let network = |name: &str| NetworkMode::Cni(name.to_owned());
         let run = attach(&networks, "run", network("lab"), &[]).unwrap();
         assert_eq!(run.address, Some([10, 5, 0, 2].into()));
         wait(networks.release(&id("run"))).unwrap();
-        let calls = fs::read_to_string(folder.join("calls")).unwrap();
+        let calls = fs::read_to_string(dir.join("calls")).unwrap();
         assert_eq!(calls, "ADD run.0 eth0\nDEL run.0 eth0\n");
 
         let refusals = [
             (network("lab"), vec![port(1, 1)], "cannot publish ports"),
-            (network("crowded"), vec![], "made-up fails: no free address"),
+            (
+                network("crowded"),
+                vec![],
+                "made-up failed: no free address",
+            ),
             (network("home"), vec![], "there are crowded, lab"),
         ];
         for (network, ports, wanted) in refusals {

@@ -1,14 +1,14 @@
-//! Runs that an agent has paused because the machine was short of something.
+//! Runs that an agent has frozen under resource pressure.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use super::machine::Machine;
+use super::test_host::TestHost;
 use super::wait::until_true;
 
-/// Whether runs can be paused here by the first generation's controller, or why not.
+/// Checks whether the cgroup v1 freezer is usable here.
 pub(crate) fn can_pause() -> Result<(), String> {
     let group = freezer()
         .ok_or("no freezer is mounted")?
@@ -29,7 +29,7 @@ fn freezer() -> Option<PathBuf> {
         })
 }
 
-/// Pauses the command as the agent does it.
+/// Freezes the command, as the agent does.
 fn pause(dir: &Path, group: &Path) {
     let origin = group.parent().unwrap();
     let record = json!({"group": group, "origin": origin});
@@ -45,22 +45,22 @@ fn pause(dir: &Path, group: &Path) {
 }
 
 pub(crate) fn a_paused_run_goes_on_with_the_next_agent_and_when_it_is_stopped() {
-    let mut machine = Machine::started();
+    let mut host = TestHost::started();
     let spec = json!({"spec": {"command": ["sleep", "1000"]}});
-    machine.cluster.put("t", &spec);
-    machine.until_state("t", "Running");
-    let dir = machine.run_dir("t", 0);
+    host.cluster.put("t", &spec);
+    host.until_state("t", "Running");
+    let dir = host.run_dir("t", 0);
     let group = freezer()
         .unwrap()
         .join(format!("stoa-test-{}", std::process::id()));
     pause(&dir, &group);
-    machine.kill();
-    machine.start();
+    host.kill();
+    host.start();
     until_true("the run to go on", || {
         !dir.join("paused").exists() && !group.exists()
     });
     pause(&dir, &group);
-    machine.cluster.put("t", &json!({"spec": {"killed": true}}));
-    assert_eq!(machine.until_state("t", "Killed")["signal"], 15);
+    host.cluster.put("t", &json!({"spec": {"killed": true}}));
+    assert_eq!(host.until_state("t", "Killed")["signal"], 15);
     until_true("the group to be removed", || !group.exists());
 }

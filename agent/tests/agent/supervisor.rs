@@ -1,4 +1,4 @@
-//! The supervisor by itself: a run directory in, files out.
+//! Tests of the supervisor alone: a run directory in, files out.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -6,18 +6,18 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 
-use agent::task::{Cause, End, RunSpec, Started, Stop};
+use agent::task::{ExitCause, RunExit, RunSpec, Started, StopReason};
 use tempfile::TempDir;
 
 use super::wait::{until, until_true};
 
 pub(crate) const SUPERVISOR: &str = env!("CARGO_BIN_EXE_stoa-supervise");
 
-struct Run {
+struct SupervisorTestRun {
     root: TempDir,
 }
 
-impl Run {
+impl SupervisorTestRun {
     fn of(command: &[&str]) -> Self {
         Self::with(command, vec![])
     }
@@ -51,7 +51,7 @@ impl Run {
         command
     }
 
-    fn end(&self) -> End {
+    fn end(&self) -> RunExit {
         read(&self.root.path().join("run/exit")).unwrap()
     }
 
@@ -70,22 +70,22 @@ fn is_alive(pid: i32) -> bool {
     !stat.is_empty() && !stat.contains(") Z ")
 }
 
-pub(crate) fn ends_are_told_apart() {
-    let exited = |code| Cause::Exited {
+pub(crate) fn exit_causes_are_distinguished() {
+    let exited = |code| ExitCause::Exited {
         code,
         out_of_memory: false,
     };
-    let signaled = |signal| Cause::Signaled {
+    let signaled = |signal| ExitCause::Signaled {
         signal,
         out_of_memory: false,
     };
-    let missing = Cause::NotLaunched {
+    let missing = ExitCause::NotLaunched {
         code: 127,
         message: "cannot run \"no-such-program\": there is no program of this name in \
                   PATH=/usr/bin:/bin"
             .to_owned(),
     };
-    let table: [(&[&str], Cause); 6] = [
+    let table: [(&[&str], ExitCause); 6] = [
         (&["true"], exited(0)),
         (&["sh", "-c", "exit 7"], exited(7)),
         (&["sh", "-c", "exit 127"], exited(127)),
@@ -94,11 +94,11 @@ pub(crate) fn ends_are_told_apart() {
         (&["no-such-program"], missing),
     ];
     for (command, cause) in table {
-        let run = Run::of(command);
+        let run = SupervisorTestRun::of(command);
         assert!(run.supervise().success(), "{command:?}");
         let end = run.end();
         assert_eq!(end.cause, cause, "{command:?}");
-        let launched = !matches!(end.cause, Cause::NotLaunched { .. });
+        let launched = !matches!(end.cause, ExitCause::NotLaunched { .. });
         assert_eq!(end.started_us.is_some(), launched, "{command:?}");
         assert_eq!(
             run.root.path().join("run/pid").exists(),
@@ -108,7 +108,7 @@ pub(crate) fn ends_are_told_apart() {
     }
 }
 
-/// A program of this machine's kind, with other bytes in place of some.
+/// Returns a native binary with some bytes replaced.
 fn patched(at: impl Fn(&[u8]) -> usize, bytes: &[u8]) -> Vec<u8> {
     let mut program = fs::read("/bin/true").unwrap();
     let at = at(&program);
@@ -116,16 +116,16 @@ fn patched(at: impl Fn(&[u8]) -> usize, bytes: &[u8]) -> Vec<u8> {
     program
 }
 
-/// Every file that is no program, by what a shell and a person would say of it.
+/// Each kind of non-executable file gets a shell's exit code and a helpful message.
 #[expect(clippy::too_many_lines, reason = "one table, one row for each fault")]
 pub(crate) fn a_program_that_cannot_be_started_says_why() {
-    // The name of the loader stands alone between zeros. Its second letter is changed.
+    // The loader's path is delimited by NULs. Change its second character.
     let loader = |program: &[u8]| {
         let found = program.windows(4).position(|bytes| bytes == b"/ld-");
         let before = &program[..found.expect("/bin/true has a loader")];
         before.iter().rposition(|byte| *byte == 0).unwrap() + 2
     };
-    let other_processor = patched(|_| 18, &[0xf7, 0]);
+    let other_cpu = patched(|_| 18, &[0xf7, 0]);
     let no_loader = patched(loader, b"x");
     let utf16: Vec<u8> = "\u{feff}echo hi\n"
         .encode_utf16()
@@ -137,7 +137,7 @@ pub(crate) fn a_program_that_cannot_be_started_says_why() {
             b"#!/bin/sh\r\necho hi\r\n",
             0o755,
             127,
-            "end as on Windows",
+            "Windows line endings",
         ),
         (
             "./env",
@@ -162,11 +162,11 @@ pub(crate) fn a_program_that_cannot_be_started_says_why() {
         ),
         ("./closed", b"#!/bin/sh\n", 0o644, 126, "chmod +x ./closed"),
         (
-            "./processor",
-            &other_processor,
+            "./arch",
+            &other_cpu,
             0o755,
             126,
-            "it was built for other processors",
+            "it was built for the other architecture",
         ),
         (
             "./noise",
@@ -175,8 +175,8 @@ pub(crate) fn a_program_that_cannot_be_started_says_why() {
             126,
             "Exec format error",
         ),
-        ("./utf16", &utf16, 0o755, 126, "a text in UTF-16"),
-        // As from a shell: what names no interpreter is a script for /bin/sh.
+        ("./utf16", &utf16, 0o755, 126, "UTF-16 text"),
+        // As in a shell, a text file without a shebang is run by /bin/sh.
         ("./text", b"exit $#\n", 0o755, 1, ""),
         (
             "./no/such/file",
@@ -190,18 +190,18 @@ pub(crate) fn a_program_that_cannot_be_started_says_why() {
             b"",
             0,
             127,
-            "there is no such file on this machine",
+            "there is no such file on this host",
         ),
         (
             "echo hello",
             b"",
             0,
             127,
-            "each argument is an item of its own",
+            "each argument must be a separate item",
         ),
     ];
     for (program, content, mode, code, words) in table {
-        let run = Run::of(&[program, "argument"]);
+        let run = SupervisorTestRun::of(&[program, "argument"]);
         if mode > 0 {
             let file = run.root.path().join("sandbox").join(program);
             fs::write(&file, content).unwrap();
@@ -209,9 +209,9 @@ pub(crate) fn a_program_that_cannot_be_started_says_why() {
         }
         assert!(run.supervise().success(), "{program}");
         let end = run.end();
-        let (found, message) = if let Cause::NotLaunched { code, message } = &end.cause {
+        let (found, message) = if let ExitCause::NotLaunched { code, message } = &end.cause {
             (*code, message.as_str())
-        } else if let Cause::Exited { code, .. } = end.cause {
+        } else if let ExitCause::Exited { code, .. } = end.cause {
             (code, "")
         } else {
             panic!("{program}: {:?}", end.cause);
@@ -220,16 +220,17 @@ pub(crate) fn a_program_that_cannot_be_started_says_why() {
         assert!(message.contains(words), "{program}: {message}");
         assert_eq!(message.is_empty(), words.is_empty(), "{program}: {message}");
     }
-    let run = Run::of(&["/etc"]);
+    let run = SupervisorTestRun::of(&["/etc"]);
     run.supervise();
     let message = "cannot run \"/etc\": /etc is a directory".to_owned();
-    let cause = Cause::NotLaunched { code: 126, message };
+    let cause = ExitCause::NotLaunched { code: 126, message };
     assert_eq!(run.end().cause, cause);
 }
 
-/// Ignored and blocked signals are inherited: from a script's `&`, from `nohup`, from Rust's runtime.
+/// Ignored and blocked signals are inherited, for example from a script's `&`, `nohup` or Rust's
+/// runtime.
 pub(crate) fn signals_of_a_command_are_as_usual() {
-    let run = Run::of(&["grep", "-E", "^Sig(Blk|Ign)", "/proc/self/status"]);
+    let run = SupervisorTestRun::of(&["grep", "-E", "^Sig(Blk|Ign)", "/proc/self/status"]);
     let supervisor = run.command();
     let mut command = Command::new("env");
     command
@@ -243,9 +244,9 @@ pub(crate) fn signals_of_a_command_are_as_usual() {
     );
 }
 
-/// A program may ignore the ends of its children, and what it starts inherits that.
+/// A parent may ignore SIGCHLD, and its children inherit that.
 pub(crate) fn an_end_is_seen_though_ends_of_children_were_ignored() {
-    let run = Run::of(&["sh", "-c", "exit 3"]);
+    let run = SupervisorTestRun::of(&["sh", "-c", "exit 3"]);
     let supervisor = run.command();
     let mut command = Command::new("timeout");
     command.args(["-s", "KILL", "60", "env", "--ignore-signal=CHLD"]);
@@ -254,14 +255,17 @@ pub(crate) fn an_end_is_seen_though_ends_of_children_were_ignored() {
         .args(supervisor.get_args());
     assert!(command.status().unwrap().success());
     let cause = run.end().cause;
-    assert!(matches!(cause, Cause::Exited { code: 3, .. }), "{cause:?}");
+    assert!(
+        matches!(cause, ExitCause::Exited { code: 3, .. }),
+        "{cause:?}"
+    );
 }
 
-/// When a machine or a service is shut down, every process of it is told to stop, supervisors too.
-pub(crate) fn a_supervisor_that_is_told_to_stop_lets_its_command_finish() {
+/// A host or service shutdown sends SIGTERM to every process, including supervisors.
+pub(crate) fn a_supervisor_that_gets_sigterm_lets_its_command_finish() {
     let polite = "trap 'echo bye; exit 0' TERM; : > ready; while :; do sleep 0.05; done";
     for signal in ["-TERM", "-INT"] {
-        let run = Run::of(&["sh", "-c", polite]);
+        let run = SupervisorTestRun::of(&["sh", "-c", polite]);
         let mut supervisor = run.command().spawn().unwrap();
         let ready = run.root.path().join("sandbox/ready");
         until_true("the command is ready", || ready.exists());
@@ -271,13 +275,13 @@ pub(crate) fn a_supervisor_that_is_told_to_stop_lets_its_command_finish() {
         assert!(supervisor.wait().unwrap().success());
         let end = run.end();
         assert_eq!(run.output("stdout"), "bye\n");
-        assert_eq!(end.stopped, Some(Stop::AgentStopped), "{end:?}");
+        assert_eq!(end.stopped, Some(StopReason::AgentStopped), "{end:?}");
     }
 }
 
 pub(crate) fn a_command_has_its_sandbox_outputs_session_and_nothing_else() {
     let script = "echo out; echo err >&2; pwd; cut -d' ' -f1,5,6 /proc/$$/stat; ls /proc/self/fd | wc -l; env";
-    let run = Run::of(&["sh", "-c", script]);
+    let run = SupervisorTestRun::of(&["sh", "-c", script]);
     run.supervise();
     assert_eq!(run.output("stderr"), "err\n");
     let started: Started = read(&run.root.path().join("run/pid")).unwrap();
@@ -310,7 +314,7 @@ pub(crate) fn a_command_has_its_sandbox_outputs_session_and_nothing_else() {
 }
 
 pub(crate) fn a_run_is_never_started_twice() {
-    let run = Run::of(&["sh", "-c", "echo ran; exit 3"]);
+    let run = SupervisorTestRun::of(&["sh", "-c", "echo ran; exit 3"]);
     assert!(run.supervise().success());
     let first = run.end();
     for _ in 0..3 {
@@ -320,7 +324,7 @@ pub(crate) fn a_run_is_never_started_twice() {
 }
 
 pub(crate) fn of_many_supervisors_one_starts_the_command() {
-    let run = Run::of(&["sh", "-c", "echo ran"]);
+    let run = SupervisorTestRun::of(&["sh", "-c", "echo ran"]);
     let children: Vec<_> = (0..8).map(|_| run.command().spawn().unwrap()).collect();
     let codes = children
         .into_iter()
@@ -335,14 +339,14 @@ pub(crate) fn of_many_supervisors_one_starts_the_command() {
 }
 
 pub(crate) fn nothing_outlives_the_command() {
-    // A daemon in a session of its own, and a child in the command's.
+    // A daemon in its own session, and a child in the command's session.
     let script =
         "sleep 1000 & echo $!; setsid sh -c 'echo $$; exec sleep 1000' & sleep 0.2; exit 5";
-    let run = Run::of(&["sh", "-c", script]);
+    let run = SupervisorTestRun::of(&["sh", "-c", script]);
     run.supervise();
     assert_eq!(
         run.end().cause,
-        Cause::Exited {
+        ExitCause::Exited {
             code: 5,
             out_of_memory: false
         }
@@ -359,7 +363,7 @@ pub(crate) fn nothing_outlives_the_command() {
 }
 
 pub(crate) fn a_command_dies_with_its_supervisor() {
-    let run = Run::of(&["sleep", "1000"]);
+    let run = SupervisorTestRun::of(&["sleep", "1000"]);
     let mut supervisor = run.command().spawn().unwrap();
     let started: Started = until(|| read(&run.root.path().join("run/pid")));
     supervisor.kill().unwrap();
@@ -380,7 +384,7 @@ pub(crate) fn a_command_dies_with_its_supervisor() {
 }
 
 pub(crate) fn supervisors_are_small() {
-    let run = Run::of(&["sleep", "1000"]);
+    let run = SupervisorTestRun::of(&["sleep", "1000"]);
     let mut supervisor = run.command().spawn().unwrap();
     let started: Started = until(|| read(&run.root.path().join("run/pid")));
     let smaps = fs::read_to_string(format!("/proc/{}/smaps_rollup", supervisor.id())).unwrap();

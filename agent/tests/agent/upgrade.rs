@@ -1,5 +1,5 @@
-//! This agent takes up runs that the first release left on disk. `records/` holds files as that
-//! release wrote them. Words in capitals stand for values that differ from run to run.
+//! Upgrade tests: this agent adopts runs that the first release left on disk. `records/` holds
+//! files as that release wrote them, with upper-case placeholders for values that vary.
 
 use std::fs;
 use std::path::Path;
@@ -7,8 +7,8 @@ use std::process::Command;
 
 use serde_json::{Map, Value, json};
 
-use super::machine::Machine;
 use super::supervisor::SUPERVISOR;
+use super::test_host::TestHost;
 use super::wait;
 
 const SPEC: &str = include_str!("records/spec.json");
@@ -17,18 +17,18 @@ const PID: &str = include_str!("records/pid.json");
 const KILLING: &str = include_str!("records/killing.json");
 const REPORTED: &str = include_str!("records/reported.json");
 
-/// How runs ended, one a line.
+/// Exit records, one per line.
 const EXITS: &str = include_str!("records/exits.jsonl");
 
-/// Writes a checkpoint as the first release did, with its sandbox and a control group.
-fn checkpoint(machine: &Machine, name: &str) {
-    let (dir, sandbox) = (machine.run_dir(name, 0), machine.sandbox(name, 0));
+/// Writes a checkpoint as the first release did, with its sandbox and a cgroup.
+fn checkpoint(host: &TestHost, name: &str) {
+    let (dir, sandbox) = (host.run_dir(name, 0), host.sandbox(name, 0));
     fs::create_dir_all(&dir).unwrap();
     fs::create_dir_all(&sandbox).unwrap();
     let mut spec = SPEC
         .replace("NAME", name)
         .replace("SANDBOX", &sandbox.display().to_string());
-    let group = machine
+    let group = host
         .groups
         .group(name)
         .map(|path| path.display().to_string());
@@ -42,7 +42,7 @@ fn checkpoint(machine: &Machine, name: &str) {
     }
 }
 
-/// The names in a record, which are its form.
+/// Returns the field names of a record.
 fn form(text: &str) -> Vec<String> {
     let record: Map<String, Value> = serde_json::from_str(text).unwrap();
     record.keys().cloned().collect()
@@ -54,15 +54,14 @@ fn open_gate(sandbox: &Path) {
 }
 
 pub(crate) fn a_checkpoint_of_the_first_release_is_launched() {
-    let mut machine = Machine::new();
-    machine
-        .cluster
+    let mut host = TestHost::new();
+    host.cluster
         .put("t", &json!({"spec": {"command": ["true"]}}));
-    checkpoint(&machine, "t");
-    machine.start();
-    let sandbox = machine.sandbox("t", 0);
+    checkpoint(&host, "t");
+    host.start();
+    let sandbox = host.sandbox("t", 0);
     open_gate(&sandbox);
-    assert_eq!(machine.until_state("t", "Failed")["exitCode"], 7);
+    assert_eq!(host.until_state("t", "Failed")["exitCode"], 7);
     let output = fs::read_to_string(sandbox.join("stdout")).unwrap();
     let lines: Vec<&str> = output.lines().collect();
     assert_eq!(
@@ -70,7 +69,7 @@ pub(crate) fn a_checkpoint_of_the_first_release_is_launched() {
         ["uid-t", "512"],
         "its environment, and its limit"
     );
-    if let Some(group) = machine.groups.group("t") {
+    if let Some(group) = host.groups.group("t") {
         let name = group.file_name().unwrap().to_str().unwrap();
         assert!(output.contains(name), "{name}: {output}");
     }
@@ -78,12 +77,11 @@ pub(crate) fn a_checkpoint_of_the_first_release_is_launched() {
 
 /// Its output is a pipe that nobody reads. The launch must not wait for a reader.
 pub(crate) fn an_output_that_is_no_file_holds_up_nothing() {
-    let mut machine = Machine::new();
-    machine
-        .cluster
+    let mut host = TestHost::new();
+    host.cluster
         .put("t", &json!({"spec": {"command": ["true"]}}));
-    checkpoint(&machine, "t");
-    let stdout = machine.sandbox("t", 0).join("stdout");
+    checkpoint(&host, "t");
+    let stdout = host.sandbox("t", 0).join("stdout");
     fs::remove_file(&stdout).unwrap();
     assert!(
         Command::new("mkfifo")
@@ -92,17 +90,17 @@ pub(crate) fn an_output_that_is_no_file_holds_up_nothing() {
             .unwrap()
             .success()
     );
-    machine.start();
-    let status = machine.until_state("t", "Failed");
+    host.start();
+    let status = host.until_state("t", "Failed");
     assert_eq!(status["reason"], "LaunchFailed", "{status}");
 }
 
 pub(crate) fn a_run_of_the_first_release_is_followed_to_its_end() {
-    let mut machine = Machine::new();
+    let mut host = TestHost::new();
     let running = json!({"spec": {"command": ["true"]}, "status": {"state": "Running"}});
-    machine.cluster.put("t", &running);
-    checkpoint(&machine, "t");
-    let dir = machine.run_dir("t", 0);
+    host.cluster.put("t", &running);
+    checkpoint(&host, "t");
+    let dir = host.run_dir("t", 0);
     let mut supervisor = Command::new(SUPERVISOR);
     let mut supervisor = supervisor.arg("--dir").arg(&dir).spawn().unwrap();
     wait::until_true("the command runs", || dir.join("pid").exists());
@@ -110,31 +108,31 @@ pub(crate) fn a_run_of_the_first_release_is_followed_to_its_end() {
         let present = fs::read_to_string(dir.join(file)).unwrap();
         assert_eq!(form(&present), form(of_first_release), "{file}");
     }
-    machine.start();
-    open_gate(&machine.sandbox("t", 0));
-    assert_eq!(machine.until_state("t", "Failed")["exitCode"], 7);
+    host.start();
+    open_gate(&host.sandbox("t", 0));
+    assert_eq!(host.until_state("t", "Failed")["exitCode"], 7);
     supervisor.wait().unwrap();
-    let output = fs::read_to_string(machine.sandbox("t", 0).join("stdout")).unwrap();
+    let output = fs::read_to_string(host.sandbox("t", 0).join("stdout")).unwrap();
     assert_eq!(output.matches("uid-t").count(), 1, "it ran once: {output}");
 }
 
 pub(crate) fn a_kill_that_the_first_release_began_goes_on() {
-    let mut machine = Machine::new();
+    let mut host = TestHost::new();
     let killed = json!({"spec": {"command": ["true"]}, "status": {"state": "Killing"}});
-    machine.cluster.put("t", &killed);
-    checkpoint(&machine, "t");
-    let dir = machine.run_dir("t", 0);
+    host.cluster.put("t", &killed);
+    checkpoint(&host, "t");
+    let dir = host.run_dir("t", 0);
     let mut supervisor = Command::new(SUPERVISOR);
     let mut supervisor = supervisor.arg("--dir").arg(&dir).spawn().unwrap();
     wait::until_true("the command runs", || dir.join("pid").exists());
     fs::write(dir.join("killing"), KILLING).unwrap();
-    machine.start();
-    let status = machine.until_state("t", "Killed");
+    host.start();
+    let status = host.until_state("t", "Killed");
     assert_eq!(status["reason"], "KillRequested", "{status}");
     supervisor.wait().unwrap();
 }
 
-pub(crate) fn ends_that_the_first_release_did_not_report_are_told() {
+pub(crate) fn exits_that_the_first_release_did_not_report_are_reported() {
     let wanted = [
         "Finished -",
         "Failed CommandFailed",
@@ -149,33 +147,33 @@ pub(crate) fn ends_that_the_first_release_did_not_report_are_told() {
         "Failed LaunchFailed",
         "Killed KillRequested",
     ];
-    let mut machine = Machine::new();
+    let mut host = TestHost::new();
     let exits: Vec<&str> = EXITS.lines().collect();
     assert_eq!(exits.len(), wanted.len());
     let running = json!({"spec": {"command": ["true"]}, "status": {"state": "Running"}});
     for (n, exit) in exits.iter().enumerate() {
         let name = format!("t{n}");
-        machine.cluster.put(&name, &running);
-        checkpoint(&machine, &name);
-        let dir = machine.run_dir(&name, 0);
+        host.cluster.put(&name, &running);
+        checkpoint(&host, &name);
+        let dir = host.run_dir(&name, 0);
         fs::write(dir.join("claim"), CLAIM).unwrap();
         fs::write(dir.join("pid"), PID).unwrap();
         fs::write(dir.join("exit"), exit).unwrap();
     }
-    let last = machine.run_dir(&format!("t{}", exits.len() - 1), 0);
+    let last = host.run_dir(&format!("t{}", exits.len() - 1), 0);
     fs::write(last.join("killing"), KILLING).unwrap();
-    machine.cluster.put("old", &running);
-    checkpoint(&machine, "old");
-    fs::write(machine.run_dir("old", 0).join("reported"), REPORTED).unwrap();
-    machine.start();
+    host.cluster.put("old", &running);
+    checkpoint(&host, "old");
+    fs::write(host.run_dir("old", 0).join("reported"), REPORTED).unwrap();
+    host.start();
     for (n, wanted) in wanted.iter().enumerate() {
         let (state, reason) = wanted.split_once(' ').unwrap();
-        let status = machine.until_state(&format!("t{n}"), state);
+        let status = host.until_state(&format!("t{n}"), state);
         assert_eq!(status["reason"].as_str().unwrap_or("-"), reason, "{status}");
     }
     assert_eq!(
-        machine.cluster.states("old"),
+        host.cluster.states("old"),
         ["Running"],
-        "what was reported is told to nobody"
+        "an exit that was already reported is not reported again"
     );
 }

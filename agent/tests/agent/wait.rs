@@ -1,11 +1,11 @@
-//! Bounded waits for a condition. One that gives up says why it did not hold.
+//! Bounded waits for a condition. A timeout reports why the condition did not hold.
 
 use std::thread;
 use std::time::{Duration, Instant};
 
 const BOUND: Duration = Duration::from_secs(30);
 
-/// Waits until `look` finds what it looks for; fails with its last reason.
+/// Polls `look` until it succeeds. Panics with its last error on timeout.
 pub(crate) fn until<T>(mut look: impl FnMut() -> Result<T, String>) -> T {
     let begun = Instant::now();
     loop {

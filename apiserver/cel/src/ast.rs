@@ -1,17 +1,17 @@
-//! The syntax tree of a CEL expression. The parser has already recognised its macros.
+//! The syntax tree of a CEL expression, with macros already expanded by the parser.
 
 use std::sync::Arc;
 
-/// An expression and where it begins, in characters from the start of the text.
+/// An expression and its character offset in the source.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Expr {
     pub(crate) at: usize,
-    pub(crate) kind: Kind,
+    pub(crate) kind: ExprKind,
 }
 
-/// Literals.
+/// A literal value.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Literal {
+pub(crate) enum CelLiteral {
     Null,
     Bool(bool),
     Int(i64),
@@ -21,12 +21,12 @@ pub(crate) enum Literal {
     Bytes(Arc<[u8]>),
 }
 
-/// The kinds of expression.
+/// The kind of an expression node.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Kind {
-    Literal(Literal),
+pub(crate) enum ExprKind {
+    Literal(CelLiteral),
     Ident(String),
-    /// `a.b`, and `a.?b`.
+    /// `a.b` or `a.?b`.
     Select {
         operand: Box<Expr>,
         field: String,
@@ -37,33 +37,33 @@ pub(crate) enum Kind {
         operand: Box<Expr>,
         field: String,
     },
-    /// `a[b]`, and `a[?b]`.
+    /// `a[b]` or `a[?b]`.
     Index {
         operand: Box<Expr>,
         index: Box<Expr>,
         optional: bool,
     },
-    /// Elements, each with whether it is optional.
+    /// A list literal. The flag marks an optional element (`?x`).
     List(Vec<(Expr, bool)>),
-    /// Keys and values, each with whether it is optional.
+    /// A map literal. The flag marks an optional entry (`?k: v`).
     Map(Vec<(Expr, Expr, bool)>),
     And(Vec<Expr>),
     Or(Vec<Expr>),
     Not(Box<Expr>),
     Negate(Box<Expr>),
     Conditional(Box<[Expr; 3]>),
-    Binary(Operator, Box<[Expr; 2]>),
+    Binary(BinaryOperator, Box<[Expr; 2]>),
     Call {
         name: String,
         receiver: Option<Box<Expr>>,
         args: Vec<Expr>,
     },
-    Fold(Box<Fold>),
+    Fold(Box<Comprehension>),
 }
 
-/// Operators with two operands that evaluate both.
+/// A binary operator that always evaluates both operands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Operator {
+pub(crate) enum BinaryOperator {
     Equal,
     NotEqual,
     Less,
@@ -78,8 +78,8 @@ pub(crate) enum Operator {
     Modulo,
 }
 
-impl Operator {
-    /// The operator's name in error messages.
+impl BinaryOperator {
+    /// Returns the operator's name as used in error messages.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Equal => "_==_",
@@ -98,22 +98,22 @@ impl Operator {
     }
 }
 
-/// A macro that evaluates its body once for each element.
+/// A comprehension macro, which evaluates its body once per element.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Fold {
-    pub(crate) how: How,
+pub(crate) struct Comprehension {
+    pub(crate) kind: ComprehensionKind,
     pub(crate) range: Expr,
-    /// The element; with a second variable, the index or key.
+    /// The first variable: the element, or the index or key if there is a second variable.
     pub(crate) first: String,
-    /// The element or value.
+    /// The second variable, if any: the element or map value.
     pub(crate) second: Option<String>,
     pub(crate) filter: Option<Expr>,
     pub(crate) body: Expr,
 }
 
-/// How a fold combines the values of its body.
+/// How a comprehension combines the results of its body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum How {
+pub(crate) enum ComprehensionKind {
     All,
     Exists,
     ExistsOne,
@@ -128,30 +128,32 @@ pub(crate) enum How {
 }
 
 impl Expr {
-    /// Calls `visit` on this expression and all below it.
+    /// Calls `visit` on this expression and all its subexpressions.
     pub(crate) fn walk(&self, visit: &mut dyn FnMut(&Expr)) {
         visit(self);
         match &self.kind {
-            Kind::Literal(_) | Kind::Ident(_) => {}
-            Kind::Select { operand, .. } | Kind::Has { operand, .. } => operand.walk(visit),
-            Kind::Not(operand) | Kind::Negate(operand) => operand.walk(visit),
-            Kind::Index { operand, index, .. } => {
+            ExprKind::Literal(_) | ExprKind::Ident(_) => {}
+            ExprKind::Select { operand, .. } | ExprKind::Has { operand, .. } => operand.walk(visit),
+            ExprKind::Not(operand) | ExprKind::Negate(operand) => operand.walk(visit),
+            ExprKind::Index { operand, index, .. } => {
                 operand.walk(visit);
                 index.walk(visit);
             }
-            Kind::List(items) => items.iter().for_each(|(item, _)| item.walk(visit)),
-            Kind::Map(entries) => entries.iter().for_each(|(key, value, _)| {
+            ExprKind::List(items) => items.iter().for_each(|(item, _)| item.walk(visit)),
+            ExprKind::Map(entries) => entries.iter().for_each(|(key, value, _)| {
                 key.walk(visit);
                 value.walk(visit);
             }),
-            Kind::And(terms) | Kind::Or(terms) => terms.iter().for_each(|term| term.walk(visit)),
-            Kind::Conditional(parts) => parts.iter().for_each(|part| part.walk(visit)),
-            Kind::Binary(_, sides) => sides.iter().for_each(|side| side.walk(visit)),
-            Kind::Call { receiver, args, .. } => {
+            ExprKind::And(terms) | ExprKind::Or(terms) => {
+                terms.iter().for_each(|term| term.walk(visit))
+            }
+            ExprKind::Conditional(parts) => parts.iter().for_each(|part| part.walk(visit)),
+            ExprKind::Binary(_, sides) => sides.iter().for_each(|side| side.walk(visit)),
+            ExprKind::Call { receiver, args, .. } => {
                 receiver.iter().for_each(|receiver| receiver.walk(visit));
                 args.iter().for_each(|arg| arg.walk(visit));
             }
-            Kind::Fold(fold) => {
+            ExprKind::Fold(fold) => {
                 fold.range.walk(visit);
                 fold.filter.iter().for_each(|filter| filter.walk(visit));
                 fold.body.walk(visit);
@@ -159,10 +161,10 @@ impl Expr {
         }
     }
 
-    /// True if the expression reads this variable.
+    /// Returns true if the expression references this variable.
     pub(crate) fn mentions(&self, name: &str) -> bool {
         let mut found = false;
-        self.walk(&mut |expr| found |= matches!(&expr.kind, Kind::Ident(own) if own == name));
+        self.walk(&mut |expr| found |= matches!(&expr.kind, ExprKind::Ident(own) if own == name));
         found
     }
 }

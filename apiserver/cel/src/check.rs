@@ -1,162 +1,192 @@
-//! Checks names, fields, functions and operand types of an expression before it is ever evaluated.
+//! The CEL type checker: validates names, fields, functions and operand types at compile time.
 
-use super::ast::{Expr, Fold, How, Kind, Literal, Operator};
-use super::problem::Problem;
-use super::scope::Scope;
-use super::types::Type;
+use super::ast::{BinaryOperator, CelLiteral, Comprehension, ComprehensionKind, Expr, ExprKind};
+use super::problem::CompileIssue;
+use super::scope::TypeScope;
+use super::types::CelType;
 use super::{functions, signatures};
 
-type Problems = Vec<Problem>;
+type CompileIssues = Vec<CompileIssue>;
 
-/// The type of an expression. A part that has no type is reported and counts as `dyn` from there
-/// on.
-pub(crate) fn check<'s>(expr: &'s Expr, scope: &Scope<'s>, problems: &mut Problems) -> Type<'s> {
+/// Returns the type of an expression. An ill-typed subexpression is reported in `problems` and then
+/// treated as `dyn`.
+pub(crate) fn check<'s>(
+    expr: &'s Expr,
+    scope: &TypeScope<'s>,
+    problems: &mut CompileIssues,
+) -> CelType<'s> {
     match &expr.kind {
-        Kind::Literal(literal) => of_literal(literal),
-        Kind::Ident(name) => ident(expr, name, scope, problems),
-        Kind::Select {
+        ExprKind::Literal(literal) => of_literal(literal),
+        ExprKind::Ident(name) => ident(expr, name, scope, problems),
+        ExprKind::Select {
             operand,
             field,
             optional,
         } => {
-            if let (Kind::Ident(name), false) = (&operand.kind, optional)
+            if let (ExprKind::Ident(name), false) = (&operand.kind, optional)
                 && let Some(kind) = scope.qualified(name, field)
             {
                 return kind.clone();
             }
             let of = check(operand, scope, problems);
-            maybe(*optional, select(expr.at, &of, field, problems))
+            wrap_optional(*optional, select(expr.at, &of, field, problems))
         }
-        Kind::Has { operand, field } => {
+        ExprKind::Has { operand, field } => {
             let of = check(operand, scope, problems);
             select(expr.at, &of, field, problems);
-            Type::Bool
+            CelType::Bool
         }
-        Kind::Index {
+        ExprKind::Index {
             operand,
             index,
             optional,
         } => {
             let of = check(operand, scope, problems);
             let by = check(index, scope, problems);
-            maybe(*optional, at(expr.at, &of, &by, problems))
+            wrap_optional(*optional, at(expr.at, &of, &by, problems))
         }
-        Kind::List(items) => {
+        ExprKind::List(items) => {
             let items = items.iter().map(|(item, optional)| {
                 let kind = check(item, scope, problems);
-                (item.at, if *optional { held(kind) } else { kind })
+                (
+                    item.at,
+                    if *optional {
+                        unwrap_optional(kind)
+                    } else {
+                        kind
+                    },
+                )
             });
             let items: Vec<_> = items.collect();
-            Type::list(common(&items, problems))
+            CelType::list(common(&items, problems))
         }
-        Kind::Map(entries) => map(entries, scope, problems),
-        Kind::And(terms) | Kind::Or(terms) => terms_of(terms, scope, problems),
-        Kind::Not(operand) => {
+        ExprKind::Map(entries) => map(entries, scope, problems),
+        ExprKind::And(terms) | ExprKind::Or(terms) => terms_of(terms, scope, problems),
+        ExprKind::Not(operand) => {
             let of = check(operand, scope, problems);
-            unary(expr.at, "!_", of, &[Type::Bool], problems);
-            Type::Bool
+            unary(expr.at, "!_", of, &[CelType::Bool], problems);
+            CelType::Bool
         }
-        Kind::Negate(operand) => {
+        ExprKind::Negate(operand) => {
             let of = check(operand, scope, problems);
             unary(
                 expr.at,
                 "-_",
                 of,
-                &[Type::Int, Type::Double, Type::Duration],
+                &[CelType::Int, CelType::Double, CelType::Duration],
                 problems,
             )
         }
-        Kind::Conditional(parts) => conditional(expr.at, parts, scope, problems),
-        Kind::Binary(operator, sides) => {
+        ExprKind::Conditional(parts) => conditional(expr.at, parts, scope, problems),
+        ExprKind::Binary(operator, sides) => {
             let left = check(&sides[0], scope, problems);
             let right = check(&sides[1], scope, problems);
             binary(expr.at, *operator, left, right, problems)
         }
-        Kind::Call {
+        ExprKind::Call {
             name,
             receiver,
             args,
         } => call(expr.at, name, receiver.as_deref(), args, scope, problems),
-        Kind::Fold(fold) => folded(fold, scope, problems),
+        ExprKind::Fold(fold) => folded(fold, scope, problems),
     }
 }
 
-fn of_literal<'s>(literal: &Literal) -> Type<'s> {
+fn of_literal<'s>(literal: &CelLiteral) -> CelType<'s> {
     match literal {
-        Literal::Null => Type::Null,
-        Literal::Bool(_) => Type::Bool,
-        Literal::Int(_) => Type::Int,
-        Literal::Uint(_) => Type::Uint,
-        Literal::Double(_) => Type::Double,
-        Literal::String(_) => Type::String,
-        Literal::Bytes(_) => Type::Bytes,
+        CelLiteral::Null => CelType::Null,
+        CelLiteral::Bool(_) => CelType::Bool,
+        CelLiteral::Int(_) => CelType::Int,
+        CelLiteral::Uint(_) => CelType::Uint,
+        CelLiteral::Double(_) => CelType::Double,
+        CelLiteral::String(_) => CelType::String,
+        CelLiteral::Bytes(_) => CelType::Bytes,
     }
 }
 
-fn ident<'s>(expr: &Expr, name: &str, scope: &Scope<'s>, problems: &mut Problems) -> Type<'s> {
+fn ident<'s>(
+    expr: &Expr,
+    name: &str,
+    scope: &TypeScope<'s>,
+    problems: &mut CompileIssues,
+) -> CelType<'s> {
     if let Some(kind) = scope.get(name) {
         return kind.clone();
     }
     if functions::type_named(name).is_some() {
-        return Type::Meta;
+        return CelType::Meta;
     }
     let text = format!("undeclared reference to '{name}' (in container '')");
-    problems.push(Problem::new(expr.at, text));
-    Type::Dyn
+    problems.push(CompileIssue::new(expr.at, text));
+    CelType::Dyn
 }
 
-fn select<'s>(place: usize, of: &Type<'s>, field: &str, problems: &mut Problems) -> Type<'s> {
+fn select<'s>(
+    place: usize,
+    of: &CelType<'s>,
+    field: &str,
+    problems: &mut CompileIssues,
+) -> CelType<'s> {
     let text = match of.field(field) {
         Ok(found) => return found,
         Err(true) => format!("undefined field '{field}'"),
         Err(false) => format!("type '{of}' does not support field selection"),
     };
-    problems.push(Problem::new(place, text));
-    Type::Dyn
+    problems.push(CompileIssue::new(place, text));
+    CelType::Dyn
 }
 
-/// `.?` and `[?]` give an optional value, but never an optional of an optional.
-fn maybe(optional: bool, found: Type<'_>) -> Type<'_> {
+/// `.?` and `[?]` produce an optional, but never a nested one.
+fn wrap_optional(optional: bool, found: CelType<'_>) -> CelType<'_> {
     match (optional, found) {
-        (true, already @ Type::Optional(_)) => already,
-        (true, plain) => Type::optional(plain),
+        (true, already @ CelType::Optional(_)) => already,
+        (true, plain) => CelType::optional(plain),
         (false, found) => found,
     }
 }
 
-fn held(kind: Type<'_>) -> Type<'_> {
+fn unwrap_optional(kind: CelType<'_>) -> CelType<'_> {
     match kind {
-        Type::Optional(inner) => *inner,
+        CelType::Optional(inner) => *inner,
         other => other,
     }
 }
 
-fn at<'s>(place: usize, of: &Type<'s>, by: &Type<'s>, problems: &mut Problems) -> Type<'s> {
+fn at<'s>(
+    place: usize,
+    of: &CelType<'s>,
+    by: &CelType<'s>,
+    problems: &mut CompileIssues,
+) -> CelType<'s> {
     let mut bound = Vec::new();
     match of {
-        Type::Dyn => return Type::Dyn,
-        Type::List(item) if matches!(by, Type::Int | Type::Dyn) => return (**item).clone(),
-        Type::Map(parts) if by.fits(&parts[0], &mut bound) => return parts[1].clone(),
-        Type::Optional(inner) => return Type::optional(at(place, inner, by, problems)),
+        CelType::Dyn => return CelType::Dyn,
+        CelType::List(item) if matches!(by, CelType::Int | CelType::Dyn) => {
+            return (**item).clone();
+        }
+        CelType::Map(parts) if by.is_assignable_to(&parts[0], &mut bound) => {
+            return parts[1].clone();
+        }
+        CelType::Optional(inner) => return CelType::optional(at(place, inner, by, problems)),
         _ => {}
     }
     mismatch(place, "_[_]", &[of.clone(), by.clone()], false, problems)
 }
 
-/// The type of all items. Kubernetes requires them to have the same type; one `dyn` lifts the
-/// requirement.
-fn common<'s>(items: &[(usize, Type<'s>)], problems: &mut Problems) -> Type<'s> {
+/// Returns the common type of the items. Kubernetes requires homogeneous items, unless one of them
+/// is `dyn`.
+fn common<'s>(items: &[(usize, CelType<'s>)], problems: &mut CompileIssues) -> CelType<'s> {
     let Some((_, first)) = items.first() else {
-        return Type::Dyn;
+        return CelType::Dyn;
     };
-    if items.iter().any(|(_, kind)| *kind == Type::Dyn) {
-        return Type::Dyn;
+    if items.iter().any(|(_, kind)| *kind == CelType::Dyn) {
+        return CelType::Dyn;
     }
     for (at, kind) in items {
-        if !kind.fits(first, &mut Vec::new()) {
+        if !kind.is_assignable_to(first, &mut Vec::new()) {
             let text = format!("expected type '{first}' but found '{kind}'");
-            problems.push(Problem::new(*at, text));
-            return Type::Dyn;
+            problems.push(CompileIssue::new(*at, text));
+            return CelType::Dyn;
         }
     }
     first.clone()
@@ -164,54 +194,65 @@ fn common<'s>(items: &[(usize, Type<'s>)], problems: &mut Problems) -> Type<'s> 
 
 fn map<'s>(
     entries: &'s [(Expr, Expr, bool)],
-    scope: &Scope<'s>,
-    problems: &mut Problems,
-) -> Type<'s> {
+    scope: &TypeScope<'s>,
+    problems: &mut CompileIssues,
+) -> CelType<'s> {
     let (mut keys, mut values) = (Vec::new(), Vec::new());
     for (key, value, optional) in entries {
         keys.push((key.at, check(key, scope, problems)));
         let kind = check(value, scope, problems);
-        values.push((value.at, if *optional { held(kind) } else { kind }));
+        values.push((
+            value.at,
+            if *optional {
+                unwrap_optional(kind)
+            } else {
+                kind
+            },
+        ));
     }
-    Type::map(common(&keys, problems), common(&values, problems))
+    CelType::map(common(&keys, problems), common(&values, problems))
 }
 
 fn mismatch<'s>(
     place: usize,
     name: &str,
-    given: &[Type<'_>],
+    given: &[CelType<'_>],
     method: bool,
-    problems: &mut Problems,
-) -> Type<'s> {
+    problems: &mut CompileIssues,
+) -> CelType<'s> {
     let words: Vec<String> = given.iter().map(ToString::to_string).collect();
     let given = match words.split_first() {
         Some((receiver, args)) if method => format!("{receiver}.({})", args.join(", ")),
         _ => format!("({})", words.join(", ")),
     };
     let text = format!("found no matching overload for '{name}' applied to '{given}'");
-    problems.push(Problem::new(place, text));
-    Type::Dyn
+    problems.push(CompileIssue::new(place, text));
+    CelType::Dyn
 }
 
-fn terms_of<'s>(terms: &'s [Expr], scope: &Scope<'s>, problems: &mut Problems) -> Type<'s> {
+fn terms_of<'s>(
+    terms: &'s [Expr],
+    scope: &TypeScope<'s>,
+    problems: &mut CompileIssues,
+) -> CelType<'s> {
     for term in terms {
         let kind = check(term, scope, problems);
-        if !matches!(kind, Type::Bool | Type::Dyn) {
+        if !matches!(kind, CelType::Bool | CelType::Dyn) {
             let text = format!("expected type 'bool' but found '{kind}'");
-            problems.push(Problem::new(term.at, text));
+            problems.push(CompileIssue::new(term.at, text));
         }
     }
-    Type::Bool
+    CelType::Bool
 }
 
 fn unary<'s>(
     place: usize,
     name: &str,
-    of: Type<'s>,
-    allowed: &[Type<'s>],
-    problems: &mut Problems,
-) -> Type<'s> {
-    if of == Type::Dyn || allowed.contains(&of) {
+    of: CelType<'s>,
+    allowed: &[CelType<'s>],
+    problems: &mut CompileIssues,
+) -> CelType<'s> {
+    if of == CelType::Dyn || allowed.contains(&of) {
         return of;
     }
     mismatch(place, name, &[of], false, problems)
@@ -220,13 +261,17 @@ fn unary<'s>(
 fn conditional<'s>(
     place: usize,
     parts: &'s [Expr; 3],
-    scope: &Scope<'s>,
-    problems: &mut Problems,
-) -> Type<'s> {
+    scope: &TypeScope<'s>,
+    problems: &mut CompileIssues,
+) -> CelType<'s> {
     let [condition, then, otherwise] = parts.each_ref().map(|part| check(part, scope, problems));
-    let same = then.fits(&otherwise, &mut Vec::new());
-    if same && matches!(condition, Type::Bool | Type::Dyn) {
-        return if then == Type::Dyn { otherwise } else { then };
+    let same = then.is_assignable_to(&otherwise, &mut Vec::new());
+    if same && matches!(condition, CelType::Bool | CelType::Dyn) {
+        return if then == CelType::Dyn {
+            otherwise
+        } else {
+            then
+        };
     }
     mismatch(
         place,
@@ -237,89 +282,100 @@ fn conditional<'s>(
     )
 }
 
-fn is_number(kind: &Type<'_>) -> bool {
-    matches!(kind, Type::Int | Type::Uint | Type::Double)
+fn is_number(kind: &CelType<'_>) -> bool {
+    matches!(kind, CelType::Int | CelType::Uint | CelType::Double)
 }
 
 fn binary<'s>(
     place: usize,
-    operator: Operator,
-    left: Type<'s>,
-    right: Type<'s>,
-    problems: &mut Problems,
-) -> Type<'s> {
-    let unknown = left == Type::Dyn || right == Type::Dyn;
+    operator: BinaryOperator,
+    left: CelType<'s>,
+    right: CelType<'s>,
+    problems: &mut CompileIssues,
+) -> CelType<'s> {
+    let unknown = left == CelType::Dyn || right == CelType::Dyn;
     let given = match operator {
-        Operator::Equal | Operator::NotEqual if left.fits(&right, &mut Vec::new()) => {
-            Some(Type::Bool)
+        BinaryOperator::Equal | BinaryOperator::NotEqual
+            if left.is_assignable_to(&right, &mut Vec::new()) =>
+        {
+            Some(CelType::Bool)
         }
-        Operator::Less | Operator::LessEqual | Operator::Greater | Operator::GreaterEqual
+        BinaryOperator::Less
+        | BinaryOperator::LessEqual
+        | BinaryOperator::Greater
+        | BinaryOperator::GreaterEqual
             if unknown || ordered(&left, &right) =>
         {
-            Some(Type::Bool)
+            Some(CelType::Bool)
         }
-        Operator::In => within(&left, &right).then_some(Type::Bool),
-        Operator::Add
-        | Operator::Subtract
-        | Operator::Multiply
-        | Operator::Divide
-        | Operator::Modulo => arithmetic(operator, &left, &right),
-        Operator::Equal
-        | Operator::NotEqual
-        | Operator::Less
-        | Operator::LessEqual
-        | Operator::Greater
-        | Operator::GreaterEqual => None,
+        BinaryOperator::In => within(&left, &right).then_some(CelType::Bool),
+        BinaryOperator::Add
+        | BinaryOperator::Subtract
+        | BinaryOperator::Multiply
+        | BinaryOperator::Divide
+        | BinaryOperator::Modulo => arithmetic(operator, &left, &right),
+        BinaryOperator::Equal
+        | BinaryOperator::NotEqual
+        | BinaryOperator::Less
+        | BinaryOperator::LessEqual
+        | BinaryOperator::Greater
+        | BinaryOperator::GreaterEqual => None,
     };
     given.unwrap_or_else(|| mismatch(place, operator.name(), &[left, right], false, problems))
 }
 
-fn ordered(left: &Type<'_>, right: &Type<'_>) -> bool {
+fn ordered(left: &CelType<'_>, right: &CelType<'_>) -> bool {
     let orderly = matches!(
         left,
-        Type::Bool | Type::String | Type::Bytes | Type::Timestamp | Type::Duration
+        CelType::Bool | CelType::String | CelType::Bytes | CelType::Timestamp | CelType::Duration
     );
     (is_number(left) && is_number(right)) || (orderly && left == right)
 }
 
-fn within(left: &Type<'_>, right: &Type<'_>) -> bool {
+fn within(left: &CelType<'_>, right: &CelType<'_>) -> bool {
     match right {
-        Type::Dyn => true,
-        Type::List(item) => left.fits(item, &mut Vec::new()),
-        Type::Map(parts) => left.fits(&parts[0], &mut Vec::new()),
+        CelType::Dyn => true,
+        CelType::List(item) => left.is_assignable_to(item, &mut Vec::new()),
+        CelType::Map(parts) => left.is_assignable_to(&parts[0], &mut Vec::new()),
         _ => false,
     }
 }
 
-fn arithmetic<'s>(operator: Operator, left: &Type<'s>, right: &Type<'s>) -> Option<Type<'s>> {
-    let add = operator == Operator::Add;
-    let additive = add || operator == Operator::Subtract;
+fn arithmetic<'s>(
+    operator: BinaryOperator,
+    left: &CelType<'s>,
+    right: &CelType<'s>,
+) -> Option<CelType<'s>> {
+    let add = operator == BinaryOperator::Add;
+    let additive = add || operator == BinaryOperator::Subtract;
     Some(match (left, right) {
-        (Type::Dyn, Type::Dyn) => Type::Dyn,
-        // Times and durations go with either.
-        (Type::Dyn, Type::Duration) | (Type::Duration, Type::Dyn) if additive => Type::Dyn,
-        (Type::Timestamp, Type::Dyn) if !add && additive => Type::Dyn,
-        (Type::Timestamp, Type::Dyn) if add => Type::Timestamp,
-        (Type::Dyn, Type::Timestamp) if add => Type::Timestamp,
-        (Type::Dyn, Type::Timestamp) if additive => Type::Duration,
-        // Anything else goes with its own kind alone.
-        (Type::Dyn, known) | (known, Type::Dyn) => return arithmetic(operator, known, known),
-        (Type::Int, Type::Int) => Type::Int,
-        (Type::Uint, Type::Uint) => Type::Uint,
-        (Type::Double, Type::Double) if operator != Operator::Modulo => Type::Double,
-        (Type::String, Type::String) if add => Type::String,
-        (Type::Bytes, Type::Bytes) if add => Type::Bytes,
-        (Type::List(a), Type::List(b)) if add && a.fits(b, &mut Vec::new()) => {
-            Type::List(if **a == Type::Dyn {
+        (CelType::Dyn, CelType::Dyn) => CelType::Dyn,
+        // Timestamps and durations can be combined with either of the two.
+        (CelType::Dyn, CelType::Duration) | (CelType::Duration, CelType::Dyn) if additive => {
+            CelType::Dyn
+        }
+        (CelType::Timestamp, CelType::Dyn) if !add && additive => CelType::Dyn,
+        (CelType::Timestamp, CelType::Dyn) if add => CelType::Timestamp,
+        (CelType::Dyn, CelType::Timestamp) if add => CelType::Timestamp,
+        (CelType::Dyn, CelType::Timestamp) if additive => CelType::Duration,
+        // Any other type only combines with itself.
+        (CelType::Dyn, known) | (known, CelType::Dyn) => return arithmetic(operator, known, known),
+        (CelType::Int, CelType::Int) => CelType::Int,
+        (CelType::Uint, CelType::Uint) => CelType::Uint,
+        (CelType::Double, CelType::Double) if operator != BinaryOperator::Modulo => CelType::Double,
+        (CelType::String, CelType::String) if add => CelType::String,
+        (CelType::Bytes, CelType::Bytes) if add => CelType::Bytes,
+        (CelType::List(a), CelType::List(b)) if add && a.is_assignable_to(b, &mut Vec::new()) => {
+            CelType::List(if **a == CelType::Dyn {
                 b.clone()
             } else {
                 a.clone()
             })
         }
-        (Type::Duration, Type::Duration) if additive => Type::Duration,
-        (Type::Timestamp, Type::Duration) if additive => Type::Timestamp,
-        (Type::Duration, Type::Timestamp) if add => Type::Timestamp,
-        (Type::Timestamp, Type::Timestamp) if !add && additive => Type::Duration,
+        (CelType::Duration, CelType::Duration) if additive => CelType::Duration,
+        (CelType::Timestamp, CelType::Duration) if additive => CelType::Timestamp,
+        (CelType::Duration, CelType::Timestamp) if add => CelType::Timestamp,
+        (CelType::Timestamp, CelType::Timestamp) if !add && additive => CelType::Duration,
         _ => return None,
     })
 }
@@ -329,11 +385,11 @@ fn call<'s>(
     name: &str,
     receiver: Option<&'s Expr>,
     args: &'s [Expr],
-    scope: &Scope<'s>,
-    problems: &mut Problems,
-) -> Type<'s> {
+    scope: &TypeScope<'s>,
+    problems: &mut CompileIssues,
+) -> CelType<'s> {
     let method = receiver.is_some();
-    let given: Vec<Type<'s>> = receiver
+    let given: Vec<CelType<'s>> = receiver
         .into_iter()
         .chain(args)
         .map(|arg| check(arg, scope, problems))
@@ -342,87 +398,104 @@ fn call<'s>(
     let mut known = known.into_iter().flatten().peekable();
     if known.peek().is_none() {
         let text = format!("undeclared reference to '{name}' (in container '')");
-        problems.push(Problem::new(place, text));
-        return Type::Dyn;
+        problems.push(CompileIssue::new(place, text));
+        return CelType::Dyn;
     }
-    let mut found: Vec<Type<'s>> = Vec::new();
-    for signature in known.filter(|one| one.takes.len() == given.len()) {
+    let mut found: Vec<CelType<'s>> = Vec::new();
+    for signature in known.filter(|one| one.params.len() == given.len()) {
         let mut bound = Vec::new();
-        let pairs = given.iter().zip(&signature.takes);
+        let pairs = given.iter().zip(&signature.params);
         if pairs
             .into_iter()
-            .all(|(given, wanted)| given.fits(wanted, &mut bound))
+            .all(|(given, wanted)| given.is_assignable_to(wanted, &mut bound))
         {
-            found.push(signature.gives.with(&bound));
+            found.push(signature.result.substitute(&bound));
         }
     }
     match found.as_slice() {
         [] => mismatch(place, name, &given, method, problems),
         [first, rest @ ..] if rest.iter().all(|other| other == first) => first.clone(),
-        _ => Type::Dyn,
+        _ => CelType::Dyn,
     }
 }
 
-/// The types of a macro's first and second variable.
-fn variables<'s>(fold: &'s Fold, range: &Type<'s>, problems: &mut Problems) -> [Type<'s>; 2] {
-    let optional = matches!(fold.how, How::OptMap | How::OptFlatMap);
+/// Returns the types of a comprehension's first and second variable.
+fn variables<'s>(
+    fold: &'s Comprehension,
+    range: &CelType<'s>,
+    problems: &mut CompileIssues,
+) -> [CelType<'s>; 2] {
+    let optional = matches!(
+        fold.kind,
+        ComprehensionKind::OptMap | ComprehensionKind::OptFlatMap
+    );
     match range {
-        Type::Optional(inner) if optional => [(**inner).clone(), Type::Dyn],
-        Type::List(item) if !optional && fold.second.is_none() => [(**item).clone(), Type::Dyn],
-        Type::List(item) if !optional => [Type::Int, (**item).clone()],
-        Type::Map(parts) if !optional => [parts[0].clone(), parts[1].clone()],
-        Type::Dyn => [Type::Dyn, Type::Dyn],
+        CelType::Optional(inner) if optional => [(**inner).clone(), CelType::Dyn],
+        CelType::List(item) if !optional && fold.second.is_none() => {
+            [(**item).clone(), CelType::Dyn]
+        }
+        CelType::List(item) if !optional => [CelType::Int, (**item).clone()],
+        CelType::Map(parts) if !optional => [parts[0].clone(), parts[1].clone()],
+        CelType::Dyn => [CelType::Dyn, CelType::Dyn],
         other => {
             let text = format!(
                 "expression of type '{other}' cannot be range of a comprehension (must be list, map, or dynamic)"
             );
-            problems.push(Problem::new(fold.range.at, text));
-            [Type::Dyn, Type::Dyn]
+            problems.push(CompileIssue::new(fold.range.at, text));
+            [CelType::Dyn, CelType::Dyn]
         }
     }
 }
 
-fn folded<'s>(fold: &'s Fold, scope: &Scope<'s>, problems: &mut Problems) -> Type<'s> {
+fn folded<'s>(
+    fold: &'s Comprehension,
+    scope: &TypeScope<'s>,
+    problems: &mut CompileIssues,
+) -> CelType<'s> {
     let range = check(&fold.range, scope, problems);
     let [first, second] = variables(fold, &range, problems);
     let inner = scope.with(
         std::iter::once((fold.first.as_str(), first.clone()))
             .chain(fold.second.as_deref().map(|name| (name, second))),
     );
-    let wants_bool = |expr: &'s Expr, problems: &mut Problems| {
+    let wants_bool = |expr: &'s Expr, problems: &mut CompileIssues| {
         let kind = check(expr, &inner, problems);
-        if !matches!(kind, Type::Bool | Type::Dyn) {
+        if !matches!(kind, CelType::Bool | CelType::Dyn) {
             let text = format!("expected type 'bool' but found '{kind}'");
-            problems.push(Problem::new(expr.at, text));
+            problems.push(CompileIssue::new(expr.at, text));
         }
     };
     if let Some(filter) = &fold.filter {
         wants_bool(filter, problems);
     }
-    match fold.how {
-        How::All | How::Exists | How::ExistsOne => {
+    match fold.kind {
+        ComprehensionKind::All | ComprehensionKind::Exists | ComprehensionKind::ExistsOne => {
             wants_bool(&fold.body, problems);
-            Type::Bool
+            CelType::Bool
         }
-        How::Filter => {
+        ComprehensionKind::Filter => {
             wants_bool(&fold.body, problems);
-            Type::list(first)
+            CelType::list(first)
         }
-        How::SortBy => {
+        ComprehensionKind::SortBy => {
             check(&fold.body, &inner, problems);
-            Type::list(first)
+            CelType::list(first)
         }
-        How::Map | How::TransformList => Type::list(check(&fold.body, &inner, problems)),
-        How::TransformMap => {
+        ComprehensionKind::Map | ComprehensionKind::TransformList => {
+            CelType::list(check(&fold.body, &inner, problems))
+        }
+        ComprehensionKind::TransformMap => {
             let value = check(&fold.body, &inner, problems);
             let key = match &range {
-                Type::Map(parts) => parts[0].clone(),
-                Type::List(_) => Type::Int,
-                _ => Type::Dyn,
+                CelType::Map(parts) => parts[0].clone(),
+                CelType::List(_) => CelType::Int,
+                _ => CelType::Dyn,
             };
-            Type::map(key, value)
+            CelType::map(key, value)
         }
-        How::TransformMapEntry | How::OptFlatMap => check(&fold.body, &inner, problems),
-        How::OptMap => Type::optional(check(&fold.body, &inner, problems)),
+        ComprehensionKind::TransformMapEntry | ComprehensionKind::OptFlatMap => {
+            check(&fold.body, &inner, problems)
+        }
+        ComprehensionKind::OptMap => CelType::optional(check(&fold.body, &inner, problems)),
     }
 }

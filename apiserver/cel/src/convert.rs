@@ -1,13 +1,13 @@
-//! Converts times, durations and numbers from and to text, as Go writes them.
+//! Parses and formats timestamps, durations and doubles in Go's formats.
 
 use jiff::Timestamp;
 
-/// First and last second of the years 1 to 9999, which CEL allows.
+/// The range of Unix seconds that CEL allows: the years 1 to 9999.
 const SECONDS: std::ops::RangeInclusive<i64> = -62_135_596_800..=253_402_300_799;
 
-/// An RFC 3339 time.
+/// Parses an RFC 3339 timestamp.
 pub(crate) fn timestamp(text: &str) -> Option<Timestamp> {
-    // jiff reads more than RFC 3339 allows.
+    // jiff accepts more formats than RFC 3339 allows.
     let shaped = text.len() >= 20 && matches!(text.as_bytes()[10], b'T' | b't');
     let time: Timestamp = text.parse().ok().filter(|_| shaped)?;
     SECONDS.contains(&time.as_second()).then_some(time)
@@ -32,7 +32,7 @@ const UNITS: [(&str, f64); 8] = [
     ("h", 3.6e12),
 ];
 
-/// A duration as Go writes it, `1h30m`, in nanoseconds.
+/// Parses a Go duration such as `1h30m` into nanoseconds.
 pub(crate) fn duration(text: &str) -> Option<i64> {
     let (negative, mut rest) = match text.strip_prefix('-') {
         Some(rest) => (true, rest),
@@ -59,7 +59,7 @@ pub(crate) fn duration(text: &str) -> Option<i64> {
 
 #[expect(
     clippy::cast_possible_truncation,
-    reason = "bounded by the check before"
+    reason = "bounded by the preceding check"
 )]
 fn amount(number: &str, scale: f64) -> Option<i128> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
@@ -76,13 +76,13 @@ fn amount(number: &str, scale: f64) -> Option<i128> {
     (whole < 1 << 70).then(|| whole + (part * scale) as i128)
 }
 
-/// `5400s`, the result of `string(duration)`.
+/// Formats a duration as `string(duration)` does, such as `5400s`.
 pub(crate) fn duration_text(nanos: i64) -> String {
     let seconds = nanos as f64 / 1e9;
     format!("{seconds}s")
 }
 
-/// Go's shortest `%g`.
+/// Formats a double like Go's shortest `%g`.
 pub(crate) fn double_text(number: f64) -> String {
     if number.is_nan() {
         return "NaN".to_owned();

@@ -1,8 +1,8 @@
-//! Escaped names of fields that are no CEL identifiers (`apiserver/pkg/cel/escaping.go`).
+//! Escaping of field names that are not valid CEL identifiers (`apiserver/pkg/cel/escaping.go`).
 
 use std::borrow::Cow;
 
-/// CEL's own words: a field of such a name must be escaped.
+/// CEL keywords. A field with such a name must be escaped.
 const KEYWORDS: [&str; 21] = [
     "true",
     "false",
@@ -27,15 +27,15 @@ const KEYWORDS: [&str; 21] = [
     "while",
 ];
 
-const SIGNS: [(&str, char); 4] = [
+const ESCAPES: [(&str, char); 4] = [
     ("dot", '.'),
     ("dash", '-'),
     ("slash", '/'),
     ("underscores", '_'),
 ];
 
-/// The JSON name of a field, given its name in an expression. A name without escapes stays the
-/// same.
+/// Converts a field name in an expression to its JSON name. A name without escapes is returned
+/// unchanged.
 pub(crate) fn unescape(name: &str) -> Cow<'_, str> {
     if !name.contains("__") {
         return Cow::Borrowed(name);
@@ -49,7 +49,7 @@ pub(crate) fn unescape(name: &str) -> Cow<'_, str> {
     while let Some(start) = rest.find("__") {
         out.push_str(&rest[..start]);
         let tail = &rest[start + 2..];
-        let known = SIGNS.iter().find_map(|(word, sign)| {
+        let known = ESCAPES.iter().find_map(|(word, sign)| {
             let after = tail.strip_prefix(word)?.strip_prefix("__")?;
             Some((*sign, after))
         });

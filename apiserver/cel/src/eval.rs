@@ -1,23 +1,23 @@
-//! Evaluates an expression under a bound on its work, so that no rule can hang a server or exhaust
-//! its memory.
+//! The CEL evaluator. It enforces a cost limit, so that no rule can hang a server or exhaust its
+//! memory.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use super::ast::{Expr, Kind};
-use super::value::{Map, Value};
+use super::ast::{Expr, ExprKind};
+use super::value::{CelMap, Value};
 use super::{fold, functions, operators};
 
-/// Why an expression has no value.
+/// An evaluation error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Error {
-    /// The evaluation would cost more than the budget allows.
+    /// The evaluation exceeded its cost budget.
     Budget,
-    /// An operator or function does not take these values.
+    /// No overload of an operator or function accepts these values.
     Overload,
-    /// Any other error, in words.
+    /// Any other error, with its message.
     Text(String),
 }
 
@@ -41,11 +41,11 @@ impl fmt::Display for Error {
     }
 }
 
-/// The work that is left. A unit is about one step, or ten bytes, as in Kubernetes.
+/// The remaining cost budget. One unit is about one evaluation step or ten bytes, as in Kubernetes.
 #[derive(Debug)]
-pub struct Meter(Cell<u64>);
+pub struct CostMeter(Cell<u64>);
 
-impl Meter {
+impl CostMeter {
     pub(crate) fn new(budget: u64) -> Self {
         Self(Cell::new(budget))
     }
@@ -54,7 +54,7 @@ impl Meter {
         self.0.get()
     }
 
-    /// Pays for work. After its first failure it always fails.
+    /// Deducts `cost` from the budget. Once it is exhausted, every further charge fails.
     pub(crate) fn charge(&self, cost: usize) -> Result<(), Error> {
         match self.0.get().checked_sub(cost as u64) {
             Some(left) => {
@@ -69,88 +69,92 @@ impl Meter {
     }
 }
 
-/// The names that an expression may use.
-pub trait Names<'a> {
-    /// The variable of this name.
+/// Resolves the variables of an expression.
+pub trait VariableResolver<'a> {
+    /// Returns the value of a variable.
     fn get(&self, name: &str) -> Option<Value<'a>>;
 
-    /// The value of `name.field`, if the two together are one name.
+    /// Returns the value of `name.field`, if that is a single qualified variable name.
     fn qualified(&self, _name: &str, _field: &str) -> Option<Result<Value<'a>, Error>> {
         None
     }
 }
 
-impl<'a> Names<'a> for Vec<(&str, Value<'a>)> {
+impl<'a> VariableResolver<'a> for Vec<(&str, Value<'a>)> {
     fn get(&self, name: &str) -> Option<Value<'a>> {
         let own = self.iter().find(|(own, _)| *own == name);
         own.map(|(_, value)| value.clone())
     }
 }
 
-/// A variable of a macro, and those around it.
-pub(crate) struct Scope<'s, 'a> {
+/// A comprehension variable, linked to the enclosing ones.
+pub(crate) struct LocalBinding<'s, 'a> {
     pub(crate) name: &'s str,
     pub(crate) value: Value<'a>,
-    pub(crate) outer: Option<&'s Scope<'s, 'a>>,
+    pub(crate) outer: Option<&'s LocalBinding<'s, 'a>>,
 }
 
-/// Evaluates expressions over some variables.
+/// Evaluates expressions against a set of variables.
 pub(crate) struct Evaluator<'r, 'a> {
-    pub(crate) names: &'r dyn Names<'a>,
-    pub(crate) meter: &'r Meter,
+    pub(crate) names: &'r dyn VariableResolver<'a>,
+    pub(crate) meter: &'r CostMeter,
 }
 
-type Scopes<'s, 'a> = Option<&'s Scope<'s, 'a>>;
+type LocalBindings<'s, 'a> = Option<&'s LocalBinding<'s, 'a>>;
 
 impl<'a> Evaluator<'_, 'a> {
-    pub(crate) fn eval(&self, expr: &Expr, scope: Scopes<'_, 'a>) -> Result<Value<'a>, Error> {
+    pub(crate) fn eval(
+        &self,
+        expr: &Expr,
+        scope: LocalBindings<'_, 'a>,
+    ) -> Result<Value<'a>, Error> {
         self.meter.charge(1)?;
         match &expr.kind {
-            Kind::Literal(literal) => Ok(Value::of_literal(literal)),
-            Kind::Ident(name) => self.variable(name, scope),
-            Kind::Select {
+            ExprKind::Literal(literal) => Ok(Value::of_literal(literal)),
+            ExprKind::Ident(name) => self.variable(name, scope),
+            ExprKind::Select {
                 operand,
                 field,
                 optional,
             } => self.select(operand, field, *optional, scope),
-            Kind::Has { operand, field } => self.has(operand, field, scope),
-            Kind::Index {
+            ExprKind::Has { operand, field } => self.has(operand, field, scope),
+            ExprKind::Index {
                 operand,
                 index,
                 optional,
             } => self.index(operand, index, *optional, scope),
-            Kind::List(items) => self.list(items, scope),
-            Kind::Map(entries) => self.map(entries, scope),
-            Kind::And(terms) => self.terms(terms, false, scope),
-            Kind::Or(terms) => self.terms(terms, true, scope),
-            Kind::Not(operand) => self.truth(operand, scope).map(|b| Value::Bool(!b)),
-            Kind::Negate(operand) => negate(&self.eval(operand, scope)?),
-            Kind::Conditional(parts) => {
+            ExprKind::List(items) => self.list(items, scope),
+            ExprKind::Map(entries) => self.map(entries, scope),
+            ExprKind::And(terms) => self.terms(terms, false, scope),
+            ExprKind::Or(terms) => self.terms(terms, true, scope),
+            ExprKind::Not(operand) => self.truth(operand, scope).map(|b| Value::Bool(!b)),
+            ExprKind::Negate(operand) => negate(&self.eval(operand, scope)?),
+            ExprKind::Conditional(parts) => {
                 let chosen = if self.truth(&parts[0], scope)? { 1 } else { 2 };
                 self.eval(&parts[chosen], scope)
             }
-            Kind::Binary(operator, sides) => {
+            ExprKind::Binary(operator, sides) => {
                 let left = self.eval(&sides[0], scope)?;
                 let right = self.eval(&sides[1], scope)?;
                 operators::apply(*operator, &left, &right, self.meter)
             }
-            Kind::Call {
+            ExprKind::Call {
                 name,
                 receiver,
                 args,
             } => self.call(name, receiver.as_deref(), args, scope),
-            Kind::Fold(fold) => fold::eval(self, fold, scope),
+            ExprKind::Fold(fold) => fold::eval(self, fold, scope),
         }
     }
 
-    pub(crate) fn truth(&self, expr: &Expr, scope: Scopes<'_, 'a>) -> Result<bool, Error> {
+    pub(crate) fn truth(&self, expr: &Expr, scope: LocalBindings<'_, 'a>) -> Result<bool, Error> {
         match self.eval(expr, scope)? {
             Value::Bool(b) => Ok(b),
             _ => Err(Error::Overload),
         }
     }
 
-    fn variable(&self, name: &str, scope: Scopes<'_, 'a>) -> Result<Value<'a>, Error> {
+    fn variable(&self, name: &str, scope: LocalBindings<'_, 'a>) -> Result<Value<'a>, Error> {
         if let Some(value) = bound(scope, name) {
             return Ok(value.clone());
         }
@@ -166,7 +170,7 @@ impl<'a> Evaluator<'_, 'a> {
         operand: &Expr,
         field: &str,
         optional: bool,
-        scope: Scopes<'_, 'a>,
+        scope: LocalBindings<'_, 'a>,
     ) -> Result<Value<'a>, Error> {
         if let Some(found) = self.qualified(operand, field, scope) {
             let found = found?;
@@ -182,21 +186,28 @@ impl<'a> Evaluator<'_, 'a> {
         })
     }
 
-    /// The value of `operand.field`, if both together are one name and no macro's variable hides
-    /// the first.
+    /// Returns the value of `operand.field`, if that is a qualified variable name and no
+    /// comprehension variable shadows `operand`.
     fn qualified(
         &self,
         operand: &Expr,
         field: &str,
-        scope: Scopes<'_, 'a>,
+        scope: LocalBindings<'_, 'a>,
     ) -> Option<Result<Value<'a>, Error>> {
         match &operand.kind {
-            Kind::Ident(name) if bound(scope, name).is_none() => self.names.qualified(name, field),
+            ExprKind::Ident(name) if bound(scope, name).is_none() => {
+                self.names.qualified(name, field)
+            }
             _ => None,
         }
     }
 
-    fn has(&self, operand: &Expr, field: &str, scope: Scopes<'_, 'a>) -> Result<Value<'a>, Error> {
+    fn has(
+        &self,
+        operand: &Expr,
+        field: &str,
+        scope: LocalBindings<'_, 'a>,
+    ) -> Result<Value<'a>, Error> {
         if self.qualified(operand, field, scope).is_some() {
             return Ok(Value::Bool(true));
         }
@@ -218,14 +229,18 @@ impl<'a> Evaluator<'_, 'a> {
         operand: &Expr,
         index: &Expr,
         optional: bool,
-        scope: Scopes<'_, 'a>,
+        scope: LocalBindings<'_, 'a>,
     ) -> Result<Value<'a>, Error> {
         let value = self.eval(operand, scope)?;
         let index = self.eval(index, scope)?;
         pick(&value, optional, |inner| at(inner, &index))
     }
 
-    fn list(&self, items: &[(Expr, bool)], scope: Scopes<'_, 'a>) -> Result<Value<'a>, Error> {
+    fn list(
+        &self,
+        items: &[(Expr, bool)],
+        scope: LocalBindings<'_, 'a>,
+    ) -> Result<Value<'a>, Error> {
         let mut made = Vec::with_capacity(items.len());
         for (item, optional) in items {
             match (self.eval(item, scope)?, optional) {
@@ -240,7 +255,7 @@ impl<'a> Evaluator<'_, 'a> {
     fn map(
         &self,
         entries: &[(Expr, Expr, bool)],
-        scope: Scopes<'_, 'a>,
+        scope: LocalBindings<'_, 'a>,
     ) -> Result<Value<'a>, Error> {
         let mut made = BTreeMap::new();
         for (key, value, optional) in entries {
@@ -261,13 +276,13 @@ impl<'a> Evaluator<'_, 'a> {
         Ok(made.into())
     }
 
-    /// `&&` and `||`. One deciding term (`false`, `true`) settles the result, even if another term
-    /// fails.
+    /// Evaluates `&&` or `||`. One deciding term (`false` or `true` respectively) determines the
+    /// result, even if another term fails.
     fn terms(
         &self,
         terms: &[Expr],
         decides: bool,
-        scope: Scopes<'_, 'a>,
+        scope: LocalBindings<'_, 'a>,
     ) -> Result<Value<'a>, Error> {
         let mut failed = None;
         for term in terms {
@@ -286,9 +301,9 @@ impl<'a> Evaluator<'_, 'a> {
         name: &str,
         receiver: Option<&Expr>,
         args: &[Expr],
-        scope: Scopes<'_, 'a>,
+        scope: LocalBindings<'_, 'a>,
     ) -> Result<Value<'a>, Error> {
-        // The alternative is evaluated only if it is needed.
+        // The alternative is evaluated lazily.
         if let (Some(receiver), "or" | "orValue", [other]) = (receiver, name, args) {
             return match (self.eval(receiver, scope)?, name) {
                 (Value::Optional(None), _) => self.eval(other, scope),
@@ -305,8 +320,8 @@ impl<'a> Evaluator<'_, 'a> {
     }
 }
 
-/// The value of a macro's variable.
-fn bound<'s, 'a>(mut scope: Scopes<'s, 'a>, name: &str) -> Option<&'s Value<'a>> {
+/// Looks up a comprehension variable.
+fn bound<'s, 'a>(mut scope: LocalBindings<'s, 'a>, name: &str) -> Option<&'s Value<'a>> {
     while let Some(inner) = scope {
         if inner.name == name {
             return Some(&inner.value);
@@ -316,7 +331,7 @@ fn bound<'s, 'a>(mut scope: Scopes<'s, 'a>, name: &str) -> Option<&'s Value<'a>>
     None
 }
 
-/// Reads a field or element of a value, or of an optional's content.
+/// Selects a field or element from a value, or from the content of an optional.
 fn pick<'a>(
     value: &Value<'a>,
     optional: bool,
@@ -336,7 +351,7 @@ fn pick<'a>(
 
 fn at<'a>(value: &Value<'a>, index: &Value<'_>) -> Result<Value<'a>, Error> {
     match (value, index) {
-        (Value::Map(map @ Map::Made(_)), key) => {
+        (Value::Map(map @ CelMap::Computed(_)), key) => {
             let found = map.get(key);
             found.ok_or_else(|| Error::no_such_key(&key.display()))
         }

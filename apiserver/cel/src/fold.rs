@@ -1,26 +1,29 @@
-//! Evaluates the macros `all`, `map`, `transformMap` and their kin.
+//! Evaluates comprehension macros such as `all`, `map` and `transformMap`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::ast::{Fold, How};
-use super::eval::{Error, Evaluator, Scope};
+use super::ast::{Comprehension, ComprehensionKind};
+use super::eval::{Error, Evaluator, LocalBinding};
 use super::operators;
-use super::value::{Key, Map, Value};
+use super::value::{CelMap, CelMapKey, Value};
 
-type Scopes<'s, 'a> = Option<&'s Scope<'s, 'a>>;
+type OuterBindings<'s, 'a> = Option<&'s LocalBinding<'s, 'a>>;
 
-/// Evaluates a macro.
+/// Evaluates a comprehension.
 pub(crate) fn eval<'a>(
     evaluator: &Evaluator<'_, 'a>,
-    fold: &Fold,
-    scope: Scopes<'_, 'a>,
+    fold: &Comprehension,
+    scope: OuterBindings<'_, 'a>,
 ) -> Result<Value<'a>, Error> {
     let range = evaluator.eval(&fold.range, scope)?;
-    if matches!(fold.how, How::OptMap | How::OptFlatMap) {
+    if matches!(
+        fold.kind,
+        ComprehensionKind::OptMap | ComprehensionKind::OptFlatMap
+    ) {
         return optional(evaluator, fold, &range, scope);
     }
-    let mut state = State::default();
+    let mut state = ComprehensionState::default();
     match &range {
         Value::List(list) => {
             for (n, item) in list.iter().enumerate() {
@@ -39,33 +42,33 @@ pub(crate) fn eval<'a>(
         }
         _ => return Err(Error::Overload),
     }
-    finish(fold.how, state)
+    finish(fold.kind, state)
 }
 
-/// The result so far.
+/// The accumulated result of a comprehension.
 #[derive(Default)]
-struct State<'a> {
+struct ComprehensionState<'a> {
     list: Vec<Value<'a>>,
     keys: Vec<Value<'a>>,
-    map: BTreeMap<Key, Value<'a>>,
+    map: BTreeMap<CelMapKey, Value<'a>>,
     count: usize,
     decided: bool,
     failed: Option<Error>,
 }
 
-/// Evaluates the body for one element. Answers true when the rest need not be evaluated. A list's
-/// only variable is its element, a map's is its key.
+/// Evaluates the body for one element. Returns true to short-circuit. With a single variable, that
+/// is the element of a list or the key of a map.
 fn step<'a>(
     evaluator: &Evaluator<'_, 'a>,
-    fold: &Fold,
+    fold: &Comprehension,
     (key, value): (Value<'a>, Value<'a>),
     keyed: bool,
-    state: &mut State<'a>,
-    scope: Scopes<'_, 'a>,
+    state: &mut ComprehensionState<'a>,
+    scope: OuterBindings<'_, 'a>,
 ) -> Result<bool, Error> {
     evaluator.meter.charge(1)?;
     let single = fold.second.is_none();
-    let first = Scope {
+    let first = LocalBinding {
         name: &fold.first,
         value: if single && !keyed {
             value.clone()
@@ -74,7 +77,7 @@ fn step<'a>(
         },
         outer: scope,
     };
-    let second = fold.second.as_deref().map(|name| Scope {
+    let second = fold.second.as_deref().map(|name| LocalBinding {
         name,
         value: value.clone(),
         outer: Some(&first),
@@ -85,51 +88,60 @@ fn step<'a>(
     {
         return Ok(false);
     }
-    match fold.how {
-        How::All | How::Exists => Ok(judge(evaluator.truth(&fold.body, inner), fold.how, state)?),
-        How::ExistsOne => {
+    match fold.kind {
+        ComprehensionKind::All | ComprehensionKind::Exists => Ok(record_predicate(
+            evaluator.truth(&fold.body, inner),
+            fold.kind,
+            state,
+        )?),
+        ComprehensionKind::ExistsOne => {
             state.count += usize::from(evaluator.truth(&fold.body, inner)?);
             Ok(false)
         }
-        How::Filter => {
+        ComprehensionKind::Filter => {
             if evaluator.truth(&fold.body, inner)? {
                 state.list.push(first.value.clone());
             }
             Ok(false)
         }
-        How::Map | How::TransformList => {
+        ComprehensionKind::Map | ComprehensionKind::TransformList => {
             state.list.push(evaluator.eval(&fold.body, inner)?);
             Ok(false)
         }
-        How::SortBy => {
+        ComprehensionKind::SortBy => {
             state.keys.push(evaluator.eval(&fold.body, inner)?);
             state.list.push(first.value.clone());
             Ok(false)
         }
-        How::TransformMap => {
+        ComprehensionKind::TransformMap => {
             let made = evaluator.eval(&fold.body, inner)?;
             state.map.insert(operators::key(&key)?, made);
             Ok(false)
         }
-        How::TransformMapEntry => {
+        ComprehensionKind::TransformMapEntry => {
             merge(&evaluator.eval(&fold.body, inner)?, state)?;
             Ok(false)
         }
-        How::OptMap | How::OptFlatMap => Err(Error::Overload),
+        ComprehensionKind::OptMap | ComprehensionKind::OptFlatMap => Err(Error::Overload),
     }
 }
 
-/// Notes an element's verdict. A deciding element outweighs elements that fail.
-fn judge(verdict: Result<bool, Error>, how: How, state: &mut State<'_>) -> Result<bool, Error> {
+/// Records one element's result for `all` or `exists`. A deciding element takes precedence over
+/// errors from others.
+fn record_predicate(
+    verdict: Result<bool, Error>,
+    how: ComprehensionKind,
+    state: &mut ComprehensionState<'_>,
+) -> Result<bool, Error> {
     match verdict {
-        Ok(b) => state.decided = b == (how == How::Exists),
+        Ok(b) => state.decided = b == (how == ComprehensionKind::Exists),
         Err(Error::Budget) => return Err(Error::Budget),
         Err(error) => state.failed = state.failed.take().or(Some(error)),
     }
     Ok(state.decided)
 }
 
-fn merge<'a>(made: &Value<'a>, state: &mut State<'a>) -> Result<(), Error> {
+fn merge<'a>(made: &Value<'a>, state: &mut ComprehensionState<'a>) -> Result<(), Error> {
     let Value::Map(map) = made else {
         return Err(Error::Overload);
     };
@@ -144,40 +156,46 @@ fn merge<'a>(made: &Value<'a>, state: &mut State<'a>) -> Result<(), Error> {
     Ok(())
 }
 
-fn finish<'a>(how: How, state: State<'a>) -> Result<Value<'a>, Error> {
+fn finish<'a>(how: ComprehensionKind, state: ComprehensionState<'a>) -> Result<Value<'a>, Error> {
     Ok(match how {
-        How::All | How::Exists if state.decided => Value::Bool(how == How::Exists),
-        How::All | How::Exists => match state.failed {
+        ComprehensionKind::All | ComprehensionKind::Exists if state.decided => {
+            Value::Bool(how == ComprehensionKind::Exists)
+        }
+        ComprehensionKind::All | ComprehensionKind::Exists => match state.failed {
             Some(error) => return Err(error),
-            None => Value::Bool(how == How::All),
+            None => Value::Bool(how == ComprehensionKind::All),
         },
-        How::ExistsOne => Value::Bool(state.count == 1),
-        How::Map | How::Filter | How::TransformList => state.list.into(),
-        How::TransformMap | How::TransformMapEntry => Value::Map(Map::Made(Arc::new(state.map))),
-        How::SortBy => super::functions::sorted(state.list, &state.keys)?,
-        How::OptMap | How::OptFlatMap => return Err(Error::Overload),
+        ComprehensionKind::ExistsOne => Value::Bool(state.count == 1),
+        ComprehensionKind::Map | ComprehensionKind::Filter | ComprehensionKind::TransformList => {
+            state.list.into()
+        }
+        ComprehensionKind::TransformMap | ComprehensionKind::TransformMapEntry => {
+            Value::Map(CelMap::Computed(Arc::new(state.map)))
+        }
+        ComprehensionKind::SortBy => super::functions::sorted(state.list, &state.keys)?,
+        ComprehensionKind::OptMap | ComprehensionKind::OptFlatMap => return Err(Error::Overload),
     })
 }
 
 fn optional<'a>(
     evaluator: &Evaluator<'_, 'a>,
-    fold: &Fold,
+    fold: &Comprehension,
     range: &Value<'a>,
-    scope: Scopes<'_, 'a>,
+    scope: OuterBindings<'_, 'a>,
 ) -> Result<Value<'a>, Error> {
     let inner = match range {
         Value::Optional(None) => return Ok(Value::Optional(None)),
         Value::Optional(Some(inner)) => (**inner).clone(),
         _ => return Err(Error::Overload),
     };
-    let inner = Scope {
+    let inner = LocalBinding {
         name: &fold.first,
         value: inner,
         outer: scope,
     };
     let value = evaluator.eval(&fold.body, Some(&inner))?;
-    Ok(match (fold.how, value) {
-        (How::OptFlatMap, value) => value,
+    Ok(match (fold.kind, value) {
+        (ComprehensionKind::OptFlatMap, value) => value,
         (_, value) => Value::Optional(Some(Arc::new(value))),
     })
 }

@@ -1,10 +1,10 @@
-//! CEL's own functions, and those of the libraries that Kubernetes adds.
+//! The CEL standard functions and Kubernetes' extension libraries.
 
+mod authz;
 mod formats;
 mod lists;
 mod printf;
 pub(crate) mod regexes;
-mod rights;
 mod special;
 mod strings;
 mod times;
@@ -12,16 +12,21 @@ mod times;
 use std::sync::Arc;
 
 use super::convert;
-use super::eval::{Error, Meter};
-use super::kinds::Special;
-use super::value::{List, Text, Value};
+use super::eval::{CostMeter, Error};
+use super::kinds::ExtensionValue;
+use super::value::{CelList, CelString, Value};
 
 pub(crate) use lists::sorted;
 
-type Outcome<'a> = Result<Value<'a>, Error>;
+type FunctionResult<'a> = Result<Value<'a>, Error>;
 
-/// Calls a function; a method's receiver is its first argument.
-pub(crate) fn call<'a>(name: &str, method: bool, args: &[Value<'a>], meter: &Meter) -> Outcome<'a> {
+/// Calls a function or method. A method's receiver is its first argument.
+pub(crate) fn call<'a>(
+    name: &str,
+    method: bool,
+    args: &[Value<'a>],
+    meter: &CostMeter,
+) -> FunctionResult<'a> {
     meter.charge(args.iter().map(Value::weight).sum())?;
     let found = if method {
         strings::call(name, args, meter)
@@ -29,7 +34,7 @@ pub(crate) fn call<'a>(name: &str, method: bool, args: &[Value<'a>], meter: &Met
             .or_else(|| regexes::call(name, args, meter))
             .or_else(|| times::call(name, args))
             .or_else(|| special::method(name, args))
-            .or_else(|| rights::method(name, args, meter))
+            .or_else(|| authz::method(name, args, meter))
             .or_else(|| formats::call(name, args))
             .or_else(|| optional_method(name, args))
             .or_else(|| core(name, args))
@@ -46,7 +51,7 @@ pub(crate) fn call<'a>(name: &str, method: bool, args: &[Value<'a>], meter: &Met
     Ok(value)
 }
 
-/// The name of a type that stands as a value: `string`, `list`.
+/// Returns the type that an identifier such as `string` or `list` denotes.
 pub(crate) fn type_named(name: &str) -> Option<&'static str> {
     const NAMES: [&str; 12] = [
         "bool",
@@ -65,8 +70,8 @@ pub(crate) fn type_named(name: &str) -> Option<&'static str> {
     NAMES.iter().find(|own| **own == name).copied()
 }
 
-/// Functions of the language itself.
-fn core<'a>(name: &str, args: &[Value<'a>]) -> Option<Outcome<'a>> {
+/// Dispatches the standard functions: `size`, `type` and the conversions.
+fn core<'a>(name: &str, args: &[Value<'a>]) -> Option<FunctionResult<'a>> {
     Some(match (name, args) {
         ("size", [value]) => size(value),
         ("type", [value]) => Ok(Value::Type(value.type_name())),
@@ -83,7 +88,7 @@ fn core<'a>(name: &str, args: &[Value<'a>]) -> Option<Outcome<'a>> {
     })
 }
 
-fn size<'a>(value: &Value<'a>) -> Outcome<'a> {
+fn size<'a>(value: &Value<'a>) -> FunctionResult<'a> {
     let size = match value {
         Value::String(text) => text.chars().count(),
         Value::Bytes(bytes) => bytes.len(),
@@ -94,7 +99,7 @@ fn size<'a>(value: &Value<'a>) -> Outcome<'a> {
     Ok(Value::Int(i64::try_from(size).unwrap_or(i64::MAX)))
 }
 
-fn unconvertible<'a>(value: &Value<'_>, wanted: &str) -> Outcome<'a> {
+fn unconvertible<'a>(value: &Value<'_>, wanted: &str) -> FunctionResult<'a> {
     let from = value.type_name();
     Err(Error::text(format!(
         "type conversion error from '{from}' to '{wanted}'"
@@ -105,7 +110,7 @@ fn unconvertible<'a>(value: &Value<'_>, wanted: &str) -> Outcome<'a> {
     clippy::cast_possible_truncation,
     reason = "checked to be within range"
 )]
-fn int<'a>(value: &Value<'a>) -> Outcome<'a> {
+fn int<'a>(value: &Value<'a>) -> FunctionResult<'a> {
     let overflow = || Error::text("integer overflow");
     Ok(Value::Int(match value {
         Value::Int(n) => *n,
@@ -126,7 +131,7 @@ fn int<'a>(value: &Value<'a>) -> Outcome<'a> {
     clippy::cast_sign_loss,
     reason = "checked to be within range"
 )]
-fn uint<'a>(value: &Value<'a>) -> Outcome<'a> {
+fn uint<'a>(value: &Value<'a>) -> FunctionResult<'a> {
     let overflow = || Error::text("unsigned integer overflow");
     Ok(Value::Uint(match value {
         Value::Uint(n) => *n,
@@ -140,7 +145,7 @@ fn uint<'a>(value: &Value<'a>) -> Outcome<'a> {
     }))
 }
 
-fn double<'a>(value: &Value<'a>) -> Outcome<'a> {
+fn double<'a>(value: &Value<'a>) -> FunctionResult<'a> {
     Ok(Value::Double(match value {
         Value::Double(n) => *n,
         Value::Int(n) => *n as f64,
@@ -152,7 +157,7 @@ fn double<'a>(value: &Value<'a>) -> Outcome<'a> {
     }))
 }
 
-fn string<'a>(value: &Value<'a>) -> Outcome<'a> {
+fn string<'a>(value: &Value<'a>) -> FunctionResult<'a> {
     match value {
         Value::String(_) => Ok(value.clone()),
         Value::Bytes(bytes) => match std::str::from_utf8(bytes) {
@@ -167,7 +172,7 @@ fn string<'a>(value: &Value<'a>) -> Outcome<'a> {
         | Value::Double(_)
         | Value::Timestamp(_)
         | Value::Duration(_) => Ok(value.display().into_owned().into()),
-        Value::Special(special) if !matches!(&**special, Special::Right(_)) => {
+        Value::Special(special) if !matches!(&**special, ExtensionValue::Authz(_)) => {
             Ok(value.display().into_owned().into())
         }
         Value::Null
@@ -179,7 +184,7 @@ fn string<'a>(value: &Value<'a>) -> Outcome<'a> {
     }
 }
 
-fn bytes<'a>(value: &Value<'a>) -> Outcome<'a> {
+fn bytes<'a>(value: &Value<'a>) -> FunctionResult<'a> {
     match value {
         Value::Bytes(_) => Ok(value.clone()),
         Value::String(text) => Ok(Value::Bytes(text.as_bytes().into())),
@@ -187,7 +192,7 @@ fn bytes<'a>(value: &Value<'a>) -> Outcome<'a> {
     }
 }
 
-fn boolean<'a>(value: &Value<'a>) -> Outcome<'a> {
+fn boolean<'a>(value: &Value<'a>) -> FunctionResult<'a> {
     match value {
         Value::Bool(_) => Ok(value.clone()),
         Value::String(text) => match &**text {
@@ -199,7 +204,7 @@ fn boolean<'a>(value: &Value<'a>) -> Outcome<'a> {
     }
 }
 
-fn timestamp<'a>(value: &Value<'a>) -> Outcome<'a> {
+fn timestamp<'a>(value: &Value<'a>) -> FunctionResult<'a> {
     let time = match value {
         Value::Timestamp(time) => Some(*time),
         Value::String(text) => convert::timestamp(text),
@@ -214,7 +219,7 @@ fn timestamp<'a>(value: &Value<'a>) -> Outcome<'a> {
     }
 }
 
-fn duration<'a>(value: &Value<'a>) -> Outcome<'a> {
+fn duration<'a>(value: &Value<'a>) -> FunctionResult<'a> {
     let nanos = match value {
         Value::Duration(nanos) => Some(*nanos),
         Value::String(text) => convert::duration(text),
@@ -231,7 +236,7 @@ fn some<'a>(value: Value<'a>) -> Value<'a> {
     Value::Optional(Some(Arc::new(value)))
 }
 
-fn optional_function<'a>(name: &str, args: &[Value<'a>]) -> Option<Outcome<'a>> {
+fn optional_function<'a>(name: &str, args: &[Value<'a>]) -> Option<FunctionResult<'a>> {
     Some(Ok(match (name, args) {
         ("optional.none", []) => Value::Optional(None),
         ("optional.of", [value]) => some(value.clone()),
@@ -258,7 +263,7 @@ fn is_zero(value: &Value<'_>) -> bool {
     }
 }
 
-fn unwrapped<'a>(list: &List<'a>) -> Value<'a> {
+fn unwrapped<'a>(list: &CelList<'a>) -> Value<'a> {
     let held = list.iter().filter_map(|item| match item {
         Value::Optional(inner) => inner.map(|inner| (*inner).clone()),
         other => Some(other),
@@ -266,7 +271,7 @@ fn unwrapped<'a>(list: &List<'a>) -> Value<'a> {
     held.collect::<Vec<_>>().into()
 }
 
-fn optional_method<'a>(name: &str, args: &[Value<'a>]) -> Option<Outcome<'a>> {
+fn optional_method<'a>(name: &str, args: &[Value<'a>]) -> Option<FunctionResult<'a>> {
     Some(match (name, args) {
         ("hasValue", [Value::Optional(inner)]) => Ok(Value::Bool(inner.is_some())),
         ("value", [Value::Optional(Some(inner))]) => Ok((**inner).clone()),
@@ -277,5 +282,5 @@ fn optional_method<'a>(name: &str, args: &[Value<'a>]) -> Option<Outcome<'a>> {
 }
 
 fn text_of(text: &str) -> Value<'static> {
-    Value::String(Text::Shared(text.into()))
+    Value::String(CelString::Shared(text.into()))
 }

@@ -1,34 +1,35 @@
-//! Values of Kubernetes' own types in expressions: quantities, URLs, addresses, versions, formats.
+//! Values of Kubernetes' CEL extension types: quantities, URLs, IP addresses, CIDRs, versions,
+//! formats and authorizers.
 
+pub(crate) mod authz;
 mod network;
 mod quantity;
-pub(crate) mod rights;
 mod semver;
 mod url;
 
 use std::cmp::Ordering;
 use std::fmt;
 
+use authz::AuthzValue;
 pub(crate) use network::{Cidr, parse_cidr, parse_ip};
 pub(crate) use quantity::Quantity;
-use rights::Right;
 pub(crate) use semver::Semver;
-pub(crate) use url::Url;
+pub(crate) use url::CelUrl;
 
-/// A value of one of these types.
+/// A value of an extension type.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Special {
+pub enum ExtensionValue {
     Quantity(Quantity),
-    Url(Url),
+    Url(CelUrl),
     Ip(std::net::IpAddr),
     Cidr(Cidr),
     Semver(Semver),
-    /// The name of a format.
+    /// A named format.
     Format(&'static str),
-    Right(Right),
+    Authz(AuthzValue),
 }
 
-impl Special {
+impl ExtensionValue {
     pub(crate) fn type_name(&self) -> &'static str {
         match self {
             Self::Quantity(_) => "kubernetes.Quantity",
@@ -37,17 +38,17 @@ impl Special {
             Self::Cidr(_) => "net.CIDR",
             Self::Semver(_) => "kubernetes.Semver",
             Self::Format(_) => "kubernetes.NamedFormat",
-            Self::Right(right) => right.type_name(),
+            Self::Authz(right) => right.type_name(),
         }
     }
 
-    /// Whether two values are equal; none where CEL does not compare them.
+    /// Compares two values for equality. Returns `None` if CEL does not define that for them.
     pub(crate) fn equals(&self, other: &Self) -> Option<bool> {
-        let comparable = !matches!(self, Self::Right(_)) && !matches!(other, Self::Right(_));
+        let comparable = !matches!(self, Self::Authz(_)) && !matches!(other, Self::Authz(_));
         comparable.then(|| self == other)
     }
 
-    /// The order of two values; none where they have no order.
+    /// Orders two values. Returns `None` if they are not comparable.
     pub(crate) fn compare(&self, other: &Self) -> Option<Ordering> {
         match (self, other) {
             (Self::Quantity(a), Self::Quantity(b)) => Some(a.cmp(b)),
@@ -57,7 +58,7 @@ impl Special {
     }
 }
 
-impl fmt::Display for Special {
+impl fmt::Display for ExtensionValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Quantity(quantity) => quantity.fmt(f),
@@ -66,7 +67,7 @@ impl fmt::Display for Special {
             Self::Cidr(cidr) => cidr.fmt(f),
             Self::Semver(version) => f.write_str(&version.text),
             Self::Format(name) => f.write_str(name),
-            Self::Right(right) => right.fmt(f),
+            Self::Authz(right) => right.fmt(f),
         }
     }
 }

@@ -1,46 +1,46 @@
-//! Splits the text of a CEL expression into tokens.
+//! The CEL lexer: splits an expression into tokens.
 
 use std::sync::Arc;
 
-use super::ast::Literal;
-use super::problem::Problem;
+use super::ast::CelLiteral;
+use super::problem::CompileIssue;
 
-/// A token and its place, in characters from the start of the text.
+/// A token and its character offset in the source.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Token {
     pub(crate) at: usize,
-    pub(crate) word: Word,
+    pub(crate) kind: CelTokenKind,
 }
 
-/// The kinds of token.
+/// The kind of a token.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Word {
+pub(crate) enum CelTokenKind {
     Ident(String),
-    /// `` `a.b-c` ``, a field's name that is no identifier.
+    /// A backquoted field name that is not an identifier, such as `` `a.b-c` ``.
     Quoted(String),
-    Literal(Literal),
+    Literal(CelLiteral),
     /// An operator or bracket.
-    Sign(&'static str),
+    Punct(&'static str),
     End,
 }
 
-/// Longest first, so that `<=` is not read as `<`.
-const SIGNS: [&str; 28] = [
+/// Operators and brackets, longest first, so that `<=` is not read as `<`.
+const PUNCTUATION: [&str; 28] = [
     "&&", "||", "==", "!=", "<=", ">=", ".?", "[?", "<", ">", "+", "-", "*", "/", "%", "!", "?",
     ":", ",", ".", "(", ")", "[", "]", "{", "}", "=", ";",
 ];
 
-/// Splits a text into tokens.
-pub(crate) fn tokens(text: &str) -> Result<Vec<Token>, Problem> {
+/// Splits source text into tokens.
+pub(crate) fn tokens(text: &str) -> Result<Vec<Token>, CompileIssue> {
     let chars: Vec<char> = text.chars().collect();
     let mut lexer = Lexer { chars, at: 0 };
     let mut found = Vec::new();
     loop {
         lexer.skip_blank();
         let at = lexer.at;
-        let word = lexer.word()?;
-        let ends = word == Word::End;
-        found.push(Token { at, word });
+        let kind = lexer.next_token()?;
+        let ends = kind == CelTokenKind::End;
+        found.push(Token { at, kind });
         if ends {
             return Ok(found);
         }
@@ -77,9 +77,9 @@ impl Lexer {
         }
     }
 
-    fn word(&mut self) -> Result<Word, Problem> {
+    fn next_token(&mut self) -> Result<CelTokenKind, CompileIssue> {
         let Some(c) = self.peek(0) else {
-            return Ok(Word::End);
+            return Ok(CelTokenKind::End);
         };
         if c.is_ascii_digit() || (c == '.' && self.peek(1).is_some_and(|c| c.is_ascii_digit())) {
             return self.number();
@@ -93,16 +93,16 @@ impl Lexer {
         if c == '`' {
             return self.quoted();
         }
-        let sign = SIGNS.iter().find(|sign| self.looking_at(sign));
+        let sign = PUNCTUATION.iter().find(|sign| self.looking_at(sign));
         let Some(sign) = sign else {
             let text = format!("Syntax error: token recognition error at: '{c}'");
-            return Err(Problem::new(self.at, text));
+            return Err(CompileIssue::new(self.at, text));
         };
         self.at += sign.len();
-        Ok(Word::Sign(sign))
+        Ok(CelTokenKind::Punct(sign))
     }
 
-    fn ident(&mut self) -> Word {
+    fn ident(&mut self) -> CelTokenKind {
         let start = self.at;
         while self
             .peek(0)
@@ -112,34 +112,34 @@ impl Lexer {
         }
         let text: String = self.chars[start..self.at].iter().collect();
         match text.as_str() {
-            "true" => Word::Literal(Literal::Bool(true)),
-            "false" => Word::Literal(Literal::Bool(false)),
-            "null" => Word::Literal(Literal::Null),
-            _ => Word::Ident(text),
+            "true" => CelTokenKind::Literal(CelLiteral::Bool(true)),
+            "false" => CelTokenKind::Literal(CelLiteral::Bool(false)),
+            "null" => CelTokenKind::Literal(CelLiteral::Null),
+            _ => CelTokenKind::Ident(text),
         }
     }
 
-    fn quoted(&mut self) -> Result<Word, Problem> {
+    fn quoted(&mut self) -> Result<CelTokenKind, CompileIssue> {
         let start = self.at;
         self.at += 1;
         while let Some(c) = self.peek(0) {
             self.at += 1;
             if c == '`' {
                 let text = self.chars[start + 1..self.at - 1].iter().collect();
-                return Ok(Word::Quoted(text));
+                return Ok(CelTokenKind::Quoted(text));
             }
         }
         let text = "Syntax error: token recognition error at: '`'";
-        Err(Problem::new(start, text))
+        Err(CompileIssue::new(start, text))
     }
 
-    fn number(&mut self) -> Result<Word, Problem> {
+    fn number(&mut self) -> Result<CelTokenKind, CompileIssue> {
         let start = self.at;
         if self.looking_at("0x") || self.looking_at("0X") {
             self.at += 2;
             self.take(|c| c.is_ascii_hexdigit());
             let digits: String = self.chars[start + 2..self.at].iter().collect();
-            return self.whole(start, &digits, 16);
+            return self.integer(start, &digits, 16);
         }
         self.take(|c| c.is_ascii_digit());
         let mut fraction = false;
@@ -159,9 +159,9 @@ impl Lexer {
         let text: String = self.chars[start..self.at].iter().collect();
         if fraction {
             let number = text.parse().map_err(|_odd| invalid(start, "double"))?;
-            return Ok(Word::Literal(Literal::Double(number)));
+            return Ok(CelTokenKind::Literal(CelLiteral::Double(number)));
         }
-        self.whole(start, &text, 10)
+        self.integer(start, &text, 10)
     }
 
     fn take(&mut self, belongs: impl Fn(char) -> bool) {
@@ -170,22 +170,27 @@ impl Lexer {
         }
     }
 
-    /// A whole number. It may be one larger than the largest int, because a minus may stand before
-    /// it; the parser checks that.
-    fn whole(&mut self, start: usize, digits: &str, radix: u32) -> Result<Word, Problem> {
+    /// Lexes an integer. It may exceed `i64::MAX` by one, because a minus sign may precede it; the
+    /// parser checks that.
+    fn integer(
+        &mut self,
+        start: usize,
+        digits: &str,
+        radix: u32,
+    ) -> Result<CelTokenKind, CompileIssue> {
         let number = u64::from_str_radix(digits, radix).ok();
         if matches!(self.peek(0), Some('u' | 'U')) {
             self.at += 1;
             let number = number.ok_or_else(|| invalid(start, "uint"))?;
-            return Ok(Word::Literal(Literal::Uint(number)));
+            return Ok(CelTokenKind::Literal(CelLiteral::Uint(number)));
         }
         let number = number.filter(|n| *n <= 1 << 63);
         let number = number.ok_or_else(|| invalid(start, "int"))?;
-        Ok(Word::Literal(Literal::Int(number.cast_signed())))
+        Ok(CelTokenKind::Literal(CelLiteral::Int(number.cast_signed())))
     }
 
-    /// A string or bytes literal, if one begins here.
-    fn string(&mut self) -> Result<Option<Word>, Problem> {
+    /// Lexes a string or bytes literal, if one starts here.
+    fn string(&mut self) -> Result<Option<CelTokenKind>, CompileIssue> {
         let mut prefix = 0;
         let (mut raw, mut bytes) = (false, false);
         while prefix < 2 {
@@ -204,7 +209,7 @@ impl Lexer {
         let triple = self.peek(1) == Some(quote) && self.peek(2) == Some(quote);
         let width = if triple { 3 } else { 1 };
         self.at += width;
-        let mut text = Piece::default();
+        let mut text = LiteralBuffer::default();
         loop {
             let Some(c) = self.peek(0) else {
                 return Err(unclosed(start, quote));
@@ -232,9 +237,9 @@ impl Lexer {
         }
     }
 
-    fn escape(&mut self, text: &mut Piece, bytes: bool) -> Result<(), Problem> {
+    fn escape(&mut self, text: &mut LiteralBuffer, bytes: bool) -> Result<(), CompileIssue> {
         let at = self.at - 1;
-        let bad = || Problem::new(at, "Syntax error: invalid escape sequence");
+        let bad = || CompileIssue::new(at, "Syntax error: invalid escape sequence");
         let c = self.peek(0).ok_or_else(bad)?;
         self.at += 1;
         let plain = match c {
@@ -278,30 +283,30 @@ impl Lexer {
 }
 
 #[derive(Default)]
-struct Piece {
+struct LiteralBuffer {
     bytes: Vec<u8>,
 }
 
-impl Piece {
+impl LiteralBuffer {
     fn push(&mut self, c: char) {
         self.bytes.extend(c.encode_utf8(&mut [0; 4]).as_bytes());
     }
 
-    fn finish(self, at: usize, bytes: bool) -> Result<Word, Problem> {
+    fn finish(self, at: usize, bytes: bool) -> Result<CelTokenKind, CompileIssue> {
         if bytes {
-            return Ok(Word::Literal(Literal::Bytes(self.bytes.into())));
+            return Ok(CelTokenKind::Literal(CelLiteral::Bytes(self.bytes.into())));
         }
         let text = String::from_utf8(self.bytes);
         let text = text.map_err(|_odd| invalid(at, "string"))?;
-        Ok(Word::Literal(Literal::String(Arc::from(text))))
+        Ok(CelTokenKind::Literal(CelLiteral::String(Arc::from(text))))
     }
 }
 
-fn invalid(at: usize, what: &str) -> Problem {
-    Problem::new(at, format!("invalid {what} literal"))
+fn invalid(at: usize, what: &str) -> CompileIssue {
+    CompileIssue::new(at, format!("invalid {what} literal"))
 }
 
-fn unclosed(at: usize, quote: char) -> Problem {
+fn unclosed(at: usize, quote: char) -> CompileIssue {
     let text = format!("Syntax error: token recognition error at: '{quote}'");
-    Problem::new(at, text)
+    CompileIssue::new(at, text)
 }

@@ -1,23 +1,24 @@
-//! CEL as Kubernetes speaks it: users' expressions, compiled once and evaluated under a budget. The
-//! engine is our own: a user's expression must neither hang a server nor exhaust its memory, and
-//! error messages must be those of Kubernetes.
+//! The Kubernetes dialect of CEL (Common Expression Language): compiles user expressions once and
+//! evaluates them under a cost budget. The engine is custom, because an expression must not hang a
+//! server or exhaust its memory, and error messages must match those of Kubernetes.
 //!
-//! This crate never reads a clock, a file or the network, and knows no kind, no store and no
-//! policy. Questions about rights go to the [`Authorizer`] that the caller brings.
+//! This crate does no I/O, reads no clock, and has no knowledge of API kinds, storage or policies.
+//! Authorization checks go to the [`CelAuthorizer`] that the caller provides.
 //!
-//! Start with [`Program`]. `lexer` and `parser` read an expression, `check`, `types` and
-//! `signatures` check its names and types, and `eval`, `fold`, `operators` and `functions` evaluate
-//! it. `shape` and `value` read objects as their schema types them.
+//! Start with [`CelProgram`]. `lexer` and `parser` parse an expression; `check`, `types` and
+//! `signatures` type-check it; and `eval`, `fold`, `operators` and `functions` evaluate it. `shape`
+//! and `value` present JSON objects with the types of their schema.
 //!
-//! Tests are tables of expressions with their values and errors, here and in `objects` and
-//! `apiserver`, which use this crate. `e2e/fuzz` feeds it random texts.
+//! Tests are tables of expressions with their expected values and errors, here and in the dependent
+//! crates `objects` and `apiserver`. `e2e/fuzz` feeds it random input.
 #![cfg_attr(
     test,
     allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")
 )]
 #![expect(
     clippy::wildcard_enum_match_arm,
-    reason = "a function takes a few of fourteen kinds of value, and all others are one mistake"
+    reason = "a function accepts a few of the fourteen value types and rejects all others with the \
+         same error"
 )]
 
 mod ast;
@@ -40,10 +41,12 @@ mod signatures;
 mod types;
 mod value;
 
-pub use eval::{Error, Meter, Names};
+pub use eval::{CostMeter, Error, VariableResolver};
 pub use functions::regexes::compiles;
-pub use kinds::rights::{Authorizer, Decision, Question};
-pub use program::{Budget, CALL_COST_MAX, EvaluationError, Gives, OBJECT_COST_MAX, Program};
-pub use shape::{Shape, entries, flag};
-pub use types::Type;
-pub use value::{Text, Value};
+pub use kinds::authz::{CelAuthorizer, CelAuthzDecision, CelResourceAttributes};
+pub use program::{
+    CALL_COST_MAX, CelProgram, CelResultType, CostBudget, EvaluationError, OBJECT_COST_MAX,
+};
+pub use shape::{ValueShape, entries, flag};
+pub use types::CelType;
+pub use value::{CelString, Value};

@@ -1,43 +1,43 @@
-//! Equality, order and arithmetic of values.
+//! Equality, ordering and arithmetic operators on CEL values.
 
 use std::cmp::Ordering;
 
 use jiff::SignedDuration;
 
-use super::ast::Operator;
+use super::ast::BinaryOperator;
 use super::convert;
-use super::eval::{Error, Meter};
-use super::value::{Key, List, Map, Text, Value};
+use super::eval::{CostMeter, Error};
+use super::value::{CelList, CelMap, CelMapKey, CelString, Value};
 
 /// Applies an operator to its two operands.
 pub(crate) fn apply<'a>(
-    operator: Operator,
+    operator: BinaryOperator,
     left: &Value<'a>,
     right: &Value<'a>,
-    meter: &Meter,
+    meter: &CostMeter,
 ) -> Result<Value<'a>, Error> {
     let ordered = |fits: fn(Ordering) -> bool| match compare(left, right)? {
         Some(order) => Ok(Value::Bool(fits(order))),
         None => Ok(Value::Bool(false)),
     };
     match operator {
-        Operator::Equal => Ok(Value::Bool(equal(left, right, meter)?)),
-        Operator::NotEqual => Ok(Value::Bool(!equal(left, right, meter)?)),
-        Operator::Less => ordered(Ordering::is_lt),
-        Operator::LessEqual => ordered(Ordering::is_le),
-        Operator::Greater => ordered(Ordering::is_gt),
-        Operator::GreaterEqual => ordered(Ordering::is_ge),
-        Operator::In => contains(right, left, meter).map(Value::Bool),
-        Operator::Add => add(left, right, meter),
-        Operator::Subtract => subtract(left, right),
-        Operator::Multiply => multiply(left, right),
-        Operator::Divide => divide(left, right),
-        Operator::Modulo => modulo(left, right),
+        BinaryOperator::Equal => Ok(Value::Bool(equal(left, right, meter)?)),
+        BinaryOperator::NotEqual => Ok(Value::Bool(!equal(left, right, meter)?)),
+        BinaryOperator::Less => ordered(Ordering::is_lt),
+        BinaryOperator::LessEqual => ordered(Ordering::is_le),
+        BinaryOperator::Greater => ordered(Ordering::is_gt),
+        BinaryOperator::GreaterEqual => ordered(Ordering::is_ge),
+        BinaryOperator::In => contains(right, left, meter).map(Value::Bool),
+        BinaryOperator::Add => add(left, right, meter),
+        BinaryOperator::Subtract => subtract(left, right),
+        BinaryOperator::Multiply => multiply(left, right),
+        BinaryOperator::Divide => divide(left, right),
+        BinaryOperator::Modulo => modulo(left, right),
     }
 }
 
-/// `==`. Values of different types are unequal, except numbers.
-pub(crate) fn equal(left: &Value<'_>, right: &Value<'_>, meter: &Meter) -> Result<bool, Error> {
+/// Evaluates `==`. Values of different types are unequal, except for numbers.
+pub(crate) fn equal(left: &Value<'_>, right: &Value<'_>, meter: &CostMeter) -> Result<bool, Error> {
     meter.charge(1 + left.weight().min(right.weight()))?;
     Ok(match (left, right) {
         (Value::Null, Value::Null) => true,
@@ -56,12 +56,12 @@ pub(crate) fn equal(left: &Value<'_>, right: &Value<'_>, meter: &Meter) -> Resul
     })
 }
 
-fn lists_equal(a: &List<'_>, b: &List<'_>, meter: &Meter) -> Result<bool, Error> {
+fn lists_equal(a: &CelList<'_>, b: &CelList<'_>, meter: &CostMeter) -> Result<bool, Error> {
     if a.len() != b.len() {
         return Ok(false);
     }
-    // Sets and maps are the same in any order.
-    if let (List::Json(_, a_shape), List::Json(_, _)) = (a, b)
+    // Lists of type `set` or `map` are compared regardless of order.
+    if let (CelList::Json(_, a_shape), CelList::Json(_, _)) = (a, b)
         && a_shape.list_type() != "atomic"
     {
         for item in a.iter() {
@@ -79,21 +79,22 @@ fn lists_equal(a: &List<'_>, b: &List<'_>, meter: &Meter) -> Result<bool, Error>
     Ok(true)
 }
 
-fn maps_equal(a: &Map<'_>, b: &Map<'_>, meter: &Meter) -> Result<bool, Error> {
+fn maps_equal(a: &CelMap<'_>, b: &CelMap<'_>, meter: &CostMeter) -> Result<bool, Error> {
     if a.len() != b.len() {
         return Ok(false);
     }
     for (key, x) in a.iter() {
-        // Keys of objects are JSON names here. An expression may write a field's name differently.
+        // The keys are JSON names here, so bypass the unescaping that applies to field names in
+        // expressions.
         let y = match (b, &key) {
-            (Map::Json(fields, shape), Value::String(name)) => {
+            (CelMap::Json(fields, shape), Value::String(name)) => {
                 let shape = shape.child(name);
                 fields
                     .get(&**name)
                     .zip(shape)
                     .map(|(value, shape)| shape.read(value))
             }
-            (Map::Json(..) | Map::Made(_), _) => b.get(&key),
+            (CelMap::Json(..) | CelMap::Computed(_), _) => b.get(&key),
         };
         match y {
             Some(y) if equal(&x, &y, meter)? => {}
@@ -103,8 +104,7 @@ fn maps_equal(a: &Map<'_>, b: &Map<'_>, meter: &Meter) -> Result<bool, Error> {
     Ok(true)
 }
 
-/// The order of two numbers. None if a value is no number, `Some(None)` if the numbers have no
-/// order.
+/// Orders two numbers. Returns `None` if either is not a number, and `Some(None)` if either is NaN.
 fn numbers(left: &Value<'_>, right: &Value<'_>) -> Option<Option<Ordering>> {
     Some(match (left, right) {
         (Value::Int(a), Value::Int(b)) => Some(a.cmp(b)),
@@ -120,7 +120,7 @@ fn numbers(left: &Value<'_>, right: &Value<'_>) -> Option<Option<Ordering>> {
     })
 }
 
-/// The order of two values; none if one is NaN.
+/// Orders two values. Returns `None` if either is NaN.
 pub(crate) fn compare(left: &Value<'_>, right: &Value<'_>) -> Result<Option<Ordering>, Error> {
     if let Some(order) = numbers(left, right) {
         return Ok(order);
@@ -136,8 +136,8 @@ pub(crate) fn compare(left: &Value<'_>, right: &Value<'_>) -> Result<Option<Orde
     }))
 }
 
-/// `element in container`.
-fn contains(container: &Value<'_>, element: &Value<'_>, meter: &Meter) -> Result<bool, Error> {
+/// Evaluates `element in container`.
+fn contains(container: &Value<'_>, element: &Value<'_>, meter: &CostMeter) -> Result<bool, Error> {
     match container {
         Value::List(list) => list_has(list, element, meter),
         Value::Map(map) => Ok(map.get(element).is_some()),
@@ -145,7 +145,11 @@ fn contains(container: &Value<'_>, element: &Value<'_>, meter: &Meter) -> Result
     }
 }
 
-pub(crate) fn list_has(list: &List<'_>, element: &Value<'_>, meter: &Meter) -> Result<bool, Error> {
+pub(crate) fn list_has(
+    list: &CelList<'_>,
+    element: &Value<'_>,
+    meter: &CostMeter,
+) -> Result<bool, Error> {
     for item in list.iter() {
         if equal(&item, element, meter)? {
             return Ok(true);
@@ -158,7 +162,7 @@ fn overflow(what: &str) -> Error {
     Error::text(format!("{what}overflow"))
 }
 
-fn add<'a>(left: &Value<'a>, right: &Value<'a>, meter: &Meter) -> Result<Value<'a>, Error> {
+fn add<'a>(left: &Value<'a>, right: &Value<'a>, meter: &CostMeter) -> Result<Value<'a>, Error> {
     meter.charge(left.weight() + right.weight())?;
     Ok(match (left, right) {
         (Value::Int(a), Value::Int(b)) => {
@@ -170,10 +174,10 @@ fn add<'a>(left: &Value<'a>, right: &Value<'a>, meter: &Meter) -> Result<Value<'
         ),
         (Value::Double(a), Value::Double(b)) => Value::Double(a + b),
         (Value::String(a), Value::String(b)) => {
-            Value::String(Text::Shared([&**a, &**b].concat().into()))
+            Value::String(CelString::Shared([&**a, &**b].concat().into()))
         }
         (Value::Bytes(a), Value::Bytes(b)) => Value::Bytes([&**a, &**b].concat().into()),
-        (Value::List(a), Value::List(b)) => joined(a, b, meter)?,
+        (Value::List(a), Value::List(b)) => concat_lists(a, b, meter)?,
         (Value::Duration(a), Value::Duration(b)) => {
             Value::Duration(a.checked_add(*b).ok_or_else(|| overflow("duration "))?)
         }
@@ -184,11 +188,15 @@ fn add<'a>(left: &Value<'a>, right: &Value<'a>, meter: &Meter) -> Result<Value<'
     })
 }
 
-/// `+` of lists. A set gains only new items; in a map-like list an item replaces the one with its
-/// key.
-fn joined<'a>(a: &List<'a>, b: &List<'a>, meter: &Meter) -> Result<Value<'a>, Error> {
+/// Concatenates lists. A `set` list only gains new items, and in a `map` list an item replaces the
+/// one with the same key.
+fn concat_lists<'a>(
+    a: &CelList<'a>,
+    b: &CelList<'a>,
+    meter: &CostMeter,
+) -> Result<Value<'a>, Error> {
     let mut items: Vec<Value<'a>> = a.iter().collect();
-    let List::Json(_, shape) = a else {
+    let CelList::Json(_, shape) = a else {
         items.extend(b.iter());
         return Ok(items.into());
     };
@@ -214,8 +222,8 @@ fn joined<'a>(a: &List<'a>, b: &List<'a>, meter: &Meter) -> Result<Value<'a>, Er
 fn same_item(
     a: &Value<'_>,
     b: &Value<'_>,
-    shape: super::shape::Shape<'_>,
-    meter: &Meter,
+    shape: super::shape::ValueShape<'_>,
+    meter: &CostMeter,
 ) -> Result<bool, Error> {
     let (Value::Map(x), Value::Map(y), "map") = (a, b, shape.list_type()) else {
         return equal(a, b, meter);
@@ -303,10 +311,10 @@ fn modulo<'a>(left: &Value<'a>, right: &Value<'a>) -> Result<Value<'a>, Error> {
     })
 }
 
-/// A value as the key of a map.
-pub(crate) fn key(value: &Value<'_>) -> Result<Key, Error> {
+/// Converts a value to a map key.
+pub(crate) fn key(value: &Value<'_>) -> Result<CelMapKey, Error> {
     let fits = !matches!(value, Value::Double(_));
-    Key::of(value)
+    CelMapKey::of(value)
         .filter(|_| fits)
         .ok_or_else(|| Error::text(format!("unsupported key type: {}", value.type_name())))
 }

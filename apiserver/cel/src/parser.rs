@@ -1,18 +1,18 @@
-//! Parses tokens to an expression by recursive descent. Depth is bounded, so that neither parsing
-//! nor evaluating can exhaust a thread's stack.
+//! A recursive descent parser for CEL. Nesting depth is limited, so that neither parsing nor
+//! evaluation can overflow the stack.
 
-use super::ast::{Expr, Kind, Literal, Operator};
-use super::lexer::{Token, Word, tokens};
+use super::ast::{BinaryOperator, CelLiteral, Expr, ExprKind};
+use super::lexer::{CelTokenKind, Token, tokens};
 use super::macros::call;
-use super::problem::Problem;
+use super::problem::CompileIssue;
 
-/// The longest expression, in bytes. Kubernetes allows 100,000 code points.
+/// Maximum length of an expression, in bytes. Kubernetes allows 100,000 code points.
 pub(crate) const LENGTH_MAX: usize = 64 << 10;
 
-/// The deepest expression. Each level takes a few stack frames during evaluation.
+/// Maximum nesting depth. Each level takes a few stack frames during evaluation.
 const DEPTH_MAX: usize = 96;
 
-/// Reserved words: no variable has such a name.
+/// Reserved words, which cannot be variable names.
 const RESERVED: [&str; 19] = [
     "as",
     "break",
@@ -38,35 +38,35 @@ const RESERVED: [&str; 19] = [
 /// Parses an expression.
 ///
 /// # Errors
-/// The first mistake.
-pub(crate) fn parse(text: &str) -> Result<Expr, Problem> {
+/// Returns the first syntax error.
+pub(crate) fn parse(text: &str) -> Result<Expr, CompileIssue> {
     if text.len() > LENGTH_MAX {
         let length = text.len();
         let text =
             format!("expression code point size exceeds limit: size: {length}, limit {LENGTH_MAX}");
-        return Err(Problem::new(0, text));
+        return Err(CompileIssue::new(0, text));
     }
-    let mut parser = Parser {
+    let mut parser = CelParser {
         tokens: tokens(text)?,
         next: 0,
         depth: 0,
     };
     let expr = parser.expression()?;
-    match parser.peek().word {
-        Word::End => Ok(expr),
+    match parser.peek().kind {
+        CelTokenKind::End => Ok(expr),
         _ => Err(parser.unexpected()),
     }
 }
 
-struct Parser {
+struct CelParser {
     tokens: Vec<Token>,
     next: usize,
     depth: usize,
 }
 
-impl Parser {
+impl CelParser {
     fn peek(&self) -> &Token {
-        // The last token is always the end, and is never passed.
+        // The last token is always `End`, and the parser never advances past it.
         &self.tokens[self.next.min(self.tokens.len() - 1)]
     }
 
@@ -79,64 +79,65 @@ impl Parser {
     fn accept(&mut self, sign: &str) -> Option<usize> {
         let token = self.peek();
         let at = token.at;
-        (matches!(token.word, Word::Sign(own) if own == sign)).then(|| self.next += 1)?;
+        (matches!(token.kind, CelTokenKind::Punct(own) if own == sign)).then(|| self.next += 1)?;
         Some(at)
     }
 
-    fn expect(&mut self, sign: &str) -> Result<usize, Problem> {
+    fn expect(&mut self, sign: &str) -> Result<usize, CompileIssue> {
         match self.accept(sign) {
             Some(at) => Ok(at),
             None => Err(self.mismatched(&format!("'{sign}'"))),
         }
     }
 
-    fn mismatched(&self, expected: &str) -> Problem {
+    fn mismatched(&self, expected: &str) -> CompileIssue {
         let (at, found) = (self.peek().at, self.found());
-        Problem::new(
+        CompileIssue::new(
             at,
             format!("Syntax error: mismatched input '{found}' expecting {expected}"),
         )
     }
 
-    fn unexpected(&self) -> Problem {
+    fn unexpected(&self) -> CompileIssue {
         let (at, found) = (self.peek().at, self.found());
-        Problem::new(
+        CompileIssue::new(
             at,
             format!("Syntax error: extraneous input '{found}' expecting <EOF>"),
         )
     }
 
     fn found(&self) -> String {
-        match &self.peek().word {
-            Word::Ident(name) | Word::Quoted(name) => name.clone(),
-            Word::Literal(Literal::Int(n)) => n.to_string(),
-            Word::Literal(Literal::Uint(n)) => format!("{n}u"),
-            Word::Literal(Literal::Double(n)) => n.to_string(),
-            Word::Literal(Literal::Bool(b)) => b.to_string(),
-            Word::Literal(Literal::Null) => "null".to_owned(),
-            Word::Literal(Literal::String(text)) => format!("{text:?}"),
-            Word::Literal(Literal::Bytes(_)) => "bytes".to_owned(),
-            Word::Sign(sign) => (*sign).to_owned(),
-            Word::End => "<EOF>".to_owned(),
+        match &self.peek().kind {
+            CelTokenKind::Ident(name) | CelTokenKind::Quoted(name) => name.clone(),
+            CelTokenKind::Literal(CelLiteral::Int(n)) => n.to_string(),
+            CelTokenKind::Literal(CelLiteral::Uint(n)) => format!("{n}u"),
+            CelTokenKind::Literal(CelLiteral::Double(n)) => n.to_string(),
+            CelTokenKind::Literal(CelLiteral::Bool(b)) => b.to_string(),
+            CelTokenKind::Literal(CelLiteral::Null) => "null".to_owned(),
+            CelTokenKind::Literal(CelLiteral::String(text)) => format!("{text:?}"),
+            CelTokenKind::Literal(CelLiteral::Bytes(_)) => "bytes".to_owned(),
+            CelTokenKind::Punct(sign) => (*sign).to_owned(),
+            CelTokenKind::End => "<EOF>".to_owned(),
         }
     }
 
-    /// Goes one level deeper. Every recursion and every operator that deepens the tree passes here.
+    /// Runs `parse` one level deeper, enforcing the depth limit. Every recursive rule goes through
+    /// here.
     fn deeper<T>(
         &mut self,
-        parse: impl FnOnce(&mut Self) -> Result<T, Problem>,
-    ) -> Result<T, Problem> {
+        parse: impl FnOnce(&mut Self) -> Result<T, CompileIssue>,
+    ) -> Result<T, CompileIssue> {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
             let text = format!("expression recursion limit exceeded: {DEPTH_MAX}");
-            return Err(Problem::new(self.peek().at, text));
+            return Err(CompileIssue::new(self.peek().at, text));
         }
         let parsed = parse(self);
         self.depth -= 1;
         parsed
     }
 
-    fn expression(&mut self) -> Result<Expr, Problem> {
+    fn expression(&mut self) -> Result<Expr, CompileIssue> {
         self.deeper(|parser| {
             let condition = parser.or()?;
             let Some(at) = parser.accept("?") else {
@@ -145,26 +146,26 @@ impl Parser {
             let then = parser.deeper(Self::or)?;
             parser.expect(":")?;
             let otherwise = parser.expression()?;
-            let kind = Kind::Conditional(Box::new([condition, then, otherwise]));
+            let kind = ExprKind::Conditional(Box::new([condition, then, otherwise]));
             Ok(Expr { at, kind })
         })
     }
 
-    fn or(&mut self) -> Result<Expr, Problem> {
-        self.terms("||", Self::and, Kind::Or)
+    fn or(&mut self) -> Result<Expr, CompileIssue> {
+        self.terms("||", Self::and, ExprKind::Or)
     }
 
-    fn and(&mut self) -> Result<Expr, Problem> {
-        self.terms("&&", Self::relation, Kind::And)
+    fn and(&mut self) -> Result<Expr, CompileIssue> {
+        self.terms("&&", Self::relation, ExprKind::And)
     }
 
-    /// The terms of a commutative operator, as one flat node.
+    /// Parses a chain of `&&` or `||` into one flat node.
     fn terms(
         &mut self,
         sign: &str,
-        term: fn(&mut Self) -> Result<Expr, Problem>,
-        make: fn(Vec<Expr>) -> Kind,
-    ) -> Result<Expr, Problem> {
+        term: fn(&mut Self) -> Result<Expr, CompileIssue>,
+        make: fn(Vec<Expr>) -> ExprKind,
+    ) -> Result<Expr, CompileIssue> {
         let first = term(self)?;
         let Some(at) = self.accept(sign) else {
             return Ok(first);
@@ -179,67 +180,67 @@ impl Parser {
         })
     }
 
-    fn relation(&mut self) -> Result<Expr, Problem> {
+    fn relation(&mut self) -> Result<Expr, CompileIssue> {
         self.binary(Self::addition, |word| match word {
-            Word::Sign("==") => Some(Operator::Equal),
-            Word::Sign("!=") => Some(Operator::NotEqual),
-            Word::Sign("<") => Some(Operator::Less),
-            Word::Sign("<=") => Some(Operator::LessEqual),
-            Word::Sign(">") => Some(Operator::Greater),
-            Word::Sign(">=") => Some(Operator::GreaterEqual),
-            Word::Ident(name) if name == "in" => Some(Operator::In),
+            CelTokenKind::Punct("==") => Some(BinaryOperator::Equal),
+            CelTokenKind::Punct("!=") => Some(BinaryOperator::NotEqual),
+            CelTokenKind::Punct("<") => Some(BinaryOperator::Less),
+            CelTokenKind::Punct("<=") => Some(BinaryOperator::LessEqual),
+            CelTokenKind::Punct(">") => Some(BinaryOperator::Greater),
+            CelTokenKind::Punct(">=") => Some(BinaryOperator::GreaterEqual),
+            CelTokenKind::Ident(name) if name == "in" => Some(BinaryOperator::In),
             _ => None,
         })
     }
 
-    fn addition(&mut self) -> Result<Expr, Problem> {
+    fn addition(&mut self) -> Result<Expr, CompileIssue> {
         self.binary(Self::multiplication, |word| match word {
-            Word::Sign("+") => Some(Operator::Add),
-            Word::Sign("-") => Some(Operator::Subtract),
+            CelTokenKind::Punct("+") => Some(BinaryOperator::Add),
+            CelTokenKind::Punct("-") => Some(BinaryOperator::Subtract),
             _ => None,
         })
     }
 
-    fn multiplication(&mut self) -> Result<Expr, Problem> {
+    fn multiplication(&mut self) -> Result<Expr, CompileIssue> {
         self.binary(Self::unary, |word| match word {
-            Word::Sign("*") => Some(Operator::Multiply),
-            Word::Sign("/") => Some(Operator::Divide),
-            Word::Sign("%") => Some(Operator::Modulo),
+            CelTokenKind::Punct("*") => Some(BinaryOperator::Multiply),
+            CelTokenKind::Punct("/") => Some(BinaryOperator::Divide),
+            CelTokenKind::Punct("%") => Some(BinaryOperator::Modulo),
             _ => None,
         })
     }
 
-    /// Left-associative operators. Each makes the tree one level deeper.
+    /// Parses left-associative operators. Each one adds a level to the tree.
     fn binary(
         &mut self,
-        operand: fn(&mut Self) -> Result<Expr, Problem>,
-        operator: fn(&Word) -> Option<Operator>,
-    ) -> Result<Expr, Problem> {
+        operand: fn(&mut Self) -> Result<Expr, CompileIssue>,
+        operator: fn(&CelTokenKind) -> Option<BinaryOperator>,
+    ) -> Result<Expr, CompileIssue> {
         let mut left = operand(self)?;
         let mut levels = self.depth;
-        while let Some(operator) = operator(&self.peek().word) {
+        while let Some(operator) = operator(&self.peek().kind) {
             let at = self.advance().at;
             levels += 1;
-            self.bound(levels, at)?;
+            self.check_depth(levels, at)?;
             let right = operand(self)?;
-            let kind = Kind::Binary(operator, Box::new([left, right]));
+            let kind = ExprKind::Binary(operator, Box::new([left, right]));
             left = Expr { at, kind };
         }
         Ok(left)
     }
 
-    fn bound(&self, levels: usize, at: usize) -> Result<(), Problem> {
+    fn check_depth(&self, levels: usize, at: usize) -> Result<(), CompileIssue> {
         if levels <= DEPTH_MAX {
             return Ok(());
         }
         let text = format!("expression recursion limit exceeded: {DEPTH_MAX}");
-        Err(Problem::new(at, text))
+        Err(CompileIssue::new(at, text))
     }
 
-    fn unary(&mut self) -> Result<Expr, Problem> {
+    fn unary(&mut self) -> Result<Expr, CompileIssue> {
         if let Some(at) = self.accept("!") {
             let operand = self.deeper(Self::unary)?;
-            let kind = Kind::Not(Box::new(operand));
+            let kind = ExprKind::Not(Box::new(operand));
             return Ok(Expr { at, kind });
         }
         if let Some(at) = self.accept("-") {
@@ -248,27 +249,27 @@ impl Parser {
         self.member()
     }
 
-    fn negated(&mut self, at: usize) -> Result<Expr, Problem> {
-        let number = match self.peek().word {
-            Word::Literal(Literal::Int(n)) => Some(Literal::Int(n.wrapping_neg())),
-            Word::Literal(Literal::Double(n)) => Some(Literal::Double(-n)),
+    fn negated(&mut self, at: usize) -> Result<Expr, CompileIssue> {
+        let number = match self.peek().kind {
+            CelTokenKind::Literal(CelLiteral::Int(n)) => Some(CelLiteral::Int(n.wrapping_neg())),
+            CelTokenKind::Literal(CelLiteral::Double(n)) => Some(CelLiteral::Double(-n)),
             _ => None,
         };
         if let Some(literal) = number {
             self.next += 1;
-            let kind = Kind::Literal(literal);
+            let kind = ExprKind::Literal(literal);
             return self.suffixes(Expr { at, kind });
         }
-        let kind = Kind::Negate(Box::new(self.unary()?));
+        let kind = ExprKind::Negate(Box::new(self.unary()?));
         Ok(Expr { at, kind })
     }
 
-    fn member(&mut self) -> Result<Expr, Problem> {
+    fn member(&mut self) -> Result<Expr, CompileIssue> {
         let primary = self.primary()?;
         self.suffixes(primary)
     }
 
-    fn suffixes(&mut self, mut expr: Expr) -> Result<Expr, Problem> {
+    fn suffixes(&mut self, mut expr: Expr) -> Result<Expr, CompileIssue> {
         let mut levels = self.depth;
         loop {
             let at = self.peek().at;
@@ -277,7 +278,7 @@ impl Parser {
             } else if self.accept(".?").is_some() {
                 let field = self.field()?;
                 let operand = Box::new(expr);
-                let kind = Kind::Select {
+                let kind = ExprKind::Select {
                     operand,
                     field,
                     optional: true,
@@ -291,15 +292,15 @@ impl Parser {
                 return Ok(expr);
             };
             levels += 1;
-            self.bound(levels, at)?;
+            self.check_depth(levels, at)?;
         }
     }
 
-    fn indexed(&mut self, operand: Expr, at: usize, optional: bool) -> Result<Expr, Problem> {
+    fn indexed(&mut self, operand: Expr, at: usize, optional: bool) -> Result<Expr, CompileIssue> {
         let index = Box::new(self.expression()?);
         self.expect("]")?;
         let operand = Box::new(operand);
-        let kind = Kind::Index {
+        let kind = ExprKind::Index {
             operand,
             index,
             optional,
@@ -307,27 +308,29 @@ impl Parser {
         Ok(Expr { at, kind })
     }
 
-    fn field(&mut self) -> Result<String, Problem> {
-        match self.peek().word.clone() {
-            Word::Ident(name) | Word::Quoted(name) => {
+    fn field(&mut self) -> Result<String, CompileIssue> {
+        match self.peek().kind.clone() {
+            CelTokenKind::Ident(name) | CelTokenKind::Quoted(name) => {
                 self.next += 1;
                 Ok(name)
             }
-            Word::Literal(Literal::Bool(_) | Literal::Null) => Err(self.mismatched("IDENTIFIER")),
+            CelTokenKind::Literal(CelLiteral::Bool(_) | CelLiteral::Null) => {
+                Err(self.mismatched("IDENTIFIER"))
+            }
             _ => Err(self.mismatched("IDENTIFIER")),
         }
     }
 
-    /// `.name`, `.name(...)`.
-    fn selected(&mut self, operand: Expr, at: usize) -> Result<Expr, Problem> {
-        let quoted = matches!(self.peek().word, Word::Quoted(_));
+    /// Parses `.name` or `.name(...)`.
+    fn selected(&mut self, operand: Expr, at: usize) -> Result<Expr, CompileIssue> {
+        let quoted = matches!(self.peek().kind, CelTokenKind::Quoted(_));
         let field = self.field()?;
         let operand = Box::new(operand);
         if !quoted && let Some(at) = self.accept("(") {
             let args = self.list(")")?;
             return call(at, field, Some(operand), args);
         }
-        let kind = Kind::Select {
+        let kind = ExprKind::Select {
             operand,
             field,
             optional: false,
@@ -335,8 +338,8 @@ impl Parser {
         Ok(Expr { at, kind })
     }
 
-    /// Expressions up to a closing bracket.
-    fn list(&mut self, close: &str) -> Result<Vec<Expr>, Problem> {
+    /// Parses comma-separated expressions up to the closing bracket.
+    fn list(&mut self, close: &str) -> Result<Vec<Expr>, CompileIssue> {
         let mut items = Vec::new();
         while self.accept(close).is_none() {
             items.push(self.expression()?);
@@ -348,41 +351,44 @@ impl Parser {
         Ok(items)
     }
 
-    fn primary(&mut self) -> Result<Expr, Problem> {
-        let Token { at, word } = self.peek().clone();
-        match word {
-            Word::Literal(Literal::Int(i64::MIN)) => {
-                Err(Problem::new(at, "invalid int literal"))
+    fn primary(&mut self) -> Result<Expr, CompileIssue> {
+        let Token { at, kind } = self.peek().clone();
+        match kind {
+            CelTokenKind::Literal(CelLiteral::Int(i64::MIN)) => {
+                Err(CompileIssue::new(at, "invalid int literal"))
             }
-            Word::Literal(literal) => {
+            CelTokenKind::Literal(literal) => {
                 self.next += 1;
-                let kind = Kind::Literal(literal);
+                let kind = ExprKind::Literal(literal);
                 Ok(Expr { at, kind })
             }
-            Word::Ident(name) => self.name(at, name),
-            Word::Sign(".") => {
+            CelTokenKind::Ident(name) => self.name(at, name),
+            CelTokenKind::Punct(".") => {
                 self.next += 1;
                 let name = self.field()?;
                 self.next -= 1;
                 self.name(at, name)
             }
-            Word::Sign("(") => {
+            CelTokenKind::Punct("(") => {
                 self.next += 1;
                 let inner = self.expression()?;
                 self.expect(")")?;
                 Ok(inner)
             }
-            Word::Sign("[" | "[?") => self.list_literal(at),
-            Word::Sign("{") => self.map_literal(at),
-            Word::Sign(_) | Word::Quoted(_) | Word::End => Err(self.mismatched(
+            CelTokenKind::Punct("[" | "[?") => self.list_literal(at),
+            CelTokenKind::Punct("{") => self.map_literal(at),
+            CelTokenKind::Punct(_) | CelTokenKind::Quoted(_) | CelTokenKind::End => Err(self.mismatched(
                 "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, BYTES, IDENTIFIER}",
             )),
         }
     }
 
-    fn name(&mut self, at: usize, name: String) -> Result<Expr, Problem> {
+    fn name(&mut self, at: usize, name: String) -> Result<Expr, CompileIssue> {
         if RESERVED.contains(&name.as_str()) {
-            return Err(Problem::new(at, format!("reserved identifier: {name}")));
+            return Err(CompileIssue::new(
+                at,
+                format!("reserved identifier: {name}"),
+            ));
         }
         self.next += 1;
         if let Some(at) = self.accept("(") {
@@ -391,13 +397,13 @@ impl Parser {
         }
         Ok(Expr {
             at,
-            kind: Kind::Ident(name),
+            kind: ExprKind::Ident(name),
         })
     }
 
-    fn list_literal(&mut self, at: usize) -> Result<Expr, Problem> {
-        // `[?` is one token here too.
-        let mut optional = self.advance().word == Word::Sign("[?");
+    fn list_literal(&mut self, at: usize) -> Result<Expr, CompileIssue> {
+        // The lexer emits `[?` as one token here too.
+        let mut optional = self.advance().kind == CelTokenKind::Punct("[?");
         let mut items = Vec::new();
         while optional || self.accept("]").is_none() {
             optional = optional || self.accept("?").is_some();
@@ -407,11 +413,11 @@ impl Parser {
                 break;
             }
         }
-        let kind = Kind::List(items);
+        let kind = ExprKind::List(items);
         Ok(Expr { at, kind })
     }
 
-    fn map_literal(&mut self, at: usize) -> Result<Expr, Problem> {
+    fn map_literal(&mut self, at: usize) -> Result<Expr, CompileIssue> {
         self.next += 1;
         let mut entries = Vec::new();
         while self.accept("}").is_none() {
@@ -424,7 +430,7 @@ impl Parser {
                 break;
             }
         }
-        let kind = Kind::Map(entries);
+        let kind = ExprKind::Map(entries);
         Ok(Expr { at, kind })
     }
 }

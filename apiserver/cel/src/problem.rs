@@ -1,16 +1,16 @@
-//! A mistake in an expression and its place, printed as cel-go prints it.
+//! Compile errors with their source position, formatted like cel-go's.
 
 use std::fmt::Write as _;
 
-/// One mistake.
+/// A syntax or type error in an expression.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Problem {
-    /// Characters from the start of the text.
+pub(crate) struct CompileIssue {
+    /// Character offset in the source.
     pub(crate) at: usize,
     pub(crate) text: String,
 }
 
-impl Problem {
+impl CompileIssue {
     pub(crate) fn new(at: usize, text: impl Into<String>) -> Self {
         Self {
             at,
@@ -18,7 +18,8 @@ impl Problem {
         }
     }
 
-    /// `ERROR: <input>:1:5: text`, the line, and a mark below the place.
+    /// Formats the error as `ERROR: <input>:1:5: text`, followed by the source line and a caret
+    /// under the position.
     pub(crate) fn show(&self, source: &str) -> String {
         let before: Vec<char> = source.chars().take(self.at).collect();
         let line = before.iter().filter(|c| **c == '\n').count();
@@ -39,8 +40,8 @@ impl Problem {
     }
 }
 
-/// Prints all mistakes, one below the other.
-pub(crate) fn show(problems: &[Problem], source: &str) -> String {
+/// Formats all errors, separated by newlines.
+pub(crate) fn show(problems: &[CompileIssue], source: &str) -> String {
     let shown: Vec<String> = problems.iter().map(|p| p.show(source)).collect();
     shown.join("\n")
 }
@@ -51,12 +52,12 @@ mod tests {
 
     #[test]
     fn a_problem_points_at_its_place() {
-        let problem = Problem::new(4, "undefined field 'x'");
+        let problem = CompileIssue::new(4, "undefined field 'x'");
         assert_eq!(
             problem.show("self.x > 1"),
             "ERROR: <input>:1:5: undefined field 'x'\n | self.x > 1\n | ....^"
         );
-        let second = Problem::new(6, "x");
+        let second = CompileIssue::new(6, "x");
         assert_eq!(
             second.show("true\n\té"),
             "ERROR: <input>:2:2: x\n |  é\n | .\u{ff3e}"

@@ -1,60 +1,59 @@
-//! An expression that is compiled once and evaluated over named JSON values.
+//! Compiled CEL programs and their cost budgets.
 
 use std::collections::BTreeSet;
 
 use serde_json::Value as Json;
 
-use super::ast::{Expr, Kind, Literal};
+use super::ast::{CelLiteral, Expr, ExprKind};
 use super::check::check;
-use super::eval::{Error, Evaluator, Meter, Names};
+use super::eval::{CostMeter, Error, Evaluator, VariableResolver};
 use super::functions::regexes;
 use super::parser::parse;
 use super::problem;
-use super::scope::Scope;
-use super::shape::Shape;
-use super::types::Type;
+use super::scope::TypeScope;
+use super::shape::ValueShape;
+use super::types::CelType;
 use super::value::Value;
 
-/// The most steps that one evaluation may cost: Kubernetes' limit for a call.
+/// Maximum cost of one evaluation, equal to Kubernetes' per-call limit.
 pub const CALL_COST_MAX: u64 = 1_000_000;
 
-/// The most steps that all evaluations for one object may cost together.
+/// Maximum total cost of all evaluations for one object.
 pub const OBJECT_COST_MAX: u64 = 10_000_000;
 
-/// The steps that are left for some evaluations. When it is spent, evaluations fail instead of
-/// hanging.
+/// A cost budget shared by several evaluations. Once it is spent, evaluations fail.
 #[derive(Debug)]
-pub struct Budget(u64);
+pub struct CostBudget(u64);
 
-impl Default for Budget {
+impl Default for CostBudget {
     fn default() -> Self {
         Self(OBJECT_COST_MAX)
     }
 }
 
-impl Budget {
-    /// A budget of so many steps.
+impl CostBudget {
+    /// Creates a budget of `steps` cost units.
     #[must_use]
     pub fn new(steps: u64) -> Self {
         Self(steps)
     }
 
-    /// True when nothing is left.
+    /// Returns true if the budget is exhausted.
     #[must_use]
     pub fn is_spent(&self) -> bool {
         self.0 == 0
     }
 
-    /// Runs an evaluation on the remaining steps, of which one call gets at most its share.
+    /// Runs an evaluation against the remaining budget, capped at the per-call limit.
     ///
     /// # Errors
-    /// Why there is no value.
+    /// The evaluation failed or ran out of budget.
     pub fn run<T>(
         &mut self,
-        evaluate: impl FnOnce(&Meter) -> Result<T, Error>,
+        evaluate: impl FnOnce(&CostMeter) -> Result<T, Error>,
     ) -> Result<T, EvaluationError> {
         let granted = self.0.min(CALL_COST_MAX);
-        let meter = Meter::new(granted);
+        let meter = CostMeter::new(granted);
         let result = evaluate(&meter);
         self.0 -= granted - meter.left();
         result.map_err(|error| match error {
@@ -66,93 +65,98 @@ impl Budget {
     }
 }
 
-/// Why an expression has no value.
+/// The error of a failed evaluation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EvaluationError {
-    /// The budget is spent.
+    /// The shared budget is exhausted.
     #[error(
         "validation failed due to running out of cost budget, no further validation rules will be run"
     )]
     BudgetSpent,
-    /// This one evaluation would cost more than a call may.
+    /// This evaluation exceeded the per-call cost limit.
     #[error("{0}")]
     CallTooCostly(String),
-    /// An operator or function does not take the values given.
+    /// No overload of an operator or function accepts the given values.
     #[error("no such overload")]
     NoSuchOverload,
-    /// Any other error: a missing key, a division by zero.
+    /// Any other error, such as a missing key or a division by zero.
     #[error("{0}")]
     Failed(String),
 }
 
-/// The type of an expression's value.
+/// The result type of an expression.
 #[derive(Clone, Debug)]
-pub struct Gives {
-    /// The type's name in error messages.
+pub struct CelResultType {
+    /// The type's name as used in error messages.
     pub shown: String,
-    /// The type as other expressions see it when they use this one.
-    pub composed: Type<'static>,
+    /// The type that other expressions see when they reference this one as a variable.
+    pub composed: CelType<'static>,
 }
 
-/// A compiled expression. Cheap to evaluate, and free to be shared between threads.
+/// A compiled expression. It is cheap to evaluate and can be shared between threads.
 ///
-/// The language is Kubernetes': CEL with optionals, two-variable macros, and the libraries of
-/// strings, lists, sets, regular expressions, URLs, quantities, addresses, versions and formats.
+/// The language is the Kubernetes dialect of CEL, with optionals, two-variable comprehensions, and
+/// the libraries for strings, lists, sets, regular expressions, URLs, quantities, addresses,
+/// versions and formats.
 ///
 /// ```ignore
-/// let program = Program::compile("object.spec.n <= params.max", &["object", "params"])?;
-/// let mut budget = Budget::default();
+/// let program = CelProgram::compile("object.spec.n <= params.max", &["object", "params"])?;
+/// let mut budget = CostBudget::default();
 /// let allowed = program.is_true(&[("object", &object), ("params", &params)], &mut budget)?;
 /// ```
 #[derive(Clone, Debug)]
-pub struct Program {
+pub struct CelProgram {
     pub(crate) expr: Expr,
 }
 
-impl Program {
-    /// Compiles an expression over variables of unknown types.
+impl CelProgram {
+    /// Compiles an expression whose variables have unknown types.
     ///
     /// # Errors
-    /// All mistakes, worded and placed as cel-go does: `ERROR: <input>:1:1: undeclared reference to
-    /// 'x' (in container '')`, the line, and a mark.
+    /// Returns all errors in cel-go's format: `ERROR: <input>:1:1: undeclared reference to 'x' (in
+    /// container '')`, the source line, and a caret.
     pub fn compile(text: &str, variables: &[&str]) -> Result<Self, String> {
-        let dynamic = variables.iter().map(|name| (*name, Type::Dyn));
+        let dynamic = variables.iter().map(|name| (*name, CelType::Dyn));
         Self::typed(text, &dynamic.collect::<Vec<_>>()).map(|(program, _)| program)
     }
 
-    /// Compiles an expression over variables of known types. Answers the type of its value too.
+    /// Compiles an expression whose variables have known types. Also returns its result type.
     ///
     /// # Errors
-    /// As [`Self::compile`].
-    pub fn typed(text: &str, variables: &[(&str, Type<'_>)]) -> Result<(Self, Gives), String> {
+    /// Same as [`Self::compile`].
+    pub fn typed(
+        text: &str,
+        variables: &[(&str, CelType<'_>)],
+    ) -> Result<(Self, CelResultType), String> {
         let expr = parse(text).map_err(|p| problem::show(&[p], text))?;
         let mut problems = Vec::new();
-        let kind = check(&expr, &Scope::of(variables), &mut problems);
+        let kind = check(&expr, &TypeScope::of(variables), &mut problems);
         let (shown, composed) = (kind.to_string(), kind.composed());
         if problems.is_empty() {
-            Ok((Self { expr }, Gives { shown, composed }))
+            Ok((Self { expr }, CelResultType { shown, composed }))
         } else {
             problems.sort_by_key(|problem| problem.at);
             Err(problem::show(&problems, text))
         }
     }
 
-    /// True if the expression reads this variable. Callers may leave out the others.
+    /// Returns true if the expression references this variable. Callers may omit unreferenced
+    /// variables.
     #[must_use]
     pub fn mentions(&self, variable: &str) -> bool {
         self.expr.mentions(variable)
     }
 
-    /// What is wrong with the first pattern that is written out in the expression and does not compile; none if all do.
+    /// Returns the error of the first literal regular expression that does not compile, if any.
     #[must_use]
     pub fn broken_pattern(&self) -> Option<String> {
         let mut found = None;
         self.expr.walk(&mut |expr| {
-            let Kind::Call { name, args, .. } = &expr.kind else {
+            let ExprKind::Call { name, args, .. } = &expr.kind else {
                 return;
             };
             if let ("matches" | "find" | "findAll", [first, ..]) = (name.as_str(), &args[..])
-                && let Kind::Literal(Literal::String(pattern)) = &first.kind
+                && let ExprKind::Literal(CelLiteral::String(pattern)) = &first.kind
             {
                 found = found.take().or_else(|| regexes::check(pattern).err());
             }
@@ -160,43 +164,44 @@ impl Program {
         found
     }
 
-    /// The value over these variables, as JSON. An absent optional is `null`.
+    /// Evaluates the expression and returns its value as JSON. An empty optional becomes `null`.
+    /// The budget bounds time and memory.
     ///
     /// # Errors
-    /// Why there is no value. The budget bounds time and memory.
+    /// The evaluation failed or ran out of budget.
     pub fn evaluate(
         &self,
         variables: &[(&str, &Json)],
-        budget: &mut Budget,
+        budget: &mut CostBudget,
     ) -> Result<Json, EvaluationError> {
         let read: Vec<_> = variables
             .iter()
-            .map(|(name, value)| (*name, Shape::Free.read(value)))
+            .map(|(name, value)| (*name, ValueShape::Untyped.read(value)))
             .collect();
         budget.run(|meter| self.run(&read, meter)?.to_json(meter))
     }
 
-    /// As [`Self::evaluate`], for expressions that give true or false.
+    /// Evaluates a boolean expression.
     ///
     /// # Errors
-    /// As [`Self::evaluate`], and for a value of another type.
+    /// Same as [`Self::evaluate`], or the result is not a boolean.
     pub fn is_true(
         &self,
         variables: &[(&str, &Json)],
-        budget: &mut Budget,
+        budget: &mut CostBudget,
     ) -> Result<bool, EvaluationError> {
         let value = self.evaluate(variables, budget)?;
         value.as_bool().ok_or(EvaluationError::NoSuchOverload)
     }
 
-    /// As [`Self::evaluate`], for expressions that give a string.
+    /// Evaluates a string expression.
     ///
     /// # Errors
-    /// As [`Self::evaluate`], and for a value of another type.
+    /// Same as [`Self::evaluate`], or the result is not a string.
     pub fn text(
         &self,
         variables: &[(&str, &Json)],
-        budget: &mut Budget,
+        budget: &mut CostBudget,
     ) -> Result<String, EvaluationError> {
         match self.evaluate(variables, budget)? {
             Json::String(text) => Ok(text),
@@ -204,13 +209,13 @@ impl Program {
         }
     }
 
-    /// The fields `F` of `variable.F` that the expression reads.
+    /// Returns every field `F` that the expression references as `variable.F`.
     #[must_use]
     pub fn fields_of(&self, variable: &str) -> BTreeSet<String> {
         let mut found = BTreeSet::new();
         self.expr.walk(&mut |expr| match &expr.kind {
-            Kind::Select { operand, field, .. } | Kind::Has { operand, field }
-                if matches!(&operand.kind, Kind::Ident(name) if name == variable) =>
+            ExprKind::Select { operand, field, .. } | ExprKind::Has { operand, field }
+                if matches!(&operand.kind, ExprKind::Ident(name) if name == variable) =>
             {
                 found.insert(field.clone());
             }
@@ -219,11 +224,16 @@ impl Program {
         found
     }
 
-    /// The value over these names.
+    /// Evaluates the expression against these variables.
     ///
     /// # Errors
-    /// What went wrong. [`Budget::run`] distinguishes a spent budget from other errors.
-    pub fn run<'a>(&self, names: &dyn Names<'a>, meter: &Meter) -> Result<Value<'a>, Error> {
+    /// The evaluation failed. [`CostBudget::run`] distinguishes an exhausted budget from other
+    /// errors.
+    pub fn run<'a>(
+        &self,
+        names: &dyn VariableResolver<'a>,
+        meter: &CostMeter,
+    ) -> Result<Value<'a>, Error> {
         Evaluator { names, meter }.eval(&self.expr, None)
     }
 }

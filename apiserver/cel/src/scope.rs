@@ -1,26 +1,26 @@
-//! The variables that are visible at a place in an expression, and their types.
+//! The type checker's scope: the visible variables and their types.
 
-use super::types::Type;
+use super::types::CelType;
 
-/// Variables and their types.
-pub(crate) struct Scope<'s> {
-    variables: Vec<(&'s str, Type<'s>)>,
+/// The variables in scope and their types.
+pub(crate) struct TypeScope<'s> {
+    variables: Vec<(&'s str, CelType<'s>)>,
 }
 
-impl<'s> Scope<'s> {
-    pub(crate) fn of(variables: &[(&'s str, Type<'s>)]) -> Self {
+impl<'s> TypeScope<'s> {
+    pub(crate) fn of(variables: &[(&'s str, CelType<'s>)]) -> Self {
         Self {
             variables: variables.to_vec(),
         }
     }
 
-    pub(super) fn get(&self, name: &str) -> Option<&Type<'s>> {
+    pub(super) fn get(&self, name: &str) -> Option<&CelType<'s>> {
         let own = self.variables.iter().rev().find(|(own, _)| *own == name);
         own.map(|(_, kind)| kind)
     }
 
-    /// The type of `name.field`, if the two together are one name.
-    pub(super) fn qualified(&self, name: &str, field: &str) -> Option<&Type<'s>> {
+    /// Returns the type of `name.field`, if that is a single qualified variable name.
+    pub(super) fn qualified(&self, name: &str, field: &str) -> Option<&CelType<'s>> {
         let whole = (name, field);
         for (own, kind) in self.variables.iter().rev() {
             match own.split_once('.') {
@@ -32,7 +32,7 @@ impl<'s> Scope<'s> {
         None
     }
 
-    pub(super) fn with(&self, variables: impl IntoIterator<Item = (&'s str, Type<'s>)>) -> Self {
+    pub(super) fn with(&self, variables: impl IntoIterator<Item = (&'s str, CelType<'s>)>) -> Self {
         let all = self.variables.iter().cloned().chain(variables);
         Self {
             variables: all.collect(),

@@ -1,5 +1,5 @@
-//! How expressions read a part of an object: as it is, or as its structural schema types it. With a
-//! schema, a number is a double, a `date-time` is a timestamp, and unknown fields do not exist
+//! Maps JSON to CEL values, either untyped or according to a structural schema. With a schema, a
+//! `number` is a double, a `date-time` is a timestamp, and unknown fields are hidden
 //! (`apiserver/pkg/cel/common`).
 
 use std::borrow::Cow;
@@ -9,35 +9,35 @@ use serde_json::Value as Json;
 
 use super::convert;
 use super::escape::unescape;
-use super::value::{List, Map, Text, Value};
+use super::value::{CelList, CelMap, CelString, Value};
 
-/// What is known about a part of an object.
+/// The schema information for one part of an object.
 #[derive(Clone, Copy, Debug)]
-pub enum Shape<'a> {
-    /// Nothing: expressions read the JSON as it is.
-    Free,
-    /// Its schema, and whether it is an object with type and metadata.
+pub enum ValueShape<'a> {
+    /// No schema: the JSON is read as it is.
+    Untyped,
+    /// A schema, and whether the value is a resource with `apiVersion`, `kind` and `metadata`.
     Schema(&'a Json, bool),
-    /// Metadata. Expressions see only the names.
+    /// Object metadata, of which only `name` and `generateName` are visible.
     Metadata,
 }
 
-impl<'a> Shape<'a> {
-    /// The shape of a place with this schema.
+impl<'a> ValueShape<'a> {
+    /// Returns the shape for a schema.
     #[must_use]
     pub fn of(schema: &'a Json) -> Self {
         Self::Schema(schema, flag(schema, "x-kubernetes-embedded-resource"))
     }
 
-    /// The shape of the items of a list.
+    /// Returns the shape of a list's items.
     pub(crate) fn item(self) -> Self {
         match self {
-            Self::Schema(schema, _) => schema.get("items").map_or(Self::Free, Self::of),
-            Self::Free | Self::Metadata => Self::Free,
+            Self::Schema(schema, _) => schema.get("items").map_or(Self::Untyped, Self::of),
+            Self::Untyped | Self::Metadata => Self::Untyped,
         }
     }
 
-    /// How items of the list are identified: `set`, `map`, or `atomic` (by position).
+    /// Returns the list's `x-kubernetes-list-type`: `set`, `map` or `atomic`.
     #[must_use]
     pub fn list_type(self) -> &'a str {
         match self {
@@ -45,27 +45,27 @@ impl<'a> Shape<'a> {
                 let kind = schema.get("x-kubernetes-list-type").and_then(Json::as_str);
                 kind.unwrap_or("atomic")
             }
-            Self::Free | Self::Metadata => "atomic",
+            Self::Untyped | Self::Metadata => "atomic",
         }
     }
 
-    /// The names of the fields that are a map item's key.
+    /// Returns the list's `x-kubernetes-list-map-keys`.
     pub fn map_keys(self) -> impl Iterator<Item = &'a str> {
         let keys = match self {
             Self::Schema(schema, _) => schema.get("x-kubernetes-list-map-keys"),
-            Self::Free | Self::Metadata => None,
+            Self::Untyped | Self::Metadata => None,
         };
         let keys = keys.and_then(Json::as_array).into_iter().flatten();
         keys.filter_map(Json::as_str)
     }
 
-    /// The JSON name and shape of a field, given its name in an expression.
+    /// Returns a field's JSON name and shape, given its name in an expression.
     pub(crate) fn field(self, name: &str) -> Option<(Cow<'_, str>, Self)> {
         let plain = Cow::Borrowed(name);
         match self {
-            Self::Free => Some((plain, Self::Free)),
+            Self::Untyped => Some((plain, Self::Untyped)),
             Self::Metadata => {
-                matches!(name, "name" | "generateName").then_some((plain, Self::Free))
+                matches!(name, "name" | "generateName").then_some((plain, Self::Untyped))
             }
             Self::Schema(schema, _) if entries(schema).is_some() => {
                 Some((plain, self.child(name)?))
@@ -78,18 +78,18 @@ impl<'a> Shape<'a> {
         }
     }
 
-    /// The shape of a field, given its name in JSON.
+    /// Returns a field's shape, given its JSON name.
     pub(crate) fn child(self, name: &str) -> Option<Self> {
         match self {
-            Self::Free => Some(Self::Free),
-            Self::Metadata => matches!(name, "name" | "generateName").then_some(Self::Free),
+            Self::Untyped => Some(Self::Untyped),
+            Self::Metadata => matches!(name, "name" | "generateName").then_some(Self::Untyped),
             Self::Schema(schema, object) => {
                 if let Some(inner) = entries(schema) {
                     return Some(Self::of(inner));
                 }
                 match name {
                     "metadata" if object => return Some(Self::Metadata),
-                    "apiVersion" | "kind" if object => return Some(Self::Free),
+                    "apiVersion" | "kind" if object => return Some(Self::Untyped),
                     _ => {}
                 }
                 schema.get("properties")?.get(name).map(Self::of)
@@ -97,12 +97,12 @@ impl<'a> Shape<'a> {
         }
     }
 
-    /// The JSON value as an expression reads it.
+    /// Converts a JSON value to a CEL value of this shape.
     #[must_use]
     pub fn read(self, value: &'a Json) -> Value<'a> {
         let schema = match self {
             Self::Schema(schema, _) if !flag(schema, "x-kubernetes-int-or-string") => schema,
-            Self::Schema(..) | Self::Free | Self::Metadata => return self.plain(value),
+            Self::Schema(..) | Self::Untyped | Self::Metadata => return self.plain(value),
         };
         let text = |name: &str| schema.get(name).and_then(Json::as_str).unwrap_or_default();
         match (value, text("type")) {
@@ -117,14 +117,14 @@ impl<'a> Shape<'a> {
             Json::Null => Value::Null,
             Json::Bool(b) => Value::Bool(*b),
             Json::Number(number) => number_of(number, self),
-            Json::String(text) => Value::String(Text::Borrowed(text)),
-            Json::Array(items) => Value::List(List::Json(items, self)),
-            Json::Object(fields) => Value::Map(Map::Json(fields, self)),
+            Json::String(text) => Value::String(CelString::Borrowed(text)),
+            Json::Array(items) => Value::List(CelList::Json(items, self)),
+            Json::Object(fields) => Value::Map(CelMap::Json(fields, self)),
         }
     }
 }
 
-/// The schema of a map's values, if the place is a map.
+/// Returns the schema of a map's values, or `None` if the schema is not a map.
 #[must_use]
 pub fn entries(schema: &Json) -> Option<&Json> {
     schema
@@ -132,18 +132,18 @@ pub fn entries(schema: &Json) -> Option<&Json> {
         .filter(|inner| inner.is_object())
 }
 
-/// True if this field of the schema is `true`.
+/// Returns true if this keyword of the schema is `true`.
 #[must_use]
 pub fn flag(schema: &Json, name: &str) -> bool {
     schema.get(name) == Some(&Json::Bool(true))
 }
 
-fn number_of<'a>(number: &serde_json::Number, shape: Shape<'_>) -> Value<'a> {
+fn number_of<'a>(number: &serde_json::Number, shape: ValueShape<'_>) -> Value<'a> {
     if let Some(n) = number.as_i64() {
         return Value::Int(n);
     }
     let double = number.as_f64().unwrap_or(f64::NAN);
-    let whole = matches!(shape, Shape::Schema(schema, _) if schema.get("type") == Some(&Json::from("integer")));
+    let whole = matches!(shape, ValueShape::Schema(schema, _) if schema.get("type") == Some(&Json::from("integer")));
     if whole && double.fract() == 0.0 && double.abs() < 9e18 {
         #[expect(clippy::cast_possible_truncation, reason = "whole and within range")]
         return Value::Int(double as i64);
@@ -151,9 +151,9 @@ fn number_of<'a>(number: &serde_json::Number, shape: Shape<'_>) -> Value<'a> {
     Value::Double(double)
 }
 
-/// Strings of some formats become other types. A string that does not parse stays a string.
+/// Converts a string according to its `format`. A string that does not parse stays a string.
 fn formatted<'a>(text: &'a str, format: &str) -> Value<'a> {
-    let plain = Value::String(Text::Borrowed(text));
+    let plain = Value::String(CelString::Borrowed(text));
     match format {
         "date-time" => convert::timestamp(text).map_or(plain, Value::Timestamp),
         "date" => {

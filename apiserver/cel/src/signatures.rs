@@ -1,11 +1,11 @@
-//! Argument and result types of all functions, one per line. A method's receiver stands before the
-//! dot.
+//! The type signatures of all functions, one overload per line. A method's receiver comes before
+//! the dot.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
-use super::kinds::rights;
-use super::types::Type;
+use super::kinds::authz;
+use super::types::CelType;
 
 const TABLE: &str = "
 size(string) int
@@ -211,7 +211,7 @@ decision.errored() bool
 decision.error() string
 ";
 
-/// Functions whose names contain a dot: the part before it is no receiver.
+/// Namespaced functions, in whose names the part before the dot is not a receiver.
 const QUALIFIED: [&str; 24] = [
     "strings.quote",
     "lists.range",
@@ -239,15 +239,15 @@ const QUALIFIED: [&str; 24] = [
     "format.datetime",
 ];
 
-/// One way to call a function.
+/// One overload of a function.
 pub(crate) struct Signature {
-    /// The receiver first, if it is a method.
-    pub(crate) takes: Vec<Type<'static>>,
+    /// The parameter types, starting with the receiver of a method.
+    pub(crate) params: Vec<CelType<'static>>,
     pub(crate) method: bool,
-    pub(crate) gives: Type<'static>,
+    pub(crate) result: CelType<'static>,
 }
 
-/// All ways to call a function.
+/// Returns all overloads of a function.
 pub(crate) fn of(name: &str) -> Option<&'static [Signature]> {
     static READ: OnceLock<BTreeMap<String, Vec<Signature>>> = OnceLock::new();
     let all = READ.get_or_init(|| {
@@ -261,7 +261,7 @@ pub(crate) fn of(name: &str) -> Option<&'static [Signature]> {
     all.get(name).map(Vec::as_slice)
 }
 
-/// True for `ip.isCanonical` and the like.
+/// Returns true for a namespaced function such as `ip.isCanonical`.
 pub(crate) fn is_qualified(name: &str) -> bool {
     QUALIFIED.contains(&name) || name == "format.date"
 }
@@ -269,7 +269,7 @@ pub(crate) fn is_qualified(name: &str) -> bool {
 fn read(line: &str) -> (String, Signature) {
     let (call, gives) = line
         .rsplit_once(") ")
-        .expect("a line ends in what is given");
+        .expect("every signature ends with a result type");
     let start = opening(call);
     let (head, args) = (&call[..start], &call[start + 1..]);
     let (receiver, name) = match head.rsplit_once('.') {
@@ -278,16 +278,16 @@ fn read(line: &str) -> (String, Signature) {
         None => (None, head),
     };
     let args = split(args);
-    let takes = receiver.into_iter().chain(args).map(named).collect();
+    let params = receiver.into_iter().chain(args).map(named).collect();
     let signature = Signature {
-        takes,
+        params,
         method: receiver.is_some(),
-        gives: named(gives),
+        result: named(gives),
     };
     (name.to_owned(), signature)
 }
 
-/// The place of the bracket that opens the arguments: the last one that is not closed.
+/// Returns the position of the parenthesis that opens the argument list: the last unclosed one.
 fn opening(call: &str) -> usize {
     let mut depth = 0;
     for (at, c) in call.char_indices().rev() {
@@ -301,7 +301,7 @@ fn opening(call: &str) -> usize {
     0
 }
 
-/// Splits at commas outside brackets.
+/// Splits at commas that are not inside parentheses.
 fn split(text: &str) -> Vec<&str> {
     let (mut parts, mut depth, mut start) = (Vec::new(), 0, 0);
     for (at, c) in text.char_indices() {
@@ -321,39 +321,39 @@ fn split(text: &str) -> Vec<&str> {
     parts
 }
 
-fn named(name: &str) -> Type<'static> {
+fn named(name: &str) -> CelType<'static> {
     if let Some((outer, inner)) = name.split_once('(') {
         let parts = split(inner.strip_suffix(')').unwrap_or(inner));
         return match outer {
-            "list" => Type::list(named(parts[0])),
-            "optional" => Type::optional(named(parts[0])),
-            _ => Type::map(named(parts[0]), named(parts[1])),
+            "list" => CelType::list(named(parts[0])),
+            "optional" => CelType::optional(named(parts[0])),
+            _ => CelType::map(named(parts[0]), named(parts[1])),
         };
     }
     match name {
-        "bool" => Type::Bool,
-        "int" => Type::Int,
-        "uint" => Type::Uint,
-        "double" => Type::Double,
-        "string" => Type::String,
-        "bytes" => Type::Bytes,
-        "timestamp" => Type::Timestamp,
-        "duration" => Type::Duration,
-        "type" => Type::Meta,
-        "quantity" => Type::Named("kubernetes.Quantity"),
-        "url" => Type::Named("kubernetes.URL"),
-        "ip" => Type::Named("net.IP"),
-        "cidr" => Type::Named("net.CIDR"),
-        "semver" => Type::Named("kubernetes.Semver"),
-        "format" => Type::Named("kubernetes.NamedFormat"),
-        "authorizer" => Type::Named(rights::AUTHORIZER),
-        "pathcheck" => Type::Named(rights::PATH_CHECK),
-        "groupcheck" => Type::Named(rights::GROUP_CHECK),
-        "resourcecheck" => Type::Named(rights::RESOURCE_CHECK),
-        "decision" => Type::Named(rights::DECISION),
-        "A" => Type::Parameter('A'),
-        "B" => Type::Parameter('B'),
-        _ => Type::Dyn,
+        "bool" => CelType::Bool,
+        "int" => CelType::Int,
+        "uint" => CelType::Uint,
+        "double" => CelType::Double,
+        "string" => CelType::String,
+        "bytes" => CelType::Bytes,
+        "timestamp" => CelType::Timestamp,
+        "duration" => CelType::Duration,
+        "type" => CelType::Meta,
+        "quantity" => CelType::Named("kubernetes.Quantity"),
+        "url" => CelType::Named("kubernetes.URL"),
+        "ip" => CelType::Named("net.IP"),
+        "cidr" => CelType::Named("net.CIDR"),
+        "semver" => CelType::Named("kubernetes.Semver"),
+        "format" => CelType::Named("kubernetes.NamedFormat"),
+        "authorizer" => CelType::Named(authz::AUTHORIZER),
+        "pathcheck" => CelType::Named(authz::PATH_CHECK),
+        "groupcheck" => CelType::Named(authz::GROUP_CHECK),
+        "resourcecheck" => CelType::Named(authz::RESOURCE_CHECK),
+        "decision" => CelType::Named(authz::DECISION),
+        "A" => CelType::Parameter('A'),
+        "B" => CelType::Parameter('B'),
+        _ => CelType::Dyn,
     }
 }
 
@@ -365,11 +365,11 @@ mod tests {
     fn lines_are_read() {
         let all = of("sort").unwrap();
         assert_eq!((all.len(), all[0].method), (1, true));
-        assert_eq!(all[0].takes, [Type::list(Type::Parameter('A'))]);
+        assert_eq!(all[0].params, [CelType::list(CelType::Parameter('A'))]);
         let flatten = of("flatten").unwrap();
-        assert_eq!(flatten[0].takes[0].to_string(), "list(list(A))");
+        assert_eq!(flatten[0].params[0].to_string(), "list(list(A))");
         assert_eq!(
-            of("getQuery").unwrap()[0].gives.to_string(),
+            of("getQuery").unwrap()[0].result.to_string(),
             "map(string, list(string))"
         );
         assert!(!of("ip.isCanonical").unwrap()[0].method);

@@ -1,4 +1,5 @@
-//! Static types, as far as schemas give them. An unknown type is `dyn` and fits everything.
+//! Static CEL types, derived from schemas where available. An unknown type is `dyn`, which is
+//! compatible with every type.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,10 +9,10 @@ use serde_json::Value as Json;
 use super::escape::unescape;
 use super::shape::{entries, flag};
 
-/// A static type.
+/// A static CEL type.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Type<'s> {
-    /// Not known.
+pub enum CelType<'s> {
+    /// `dyn`: not known until run time.
     Dyn,
     /// `null`.
     Null,
@@ -31,27 +32,27 @@ pub enum Type<'s> {
     Timestamp,
     /// `duration`.
     Duration,
-    /// A list of this type.
-    List(Box<Type<'s>>),
-    /// A map from the first type to the second.
-    Map(Box<[Type<'s>; 2]>),
-    /// This type, or nothing.
-    Optional(Box<Type<'s>>),
-    /// An object with the fields of this schema, and whether it also has type and metadata.
+    /// A list with this element type.
+    List(Box<CelType<'s>>),
+    /// A map with these key and value types.
+    Map(Box<[CelType<'s>; 2]>),
+    /// An optional value of this type.
+    Optional(Box<CelType<'s>>),
+    /// An object with this schema, and whether it also has `apiVersion`, `kind` and `metadata`.
     Object(&'s Json, bool),
-    /// The metadata of an object. Only the names are visible.
+    /// Object metadata, of which only `name` and `generateName` are visible.
     Metadata,
-    /// The variables that a policy computes.
-    Variables(&'s BTreeMap<String, Type<'static>>),
+    /// The `variables` of an admission policy.
+    Variables(&'s BTreeMap<String, CelType<'static>>),
     /// The type of types.
     Meta,
-    /// One of Kubernetes' own types.
+    /// A Kubernetes extension type.
     Named(&'static str),
-    /// A parameter of a signature: `A`, `B`.
+    /// A type parameter in a signature, such as `A`.
     Parameter(char),
 }
 
-impl<'s> Type<'s> {
+impl<'s> CelType<'s> {
     pub(crate) fn list(item: Self) -> Self {
         Self::List(Box::new(item))
     }
@@ -60,14 +61,14 @@ impl<'s> Type<'s> {
         Self::Map(Box::new([key, value]))
     }
 
-    /// This type, or nothing.
+    /// Returns the optional type of `inner`.
     #[must_use]
     pub fn optional(inner: Self) -> Self {
         Self::Optional(Box::new(inner))
     }
 
-    /// The type that a schema describes (`common.SchemaDeclType`). None if rules cannot see such a
-    /// field.
+    /// Returns the type that a schema describes (`common.SchemaDeclType`), or `None` if such a
+    /// field is not visible to rules.
     #[must_use]
     pub fn of(schema: &'s Json, root: bool) -> Option<Self> {
         if flag(schema, "x-kubernetes-int-or-string") {
@@ -94,8 +95,8 @@ impl<'s> Type<'s> {
         })
     }
 
-    /// The type of a field. `Err(true)` if the type has no such field, `Err(false)` if it has no
-    /// fields at all.
+    /// Returns the type of a field. Fails with `Err(true)` if there is no such field, and with
+    /// `Err(false)` if the type has no fields at all.
     pub(crate) fn field(&self, name: &str) -> Result<Self, bool> {
         match self {
             Self::Dyn | Self::Parameter(_) => Ok(Self::Dyn),
@@ -131,9 +132,9 @@ impl<'s> Type<'s> {
         }
     }
 
-    /// True if a value of this type may stand where `wanted` is expected. Binds the parameters of
-    /// `wanted`.
-    pub(crate) fn fits(&self, wanted: &Self, bound: &mut Vec<(char, Self)>) -> bool {
+    /// Returns true if this type is assignable to `wanted`. Binds the type parameters of `wanted`
+    /// in `bound`.
+    pub(crate) fn is_assignable_to(&self, wanted: &Self, bound: &mut Vec<(char, Self)>) -> bool {
         match (self, wanted) {
             (given, Self::Parameter(name)) => {
                 match bound
@@ -146,7 +147,7 @@ impl<'s> Type<'s> {
                         bound.push((*name, given.clone()));
                         true
                     }
-                    Some(known) => given.fits(&known, bound),
+                    Some(known) => given.is_assignable_to(&known, bound),
                     None => {
                         bound.push((*name, given.clone()));
                         true
@@ -155,10 +156,12 @@ impl<'s> Type<'s> {
             }
             (Self::Dyn, _) | (_, Self::Dyn) => true,
             (Self::List(a), Self::List(b)) | (Self::Optional(a), Self::Optional(b)) => {
-                a.fits(b, bound)
+                a.is_assignable_to(b, bound)
             }
-            (Self::Map(a), Self::Map(b)) => a[0].fits(&b[0], bound) && a[1].fits(&b[1], bound),
-            // Null may stand for an absent object or time.
+            (Self::Map(a), Self::Map(b)) => {
+                a[0].is_assignable_to(&b[0], bound) && a[1].is_assignable_to(&b[1], bound)
+            }
+            // Null is assignable to object, time, extension and optional types.
             (
                 Self::Null,
                 Self::Object(..)
@@ -175,21 +178,21 @@ impl<'s> Type<'s> {
         }
     }
 
-    /// The type as another expression sees it that uses this one (`convertCelTypeToDeclType`).
-    /// Types that Kubernetes adds to CEL become `dyn`.
-    pub(crate) fn composed(&self) -> Type<'static> {
+    /// Returns the type that other expressions see when they reference a variable of this type
+    /// (`convertCelTypeToDeclType`). Kubernetes extension types become `dyn`.
+    pub(crate) fn composed(&self) -> CelType<'static> {
         match self {
-            Self::Null => Type::Null,
-            Self::Bool => Type::Bool,
-            Self::Int => Type::Int,
-            Self::Uint => Type::Uint,
-            Self::Double => Type::Double,
-            Self::String => Type::String,
-            Self::Bytes => Type::Bytes,
-            Self::Timestamp => Type::Timestamp,
-            Self::Duration => Type::Duration,
-            Self::List(item) => Type::list(item.composed()),
-            Self::Map(parts) => Type::map(parts[0].composed(), parts[1].composed()),
+            Self::Null => CelType::Null,
+            Self::Bool => CelType::Bool,
+            Self::Int => CelType::Int,
+            Self::Uint => CelType::Uint,
+            Self::Double => CelType::Double,
+            Self::String => CelType::String,
+            Self::Bytes => CelType::Bytes,
+            Self::Timestamp => CelType::Timestamp,
+            Self::Duration => CelType::Duration,
+            Self::List(item) => CelType::list(item.composed()),
+            Self::Map(parts) => CelType::map(parts[0].composed(), parts[1].composed()),
             Self::Dyn
             | Self::Optional(_)
             | Self::Object(..)
@@ -197,26 +200,26 @@ impl<'s> Type<'s> {
             | Self::Variables(_)
             | Self::Meta
             | Self::Named(_)
-            | Self::Parameter(_) => Type::Dyn,
+            | Self::Parameter(_) => CelType::Dyn,
         }
     }
 
-    /// The type with its parameters replaced by their bindings.
-    pub(crate) fn with(&self, bound: &[(char, Self)]) -> Self {
+    /// Returns the type with its parameters replaced by their bindings.
+    pub(crate) fn substitute(&self, bound: &[(char, Self)]) -> Self {
         match self {
             Self::Parameter(name) => bound
                 .iter()
                 .find(|(own, _)| own == name)
                 .map_or(Self::Dyn, |(_, kind)| kind.clone()),
-            Self::List(item) => Self::list(item.with(bound)),
-            Self::Optional(inner) => Self::optional(inner.with(bound)),
-            Self::Map(parts) => Self::map(parts[0].with(bound), parts[1].with(bound)),
+            Self::List(item) => Self::list(item.substitute(bound)),
+            Self::Optional(inner) => Self::optional(inner.substitute(bound)),
+            Self::Map(parts) => Self::map(parts[0].substitute(bound), parts[1].substitute(bound)),
             other => other.clone(),
         }
     }
 }
 
-impl fmt::Display for Type<'_> {
+impl fmt::Display for CelType<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::List(item) => write!(f, "list({item})"),

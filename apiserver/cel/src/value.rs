@@ -1,4 +1,4 @@
-//! Values of expressions. Values of an object are not copied; they are read in place, through the
+//! CEL runtime values. Values from an object are not copied: they are read in place, typed by the
 //! schema.
 
 use std::borrow::Cow;
@@ -9,10 +9,10 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use serde_json::Value as Json;
 
-use super::ast::Literal;
-use super::eval::{Error, Meter};
-use super::kinds::Special;
-use super::shape::Shape;
+use super::ast::CelLiteral;
+use super::eval::{CostMeter, Error};
+use super::kinds::ExtensionValue;
+use super::shape::ValueShape;
 
 /// A CEL value.
 #[derive(Clone, Debug)]
@@ -21,42 +21,42 @@ pub enum Value<'a> {
     Null,
     /// `true` or `false`.
     Bool(bool),
-    /// A whole number.
+    /// A signed integer.
     Int(i64),
-    /// A whole number without a sign: `1u`.
+    /// An unsigned integer: `1u`.
     Uint(u64),
-    /// A number.
+    /// A floating-point number.
     Double(f64),
     /// A string.
-    String(Text<'a>),
+    String(CelString<'a>),
     /// Bytes: `b'...'`.
     Bytes(Arc<[u8]>),
     /// A list.
-    List(List<'a>),
+    List(CelList<'a>),
     /// A map, or an object.
-    Map(Map<'a>),
-    /// A moment.
+    Map(CelMap<'a>),
+    /// A timestamp.
     Timestamp(Timestamp),
-    /// Nanoseconds.
+    /// A duration in nanoseconds.
     Duration(i64),
     /// A type, by its name.
     Type(&'static str),
     /// `optional.of(x)` or `optional.none()`.
     Optional(Option<Arc<Value<'a>>>),
-    /// A value of one of Kubernetes' own types.
-    Special(Arc<Special>),
+    /// A value of a Kubernetes extension type.
+    Special(Arc<ExtensionValue>),
 }
 
-/// A string.
+/// A CEL string.
 #[derive(Clone, Debug)]
-pub enum Text<'a> {
-    /// Of an object.
+pub enum CelString<'a> {
+    /// Borrowed from an object.
     Borrowed(&'a str),
-    /// Made by an expression.
+    /// Computed by an expression.
     Shared(Arc<str>),
 }
 
-impl Deref for Text<'_> {
+impl Deref for CelString<'_> {
     type Target = str;
 
     fn deref(&self) -> &str {
@@ -69,30 +69,30 @@ impl Deref for Text<'_> {
 
 impl From<String> for Value<'_> {
     fn from(text: String) -> Self {
-        Self::String(Text::Shared(text.into()))
+        Self::String(CelString::Shared(text.into()))
     }
 }
 
-/// A list.
+/// A CEL list.
 #[derive(Clone, Debug)]
-pub enum List<'a> {
-    /// Of an object, as this schema of an array describes it.
-    Json(&'a [Json], Shape<'a>),
-    Made(Arc<Vec<Value<'a>>>),
+pub enum CelList<'a> {
+    /// Borrowed from an object, with the array's schema.
+    Json(&'a [Json], ValueShape<'a>),
+    Computed(Arc<Vec<Value<'a>>>),
 }
 
-impl<'a> List<'a> {
+impl<'a> CelList<'a> {
     pub(crate) fn len(&self) -> usize {
         match self {
             Self::Json(items, _) => items.len(),
-            Self::Made(items) => items.len(),
+            Self::Computed(items) => items.len(),
         }
     }
 
     pub(crate) fn get(&self, index: usize) -> Option<Value<'a>> {
         match self {
             Self::Json(items, shape) => Some(shape.item().read(items.get(index)?)),
-            Self::Made(items) => items.get(index).cloned(),
+            Self::Computed(items) => items.get(index).cloned(),
         }
     }
 
@@ -103,26 +103,26 @@ impl<'a> List<'a> {
 
 impl<'a> From<Vec<Value<'a>>> for Value<'a> {
     fn from(items: Vec<Value<'a>>) -> Self {
-        Self::List(List::Made(Arc::new(items)))
+        Self::List(CelList::Computed(Arc::new(items)))
     }
 }
 
-/// A key of a map. Whole numbers of different types are the same key.
+/// A map key. Equal integers of different types are the same key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Key {
+pub enum CelMapKey {
     Bool(bool),
     Number(i128),
     String(Arc<str>),
 }
 
-impl Key {
+impl CelMapKey {
     pub(crate) fn of(value: &Value<'_>) -> Option<Self> {
         match value {
             Value::Bool(b) => Some(Self::Bool(*b)),
             Value::Int(n) => Some(Self::Number((*n).into())),
             Value::Uint(n) => Some(Self::Number((*n).into())),
             Value::Double(n) if n.fract() == 0.0 && n.abs() < 1e18 => {
-                #[expect(clippy::cast_possible_truncation, reason = "whole and within range")]
+                #[expect(clippy::cast_possible_truncation, reason = "an integer within range")]
                 let whole = *n as i128;
                 Some(Self::Number(whole))
             }
@@ -147,24 +147,24 @@ impl Key {
                 Ok(n) => Value::Int(n),
                 Err(_) => Value::Uint(u64::try_from(*n).unwrap_or(u64::MAX)),
             },
-            Self::String(text) => Value::String(Text::Shared(Arc::clone(text))),
+            Self::String(text) => Value::String(CelString::Shared(Arc::clone(text))),
         }
     }
 }
 
-/// A map, or an object.
+/// A CEL map or object.
 #[derive(Clone, Debug)]
-pub enum Map<'a> {
-    /// Of an object, as this schema describes it.
-    Json(&'a serde_json::Map<String, Json>, Shape<'a>),
-    Made(Arc<BTreeMap<Key, Value<'a>>>),
+pub enum CelMap<'a> {
+    /// Borrowed from an object, with its schema.
+    Json(&'a serde_json::Map<String, Json>, ValueShape<'a>),
+    Computed(Arc<BTreeMap<CelMapKey, Value<'a>>>),
 }
 
-impl<'a> Map<'a> {
+impl<'a> CelMap<'a> {
     pub(crate) fn len(&self) -> usize {
         match self {
             Self::Json(fields, _) => fields.len(),
-            Self::Made(entries) => entries.len(),
+            Self::Computed(entries) => entries.len(),
         }
     }
 
@@ -175,7 +175,7 @@ impl<'a> Map<'a> {
                 let (name, shape) = shape.field(name)?;
                 fields.get(name.as_ref()).map(|value| shape.read(value))
             }
-            Self::Made(entries) => entries.get(&Key::String(name.into())).cloned(),
+            Self::Computed(entries) => entries.get(&CelMapKey::String(name.into())).cloned(),
         }
     }
 
@@ -184,7 +184,7 @@ impl<'a> Map<'a> {
         match (self, key) {
             (Self::Json(..), Value::String(name)) => self.field(name),
             (Self::Json(..), _) => None,
-            (Self::Made(entries), key) => entries.get(&Key::of(key)?).cloned(),
+            (Self::Computed(entries), key) => entries.get(&CelMapKey::of(key)?).cloned(),
         }
     }
 
@@ -192,10 +192,10 @@ impl<'a> Map<'a> {
         match self {
             Self::Json(fields, shape) => Box::new(fields.iter().filter_map(|(name, value)| {
                 let shape = shape.child(name)?;
-                let name = Value::String(Text::Borrowed(name));
+                let name = Value::String(CelString::Borrowed(name));
                 Some((name, shape.read(value)))
             })),
-            Self::Made(entries) => Box::new(
+            Self::Computed(entries) => Box::new(
                 entries
                     .iter()
                     .map(|(key, value)| (key.value(), value.clone())),
@@ -204,26 +204,26 @@ impl<'a> Map<'a> {
     }
 }
 
-impl<'a> From<BTreeMap<Key, Value<'a>>> for Value<'a> {
-    fn from(entries: BTreeMap<Key, Value<'a>>) -> Self {
-        Self::Map(Map::Made(Arc::new(entries)))
+impl<'a> From<BTreeMap<CelMapKey, Value<'a>>> for Value<'a> {
+    fn from(entries: BTreeMap<CelMapKey, Value<'a>>) -> Self {
+        Self::Map(CelMap::Computed(Arc::new(entries)))
     }
 }
 
 impl<'a> Value<'a> {
-    pub(crate) fn of_literal(literal: &Literal) -> Self {
+    pub(crate) fn of_literal(literal: &CelLiteral) -> Self {
         match literal {
-            Literal::Null => Self::Null,
-            Literal::Bool(b) => Self::Bool(*b),
-            Literal::Int(n) => Self::Int(*n),
-            Literal::Uint(n) => Self::Uint(*n),
-            Literal::Double(n) => Self::Double(*n),
-            Literal::String(text) => Self::String(Text::Shared(Arc::clone(text))),
-            Literal::Bytes(bytes) => Self::Bytes(Arc::clone(bytes)),
+            CelLiteral::Null => Self::Null,
+            CelLiteral::Bool(b) => Self::Bool(*b),
+            CelLiteral::Int(n) => Self::Int(*n),
+            CelLiteral::Uint(n) => Self::Uint(*n),
+            CelLiteral::Double(n) => Self::Double(*n),
+            CelLiteral::String(text) => Self::String(CelString::Shared(Arc::clone(text))),
+            CelLiteral::Bytes(bytes) => Self::Bytes(Arc::clone(bytes)),
         }
     }
 
-    /// The name of its type, as `type(x)` says it.
+    /// Returns the type name, as `type(x)` reports it.
     #[must_use]
     pub fn type_name(&self) -> &'static str {
         match self {
@@ -264,12 +264,12 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// The value as JSON; values without a JSON form become text. Values can share parts, so that
-    /// even a small one can produce a text without bound: the budget pays for each part.
+    /// Converts the value to JSON. Values without a JSON form become strings. Each part is charged
+    /// to the cost budget, because shared parts let a small value expand without bound.
     ///
     /// # Errors
-    /// The budget is spent.
-    pub fn to_json(&self, meter: &Meter) -> Result<Json, Error> {
+    /// The budget is exhausted.
+    pub fn to_json(&self, meter: &CostMeter) -> Result<Json, Error> {
         meter.charge(1 + self.weight())?;
         Ok(match self {
             Self::Null => Json::Null,
@@ -299,7 +299,7 @@ impl<'a> Value<'a> {
         })
     }
 
-    /// The value as `string(x)` and error messages write it.
+    /// Formats the value for `string(x)` and error messages.
     pub(crate) fn display(&self) -> Cow<'_, str> {
         match self {
             Self::String(text) => Cow::Borrowed(text),

@@ -1,8 +1,8 @@
-//! Pauses between tries.
+//! Backoff between retries.
 
 use std::time::Duration;
 
-/// Pauses between tries: as long each, or doubling.
+/// The delay between retries: constant or exponential.
 #[derive(Clone, Copy, Debug)]
 pub struct Backoff {
     first_ms: u64,
@@ -11,13 +11,14 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Always the same pause.
+    /// Returns a backoff with a constant delay.
     #[must_use]
     pub const fn steady(ms: u64) -> Self {
         Self::doubling(ms, ms)
     }
 
-    /// From `first_ms` up to `max_ms`, spread so that many clients do not come back together.
+    /// Returns a backoff that doubles from `first_ms` up to `max_ms`, with jitter so that clients
+    /// do not all retry at once.
     #[must_use]
     pub const fn doubling(first_ms: u64, max_ms: u64) -> Self {
         Self {
@@ -27,9 +28,9 @@ impl Backoff {
         }
     }
 
-    /// The next pause; `dice` is any number.
+    /// Returns the next delay. `random` is any random number, used for jitter.
     #[must_use]
-    pub fn next(&mut self, dice: u64) -> Duration {
+    pub fn next(&mut self, random: u64) -> Duration {
         let ms = self.next_ms;
         self.next_ms = ms.saturating_mul(2).min(self.max_ms);
         let spread = if self.first_ms < self.max_ms {
@@ -37,10 +38,10 @@ impl Backoff {
         } else {
             0
         };
-        Duration::from_millis(ms - dice % (spread + 1))
+        Duration::from_millis(ms - random % (spread + 1))
     }
 
-    /// A try went well: the next pause is the first again.
+    /// Resets the delay to its initial value. Call this after a success.
     pub const fn reset(&mut self) {
         self.next_ms = self.first_ms;
     }
@@ -51,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_double_up_to_a_bound_and_are_spread() {
+    fn backoff_double_up_to_a_bound_and_are_spread() {
         let mut backoff = Backoff::doubling(100, 500);
         let pauses = |backoff: &mut Backoff, dice| [0; 5].map(|_| backoff.next(dice).as_millis());
         assert_eq!(pauses(&mut backoff, 0), [100, 200, 400, 500, 500]);

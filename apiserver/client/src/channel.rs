@@ -1,39 +1,39 @@
-//! The messages of `exec`, `attach` and `portforward`, as Kubernetes has them over WebSocket: the first byte of
-//! each says to which channel the rest belongs.
+//! The Kubernetes WebSocket channel protocol for `exec`, `attach` and `portforward`. The first byte
+//! of each message is the channel number.
 //!
-//! `v4.channel.k8s.io` has no way to end a single channel. `v5` has: a message of two bytes, the first of
-//! which is 255.
+//! `v4.channel.k8s.io` cannot close a single channel. `v5` can, with a two-byte message that starts
+//! with 255.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use serde_json::{Value, json};
 
-/// The protocols that are spoken here, the best first.
+/// Supported subprotocols, in order of preference.
 pub const PROTOCOLS: [&str; 2] = ["v5.channel.k8s.io", "v4.channel.k8s.io"];
 
-/// What the command reads.
+/// The command's standard input.
 pub const STDIN: u8 = 0;
-/// What it writes.
+/// The command's standard output.
 pub const STDOUT: u8 = 1;
-/// What it writes on standard error. A terminal has no such channel.
+/// The command's standard error. Not used with a TTY.
 pub const STDERR: u8 = 2;
-/// How it ended: a `Status`.
+/// The command's result, as a `Status`.
 pub const ERROR: u8 = 3;
 /// The size of the client's terminal.
 pub const RESIZE: u8 = 4;
-/// The end of another channel.
+/// Closes another channel.
 const CLOSE: u8 = 255;
 
-/// A message.
+/// One WebSocket message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Frame {
-    /// Bytes of a channel.
+pub enum ChannelFrame {
+    /// Data on a channel.
     Data(u8, Bytes),
-    /// Nothing more comes on this channel.
+    /// The channel is closed.
     End(u8),
 }
 
-impl Frame {
-    /// Reads a message. None if it names no channel.
+impl ChannelFrame {
+    /// Parses a message. Returns `None` if it has no channel number.
     #[must_use]
     pub fn read(mut message: Bytes) -> Option<Self> {
         if message.is_empty() {
@@ -46,7 +46,7 @@ impl Frame {
         }
     }
 
-    /// The message's bytes.
+    /// Serializes the message.
     #[must_use]
     pub fn write(&self) -> Bytes {
         match self {
@@ -61,14 +61,14 @@ impl Frame {
     }
 }
 
-/// The size of a terminal as a message.
+/// Returns the `RESIZE` message for a terminal size.
 #[must_use]
-pub fn resize(columns: u16, rows: u16) -> Frame {
+pub fn resize(columns: u16, rows: u16) -> ChannelFrame {
     let text = json!({"Width": columns, "Height": rows}).to_string();
-    Frame::Data(RESIZE, text.into())
+    ChannelFrame::Data(RESIZE, text.into())
 }
 
-/// Columns and rows of a `RESIZE` message. None if it has none.
+/// Parses the columns and rows of a `RESIZE` message. Returns `None` if it is malformed.
 #[must_use]
 pub fn size(data: &[u8]) -> Option<(u16, u16)> {
     let size: Value = serde_json::from_slice(data).ok()?;
@@ -76,19 +76,20 @@ pub fn size(data: &[u8]) -> Option<(u16, u16)> {
     Some((number("Width")?, number("Height")?))
 }
 
-/// How a command ended, as the last message says it.
+/// The result of a command, sent in the last message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ending {
-    /// With this exit code.
+pub enum ExecResult {
+    /// The command exited with this code.
     Exit(i32),
-    /// It could not be started, or the connection to it was lost: a sentence for the user.
+    /// The command could not be started, or the connection to it was lost. Holds a message for the
+    /// user.
     Failed(String),
 }
 
-impl Ending {
-    /// The message that says so.
+impl ExecResult {
+    /// Returns the `ERROR` message that carries this result.
     #[must_use]
-    pub fn write(&self) -> Frame {
+    pub fn write(&self) -> ChannelFrame {
         let status = match self {
             Self::Exit(0) => json!({"metadata": {}, "status": "Success"}),
             Self::Exit(code) => json!({
@@ -100,10 +101,10 @@ impl Ending {
                 "metadata": {}, "status": "Failure", "reason": "InternalError", "message": message, "code": 500,
             }),
         };
-        Frame::Data(ERROR, status.to_string().into())
+        ChannelFrame::Data(ERROR, status.to_string().into())
     }
 
-    /// Reads the data of an `ERROR` message.
+    /// Parses the payload of an `ERROR` message.
     #[must_use]
     pub fn read(data: &[u8]) -> Self {
         let Ok(status) = serde_json::from_slice::<Value>(data) else {
@@ -116,7 +117,7 @@ impl Ending {
         let mut causes = causes.into_iter().flatten();
         let exit = causes.find(|cause| cause["reason"] == "ExitCode");
         let code = exit.and_then(|cause| cause["message"].as_str()?.parse().ok());
-        let message = status["message"].as_str().unwrap_or("it failed");
+        let message = status["message"].as_str().unwrap_or("command failed");
         code.map_or_else(|| Self::Failed(message.to_owned()), Self::Exit)
     }
 }
@@ -127,19 +128,19 @@ mod tests {
 
     #[test]
     fn frames() {
-        let data = |channel, text: &'static str| Frame::Data(channel, text.into());
+        let data = |channel, text: &'static str| ChannelFrame::Data(channel, text.into());
         for (bytes, frame) in [
             (&b""[..], None),
             (b"\x00", Some(data(STDIN, ""))),
             (b"\x01abc", Some(data(STDOUT, "abc"))),
-            (b"\xff\x00", Some(Frame::End(STDIN))),
+            (b"\xff\x00", Some(ChannelFrame::End(STDIN))),
             (b"\xff", None),
             (
                 b"\x04{\"Width\":80,\"Height\":24}",
                 Some(data(RESIZE, "{\"Width\":80,\"Height\":24}")),
             ),
         ] {
-            let read = Frame::read(Bytes::from_static(bytes));
+            let read = ChannelFrame::read(Bytes::from_static(bytes));
             assert_eq!(read, frame, "{bytes:?}");
             if let Some(frame) = read {
                 assert_eq!(frame.write(), bytes, "{frame:?}");
@@ -159,7 +160,7 @@ mod tests {
         ] {
             assert_eq!(size(text.as_bytes()), expected, "{text}");
         }
-        let Frame::Data(RESIZE, data) = resize(132, 43) else {
+        let ChannelFrame::Data(RESIZE, data) = resize(132, 43) else {
             panic!("another channel");
         };
         assert_eq!(size(&data), Some((132, 43)));
@@ -168,19 +169,19 @@ mod tests {
     #[test]
     fn endings() {
         for ending in [
-            Ending::Exit(0),
-            Ending::Exit(3),
-            Ending::Exit(137),
-            Ending::Failed("there is no process \"web\"".to_owned()),
+            ExecResult::Exit(0),
+            ExecResult::Exit(3),
+            ExecResult::Exit(137),
+            ExecResult::Failed("there is no process \"web\"".to_owned()),
         ] {
-            let Frame::Data(ERROR, data) = ending.write() else {
+            let ChannelFrame::Data(ERROR, data) = ending.write() else {
                 panic!("another channel");
             };
-            assert_eq!(Ending::read(&data), ending);
+            assert_eq!(ExecResult::read(&data), ending);
         }
         assert_eq!(
-            Ending::read(b"out of order\n"),
-            Ending::Failed("out of order".to_owned())
+            ExecResult::read(b"out of order\n"),
+            ExecResult::Failed("out of order".to_owned())
         );
     }
 }

@@ -1,7 +1,7 @@
-//! Certificates that are refused for their dates, in words: which clock says what, and what to do.
+//! Error messages for expired or not yet valid certificates, with a hint about clock skew.
 //!
-//! TLS tells one side that a certificate has expired or does not hold yet, and the other side hardly more
-//! than that it was refused. Mostly no certificate is at fault but the clock of a machine.
+//! TLS reports the dates to the verifying side only; the peer learns little more than that it was
+//! rejected. The usual cause is a wrong host clock, not a bad certificate.
 
 use std::error::Error;
 use std::io;
@@ -12,27 +12,27 @@ use rustls::{AlertDescription, CertificateError, SignatureScheme};
 use rustls_pki_types::{CertificateDer, UnixTime};
 use x509_parser::parse_x509_certificate;
 
-/// When a certificate holds, in seconds since 1970.
+/// A certificate's validity period, in Unix seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Validity {
-    /// From then on.
-    pub begins_s: i64,
-    /// Until then.
-    pub ends_s: i64,
+    /// Start of the period (`notBefore`).
+    pub not_before_s: i64,
+    /// End of the period (`notAfter`).
+    pub not_after_s: i64,
 }
 
 impl Validity {
-    /// The dates of a certificate; none if it does not parse.
+    /// Returns the validity period of a certificate, or `None` if it does not parse.
     #[must_use]
     pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         let (_, parsed) = parse_x509_certificate(certificate).ok()?;
         Some(Self {
-            begins_s: parsed.validity().not_before.timestamp(),
-            ends_s: parsed.validity().not_after.timestamp(),
+            not_before_s: parsed.validity().not_before.timestamp(),
+            not_after_s: parsed.validity().not_after.timestamp(),
         })
     }
 
-    /// The dates of the certificate that a client shows.
+    /// Returns the validity period of the client certificate.
     pub(crate) fn of_client(shown: &dyn ResolvesClientCert) -> Option<Self> {
         let any = [
             SignatureScheme::ECDSA_NISTP256_SHA256,
@@ -43,38 +43,44 @@ impl Validity {
         Self::of(shown.resolve(&[], &any)?.cert.first()?)
     }
 
-    /// What is wrong with `whose` certificate by a clock that says `now_s`; none if nothing is.
+    /// Returns an error message if the certificate is not valid at `now_s`. `whose` names its owner
+    /// in the message.
     #[must_use]
     pub fn problem(self, whose: &str, now_s: i64) -> Option<String> {
-        let dates = if now_s < self.begins_s {
-            format!("holds from {} on", time(self.begins_s))
-        } else if now_s > self.ends_s {
-            format!("has expired at {}", time(self.ends_s))
+        let dates = if now_s < self.not_before_s {
+            format!("is not valid until {}", time(self.not_before_s))
+        } else if now_s > self.not_after_s {
+            format!("expired at {}", time(self.not_after_s))
         } else {
             return None;
         };
         let now = time(now_s);
         Some(format!(
-            "{whose} certificate {dates}, and this machine's clock says {now}: set the clock if it is wrong, else have the certificate made anew"
+            "{whose} certificate {dates}, and this host's clock says {now}: correct the clock if \
+             it is wrong, otherwise reissue the certificate"
         ))
     }
 }
 
-/// In words, if the error comes from a certificate that does not hold now. `own` is the certificate that this
-/// side has shown, if it is known.
+/// Returns an explanation if the error was caused by an expired or not yet valid certificate. `own`
+/// is the validity period of the local certificate, if known.
 #[must_use]
-pub fn trouble(
+pub fn explain_validity_error(
     error: &(dyn Error + 'static),
     own: Option<Validity>,
     now_s: Option<i64>,
 ) -> Option<String> {
     let seconds = |time: &UnixTime| i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
-    let theirs = |begins_s, ends_s, now: &UnixTime| {
-        Validity { begins_s, ends_s }.problem("the other side's", seconds(now))
+    let theirs = |not_before_s, not_after_s, now: &UnixTime| {
+        Validity {
+            not_before_s,
+            not_after_s,
+        }
+        .problem("the peer's", seconds(now))
     };
     let error = tls(error)?;
     if let rustls::Error::AlertReceived(AlertDescription::CertificateExpired) = error {
-        return Some(refused_by_others(own, now_s));
+        return Some(explain_expired_alert(own, now_s));
     }
     let rustls::Error::InvalidCertificate(refused) = error else {
         return None;
@@ -88,31 +94,32 @@ pub fn trouble(
     None
 }
 
-/// The other side has said no more than that by its clock the certificate does not hold.
-fn refused_by_others(own: Option<Validity>, now_s: Option<i64>) -> String {
+/// Explains a `CertificateExpired` alert from the peer, which carries no details.
+fn explain_expired_alert(own: Option<Validity>, now_s: Option<i64>) -> String {
     let by_own_clock = own
         .zip(now_s)
-        .and_then(|(own, now_s)| own.problem("this machine's own", now_s));
+        .and_then(|(own, now_s)| own.problem("this host's", now_s));
     if let Some(problem) = by_own_clock {
         return problem;
     }
     let mut text =
-        "by the other side's clock this machine's own certificate has expired or does not hold yet"
+        "according to the peer's clock, this host's certificate has expired or is not yet valid"
             .to_owned();
     if let Some(own) = own {
         text += &format!(
-            "; it holds from {} to {}",
-            time(own.begins_s),
-            time(own.ends_s)
+            "; it is valid from {} to {}",
+            time(own.not_before_s),
+            time(own.not_after_s)
         );
     }
     if let Some(now_s) = now_s {
-        text += &format!("; this machine's clock says {}", time(now_s));
+        text += &format!("; this host's clock says {}", time(now_s));
     }
-    text + ": set the clock that is wrong"
+    text + ": correct whichever clock is wrong"
 }
 
-/// The error of the TLS library beneath this one. Errors of input and output hide theirs from `source`.
+/// Finds the rustls error in the source chain. `io::Error` hides its inner error from `source`, so
+/// it is unwrapped explicitly.
 fn tls<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
     fn within<'a>(cause: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
         if let Some(found) = cause.downcast_ref::<rustls::Error>() {
@@ -123,7 +130,7 @@ fn tls<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
     causes(error).find_map(within)
 }
 
-/// An error and everything beneath it.
+/// Iterates over an error and its sources.
 pub(crate) fn causes<'a>(
     error: &'a (dyn Error + 'static),
 ) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
@@ -135,7 +142,7 @@ pub(crate) fn causes<'a>(
     })
 }
 
-/// As in RFC 3339.
+/// Formats Unix seconds as RFC 3339.
 fn time(second: i64) -> String {
     Timestamp::from_second(second).map_or_else(|_| format!("second {second}"), |at| at.to_string())
 }
@@ -145,7 +152,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::refused::chain;
+    use crate::error::chain;
 
     const NOW_S: i64 = 1_800_000_000;
     const NOW: &str = "2027-01-15T08:00:00Z";
@@ -154,13 +161,13 @@ mod tests {
         UnixTime::since_unix_epoch(Duration::from_secs(second.unsigned_abs()))
     }
 
-    /// As a client has it: an error of the library within two of input and output.
+    /// Wraps a rustls error in two `io::Error`s, as the HTTP client does.
     fn wrapped(error: rustls::Error) -> io::Error {
         io::Error::other(io::Error::other(error))
     }
 
     #[test]
-    fn a_certificate_refused_for_its_dates_is_told_with_both_times() {
+    fn a_validity_error_reports_both_times() {
         let early = CertificateError::NotValidYetContext {
             time: at(NOW_S),
             not_before: at(NOW_S + 7_200),
@@ -176,11 +183,11 @@ mod tests {
             (alert, [NOW, "2027-01-15T09:00:00Z"]),
         ] {
             let own = Validity {
-                begins_s: NOW_S + 3_600,
-                ends_s: NOW_S + 9_999,
+                not_before_s: NOW_S + 3_600,
+                not_after_s: NOW_S + 9_999,
             };
             let error = wrapped(error);
-            let text = trouble(&error, Some(own), Some(NOW_S)).unwrap();
+            let text = explain_validity_error(&error, Some(own), Some(NOW_S)).unwrap();
             assert!(text.contains("clock"), "{text}");
             assert!(times.iter().all(|time| text.contains(time)), "{text}");
             assert!(chain(&error).contains("clock"), "{error}");
@@ -190,13 +197,13 @@ mod tests {
     #[test]
     fn a_certificate_that_holds_here_may_not_hold_there() {
         let own = Validity {
-            begins_s: NOW_S - 60,
-            ends_s: NOW_S + 60,
+            not_before_s: NOW_S - 60,
+            not_after_s: NOW_S + 60,
         };
         assert_eq!(own.problem("its", NOW_S), None);
         let alert = rustls::Error::AlertReceived(AlertDescription::CertificateExpired);
-        let text = trouble(&alert, Some(own), Some(NOW_S)).unwrap();
-        for part in ["the other side's clock", "2027-01-15T07:59:00Z", NOW] {
+        let text = explain_validity_error(&alert, Some(own), Some(NOW_S)).unwrap();
+        for part in ["the peer's clock", "2027-01-15T07:59:00Z", NOW] {
             assert!(text.contains(part), "{text}");
         }
     }
@@ -204,7 +211,10 @@ mod tests {
     #[test]
     fn other_errors_are_not_about_clocks() {
         let unknown = rustls::Error::from(CertificateError::UnknownIssuer);
-        assert_eq!(trouble(&wrapped(unknown), None, None), None);
-        assert_eq!(trouble(&io::Error::other("broken"), None, None), None);
+        assert_eq!(explain_validity_error(&wrapped(unknown), None, None), None);
+        assert_eq!(
+            explain_validity_error(&io::Error::other("broken"), None, None),
+            None
+        );
     }
 }

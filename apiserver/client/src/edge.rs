@@ -1,7 +1,7 @@
-//! Everything that touches the network, the clock and the dice.
+//! All code that uses the network, the clock or randomness.
 #![allow(
     clippy::disallowed_methods,
-    reason = "here the clock is read and ids are drawn"
+    reason = "this module reads the clock and generates random ids"
 )]
 
 pub mod ambient;
@@ -12,7 +12,7 @@ pub mod exchange;
 
 pub mod failover;
 
-pub mod follow;
+pub mod list_watch;
 
 pub mod join;
 

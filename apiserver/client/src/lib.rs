@@ -1,28 +1,28 @@
-//! What every client of the API needs, written once: controllers, agents and commands use it.
+//! The API client shared by controllers, agents and the CLI.
 //!
-//! A client pins the cluster's authority (`pin.rs`), joins with a token (`edge/join.rs`), finds a server
-//! that answers (`servers.rs`), sends a transaction until its outcome is known (`transaction.rs`), and
-//! follows a kind of objects through lists and watches (`follow.rs`). Where a certificate is refused for its
-//! dates, it says what the clocks have to do with it (`clock.rs`). `channel.rs` and `edge/socket.rs` carry the
-//! inputs and outputs of a command in a task.
+//! A client pins the cluster CA (`pin.rs`), joins with a token (`edge/join.rs`), fails over between
+//! servers (`servers.rs`), retries a transaction until its outcome is known (`transaction.rs`), and
+//! lists and watches objects (`list_watch.rs`). When TLS rejects a certificate as expired or not
+//! yet valid, the error points to clock skew (`clock.rs`). `channel.rs` and `edge/socket.rs` carry
+//! the streams of exec, attach and port-forward.
 //!
-//! It speaks the wire API alone: it links neither the API server nor the store, and it decides nothing
-//! about objects.
+//! The crate uses only the wire API: it links neither the API server nor the store, and has no
+//! logic about objects.
 //!
-//! Start reading at `transaction.rs` and `follow.rs`. Everything outside `edge/` is pure. Tests are tables
-//! for the cores, and real connections to small servers for the edges.
+//! Start reading at `transaction.rs` and `list_watch.rs`. Everything outside `edge/` is pure and
+//! has table tests. `edge/` is tested over real connections to small servers.
 #![cfg_attr(
     test,
     allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")
 )]
 
-pub mod refused;
+pub mod error;
 
 pub mod clock;
 
 pub mod transaction;
 
-pub mod follow;
+pub mod list_watch;
 
 pub mod servers;
 
@@ -37,13 +37,13 @@ pub mod channel;
 pub mod edge;
 
 pub use backoff::Backoff;
-pub use edge::ambient::{dice, fresh_id};
-pub use edge::connect::{Way, connect, connect_with};
-pub use edge::follow::Follow;
+pub use edge::ambient::{fresh_id, random_u64};
+pub use edge::connect::{RequestRouting, connect, connect_with};
 pub use edge::join::{JoinError, join};
-pub use edge::objects::{Heads, Objects};
-pub use edge::servers::Servers;
+pub use edge::list_watch::ListWatcher;
+pub use edge::objects::{MetadataSource, ObjectSource};
+pub use edge::servers::SharedServerList;
 pub use edge::submit::submit;
-pub use follow::Change;
-pub use refused::{Denial, Refused, chain};
-pub use transaction::Outcome;
+pub use error::{ApiRequestError, FailureStatus, chain};
+pub use list_watch::ListWatchUpdate;
+pub use transaction::TransactionOutcome;

@@ -1,4 +1,4 @@
-//! Pinned certificates: TLS that trusts the cluster's authority alone.
+//! CA pinning: TLS configurations that trust only the cluster CA.
 
 use std::slice::from_ref;
 use std::sync::Arc;
@@ -12,8 +12,8 @@ use rustls::{
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use sha2::{Digest, Sha256};
 
-/// The name that every server's certificate carries. Clients check this and not the address they
-/// dialled: any server of the cluster will do, whatever network it is reached through.
+/// Returns the DNS name in every server certificate. Clients verify this name instead of the
+/// dialled address, so any server of the cluster is accepted on any network.
 ///
 /// # Panics
 /// Never: the name is valid.
@@ -22,14 +22,14 @@ pub fn server_name() -> ServerName<'static> {
     ServerName::try_from("stoa-server").expect("a valid DNS name")
 }
 
-/// Trusts the authority whose certificate has this hexadecimal SHA-256, as a join token names it. The
-/// client itself shows no certificate: it has none yet.
+/// Trusts the CA whose certificate has this hex SHA-256, taken from a join token. Sends no client
+/// certificate, because the client has none yet.
 ///
 /// # Errors
-/// The TLS library refuses its own defaults.
+/// rustls rejects its default protocol versions.
 pub fn by_hash(ca_hash: &str) -> Result<ClientConfig, Error> {
     let provider = Arc::new(ring::default_provider());
-    let verifier = Hashed {
+    let verifier = CaHashVerifier {
         ca_hash: ca_hash.to_owned(),
         provider: Arc::clone(&provider),
     };
@@ -40,42 +40,42 @@ pub fn by_hash(ca_hash: &str) -> Result<ClientConfig, Error> {
         .with_no_client_auth())
 }
 
-/// Trusts the authorities with these certificates, and shows a certificate of the client's own. While a cluster
-/// changes its authority there are two.
+/// Trusts these CAs and authenticates with a client certificate. There are two CAs during CA
+/// rotation.
 ///
 /// # Errors
-/// The certificates and the key do not fit together.
+/// The certificates or the key are invalid or do not match.
 pub fn by_certificate(
-    authorities: &[CertificateDer<'static>],
+    ca_certs: &[CertificateDer<'static>],
     certificate: CertificateDer<'static>,
     key: PrivateKeyDer<'static>,
 ) -> Result<ClientConfig, Error> {
     ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots(authorities)?)
+        .with_root_certificates(roots(ca_certs)?)
         .with_client_auth_cert(vec![certificate], key)
 }
 
-/// These authorities as the only roots.
+/// Returns a root store with only these CAs.
 ///
 /// # Errors
-/// One of them is no certificate.
-pub fn roots(authorities: &[CertificateDer<'_>]) -> Result<RootCertStore, Error> {
+/// One of them is not a valid certificate.
+pub fn roots(ca_certs: &[CertificateDer<'_>]) -> Result<RootCertStore, Error> {
     let mut roots = RootCertStore::empty();
-    for authority in authorities {
-        roots.add(authority.clone().into_owned())?;
+    for ca in ca_certs {
+        roots.add(ca.clone().into_owned())?;
     }
     Ok(roots)
 }
 
-/// Trusts one authority, known by its hash alone. The server sends the authority's certificate along.
+/// Trusts one CA, identified by its hash. The server must include the CA certificate in its chain.
 #[derive(Debug)]
-struct Hashed {
+struct CaHashVerifier {
     ca_hash: String,
     provider: Arc<CryptoProvider>,
 }
 
-impl ServerCertVerifier for Hashed {
+impl ServerCertVerifier for CaHashVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,

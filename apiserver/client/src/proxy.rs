@@ -1,24 +1,25 @@
-//! Which proxy a request goes through: kubectl's rules, which are those of Go's `httpproxy`.
+//! Proxy selection from `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`. Follows kubectl, which uses
+//! Go's `httpproxy`.
 //!
-//! A server of this machine is never asked for through a proxy that the environment names.
+//! Requests to localhost never use a proxy from the environment.
 
 use std::fmt;
 use std::net::IpAddr;
 
 use http::Uri;
 
-/// What a proxy speaks.
+/// The protocol used to connect to a proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Protocol {
+pub enum ProxyProtocol {
     /// HTTP.
     Http,
-    /// HTTP within TLS.
+    /// HTTP over TLS.
     Https,
-    /// SOCKS 5; the proxy looks the server's name up.
+    /// SOCKS5. The proxy resolves the server's name.
     Socks,
 }
 
-impl Protocol {
+impl ProxyProtocol {
     const fn of(scheme: &str) -> Option<Self> {
         Some(match scheme.as_bytes() {
             b"http" => Self::Http,
@@ -45,16 +46,16 @@ impl Protocol {
     }
 }
 
-/// A proxy. It is printed without its credentials.
+/// A proxy. `Display` and `Debug` omit its credentials.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Proxy {
-    /// What it speaks.
-    pub protocol: Protocol,
-    /// Name or address, without brackets.
+    /// The proxy's protocol.
+    pub protocol: ProxyProtocol,
+    /// Host name or IP address, without brackets.
     pub host: String,
     /// Port.
     pub port: u16,
-    /// `user:password` for the proxy, decoded.
+    /// `user:password` for the proxy, percent-decoded.
     pub credentials: Option<String>,
 }
 
@@ -77,22 +78,22 @@ impl fmt::Debug for Proxy {
 }
 
 impl Proxy {
-    /// Reads the `proxy-url` of a kubeconfig.
+    /// Parses the `proxy-url` of a kubeconfig.
     ///
     /// # Errors
-    /// A sentence that says what is wrong.
+    /// Returns a message that describes the problem.
     pub fn parse(url: &str) -> Result<Self, String> {
         let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
-        let protocol = Protocol::of(&scheme.to_lowercase())
+        let protocol = ProxyProtocol::of(&scheme.to_lowercase())
             .ok_or_else(|| format!("unsupported scheme {scheme:?}: use http, https or socks5"))?;
-        let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
-        let (credentials, address) = match authority.rsplit_once('@') {
+        let ca = rest.split(['/', '?', '#']).next().unwrap_or_default();
+        let (credentials, address) = match ca.rsplit_once('@') {
             Some((credentials, address)) => (Some(unescaped(credentials)), address),
-            None => (None, authority),
+            None => (None, ca),
         };
-        let (host, port) = split(address).ok_or("its port is no number from 0 to 65535")?;
+        let (host, port) = split(address).ok_or("the port must be a number from 0 to 65535")?;
         if host.is_empty() {
-            return Err("it names no host".to_owned());
+            return Err("the host is missing".to_owned());
         }
         Ok(Self {
             protocol,
@@ -102,10 +103,10 @@ impl Proxy {
         })
     }
 
-    /// Reads a variable of the environment, which may leave the scheme out.
+    /// Parses the value of an environment variable, in which the scheme is optional.
     fn of_variable(text: &str) -> Option<Self> {
         let known = text.split_once("://").map(|(scheme, _)| scheme);
-        let known = known.is_some_and(|scheme| Protocol::of(&scheme.to_lowercase()).is_some());
+        let known = known.is_some_and(|scheme| ProxyProtocol::of(&scheme.to_lowercase()).is_some());
         let url = if known {
             text.to_owned()
         } else {
@@ -115,7 +116,8 @@ impl Proxy {
     }
 }
 
-/// Host and port of `host`, `host:port`, `[v6]:port`, `[v6]` or `v6`; none if the port is no port.
+/// Splits `host`, `host:port`, `[v6]:port`, `[v6]` or `v6` into host and port. Returns `None` if
+/// the port is invalid.
 fn split(address: &str) -> Option<(&str, Option<u16>)> {
     let bare = |host: &str| host.parse::<std::net::Ipv6Addr>().is_ok();
     let (host, port) = match address.strip_prefix('[').and_then(|a| a.split_once(']')) {
@@ -132,7 +134,7 @@ fn split(address: &str) -> Option<(&str, Option<u16>)> {
     }
 }
 
-/// `%40` becomes `@`. What is no escape stays as it is.
+/// Percent-decodes text (`%40` becomes `@`). Invalid escapes are left unchanged.
 fn unescaped(text: &str) -> String {
     let mut bytes = Vec::new();
     let mut rest = text.as_bytes();
@@ -154,19 +156,19 @@ fn unescaped(text: &str) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// The variables of the environment that name proxies.
+/// The proxy environment variables.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Variables {
-    /// `HTTPS_PROXY`: for servers that speak HTTPS.
+pub struct ProxyEnv {
+    /// `HTTPS_PROXY`: for HTTPS servers.
     pub https: String,
-    /// `HTTP_PROXY`: for the others.
+    /// `HTTP_PROXY`: for plain HTTP servers.
     pub http: String,
-    /// `NO_PROXY`: which servers are asked directly.
+    /// `NO_PROXY`: servers that are contacted directly.
     pub exempt: String,
 }
 
-impl Variables {
-    /// Reads each name in capitals and, if that is empty, in small letters.
+impl ProxyEnv {
+    /// Reads each variable in upper case, falling back to lower case if it is empty.
     pub fn read(read: impl Fn(&str) -> Option<String>) -> Self {
         let first = |name: &str| {
             let capitals = read(name).filter(|text| !text.is_empty());
@@ -180,8 +182,7 @@ impl Variables {
         }
     }
 
-    /// The proxy on the way to a server, if there is one. A variable that names none is ignored, as
-    /// Go does.
+    /// Returns the proxy for a server, if any. An invalid value is ignored, as in Go.
     #[must_use]
     pub fn proxy_for(&self, server: &Uri) -> Option<Proxy> {
         let (variable, usual) = match server.scheme_str()? {
@@ -206,13 +207,13 @@ impl Variables {
     }
 }
 
-/// True when an entry of `NO_PROXY` names the server.
+/// Returns true if a `NO_PROXY` entry matches the server.
 fn exempts(entry: &str, host: &str, address: Option<IpAddr>, port: u16) -> bool {
     if entry == "*" {
         return true;
     }
     if let Some((network, bits)) = network(entry) {
-        return address.is_some_and(|address| holds(network, bits, address));
+        return address.is_some_and(|address| cidr_contains(network, bits, address));
     }
     let Some((name, of_port)) = split(entry).filter(|(name, _)| !name.is_empty()) else {
         return false;
@@ -223,7 +224,7 @@ fn exempts(entry: &str, host: &str, address: Option<IpAddr>, port: u16) -> bool 
     if let Ok(named) = name.parse::<IpAddr>() {
         return Some(named.to_canonical()) == address;
     }
-    // `.a.b` and `*.a.b` are the names below `a.b`, which itself belongs to `a.b` alone.
+    // `.a.b` and `*.a.b` match only subdomains of `a.b`. The entry `a.b` also matches `a.b` itself.
     let name = name.strip_prefix('*').unwrap_or(name);
     match name.strip_prefix('.') {
         Some(_) => host.ends_with(name),
@@ -231,7 +232,7 @@ fn exempts(entry: &str, host: &str, address: Option<IpAddr>, port: u16) -> bool 
     }
 }
 
-/// Reads `10.0.0.0/8`.
+/// Parses a CIDR such as `10.0.0.0/8`.
 fn network(entry: &str) -> Option<(IpAddr, u32)> {
     let (network, bits) = entry.split_once('/')?;
     let network: IpAddr = network.parse().ok()?;
@@ -240,8 +241,8 @@ fn network(entry: &str) -> Option<(IpAddr, u32)> {
     (bits <= most).then_some((network, bits))
 }
 
-fn holds(network: IpAddr, bits: u32, address: IpAddr) -> bool {
-    // A shift by the whole width leaves nothing to compare.
+fn cidr_contains(network: IpAddr, bits: u32, address: IpAddr) -> bool {
+    // A prefix length of 0 overflows the shift and matches every address.
     match (network, address) {
         (IpAddr::V4(network), IpAddr::V4(address)) => {
             let differ = network.to_bits() ^ address.to_bits();
@@ -290,7 +291,7 @@ mod tests {
     fn the_environment_is_read_in_capitals_first() {
         let read = |pairs: &'static [(&'static str, &'static str)]| {
             let found = move |name: &str| pairs.iter().find(|(key, _)| *key == name);
-            Variables::read(|name| found(name).map(|(_, value)| (*value).to_owned()))
+            ProxyEnv::read(|name| found(name).map(|(_, value)| (*value).to_owned()))
         };
         let both = read(&[("HTTPS_PROXY", "a"), ("https_proxy", "b")]);
         let small = read(&[("HTTPS_PROXY", ""), ("https_proxy", "b"), ("no_proxy", "c")]);
@@ -300,7 +301,7 @@ mod tests {
 
     #[test]
     fn each_scheme_has_a_variable_of_its_own() {
-        let variables = Variables {
+        let variables = ProxyEnv {
             https: "secure:1".to_owned(),
             http: "socks5://plain:2".to_owned(),
             exempt: String::new(),
@@ -316,11 +317,11 @@ mod tests {
             let found = found.map(|proxy| proxy.to_string());
             assert_eq!(found.as_deref(), proxy, "{server}");
         }
-        let none = Variables::default();
+        let none = ProxyEnv::default();
         assert_eq!(none.proxy_for(&"https://s".parse().unwrap()), None);
     }
 
-    /// Entries of `NO_PROXY`, servers that are asked directly, and servers that are not.
+    /// Columns: `NO_PROXY` value, servers contacted directly, servers contacted through the proxy.
     #[test]
     fn exceptions_are_those_of_go() {
         let table: &[(&str, &[&str], &[&str])] = &[
@@ -340,10 +341,10 @@ mod tests {
             (":80, 10.0.0.0/99, a:b", &[], &["a", "10.0.0.0"]),
         ];
         for (exempt, direct, others) in table {
-            let variables = Variables {
+            let variables = ProxyEnv {
                 https: "p".to_owned(),
                 exempt: (*exempt).to_owned(),
-                ..Variables::default()
+                ..ProxyEnv::default()
             };
             for (servers, proxied) in [(direct, false), (others, true)] {
                 for server in *servers {

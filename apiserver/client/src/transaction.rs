@@ -1,85 +1,93 @@
-//! A transaction's way to a known outcome.
+//! Transaction outcomes and retry classification.
 //!
-//! An answer that is lost is no refusal: the write may have happened. The same request id is sent again
-//! until a server says what became of it; the server applies it once. This file says what each failed
-//! attempt tells; `edge/submit.rs` sends.
+//! A lost response is not a rejection: the write may have been committed. The client resends the
+//! same request id until a server reports the outcome, and the server applies it at most once. This
+//! file classifies failed attempts; `edge/submit.rs` sends them.
 
 use std::time::Duration;
 
 use manifests::bundle::TransactionResult;
 
-use crate::refused::{Denial, Refused};
+use crate::error::{ApiRequestError, FailureStatus};
 
-/// Where transactions go.
+/// Path of the transactions endpoint.
 pub const PATH: &str = "/apis/stoa.dev/v1/transactions";
 
-/// What became of a transaction.
+/// The outcome of a transaction.
 #[derive(Debug)]
-pub enum Outcome {
-    /// All of it is written.
+pub enum TransactionOutcome {
+    /// All operations were written.
     Applied(TransactionResult),
-    /// A server judged it: nothing is written.
-    Refused(Denial),
-    /// The sender gave up before a server judged it.
-    Open(Doubt),
+    /// A server rejected it. Nothing was written.
+    Refused(FailureStatus),
+    /// The client gave up before it learned the outcome.
+    Unknown(UnresolvedTransaction),
 }
 
-/// What is known of a transaction that no server has judged yet.
+/// The retry state of a transaction whose outcome is unknown.
 #[derive(Debug)]
-pub struct Doubt {
-    /// How the last attempt failed.
-    pub last: Refused,
-    /// False while it is certain that nothing is written.
+pub struct UnresolvedTransaction {
+    /// The error from the last attempt.
+    pub last: ApiRequestError,
+    /// False if it is certain that nothing was written.
     pub may_be_written: bool,
-    /// Attempts that a server answered without judging.
-    pub answers: u32,
-    /// Time since the first attempt began.
+    /// Number of attempts that got a response but no definite outcome.
+    pub responses: u32,
+    /// Time since the first attempt started.
     pub elapsed: Duration,
 }
 
 /// The failed attempts of one transaction.
 #[derive(Debug, Default)]
-pub struct Attempts {
+pub struct TransactionAttempts {
     may_be_written: bool,
-    answers: u32,
+    responses: u32,
 }
 
-impl Attempts {
-    /// Takes in a failed attempt.
+impl TransactionAttempts {
+    /// Records a failed attempt.
     ///
     /// # Errors
-    /// The server's words, if it judged the transaction: it is not to be sent again.
-    pub fn failed(&mut self, last: Refused, elapsed: Duration) -> Result<Doubt, Denial> {
+    /// Returns the server's status if the rejection is final. The transaction must not be resent.
+    pub fn failed(
+        &mut self,
+        last: ApiRequestError,
+        elapsed: Duration,
+    ) -> Result<UnresolvedTransaction, FailureStatus> {
         self.may_be_written |= match last {
-            Refused::Status(denial) if denial.is_judgement() => return Err(*denial),
-            // Too busy, no leader, a certificate that is not known yet: nothing was begun.
-            Refused::Status(ref denial) => !matches!(denial.code, 401 | 408 | 429 | 503),
-            Refused::Unreached(_) => last.was_sent(),
+            ApiRequestError::Status(failure) if failure.is_final_rejection() => {
+                return Err(*failure);
+            }
+            // Overloaded, no leader, or a certificate that is not known yet: the server did not
+            // start the write.
+            ApiRequestError::Status(ref failure) => !matches!(failure.code, 401 | 408 | 429 | 503),
+            ApiRequestError::NoResponse(_) => last.was_sent(),
         };
-        self.answers += u32::from(last.code().is_some());
-        Ok(Doubt {
+        self.responses += u32::from(last.code().is_some());
+        Ok(UnresolvedTransaction {
             last,
             may_be_written: self.may_be_written,
-            answers: self.answers,
+            responses: self.responses,
             elapsed,
         })
     }
 }
 
-/// What a refusal says of a transaction.
-impl Denial {
-    /// True when the server has judged the transaction itself, and not only failed to answer. A server that
-    /// failed on one operation, as on a webhook that does not answer, names it and has written nothing.
+/// Interprets the error status of a transaction.
+impl FailureStatus {
+    /// Returns true if the server rejected the transaction itself, as opposed to failing to process
+    /// it. A 500 that names an operation, for example after a webhook timeout, is also final:
+    /// nothing was written.
     #[must_use]
-    pub fn is_judgement(&self) -> bool {
+    pub fn is_final_rejection(&self) -> bool {
         match self.code {
             401 | 408 | 429 => false,
-            500 => self.operation().is_some() || self.is_guarded(),
+            500 => self.operation().is_some() || self.is_guard_failure(),
             code => (400..500).contains(&code),
         }
     }
 
-    /// The first operation that it names.
+    /// Returns the index of the first operation that the status names.
     #[must_use]
     pub fn operation(&self) -> Option<usize> {
         self.fields.iter().find_map(|field| {
@@ -88,9 +96,9 @@ impl Denial {
         })
     }
 
-    /// True when a guard did not hold.
+    /// Returns true if a guard failed.
     #[must_use]
-    pub fn is_guarded(&self) -> bool {
+    pub fn is_guard_failure(&self) -> bool {
         self.fields.iter().any(|field| field.starts_with("guards["))
     }
 }
@@ -99,15 +107,15 @@ impl Denial {
 mod tests {
     use super::*;
 
-    fn denial(code: u16, field: &str) -> Denial {
-        Denial {
+    fn failure(code: u16, field: &str) -> FailureStatus {
+        FailureStatus {
             code,
             fields: vec![field.to_owned()],
-            ..Denial::default()
+            ..FailureStatus::default()
         }
     }
 
-    fn broken() -> Refused {
+    fn broken() -> ApiRequestError {
         kube::Error::ReadEvents(std::io::Error::other("broken")).into()
     }
 
@@ -120,9 +128,9 @@ mod tests {
             ("spec.x", None, false),
             ("guards[1]", None, true),
         ] {
-            let denial = denial(409, field);
-            assert_eq!(denial.operation(), operation, "{field}");
-            assert_eq!(denial.is_guarded(), guarded, "{field}");
+            let rejection = failure(409, field);
+            assert_eq!(rejection.operation(), operation, "{field}");
+            assert_eq!(rejection.is_guard_failure(), guarded, "{field}");
         }
     }
 
@@ -143,27 +151,33 @@ mod tests {
             (503, "", false, false),
             (504, "", false, true),
         ] {
-            let mut attempts = Attempts::default();
-            match attempts.failed(denial(code, field).into(), Duration::ZERO) {
-                Ok(doubt) => {
+            let mut attempts = TransactionAttempts::default();
+            match attempts.failed(failure(code, field).into(), Duration::ZERO) {
+                Ok(unresolved) => {
                     assert!(!judged, "{code} {field}");
-                    assert_eq!(doubt.may_be_written, may_be_written, "{code}");
-                    assert_eq!(doubt.answers, 1);
+                    assert_eq!(unresolved.may_be_written, may_be_written, "{code}");
+                    assert_eq!(unresolved.responses, 1);
                 }
-                Err(denial) => assert!(judged, "{} {field}", denial.code),
+                Err(failure) => assert!(judged, "{} {field}", failure.code),
             }
         }
     }
 
     #[test]
-    fn a_doubt_stays_until_a_server_judges() {
-        let mut attempts = Attempts::default();
+    fn a_unresolved_stays_until_a_server_judges() {
+        let mut attempts = TransactionAttempts::default();
         let second = Duration::from_secs(1);
-        let doubt = attempts.failed(broken(), second).unwrap();
-        assert_eq!((doubt.may_be_written, doubt.answers), (true, 0));
-        let doubt = attempts.failed(denial(503, "").into(), second * 2).unwrap();
-        assert_eq!((doubt.may_be_written, doubt.answers), (true, 1));
-        assert_eq!(doubt.elapsed, second * 2);
-        assert!(attempts.failed(denial(409, "").into(), second * 3).is_err());
+        let unresolved = attempts.failed(broken(), second).unwrap();
+        assert_eq!((unresolved.may_be_written, unresolved.responses), (true, 0));
+        let unresolved = attempts
+            .failed(failure(503, "").into(), second * 2)
+            .unwrap();
+        assert_eq!((unresolved.may_be_written, unresolved.responses), (true, 1));
+        assert_eq!(unresolved.elapsed, second * 2);
+        assert!(
+            attempts
+                .failed(failure(409, "").into(), second * 3)
+                .is_err()
+        );
     }
 }

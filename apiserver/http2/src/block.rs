@@ -1,25 +1,25 @@
 //! Collects a header block from one or several frames, RFC 9113 §6.2 and §6.10.
 
-use super::frame::{self, Head, Reason};
+use super::frame::{self, Http2ErrorCode, Http2FrameHeader};
 
-/// The most frames of one block.
-const FRAMES: usize = 32;
+/// Maximum number of frames in one header block.
+const FRAMES_MAX: usize = 32;
 
-/// A block whose last frame has not arrived.
+/// A header block that is waiting for CONTINUATION frames.
 #[derive(Debug)]
-pub struct Block {
+pub struct PartialHeaderBlock {
     /// Its stream.
     pub stream: u32,
-    /// The stream ends with this block.
+    /// Whether END_STREAM was set.
     pub ends: bool,
     bytes: Vec<u8>,
     frames: usize,
 }
 
-impl Block {
-    /// Starts with the first frame, if it does not end the block.
+impl PartialHeaderBlock {
+    /// Starts a block from a HEADERS frame without END_HEADERS.
     #[must_use]
-    pub fn begin(head: Head, part: &[u8]) -> Self {
+    pub fn begin(head: Http2FrameHeader, part: &[u8]) -> Self {
         Self {
             stream: head.stream,
             ends: head.has(frame::END_STREAM),
@@ -32,33 +32,38 @@ impl Block {
     ///
     /// # Errors
     /// The frame belongs to another stream, or the block has too many bytes or frames.
-    pub fn add(&mut self, head: Head, part: &[u8], bytes_max: usize) -> Result<(), Reason> {
+    pub fn add(
+        &mut self,
+        head: Http2FrameHeader,
+        part: &[u8],
+        bytes_max: usize,
+    ) -> Result<(), Http2ErrorCode> {
         if self.stream != head.stream {
-            return Err(Reason::Protocol);
+            return Err(Http2ErrorCode::Protocol);
         }
         self.bytes.extend_from_slice(part);
         self.frames += 1;
-        if self.bytes.len() > bytes_max || self.frames > FRAMES {
-            return Err(Reason::Calm);
+        if self.bytes.len() > bytes_max || self.frames > FRAMES_MAX {
+            return Err(Http2ErrorCode::EnhanceYourCalm);
         }
         Ok(())
     }
 
-    /// The bytes so far.
+    /// Returns the bytes collected so far.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-/// The part of the block in a HEADERS frame, without padding and priority.
+/// Returns the header block fragment of a HEADERS frame, without padding and priority.
 ///
 /// # Errors
 /// The frame is shorter than its flags require.
-pub fn first(head: Head, payload: &[u8]) -> Result<&[u8], Reason> {
+pub fn fragment(head: Http2FrameHeader, payload: &[u8]) -> Result<&[u8], Http2ErrorCode> {
     let bytes = frame::unpadded(head, payload)?;
     if head.has(frame::PRIORITIZED) {
-        return bytes.get(5..).ok_or(Reason::FrameSize);
+        return bytes.get(5..).ok_or(Http2ErrorCode::FrameSize);
     }
     Ok(bytes)
 }

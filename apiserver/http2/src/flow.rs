@@ -1,22 +1,22 @@
-//! Flow-control windows, RFC 9113 §5.2, as both ends of a connection count them.
+//! Send and receive flow-control windows, RFC 9113 §5.2.
 
 use std::mem;
 
-use super::frame::{self, Reason};
+use super::frame::{self, Http2ErrorCode};
 
 /// The initial size of a window, unless the settings change it. RFC 9113 §6.9.2.
-pub const FIRST: u32 = 65_535;
+pub const INITIAL_WINDOW: u32 = 65_535;
 
-/// The window for received bytes: how many the peer may still send, and how many were consumed but
-/// not yet granted again.
+/// A receive window: the bytes that the peer may still send, and those consumed but not yet
+/// returned in a WINDOW_UPDATE.
 #[derive(Debug)]
-pub struct Intake {
+pub struct ReceiveWindow {
     left: u32,
     owed: u32,
 }
 
-impl Intake {
-    /// A fully open window.
+impl ReceiveWindow {
+    /// Creates a fully open window.
     #[must_use]
     pub fn new(window: u32) -> Self {
         Self {
@@ -29,14 +29,17 @@ impl Intake {
     ///
     /// # Errors
     /// They exceed the window.
-    pub fn spend(&mut self, bytes: usize) -> Result<(), Reason> {
-        let bytes = u32::try_from(bytes).map_err(|_large| Reason::FlowControl)?;
-        self.left = self.left.checked_sub(bytes).ok_or(Reason::FlowControl)?;
+    pub fn spend(&mut self, bytes: usize) -> Result<(), Http2ErrorCode> {
+        let bytes = u32::try_from(bytes).map_err(|_large| Http2ErrorCode::FlowControl)?;
+        self.left = self
+            .left
+            .checked_sub(bytes)
+            .ok_or(Http2ErrorCode::FlowControl)?;
         Ok(())
     }
 
-    /// Counts consumed bytes. Answers how many to grant now: nothing until half of the window is
-    /// used up, so that few updates are sent.
+    /// Counts consumed bytes and returns the WINDOW_UPDATE increment to send. Returns `None` until
+    /// half of the window is consumed, so that few updates are sent.
     pub fn grant(&mut self, bytes: usize, window: u32) -> Option<u32> {
         self.owed = self
             .owed
@@ -54,10 +57,10 @@ impl Intake {
 ///
 /// # Errors
 /// The window would exceed its maximum.
-pub fn grow(window: &mut i64, more: i64) -> Result<(), Reason> {
+pub fn grow(window: &mut i64, more: i64) -> Result<(), Http2ErrorCode> {
     *window += more;
     if *window > i64::from(frame::MAX) {
-        return Err(Reason::FlowControl);
+        return Err(Http2ErrorCode::FlowControl);
     }
     Ok(())
 }
@@ -67,14 +70,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_taken_is_granted_anew() {
-        let mut intake = Intake::new(10);
-        assert_eq!(intake.spend(11), Err(Reason::FlowControl));
+    fn consumed_bytes_are_granted_again() {
+        let mut intake = ReceiveWindow::new(10);
+        assert_eq!(intake.spend(11), Err(Http2ErrorCode::FlowControl));
         assert_eq!(intake.spend(10), Ok(()));
         assert_eq!(intake.grant(4, 10), None);
-        assert_eq!(intake.spend(1), Err(Reason::FlowControl));
+        assert_eq!(intake.spend(1), Err(Http2ErrorCode::FlowControl));
         assert_eq!(intake.grant(2, 10), Some(6));
         assert_eq!(intake.spend(6), Ok(()));
-        assert_eq!(intake.spend(1), Err(Reason::FlowControl));
+        assert_eq!(intake.spend(1), Err(Http2ErrorCode::FlowControl));
     }
 }

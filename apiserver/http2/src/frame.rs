@@ -1,33 +1,33 @@
-//! Frames: reads their headers and writes whole frames. RFC 9113 §4 and §6.
+//! HTTP/2 frames: parses frame headers and writes whole frames. RFC 9113 §4 and §6.
 
-/// The first bytes of every client.
+/// The client connection preface.
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// Bytes of a frame's header.
+/// Length of a frame header.
 pub const HEAD: usize = 9;
 
-/// Longest payload that either side accepts by default. We never raise our own limit.
+/// The default maximum payload size. This server never raises its own limit.
 pub const PAYLOAD: usize = 16 << 10;
 
-/// A piece of a body.
+/// DATA: a chunk of a body.
 pub const DATA: u8 = 0;
-/// A header block, or its beginning.
+/// HEADERS: a header block, or its first fragment.
 pub const HEADERS: u8 = 1;
-/// The priority of a stream; obsolete.
+/// PRIORITY: deprecated.
 pub const PRIORITY: u8 = 2;
 /// RST_STREAM: ends a stream at once.
 pub const RESET: u8 = 3;
 /// The sender's settings.
 pub const SETTINGS: u8 = 4;
-/// PUSH_PROMISE: announces an answer that nobody asked for.
+/// PUSH_PROMISE: announces a server push.
 pub const PROMISE: u8 = 5;
-/// Asks whether the peer is there.
+/// PING: checks that the peer is alive.
 pub const PING: u8 = 6;
 /// Announces that no new streams are accepted.
 pub const GOAWAY: u8 = 7;
-/// WINDOW_UPDATE: grants more bytes.
+/// WINDOW_UPDATE: enlarges a flow-control window.
 pub const WINDOW: u8 = 8;
-/// More of a header block.
+/// CONTINUATION: a further fragment of a header block.
 pub const CONTINUATION: u8 = 9;
 
 /// Acknowledges settings and pings.
@@ -41,15 +41,15 @@ pub const PADDED: u8 = 8;
 /// The header block begins with a priority.
 pub const PRIORITIZED: u8 = 0x20;
 
-/// Highest stream number, and largest window.
+/// The highest stream ID, and the largest window size.
 pub const MAX: u32 = (1 << 31) - 1;
 
 /// Why a stream or a connection ends: the error codes of RFC 9113 §7.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reason {
+pub enum Http2ErrorCode {
     /// No error.
     None = 0,
-    /// The peer broke the protocol.
+    /// The peer violated the protocol.
     Protocol = 1,
     /// An internal error.
     Internal = 2,
@@ -59,18 +59,18 @@ pub enum Reason {
     FrameSize = 6,
     /// The stream was not processed; the client may try again.
     Refused = 7,
-    /// Nobody needs the stream any more.
+    /// The stream is no longer needed.
     Cancel = 8,
     /// The header block cannot be decompressed.
     Compression = 9,
-    /// The peer causes excessive load.
-    Calm = 11,
+    /// ENHANCE_YOUR_CALM: the peer causes excessive load.
+    EnhanceYourCalm = 11,
 }
 
 /// The header of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Head {
-    /// Bytes of the payload.
+pub struct Http2FrameHeader {
+    /// The payload length.
     pub length: usize,
     /// The frame type: [`DATA`] and so on.
     pub kind: u8,
@@ -80,8 +80,8 @@ pub struct Head {
     pub stream: u32,
 }
 
-impl Head {
-    /// Reads a header; none if bytes are missing.
+impl Http2FrameHeader {
+    /// Parses a frame header. Returns `None` if it is incomplete.
     #[must_use]
     pub fn read(bytes: &[u8]) -> Option<Self> {
         let [a, b, c, kind, flags, rest @ ..] = bytes.first_chunk::<HEAD>()?;
@@ -113,7 +113,7 @@ pub fn frame(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]
     out.extend_from_slice(payload);
 }
 
-/// Writes our settings as pairs of number and value.
+/// Writes a SETTINGS frame from pairs of identifier and value.
 pub fn settings(out: &mut Vec<u8>, settings: &[(u16, u32)]) {
     head(out, 6 * settings.len(), SETTINGS, 0, 0);
     for (name, value) in settings {
@@ -122,8 +122,8 @@ pub fn settings(out: &mut Vec<u8>, settings: &[(u16, u32)]) {
     }
 }
 
-/// Writes a header block in place, in as many frames as the peer's largest `payload` requires. Its
-/// length is known only afterwards.
+/// Writes a header block directly into `out`, since its length is only known afterwards. Splits it
+/// into several frames if it exceeds the peer's maximum `payload`.
 pub fn headers(
     out: &mut Vec<u8>,
     (stream, end): (u32, u8),
@@ -139,12 +139,12 @@ pub fn headers(
     } else {
         let block = out.split_off(start + HEAD);
         out.truncate(start);
-        long(out, (stream, end), payload, &block);
+        write_split(out, (stream, end), payload, &block);
     }
 }
 
 /// Splits a long header block into several frames.
-fn long(out: &mut Vec<u8>, (stream, end): (u32, u8), payload: usize, block: &[u8]) {
+fn write_split(out: &mut Vec<u8>, (stream, end): (u32, u8), payload: usize, block: &[u8]) {
     let chunks = block.chunks(payload);
     let last = chunks.len() - 1;
     for (n, chunk) in chunks.enumerate() {
@@ -158,29 +158,31 @@ fn long(out: &mut Vec<u8>, (stream, end): (u32, u8), payload: usize, block: &[u8
     }
 }
 
-/// Ends a stream.
-pub fn reset(out: &mut Vec<u8>, stream: u32, reason: Reason) {
+/// Writes an RST_STREAM frame.
+pub fn reset(out: &mut Vec<u8>, stream: u32, reason: Http2ErrorCode) {
     frame(out, RESET, 0, stream, &(reason as u32).to_be_bytes());
 }
 
-/// Grants more bytes on a stream, or, with 0, on the connection.
+/// Writes a WINDOW_UPDATE for a stream, or for the connection if `stream` is 0.
 pub fn window(out: &mut Vec<u8>, stream: u32, bytes: u32) {
     frame(out, WINDOW, 0, stream, &bytes.to_be_bytes());
 }
 
-/// Announces that no stream after `last` will be served.
-pub fn goaway(out: &mut Vec<u8>, last: u32, reason: Reason) {
+/// Writes a GOAWAY frame: no stream after `last` will be served.
+pub fn goaway(out: &mut Vec<u8>, last: u32, reason: Http2ErrorCode) {
     head(out, 8, GOAWAY, 0, 0);
     out.extend_from_slice(&last.to_be_bytes());
     out.extend_from_slice(&(reason as u32).to_be_bytes());
 }
 
-/// A payload of exactly four bytes, as a number.
+/// Parses a four-byte payload as a number.
 ///
 /// # Errors
 /// It has another length.
-pub fn number(payload: &[u8]) -> Result<u32, Reason> {
-    let bytes = payload.try_into().map_err(|_length| Reason::FrameSize)?;
+pub fn number(payload: &[u8]) -> Result<u32, Http2ErrorCode> {
+    let bytes = payload
+        .try_into()
+        .map_err(|_length| Http2ErrorCode::FrameSize)?;
     Ok(u32::from_be_bytes(bytes))
 }
 
@@ -188,13 +190,15 @@ pub fn number(payload: &[u8]) -> Result<u32, Reason> {
 ///
 /// # Errors
 /// The padding is longer than the payload.
-pub fn unpadded(head: Head, payload: &[u8]) -> Result<&[u8], Reason> {
+pub fn unpadded(head: Http2FrameHeader, payload: &[u8]) -> Result<&[u8], Http2ErrorCode> {
     if !head.has(PADDED) {
         return Ok(payload);
     }
-    let (&padding, rest) = payload.split_first().ok_or(Reason::FrameSize)?;
+    let (&padding, rest) = payload.split_first().ok_or(Http2ErrorCode::FrameSize)?;
     let length = rest.len().checked_sub(usize::from(padding));
-    length.map(|length| &rest[..length]).ok_or(Reason::Protocol)
+    length
+        .map(|length| &rest[..length])
+        .ok_or(Http2ErrorCode::Protocol)
 }
 
 #[cfg(test)]
@@ -205,12 +209,12 @@ mod tests {
     fn heads() {
         let mut out = Vec::new();
         frame(&mut out, DATA, END_STREAM, 7, b"abc");
-        let head = Head::read(&out).unwrap();
+        let head = Http2FrameHeader::read(&out).unwrap();
         assert_eq!((head.length, head.kind, head.stream), (3, DATA, 7));
         assert!(head.has(END_STREAM) && !head.has(PADDED));
-        assert_eq!(Head::read(&out[..8]), None);
+        assert_eq!(Http2FrameHeader::read(&out[..8]), None);
         let reserved = [0, 0, 1, 0, 0, 0x80, 0, 0, 1];
-        assert_eq!(Head::read(&reserved).unwrap().stream, 1);
+        assert_eq!(Http2FrameHeader::read(&reserved).unwrap().stream, 1);
     }
 
     #[test]
@@ -232,7 +236,7 @@ mod tests {
             });
             let mut rest = &out[6..];
             let (mut frames, mut block) = (Vec::new(), Vec::new());
-            while let Some(head) = Head::read(rest) {
+            while let Some(head) = Http2FrameHeader::read(rest) {
                 assert_eq!(head.stream, 5);
                 frames.push((head.kind, head.flags, head.length));
                 block.extend_from_slice(&rest[HEAD..HEAD + head.length]);
@@ -244,7 +248,7 @@ mod tests {
 
     #[test]
     fn padding() {
-        let head = Head {
+        let head = Http2FrameHeader {
             length: 0,
             kind: DATA,
             flags: PADDED,
@@ -253,8 +257,8 @@ mod tests {
         for (payload, expected) in [
             (&[2, b'a', 0, 0][..], Ok(&b"a"[..])),
             (&[0], Ok(b"")),
-            (&[], Err(Reason::FrameSize)),
-            (&[2, 0], Err(Reason::Protocol)),
+            (&[], Err(Http2ErrorCode::FrameSize)),
+            (&[2, 0], Err(Http2ErrorCode::Protocol)),
         ] {
             assert_eq!(unpadded(head, payload), expected, "{payload:?}");
         }

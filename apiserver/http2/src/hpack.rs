@@ -1,6 +1,5 @@
-//! HPACK, the compression of headers, RFC 7541. Received headers are decoded with the dynamic table
-//! that their sender fills. Sent headers use no dynamic table, so that a connection needs no memory
-//! for one.
+//! HPACK header compression, RFC 7541. The decoder maintains the peer's dynamic table. The encoder
+//! uses none, which saves its memory on every connection.
 
 pub mod huffman;
 

@@ -1,26 +1,26 @@
-//! Builds a request from its header fields, and refuses what a proxy and this server might read
-//! differently. RFC 9113 §8.1 to §8.3.
+//! Builds a request from its header fields, and rejects anything that a proxy and this server might
+//! parse differently (request smuggling). RFC 9113 §8.1 to §8.3.
 
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri, Version, header};
 
-use super::hpack::table::{Field, Name};
+use super::hpack::table::{HpackField, HpackName};
 
-/// Largest size of a request's header fields, counted as the standard does.
+/// Size limit of a request's header list, as the RFC counts it.
 pub const HEAD_BYTES: usize = 64 << 10;
 
-/// Why the fields make no request.
+/// Why a header list is not a valid request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Refusal {
-    /// They break the protocol.
+pub(crate) enum HeaderListError {
+    /// It violates the protocol.
     Malformed,
-    /// They are too large.
+    /// It is too large.
     TooLarge,
 }
 
-/// The head of a request, and the declared length of its body.
+/// A request's head, and the declared length of its body.
 #[derive(Debug)]
-pub struct Asked {
+pub struct Http2RequestHead {
     /// The request without its body.
     pub request: Request<()>,
     /// The value of `content-length`.
@@ -29,7 +29,7 @@ pub struct Asked {
 
 /// Collects the fields of one header block.
 #[derive(Debug, Default)]
-pub(crate) struct Collector {
+pub(crate) struct HeaderCollector {
     method: Option<Method>,
     scheme: Option<Scheme>,
     authority: Option<Authority>,
@@ -39,30 +39,30 @@ pub(crate) struct Collector {
     is_malformed: bool,
 }
 
-impl Collector {
-    pub(crate) fn add(&mut self, field: &Field) {
+impl HeaderCollector {
+    pub(crate) fn add(&mut self, field: &HpackField) {
         self.bytes += field.bytes();
         if self.bytes > HEAD_BYTES || self.is_malformed {
             return;
         }
         let value = &field.value;
         let fits = match &field.name {
-            Name::Method => set(&mut self.method, Method::from_bytes(value.as_bytes()).ok()),
-            Name::Scheme => set(&mut self.scheme, scheme(value)),
-            Name::Authority => set(
+            HpackName::Method => set(&mut self.method, Method::from_bytes(value.as_bytes()).ok()),
+            HpackName::Scheme => set(&mut self.scheme, scheme(value)),
+            HpackName::Authority => set(
                 &mut self.authority,
                 Authority::try_from(value.as_bytes()).ok(),
             ),
-            Name::Path => set(&mut self.path, path(value)),
-            Name::Header(name) => return self.header(name, value),
-            Name::Status | Name::Unlawful => None,
+            HpackName::Path => set(&mut self.path, path(value)),
+            HpackName::Header(name) => return self.header(name, value),
+            HpackName::Status | HpackName::Invalid => None,
         };
         // Pseudo-header fields come first, and each at most once.
         self.is_malformed |= fits.is_none() || !self.headers.is_empty();
     }
 
     fn header(&mut self, name: &HeaderName, value: &HeaderValue) {
-        let is_lawful = match name.as_str() {
+        let is_allowed = match name.as_str() {
             "connection" | "transfer-encoding" | "proxy-connection" | "keep-alive" | "upgrade" => {
                 false
             }
@@ -70,18 +70,18 @@ impl Collector {
             _ => true,
         };
         let added = self.headers.try_append(name, value.clone());
-        self.is_malformed |= !is_lawful || added.is_err();
+        self.is_malformed |= !is_allowed || added.is_err();
     }
 
     /// Builds the request.
-    pub(crate) fn finish(self) -> Result<Asked, Refusal> {
+    pub(crate) fn finish(self) -> Result<Http2RequestHead, HeaderListError> {
         if self.bytes > HEAD_BYTES {
-            return Err(Refusal::TooLarge);
+            return Err(HeaderListError::TooLarge);
         }
         let (Some(method), Some(scheme), Some(path), false) =
             (self.method, self.scheme, self.path, self.is_malformed)
         else {
-            return Err(Refusal::Malformed);
+            return Err(HeaderListError::Malformed);
         };
         let length = length(&self.headers)?;
         let mut parts = http::uri::Parts::default();
@@ -92,10 +92,10 @@ impl Collector {
         parts.path_and_query = Some(path);
         let mut request = Request::new(());
         *request.method_mut() = method;
-        *request.uri_mut() = Uri::from_parts(parts).map_err(|_parts| Refusal::Malformed)?;
+        *request.uri_mut() = Uri::from_parts(parts).map_err(|_parts| HeaderListError::Malformed)?;
         *request.version_mut() = Version::HTTP_2;
         *request.headers_mut() = self.headers;
-        Ok(Asked { request, length })
+        Ok(Http2RequestHead { request, length })
     }
 }
 
@@ -113,13 +113,13 @@ fn scheme(value: &HeaderValue) -> Option<Scheme> {
 
 fn path(value: &HeaderValue) -> Option<PathAndQuery> {
     let bytes = value.as_bytes();
-    // Only OPTIONS may address the server as a whole (`*`), and nothing here answers that.
+    // Only OPTIONS may use the path `*`, and this server does not support that.
     bytes
         .starts_with(b"/")
         .then(|| PathAndQuery::try_from(bytes).ok())?
 }
 
-fn length(headers: &HeaderMap) -> Result<Option<u64>, Refusal> {
+fn length(headers: &HeaderMap) -> Result<Option<u64>, HeaderListError> {
     let mut all = headers.get_all(header::CONTENT_LENGTH).iter();
     let (first, second) = (all.next(), all.next());
     match (first, second) {
@@ -130,9 +130,9 @@ fn length(headers: &HeaderMap) -> Result<Option<u64>, Refusal> {
                 .ok()
                 .filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()));
             let length = digits.and_then(|digits| digits.parse().ok());
-            length.map(Some).ok_or(Refusal::Malformed)
+            length.map(Some).ok_or(HeaderListError::Malformed)
         }
-        (Some(_), Some(_)) => Err(Refusal::Malformed),
+        (Some(_), Some(_)) => Err(HeaderListError::Malformed),
     }
 }
 
@@ -142,10 +142,10 @@ mod tests {
 
     use super::*;
 
-    fn asked(fields: &[(&str, &str)]) -> Result<Asked, Refusal> {
-        let mut collector = Collector::default();
+    fn collect(fields: &[(&str, &str)]) -> Result<Http2RequestHead, HeaderListError> {
+        let mut collector = HeaderCollector::default();
         for (name, value) in fields {
-            collector.add(&Field::new(
+            collector.add(&HpackField::new(
                 name.as_bytes(),
                 Bytes::copy_from_slice(value.as_bytes()),
             ));
@@ -163,13 +163,13 @@ mod tests {
     #[test]
     fn a_request() {
         let fields = [&GET[..], &[("accept", "*/*"), ("content-length", "12")]].concat();
-        let Asked { request, length } = asked(&fields).unwrap();
+        let Http2RequestHead { request, length } = collect(&fields).unwrap();
         assert_eq!(request.uri().to_string(), "https://a:1/x?y=z");
         assert_eq!(request.method(), Method::GET);
         assert_eq!(request.headers()["accept"], "*/*");
         assert_eq!(length, Some(12));
         let [method, scheme, _, path] = GET;
-        let nameless = asked(&[method, scheme, path]).unwrap();
+        let nameless = collect(&[method, scheme, path]).unwrap();
         assert_eq!(nameless.request.uri().to_string(), "/x?y=z");
     }
 
@@ -188,8 +188,8 @@ mod tests {
             &[("content-length", "+1")],
             &[("content-length", "99999999999999999999")],
         ] {
-            let found = asked(&[&GET[..], more].concat());
-            assert_eq!(found.unwrap_err(), Refusal::Malformed, "{more:?}");
+            let found = collect(&[&GET[..], more].concat());
+            assert_eq!(found.unwrap_err(), HeaderListError::Malformed, "{more:?}");
         }
         for (place, value) in [
             (0, ""),
@@ -204,8 +204,8 @@ mod tests {
             let mut fields = GET;
             fields[place].1 = value;
             assert_eq!(
-                asked(&fields).unwrap_err(),
-                Refusal::Malformed,
+                collect(&fields).unwrap_err(),
+                HeaderListError::Malformed,
                 "{fields:?}"
             );
         }
@@ -213,15 +213,15 @@ mod tests {
             let mut fields = GET.to_vec();
             fields.remove(missing);
             assert_eq!(
-                asked(&fields).unwrap_err(),
-                Refusal::Malformed,
+                collect(&fields).unwrap_err(),
+                HeaderListError::Malformed,
                 "{fields:?}"
             );
         }
         let late = [GET[0], GET[1], GET[2], ("x", "y"), GET[3]];
-        assert_eq!(asked(&late).unwrap_err(), Refusal::Malformed);
+        assert_eq!(collect(&late).unwrap_err(), HeaderListError::Malformed);
         let long = "x".repeat(HEAD_BYTES);
         let large = [&GET[..], &[("x", long.as_str())]].concat();
-        assert_eq!(asked(&large).unwrap_err(), Refusal::TooLarge);
+        assert_eq!(collect(&large).unwrap_err(), HeaderListError::TooLarge);
     }
 }

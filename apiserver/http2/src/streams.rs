@@ -1,34 +1,33 @@
-//! A map from open streams to values. Stream numbers only grow, so new entries always go to the
-//! end.
+//! A map from open streams to values. Stream IDs only grow, so new entries always go to the end.
 
 /// Spare capacity that is kept when streams end.
-const KEPT: usize = 8;
+const SPARE_CAPACITY: usize = 8;
 
 /// The open streams with their values.
 #[derive(Debug)]
-pub struct Streams<T>(Vec<(u32, T)>);
+pub struct Http2StreamMap<T>(Vec<(u32, T)>);
 
-impl<T> Default for Streams<T> {
+impl<T> Default for Http2StreamMap<T> {
     fn default() -> Self {
         Self(Vec::new())
     }
 }
 
-impl<T> Streams<T> {
-    /// Adds a stream. Its number must be higher than all before.
+impl<T> Http2StreamMap<T> {
+    /// Adds a stream. Its ID must be higher than all earlier ones.
     pub fn push(&mut self, stream: u32, what: T) {
         debug_assert!(self.0.last().is_none_or(|(last, _)| *last < stream));
         self.0.push((stream, what));
     }
 
-    /// The value of a stream.
+    /// Returns a stream's value.
     #[must_use]
     pub fn get(&self, stream: u32) -> Option<&T> {
         let place = self.place(stream)?;
         self.0.get(place).map(|(_, what)| what)
     }
 
-    /// The value of a stream, mutable.
+    /// Returns a stream's value mutably.
     pub fn get_mut(&mut self, stream: u32) -> Option<&mut T> {
         let place = self.place(stream)?;
         self.0.get_mut(place).map(|(_, what)| what)
@@ -39,23 +38,23 @@ impl<T> Streams<T> {
         let place = self.place(stream)?;
         let (_, what) = self.0.remove(place);
         if self.0.is_empty() {
-            self.0.shrink_to(KEPT);
+            self.0.shrink_to(SPARE_CAPACITY);
         }
         Some(what)
     }
 
-    /// All of them, by number.
+    /// Iterates over all streams in ID order.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = (u32, &mut T)> {
         self.0.iter_mut().map(|(stream, what)| (*stream, what))
     }
 
-    /// How many there are.
+    /// Returns the number of streams.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// True if there is none.
+    /// Whether there are no streams.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -74,7 +73,7 @@ mod tests {
 
     #[test]
     fn streams_come_and_go() {
-        let mut streams = Streams::default();
+        let mut streams = Http2StreamMap::default();
         for stream in [1, 3, 7] {
             streams.push(stream, stream * 10);
         }

@@ -1,20 +1,20 @@
-//! Everything of the master's API that touches the network, the clock and the dice.
+//! All code of the master API that uses the network, the clock or randomness.
 #![allow(
     clippy::disallowed_methods,
-    reason = "here the clock is read and ids are drawn"
+    reason = "this module reads the clock and generates random ids"
 )]
 
-mod calendar;
+mod maintenance_cache;
 
 pub mod calls;
 
 pub mod launch;
 
-pub mod line;
+pub mod framework_stream;
 
-pub mod objects;
+pub mod subresources;
 
-pub mod presence;
+pub mod lease;
 
 pub mod scheduler;
 
@@ -26,12 +26,12 @@ pub mod zk;
 
 use jiff::Timestamp;
 
-/// The wall clock, in milliseconds since 1970.
+/// Returns the current time in Unix milliseconds.
 pub(crate) fn now_ms() -> u64 {
     u64::try_from(Timestamp::now().as_millisecond()).unwrap_or(0)
 }
 
-/// The wall clock as Mesos writes it.
+/// Returns the current time in Unix seconds, the format of Mesos timestamps.
 pub(crate) fn now_s() -> f64 {
     Timestamp::now().as_duration().as_secs_f64()
 }

@@ -1,18 +1,19 @@
-//! What Mesos's master answered, from Stoa's own objects: frameworks written for Apache Mesos run unmodified.
+//! The Mesos master APIs, implemented on Stoa's objects, so that frameworks written for Apache
+//! Mesos run unmodified.
 //!
-//! It is a translator. A Mesos framework is a Framework, its tasks are Tasks, its offers Offers; whatever must
-//! not be forgotten is in them, so every server can serve every framework. It speaks to the API as any client
-//! does.
+//! This crate is a translation layer. A Mesos framework is a Framework, its tasks are Tasks and its
+//! offers are Offers. All durable state lives in those objects, so any server can serve any
+//! framework. The crate uses Stoa's API like any other client.
 //!
-//! `scheduler.rs` has the rules of the scheduler API, `edge.rs` performs them.
+//! `scheduler.rs` holds the pure logic of the scheduler API, and `edge.rs` does the I/O.
 #![cfg_attr(
     test,
     allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")
 )]
 
-pub mod office;
+pub mod context;
 
-pub mod callers;
+pub mod auth;
 
 pub mod scheduler;
 
@@ -22,9 +23,9 @@ pub mod zk;
 
 pub mod edge;
 
+pub use context::MasterContext;
 pub use edge::service::{Options, paths, serve};
-pub use office::Office;
 pub use operator::operator_calls;
 
-/// The version that this API claims: clients decide by it what they may ask for.
+/// The Mesos version that this API reports. Clients use it to decide which features are available.
 pub const VERSION: &str = "1.11.0";

@@ -1,21 +1,21 @@
-//! The operator API and the pages of Mesos's master: what operators and their tools ask of the cluster.
+//! The Mesos v1 operator API and the legacy HTTP endpoints of the master.
 //!
-//! Requests that read are answered from one picture of the cluster that all of them share (`board.rs`, kept up to
-//! date by `edge/mirror.rs`): polling costs the leader nothing. `sight.rs` filters it for each caller.
-//! Requests that change something become one
-//! transaction with the caller's rights (`change.rs`).
+//! Reads are served from a shared snapshot of the cluster (`snapshot.rs`, maintained by
+//! `edge/cache.rs`), so polling puts no load on the leader. `visibility.rs` filters it for each
+//! caller. Each write becomes one transaction with the caller's permissions (`change.rs`).
 //!
-//! `call.rs` has the v1 API, `page.rs` the older pages, `event.rs` the events. Start reading at `read.rs`.
+//! `call.rs` has the v1 API, `page.rs` the legacy endpoints, `event.rs` the event stream. Start
+//! reading at `read.rs`.
 
-mod answer;
+mod response;
 
-mod board;
+mod snapshot;
 
 mod browser;
 
 mod call;
 
-mod card;
+mod task_summary;
 
 mod change;
 
@@ -23,7 +23,7 @@ mod edge;
 
 mod event;
 
-mod facts;
+mod master_details;
 
 mod legacy;
 
@@ -39,49 +39,53 @@ mod quota;
 
 mod read;
 
-mod refusal;
+mod error;
 
-mod sheet;
+mod writer;
 
-mod sight;
+mod visibility;
 
-mod tally;
+mod totals;
 
 #[cfg(test)]
 mod tests;
 
-use door::{Answer, Asked};
+use mesos_listener::{MesosRequest, MesosResponse};
 
 pub use call::operator_calls;
-pub use edge::Mirror;
+pub use edge::OperatorCache;
 pub(crate) use edge::perform::perform;
 
-use crate::callers::Caller;
-use crate::office::Office;
+use crate::auth::MesosCaller;
+use crate::context::MasterContext;
 
-/// The paths that take calls.
+/// The paths that accept v1 calls.
 const CALL_PATHS: [&str; 2] = ["/api/v1", "/api/v1/operator"];
 
-/// Every path of the operator API and the pages.
+/// Returns all paths of the operator API and the legacy endpoints.
 pub(crate) fn paths() -> impl Iterator<Item = &'static str> {
     CALL_PATHS.into_iter().chain(page::paths())
 }
 
-/// Answers every request but those of frameworks.
-pub async fn answer(office: &Office, caller: &Caller, asked: &Asked) -> Answer {
-    let path = place(&asked.path);
-    let answered = match (browser::refuse(caller.principal.as_deref(), asked), path) {
-        (Some(refusal), _) => Err(refusal),
+/// Handles all requests except those of the scheduler API.
+pub async fn handle(
+    context: &MasterContext,
+    caller: &MesosCaller,
+    request: &MesosRequest,
+) -> MesosResponse {
+    let path = normalize_path(&request.path);
+    let result = match (browser::refuse(caller.principal.as_deref(), request), path) {
+        (Some(error), _) => Err(error),
         (None, path) if CALL_PATHS.iter().any(|own| page::is_at(own, path)) => {
-            call::answer(office, caller, asked).await
+            call::handle(context, caller, request).await
         }
-        (None, path) => page::answer(office, caller, asked, path).await,
+        (None, path) => page::handle(context, caller, request, path).await,
     };
-    answered.unwrap_or_else(Answer::from)
+    result.unwrap_or_else(MesosResponse::from)
 }
 
-/// The path without slashes at its ends. Every page is also there under `/master`, and some with `.json`.
-fn place(path: &str) -> &str {
+/// Strips outer slashes, the optional `/master` prefix and the optional `.json` suffix.
+fn normalize_path(path: &str) -> &str {
     let path = path.trim_matches('/');
     let own = path
         .strip_prefix("master")

@@ -1,8 +1,7 @@
-//! The scheduler API: what a framework may call, and what it is told. Plain functions; `edge/scheduler.rs`
-//! performs them.
+//! The pure logic of the Mesos scheduler API. `edge/scheduler.rs` does the I/O.
 //!
-//! `check.rs` judges a call by itself, `accept.rs` plans what an acceptance launches, and `session.rs` is one
-//! framework's stream: our objects in, Mesos's events out.
+//! `check.rs` validates a call, `accept.rs` plans what an ACCEPT launches, and `session.rs` turns
+//! changes of a framework's objects into Mesos events.
 
 pub mod accept;
 

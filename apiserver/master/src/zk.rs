@@ -1,13 +1,13 @@
-//! What ZooKeeper answered those who look for Mesos's master: clients with a `zk://host:port/path` address
-//! find this server, and need no change.
+//! A minimal ZooKeeper server for Mesos master detection, so that clients with a
+//! `zk://host:port/path` URL find this server unchanged.
 //!
-//! Whatever the path, it has one child with the address of this server's endpoint. Any server will do as the
-//! master, so nothing has to be kept or agreed on, and nothing can be written. A client that loses its server
-//! goes on to the next of its address, which tells it that its session has expired: so it asks anew, and finds
-//! the master that is there.
+//! Every path has exactly one child, which holds the address of this server's endpoint. Any server
+//! can act as the master, so there is no state, no consensus and no writing. A client that loses
+//! its server moves to the next one in its URL, which reports the session as expired. The client
+//! then reads again and finds that server.
 //!
-//! Here is what to answer (`Clerk`); `edge/zk.rs` listens. The protocol is that of ZooKeeper 3.4 to 3.9
-//! (`zookeeper.jute` and `ZooDefs.java` of apache/zookeeper).
+//! `ZkSession` implements the protocol, and `edge/zk.rs` listens. The protocol is that of ZooKeeper
+//! 3.4 to 3.9 (`zookeeper.jute` and `ZooDefs.java` in apache/zookeeper).
 
 mod jute;
 
@@ -16,16 +16,17 @@ use std::net::{IpAddr, SocketAddr};
 use serde_json::Value;
 
 pub use crate::edge::zk::serve;
-pub use jute::Garbled;
-use jute::{Input, Output};
+pub use jute::MalformedZkRequest;
+use jute::{JuteReader, JuteWriter};
 
-/// Children that Mesos's masters made, but for the number.
+/// Name prefix of the sequential znodes that Mesos masters create.
 const LABEL: &str = "json.info_";
 
-/// What counts the writes in ZooKeeper. A client refuses a server that is behind the one before.
+/// The constant transaction id. A client rejects a server whose zxid is lower than that of its
+/// previous server.
 const ZXID: i64 = 1;
 
-/// Shortest and longest time, in milliseconds, after which a silent client is given up: ZooKeeper's defaults.
+/// Minimum and maximum session timeout in milliseconds: ZooKeeper's defaults.
 const TIMEOUTS_MS: std::ops::RangeInclusive<i32> = 4_000..=40_000;
 
 /// Requests (`ZooDefs.OpCode`).
@@ -52,10 +53,10 @@ mod op {
     pub(super) const CLOSE: i32 = -11;
 }
 
-/// Why a request is refused (`KeeperException.Code`).
+/// Error codes (`KeeperException.Code`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(i32)]
-enum Refusal {
+enum ZkErrorCode {
     Unimplemented = -6,
     BadArguments = -8,
     NoNode = -101,
@@ -63,30 +64,30 @@ enum Refusal {
     ReadOnly = -119,
 }
 
-/// An answer to a client.
+/// A response to a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Reply {
-    /// What to send.
+pub struct ZkReply {
+    /// The frame to send.
     pub frame: Vec<u8>,
-    /// Whether the connection ends with it.
+    /// Whether to close the connection afterwards.
     pub last: bool,
 }
 
-/// Answers one client.
+/// The protocol state of one client connection.
 #[derive(Debug)]
-pub struct Clerk {
-    /// Name of the one child.
+pub struct ZkSession {
+    /// Name of the only child znode.
     child: String,
-    /// What it holds: a `MasterInfo` as JSON.
+    /// Its data: a `MasterInfo` as JSON.
     data: Vec<u8>,
-    /// The session of all clients of this server. It holds nothing, so they can share it.
+    /// The session id. Sessions have no state, so all clients of this server share one.
     session: i64,
-    /// How long the client may be silent, in milliseconds. None before it has introduced itself.
+    /// The session timeout in milliseconds. `None` before the handshake.
     timeout_ms: Option<i32>,
 }
 
-impl Clerk {
-    /// A clerk who names this master, which is at this address.
+impl ZkSession {
+    /// Creates a session that reports `master` at this address.
     #[must_use]
     pub fn new(address: SocketAddr, master: &Value) -> Self {
         let number = number(address);
@@ -98,41 +99,45 @@ impl Clerk {
         }
     }
 
-    /// How long the client may be silent, in milliseconds.
+    /// Returns the session timeout in milliseconds.
     #[must_use]
     pub fn timeout_ms(&self) -> u64 {
         let timeout_ms = self.timeout_ms.unwrap_or(*TIMEOUTS_MS.end());
         u64::try_from(timeout_ms).unwrap_or_default()
     }
 
-    /// Answers a frame, which comes without its length.
+    /// Handles a frame, given without its length prefix.
     ///
     /// # Errors
-    /// The frame makes no sense. ZooKeeper closes the connection then.
-    pub fn answer(&mut self, frame: &[u8]) -> Result<Reply, Garbled> {
-        let mut input = Input(frame);
+    /// The frame is malformed. ZooKeeper closes the connection in that case.
+    pub fn handle(&mut self, frame: &[u8]) -> Result<ZkReply, MalformedZkRequest> {
+        let mut input = JuteReader(frame);
         if self.timeout_ms.is_none() {
-            return self.introduce(&mut input);
+            return self.handshake(&mut input);
         }
         let (id, request) = (input.int()?, input.int()?);
         let (code, body) = match self.request(request, &mut input) {
             Ok(body) => (0, body),
-            Err(Fault::Refused(refusal)) => (refusal as i32, Output::default()),
-            Err(Fault::Garbled) => return Err(Garbled),
+            Err(ZkRequestError::Refused(refusal)) => (refusal as i32, JuteWriter::default()),
+            Err(ZkRequestError::Malformed) => return Err(MalformedZkRequest),
         };
-        let answer = Output::default().int(id).long(ZXID).int(code).and(&body);
-        Ok(Reply {
-            frame: answer.frame(),
+        let response = JuteWriter::default()
+            .int(id)
+            .long(ZXID)
+            .int(code)
+            .and(&body);
+        Ok(ZkReply {
+            frame: response.frame(),
             last: request == op::CLOSE,
         })
     }
 
-    /// Answers the first frame, with which a client begins a session or goes on with one.
-    fn introduce(&mut self, input: &mut Input<'_>) -> Result<Reply, Garbled> {
+    /// Handles the connect request, which starts or resumes a session.
+    fn handshake(&mut self, input: &mut JuteReader<'_>) -> Result<ZkReply, MalformedZkRequest> {
         let (_version, _last_zxid) = (input.int()?, input.long()?);
         let timeout_ms = input.int()?.clamp(*TIMEOUTS_MS.start(), *TIMEOUTS_MS.end());
         let (session, _password) = (input.long()?, input.bytes()?);
-        // Old clients do not say whether a read-only server would do, and read no answer to that.
+        // Old clients neither send nor expect the read-only flag.
         let is_old = input.0.is_empty();
 
         let expired = session != 0 && session != self.session;
@@ -142,24 +147,32 @@ impl Clerk {
             (self.session, timeout_ms)
         };
         self.timeout_ms = Some(timeout_ms);
-        let answer = Output::default()
+        let response = JuteWriter::default()
             .int(0)
             .int(timeout_ms)
             .long(session)
             .bytes(&[0; 16]);
-        // "Read-only" would mean that this server is cut off from the others, and Mesos's clients leave such a one.
-        let answer = if is_old { answer } else { answer.flag(false) };
-        Ok(Reply {
-            frame: answer.frame(),
+        // Read-only would mean that this server is partitioned, and Mesos clients would leave it.
+        let response = if is_old {
+            response
+        } else {
+            response.flag(false)
+        };
+        Ok(ZkReply {
+            frame: response.frame(),
             last: expired,
         })
     }
 
-    /// What to answer to a request, after the header.
-    fn request(&self, request: i32, input: &mut Input<'_>) -> Result<Output, Fault> {
-        let output = Output::default();
+    /// Returns the response body for a request.
+    fn request(
+        &self,
+        request: i32,
+        input: &mut JuteReader<'_>,
+    ) -> Result<JuteWriter, ZkRequestError> {
+        let output = JuteWriter::default();
         match request {
-            // Nothing changes while a client is connected, so that watches need not be kept.
+            // Nothing changes while a client is connected, so watches need not be stored.
             op::PING | op::AUTH | op::SET_WATCHES | op::SET_WATCHES_2 | op::CLOSE => Ok(output),
             op::SYNC => Ok(output.bytes(input.bytes()?)),
             op::EXISTS => Ok(self.stat(output, self.find(input.text()?)?)),
@@ -170,8 +183,8 @@ impl Clerk {
             op::GET_CHILDREN | op::GET_CHILDREN_2 => {
                 let node = self.find(input.text()?)?;
                 let output = match node {
-                    Node::Folder => output.int(1).bytes(self.child.as_bytes()),
-                    Node::Master => output.int(0),
+                    ZkNode::Directory => output.int(1).bytes(self.child.as_bytes()),
+                    ZkNode::Master => output.int(0),
                 };
                 let with_stat = request == op::GET_CHILDREN_2;
                 Ok(if with_stat {
@@ -182,16 +195,16 @@ impl Clerk {
             }
             op::CREATE | op::CREATE_2 => {
                 let path = input.text()?;
-                // Detectors create the path in which they look, unless it is there. The flags come last; the
-                // second one asks for a number at the end of the name, as masters do.
+                // Detectors try to create the path that they watch. The flags come last; bit 1
+                // requests a sequential node, as a master would.
                 let is_numbered = input.0.last().is_some_and(|flags| flags & 2 != 0);
                 let exists = !is_numbered && self.find(path).is_ok();
                 let refusal = if exists {
-                    Refusal::NodeExists
+                    ZkErrorCode::NodeExists
                 } else {
-                    Refusal::ReadOnly
+                    ZkErrorCode::ReadOnly
                 };
-                Err(Fault::Refused(refusal))
+                Err(ZkRequestError::Refused(refusal))
             }
             op::DELETE
             | op::SET_DATA
@@ -200,36 +213,36 @@ impl Clerk {
             | op::RECONFIG
             | op::CREATE_CONTAINER
             | op::DELETE_CONTAINER
-            | op::CREATE_TTL => Err(Fault::Refused(Refusal::ReadOnly)),
-            _other => Err(Fault::Refused(Refusal::Unimplemented)),
+            | op::CREATE_TTL => Err(ZkRequestError::Refused(ZkErrorCode::ReadOnly)),
+            _other => Err(ZkRequestError::Refused(ZkErrorCode::Unimplemented)),
         }
     }
 
-    /// The node at a path. Every path is a folder, except the child of one, what would be below that, and the
-    /// children that other servers show.
-    fn find(&self, path: &str) -> Result<Node, Fault> {
+    /// Resolves a path. Every path is a directory, except this server's child znode, paths below
+    /// it, and the znodes of other servers.
+    fn find(&self, path: &str) -> Result<ZkNode, ZkRequestError> {
         let names = path
             .strip_prefix('/')
-            .ok_or(Fault::Refused(Refusal::BadArguments))?;
+            .ok_or(ZkRequestError::Refused(ZkErrorCode::BadArguments))?;
         match names.split_once(LABEL) {
-            None => Ok(Node::Folder),
-            Some(_) if names.rsplit('/').next() == Some(self.child.as_str()) => Ok(Node::Master),
-            Some(_) => Err(Fault::Refused(Refusal::NoNode)),
+            None => Ok(ZkNode::Directory),
+            Some(_) if names.rsplit('/').next() == Some(self.child.as_str()) => Ok(ZkNode::Master),
+            Some(_) => Err(ZkRequestError::Refused(ZkErrorCode::NoNode)),
         }
     }
 
-    fn data(&self, node: Node) -> &[u8] {
+    fn data(&self, node: ZkNode) -> &[u8] {
         match node {
-            Node::Folder => &[],
-            Node::Master => &self.data,
+            ZkNode::Directory => &[],
+            ZkNode::Master => &self.data,
         }
     }
 
-    /// What ZooKeeper says of a node (`Stat`).
-    fn stat(&self, output: Output, node: Node) -> Output {
+    /// Writes a node's `Stat`.
+    fn stat(&self, output: JuteWriter, node: ZkNode) -> JuteWriter {
         let (owner, children) = match node {
-            Node::Folder => (0, 1),
-            Node::Master => (self.session, 0),
+            ZkNode::Directory => (0, 1),
+            ZkNode::Master => (self.session, 0),
         };
         let length = i32::try_from(self.data(node).len()).unwrap_or(i32::MAX);
         let (created, modified) = (ZXID, ZXID);
@@ -240,29 +253,29 @@ impl Clerk {
     }
 }
 
-/// What a path leads to.
+/// The kind of znode at a path.
 #[derive(Clone, Copy, Debug)]
-enum Node {
-    Folder,
+enum ZkNode {
+    Directory,
     Master,
 }
 
-/// Why there is no answer.
-enum Fault {
-    Garbled,
-    Refused(Refusal),
+/// Why a request failed.
+enum ZkRequestError {
+    Malformed,
+    Refused(ZkErrorCode),
 }
 
-impl From<Garbled> for Fault {
-    fn from(_garbled: Garbled) -> Self {
-        Self::Garbled
+impl From<MalformedZkRequest> for ZkRequestError {
+    fn from(_garbled: MalformedZkRequest) -> Self {
+        Self::Malformed
     }
 }
 
-/// The number of a master: another for each address, because clients read a master's data once only, and take one
-/// of the same name for the same. Mesos reads it as a signed number of 32 bits.
+/// Returns the sequence number of a master's znode. It differs per address, because clients cache a
+/// znode's data by name. Mesos parses it as a signed 32-bit integer.
 ///
-/// It is FNV-1a: a weaker mix gives servers of neighbouring networks the same number.
+/// The hash is FNV-1a. A weaker one gives servers in neighbouring networks the same number.
 fn number(address: SocketAddr) -> u32 {
     const START: u32 = 0x811c_9dc5;
     const PRIME: u32 = 0x0100_0193;

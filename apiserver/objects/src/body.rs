@@ -1,4 +1,4 @@
-//! Parses request bodies (JSON, YAML or protobuf) to a value, and notes duplicate fields.
+//! Parses request bodies (JSON, YAML or protobuf) to a value, and records duplicate fields.
 
 use std::fmt;
 
@@ -8,9 +8,9 @@ use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visi
 use serde_json::{Map, Number, Value};
 
 use crate::protobuf;
-use crate::status::Failure;
+use crate::status::StatusError;
 
-/// The format of a body.
+/// The media type of a request body.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Media {
     /// `application/json`, and the default without a `content-type`.
@@ -30,26 +30,26 @@ pub enum Media {
     Protobuf,
 }
 
-/// An unparsed body.
+/// An unparsed request body.
 #[derive(Clone, Debug, Default)]
-pub struct Body {
+pub struct RawBody {
     /// The bytes.
     pub bytes: Bytes,
     /// Their format.
     pub media: Media,
 }
 
-/// A parsed body.
+/// A parsed request body.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Input {
-    /// The value. Of duplicate fields it has the last.
+pub struct ParsedBody {
+    /// The value. For duplicate fields the last one wins.
     pub value: Value,
     /// Paths of duplicate fields.
     pub duplicates: Vec<String>,
 }
 
-impl Input {
-    /// A value that this server made; it has no duplicates.
+impl ParsedBody {
+    /// Wraps a value that the server generated, which has no duplicates.
     #[must_use]
     pub fn of(value: Value) -> Self {
         Self {
@@ -62,83 +62,88 @@ impl Input {
 /// Parses a body. An empty one is `null`.
 ///
 /// # Errors
-/// 400 with line and column of the mistake.
-pub fn parse(body: &Body) -> Result<Input, Failure> {
+/// 400 with the line and column of the syntax error.
+pub fn parse(body: &RawBody) -> Result<ParsedBody, StatusError> {
     if body.bytes.is_empty() {
-        return Ok(Input::default());
+        return Ok(ParsedBody::default());
     }
     match body.media {
         Media::Json | Media::JsonPatch | Media::MergePatch | Media::StrategicMerge => {
             json(&body.bytes)
         }
         Media::Yaml | Media::Apply => yaml(&body.bytes),
-        Media::Protobuf => protobuf::decode(&body.bytes).map(Input::of),
+        Media::Protobuf => protobuf::decode(&body.bytes).map(ParsedBody::of),
     }
 }
 
-/// Decodes a body of a known shape. It must be an object: serde would also accept a list for a
-/// struct.
+/// Deserialises a body into `T`. The body must be an object, because serde would also accept a list
+/// for a struct.
 ///
 /// # Errors
-/// 400 with the field that does not fit.
-pub fn shaped<T: serde::de::DeserializeOwned>(value: Value, what: &str) -> Result<T, Failure> {
+/// 400 with the invalid field.
+pub fn deserialize<T: serde::de::DeserializeOwned>(
+    value: Value,
+    what: &str,
+) -> Result<T, StatusError> {
     if !value.is_object() {
-        return Err(Failure::bad_request(format!("{what} must be an object")));
+        return Err(StatusError::bad_request(format!(
+            "{what} must be an object"
+        )));
     }
     serde_json::from_value(value)
-        .map_err(|error| Failure::bad_request(format!("{what} cannot be decoded: {error}")))
+        .map_err(|error| StatusError::bad_request(format!("{what} cannot be decoded: {error}")))
 }
 
 /// Parses JSON. serde_json bounds the depth at 128.
-fn json(bytes: &[u8]) -> Result<Input, Failure> {
+fn json(bytes: &[u8]) -> Result<ParsedBody, StatusError> {
     let mut duplicates = Vec::new();
     let text = decode::utf8(bytes);
     let mut deserializer = serde_json::Deserializer::from_slice(&text);
-    let seed = Node {
-        path: Path::Root,
+    let seed = DuplicateKeyVisitor {
+        path: BodyFieldPath::Root,
         duplicates: &mut duplicates,
     };
     let parsed = seed.deserialize(&mut deserializer);
     let value = parsed.and_then(|value| deserializer.end().map(|()| value));
     match value {
-        Ok(value) => Ok(Input { value, duplicates }),
+        Ok(value) => Ok(ParsedBody { value, duplicates }),
         Err(error) => {
             let text = format!("the body is not valid json: {error}");
-            Err(Failure::bad_request(text))
+            Err(StatusError::bad_request(text))
         }
     }
 }
 
-/// Parses one YAML document, as the command line reads it. Most clients write JSON where YAML is
-/// asked for, and JSON is read faster.
-fn yaml(bytes: &[u8]) -> Result<Input, Failure> {
+/// Parses one YAML document, as the CLI does. JSON is tried first, because most clients send it as
+/// YAML and it parses faster.
+fn yaml(bytes: &[u8]) -> Result<ParsedBody, StatusError> {
     if decode::utf8(bytes).trim_ascii_start().starts_with(b"{")
         && let Ok(input) = json(bytes)
         && input.duplicates.is_empty()
     {
         return Ok(input);
     }
-    decode::value(bytes).map(Input::of).map_err(|problem| {
-        let decode::Problem {
+    decode::value(bytes).map(ParsedBody::of).map_err(|problem| {
+        let decode::ManifestProblem {
             line,
             path,
             message,
             ..
         } = problem;
         let colon = if path.is_empty() { "" } else { ": " };
-        Failure::bad_request(format!("the body, line {line}: {path}{colon}{message}"))
+        StatusError::bad_request(format!("the body, line {line}: {path}{colon}{message}"))
     })
 }
 
-/// The place of a value. It becomes text only when a duplicate is reported.
+/// The path of a value. It is only formatted when a duplicate is reported.
 #[derive(Clone, Copy)]
-enum Path<'a> {
+enum BodyFieldPath<'a> {
     Root,
-    Field(&'a Path<'a>, &'a str),
-    Element(&'a Path<'a>, usize),
+    Field(&'a BodyFieldPath<'a>, &'a str),
+    Element(&'a BodyFieldPath<'a>, usize),
 }
 
-impl fmt::Display for Path<'_> {
+impl fmt::Display for BodyFieldPath<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Root => Ok(()),
@@ -149,13 +154,13 @@ impl fmt::Display for Path<'_> {
     }
 }
 
-/// Builds a value and notes the paths of duplicate keys.
-struct Node<'a> {
-    path: Path<'a>,
+/// A serde visitor that builds a value and records the paths of duplicate keys.
+struct DuplicateKeyVisitor<'a> {
+    path: BodyFieldPath<'a>,
     duplicates: &'a mut Vec<String>,
 }
 
-impl<'de> DeserializeSeed<'de> for Node<'_> {
+impl<'de> DeserializeSeed<'de> for DuplicateKeyVisitor<'_> {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
@@ -163,7 +168,7 @@ impl<'de> DeserializeSeed<'de> for Node<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Node<'_> {
+impl<'de> Visitor<'de> for DuplicateKeyVisitor<'_> {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -202,8 +207,8 @@ impl<'de> Visitor<'de> for Node<'_> {
     fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
         let mut list = Vec::new();
         loop {
-            let seed = Node {
-                path: Path::Element(&self.path, list.len()),
+            let seed = DuplicateKeyVisitor {
+                path: BodyFieldPath::Element(&self.path, list.len()),
                 duplicates: &mut *self.duplicates,
             };
             match access.next_element_seed(seed)? {
@@ -216,11 +221,11 @@ impl<'de> Visitor<'de> for Node<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
         let mut map = Map::new();
         while let Some(key) = access.next_key::<String>()? {
-            let path = Path::Field(&self.path, &key);
+            let path = BodyFieldPath::Field(&self.path, &key);
             if map.contains_key(&key) {
                 self.duplicates.push(path.to_string());
             }
-            let seed = Node {
+            let seed = DuplicateKeyVisitor {
                 path,
                 duplicates: &mut *self.duplicates,
             };
@@ -236,8 +241,8 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn read(text: &'static [u8], media: Media) -> Result<Input, Failure> {
-        parse(&Body {
+    fn read(text: &'static [u8], media: Media) -> Result<ParsedBody, StatusError> {
+        parse(&RawBody {
             bytes: Bytes::from_static(text),
             media,
         })
@@ -290,14 +295,14 @@ mod tests {
 
     #[test]
     fn a_refusal_names_the_place_and_no_value_of_a_secret() {
-        for (text, told) in [
+        for (text, reported) in [
             (
                 &b"a: 1\nb: 2\na: 3\n"[..],
                 "the body, line 3: a: the key \"a\" is given twice, first on line 1",
             ),
             (
                 b"a: 1\n---\na: 2\n",
-                "the body, line 2: another document begins, and only one is expected",
+                "the body, line 2: a second document starts here, but only one is expected",
             ),
             (
                 b"{\"a\": 1, \"a\": 2}",
@@ -305,10 +310,11 @@ mod tests {
             ),
             (
                 b"kind: Secret\nstringData: {p: *hunter2}\n",
-                "the body, line 2: stringData.p: the value refers to no anchor before it; quote it if it is a text",
+                "the body, line 2: stringData.p: the value refers to an undefined anchor; quote \
+                 it if it is a string",
             ),
         ] {
-            assert_eq!(read(text, Media::Yaml).unwrap_err().message(), told);
+            assert_eq!(read(text, Media::Yaml).unwrap_err().message(), reported);
         }
     }
 

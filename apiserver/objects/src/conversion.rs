@@ -1,8 +1,8 @@
-//! Converts objects between the versions of a definition: the request to the webhook, and the
-//! checks of its answer. A webhook may change everything but metadata, of which it may change only
-//! labels and annotations.
+//! Conversion webhooks: builds the ConversionReview request and validates the response. A webhook
+//! may change everything except metadata, where it may change only labels and annotations.
 //!
-//! Rules and texts: `apiextensions-apiserver/pkg/apiserver/conversion/webhook_converter.go`.
+//! Rules and messages follow
+//! `apiextensions-apiserver/pkg/apiserver/conversion/webhook_converter.go`.
 
 use std::sync::Arc;
 
@@ -11,32 +11,32 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::object::go_type;
-use crate::registry::Descriptor;
-use crate::status::Failure;
+use crate::registry::ResourceDescriptor;
+use crate::status::StatusError;
 
-/// Seconds that a webhook may take, as in Kubernetes.
+/// The webhook timeout in seconds, as in Kubernetes.
 pub const TIMEOUT_S: u64 = 30;
 
 /// Identifies a conversion: a hash of webhook, target version and object.
-pub type Key = [u8; 32];
+pub type ConversionKey = [u8; 32];
 
-/// A conversion that is needed.
+/// A pending conversion of one object.
 #[derive(Clone, Debug)]
-pub struct Wanted {
-    /// See [`Key`].
-    pub key: Key,
+pub struct PendingConversion {
+    /// See [`ConversionKey`].
+    pub key: ConversionKey,
     /// The object's resource.
-    pub resource: Arc<Descriptor>,
+    pub resource: Arc<ResourceDescriptor>,
     /// The target version, with its group.
     pub to: String,
     /// The object.
     pub object: Value,
 }
 
-impl Wanted {
-    /// The conversion of an object to a version.
+impl PendingConversion {
+    /// Creates the conversion of an object to a version.
     #[must_use]
-    pub fn new(resource: &Arc<Descriptor>, to: &str, object: &Value) -> Self {
+    pub fn new(resource: &Arc<ResourceDescriptor>, to: &str, object: &Value) -> Self {
         let url = resource.webhook().map_or("", |webhook| &webhook.url);
         let hash = Sha256::new()
             .chain_update(url.len().to_be_bytes())
@@ -53,7 +53,7 @@ impl Wanted {
     }
 }
 
-/// The ConversionReview that is sent for some objects.
+/// Builds the ConversionReview request for these objects.
 #[must_use]
 pub fn review(objects: &[Value], to: &str, uid: &str) -> Value {
     json!({
@@ -64,24 +64,24 @@ pub fn review(objects: &[Value], to: &str, uid: &str) -> Value {
 
 /// The failure of a conversion, worded as in Kubernetes: a 500 without a reason.
 #[must_use]
-pub fn failed(object: &Value, what: &str) -> Failure {
-    Failure::bare_500(&format!(
+pub fn failed(object: &Value, what: &str) -> StatusError {
+    StatusError::bare_500(&format!(
         "conversion webhook for {} {what}",
-        spelled(object)
+        gvk_text(object)
     ))
 }
 
-/// `example.com/v1, Kind=Foo`.
-fn spelled(object: &Value) -> String {
+/// Formats an object's group, version and kind: `example.com/v1, Kind=Foo`.
+fn gvk_text(object: &Value) -> String {
     let word = |field: &str| object[field].as_str().unwrap_or_default();
     format!("{}, Kind={}", word("apiVersion"), word("kind"))
 }
 
-/// Reads the webhook's answer and checks each converted object.
+/// Parses the webhook's response and validates each converted object.
 ///
 /// # Errors
-/// 500 with what is wrong about the answer.
-pub fn read(bytes: &[u8], uid: &str, sent: &[Value], to: &str) -> Result<Vec<Value>, Failure> {
+/// 500 with what is wrong with the response.
+pub fn read(bytes: &[u8], uid: &str, sent: &[Value], to: &str) -> Result<Vec<Value>, StatusError> {
     let Some(first) = sent.first() else {
         return Ok(Vec::new());
     };
@@ -94,7 +94,7 @@ pub fn read(bytes: &[u8], uid: &str, sent: &[Value], to: &str) -> Result<Vec<Val
     }
     let pairs = sent.iter().zip(converted).enumerate();
     pairs
-        .map(|(n, (before, after))| one(n, before, after, to))
+        .map(|(n, (before, after))| validate_converted(n, before, after, to))
         .collect()
 }
 
@@ -132,7 +132,12 @@ fn objects(bytes: &[u8], uid: &str) -> Result<Vec<Value>, String> {
     })
 }
 
-fn one(n: usize, before: &Value, mut after: Value, to: &str) -> Result<Value, Failure> {
+fn validate_converted(
+    n: usize,
+    before: &Value,
+    mut after: Value,
+    to: &str,
+) -> Result<Value, StatusError> {
     let word = |value: &Value, field: &str| value[field].as_str().unwrap_or_default().to_owned();
     let wrong = |what: &str, expected: &str, found: &str| {
         let text = format!(
@@ -147,7 +152,7 @@ fn one(n: usize, before: &Value, mut after: Value, to: &str) -> Result<Value, Fa
     if kind != word(before, "kind") {
         return wrong("kind", &word(before, "kind"), &kind);
     }
-    same(before, &after)
+    ensure_same_identity(before, &after)
         .map_err(|problem| failed(before, &format!("returned invalid object: {problem}")))?;
     restore(before, &mut after)
         .map_err(|problem| failed(before, &format!("returned invalid metadata: {problem}")))?;
@@ -155,7 +160,7 @@ fn one(n: usize, before: &Value, mut after: Value, to: &str) -> Result<Value, Fa
 }
 
 /// Checks that name, namespace and uid are unchanged.
-fn same(before: &Value, after: &Value) -> Result<(), String> {
+fn ensure_same_identity(before: &Value, after: &Value) -> Result<(), String> {
     for (field, what) in [("name", "name"), ("namespace", "namespace"), ("uid", "UID")] {
         let text = |object: &Value| {
             let found = object.pointer(&format!("/metadata/{field}"));
@@ -222,7 +227,7 @@ fn check(field: &str, words: &Value) -> Result<(), String> {
         };
         let wrong =
             |value: &str, problem: String| format!("{place}: Invalid value: {value:?}: {problem}");
-        // Annotations may have capitals everywhere.
+        // Annotation keys may contain upper-case letters anywhere.
         let compared = match field {
             "labels" => key.clone(),
             _ => key.to_lowercase(),

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
-use store::{Item, Revision, View};
+use store::{KvItem, Revision, StoreView};
 
-/// Key and revision of a stored object. They identify its content.
-pub type Mark = (Bytes, Revision);
+/// The key and revision of a stored object, which identify its content.
+pub type KeyRevision = (Bytes, Revision);
 
 /// A function of the objects under one prefix.
 pub trait Derive: Sized {
@@ -20,29 +20,29 @@ pub trait Derive: Sized {
     fn prefix() -> Bytes;
 
     /// Parses one object.
-    fn part(item: &Item) -> Self::Part;
+    fn part(item: &KvItem) -> Self::Part;
 
     /// Computes the value from all parts, which come in key order.
-    fn whole(parts: &[(Mark, Arc<Self::Part>)]) -> Self;
+    fn whole(parts: &[(KeyRevision, Arc<Self::Part>)]) -> Self;
 }
 
-/// Caches the value of the newest view that a caller has asked about.
+/// Caches the value for the newest view that has been queried.
 pub struct Derived<T: Derive> {
     prefix: Bytes,
-    latest: RwLock<Option<Latest<T>>>,
+    latest: RwLock<Option<DerivedSnapshot<T>>>,
 }
 
-struct Latest<T: Derive> {
+struct DerivedSnapshot<T: Derive> {
     /// Revision of the newest view that is known to have these parts.
     revision: AtomicU64,
-    parts: Vec<(Mark, Arc<T::Part>)>,
+    parts: Vec<(KeyRevision, Arc<T::Part>)>,
     value: Arc<T>,
 }
 
 impl<T: Derive> Derived<T> {
-    /// The value for a view. Callers may ask about old and new views in any order.
+    /// Returns the value for a view. Old and new views may be queried in any order.
     #[must_use]
-    pub fn at(&self, view: &View) -> Arc<T> {
+    pub fn at(&self, view: &StoreView) -> Arc<T> {
         if let Some(value) = self
             .read()
             .as_ref()
@@ -58,9 +58,9 @@ impl<T: Derive> Derived<T> {
         {
             return value;
         }
-        let made = Latest::of(view, &self.prefix, latest.as_ref());
+        let made = DerivedSnapshot::of(view, &self.prefix, latest.as_ref());
         let value = Arc::clone(&made.value);
-        // Most callers ask about the newest view, so an older one does not replace it.
+        // Most callers query the newest view, so an older one does not replace it.
         if latest
             .as_ref()
             .is_none_or(|latest| latest.revision() < view.revision())
@@ -70,20 +70,20 @@ impl<T: Derive> Derived<T> {
         value
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, Option<Latest<T>>> {
+    fn read(&self) -> RwLockReadGuard<'_, Option<DerivedSnapshot<T>>> {
         self.latest.read().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl<T: Derive> Latest<T> {
+impl<T: Derive> DerivedSnapshot<T> {
     /// Computes the value. Parts of unchanged objects are taken from `before`.
-    fn of(view: &View, prefix: &[u8], before: Option<&Self>) -> Self {
-        let known = |mark: &Mark| {
+    fn of(view: &StoreView, prefix: &[u8], before: Option<&Self>) -> Self {
+        let known = |mark: &KeyRevision| {
             let parts = &before?.parts;
             let place = parts.binary_search_by(|(known, _)| known.cmp(mark)).ok()?;
             Some(Arc::clone(&parts[place].1))
         };
-        let read = |mark: &Mark| view.get(&mark.0).map(|item| Arc::new(T::part(&item)));
+        let read = |mark: &KeyRevision| view.get(&mark.0).map(|item| Arc::new(T::part(&item)));
         let marks = view.keys(prefix);
         let parts = marks.filter_map(|mark| {
             let part = known(&mark).or_else(|| read(&mark))?;
@@ -97,10 +97,10 @@ impl<T: Derive> Latest<T> {
         }
     }
 
-    fn at(&self, view: &View, prefix: &[u8]) -> Option<Arc<T>> {
+    fn at(&self, view: &StoreView, prefix: &[u8]) -> Option<Arc<T>> {
         let revision = view.revision();
         if self.revision() != revision {
-            if !self.shows(view, prefix) {
+            if !self.is_current(view, prefix) {
                 return None;
             }
             self.revision.fetch_max(revision, Ordering::Relaxed);
@@ -109,7 +109,7 @@ impl<T: Derive> Latest<T> {
     }
 
     /// True if the view has the same objects. Most writes change none of them, so nothing is allocated.
-    fn shows(&self, view: &View, prefix: &[u8]) -> bool {
+    fn is_current(&self, view: &StoreView, prefix: &[u8]) -> bool {
         let mut marks = self.parts.iter().map(|(mark, _)| mark);
         let same = view.keys(prefix).all(|seen| marks.next() == Some(&seen));
         same && marks.next().is_none()
@@ -131,7 +131,7 @@ impl<T: Derive> Default for Derived<T> {
 
 impl<T: Derive> fmt::Debug for Derived<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let revision = self.read().as_ref().map(Latest::revision);
+        let revision = self.read().as_ref().map(DerivedSnapshot::revision);
         f.debug_struct("Derived")
             .field("prefix", &self.prefix)
             .field("revision", &revision)

@@ -1,31 +1,31 @@
-//! Discovery documents in the aggregated form (one answer for all groups) and in the legacy form
-//! (one answer per group version). `edge` serves them and adds ETags.
+//! API discovery documents in the aggregated form (one response for all groups) and the legacy form
+//! (one per group version). `edge` serves them and adds ETags.
 
 use serde_json::{Map, Value, json};
 
-use crate::registry::{Descriptor, Registry};
-use crate::running;
+use crate::registry::{ResourceDescriptor, ResourceRegistry};
+use crate::task_subresources;
 
 /// The media type of the aggregated form. Clients recognise it by its parameters.
 pub const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
 /// A group version with its resources.
 #[derive(Debug)]
-struct Served<'a> {
+struct DiscoveryVersion<'a> {
     version: &'a str,
-    resources: Vec<&'a Descriptor>,
+    resources: Vec<&'a ResourceDescriptor>,
 }
 
 /// A group with its versions, the preferred one first.
 #[derive(Debug)]
-struct Group<'a> {
+struct DiscoveryGroup<'a> {
     name: &'a str,
-    versions: Vec<Served<'a>>,
+    versions: Vec<DiscoveryVersion<'a>>,
 }
 
 /// The aggregated form of `/api` (the core group) or `/apis` (all others).
 #[must_use]
-pub fn aggregated(registry: &Registry, core: bool) -> Value {
+pub fn aggregated(registry: &ResourceRegistry, core: bool) -> Value {
     let groups = groups(registry)
         .into_iter()
         .filter(|group| group.name.is_empty() == core);
@@ -47,7 +47,7 @@ pub fn core_versions(address: &str) -> Value {
 
 /// `/apis` in the legacy form.
 #[must_use]
-pub fn group_list(registry: &Registry) -> Value {
+pub fn group_list(registry: &ResourceRegistry) -> Value {
     let groups = groups(registry);
     let named = groups.iter().filter(|group| !group.name.is_empty());
     json!({
@@ -58,7 +58,7 @@ pub fn group_list(registry: &Registry) -> Value {
 
 /// `/apis/GROUP`.
 #[must_use]
-pub fn group(registry: &Registry, name: &str) -> Option<Value> {
+pub fn group(registry: &ResourceRegistry, name: &str) -> Option<Value> {
     let found = groups(registry)
         .into_iter()
         .find(|group| group.name == name)?;
@@ -70,9 +70,10 @@ pub fn group(registry: &Registry, name: &str) -> Option<Value> {
 
 /// `/api/v1` and `/apis/GROUP/VERSION`.
 #[must_use]
-pub fn resources(registry: &Registry, group: &str, version: &str) -> Option<Value> {
-    let fits = |d: &&Descriptor| d.group == group && d.version == version;
-    let served: Vec<&Descriptor> = registry.iter().map(AsRef::as_ref).filter(fits).collect();
+pub fn resources(registry: &ResourceRegistry, group: &str, version: &str) -> Option<Value> {
+    let fits = |d: &&ResourceDescriptor| d.group == group && d.version == version;
+    let served: Vec<&ResourceDescriptor> =
+        registry.iter().map(AsRef::as_ref).filter(fits).collect();
     let api_version = served.first()?.api_version();
     let resources: Vec<Value> = served.into_iter().flat_map(legacy_resources).collect();
     Some(json!({
@@ -81,9 +82,9 @@ pub fn resources(registry: &Registry, group: &str, version: &str) -> Option<Valu
     }))
 }
 
-/// All group versions, in the order of discovery.
+/// Returns all group versions, in discovery order.
 #[must_use]
-pub fn group_versions(registry: &Registry) -> Vec<(String, String)> {
+pub fn group_versions(registry: &ResourceRegistry) -> Vec<(String, String)> {
     let groups = groups(registry);
     let pairs = groups.iter().flat_map(|group| {
         group
@@ -94,12 +95,12 @@ pub fn group_versions(registry: &Registry) -> Vec<(String, String)> {
     pairs.collect()
 }
 
-fn groups(registry: &Registry) -> Vec<Group<'_>> {
-    let mut groups: Vec<Group<'_>> = Vec::new();
+fn groups(registry: &ResourceRegistry) -> Vec<DiscoveryGroup<'_>> {
+    let mut groups: Vec<DiscoveryGroup<'_>> = Vec::new();
     for resource in registry.iter() {
         let at = groups.iter().position(|group| group.name == resource.group);
         let at = at.unwrap_or_else(|| {
-            groups.push(Group {
+            groups.push(DiscoveryGroup {
                 name: &resource.group,
                 versions: Vec::new(),
             });
@@ -111,7 +112,7 @@ fn groups(registry: &Registry) -> Vec<Group<'_>> {
             .find(|served| served.version == resource.version)
         {
             Some(served) => served.resources.push(resource),
-            None => versions.push(Served {
+            None => versions.push(DiscoveryVersion {
                 version: &resource.version,
                 resources: vec![resource],
             }),
@@ -145,7 +146,7 @@ fn priority(version: &str) -> (u8, u64, u64) {
     parse().unwrap_or_default()
 }
 
-fn aggregated_group(group: &Group<'_>) -> Value {
+fn aggregated_group(group: &DiscoveryGroup<'_>) -> Value {
     let versions = group.versions.iter().map(|served| {
         json!({
             "version": served.version, "freshness": "Current",
@@ -160,7 +161,7 @@ fn aggregated_group(group: &Group<'_>) -> Value {
     json!({"metadata": metadata, "versions": versions.collect::<Vec<_>>()})
 }
 
-fn aggregated_resource(resource: &Descriptor) -> Value {
+fn aggregated_resource(resource: &ResourceDescriptor) -> Value {
     let mut value = json!({
         "resource": resource.plural,
         "responseKind": kind(&resource.group, &resource.version, &resource.kind),
@@ -193,7 +194,7 @@ fn kind(group: &str, version: &str, kind: &str) -> Value {
     json!({"group": group, "version": version, "kind": kind})
 }
 
-struct Sub<'a> {
+struct DiscoverySubresource<'a> {
     name: &'a str,
     group: &'a str,
     version: &'a str,
@@ -201,26 +202,33 @@ struct Sub<'a> {
     verbs: &'static [&'static str],
 }
 
-const CHANGE: &[&str] = &["get", "patch", "update"];
+const READ_WRITE_VERBS: &[&str] = &["get", "patch", "update"];
 
-fn subresources(resource: &Descriptor) -> Vec<Sub<'_>> {
-    let own = |name, verbs| Sub {
+fn subresources(resource: &ResourceDescriptor) -> Vec<DiscoverySubresource<'_>> {
+    let own = |name, verbs| DiscoverySubresource {
         name,
         group: &resource.group,
         version: &resource.version,
         kind: &resource.kind,
         verbs,
     };
-    let status = resource.subresources.status.then(|| own("status", CHANGE));
-    let scale = resource.subresources.scale.is_some().then_some(Sub {
-        name: "scale",
-        group: "autoscaling",
-        version: "v1",
-        kind: "Scale",
-        verbs: CHANGE,
-    });
+    let status = resource
+        .subresources
+        .status
+        .then(|| own("status", READ_WRITE_VERBS));
+    let scale = resource
+        .subresources
+        .scale
+        .is_some()
+        .then_some(DiscoverySubresource {
+            name: "scale",
+            group: "autoscaling",
+            version: "v1",
+            kind: "Scale",
+            verbs: READ_WRITE_VERBS,
+        });
     let extra = resource.subresources.extra.iter().map(|&name| match name {
-        "token" => Sub {
+        "token" => DiscoverySubresource {
             name,
             group: "authentication.k8s.io",
             version: "v1",
@@ -235,12 +243,12 @@ fn subresources(resource: &Descriptor) -> Vec<Sub<'_>> {
 /// The verbs of a subresource that is neither status nor scale.
 #[must_use]
 pub fn extra_verbs(name: &str) -> &'static [&'static str] {
-    if let Some(question) = running::question(name) {
+    if let Some(question) = task_subresources::stream_subresource(name) {
         return std::slice::from_ref(&question.verb);
     }
     match name {
         "finalize" => &["update"],
-        "approval" => CHANGE,
+        "approval" => READ_WRITE_VERBS,
         _ => &["create"],
     }
 }
@@ -249,14 +257,14 @@ pub fn extra_verbs(name: &str) -> &'static [&'static str] {
 #[must_use]
 pub fn subresource_verbs(name: &str) -> &'static [&'static str] {
     if matches!(name, "status" | "scale") {
-        CHANGE
+        READ_WRITE_VERBS
     } else {
         extra_verbs(name)
     }
 }
 
-fn legacy_group(group: &Group<'_>) -> Value {
-    let version = |served: &Served<'_>| json!({"groupVersion": format!("{}/{}", group.name, served.version), "version": served.version});
+fn legacy_group(group: &DiscoveryGroup<'_>) -> Value {
+    let version = |served: &DiscoveryVersion<'_>| json!({"groupVersion": format!("{}/{}", group.name, served.version), "version": served.version});
     json!({
         "name": group.name,
         "versions": group.versions.iter().map(version).collect::<Vec<_>>(),
@@ -264,7 +272,7 @@ fn legacy_group(group: &Group<'_>) -> Value {
     })
 }
 
-fn legacy_resources(resource: &Descriptor) -> Vec<Value> {
+fn legacy_resources(resource: &ResourceDescriptor) -> Vec<Value> {
     let mut main = json!({
         "name": resource.plural, "singularName": resource.singular,
         "namespaced": resource.namespaced, "kind": resource.kind, "verbs": resource.verbs,
@@ -296,30 +304,30 @@ mod tests {
     use super::*;
     use crate::registry::Subresources;
 
-    fn registry() -> Registry {
+    fn registry() -> ResourceRegistry {
         let resource = |group: &str, version: &str, plural: &str| {
-            Arc::new(Descriptor {
+            Arc::new(ResourceDescriptor {
                 group: group.into(),
                 version: version.into(),
-                kind: "Thing".into(),
+                kind: "Widget".into(),
                 plural: plural.into(),
-                singular: "thing".into(),
+                singular: "widget".into(),
                 namespaced: true,
                 verbs: vec!["get".into(), "list".into()],
                 subresources: Subresources {
                     status: true,
                     ..Subresources::default()
                 },
-                ..Descriptor::default()
+                ..ResourceDescriptor::default()
             })
         };
         let all = vec![
-            resource("", "v1", "things"),
-            resource("g.io", "v1beta1", "things"),
-            resource("g.io", "v1", "things"),
+            resource("", "v1", "widgets"),
+            resource("g.io", "v1beta1", "widgets"),
+            resource("g.io", "v1", "widgets"),
             resource("g.io", "v1", "others"),
         ];
-        Registry::new(all, 1)
+        ResourceRegistry::new(all, 1)
     }
 
     #[test]
@@ -350,7 +358,7 @@ mod tests {
             .iter()
             .map(|r| r["name"].as_str())
             .collect();
-        let expected = ["things", "things/status", "others", "others/status"].map(Some);
+        let expected = ["widgets", "widgets/status", "others", "others/status"].map(Some);
         assert_eq!(names, expected);
         assert_eq!(
             group(&registry, "g.io").unwrap()["preferredVersion"]["version"],

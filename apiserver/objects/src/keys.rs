@@ -1,11 +1,11 @@
-//! The keys of objects in the store: `/<group or core>/<plural>/<namespace or ->/<name>`.
+//! The store keys of objects: `/<group or core>/<plural>/<namespace or ->/<name>`.
 //!
-//! Keys sort as kubectl lists: by namespace, then by name. `-` is no valid namespace, and no part
-//! may contain a slash, so keys never collide.
+//! Keys sort as kubectl lists objects: by namespace, then by name. `-` is not a valid namespace and
+//! no part may contain a slash, so keys never collide.
 
 use bytes::Bytes;
 
-use crate::registry::Descriptor;
+use crate::registry::ResourceDescriptor;
 use crate::registry::builtin::{DEFINITIONS, DEFINITIONS_GROUP};
 
 const CORE: &str = "core";
@@ -13,10 +13,10 @@ const NO_NAMESPACE: &str = "-";
 
 /// The parts of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Parts<'a> {
+pub struct ObjectKeyParts<'a> {
     /// API group; empty for the core group.
     pub group: &'a str,
-    /// Plural.
+    /// The resource's plural name.
     pub plural: &'a str,
     /// None for cluster-scoped kinds.
     pub namespace: Option<&'a str>,
@@ -30,67 +30,69 @@ pub fn object(group: &str, plural: &str, namespace: Option<&str>, name: &str) ->
     format!("{}{name}", namespace_text(group, plural, namespace)).into()
 }
 
-/// The key of one object of a described resource.
+/// Returns the key of an object of this resource.
 #[must_use]
-pub fn of(resource: &Descriptor, namespace: Option<&str>, name: &str) -> Bytes {
+pub fn of(resource: &ResourceDescriptor, namespace: Option<&str>, name: &str) -> Bytes {
     let namespace = namespace.filter(|_| resource.namespaced);
     let stored = resource.stored();
     object(&stored.group, &stored.plural, namespace, name)
 }
 
-/// The prefix of the keys that note which public key an agent's name belongs to.
+/// The prefix of the keys that bind an agent's name to its public key.
 pub const AGENT_IDENTITIES: &[u8] = b"/agent-identities/";
 
-/// The key that notes with which public key an agent joined. It cannot be an object's key: those
-/// have four parts.
+/// Returns the key that records the public key with which an agent joined. It cannot collide with
+/// an object's key, which has four parts.
 #[must_use]
 pub fn agent_identity(name: &str) -> Bytes {
     format!("/agent-identities/{name}").into()
 }
 
-/// The key of the vault's wrapped data keys. It cannot be an object's key either.
+/// Returns the key of the wrapped data encryption keys. It cannot collide with an object's key
+/// either.
 #[must_use]
 pub fn data_keys() -> Bytes {
     Bytes::from_static(b"/vault/data-keys")
 }
 
-/// The prefix of the keys that note which join tokens were used.
+/// The prefix of the keys that record used join tokens.
 pub const USED_TOKENS: &[u8] = b"/used-tokens/";
 
-/// The key that notes that the join token with this nonce was used.
+/// Returns the key that marks the join token with this nonce as used.
 #[must_use]
 pub fn used_token(nonce: &str) -> Bytes {
     format!("/used-tokens/{nonce}").into()
 }
 
-/// The key of the change from one cluster authority to the next.
+/// Returns the key of the CA rotation record.
 #[must_use]
-pub fn succession() -> Bytes {
+pub fn ca_rotation() -> Bytes {
     Bytes::from_static(b"/authority/succession")
 }
 
-/// The prefix of the keys under which each server notes how far it follows that change.
-pub const FOLLOWERS: &[u8] = b"/authority/servers/";
+/// The prefix of the keys in which each server records its progress in the CA rotation.
+pub const CA_ROTATION_SERVERS: &[u8] = b"/authority/servers/";
 
-/// The key under which this server notes it.
+/// Returns the key of one server's CA rotation progress.
 #[must_use]
-pub fn follower(server: &str) -> Bytes {
+pub fn ca_rotation_server(server: &str) -> Bytes {
     format!("/authority/servers/{server}").into()
 }
 
-/// The key that holds the hash of the new CA once this agent has presented a certificate of it.
+/// Returns the key that holds the new CA's hash once this agent has presented a certificate issued
+/// by it.
 #[must_use]
 pub fn agent_ca(name: &str) -> Bytes {
     format!("/authority/agents/{name}").into()
 }
 
-/// The key under which the definitions of a group claim their names.
+/// Returns the key under which the CustomResourceDefinitions of a group claim their names.
 #[must_use]
 pub fn names(group: &str) -> Bytes {
     Bytes::from(format!("/names/{group}"))
 }
 
-/// The key of the definition behind a resource that is not built in.
+/// Returns the key of a custom resource's definition.
 #[must_use]
 pub fn definition(group: &str, plural: &str) -> Bytes {
     object(
@@ -107,9 +109,9 @@ pub fn resource(group: &str, plural: &str) -> Bytes {
     format!("/{}/{plural}/", group_word(group)).into()
 }
 
-/// The prefix of the keys that a list covers: the resource, or its part in one namespace.
+/// Returns the key prefix for a list of the resource, in one namespace or in all.
 #[must_use]
-pub fn list(resource_: &Descriptor, namespace: Option<&str>) -> Bytes {
+pub fn list(resource_: &ResourceDescriptor, namespace: Option<&str>) -> Bytes {
     let stored = resource_.stored();
     let (group, plural) = (&stored.group, &stored.plural);
     match namespace.filter(|_| resource_.namespaced) {
@@ -118,14 +120,14 @@ pub fn list(resource_: &Descriptor, namespace: Option<&str>) -> Bytes {
     }
 }
 
-/// Splits a key; none if it is no object's key.
+/// Splits a key. Returns `None` if it is not an object's key.
 #[must_use]
-pub fn parse(key: &[u8]) -> Option<Parts<'_>> {
+pub fn parse(key: &[u8]) -> Option<ObjectKeyParts<'_>> {
     let text = std::str::from_utf8(key).ok()?.strip_prefix('/')?;
     let mut words = text.splitn(4, '/');
     let (group, plural) = (words.next()?, words.next()?);
     let (namespace, name) = (words.next()?, words.next()?);
-    Some(Parts {
+    Some(ObjectKeyParts {
         group: if group == CORE { "" } else { group },
         plural,
         namespace: (namespace != NO_NAMESPACE).then_some(namespace),
@@ -172,7 +174,7 @@ mod tests {
             assert_eq!(key, text);
             assert_eq!(
                 parse(&key),
-                Some(Parts {
+                Some(ObjectKeyParts {
                     group,
                     plural,
                     namespace,

@@ -1,14 +1,14 @@
-//! Kubernetes objects as the API server understands them: the resources and their descriptions,
-//! keys, metadata, selectors, bodies, patches, CEL rules of schemas, and field ownership.
+//! The API server's object model: resource descriptors, keys, metadata, selectors, request bodies,
+//! patches, CEL validation rules, and field ownership.
 //!
-//! This crate never decides who may do what, writes nothing and opens no connection. `served.rs`
-//! reads the stored definitions from a view of the store; everything else depends on its arguments
-//! alone.
+//! This crate makes no authorization decisions, writes nothing and opens no connection. `served.rs`
+//! reads the stored definitions from a view of the store; everything else depends only on its
+//! arguments.
 //!
-//! Start with `registry.rs` (the description of a resource) and `object.rs` (the stored form of an
-//! object), then `managed.rs` for server-side apply.
+//! Start with `registry.rs` (resource descriptors) and `object.rs` (the stored form of an object),
+//! then `managed.rs` for server-side apply.
 //!
-//! Unit tests stand beside the code. `apiserver` tests the modules together, over a real store and
+//! Unit tests are next to the code. `apiserver` tests the modules together, over a real store and
 //! with unmodified clients. `e2e/fuzz` feeds random bodies, patches and selectors.
 #![cfg_attr(
     test,
@@ -39,7 +39,7 @@ pub mod selector;
 
 pub mod body;
 
-pub mod octets;
+pub mod byte_fields;
 
 pub mod protobuf;
 
@@ -53,7 +53,7 @@ pub mod managed;
 
 pub mod rules;
 
-pub mod running;
+pub mod task_subresources;
 
 pub mod discovery;
 

@@ -2,9 +2,9 @@
 //! (`verbs/fields.rs`, `verbs/apply.rs`).
 //!
 //! The rules are those of sigs.k8s.io/structured-merge-diff and of apimachinery's
-//! `util/managedfields/internal`. [`types::Type`] is a compiled schema. [`walk`] and [`compare`]
-//! turn objects into a [`set::Set`] of places. The [`ledger`] knows the owner of each place, and
-//! [`apply`] merges a configuration into an object.
+//! `util/managedfields/internal`. [`types::MergeType`] is a compiled schema. [`walk`] and
+//! [`compare`] turn objects into a [`set::FieldSet`] of field paths. [`managers`] tracks the owners
+//! of each path, and [`apply`] merges a configuration into an object.
 
 pub mod literal;
 
@@ -28,21 +28,21 @@ pub mod merge;
 
 pub mod prune;
 
-pub mod fit;
+pub mod validate;
 
 pub mod scope;
 
 pub mod entry;
 
-pub mod ledger;
+pub mod managers;
 
 pub mod conflict;
 
 pub mod apply;
 
-pub mod handover;
+pub mod last_applied;
 
-pub mod author;
+pub mod field_manager;
 
 #[cfg(test)]
 mod model;

@@ -1,39 +1,39 @@
-//! `metadata`: which fields clients may write, which ones the server writes, and their rules.
+//! ObjectMeta: decoding, validation, and the fields that only the server writes.
 
 use jiff::Timestamp;
 use manifests::names;
 use serde_json::{Map, Value, json};
 
-use crate::status::{Cause, Failure};
+use crate::status::{StatusCause, StatusError};
 
 /// Fields of ObjectMeta and the JSON type of each.
-const FIELDS: [(&str, Type); 15] = [
-    ("annotations", Type::Words),
-    ("creationTimestamp", Type::Text),
-    ("deletionGracePeriodSeconds", Type::Integer),
-    ("deletionTimestamp", Type::Text),
-    ("finalizers", Type::List),
-    ("generateName", Type::Text),
-    ("generation", Type::Integer),
-    ("labels", Type::Words),
-    ("managedFields", Type::List),
-    ("name", Type::Text),
-    ("namespace", Type::Text),
-    ("ownerReferences", Type::List),
-    ("resourceVersion", Type::Text),
-    ("selfLink", Type::Text),
-    ("uid", Type::Text),
+const FIELDS: [(&str, MetadataFieldType); 15] = [
+    ("annotations", MetadataFieldType::StringMap),
+    ("creationTimestamp", MetadataFieldType::Text),
+    ("deletionGracePeriodSeconds", MetadataFieldType::Integer),
+    ("deletionTimestamp", MetadataFieldType::Text),
+    ("finalizers", MetadataFieldType::List),
+    ("generateName", MetadataFieldType::Text),
+    ("generation", MetadataFieldType::Integer),
+    ("labels", MetadataFieldType::StringMap),
+    ("managedFields", MetadataFieldType::List),
+    ("name", MetadataFieldType::Text),
+    ("namespace", MetadataFieldType::Text),
+    ("ownerReferences", MetadataFieldType::List),
+    ("resourceVersion", MetadataFieldType::Text),
+    ("selfLink", MetadataFieldType::Text),
+    ("uid", MetadataFieldType::Text),
 ];
 
-/// The annotation in which `apply` keeps the object as it was applied.
+/// The annotation in which client-side apply stores the applied configuration.
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 #[derive(Clone, Copy)]
-enum Type {
+enum MetadataFieldType {
     Text,
     Integer,
     List,
-    Words,
+    StringMap,
 }
 
 /// A string field of metadata; empty when absent.
@@ -64,7 +64,7 @@ pub fn finalizers(object: &Value) -> Vec<String> {
         .collect()
 }
 
-/// Sets the finalizers; none removes the field.
+/// Sets the finalizers. An empty list removes the field.
 pub fn set_finalizers(object: &mut Value, finalizers: &[String]) {
     if finalizers.is_empty() {
         map(object).remove("finalizers");
@@ -73,7 +73,7 @@ pub fn set_finalizers(object: &mut Value, finalizers: &[String]) {
     }
 }
 
-/// The metadata of an object. Makes it an empty map if it is none.
+/// Returns an object's metadata, first setting it to an empty map if it is not a map.
 pub fn map(object: &mut Value) -> &mut Map<String, Value> {
     if !object["metadata"].is_object() {
         object["metadata"] = json!({});
@@ -83,18 +83,18 @@ pub fn map(object: &mut Value) -> &mut Map<String, Value> {
         .expect("just made an object")
 }
 
-/// A time as Kubernetes writes it: RFC 3339, whole seconds, `Z`.
+/// Formats a time as Kubernetes does: RFC 3339, whole seconds, `Z`.
 #[must_use]
 pub fn stamp(now: Timestamp) -> String {
     now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
 /// Decodes metadata as Go does: nulls count as absent, wrong types fail, and unknown fields are
-/// dropped and noted.
+/// dropped and recorded in `unknown`.
 ///
 /// # Errors
 /// 400 for a field of the wrong type.
-pub fn decode(object: &mut Value, unknown: &mut Vec<String>) -> Result<(), Failure> {
+pub fn decode(object: &mut Value, unknown: &mut Vec<String>) -> Result<(), StatusError> {
     match object.get("metadata") {
         Some(Value::Object(_)) => {}
         None | Some(Value::Null) => object["metadata"] = json!({}),
@@ -118,44 +118,45 @@ pub fn decode(object: &mut Value, unknown: &mut Vec<String>) -> Result<(), Failu
         })
 }
 
-fn check_type(name: &str, type_: Type, value: &mut Value) -> Result<(), Failure> {
+fn check_type(name: &str, type_: MetadataFieldType, value: &mut Value) -> Result<(), StatusError> {
     let wanted = match type_ {
-        Type::Text => value.is_string().then_some(()).ok_or("a string"),
-        Type::Integer => value.is_i64().then_some(()).ok_or("an integer"),
-        Type::List => value.is_array().then_some(()).ok_or("a list"),
-        Type::Words => words(value).ok_or("a map of strings"),
+        MetadataFieldType::Text => value.is_string().then_some(()).ok_or("a string"),
+        MetadataFieldType::Integer => value.is_i64().then_some(()).ok_or("an integer"),
+        MetadataFieldType::List => value.is_array().then_some(()).ok_or("a list"),
+        MetadataFieldType::StringMap => string_map(value).ok_or("a map of strings"),
     };
     wanted.map_err(|what| wrong_type(&format!("metadata.{name}"), what))
 }
 
-fn words(value: &mut Value) -> Option<()> {
+fn string_map(value: &mut Value) -> Option<()> {
     let map = value.as_object_mut()?;
     map.retain(|_, word| !word.is_null());
     map.values().all(Value::is_string).then_some(())
 }
 
-fn wrong_type(field: &str, wanted: &str) -> Failure {
-    Failure::bad_request(format!(
+fn wrong_type(field: &str, wanted: &str) -> StatusError {
+    StatusError::bad_request(format!(
         "the object cannot be decoded: {field} must be {wanted}"
     ))
 }
 
-/// All mistakes in names, labels, annotations, owners and finalizers of an object that will replace `old`; none for a
-/// new one. `name_problem` checks the name by the rules of the kind.
+/// Validates an object's name, labels, annotations, owner references and finalizers, and returns
+/// all errors. `old` is the object that it replaces, if any. `name_problem` checks the name by the
+/// rules of the kind.
 ///
-/// Rules and texts: `apimachinery/pkg/api/validation/objectmeta.go`.
+/// Rules and messages follow `apimachinery/pkg/api/validation/objectmeta.go`.
 pub fn problems(
     object: &Value,
     old: Option<&Value>,
     name_problem: impl Fn(&str) -> Option<String>,
-) -> Vec<Cause> {
+) -> Vec<StatusCause> {
     let mut causes = Vec::new();
     let base = text(object, "generateName");
     if old.is_none() && !base.is_empty() {
-        // It may end in a dash, because more follows.
+        // `generateName` may end in a dash, because a suffix follows.
         let more = if base.ends_with('-') { "a" } else { "" };
         if let Some(problem) = name_problem(&format!("{base}{more}")) {
-            causes.push(Cause::invalid(
+            causes.push(StatusCause::invalid(
                 "metadata.generateName",
                 &base.into(),
                 &problem,
@@ -164,48 +165,57 @@ pub fn problems(
     }
     let name = text(object, "name");
     if let Some(problem) = name_problem(name) {
-        causes.push(Cause::invalid("metadata.name", &name.into(), &problem));
+        causes.push(StatusCause::invalid(
+            "metadata.name",
+            &name.into(),
+            &problem,
+        ));
     }
     labels(object, &mut causes);
     annotations(object, &mut causes);
     owners(object, &mut causes);
-    // What an older release accepted does not keep anybody from other changes.
+    // Unchanged finalizers are not validated, so that values accepted by an older release do not
+    // block updates.
     if old.is_none_or(|old| finalizers(old) != finalizers(object)) {
         check_finalizers(&finalizers(object), &mut causes);
     }
     causes
 }
 
-fn words_of<'a>(object: &'a Value, field: &str) -> impl Iterator<Item = (&'a String, &'a str)> {
+fn string_entries<'a>(
+    object: &'a Value,
+    field: &str,
+) -> impl Iterator<Item = (&'a String, &'a str)> {
     let found = object.get("metadata").and_then(|m| m.get(field));
     let words = found.and_then(Value::as_object).into_iter().flatten();
     words.map(|(key, value)| (key, value.as_str().unwrap_or_default()))
 }
 
-fn labels(object: &Value, causes: &mut Vec<Cause>) {
-    for (key, value) in words_of(object, "labels") {
+fn labels(object: &Value, causes: &mut Vec<StatusCause>) {
+    for (key, value) in string_entries(object, "labels") {
         let problems = [
             (key.as_str(), names::label_key(key)),
             (value, names::label_value(value)),
         ];
         for (word, problem) in problems {
             let problem =
-                problem.map(|text| Cause::invalid("metadata.labels", &word.into(), &text));
+                problem.map(|text| StatusCause::invalid("metadata.labels", &word.into(), &text));
             causes.extend(problem);
         }
     }
 }
 
-fn annotations(object: &Value, causes: &mut Vec<Cause>) {
-    /// Total size of all annotations, as in Kubernetes.
+fn annotations(object: &Value, causes: &mut Vec<StatusCause>) {
+    /// Size limit of all annotations, as in Kubernetes.
     const BYTES_MAX: usize = 256 << 10;
     const FIELD: &str = "metadata.annotations";
-    let sizes = words_of(object, "annotations").map(|(key, value)| (key.len() + value.len(), key));
+    let sizes =
+        string_entries(object, "annotations").map(|(key, value)| (key.len() + value.len(), key));
     let sizes: Vec<(usize, &String)> = sizes.collect();
     for (_, key) in &sizes {
-        // Capitals are allowed everywhere, in the prefix too.
+        // Upper-case letters are allowed anywhere, including the prefix.
         if let Some(problem) = names::label_key(&key.to_lowercase()) {
-            causes.push(Cause::invalid(FIELD, &key.as_str().into(), &problem));
+            causes.push(StatusCause::invalid(FIELD, &key.as_str().into(), &problem));
         }
     }
     let bytes: usize = sizes.iter().map(|(size, _)| size).sum();
@@ -220,20 +230,24 @@ fn annotations(object: &Value, causes: &mut Vec<Cause>) {
         _ => format!("{key} takes {most} of them"),
     };
     let text = format!("Too long: may not be more than {BYTES_MAX} bytes: {why}");
-    causes.push(Cause::of(FIELD, text));
+    causes.push(StatusCause::of(FIELD, text));
 }
 
-fn check_finalizers(finalizers: &[String], causes: &mut Vec<Cause>) {
+fn check_finalizers(finalizers: &[String], causes: &mut Vec<StatusCause>) {
     for (n, finalizer) in finalizers.iter().enumerate() {
         if let Some(problem) = names::label_key(finalizer) {
             let field = format!("metadata.finalizers[{n}]");
-            causes.push(Cause::invalid(field, &finalizer.as_str().into(), &problem));
+            causes.push(StatusCause::invalid(
+                field,
+                &finalizer.as_str().into(),
+                &problem,
+            ));
         }
     }
     let has = |name: &str| finalizers.iter().any(|own| own == name);
     if has("orphan") && has("foregroundDeletion") {
         const TEXT: &str = "finalizer orphan and foregroundDeletion cannot be both set";
-        causes.push(Cause::invalid(
+        causes.push(StatusCause::invalid(
             "metadata.finalizers",
             &json!(finalizers),
             TEXT,
@@ -241,7 +255,7 @@ fn check_finalizers(finalizers: &[String], causes: &mut Vec<Cause>) {
     }
 }
 
-fn owners(object: &Value, causes: &mut Vec<Cause>) {
+fn owners(object: &Value, causes: &mut Vec<StatusCause>) {
     const FIELD: &str = "metadata.ownerReferences";
     let owners = object.pointer("/metadata/ownerReferences");
     let mut controller: Option<String> = None;
@@ -255,7 +269,7 @@ fn owners(object: &Value, causes: &mut Vec<Cause>) {
         let word = |key: &str| owner.get(key).and_then(Value::as_str).unwrap_or_default();
         for key in ["apiVersion", "kind", "name", "uid"] {
             if word(key).is_empty() {
-                causes.push(Cause::invalid(
+                causes.push(StatusCause::invalid(
                     format!("{place}.{key}"),
                     &"".into(),
                     "must not be empty",
@@ -265,7 +279,7 @@ fn owners(object: &Value, causes: &mut Vec<Cause>) {
         let version = word("apiVersion");
         if version.matches('/').count() > 1 || version.ends_with('/') {
             const TEXT: &str = "must be <group>/<version> or <version>";
-            causes.push(Cause::invalid(
+            causes.push(StatusCause::invalid(
                 format!("{place}.apiVersion"),
                 &version.into(),
                 TEXT,
@@ -273,7 +287,7 @@ fn owners(object: &Value, causes: &mut Vec<Cause>) {
         }
         if (version, word("kind")) == ("v1", "Event") {
             const TEXT: &str = "/v1, Kind=Event is disallowed from being an owner";
-            causes.push(Cause::invalid(place, owner, TEXT));
+            causes.push(StatusCause::invalid(place, owner, TEXT));
         }
         if owner.get("controller") == Some(&Value::Bool(true)) {
             let name = format!("{}/{}", word("kind"), word("name"));
@@ -281,7 +295,7 @@ fn owners(object: &Value, causes: &mut Vec<Cause>) {
                 let text = format!(
                     "Only one reference can have Controller set to true. Found \"true\" in references for {first} and {name}"
                 );
-                causes.push(Cause::of(FIELD, format!("Invalid value: {text}")));
+                causes.push(StatusCause::of(FIELD, format!("Invalid value: {text}")));
             }
             controller.get_or_insert(name);
         }
@@ -317,7 +331,7 @@ pub fn retain(old: &Value, new: &mut Value) {
     });
 }
 
-/// Adds one to `metadata.generation`.
+/// Increments `metadata.generation`.
 pub fn next_generation(object: &mut Value) {
     let present = object
         .pointer("/metadata/generation")

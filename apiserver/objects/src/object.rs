@@ -1,27 +1,28 @@
-//! The stored form of an object: its JSON without `resourceVersion`. A header tells readers where
-//! to insert the version, so that they need not parse the JSON.
+//! The stored form of an object: its JSON without `resourceVersion`. A header gives the offset at
+//! which to insert the version, so that readers need not parse the JSON.
 //!
 //! ```text
 //! byte 0      layout version, 1
-//! bytes 1..4  u24: where the text after `"metadata":{` begins
-//! bytes 4..8  u32: where metadata's closing brace stands
+//! bytes 1..4  u24: offset of the text after `"metadata":{`
+//! bytes 4..8  u32: offset of metadata's closing brace
 //! bytes 8..   {"kind":"Task","apiVersion":"stoa.dev/v1","metadata":{"name":...},"spec":...}
 //! ```
 //!
-//! Offsets count from the first byte of the JSON. Metadata is never empty: every object has a name.
+//! Offsets count from the first byte of the JSON. Metadata is never empty, since every object has a
+//! name.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
-use store::Item;
+use store::KvItem;
 
 const LAYOUT: u8 = 1;
 const HEADER: usize = 8;
 
-/// Most levels of nesting. serde_json could not read a deeper object back from the store.
+/// Maximum nesting depth. serde_json could not read a deeper object back from the store.
 pub const DEPTH_MAX: usize = 127;
 
-/// How deep lists and maps are nested in a value.
+/// Returns the nesting depth of a value.
 #[must_use]
 pub fn depth(value: &Value) -> usize {
     let below = match value {
@@ -32,16 +33,16 @@ pub fn depth(value: &Value) -> usize {
     below.unwrap_or(0) + 1
 }
 
-/// An object in an answer.
+/// An object in a response.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Form {
-    /// A stored one.
-    Stored(Item),
-    /// One that was made for this answer: the result of a dry run, a Scale.
+pub enum ResponseObject {
+    /// A stored object.
+    Stored(KvItem),
+    /// An object built for this response, such as a dry-run result or a Scale.
     Value(Value),
 }
 
-impl Form {
+impl ResponseObject {
     /// The parsed object, with its resourceVersion.
     #[must_use]
     pub fn to_value(&self) -> Value {
@@ -119,7 +120,7 @@ fn parts(value: &[u8]) -> Option<(&[u8], usize, usize)> {
 
 /// True if the object was stored with this kind, group and version.
 #[must_use]
-pub fn is_of(item: &Item, kind: &str, group: &str, version: &str) -> bool {
+pub fn is_of(item: &KvItem, kind: &str, group: &str, version: &str) -> bool {
     let (group, slash) = if group.is_empty() {
         ("", "")
     } else {
@@ -143,7 +144,7 @@ pub fn is_of(item: &Item, kind: &str, group: &str, version: &str) -> bool {
 }
 
 /// Appends the object's JSON, resourceVersion included.
-pub fn append_to(out: &mut Vec<u8>, item: &Item) {
+pub fn append_to(out: &mut Vec<u8>, item: &KvItem) {
     if let Some((json, start, _)) = parts(&item.value) {
         out.reserve(json.len() + 48);
         out.extend_from_slice(&json[..start]);
@@ -176,7 +177,7 @@ pub fn append_value(out: &mut Vec<u8>, object: &Value) {
 }
 
 /// Appends the object with another kind or version, as the conversion strategy `None` does.
-pub fn append_as(out: &mut Vec<u8>, item: &Item, kind: &str, api_version: &str) {
+pub fn append_as(out: &mut Vec<u8>, item: &KvItem, kind: &str, api_version: &str) {
     let Some((json, start, _)) = parts(&item.value) else {
         return out.extend_from_slice(b"{}");
     };
@@ -186,7 +187,7 @@ pub fn append_as(out: &mut Vec<u8>, item: &Item, kind: &str, api_version: &str) 
 }
 
 /// Appends the object's PartialObjectMetadata.
-pub fn append_partial(out: &mut Vec<u8>, item: &Item) {
+pub fn append_partial(out: &mut Vec<u8>, item: &KvItem) {
     let Some((json, start, end)) = parts(&item.value) else {
         return out.extend_from_slice(b"{}");
     };
@@ -209,7 +210,7 @@ fn append_version(out: &mut Vec<u8>, revision: u64, rest: &[u8]) {
 
 /// The object's JSON, resourceVersion included.
 #[must_use]
-pub fn splice(item: &Item) -> Bytes {
+pub fn splice(item: &KvItem) -> Bytes {
     let mut out = Vec::new();
     append_to(&mut out, item);
     out.into()
@@ -217,13 +218,13 @@ pub fn splice(item: &Item) -> Bytes {
 
 /// The stored JSON without the resourceVersion, for cheap searches before parsing.
 #[must_use]
-pub fn text(item: &Item) -> &[u8] {
+pub fn text(item: &KvItem) -> &[u8] {
     parts(&item.value).map_or(&[], |(json, ..)| json)
 }
 
 /// Parses a stored object and inserts its resourceVersion.
 #[must_use]
-pub fn decode(item: &Item) -> Value {
+pub fn decode(item: &KvItem) -> Value {
     let mut object = decode_bare(&item.value);
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.insert(
@@ -242,8 +243,9 @@ pub fn decode_bare(value: &[u8]) -> Value {
         .unwrap_or_default()
 }
 
-/// Reads only those fields of a stored value that `T` has: much faster than all of it, where thousands are read.
-/// `None` if it has none such, or this server did not write it.
+/// Deserialises only the fields that `T` has, which is much faster than a full parse when reading
+/// thousands of objects. Returns `None` if the value does not match `T`, or this server did not
+/// write it.
 #[must_use]
 pub fn read<T: DeserializeOwned>(value: &[u8]) -> Option<T> {
     let (json, ..) = parts(value)?;
@@ -269,10 +271,10 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn item(object: &Value, revision: u64) -> Item {
+    fn item(object: &Value, revision: u64) -> KvItem {
         let value = encode(object);
         let key = Bytes::from_static(b"/core/configmaps/a/x");
-        Item {
+        KvItem {
             key,
             value,
             create_revision: 1,
@@ -316,7 +318,7 @@ mod tests {
         for value in [&b""[..], b"{}", b"\x01\x00\x00\xff\x00\x00\x00\xff{}"] {
             let key = Bytes::from_static(b"k");
             let value = Bytes::copy_from_slice(value);
-            let item = Item {
+            let item = KvItem {
                 key,
                 value,
                 create_revision: 1,

@@ -1,5 +1,6 @@
-//! OpenAPI v3 documents, made from the schemas that also validate. `kubectl explain` prints them,
-//! and kubectl reads from them that the server validates fields. `edge` serves and caches them.
+//! OpenAPI v3 documents, generated from the schemas used for validation. `kubectl explain` prints
+//! them, and kubectl learns from them that the server validates fields. `edge` serves and caches
+//! them.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -7,15 +8,15 @@ use serde_json::{Map, Value, json};
 
 use crate::discovery;
 use crate::managed::lists;
-use crate::registry::{Descriptor, Origin, Registry};
+use crate::registry::{ResourceDescriptor, ResourceOrigin, ResourceRegistry};
 
 const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 
 const LIST_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta";
 
-/// `/openapi/v3`: the address of each group version's document. The hash changes with its content.
+/// Builds `/openapi/v3`: the URL of each group version's document, with a hash of its content.
 #[must_use]
-pub fn index(documents: &[Document]) -> Value {
+pub fn index(documents: &[OpenApiDocument]) -> Value {
     let paths = documents.iter().map(|document| {
         let url = format!("/openapi/v3/{}?hash={}", document.path, document.hash);
         (document.path.clone(), json!({ "serverRelativeURL": url }))
@@ -25,7 +26,7 @@ pub fn index(documents: &[Document]) -> Value {
 
 /// One group version's document.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Document {
+pub struct OpenApiDocument {
     /// `api/v1` or `apis/GROUP/VERSION`.
     pub path: String,
     /// Hexadecimal digest of the text.
@@ -36,7 +37,7 @@ pub struct Document {
 
 /// All documents.
 #[must_use]
-pub fn documents(registry: &Registry) -> Vec<Document> {
+pub fn documents(registry: &ResourceRegistry) -> Vec<OpenApiDocument> {
     let versions = discovery::group_versions(registry);
     versions
         .iter()
@@ -44,14 +45,14 @@ pub fn documents(registry: &Registry) -> Vec<Document> {
         .collect()
 }
 
-fn document(registry: &Registry, group: &str, version: &str) -> Document {
+fn document(registry: &ResourceRegistry, group: &str, version: &str) -> OpenApiDocument {
     let mut paths = Map::new();
     let mut schemas = Map::new();
     let mut head = object_meta();
     lists::publish("", "metadata", &mut head);
     schemas.insert(OBJECT_META.into(), head);
     schemas.insert(LIST_META.into(), list_meta());
-    let fits = |d: &&Descriptor| d.group == group && d.version == version;
+    let fits = |d: &&ResourceDescriptor| d.group == group && d.version == version;
     for resource in registry.iter().map(AsRef::as_ref).filter(fits) {
         let reference = json!({"$ref": format!("#/components/schemas/{}", schema_name(resource))});
         paths.extend(paths_of(resource, &reference));
@@ -68,7 +69,7 @@ fn document(registry: &Registry, group: &str, version: &str) -> Document {
     let mut hasher = DefaultHasher::new();
     text.hash(&mut hasher);
     let path = root(group, version).trim_start_matches('/').to_owned();
-    Document {
+    OpenApiDocument {
         path,
         hash: format!("{:016X}", hasher.finish()),
         text,
@@ -84,14 +85,14 @@ fn root(group: &str, version: &str) -> String {
 }
 
 /// `dev.stoa.v1.TaskList`.
-fn list_name(resource: &Descriptor) -> String {
+fn list_name(resource: &ResourceDescriptor) -> String {
     let name = schema_name(resource);
     let words = name.strip_suffix(&resource.kind).unwrap_or(&name);
     format!("{words}{}", resource.list_kind)
 }
 
-/// `dev.stoa.v1.Task`: the group's words in reverse order, as Kubernetes names published schemas.
-fn schema_name(resource: &Descriptor) -> String {
+/// Returns a schema name such as `dev.stoa.v1.Task`, with the group reversed as in Kubernetes.
+fn schema_name(resource: &ResourceDescriptor) -> String {
     let group = if resource.group.is_empty() {
         "core.api.k8s.io"
     } else {
@@ -101,7 +102,7 @@ fn schema_name(resource: &Descriptor) -> String {
     format!("{}.{}.{}", words.join("."), resource.version, resource.kind)
 }
 
-fn paths_of(resource: &Descriptor, reference: &Value) -> Vec<(String, Value)> {
+fn paths_of(resource: &ResourceDescriptor, reference: &Value) -> Vec<(String, Value)> {
     let root = root(&resource.group, &resource.version);
     let scope = if resource.namespaced {
         "/namespaces/{namespace}"
@@ -130,7 +131,7 @@ fn paths_of(resource: &Descriptor, reference: &Value) -> Vec<(String, Value)> {
     paths
 }
 
-fn changeable(resource: &Descriptor, reference: &Value) -> Value {
+fn changeable(resource: &ResourceDescriptor, reference: &Value) -> Value {
     json!({
         "get": operation(resource, "get", reference),
         "put": operation(resource, "put", reference),
@@ -139,11 +140,11 @@ fn changeable(resource: &Descriptor, reference: &Value) -> Value {
     })
 }
 
-fn operation(resource: &Descriptor, action: &str, reference: &Value) -> Value {
-    let answer =
+fn operation(resource: &ResourceDescriptor, action: &str, reference: &Value) -> Value {
+    let response =
         json!({"description": "OK", "content": {"application/json": {"schema": reference}}});
     let mut operation = json!({
-        "responses": {"200": answer},
+        "responses": {"200": response},
         "x-kubernetes-action": action,
         "x-kubernetes-group-version-kind": gvk(resource),
     });
@@ -163,12 +164,12 @@ fn operation(resource: &Descriptor, action: &str, reference: &Value) -> Value {
     operation
 }
 
-fn gvk(resource: &Descriptor) -> Value {
+fn gvk(resource: &ResourceDescriptor) -> Value {
     json!({"group": resource.group, "version": resource.version, "kind": resource.kind})
 }
 
 /// The structural schema with the fields that every object has.
-fn schema(resource: &Descriptor) -> Value {
+fn schema(resource: &ResourceDescriptor) -> Value {
     let described = resource
         .schema
         .as_deref()
@@ -181,21 +182,21 @@ fn schema(resource: &Descriptor) -> Value {
         json!([gvk(resource)]),
     );
     let properties = schema.entry("properties").or_insert_with(|| json!({}));
-    properties["apiVersion"] = text("The version of the kind's schema this object is written in.");
-    properties["kind"] = text("What kind of object this is.");
+    properties["apiVersion"] = text("The API version of this object's schema.");
+    properties["kind"] = text("The kind of this object.");
     properties["metadata"] = json!({
-        "description": "What every object has: its name, labels and the like.",
+        "description": "Standard object metadata, such as the name and labels.",
         "default": {}, "allOf": [{"$ref": format!("#/components/schemas/{OBJECT_META}")}],
     });
     let mut schema = Value::from(schema);
-    if resource.origin == Origin::BuiltIn {
+    if resource.origin == ResourceOrigin::BuiltIn {
         lists::publish(&resource.kind, "", &mut schema);
     }
     schema
 }
 
 /// The schema of a list. Clients generated from these documents expect one.
-fn list_schema(resource: &Descriptor, item: &Value) -> Value {
+fn list_schema(resource: &ResourceDescriptor, item: &Value) -> Value {
     let gvk = json!({
         "group": resource.group, "version": resource.version, "kind": resource.list_kind,
     });
@@ -204,10 +205,10 @@ fn list_schema(resource: &Descriptor, item: &Value) -> Value {
         "description": format!("{} is a list of {}", resource.list_kind, resource.kind),
         "required": ["items"],
         "properties": {
-            "apiVersion": text("The version of the kind's schema this list is written in."),
-            "kind": text("What kind of list this is."),
+            "apiVersion": text("The API version of this list's schema."),
+            "kind": text("The kind of this list."),
             "metadata": {
-                "description": "Where the list stands, and where it goes on.",
+                "description": "Standard list metadata: the resource version and the continue token.",
                 "default": {}, "allOf": [{"$ref": format!("#/components/schemas/{LIST_META}")}],
             },
             "items": {"type": "array", "items": item, "description": "The objects."},
@@ -216,21 +217,21 @@ fn list_schema(resource: &Descriptor, item: &Value) -> Value {
     })
 }
 
-fn list_reference(resource: &Descriptor) -> Value {
+fn list_reference(resource: &ResourceDescriptor) -> Value {
     json!({"$ref": format!("#/components/schemas/{}", list_name(resource))})
 }
 
 fn list_meta() -> Value {
     json!({
         "type": "object",
-        "description": "What every list has.",
+        "description": "Metadata that every list has.",
         "properties": {
-            "continue": text("Sent back, it asks for the items after these."),
+            "continue": text("A token to send in the next request to get the next page of items."),
             "remainingItemCount": {
                 "type": "integer", "format": "int64",
-                "description": "How many items there are after these, if that is known.",
+                "description": "The number of items after this page, if known.",
             },
-            "resourceVersion": text("The state the list shows."),
+            "resourceVersion": text("The version of the store that this list reflects."),
         },
     })
 }
@@ -249,22 +250,22 @@ fn object_meta() -> Value {
     let number = |description: &str| json!({"type": "integer", "format": "int64", "description": description});
     json!({
         "type": "object",
-        "description": "What every object has.",
+        "description": "Metadata that every object has.",
         "properties": {
             "name": text("Unique within the namespace, or in the cluster for cluster-scoped kinds."),
-            "generateName": text("Prefix of a name the server makes up, used when name is empty."),
-            "namespace": text("The space within which the name is unique."),
-            "labels": map("Words to select objects by."),
-            "annotations": map("Whatever tools keep with the object."),
-            "uid": text("Identity, made by the server; never used twice."),
-            "resourceVersion": text("Changes with every change; sent back, it guards an update."),
-            "generation": number("Counts changes of the desired state."),
-            "creationTimestamp": time("When the object was made."),
-            "deletionTimestamp": time("When its deletion was asked for."),
-            "deletionGracePeriodSeconds": number("Seconds it may take to end."),
+            "generateName": text("The prefix of a name that the server generates if name is empty."),
+            "namespace": text("The namespace within which the name is unique."),
+            "labels": map("Key-value pairs that selectors can match."),
+            "annotations": map("Key-value pairs in which tools store arbitrary metadata."),
+            "uid": text("A unique ID that the server generates and never reuses."),
+            "resourceVersion": text("Changes on every write. Send it with an update to detect concurrent changes."),
+            "generation": number("Incremented on every change of the desired state."),
+            "creationTimestamp": time("When the object was created."),
+            "deletionTimestamp": time("When its deletion was requested."),
+            "deletionGracePeriodSeconds": number("The seconds allowed for graceful termination."),
             "finalizers": {
                 "type": "array", "items": {"type": "string"},
-                "description": "Who has work to do before the object may go.",
+                "description": "Cleanup steps that must complete before the object is removed.",
             },
             "ownerReferences": owner_references(),
         },
@@ -274,15 +275,15 @@ fn object_meta() -> Value {
 fn owner_references() -> Value {
     json!({
         "type": "array",
-        "description": "The objects this one depends on; when all are gone, it goes too.",
+        "description": "The objects that own this one. It is garbage-collected when all of them are deleted.",
         "items": {
             "type": "object",
             "required": ["apiVersion", "kind", "name", "uid"],
             "properties": {
-                "apiVersion": text("Of the owner."),
-                "kind": text("Of the owner."),
-                "name": text("Of the owner."),
-                "uid": text("Of the owner."),
+                "apiVersion": text("The owner's API version."),
+                "kind": text("The owner's kind."),
+                "name": text("The owner's name."),
+                "uid": text("The owner's UID."),
                 "controller": {"type": "boolean", "description": "Whether the owner manages this object."},
                 "blockOwnerDeletion": {
                     "type": "boolean",
@@ -301,7 +302,7 @@ mod tests {
 
     #[test]
     fn what_kubectl_looks_for() {
-        let task = Descriptor {
+        let task = ResourceDescriptor {
             group: "stoa.dev".into(),
             version: "v1".into(),
             kind: "Task".into(),
@@ -312,9 +313,9 @@ mod tests {
             schema: Some(Arc::new(
                 json!({"type": "object", "properties": {"spec": {"type": "object"}}}),
             )),
-            ..Descriptor::default()
+            ..ResourceDescriptor::default()
         };
-        let registry = Registry::new(vec![Arc::new(task)], 1);
+        let registry = ResourceRegistry::new(vec![Arc::new(task)], 1);
         let documents = documents(&registry);
         let url = &index(&documents)["paths"]["apis/stoa.dev/v1"]["serverRelativeURL"];
         assert_eq!(
@@ -338,8 +339,8 @@ mod tests {
         assert_eq!(schema["x-kubernetes-group-version-kind"][0]["kind"], "Task");
         assert_eq!(schema["properties"]["spec"]["type"], "object");
         let get = &value["paths"]["/apis/stoa.dev/v1/namespaces/{namespace}/tasks"]["get"];
-        let answer = &get["responses"]["200"]["content"]["application/json"]["schema"]["$ref"];
-        assert_eq!(answer, "#/components/schemas/dev.stoa.v1.TaskList");
+        let response = &get["responses"]["200"]["content"]["application/json"]["schema"]["$ref"];
+        assert_eq!(response, "#/components/schemas/dev.stoa.v1.TaskList");
         let list = &value["components"]["schemas"]["dev.stoa.v1.TaskList"];
         assert_eq!(
             list["properties"]["items"]["items"]["$ref"],

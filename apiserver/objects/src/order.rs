@@ -1,15 +1,16 @@
-//! The order of keys in answers that are no stored objects: Status, Table, Scale, discovery. Go writes the fields of a
-//! type as they are declared. Parsers do not care, but people compare answers.
+//! JSON key order for responses that are not stored objects: Status, Table, Scale and discovery. Go
+//! writes fields in declaration order. Parsers do not care, but people compare responses with
+//! Kubernetes'.
 
 use bytes::Bytes;
 use serde_json::Value;
 
-/// Keys of the answer itself, and of objects in it.
+/// The key order of the response itself and of the objects in it.
 const ROOT: &str = "kind apiVersion metadata spec status message reason details code \
     groupVersion name versions preferredVersion resources columnDefinitions rows \
     major minor gitVersion gitCommit gitTreeState buildDate goVersion compiler platform";
 
-/// Keys in Go's order, by the key that holds them. All others follow by name.
+/// The key order of nested maps, by their parent key. All other keys follow alphabetically.
 const ORDER: [(&str, &str); 13] = [
     ("", ROOT),
     ("items", ROOT),
@@ -33,18 +34,18 @@ const ORDER: [(&str, &str); 13] = [
     ),
 ];
 
-/// The answer as JSON on one line, which ends as Go's encoder ends it.
+/// Encodes a response as one line of JSON with a trailing newline, like Go's encoder.
 #[must_use]
-pub fn line(answer: &Value) -> Bytes {
+pub fn line(response: &Value) -> Bytes {
     let mut out = Vec::with_capacity(256);
-    append(&mut out, answer);
+    append(&mut out, response);
     out.push(b'\n');
     out.into()
 }
 
-/// Appends the answer as JSON.
-pub fn append(out: &mut Vec<u8>, answer: &Value) {
-    put(out, "", answer);
+/// Appends a response as JSON.
+pub fn append(out: &mut Vec<u8>, response: &Value) {
+    put(out, "", response);
 }
 
 fn put(out: &mut Vec<u8>, holder: &str, value: &Value) {
@@ -84,8 +85,7 @@ fn plain(out: &mut Vec<u8>, value: &Value) {
     serde_json::to_writer(out, value).expect("a JSON value always encodes");
 }
 
-/// JSON with a line for each key and item, in the order that it has. `json` must be valid and without blanks between
-/// its parts.
+/// Pretty-prints JSON without changing its key order. `json` must be valid and compact.
 #[must_use]
 pub fn indented(json: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(2 * json.len());
@@ -138,7 +138,7 @@ mod tests {
 
     #[test]
     fn keys_stand_as_in_go() {
-        for (answer, expected) in [
+        for (response, expected) in [
             (
                 json!({"code": 404, "kind": "Status", "message": "m", "apiVersion": "v1", "metadata": {}, "reason": "r", "status": "Failure",
                        "details": {"causes": [{"field": "f", "message": "m", "reason": "r"}], "kind": "k", "group": "g", "name": "n",
@@ -155,10 +155,10 @@ mod tests {
                 r#"{"kind":"Scale","spec":{"replicas":2},"status":{"replicas":1},"x":[1,{"a":"\"\n","b":1}]}"#,
             ),
         ] {
-            assert_eq!(line(&answer), format!("{expected}\n"));
+            assert_eq!(line(&response), format!("{expected}\n"));
             assert_eq!(
-                serde_json::from_slice::<Value>(&line(&answer)).unwrap(),
-                answer
+                serde_json::from_slice::<Value>(&line(&response)).unwrap(),
+                response
             );
         }
     }

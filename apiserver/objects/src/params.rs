@@ -1,9 +1,9 @@
-//! The query parameters of a request, parsed once, in the one place where that is done. Values are read as Kubernetes
-//! reads them (`apimachinery/pkg/runtime/conversion.go`).
+//! Parses the query parameters of a request. No other code does so. Values are read as in
+//! Kubernetes (`apimachinery/pkg/runtime/conversion.go`).
 
 use std::borrow::Cow;
 
-use crate::status::Failure;
+use crate::status::StatusError;
 
 /// How unknown and duplicate fields are treated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -17,9 +17,9 @@ pub enum FieldValidation {
     Strict,
 }
 
-/// The meaning of a list's resourceVersion.
+/// `resourceVersionMatch`: how a list's resourceVersion is interpreted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Match {
+pub enum ResourceVersionMatch {
     /// At that version or later.
     NotOlderThan,
     /// At exactly that version.
@@ -40,14 +40,14 @@ pub struct Params {
     /// `resourceVersion`.
     pub resource_version: String,
     /// `resourceVersionMatch`.
-    pub resource_version_match: Option<Match>,
+    pub resource_version_match: Option<ResourceVersionMatch>,
     /// `dryRun=All`.
     pub dry_run: bool,
     /// `fieldManager`.
     pub field_manager: String,
     /// `fieldValidation`.
     pub field_validation: FieldValidation,
-    /// The client's program, from its `User-Agent`; set by the edge.
+    /// The client's program name from its `User-Agent`, set by the HTTP layer.
     pub agent: String,
     /// `force`, for server-side apply; none if absent.
     pub force: Option<bool>,
@@ -65,24 +65,24 @@ pub struct Params {
     pub grace_seconds: Option<i64>,
     /// `propagationPolicy`.
     pub propagation: String,
-    /// `orphanDependents`, the older spelling.
+    /// `orphanDependents`, the deprecated form of `propagationPolicy`.
     pub orphan_dependents: Option<bool>,
     /// `includeObject` of a Table: `None`, `Metadata` or `Object`.
     pub include_object: String,
-    /// All other parameters in order, such as those of the subresource log.
+    /// All other parameters in order, such as those of the `log` subresource.
     pub others: Vec<(String, String)>,
 }
 
 impl Params {
-    /// Parses a query string, with or without stray `&`.
+    /// Parses a query string. Stray `&` are ignored.
     ///
     /// # Errors
-    /// 400 for what does not parse, and for two values of one parameter, of which a proxy that
-    /// judged the request may have read the other; 422 for values that are not allowed.
-    pub fn parse(query: &str) -> Result<Self, Failure> {
+    /// 400 for a malformed value, or for a parameter given twice with different values, since an
+    /// authorizing proxy may have read the other one. 422 for a value that is not allowed.
+    pub fn parse(query: &str) -> Result<Self, StatusError> {
         let mut params = Self::default();
         let mut failure = None;
-        let mut said: Vec<(Cow<'_, str>, Cow<'_, str>)> = Vec::new();
+        let mut seen: Vec<(Cow<'_, str>, Cow<'_, str>)> = Vec::new();
         for pair in query
             .trim_start_matches('?')
             .split('&')
@@ -90,15 +90,15 @@ impl Params {
         {
             let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
             let (key, value) = (unescape(key)?, unescape(value)?);
-            if let Some((_, before)) = said.iter().find(|(own, _)| *own == key) {
+            if let Some((_, before)) = seen.iter().find(|(own, _)| *own == key) {
                 check_same(&key, before, &value)?;
                 continue;
             }
             match params.set(&key, &value) {
-                Ok(true) => said.push((key, value)),
+                Ok(true) => seen.push((key, value)),
                 Ok(false) => {}
                 Err(wrong) => {
-                    said.push((key, value));
+                    seen.push((key, value));
                     failure.get_or_insert(wrong);
                 }
             }
@@ -109,7 +109,7 @@ impl Params {
         }
     }
 
-    /// The value of a parameter that has no field here.
+    /// Returns a parameter that has no field of its own.
     #[must_use]
     pub fn other(&self, key: &str) -> Option<&str> {
         self.others
@@ -117,19 +117,20 @@ impl Params {
             .find_map(|(own, value)| (own == key).then_some(value.as_str()))
     }
 
-    /// A parameter that has no field here and is true or false. Without a value it is true.
+    /// Returns a boolean parameter that has no field of its own. An empty value is true.
     #[must_use]
     pub fn flag(&self, key: &str) -> bool {
         self.other(key).is_some_and(is_true)
     }
 
-    /// Sets a parameter. Answers false if it has no field here; the first of its name counts then.
-    fn set(&mut self, key: &str, value: &str) -> Result<bool, Failure> {
+    /// Sets a parameter. Returns false if it has no field of its own, in which case its first
+    /// occurrence wins.
+    fn set(&mut self, key: &str, value: &str) -> Result<bool, StatusError> {
         let text = || value.to_owned();
         match key {
             "labelSelector" => self.label_selector = text(),
             "fieldSelector" => self.field_selector = text(),
-            // Less than nothing is no limit.
+            // A negative limit means no limit.
             "limit" => self.limit = u64::try_from(integer(key, value)?).unwrap_or(0),
             "continue" => self.continue_ = text(),
             "resourceVersion" => self.resource_version = text(),
@@ -155,10 +156,10 @@ impl Params {
         Ok(true)
     }
 
-    fn check(&self) -> Result<(), Failure> {
+    fn check(&self) -> Result<(), StatusError> {
         if self.field_manager.len() > 128 {
             const TEXT: &str = "Too long: may not be more than 128 bytes";
-            return Err(Failure::invalid_options(
+            return Err(StatusError::invalid_options(
                 "PatchOptions",
                 "fieldManager",
                 TEXT,
@@ -174,30 +175,30 @@ impl Params {
         }
         match self.include_object.as_str() {
             "" | "None" | "Metadata" | "Object" => Ok(()),
-            other => Err(Failure::bad_request(format!(
+            other => Err(StatusError::bad_request(format!(
                 "unrecognized includeObject value: {other:?}"
             ))),
         }
     }
 }
 
-fn check_same(key: &str, first: &str, second: &str) -> Result<(), Failure> {
+fn check_same(key: &str, first: &str, second: &str) -> Result<(), StatusError> {
     if first == second {
         return Ok(());
     }
-    Err(Failure::bad_request(format!(
+    Err(StatusError::bad_request(format!(
         "{key}: given twice, as {first:?} and as {second:?}"
     )))
 }
 
-fn check_printable(manager: &str) -> Result<(), Failure> {
+fn check_printable(manager: &str) -> Result<(), StatusError> {
     let Some((at, c)) = manager.char_indices().find(|(_, c)| c.is_control()) else {
         return Ok(());
     };
     let code = u32::from(c);
     let text =
         format!("Invalid value: {manager:?}: invalid character U+{code:04X} (at position {at})");
-    Err(Failure::invalid_options(
+    Err(StatusError::invalid_options(
         "PatchOptions",
         "fieldManager",
         &text,
@@ -206,44 +207,48 @@ fn check_printable(manager: &str) -> Result<(), Failure> {
 
 /// The failure for an unknown propagation policy.
 #[must_use]
-pub fn unknown_propagation(found: &str) -> Failure {
+pub fn unknown_propagation(found: &str) -> StatusError {
     let text = format!(
         "Unsupported value: \"{found}\": supported values: \"Background\", \"Foreground\", \"Orphan\""
     );
-    Failure::invalid_options("DeleteOptions", "propagationPolicy", &text)
+    StatusError::invalid_options("DeleteOptions", "propagationPolicy", &text)
 }
 
-/// Anything but `0` and `false` is true, nothing included: `?watch` watches.
+/// Anything except `0` and `false` is true, including the empty value: `?watch` starts a watch.
 fn is_true(value: &str) -> bool {
     value != "0" && !value.eq_ignore_ascii_case("false")
 }
 
-/// The server's HTTP library reads this one, and it knows only words for true.
+/// Kubernetes parses `pretty` in its HTTP library, which accepts only these values as true.
 fn is_pretty(value: &str) -> bool {
     matches!(value, "" | "1" | "t" | "T" | "true" | "TRUE" | "True")
 }
 
-fn integer(key: &str, value: &str) -> Result<i64, Failure> {
-    let failure = || Failure::bad_request(format!("{key}: {value:?} is not an integer"));
+fn integer(key: &str, value: &str) -> Result<i64, StatusError> {
+    let failure = || StatusError::bad_request(format!("{key}: {value:?} is not an integer"));
     value.parse().ok().ok_or_else(failure)
 }
 
-fn non_negative(key: &str, value: &str) -> Result<u64, Failure> {
-    let failure = || Failure::bad_request(format!("{key}: {value:?} must not be negative"));
+fn non_negative(key: &str, value: &str) -> Result<u64, StatusError> {
+    let failure = || StatusError::bad_request(format!("{key}: {value:?} must not be negative"));
     u64::try_from(integer(key, value)?).ok().ok_or_else(failure)
 }
 
-fn dry_run(value: &str) -> Result<bool, Failure> {
+fn dry_run(value: &str) -> Result<bool, StatusError> {
     match value {
         "All" => Ok(true),
         other => {
             let text = format!("Unsupported value: [\"{other}\"]: supported values: \"All\"");
-            Err(Failure::invalid_options("CreateOptions", "dryRun", &text))
+            Err(StatusError::invalid_options(
+                "CreateOptions",
+                "dryRun",
+                &text,
+            ))
         }
     }
 }
 
-fn field_validation(value: &str) -> Result<FieldValidation, Failure> {
+fn field_validation(value: &str) -> Result<FieldValidation, StatusError> {
     match value {
         "" | "Warn" => Ok(FieldValidation::Warn),
         "Ignore" => Ok(FieldValidation::Ignore),
@@ -252,7 +257,7 @@ fn field_validation(value: &str) -> Result<FieldValidation, Failure> {
             let text = format!(
                 "Unsupported value: \"{other}\": supported values: \"Ignore\", \"Strict\", \"Warn\""
             );
-            Err(Failure::invalid_options(
+            Err(StatusError::invalid_options(
                 "CreateOptions",
                 "fieldValidation",
                 &text,
@@ -261,16 +266,16 @@ fn field_validation(value: &str) -> Result<FieldValidation, Failure> {
     }
 }
 
-fn version_match(value: &str) -> Result<Option<Match>, Failure> {
+fn version_match(value: &str) -> Result<Option<ResourceVersionMatch>, StatusError> {
     match value {
         "" => Ok(None),
-        "NotOlderThan" => Ok(Some(Match::NotOlderThan)),
-        "Exact" => Ok(Some(Match::Exact)),
+        "NotOlderThan" => Ok(Some(ResourceVersionMatch::NotOlderThan)),
+        "Exact" => Ok(Some(ResourceVersionMatch::Exact)),
         other => {
             let text = format!(
                 "Unsupported value: \"{other}\": supported values: \"Exact\", \"NotOlderThan\""
             );
-            Err(Failure::invalid_options(
+            Err(StatusError::invalid_options(
                 "ListOptions",
                 "resourceVersionMatch",
                 &text,
@@ -280,7 +285,7 @@ fn version_match(value: &str) -> Result<Option<Match>, Failure> {
 }
 
 /// Decodes `%xx` and `+`.
-fn unescape(text: &str) -> Result<Cow<'_, str>, Failure> {
+fn unescape(text: &str) -> Result<Cow<'_, str>, StatusError> {
     if !text.contains(['%', '+']) {
         return Ok(Cow::Borrowed(text));
     }
@@ -311,8 +316,8 @@ fn hex(digit: u8) -> Option<u8> {
     (digit as char).to_digit(16).map(|value| value as u8)
 }
 
-fn bad(text: &str) -> Failure {
-    Failure::bad_request(format!("invalid URL escape in {text:?}"))
+fn bad(text: &str) -> StatusError {
+    StatusError::bad_request(format!("invalid URL escape in {text:?}"))
 }
 
 #[cfg(test)]

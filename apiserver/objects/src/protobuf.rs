@@ -1,7 +1,7 @@
-//! Converts Kubernetes protobuf bodies, which Go's typed clients write, to the JSON of the same
-//! object. Tables drive the conversion; the code knows no kind.
+//! Converts Kubernetes protobuf bodies, which Go's typed clients send, to the equivalent JSON. The
+//! conversion is table-driven and has no per-kind code.
 //!
-//! A body is `k8s\0`, then `runtime.Unknown`: apiVersion, kind and the raw message
+//! A body is `k8s\0` followed by a `runtime.Unknown`: apiVersion, kind and the raw message
 //! (k8s.io/apimachinery `pkg/runtime/serializer/protobuf`). Fields that are not in the tables are
 //! skipped, as in Go. Depth and the number of fields are bounded.
 
@@ -12,8 +12,8 @@ mod wire;
 use serde_json::{Map, Value};
 
 use crate::object::{DEPTH_MAX, depth};
-use crate::status::Failure;
-use wire::{Malformed, Reader, Wire};
+use crate::status::StatusError;
+use wire::{KubeProtoError, KubeWireReader, KubeWireValue};
 
 /// The first bytes of every body.
 const MAGIC: &[u8] = b"k8s\0";
@@ -34,17 +34,17 @@ struct Envelope<'a> {
 ///
 /// # Errors
 /// 400 when it does not decode, 415 for a kind that is not in the tables.
-pub fn decode(bytes: &[u8]) -> Result<Value, Failure> {
+pub fn decode(bytes: &[u8]) -> Result<Value, StatusError> {
     let Some(rest) = bytes.strip_prefix(MAGIC) else {
         const TEXT: &str = "provided data does not appear to be a protobuf message, expected \
                             prefix [107 56 115 0]";
-        return Err(Failure::bad_request(TEXT));
+        return Err(StatusError::bad_request(TEXT));
     };
     let envelope = open(rest).map_err(|error| malformed(&error))?;
     let tables = tables::tables();
     let found = tables.kind(envelope.api_version, envelope.kind);
     let Some(message) = found.filter(|_| envelope.encoding.is_empty()) else {
-        return Err(Failure::unsupported_media(ACCEPTED));
+        return Err(StatusError::unsupported_media(ACCEPTED));
     };
     let mut object = Map::new();
     object.insert("apiVersion".into(), envelope.api_version.into());
@@ -52,35 +52,39 @@ pub fn decode(bytes: &[u8]) -> Result<Value, Failure> {
     message::read(tables, message, envelope.raw, &mut object).map_err(|error| malformed(&error))?;
     let object = Value::Object(object);
     if depth(&object) > DEPTH_MAX {
-        return Err(malformed(&Malformed::Deep));
+        return Err(malformed(&KubeProtoError::TooDeep));
     }
     Ok(object)
 }
 
-fn malformed(error: &Malformed) -> Failure {
-    Failure::bad_request(format!("the protobuf body does not decode: {error}"))
+fn malformed(error: &KubeProtoError) -> StatusError {
+    StatusError::bad_request(format!("the protobuf body does not decode: {error}"))
 }
 
-fn open(bytes: &[u8]) -> Result<Envelope<'_>, Malformed> {
+fn open(bytes: &[u8]) -> Result<Envelope<'_>, KubeProtoError> {
     let mut envelope = Envelope::default();
-    let mut reader = Reader::new(bytes);
+    let mut reader = KubeWireReader::new(bytes);
     while let Some((number, wire)) = reader.next()? {
         match (number, wire) {
-            (1, Wire::Bytes(type_)) => open_type(type_, &mut envelope)?,
-            (2, Wire::Bytes(raw)) => envelope.raw = raw,
-            (3, Wire::Bytes(text)) => envelope.encoding = wire::text(text, "contentEncoding")?,
+            (1, KubeWireValue::Bytes(type_)) => open_type(type_, &mut envelope)?,
+            (2, KubeWireValue::Bytes(raw)) => envelope.raw = raw,
+            (3, KubeWireValue::Bytes(text)) => {
+                envelope.encoding = wire::text(text, "contentEncoding")?
+            }
             _ => {}
         }
     }
     Ok(envelope)
 }
 
-fn open_type<'a>(bytes: &'a [u8], envelope: &mut Envelope<'a>) -> Result<(), Malformed> {
-    let mut reader = Reader::new(bytes);
+fn open_type<'a>(bytes: &'a [u8], envelope: &mut Envelope<'a>) -> Result<(), KubeProtoError> {
+    let mut reader = KubeWireReader::new(bytes);
     while let Some((number, wire)) = reader.next()? {
         match (number, wire) {
-            (1, Wire::Bytes(text)) => envelope.api_version = wire::text(text, "apiVersion")?,
-            (2, Wire::Bytes(text)) => envelope.kind = wire::text(text, "kind")?,
+            (1, KubeWireValue::Bytes(text)) => {
+                envelope.api_version = wire::text(text, "apiVersion")?
+            }
+            (2, KubeWireValue::Bytes(text)) => envelope.kind = wire::text(text, "kind")?,
             _ => {}
         }
     }

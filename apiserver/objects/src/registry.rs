@@ -1,11 +1,11 @@
-//! The served resources and their descriptions: one immutable snapshot, replaced when definitions
-//! change.
+//! The registry of served resources and their descriptors: an immutable snapshot that is replaced
+//! when a CRD changes.
 
 pub mod builtin;
 
 pub mod definition;
 
-pub mod family;
+pub mod crd_versions;
 
 pub mod structural;
 
@@ -14,18 +14,18 @@ pub mod view;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use manifests::jsonpath::Path;
+use manifests::jsonpath::JsonPathExpr;
 use manifests::names;
 use serde_json::Value;
 
-use crate::managed::scope::Scope;
-use crate::managed::types::{Type, compile};
-use crate::rules::Rules;
-use crate::status::Gr;
+use crate::managed::scope::WriteScope;
+use crate::managed::types::{MergeType, compile};
+use crate::rules::ValidationRules;
+use crate::status::GroupResource;
 
-/// The description of one resource in one version.
+/// Describes one resource in one API version.
 #[derive(Clone, Debug, Default)]
-pub struct Descriptor {
+pub struct ResourceDescriptor {
     /// API group; empty for the core group.
     pub group: String,
     /// API version.
@@ -34,54 +34,54 @@ pub struct Descriptor {
     pub kind: String,
     /// Kind of a list, e.g. `TaskList`.
     pub list_kind: String,
-    /// Plural, as in URLs.
+    /// Plural name, as used in URLs.
     pub plural: String,
-    /// Singular.
+    /// Singular name.
     pub singular: String,
     /// Short names.
     pub short_names: Vec<String>,
     /// Categories, e.g. `all`.
     pub categories: Vec<String>,
-    /// False: one object per name in the whole cluster.
+    /// False if the resource is cluster-scoped.
     pub namespaced: bool,
     /// Verbs served, as discovery lists them.
     pub verbs: Vec<String>,
     /// Structural schema (JSONSchemaProps as JSON) of the whole object.
     pub schema: Option<Arc<Value>>,
     /// Compiled CEL rules of the schema.
-    pub rules: Option<Arc<Rules>>,
+    pub rules: Option<Arc<ValidationRules>>,
     /// Subresources.
     pub subresources: Subresources,
-    /// Columns of a Table after the name.
+    /// Table columns that follow the name column.
     pub columns: Vec<Column>,
     /// JSON paths, without a leading dot, that field selectors may name.
     pub selectable: Vec<String>,
-    /// Where the description comes from.
-    pub origin: Origin,
-    /// The version objects are stored in; equals `version` unless a definition has several.
+    /// Whether the resource is built in or defined by a CRD.
+    pub origin: ResourceOrigin,
+    /// The version in which objects are stored. Equals `version` unless a CRD has several versions.
     pub storage_version: String,
-    /// Warning sent with every answer of a deprecated version.
+    /// Warning sent with every response if this version is deprecated.
     pub deprecation: Option<String>,
-    /// An update without resourceVersion overwrites.
+    /// True if an update without a resourceVersion overwrites the object.
     pub unconditional_update: bool,
-    /// An update of an absent object creates it.
+    /// True if updating an absent object creates it.
     pub create_on_update: bool,
-    /// Strategic merge patches are accepted.
+    /// True if strategic merge patches are accepted.
     pub strategic_merge: bool,
-    /// A delete that removes the object answers with the object, not with a Status.
+    /// True if a completed delete returns the object instead of a Status.
     pub returns_deleted: bool,
-    /// `metadata.generation` is kept.
+    /// True if the server maintains `metadata.generation`.
     pub generation: bool,
-    /// The rules in code for this kind.
-    pub special: Special,
-    /// The resource shows the objects of another one in another form.
-    pub view: Option<view::View>,
-    /// The revision of the stored definition that this was made from; none if there is none.
+    /// Selects the kind-specific defaulting and validation code.
+    pub special: SpecialKind,
+    /// Set if this resource presents another resource's objects with different field names.
+    pub view: Option<view::ResourceView>,
+    /// The revision of the stored CRD that this descriptor was built from, if any.
     pub defined_at: Option<u64>,
-    /// The other versions of the definition; none if stored objects need no conversion.
-    pub family: Option<Arc<family::Family>>,
-    /// The compiled result of `type_`.
-    pub types: OnceLock<Arc<Type>>,
+    /// All versions of the CRD, or `None` if stored objects never need conversion.
+    pub crd_versions: Option<Arc<crd_versions::CrdVersions>>,
+    /// Caches the result of `type_`.
+    pub types: OnceLock<Arc<MergeType>>,
 }
 
 /// Subresources of a resource.
@@ -90,14 +90,14 @@ pub struct Subresources {
     /// `/status`.
     pub status: bool,
     /// `/scale`.
-    pub scale: Option<Scale>,
+    pub scale: Option<ScalePaths>,
     /// Others, e.g. `accept`, `decline`, `log`, `finalize`.
     pub extra: Vec<&'static str>,
 }
 
 /// Paths of the scale subresource.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Scale {
+pub struct ScalePaths {
     /// `.spec.replicas`.
     pub spec: String,
     /// `.status.replicas`.
@@ -115,73 +115,73 @@ pub struct Column {
     pub type_: String,
     /// OpenAPI format; may be empty.
     pub format: String,
-    /// For `kubectl explain`-like help.
+    /// Describes the column, as in `kubectl explain`.
     pub description: String,
-    /// Above 0: shown with `-o wide` only.
+    /// Columns with a priority above 0 are shown only with `-o wide`.
     pub priority: i64,
-    /// Where the cell comes from.
-    pub source: Source,
+    /// How the cell's value is computed.
+    pub source: ColumnSource,
 }
 
-/// Where a cell comes from.
+/// How the value of a table cell is computed.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Source {
-    /// The first of these paths that is there.
-    First(Vec<Path>),
+pub enum ColumnSource {
+    /// The value at the first of these paths that exists.
+    First(Vec<JsonPathExpr>),
     /// The number of entries of a map or list.
-    Count(Path),
+    Count(JsonPathExpr),
     /// An object reference, as `kind/name`.
-    Reference(Path),
-    /// A number of seconds, as a duration; `<none>` where there is none.
-    Span(Path),
-    /// The state of a certificate request.
-    Signing,
-    /// A part of a Service.
-    Service(Facet),
+    Reference(JsonPathExpr),
+    /// A number of seconds, shown as a duration, or `<none>` if absent.
+    Duration(JsonPathExpr),
+    /// The condition of a CertificateSigningRequest.
+    CsrCondition,
+    /// One of the columns of a Service.
+    Service(ServiceColumn),
     /// The role of a binding.
     Role,
     /// The subjects of a binding that have this kind.
     Subjects(&'static str),
-    /// A quota: each of its entries as `name: used/hard`.
+    /// The entries of a ResourceQuota, each as `name: used/hard`.
     Usage {
-        /// True: only entries that count limits. False: only the others.
+        /// If true, shows only the `limits.*` entries, otherwise only the other entries.
         limits: bool,
     },
 }
 
-/// What a column tells about a Service.
+/// The computed columns of a Service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Facet {
-    /// Its address in the cluster.
-    Address,
-    /// Where clients outside the cluster find it.
-    Outside,
-    /// Its ports.
+pub enum ServiceColumn {
+    /// The cluster IP.
+    ClusterIp,
+    /// The external addresses.
+    ExternalIp,
+    /// The ports.
     Ports,
-    /// Whom it selects.
+    /// The label selector.
     Selector,
 }
 
-impl Default for Source {
+impl Default for ColumnSource {
     fn default() -> Self {
         Self::First(Vec::new())
     }
 }
 
-/// Where a description comes from.
+/// Where a resource is defined.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Origin {
+pub enum ResourceOrigin {
     /// Compiled in.
     #[default]
     BuiltIn,
-    /// A CustomResourceDefinition, ours or a user's.
+    /// A CustomResourceDefinition, either one of Stoa's or a user's.
     Definition,
 }
 
-/// Which rules in code belong to a kind.
+/// Identifies the kinds that have their own defaulting and validation code.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Special {
-    /// None.
+pub enum SpecialKind {
+    /// No kind-specific code.
     #[default]
     None,
     /// core/v1 Namespace.
@@ -210,12 +210,12 @@ pub enum Special {
     Rbac,
     /// certificates.k8s.io/v1 CertificateSigningRequest.
     Csr,
-    /// A kind that is answered at once and never stored.
+    /// A review, which the server evaluates immediately and never stores.
     Review,
 }
 
-impl Descriptor {
-    /// `group/version`, or `v1`.
+impl ResourceDescriptor {
+    /// Returns `group/version`, or just the version for the core group.
     #[must_use]
     pub fn api_version(&self) -> String {
         if self.group.is_empty() {
@@ -225,19 +225,19 @@ impl Descriptor {
         }
     }
 
-    /// The resource as errors name it.
+    /// Returns the group and resource, as error messages name them.
     #[must_use]
-    pub fn gr(&self) -> Gr {
-        Gr::new(&self.group, &self.plural)
+    pub fn group_resource(&self) -> GroupResource {
+        GroupResource::new(&self.group, &self.plural)
     }
 
-    /// True if the verb is served on the object itself.
+    /// Returns true if the resource itself supports the verb.
     #[must_use]
     pub fn serves(&self, verb: &str) -> bool {
         self.verbs.iter().any(|own| own == verb)
     }
 
-    /// True if the subresource exists.
+    /// Returns true if the subresource exists.
     #[must_use]
     pub fn has_subresource(&self, name: &str) -> bool {
         match name {
@@ -247,12 +247,13 @@ impl Descriptor {
         }
     }
 
-    /// Which parts of an object can have an owner. Compiled on first use.
+    /// Returns the type that determines which parts of an object can have a field manager. Compiled
+    /// on first use.
     #[must_use]
-    pub fn type_(&self) -> &Type {
+    pub fn type_(&self) -> &MergeType {
         self.types.get_or_init(|| {
             // The merge rules belong to the built-in kinds, not to a user's kind of the same name.
-            let kind = if self.origin == Origin::BuiltIn {
+            let kind = if self.origin == ResourceOrigin::BuiltIn {
                 &self.kind
             } else {
                 ""
@@ -261,38 +262,39 @@ impl Descriptor {
         })
     }
 
-    /// The part of an object that a request on the resource, or on a subresource, can write.
+    /// Returns the part of an object that a request to the resource, or to a subresource, can
+    /// write.
     #[must_use]
-    pub fn scope(&self, subresource: &str) -> Scope {
+    pub fn scope(&self, subresource: &str) -> WriteScope {
         match subresource {
-            "status" => Scope::Only("status"),
-            "finalize" => Scope::Only("spec"),
-            _ if self.subresources.status => Scope::Main,
-            _ => Scope::Whole,
+            "status" => WriteScope::Only("status"),
+            "finalize" => WriteScope::Only("spec"),
+            _ if self.subresources.status => WriteScope::Main,
+            _ => WriteScope::Whole,
         }
     }
 
-    /// Why this kind cannot have an object of this name; none if it can.
+    /// Returns why `name` is invalid for this kind, or `None` if it is valid.
     #[must_use]
     pub fn name_problem(&self, name: &str) -> Option<String> {
         match self.special {
-            Special::Namespace | Special::Service => names::dns_label(name),
-            Special::Rbac | Special::Csr => names::path_segment(name),
-            Special::None
-            | Special::Lease
-            | Special::Admission
-            | Special::Account
-            | Special::ConfigMap
-            | Special::Secret
-            | Special::Event
-            | Special::Definition
-            | Special::Task
-            | Special::Offer
-            | Special::Review => names::dns_subdomain(name),
+            SpecialKind::Namespace | SpecialKind::Service => names::dns_label(name),
+            SpecialKind::Rbac | SpecialKind::Csr => names::path_segment(name),
+            SpecialKind::None
+            | SpecialKind::Lease
+            | SpecialKind::Admission
+            | SpecialKind::Account
+            | SpecialKind::ConfigMap
+            | SpecialKind::Secret
+            | SpecialKind::Event
+            | SpecialKind::Definition
+            | SpecialKind::Task
+            | SpecialKind::Offer
+            | SpecialKind::Review => names::dns_subdomain(name),
         }
     }
 
-    /// Media types of patches accepted here.
+    /// Returns the accepted media types of patches.
     #[must_use]
     pub fn patch_types(&self) -> &'static [&'static str] {
         const ALL: &[&str] = &[
@@ -306,21 +308,21 @@ impl Descriptor {
     }
 }
 
-type Coordinates = (String, String, String);
+type GroupVersionPlural = (String, String, String);
 
-/// All resources served, in the order of discovery.
+/// All served resources, in discovery order.
 #[derive(Clone, Debug, Default)]
-pub struct Registry {
-    ordered: Vec<Arc<Descriptor>>,
-    index: BTreeMap<Coordinates, usize>,
+pub struct ResourceRegistry {
+    ordered: Vec<Arc<ResourceDescriptor>>,
+    index: BTreeMap<GroupVersionPlural, usize>,
     hash: u64,
 }
 
-impl Registry {
-    /// A registry of these resources. `hash` must change whenever they do.
+impl ResourceRegistry {
+    /// Creates a registry of these resources. `hash` must change whenever they do.
     #[must_use]
-    pub fn new(ordered: Vec<Arc<Descriptor>>, hash: u64) -> Self {
-        let key = |d: &Descriptor| (d.group.clone(), d.version.clone(), d.plural.clone());
+    pub fn new(ordered: Vec<Arc<ResourceDescriptor>>, hash: u64) -> Self {
+        let key = |d: &ResourceDescriptor| (d.group.clone(), d.version.clone(), d.plural.clone());
         let index = ordered
             .iter()
             .enumerate()
@@ -333,42 +335,47 @@ impl Registry {
         }
     }
 
-    /// The resource under these coordinates.
+    /// Returns the resource with this group, version and plural.
     #[must_use]
-    pub fn lookup(&self, group: &str, version: &str, plural: &str) -> Option<Arc<Descriptor>> {
+    pub fn lookup(
+        &self,
+        group: &str,
+        version: &str,
+        plural: &str,
+    ) -> Option<Arc<ResourceDescriptor>> {
         let key = (group.to_owned(), version.to_owned(), plural.to_owned());
         self.index.get(&key).map(|&n| Arc::clone(&self.ordered[n]))
     }
 
-    /// The resource with this kind; in any version if none is given.
+    /// Returns the resource of this kind, in any version if `version` is `None`.
     #[must_use]
     pub fn by_kind(
         &self,
         group: &str,
         version: Option<&str>,
         kind: &str,
-    ) -> Option<Arc<Descriptor>> {
-        let fits = |d: &&Arc<Descriptor>| {
+    ) -> Option<Arc<ResourceDescriptor>> {
+        let fits = |d: &&Arc<ResourceDescriptor>| {
             d.group == group && d.kind == kind && version.is_none_or(|v| v == d.version)
         };
         self.ordered.iter().find(fits).cloned()
     }
 
-    /// The resource with this plural in any version, for example for a key of the store.
+    /// Returns the resource with this plural in any version, for example to resolve a store key.
     #[must_use]
-    pub fn by_plural(&self, group: &str, plural: &str) -> Option<Arc<Descriptor>> {
+    pub fn by_plural(&self, group: &str, plural: &str) -> Option<Arc<ResourceDescriptor>> {
         self.ordered
             .iter()
             .find(|d| d.group == group && d.plural == plural)
             .cloned()
     }
 
-    /// All resources, in the order of discovery.
-    pub fn iter(&self) -> impl Iterator<Item = &Arc<Descriptor>> {
+    /// Iterates over all resources in discovery order.
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<ResourceDescriptor>> {
         self.ordered.iter()
     }
 
-    /// Changes whenever the resources do; for ETags.
+    /// Returns a hash that changes whenever the resources do, for use in ETags.
     #[must_use]
     pub fn hash(&self) -> u64 {
         self.hash

@@ -1,32 +1,32 @@
-//! `x-kubernetes-validations`: the CEL rules of a schema, compiled once and evaluated at each
-//! write.
+//! `x-kubernetes-validations`: the CEL validation rules of a schema, compiled once and evaluated on
+//! each write.
 
 mod compile;
-mod judge;
+mod evaluate;
 
 use std::collections::BTreeSet;
 
-use cel::Budget;
+use cel::CostBudget;
 use serde_json::Value as Json;
 
-use crate::status::Cause;
+use crate::status::StatusCause;
 
 /// The compiled rules of one schema.
 #[derive(Debug)]
-pub struct Rules {
-    root: compile::Node,
+pub struct ValidationRules {
+    root: compile::RuleNode,
     schema: Json,
-    /// Top-level fields that the rules read. None: they may read any.
+    /// The top-level fields that the rules read, or `None` if they may read any field.
     read: Option<BTreeSet<String>>,
 }
 
-impl Rules {
-    /// Compiles the rules of a schema; none if it has no rules. `field` is the schema's path in its
-    /// definition.
+impl ValidationRules {
+    /// Compiles the rules of a schema, or returns `None` if it has none. `field` is the schema's
+    /// path in its CRD.
     ///
     /// # Errors
-    /// All mistakes in the rules.
-    pub fn compile(schema: &Json, field: &str) -> Result<Option<Self>, Vec<Cause>> {
+    /// All errors in the rules.
+    pub fn compile(schema: &Json, field: &str) -> Result<Option<Self>, Vec<StatusCause>> {
         if !has_rules(schema) {
             return Ok(None);
         }
@@ -42,19 +42,20 @@ impl Rules {
         }))
     }
 
-    /// Mistakes in patterns that are written out in the rules. `field` is the schema's path in its definition.
+    /// Returns the errors in regular expression literals in the rules. `field` is the schema's path
+    /// in its CRD.
     #[must_use]
-    pub(crate) fn broken_patterns(&self, field: &str) -> Vec<Cause> {
+    pub(crate) fn broken_patterns(&self, field: &str) -> Vec<StatusCause> {
         let mut causes = Vec::new();
         self.root.check_patterns(field, &mut causes);
         causes
     }
 
-    /// Evaluates all rules, and transition rules if there is an old object. If no field that the
-    /// rules read has changed, they still hold and are not evaluated. That spares most writes of a
-    /// status.
+    /// Evaluates all rules, including transition rules if there is an old object. Skips the
+    /// evaluation if no field that the rules read has changed, which is the case for most status
+    /// updates.
     #[must_use]
-    pub fn check(&self, object: &Json, old: Option<&Json>) -> Vec<Cause> {
+    pub fn check(&self, object: &Json, old: Option<&Json>) -> Vec<StatusCause> {
         let same = |old: &Json| {
             self.read
                 .as_ref()
@@ -64,39 +65,51 @@ impl Rules {
             return Vec::new();
         }
         let mut causes = Vec::new();
-        let place = judge::Place {
+        let place = evaluate::RuleSubject {
             schema: &self.schema,
             root: true,
             value: object,
             old,
-            near: old.map(|old| (object, old)),
+            nearest_correlated: old.map(|old| (object, old)),
         };
-        judge::judge(&self.root, place, "", &mut Budget::default(), &mut causes);
+        evaluate::evaluate(
+            &self.root,
+            place,
+            "",
+            &mut CostBudget::default(),
+            &mut causes,
+        );
         causes
     }
 
-    /// Checks a value that is no whole object, such as a default: first as an unchanged value, then
-    /// as a new one.
+    /// Validates a value that is not a whole object, such as a default: first as an unchanged
+    /// value, then as a new one.
     #[must_use]
-    pub(crate) fn check_at(&self, value: &Json, path: &str) -> Vec<Cause> {
+    pub(crate) fn check_at(&self, value: &Json, path: &str) -> Vec<StatusCause> {
         let mut causes = Vec::new();
         for old in [Some(value), None] {
-            let place = judge::Place {
+            let place = evaluate::RuleSubject {
                 schema: &self.schema,
                 root: false,
                 value,
                 old,
-                near: None,
+                nearest_correlated: None,
             };
             if causes.is_empty() {
-                judge::judge(&self.root, place, path, &mut Budget::default(), &mut causes);
+                evaluate::evaluate(
+                    &self.root,
+                    place,
+                    path,
+                    &mut CostBudget::default(),
+                    &mut causes,
+                );
             }
         }
         causes
     }
 }
 
-/// True if any node of the schema has rules.
+/// Returns true if any node of the schema has rules.
 fn has_rules(schema: &Json) -> bool {
     match schema {
         Json::Object(map) => {
@@ -109,7 +122,8 @@ fn has_rules(schema: &Json) -> bool {
     }
 }
 
-/// The top-level fields that the rules of a schema read. None if their text does not show it.
+/// Returns the top-level fields that a schema's rules read, or `None` if their source does not
+/// reveal that.
 fn fields_read(schema: &Json) -> Option<BTreeSet<String>> {
     let mut read = BTreeSet::new();
     for (name, child) in schema
@@ -140,7 +154,7 @@ fn fields_read(schema: &Json) -> Option<BTreeSet<String>> {
     Some(read)
 }
 
-/// `a` and `b` for `self.a.x == oldSelf.b`. None if `self` occurs without a field.
+/// Returns `a` and `b` for `self.a.x == oldSelf.b`, or `None` if `self` occurs without a field.
 fn fields_of(rule: &str) -> Option<BTreeSet<String>> {
     let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let mut fields = BTreeSet::new();
@@ -153,7 +167,7 @@ fn fields_of(rule: &str) -> Option<BTreeSet<String>> {
         if matches!(word, "self" | "oldSelf") {
             let name = after.strip_prefix('.')?;
             let name = &name[..name.find(|c| !is_word(c)).unwrap_or(name.len())];
-            // Escaped names are rare; they count as unknown.
+            // Escaped names are rare, so they are treated as unknown.
             (!name.is_empty() && !name.contains("__")).then(|| fields.insert(name.to_owned()))?;
         }
     }
@@ -187,13 +201,13 @@ mod tests {
     }
 
     #[test]
-    fn rules_are_asked_only_about_what_changed() {
+    fn rules_are_evaluated_only_if_their_fields_changed() {
         let rule = json!([{"rule": "self.spec.n > 1", "message": "too small"}]);
         let schema = json!({"type": "object", "x-kubernetes-validations": rule, "properties": {
             "spec": {"type": "object", "properties": {"n": {"type": "integer"}}},
             "status": {"type": "object", "x-kubernetes-preserve-unknown-fields": true},
         }});
-        let rules = Rules::compile(&schema, "s").unwrap().unwrap();
+        let rules = ValidationRules::compile(&schema, "s").unwrap().unwrap();
         let object = |n: i64, state: &str| json!({"spec": {"n": n}, "status": {"state": state}});
         assert_eq!(rules.check(&object(1, "a"), None).len(), 1);
         assert_eq!(rules.check(&object(1, "b"), Some(&object(1, "a"))), []);
@@ -211,7 +225,7 @@ mod tests {
         let schema = json!({"type": "object", "properties": {
             "a": {"type": "array", "items": item("(")}, "b": item("^b$"),
         }});
-        let rules = Rules::compile(&schema, "s").unwrap().unwrap();
+        let rules = ValidationRules::compile(&schema, "s").unwrap().unwrap();
         let found = rules.broken_patterns("s");
         assert_eq!(found.len(), 1, "{found:?}");
         let cause = found[0].line();
@@ -235,7 +249,7 @@ mod tests {
             "self.all(x, x)",
         ] {
             let schema = json!({"type": "object", "x-kubernetes-validations": [{"rule": rule}]});
-            if let Ok(Some(rules)) = Rules::compile(&schema, "s") {
+            if let Ok(Some(rules)) = ValidationRules::compile(&schema, "s") {
                 assert!(!rules.check(&json!({"spec": 1}), None).is_empty(), "{rule}");
             }
         }

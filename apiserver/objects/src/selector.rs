@@ -4,20 +4,20 @@ pub mod field;
 
 pub mod label;
 
-pub mod shelf;
+pub mod field_index;
 
 use serde_json::Value;
 
-use crate::registry::Descriptor;
-use crate::status::Failure;
+use crate::registry::ResourceDescriptor;
+use crate::status::StatusError;
 
 /// The selectors of a list or watch. The default selects everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Selector {
     /// Requirements on labels; all must hold.
-    pub labels: Vec<label::Requirement>,
+    pub labels: Vec<label::LabelRequirement>,
     /// Requirements on fields; all must hold.
-    pub fields: Vec<field::Requirement>,
+    pub fields: Vec<field::FieldRequirement>,
 }
 
 impl Selector {
@@ -26,20 +26,24 @@ impl Selector {
     /// # Errors
     /// 400 with Kubernetes' text for a selector that does not parse, or a field that is not
     /// selectable.
-    pub fn parse(labels: &str, fields: &str, resource: &Descriptor) -> Result<Self, Failure> {
+    pub fn parse(
+        labels: &str,
+        fields: &str,
+        resource: &ResourceDescriptor,
+    ) -> Result<Self, StatusError> {
         Ok(Self {
             labels: label::parse(labels)?,
             fields: field::parse(fields, resource)?,
         })
     }
 
-    /// True when nothing is filtered.
+    /// Returns true if the selector matches every object.
     #[must_use]
     pub fn is_everything(&self) -> bool {
         self.labels.is_empty() && self.fields.is_empty()
     }
 
-    /// True when the object is selected.
+    /// Returns true if the selector matches the object.
     #[must_use]
     pub fn matches(&self, object: &Value) -> bool {
         let labels = object
@@ -54,7 +58,7 @@ impl Selector {
                 .all(|requirement| requirement.holds(object))
     }
 
-    /// The value a field must have, if the selector asks for exactly one.
+    /// Returns the value that a field must equal, if the selector requires one.
     #[must_use]
     pub fn exact_field(&self, path: &str) -> Option<&str> {
         self.fields
@@ -62,8 +66,8 @@ impl Selector {
             .find_map(|r| (r.equal && r.path == path).then_some(r.value.as_str()))
     }
 
-    /// A field, other than name and namespace, that must have one exact value, and that value.
-    /// Watchers and lists are indexed by it.
+    /// Returns a field outside `metadata` that must equal a value, and that value. Watchers and
+    /// lists are indexed by it.
     #[must_use]
     pub fn narrowest(&self) -> Option<(&str, &str)> {
         let exact = self.fields.iter().filter(|field| field.equal);
@@ -73,8 +77,8 @@ impl Selector {
             .map(|field| (field.path.as_str(), field.value.as_str()))
     }
 
-    /// False only if the object certainly does not match, judged by a search in its JSON text. This
-    /// spares parsing most objects of a selective list.
+    /// Searches the object's JSON text, and returns false only if the object cannot match. This
+    /// avoids parsing most objects in a selective list.
     #[must_use]
     pub fn may_match(&self, text: &[u8]) -> bool {
         let fields = self
@@ -82,13 +86,16 @@ impl Selector {
             .iter()
             .filter(|r| r.equal)
             .map(|r| r.value.as_str());
-        let labels = self.labels.iter().filter_map(label::Requirement::exact);
+        let labels = self
+            .labels
+            .iter()
+            .filter_map(label::LabelRequirement::exact);
         fields.chain(labels).all(|value| is_within(value, text))
     }
 }
 
-/// True unless the quoted word is certainly absent. Words that JSON escapes, numbers and booleans
-/// always count as present.
+/// Returns true unless the quoted string is certainly absent. Strings that JSON escapes, numbers
+/// and booleans always count as present.
 fn is_within(word: &str, text: &[u8]) -> bool {
     let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.' | b'_' | b'/');
     let literal = matches!(word, "" | "true" | "false") || word.parse::<f64>().is_ok();
@@ -110,9 +117,9 @@ mod tests {
         let object = json!({"metadata": {"name": "x", "labels": {"a": "b"}},
                             "spec": {"agent": "a1", "n": 5, "ok": true}});
         let text = object.to_string();
-        let resource = Descriptor {
+        let resource = ResourceDescriptor {
             selectable: ["spec.agent", "spec.n", "spec.ok"].map(String::from).into(),
-            ..Descriptor::default()
+            ..ResourceDescriptor::default()
         };
         for (labels, fields, matches, may) in [
             ("", "spec.agent=a1", true, true),

@@ -1,4 +1,5 @@
-//! The resources that are served now: built-in kinds, our own, and every definition in the store.
+//! Derives the registry of served resources from the built-in kinds, Stoa's own kinds, and every
+//! CRD in the store.
 
 use std::collections::BTreeSet;
 use std::collections::hash_map::DefaultHasher;
@@ -7,37 +8,37 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use serde_json::Value;
-use store::Item;
+use store::KvItem;
 
-use crate::derived::{Derive, Mark};
+use crate::derived::{Derive, KeyRevision};
 use crate::keys;
 use crate::object;
 use crate::registry::builtin::{DEFINITIONS, DEFINITIONS_GROUP};
-use crate::registry::{Descriptor, Registry, builtin, definition};
+use crate::registry::{ResourceDescriptor, ResourceRegistry, builtin, definition};
 
-/// The versions of one definition, compiled.
-type Versions = Vec<Arc<Descriptor>>;
+/// The descriptors of one CRD's served versions.
+type ServedVersions = Vec<Arc<ResourceDescriptor>>;
 
-impl Derive for Registry {
-    type Part = Versions;
+impl Derive for ResourceRegistry {
+    type Part = ServedVersions;
 
     fn prefix() -> Bytes {
         keys::resource(DEFINITIONS_GROUP, DEFINITIONS)
     }
 
-    fn part(item: &Item) -> Versions {
+    fn part(item: &KvItem) -> ServedVersions {
         describe(&object::decode(item), Some(item.mod_revision))
     }
 
-    /// Built-in kinds, then ours, then all others by group.
-    fn whole(definitions: &[(Mark, Arc<Versions>)]) -> Self {
+    /// Orders built-in kinds first, then Stoa's kinds, then all others by group.
+    fn whole(definitions: &[(KeyRevision, Arc<ServedVersions>)]) -> Self {
         let versions = definitions.iter().flat_map(|(_, versions)| &**versions);
-        let stored: Versions = versions.cloned().collect();
-        let name = |d: &Descriptor| (d.group.clone(), d.plural.clone());
+        let stored: ServedVersions = versions.cloned().collect();
+        let name = |d: &ResourceDescriptor| (d.group.clone(), d.plural.clone());
         let present: BTreeSet<(String, String)> = stored.iter().map(|d| name(d)).collect();
-        // Our own kinds are served before their definitions are stored.
+        // Stoa's own kinds are served even before their CRDs are stored.
         let missing = own().iter().filter(|d| !present.contains(&name(d)));
-        let mut defined: Versions = missing.cloned().chain(stored).collect();
+        let mut defined: ServedVersions = missing.cloned().chain(stored).collect();
         defined.sort_by_key(|d| (d.group != manifests::kinds::GROUP, d.group.clone()));
         let mut hasher = DefaultHasher::new();
         for (mark, _) in definitions {
@@ -48,19 +49,19 @@ impl Derive for Registry {
     }
 }
 
-/// What is served before any definition was stored: built-in kinds and our own.
+/// Returns the registry before any CRD is stored: the built-in kinds and Stoa's own.
 #[must_use]
-pub fn initial() -> Registry {
-    Registry::whole(&[])
+pub fn initial() -> ResourceRegistry {
+    ResourceRegistry::whole(&[])
 }
 
-fn describe(definition: &Value, defined_at: Option<u64>) -> Versions {
+fn describe(definition: &Value, defined_at: Option<u64>) -> ServedVersions {
     let found = definition::descriptors(definition, defined_at).into_iter();
     found.map(Arc::new).collect()
 }
 
-fn own() -> &'static [Arc<Descriptor>] {
-    static OWN: OnceLock<Versions> = OnceLock::new();
+fn own() -> &'static [Arc<ResourceDescriptor>] {
+    static OWN: OnceLock<ServedVersions> = OnceLock::new();
     OWN.get_or_init(|| {
         let values = manifests::kinds::definitions()
             .into_iter()

@@ -1,24 +1,24 @@
-//! The answer to a failed request: Kubernetes' `Status` object.
+//! API errors, which are returned as a Kubernetes `Status` object.
 //!
-//! Texts and codes follow `k8s.io/apimachinery/pkg/api/errors`, because clients compare them.
+//! Messages and codes follow `k8s.io/apimachinery/pkg/api/errors`, because clients compare them.
 
 mod cause;
 
 mod failures;
 
-mod refusals;
+mod admission;
 
 use serde_json::{Map, Value, json};
 use store::TxnError;
 
-pub use cause::{Cause, Gr};
+pub use cause::{GroupResource, StatusCause};
 
-/// Why a request failed. Boxed, because failures are rare and results carry them everywhere.
+/// The error of a failed request. Boxed to keep the many `Result`s that carry it small.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure(Box<Parts>);
+pub struct StatusError(Box<StatusErrorFields>);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Parts {
+struct StatusErrorFields {
     code: u16,
     reason: &'static str,
     message: String,
@@ -26,22 +26,22 @@ struct Parts {
     group: String,
     kind: String,
     uid: String,
-    causes: Vec<Cause>,
+    causes: Vec<StatusCause>,
     retry_after_seconds: u32,
     continue_token: Option<String>,
 }
 
-impl Failure {
+impl StatusError {
     fn new(code: u16, reason: &'static str, message: impl Into<String>) -> Self {
-        Self(Box::new(Parts {
+        Self(Box::new(StatusErrorFields {
             code,
             reason,
             message: message.into(),
-            ..Parts::default()
+            ..StatusErrorFields::default()
         }))
     }
 
-    fn about(mut self, gr: &Gr, name: &str) -> Self {
+    fn about(mut self, gr: &GroupResource, name: &str) -> Self {
         self.0.group.clone_from(&gr.group);
         self.0.kind.clone_from(&gr.resource);
         name.clone_into(&mut self.0.name);
@@ -50,24 +50,25 @@ impl Failure {
 
     /// Adds causes, for example the failed operation of a transaction.
     #[must_use]
-    pub fn with_causes(mut self, causes: Vec<Cause>) -> Self {
+    pub fn with_causes(mut self, causes: Vec<StatusCause>) -> Self {
         self.0.causes = causes;
         self
     }
 
-    /// Sets the time after which the client may try again.
+    /// Sets the time after which the client may retry.
     #[must_use]
     pub fn retry_after(mut self, seconds: u32) -> Self {
         self.0.retry_after_seconds = seconds;
         self
     }
 
-    /// Prefixes the message and the field of every cause with the place of an operation.
+    /// Prefixes the message, and the field of every cause, with the path of an operation in a
+    /// transaction.
     #[must_use]
     pub fn within(mut self, place: &str) -> Self {
         if self.0.causes.is_empty() {
             let message = self.0.message.clone();
-            self.0.causes.push(Cause {
+            self.0.causes.push(StatusCause {
                 reason: self.0.reason,
                 message,
                 field: String::new(),
@@ -81,7 +82,7 @@ impl Failure {
         self
     }
 
-    /// The same failure in other words, for example without a secret value.
+    /// Rewrites the message and those of the causes, for example to redact a Secret's value.
     #[must_use]
     pub fn reworded(mut self, reword: impl Fn(&str) -> String) -> Self {
         self.0.message = reword(&self.0.message);
@@ -91,31 +92,31 @@ impl Failure {
         self
     }
 
-    /// The HTTP status.
+    /// Returns the HTTP status code.
     #[must_use]
     pub fn code(&self) -> u16 {
         self.0.code
     }
 
-    /// The machine-readable reason.
+    /// Returns the `reason` that clients match on.
     #[must_use]
     pub fn reason(&self) -> &'static str {
         self.0.reason
     }
 
-    /// The message for a person.
+    /// Returns the human-readable message.
     #[must_use]
     pub fn message(&self) -> &str {
         &self.0.message
     }
 
-    /// Seconds for a `Retry-After` header; 0 for no header.
+    /// Returns the seconds for a `Retry-After` header, or 0 for no header.
     #[must_use]
     pub fn retry_after_seconds(&self) -> u32 {
         self.0.retry_after_seconds
     }
 
-    /// The `Status` object.
+    /// Returns the `Status` object.
     #[must_use]
     pub fn to_status(&self) -> Value {
         let parts = &*self.0;
@@ -138,7 +139,7 @@ impl Failure {
     }
 }
 
-impl Parts {
+impl StatusErrorFields {
     fn details(&self) -> Map<String, Value> {
         let words = [
             ("name", &self.name),
@@ -160,7 +161,7 @@ impl Parts {
     }
 }
 
-fn cause(cause: &Cause) -> Value {
+fn cause(cause: &StatusCause) -> Value {
     let words = [
         ("reason", cause.reason),
         ("message", cause.message.as_str()),
@@ -172,15 +173,15 @@ fn cause(cause: &Cause) -> Value {
         .collect()
 }
 
-impl std::fmt::Display for Failure {
+impl std::fmt::Display for StatusError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} {}: {}", self.0.code, self.0.reason, self.0.message)
     }
 }
 
-impl std::error::Error for Failure {}
+impl std::error::Error for StatusError {}
 
-impl From<TxnError> for Failure {
+impl From<TxnError> for StatusError {
     fn from(error: TxnError) -> Self {
         let text = error.to_string();
         match error {
@@ -199,9 +200,9 @@ impl From<TxnError> for Failure {
     }
 }
 
-/// The `Status` of a finished delete.
+/// Returns the `Status` of a completed delete.
 #[must_use]
-pub fn deleted(gr: &Gr, name: &str, uid: &str) -> Value {
+pub fn deleted(gr: &GroupResource, name: &str, uid: &str) -> Value {
     let mut details = json!({"name": name, "kind": gr.resource, "uid": uid});
     if !gr.group.is_empty() {
         details["group"] = gr.group.clone().into();
@@ -218,46 +219,46 @@ mod tests {
 
     #[test]
     fn texts() {
-        let tasks = Gr::new("stoa.dev", "tasks");
-        let secrets = Gr::new("", "secrets");
-        let cause = Cause::required("spec.framework", "");
+        let tasks = GroupResource::new("stoa.dev", "tasks");
+        let secrets = GroupResource::new("", "secrets");
+        let cause = StatusCause::required("spec.framework", "");
         let two = vec![
             cause.clone(),
-            Cause::invalid("spec.n", &json!(-1), "must be positive"),
+            StatusCause::invalid("spec.n", &json!(-1), "must be positive"),
         ];
         for (failure, code, message) in [
             (
-                Failure::not_found(&tasks, "x"),
+                StatusError::not_found(&tasks, "x"),
                 404,
                 r#"tasks.stoa.dev "x" not found"#,
             ),
             (
-                Failure::not_found(&secrets, "x"),
+                StatusError::not_found(&secrets, "x"),
                 404,
                 r#"secrets "x" not found"#,
             ),
             (
-                Failure::already_exists(&tasks, "x"),
+                StatusError::already_exists(&tasks, "x"),
                 409,
                 r#"tasks.stoa.dev "x" already exists"#,
             ),
             (
-                Failure::modified(&tasks, "x"),
+                StatusError::modified(&tasks, "x"),
                 409,
                 r#"Operation cannot be fulfilled on tasks.stoa.dev "x": the object has been modified; please apply your changes to the latest version and try again"#,
             ),
             (
-                Failure::invalid("stoa.dev", "Task", "x", vec![cause]),
+                StatusError::invalid("stoa.dev", "Task", "x", vec![cause]),
                 422,
                 r#"Task.stoa.dev "x" is invalid: spec.framework: Required value"#,
             ),
             (
-                Failure::invalid("stoa.dev", "Task", "x", two),
+                StatusError::invalid("stoa.dev", "Task", "x", two),
                 422,
                 r#"Task.stoa.dev "x" is invalid: [spec.framework: Required value, spec.n: Invalid value: -1: must be positive]"#,
             ),
             (
-                Failure::timeout_too_new(9, 3),
+                StatusError::timeout_too_new(9, 3),
                 504,
                 "Timeout: Too large resource version: 9, current: 3",
             ),
@@ -268,8 +269,8 @@ mod tests {
 
     #[test]
     fn status_object() {
-        let causes = vec![Cause::of("spec.a", "Unsupported value: \"x\"")];
-        let failure = Failure::invalid("stoa.dev", "Task", "x", causes).within("operations[3]");
+        let causes = vec![StatusCause::of("spec.a", "Unsupported value: \"x\"")];
+        let failure = StatusError::invalid("stoa.dev", "Task", "x", causes).within("operations[3]");
         let status = failure.to_status();
         assert_eq!(
             status["details"]["causes"][0]["field"],

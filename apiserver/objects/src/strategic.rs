@@ -1,108 +1,118 @@
-//! Strategic merge patches for the built-in kinds: merge patches whose lists of keyed entries are
-//! merged by key, with directives (k8s.io/apimachinery `pkg/util/strategicpatch`). Which lists are
-//! merged, and by what, says `managed/lists.rs`.
+//! Strategic merge patches for the built-in kinds: merge patches that merge lists by key and
+//! support directives (k8s.io/apimachinery `pkg/util/strategicpatch`). `managed/lists.rs` defines
+//! which lists are merged, and by which key.
 
 mod list;
 
-mod twins;
+mod duplicate_keys;
 
 use std::cell::RefCell;
 
 use serde_json::{Map, Value};
 
-use crate::managed::lists::{self, Treatment};
-use crate::status::Failure;
+use crate::managed::lists::{self, ListMergeType};
+use crate::status::StatusError;
 
-/// What a whole map or entry asks for.
+/// Directive that replaces, merges or deletes a whole map or list entry.
 const PATCH: &str = "$patch";
 
-/// Which fields a map keeps.
+/// Directive that lists the fields that a map keeps.
 const RETAIN: &str = "$retainKeys";
 
-/// Words to take out of the list that follows the slash.
+/// Prefix of the directive that removes values from the primitive list named after the slash.
 const DELETE: &str = "$deleteFromPrimitiveList/";
 
-/// The order the list that follows the slash shall have.
+/// Prefix of the directive that orders the list named after the slash.
 const ORDER: &str = "$setElementOrder/";
 
-/// Applies a strategic merge patch to an object of a kind. Answers warnings: where the patch did not say
-/// which entry it meant.
+/// Applies a strategic merge patch to an object of this kind. Returns a warning for each patch
+/// entry that matched several list entries.
 ///
 /// # Errors
-/// 400 for a directive that contradicts itself, or is none.
-pub fn merge(kind: &str, object: &mut Value, patch: &Value) -> Result<Vec<String>, Failure> {
+/// 400 for an unknown or contradictory directive.
+pub fn merge(kind: &str, object: &mut Value, patch: &Value) -> Result<Vec<String>, StatusError> {
     let Some(patch) = patch.as_object() else {
-        return Err(Failure::bad_request("a merge patch must be an object"));
+        return Err(StatusError::bad_request("a merge patch must be an object"));
     };
-    let doubts = RefCell::default();
-    let place = Place {
+    let warnings = RefCell::default();
+    let place = PatchContext {
         kind,
         path: String::new(),
-        doubts: &doubts,
+        warnings: &warnings,
     };
-    maps(&place, object, patch)?;
-    Ok(doubts.take())
+    merge_map(&place, object, patch)?;
+    Ok(warnings.take())
 }
 
-/// Where we are: which kind, and the names of the fields that lead here.
+/// The current position in the object: its kind and the field path.
 #[derive(Clone, Debug)]
-struct Place<'a> {
+struct PatchContext<'a> {
     kind: &'a str,
     path: String,
-    doubts: &'a RefCell<Vec<String>>,
+    warnings: &'a RefCell<Vec<String>>,
 }
 
-impl Place<'_> {
+impl PatchContext<'_> {
     fn below(&self, field: &str) -> Self {
         let dot = if self.path.is_empty() { "" } else { "." };
         Self {
             kind: self.kind,
             path: format!("{}{dot}{field}", self.path),
-            doubts: self.doubts,
+            warnings: self.warnings,
         }
     }
 
-    /// The key entries of the list here are merged by; empty: words, as a set.
+    /// Returns the merge key of the list at this path. It is empty for a list of primitives, which
+    /// is merged as a set.
     fn merge_key(&self) -> Option<&'static str> {
         lists::at(self.kind, &self.path)?.merge_key
     }
 
-    /// The fields that together identify an entry of the list here, beside the merge key.
-    fn further_keys(&self) -> &'static [&'static str] {
+    /// Returns the fields that, in addition to the merge key, identify an entry of the list at this
+    /// path.
+    fn secondary_keys(&self) -> &'static [&'static str] {
         match lists::at(self.kind, &self.path).and_then(|fact| fact.list) {
-            Some(Treatment::Keyed([_, further @ ..])) => further,
-            Some(Treatment::Keyed([]) | Treatment::Atomic | Treatment::Set) | None => &[],
+            Some(ListMergeType::Keyed([_, further @ ..])) => further,
+            Some(ListMergeType::Keyed([]) | ListMergeType::Atomic | ListMergeType::Set) | None => {
+                &[]
+            }
         }
     }
 }
 
-/// What `$patch` says.
-fn directive(patch: &Map<String, Value>) -> Result<Option<&str>, Failure> {
-    let Some(said) = patch.get(PATCH) else {
+/// Returns the value of the `$patch` directive, if any.
+fn directive(patch: &Map<String, Value>) -> Result<Option<&str>, StatusError> {
+    let Some(value) = patch.get(PATCH) else {
         return Ok(None);
     };
-    match said.as_str() {
+    match value.as_str() {
         Some(word @ ("delete" | "replace" | "merge")) => Ok(Some(word)),
         _ => {
-            let said = said.as_str().map_or_else(|| said.to_string(), String::from);
-            let text = format!("unknown patch type found: {said}");
-            Err(Failure::bad_request(text))
+            let value = value
+                .as_str()
+                .map_or_else(|| value.to_string(), String::from);
+            let text = format!("unknown patch type found: {value}");
+            Err(StatusError::bad_request(text))
         }
     }
 }
 
-/// Without directives: what a patch leaves where there was nothing.
-fn plain(patch: &Map<String, Value>) -> Value {
+/// Returns the patch without its directives, for use as a new value.
+fn without_directives(patch: &Map<String, Value>) -> Value {
     let kept = patch.iter().filter(|(key, _)| !key.starts_with('$'));
     kept.map(|(key, value)| (key.clone(), value.clone()))
         .collect()
 }
 
-/// Merges a map into what stands here.
-fn maps(place: &Place<'_>, object: &mut Value, patch: &Map<String, Value>) -> Result<(), Failure> {
+/// Merges a patch into the map `object`.
+fn merge_map(
+    place: &PatchContext<'_>,
+    object: &mut Value,
+    patch: &Map<String, Value>,
+) -> Result<(), StatusError> {
     match directive(patch)? {
         Some("replace") => {
-            *object = plain(patch);
+            *object = without_directives(patch);
             return Ok(());
         }
         Some("delete") => {
@@ -120,41 +130,44 @@ fn maps(place: &Place<'_>, object: &mut Value, patch: &Map<String, Value>) -> Re
     retain(map, patch)?;
     for (key, value) in patch {
         if let Some(field) = key.strip_prefix(DELETE) {
-            list::delete_words(map, field, key, value)?;
+            list::delete_primitives(map, field, key, value)?;
         } else if !key.starts_with('$') {
             field(place, map, key, value, patch)?;
         } else if !key.starts_with(ORDER) && key != PATCH && key != RETAIN {
-            return Err(Failure::bad_request(format!("unknown directive {key:?}")));
+            return Err(StatusError::bad_request(format!(
+                "unknown directive {key:?}"
+            )));
         }
     }
     list::order_untouched(place, map, patch)
 }
 
-/// `$retainKeys` names all fields the map keeps; the patch's own must be among them.
-fn retain(map: &mut Map<String, Value>, patch: &Map<String, Value>) -> Result<(), Failure> {
-    let Some(said) = patch.get(RETAIN) else {
+/// Applies `$retainKeys`, which lists all fields that the map keeps and must include those that the
+/// patch sets.
+fn retain(map: &mut Map<String, Value>, patch: &Map<String, Value>) -> Result<(), StatusError> {
+    let Some(keys) = patch.get(RETAIN) else {
         return Ok(());
     };
-    let kept = list::words(RETAIN, said)?;
+    let kept = list::directive_strings(RETAIN, keys)?;
     let stray = patch
         .iter()
         .filter(|(key, value)| !key.starts_with('$') && !value.is_null())
         .find(|(key, _)| !kept.contains(&key.as_str()));
     if stray.is_some() {
         const TEXT: &str = "the fields of the patch are not all named in its $retainKeys list";
-        return Err(Failure::bad_request(TEXT));
+        return Err(StatusError::bad_request(TEXT));
     }
     map.retain(|key, _| kept.contains(&key.as_str()));
     Ok(())
 }
 
 fn field(
-    place: &Place<'_>,
+    place: &PatchContext<'_>,
     map: &mut Map<String, Value>,
     key: &str,
     value: &Value,
     patch: &Map<String, Value>,
-) -> Result<(), Failure> {
+) -> Result<(), StatusError> {
     let below = place.below(key);
     match value {
         Value::Null => _ = map.remove(key),
@@ -162,7 +175,7 @@ fn field(
             if directive(inner)? == Some("delete") {
                 map.remove(key);
             } else {
-                maps(&below, map.entry(key).or_insert(Value::Null), inner)?;
+                merge_map(&below, map.entry(key).or_insert(Value::Null), inner)?;
             }
         }
         Value::Array(entries) => {

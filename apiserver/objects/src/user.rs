@@ -1,4 +1,5 @@
-//! Who asks. Filled by authentication (`authn.rs`), judged by `authorize.rs`.
+//! The identity of a request's user, and the request's attributes. Authentication (`authn.rs`)
+//! produces the user, and authorisation (`authorize.rs`) consumes both.
 
 use std::collections::BTreeMap;
 
@@ -9,9 +10,9 @@ pub struct User {
     pub name: String,
     /// Groups: the certificate's O entries.
     pub groups: Vec<String>,
-    /// What tells this user from an earlier one of the same name; empty if nothing does.
+    /// Distinguishes this user from an earlier one with the same name. May be empty.
     pub uid: String,
-    /// Whatever else the credentials say, by lower-case key.
+    /// Additional attributes from the credential, by lower-case key.
     pub extra: BTreeMap<String, Vec<String>>,
 }
 
@@ -21,29 +22,29 @@ pub const CONTROLLERS: &str = "stoa:controllers";
 /// Group of administrators.
 pub const MASTERS: &str = "system:masters";
 
-/// Group of everybody who showed credentials.
+/// Group of all authenticated users.
 pub const AUTHENTICATED: &str = "system:authenticated";
 
-/// Group of everybody who did not.
+/// Group of unauthenticated users.
 pub const UNAUTHENTICATED: &str = "system:unauthenticated";
 
 /// Group of all service accounts.
 pub const SERVICE_ACCOUNTS: &str = "system:serviceaccounts";
 
-/// Who has shown no credentials.
+/// Name of the user without credentials.
 pub const ANONYMOUS: &str = "system:anonymous";
 
 /// Group of agents.
 pub const AGENTS: &str = "stoa:agents";
 
-/// Group of those who hold a join token and nothing else yet.
+/// Group of clients that authenticate with a join token.
 pub const JOINERS: &str = "stoa:joiners";
 
 /// Group of server replicas.
 pub const SERVERS: &str = "stoa:servers";
 
 impl User {
-    /// A user in one group.
+    /// Creates a user in one group.
     #[must_use]
     pub fn new(name: &str, group: &str) -> Self {
         Self {
@@ -53,13 +54,13 @@ impl User {
         }
     }
 
-    /// The controllers inside the server process.
+    /// Returns the identity of the controllers inside the server process.
     #[must_use]
     pub fn controllers() -> Self {
         Self::new(CONTROLLERS, CONTROLLERS)
     }
 
-    /// The user as one who has shown credentials.
+    /// Adds the user to `system:authenticated`.
     #[must_use]
     pub fn authenticated(mut self) -> Self {
         if !self.is_in(AUTHENTICATED) {
@@ -68,22 +69,23 @@ impl User {
         self
     }
 
-    /// True when the user belongs to the group.
+    /// Returns true if the user belongs to the group.
     #[must_use]
     pub fn is_in(&self, group: &str) -> bool {
         self.groups.iter().any(|own| own == group)
     }
 
-    /// True for the programs that write what only the cluster itself may write.
+    /// Returns true for controllers and servers, which may write fields that are reserved for the
+    /// system.
     #[must_use]
     pub fn is_system(&self) -> bool {
         self.is_in(CONTROLLERS) || self.is_in(SERVERS)
     }
 }
 
-/// What a request is about, as authorisation judges it.
+/// The attributes of a request that authorisation evaluates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Attributes {
+pub struct RequestAttributes {
     /// `get`, `list`, `watch`, `create`, `update`, `patch`, `delete`, `deletecollection`.
     pub verb: String,
     /// API group; empty for the core group.
@@ -102,10 +104,11 @@ pub struct Attributes {
     pub field_selector: String,
 }
 
-impl Attributes {
-    /// A Namespace that exists lies in itself: whoever may read namespaces there may read this one.
+impl RequestAttributes {
+    /// Treats an existing Namespace as being inside itself, so that a RoleBinding in it can grant
+    /// access to it.
     #[must_use]
-    pub fn placed(mut self) -> Self {
+    pub fn with_own_namespace(mut self) -> Self {
         let is_namespace = self.resource == "namespaces" && self.group.is_empty();
         if is_namespace && self.verb != "create" {
             self.namespace.clone_from(&self.name);

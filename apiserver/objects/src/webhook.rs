@@ -1,49 +1,50 @@
-//! How a configuration names a webhook: the address at which it answers, and whose certificates it may show.
+//! Parses and validates a webhook's `clientConfig`: its URL and CA bundle.
 
 use http::Uri;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use serde_json::Value;
 
-use crate::octets;
-use crate::status::Cause;
+use crate::byte_fields;
+use crate::status::StatusCause;
 
 const FORM: &str = "; desired format: https://host[/path]";
 
-/// Where a definition's versions are converted.
+/// The conversion webhook of a CRD.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Webhook {
-    /// Where it answers.
+pub struct ConversionWebhook {
+    /// The webhook's HTTPS URL.
     pub url: String,
-    /// PEM certificates of those who may sign its own; empty: the machine's.
+    /// PEM certificates of the CAs to trust. If empty, the host's CAs are used.
     pub ca_bundle: Vec<u8>,
 }
 
-impl Webhook {
-    /// The webhook of a definition's spec; none if versions differ in nothing but their name.
+impl ConversionWebhook {
+    /// Returns the webhook in a CRD's spec, or `None` if its conversion strategy is not `Webhook`.
     #[must_use]
     pub fn of(spec: &Value) -> Option<Self> {
         let conversion = spec.get("conversion")?;
         let client = conversion.pointer("/webhook/clientConfig")?;
         (conversion["strategy"] == "Webhook").then(|| Self {
             url: client["url"].as_str().unwrap_or_default().to_owned(),
-            ca_bundle: octets::read(&client["caBundle"]).unwrap_or_default(),
+            ca_bundle: byte_fields::read(&client["caBundle"]).unwrap_or_default(),
         })
     }
 }
 
-/// How a webhook is reached: by an address, as there are no Services to name.
-pub fn check_client(config: &Value, place: &str, causes: &mut Vec<Cause>) {
+/// Validates a `clientConfig`. It must use `url`, because Services have no cluster IPs.
+pub fn check_client(config: &Value, place: &str, causes: &mut Vec<StatusCause>) {
     let url = config.get("url").and_then(Value::as_str);
     let service = config.get("service").filter(|service| !service.is_null());
     match (url, service) {
         (Some(url), None) => check_url(url, &format!("{place}.url"), causes),
         (None, Some(_)) => {
-            const TEXT: &str = "there are no Services here: name the webhook's address in url";
-            causes.push(Cause::forbidden(format!("{place}.service"), TEXT));
+            const TEXT: &str =
+                "service references are not supported; set url to the webhook's address";
+            causes.push(StatusCause::forbidden(format!("{place}.service"), TEXT));
         }
         (Some(_), Some(_)) | (None, None) => {
-            causes.push(Cause::required(
+            causes.push(StatusCause::required(
                 place,
                 "exactly one of url or service is required",
             ));
@@ -51,7 +52,7 @@ pub fn check_client(config: &Value, place: &str, causes: &mut Vec<Cause>) {
     }
     let bundle = config.get("caBundle");
     if let Some(problem) = bundle.and_then(bundle_problem) {
-        causes.push(Cause::of(format!("{place}.caBundle"), problem));
+        causes.push(StatusCause::of(format!("{place}.caBundle"), problem));
     }
 }
 
@@ -61,7 +62,7 @@ fn bundle_problem(bundle: &Value) -> Option<String> {
             "Invalid value: unable to load root certificates: {why}"
         ))
     };
-    let Ok(pem) = octets::read(bundle) else {
+    let Ok(pem) = byte_fields::read(bundle) else {
         return wrong("must be base64 encoded");
     };
     if pem.is_empty() {
@@ -74,14 +75,14 @@ fn bundle_problem(bundle: &Value) -> Option<String> {
     }
 }
 
-fn check_url(url: &str, place: &str, causes: &mut Vec<Cause>) {
+fn check_url(url: &str, place: &str, causes: &mut Vec<StatusCause>) {
     let mut wrong =
-        |value: &str, text: &str| causes.push(Cause::invalid(place, &value.into(), text));
+        |value: &str, text: &str| causes.push(StatusCause::invalid(place, &value.into(), text));
     let parsed: Uri = match url.parse() {
         Ok(parsed) => parsed,
         Err(error) => {
             let text = format!("url must be a valid URL: {error}{FORM}");
-            return causes.push(Cause::required(place, &text));
+            return causes.push(StatusCause::required(place, &text));
         }
     };
     let scheme = parsed.scheme_str().unwrap_or_default();
@@ -94,10 +95,10 @@ fn check_url(url: &str, place: &str, causes: &mut Vec<Cause>) {
     if parsed.host().unwrap_or_default().is_empty() {
         wrong("", &format!("host must be provided{FORM}"));
     }
-    let authority = parsed
+    let host_part = parsed
         .authority()
-        .map_or("", |authority| authority.as_str());
-    if let Some((user, _)) = authority.rsplit_once('@') {
+        .map_or("", |host_part| host_part.as_str());
+    if let Some((user, _)) = host_part.rsplit_once('@') {
         wrong(user, "user information is not permitted in the URL");
     }
     if let Some((_, fragment)) = url.split_once('#') {

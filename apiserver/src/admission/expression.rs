@@ -4,12 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cel::{Budget, EvaluationError, Names, Program, Type, Value};
+use cel::{CelProgram, CelType, CostBudget, EvaluationError, Value, VariableResolver};
 use serde_json::Value as Json;
 
 use super::variables::{namespace_schema, request_schema};
 
-/// Reserved words of CEL, which are no identifiers.
+/// CEL's reserved words, which cannot be used as identifiers.
 const RESERVED: [&str; 21] = [
     "true",
     "false",
@@ -34,37 +34,37 @@ const RESERVED: [&str; 21] = [
     "while",
 ];
 
-/// The variables that an expression may use beside `object`, `oldObject`, `request` and
+/// The variables that an expression may use besides `object`, `oldObject`, `request` and
 /// `namespaceObject`.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Known<'k> {
+pub struct Declarations<'k> {
     /// `params`.
     pub params: bool,
     /// `authorizer`, and `authorizer.requestResource`.
     pub authorizer: bool,
     /// `variables`, with these members.
-    pub variables: Option<&'k Composed>,
+    pub variables: Option<&'k VariableTypes>,
     /// The schema of `object` and `oldObject`, if the policy names a single kind.
     pub object: Option<&'k Json>,
     /// The schema of `params`.
     pub param: Option<&'k Json>,
 }
 
-/// The variables that a policy computes before an expression, and their types.
+/// The names and types of a policy's `variables`.
 #[derive(Clone, Debug, Default)]
-pub struct Composed(BTreeMap<String, Type<'static>>);
+pub struct VariableTypes(BTreeMap<String, CelType<'static>>);
 
-impl Composed {
-    /// Adds a variable. None: it does not compile, which is reported elsewhere.
-    pub fn add(&mut self, name: &str, made: Option<&Expression>) {
-        let kind = made.map_or(Type::Dyn, |made| made.gives.clone());
+impl VariableTypes {
+    /// Adds a variable. `None` means that it does not compile, which is reported elsewhere.
+    pub fn add(&mut self, name: &str, compiled: Option<&Expression>) {
+        let kind = compiled.map_or(CelType::Dyn, |compiled| compiled.result_type.clone());
         self.0.insert(name.to_owned(), kind);
     }
 }
 
 /// The type that an expression must have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wanted {
+pub enum ExpectedType {
     /// A boolean.
     Bool,
     /// A string.
@@ -79,18 +79,19 @@ pub enum Wanted {
 #[derive(Debug)]
 pub struct Expression {
     text: String,
-    program: Program,
-    gives: Type<'static>,
+    program: CelProgram,
+    result_type: CelType<'static>,
     /// Names `N` of all `variables.N` that it reads.
     variables: BTreeSet<String>,
 }
 
-/// Why an expression has no value.
+/// Why evaluating an expression failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Trouble {
-    /// The common budget of all expressions is spent, so no other is evaluated.
+pub enum ExpressionError {
+    /// The cost budget shared by all expressions is exhausted, so no further expression is
+    /// evaluated.
     #[error("{}", EvaluationError::BudgetSpent)]
-    Spent,
+    BudgetExhausted,
     /// The evaluation failed.
     #[error("{0}")]
     Failed(String),
@@ -100,39 +101,47 @@ impl Expression {
     /// Compiles an expression.
     ///
     /// # Errors
-    /// All mistakes in the text.
-    pub fn compile<'k>(text: &str, known: Known<'k>, wanted: Wanted) -> Result<Self, String> {
+    /// Returns all syntax and type errors as one message.
+    pub fn compile<'k>(
+        text: &str,
+        known: Declarations<'k>,
+        wanted: ExpectedType,
+    ) -> Result<Self, String> {
         let typed = |schema: Option<&'k Json>| {
-            schema.map_or(Type::Dyn, |schema| Type::Object(schema, false))
+            schema.map_or(CelType::Dyn, |schema| CelType::Object(schema, false))
         };
         let mut names = vec![
             ("object", typed(known.object)),
             ("oldObject", typed(known.object)),
-            ("request", Type::Object(request_schema(), false)),
-            ("namespaceObject", Type::Object(namespace_schema(), false)),
+            ("request", CelType::Object(request_schema(), false)),
+            (
+                "namespaceObject",
+                CelType::Object(namespace_schema(), false),
+            ),
         ];
         if known.params {
             names.push(("params", typed(known.param)));
         }
         if known.authorizer {
-            names.push(("authorizer", Type::AUTHORIZER));
-            names.push(("authorizer.requestResource", Type::RESOURCE_CHECK));
+            names.push(("authorizer", CelType::AUTHORIZER));
+            names.push(("authorizer.requestResource", CelType::RESOURCE_CHECK));
         }
-        let composed = known.variables.map(|own| Type::Variables(&own.0));
+        let composed = known.variables.map(|own| CelType::Variables(&own.0));
         names.extend(composed.map(|kind| ("variables", kind)));
-        let (program, gives) = Program::typed(text, &names)
+        let (program, gives) = CelProgram::typed(text, &names)
             .map_err(|problem| format!("compilation failed: {problem}"))?;
         check(wanted, &gives.shown)?;
         Ok(Self {
             variables: program.fields_of("variables"),
             text: text.to_owned(),
-            gives: gives.composed,
+            result_type: gives.composed,
             program,
         })
     }
 
-    /// What is wrong with the first pattern that does not compile; none if all do. Only what is written now is checked
-    /// for it: a policy that an older release accepted still judges with everything else that it says.
+    /// Returns the error for the first regular expression that does not compile, if any. This is
+    /// checked only when a policy is written: a policy that an older release accepted keeps
+    /// enforcing its other expressions.
     #[must_use]
     pub fn broken_pattern(&self) -> Option<String> {
         let problem = self.program.broken_pattern()?;
@@ -153,32 +162,32 @@ impl Expression {
     /// Evaluates the expression.
     ///
     /// # Errors
-    /// In CEL's words.
+    /// Returns CEL's evaluation error.
     pub(crate) fn evaluate<'a>(
         &self,
-        names: &dyn Names<'a>,
-        budget: &mut Budget,
-    ) -> Result<Value<'a>, Trouble> {
+        names: &dyn VariableResolver<'a>,
+        budget: &mut CostBudget,
+    ) -> Result<Value<'a>, ExpressionError> {
         Ok(budget.run(|meter| self.program.run(names, meter))?)
     }
 
     /// Evaluates the expression to JSON.
     ///
     /// # Errors
-    /// In CEL's words.
-    pub(crate) fn answer(
+    /// Returns CEL's evaluation error.
+    pub(crate) fn evaluate_json(
         &self,
-        names: &dyn Names<'_>,
-        budget: &mut Budget,
-    ) -> Result<Json, Trouble> {
+        names: &dyn VariableResolver<'_>,
+        budget: &mut CostBudget,
+    ) -> Result<Json, ExpressionError> {
         Ok(budget.run(|meter| self.program.run(names, meter)?.to_json(meter))?)
     }
 }
 
-impl From<EvaluationError> for Trouble {
+impl From<EvaluationError> for ExpressionError {
     fn from(error: EvaluationError) -> Self {
         match error {
-            EvaluationError::BudgetSpent => Self::Spent,
+            EvaluationError::BudgetSpent => Self::BudgetExhausted,
             EvaluationError::CallTooCostly(_)
             | EvaluationError::NoSuchOverload
             | EvaluationError::Failed(_) => Self::Failed(error.to_string()),
@@ -188,12 +197,12 @@ impl From<EvaluationError> for Trouble {
 
 /// Checks the type of an expression. An unknown type fits only `Anything`: Kubernetes requires a
 /// conversion.
-fn check(wanted: Wanted, given: &str) -> Result<(), String> {
-    let (fits, wish) = match wanted {
-        Wanted::Anything => return Ok(()),
-        Wanted::Bool => (given == "bool", "bool"),
-        Wanted::Text => (given == "string", "string"),
-        Wanted::TextOrNull => (
+fn check(wanted: ExpectedType, given: &str) -> Result<(), String> {
+    let (fits, expected) = match wanted {
+        ExpectedType::Anything => return Ok(()),
+        ExpectedType::Bool => (given == "bool", "bool"),
+        ExpectedType::Text => (given == "string", "string"),
+        ExpectedType::TextOrNull => (
             matches!(given, "string" | "null"),
             "one of [string null_type]",
         ),
@@ -201,7 +210,7 @@ fn check(wanted: Wanted, given: &str) -> Result<(), String> {
     let given = if given == "null" { "null_type" } else { given };
     match fits {
         true => Ok(()),
-        false => Err(format!("must evaluate to {wish} but got {given}")),
+        false => Err(format!("must evaluate to {expected} but got {given}")),
     }
 }
 
@@ -219,12 +228,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use cel::{CALL_COST_MAX, Shape};
+    use cel::{CALL_COST_MAX, ValueShape};
 
     fn evaluate(text: &str, object: &Json) -> Result<bool, String> {
-        let compiled = Expression::compile(text, Known::default(), Wanted::Bool)?;
-        let names = vec![("object", Shape::Free.read(object))];
-        let value = compiled.evaluate(&names, &mut Budget::new(2 * CALL_COST_MAX));
+        let compiled = Expression::compile(text, Declarations::default(), ExpectedType::Bool)?;
+        let names = vec![("object", ValueShape::Untyped.read(object))];
+        let value = compiled.evaluate(&names, &mut CostBudget::new(2 * CALL_COST_MAX));
         let value = value.map_err(|trouble| trouble.to_string())?;
         Ok(matches!(value, Value::Bool(true)))
     }
@@ -251,128 +260,136 @@ mod tests {
         assert!(is_identifier("a_1") && !is_identifier("1a") && !is_identifier("in"));
     }
 
-    /// Mistakes that need the types of all variables: expression, wanted type, and error.
-    const WRONG: [(&str, Wanted, &str); 15] = [
+    /// Expressions that fail type checking: source, expected type and error.
+    const WRONG: [(&str, ExpectedType, &str); 15] = [
         (
             "true + object.x == 1",
-            Wanted::Bool,
+            ExpectedType::Bool,
             "found no matching overload for '_+_' applied to '(bool, dyn)'",
         ),
         (
             "object.a + object.b",
-            Wanted::Text,
+            ExpectedType::Text,
             "must evaluate to string but got dyn",
         ),
         (
             "object.(",
-            Wanted::Bool,
+            ExpectedType::Bool,
             "compilation failed: ERROR: <input>:1:8",
         ),
         (
             "nothing.x",
-            Wanted::Bool,
+            ExpectedType::Bool,
             "undeclared reference to 'nothing' (in container '')",
         ),
-        ("variables.later", Wanted::Bool, "undefined field 'later'"),
-        ("request.nothing", Wanted::Bool, "undefined field 'nothing'"),
+        (
+            "variables.later",
+            ExpectedType::Bool,
+            "undefined field 'later'",
+        ),
+        (
+            "request.nothing",
+            ExpectedType::Bool,
+            "undefined field 'nothing'",
+        ),
         (
             "object.x",
-            Wanted::Bool,
+            ExpectedType::Bool,
             "must evaluate to bool but got dyn",
         ),
         (
             "variables.word",
-            Wanted::Bool,
+            ExpectedType::Bool,
             "must evaluate to bool but got string",
         ),
         (
             "variables.word > 1",
-            Wanted::Bool,
+            ExpectedType::Bool,
             "found no matching overload for '_>_' applied to '(string, int)'",
         ),
         (
             "1",
-            Wanted::TextOrNull,
+            ExpectedType::TextOrNull,
             "must evaluate to one of [string null_type] but got int",
         ),
         (
             "null",
-            Wanted::Text,
+            ExpectedType::Text,
             "must evaluate to string but got null_type",
         ),
         (
             "authorizer.group('').resource('pods').check('get')",
-            Wanted::Bool,
+            ExpectedType::Bool,
             "must evaluate to bool but got kubernetes.authorization.Decision",
         ),
         (
             "authorizer.resource('x')",
-            Wanted::Bool,
+            ExpectedType::Bool,
             "found no matching overload for 'resource' applied to 'kubernetes.authorization.Authorizer.(string)'",
         ),
         (
             "authorizer.group('').requestResource",
-            Wanted::Bool,
+            ExpectedType::Bool,
             "type 'kubernetes.authorization.GroupCheck' does not support field selection",
         ),
         (
             "[1].all(authorizer, authorizer.requestResource == 1)",
-            Wanted::Bool,
+            ExpectedType::Bool,
             "type 'int' does not support field selection",
         ),
     ];
 
-    const RIGHT: [(&str, Wanted); 15] = [
-        ("'at most ' + object.max", Wanted::Text),
-        ("object.a + 'b' + object.c", Wanted::Text),
-        ("!object.flag", Wanted::Bool),
-        ("[1] + object.list == [1]", Wanted::Bool),
+    const RIGHT: [(&str, ExpectedType); 15] = [
+        ("'at most ' + object.max", ExpectedType::Text),
+        ("object.a + 'b' + object.c", ExpectedType::Text),
+        ("!object.flag", ExpectedType::Bool),
+        ("[1] + object.list == [1]", ExpectedType::Bool),
         (
             "object.t + duration('1h') > timestamp(object.u)",
-            Wanted::Bool,
+            ExpectedType::Bool,
         ),
         (
             "timestamp(object.t) - object.d > timestamp(object.u)",
-            Wanted::Bool,
+            ExpectedType::Bool,
         ),
         (
             "(object.t - timestamp(object.u)).getHours() > 1",
-            Wanted::Bool,
+            ExpectedType::Bool,
         ),
-        ("null", Wanted::TextOrNull),
-        ("variables.word", Wanted::TextOrNull),
-        ("variables.sum == 1 && params.x == 2", Wanted::Bool),
-        ("object.x", Wanted::Anything),
+        ("null", ExpectedType::TextOrNull),
+        ("variables.word", ExpectedType::TextOrNull),
+        ("variables.sum == 1 && params.x == 2", ExpectedType::Bool),
+        ("object.x", ExpectedType::Anything),
         (
             "authorizer.requestResource.check('get').allowed()",
-            Wanted::Bool,
+            ExpectedType::Bool,
         ),
         (
             "request.options.x == 1 && 'g' in request.userInfo.groups",
-            Wanted::Bool,
+            ExpectedType::Bool,
         ),
         (
             "namespaceObject.metadata.creationTimestamp.getFullYear() > 2000",
-            Wanted::Bool,
+            ExpectedType::Bool,
         ),
         (
             "namespaceObject == null || namespaceObject.metadata.name == 'a'",
-            Wanted::Bool,
+            ExpectedType::Bool,
         ),
     ];
 
     #[test]
     fn what_does_not_compile_says_why() {
-        let mut composed = Composed::default();
+        let mut composed = VariableTypes::default();
         for (name, text) in [("sum", "object.n + 1"), ("word", "'a' + 'b'")] {
-            let made = Expression::compile(text, Known::default(), Wanted::Anything);
+            let made = Expression::compile(text, Declarations::default(), ExpectedType::Anything);
             composed.add(name, made.ok().as_ref());
         }
-        let all = Known {
+        let all = Declarations {
             params: true,
             authorizer: true,
             variables: Some(&composed),
-            ..Known::default()
+            ..Declarations::default()
         };
         for (text, wanted, problem) in WRONG {
             let found = Expression::compile(text, all, wanted).unwrap_err();
@@ -383,7 +400,11 @@ mod tests {
             assert!(made.is_ok(), "{text}: {made:?}");
         }
         for name in ["params", "authorizer", "variables"] {
-            let found = Expression::compile(&format!("{name}.x"), Known::default(), Wanted::Bool);
+            let found = Expression::compile(
+                &format!("{name}.x"),
+                Declarations::default(),
+                ExpectedType::Bool,
+            );
             let problem = format!("undeclared reference to '{name}' (in container '')");
             assert!(found.unwrap_err().contains(&problem), "{name}");
         }

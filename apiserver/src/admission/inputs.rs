@@ -1,38 +1,38 @@
-//! The variables of expressions: the request, its objects, the namespace, parameters, `authorizer`,
-//! and the variables of a policy, which are computed when an expression needs them.
+//! The activation of an admission expression: the request, its objects, the namespace, `params`,
+//! `authorizer`, and the policy's `variables`, which are evaluated lazily.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cel::{Budget, Error, Names, Question, Shape, Value};
-use objects::registry::{Descriptor, Registry};
-use objects::user::{Attributes, User};
+use cel::{CelResourceAttributes, CostBudget, Error, Value, ValueShape, VariableResolver};
+use objects::registry::{ResourceDescriptor, ResourceRegistry};
+use objects::user::{RequestAttributes, User};
 use objects::{keys, object};
 use serde_json::Value as Json;
 
-use super::expression::{Expression, Trouble};
-use super::matching::{Asked, shown};
-use super::policy::{Binding, Compiled, Policy};
-use super::snapshot::word;
+use super::expression::{Expression, ExpressionError};
+use super::matching::{AdmissionRequest, with_type_meta};
+use super::policy::{AdmissionPolicy, Compiled, PolicyBinding};
+use super::snapshot::str_field;
 use super::variables::{namespace_schema, request_schema};
 use super::{labels, review};
-use crate::admission::rights::Subject;
+use crate::admission::cel_authorizer::AdmissionAuthorizer;
 use crate::authorize::Authorizer;
-use crate::world::World;
+use crate::staged_txn::StagedTxn;
 
-/// The facts about a request that expressions can read.
+/// The data about a request that expressions can read.
 #[derive(Debug)]
-pub struct Facts {
+pub struct RequestData {
     object: Json,
     old: Json,
     request: Json,
     namespace: Json,
-    subject: Arc<Subject>,
-    resource: Arc<Question>,
+    subject: Arc<AdmissionAuthorizer>,
+    resource: Arc<CelResourceAttributes>,
 }
 
-impl Facts {
-    /// The facts of two objects and a user, without namespace and request.
+impl RequestData {
+    /// Builds the data from two objects and a user. `request` and `namespaceObject` are null.
     #[must_use]
     pub fn of(object: Json, old: Json, user: User, authorizer: Authorizer) -> Self {
         Self {
@@ -40,70 +40,77 @@ impl Facts {
             old,
             request: Json::Null,
             namespace: Json::Null,
-            subject: Arc::new(Subject { user, authorizer }),
+            subject: Arc::new(AdmissionAuthorizer { user, authorizer }),
             resource: Arc::default(),
         }
     }
 
-    /// The facts of a request, in the version of the resource that the rules matched.
+    /// Builds the data for a request, in the resource version that the rules matched.
     #[must_use]
-    pub fn new(world: &mut World, asked: &Asked<'_>, matched: &Descriptor) -> Self {
-        let mut request = review::request(asked, matched);
+    pub fn new(
+        staged: &mut StagedTxn,
+        attrs: &AdmissionRequest<'_>,
+        matched: &ResourceDescriptor,
+    ) -> Self {
+        let mut request = review::request(attrs, matched);
         if let Some(map) = request.as_object_mut() {
             map.remove("object");
             map.remove("oldObject");
         }
-        let around = asked.namespace.and_then(|name| namespace(world, name));
-        let (object, old) = (shown(asked.object, matched), shown(asked.old, matched));
+        let around = attrs.namespace.and_then(|name| namespace(staged, name));
+        let (object, old) = (
+            with_type_meta(attrs.object, matched),
+            with_type_meta(attrs.old, matched),
+        );
         Self {
             request,
             namespace: around.map_or(Json::Null, |one| (*one).clone()),
-            resource: Arc::new(question(asked)),
-            ..Self::of(object, old, asked.user.clone(), asked.authorizer.clone())
+            resource: Arc::new(resource_attributes(attrs)),
+            ..Self::of(object, old, attrs.user.clone(), attrs.authorizer.clone())
         }
     }
 }
 
-/// The request as a question about permissions, without its verb.
-fn question(asked: &Asked<'_>) -> Question {
-    let verb = if asked.old.is_none() { "create" } else { "" };
-    let asked = Attributes {
+/// Returns the request's authorization attributes, without the verb.
+fn resource_attributes(request: &AdmissionRequest<'_>) -> CelResourceAttributes {
+    let verb = if request.old.is_none() { "create" } else { "" };
+    let request = RequestAttributes {
         verb: verb.to_owned(),
-        group: asked.resource.group.clone(),
-        version: asked.resource.version.clone(),
-        resource: asked.resource.plural.clone(),
-        subresource: asked.subresource.to_owned(),
-        namespace: asked.namespace.unwrap_or_default().to_owned(),
-        name: asked.name.to_owned(),
-        ..Attributes::default()
+        group: request.resource.group.clone(),
+        version: request.resource.version.clone(),
+        resource: request.resource.plural.clone(),
+        subresource: request.subresource.to_owned(),
+        namespace: request.namespace.unwrap_or_default().to_owned(),
+        name: request.name.to_owned(),
+        ..RequestAttributes::default()
     }
-    .placed();
-    Question {
-        group: asked.group,
-        resource: asked.resource,
-        subresource: asked.subresource,
-        namespace: asked.namespace,
-        name: asked.name,
+    .with_own_namespace();
+    CelResourceAttributes {
+        group: request.group,
+        resource: request.resource,
+        subresource: request.subresource,
+        namespace: request.namespace,
+        name: request.name,
     }
 }
 
-/// The named values for expressions, and the remaining budget.
+/// The variable bindings for evaluating expressions, and the remaining cost budget.
 #[derive(Debug)]
 pub struct Inputs<'a> {
-    given: Given<'a>,
+    given: Activation<'a>,
     /// Indices of the variables that were computed.
     done: BTreeSet<usize>,
-    budget: Budget,
+    budget: CostBudget,
 }
 
 #[derive(Debug)]
-struct Given<'a> {
+struct Activation<'a> {
     plain: Vec<(&'static str, Value<'a>)>,
     request_resource: Value<'a>,
     composed: BTreeMap<String, Result<Value<'a>, String>>,
 }
 
-impl<'a> Names<'a> for Given<'a> {
+impl<'a> VariableResolver<'a> for Activation<'a> {
     fn get(&self, name: &str) -> Option<Value<'a>> {
         self.plain.get(name)
     }
@@ -121,11 +128,11 @@ impl<'a> Names<'a> for Given<'a> {
 }
 
 impl<'a> Inputs<'a> {
-    /// The values of these facts, and of parameters if there are any.
+    /// Binds the request data and the optional `params`.
     #[must_use]
-    pub fn new(facts: &'a Facts, params: Option<&'a Json>) -> Self {
-        let typed = |schema, value: &'a Json| Shape::Schema(schema, false).read(value);
-        let free = |value: &'a Json| Shape::Free.read(value);
+    pub fn new(facts: &'a RequestData, params: Option<&'a Json>) -> Self {
+        let typed = |schema, value: &'a Json| ValueShape::Schema(schema, false).read(value);
+        let free = |value: &'a Json| ValueShape::Untyped.read(value);
         let plain = vec![
             ("object", free(&facts.object)),
             ("oldObject", free(&facts.old)),
@@ -139,61 +146,65 @@ impl<'a> Inputs<'a> {
         ];
         let resource = Arc::clone(&facts.resource);
         Self {
-            given: Given {
+            given: Activation {
                 plain,
                 request_resource: Value::resource_check(facts.subject.clone(), resource),
                 composed: BTreeMap::new(),
             },
             done: BTreeSet::new(),
-            budget: Budget::default(),
+            budget: CostBudget::default(),
         }
     }
 
     /// Sets the budget of the next evaluations.
-    pub fn grant(&mut self, steps: u64) {
-        self.budget = Budget::new(steps);
+    pub fn set_budget(&mut self, steps: u64) {
+        self.budget = CostBudget::new(steps);
     }
 
-    /// Evaluates an expression over all variables.
+    /// Evaluates an expression that may read the policy's variables.
     ///
     /// # Errors
-    /// `expression '...' resulted in error: ...`, or that the budget is spent.
+    /// `expression '...' resulted in error: ...`, or the cost budget is exhausted.
     pub(crate) fn evaluate(
         &mut self,
         expression: &Compiled,
-        variables: &Variables,
-    ) -> Result<Value<'a>, Trouble> {
+        variables: &PolicyVariables,
+    ) -> Result<Value<'a>, ExpressionError> {
         let expression = expression
             .as_ref()
-            .map_err(|problem| Trouble::Failed(format!("compilation error: {problem}")))?;
+            .map_err(|problem| ExpressionError::Failed(format!("compilation error: {problem}")))?;
         self.compose(expression, variables)?;
         let value = expression.evaluate(&self.given, &mut self.budget);
         value.map_err(|trouble| match trouble {
-            Trouble::Spent => Trouble::Spent,
-            Trouble::Failed(problem) => {
+            ExpressionError::BudgetExhausted => ExpressionError::BudgetExhausted,
+            ExpressionError::Failed(problem) => {
                 let text = expression.text();
-                Trouble::Failed(format!("expression '{text}' resulted in error: {problem}"))
+                ExpressionError::Failed(format!("expression '{text}' resulted in error: {problem}"))
             }
         })
     }
 
-    /// The value of an expression that reads no variables, as JSON.
+    /// Evaluates an expression that does not read `variables` to JSON.
     ///
     /// # Errors
-    /// In CEL's words.
-    pub fn answer(&mut self, expression: &Expression) -> Result<Json, Trouble> {
-        expression.answer(&self.given, &mut self.budget)
+    /// Returns CEL's evaluation error.
+    pub fn evaluate_json(&mut self, expression: &Expression) -> Result<Json, ExpressionError> {
+        expression.evaluate_json(&self.given, &mut self.budget)
     }
 
     /// Computes the variables that an expression may read, and those that they read, each once. A
     /// variable refers only to earlier ones, so they are computed in order, and a long chain needs
     /// no deep stack. The error of a variable matters only if the expression really reads it.
-    fn compose(&mut self, expression: &Expression, variables: &Variables) -> Result<(), Trouble> {
+    fn compose(
+        &mut self,
+        expression: &Expression,
+        variables: &PolicyVariables,
+    ) -> Result<(), ExpressionError> {
         for place in variables.needed(expression, &self.done) {
             let (name, compiled) = &variables.all[place];
             let made = match compiled {
                 Ok(own) => own.evaluate(&self.given, &mut self.budget),
-                Err(problem) => Err(Trouble::Failed(problem.clone())),
+                Err(problem) => Err(ExpressionError::Failed(problem.clone())),
             };
             let how = if compiled.is_ok() {
                 "evaluate"
@@ -201,8 +212,10 @@ impl<'a> Inputs<'a> {
                 "compile"
             };
             let made = match made {
-                Err(Trouble::Spent) => return Err(Trouble::Spent),
-                Err(Trouble::Failed(problem)) => Err(format!(
+                Err(ExpressionError::BudgetExhausted) => {
+                    return Err(ExpressionError::BudgetExhausted);
+                }
+                Err(ExpressionError::Failed(problem)) => Err(format!(
                     "composited variable {name:?} fails to {how}: {problem}"
                 )),
                 Ok(value) => Ok(value),
@@ -216,15 +229,15 @@ impl<'a> Inputs<'a> {
 
 /// The variables that a policy computes, in order.
 #[derive(Debug, Default)]
-pub struct Variables {
+pub struct PolicyVariables {
     all: Vec<(String, Compiled)>,
-    places: BTreeMap<String, Vec<usize>>,
+    indices: BTreeMap<String, Vec<usize>>,
 }
 
-impl Variables {
+impl PolicyVariables {
     /// Adds a variable. It may read the earlier ones.
     pub(super) fn add(&mut self, name: &str, compiled: Compiled) {
-        let places = self.places.entry(name.to_owned()).or_default();
+        let places = self.indices.entry(name.to_owned()).or_default();
         places.push(self.all.len());
         self.all.push((name.to_owned(), compiled));
     }
@@ -234,7 +247,7 @@ impl Variables {
         let mut needed = BTreeSet::new();
         let mut open: Vec<&str> = expression.variables().collect();
         while let Some(name) = open.pop() {
-            for place in self.places.get(name).into_iter().flatten() {
+            for place in self.indices.get(name).into_iter().flatten() {
                 if !done.contains(place)
                     && needed.insert(*place)
                     && let (_, Ok(own)) = &self.all[*place]
@@ -248,21 +261,21 @@ impl Variables {
 }
 
 /// A namespace by name.
-pub(super) fn namespace(world: &mut World, name: &str) -> Option<Arc<Json>> {
-    world.read(&keys::object("", "namespaces", None, name))
+pub(super) fn namespace(staged: &mut StagedTxn, name: &str) -> Option<Arc<Json>> {
+    staged.read(&keys::object("", "namespaces", None, name))
 }
 
-/// The parameters that a binding refers to. The policy is evaluated once with each; none means once
-/// without parameters.
+/// Returns the parameter objects that a binding refers to. The policy is evaluated once per
+/// element; a `None` element means no parameters.
 ///
 /// # Errors
-/// Why the binding cannot be used, in Kubernetes' words.
+/// The binding is misconfigured. The text matches Kubernetes.
 pub(super) fn params(
-    world: &mut World,
-    policy: &Policy,
-    binding: &Binding,
-    registry: &Registry,
-    asked: &Asked<'_>,
+    staged: &mut StagedTxn,
+    policy: &AdmissionPolicy,
+    binding: &PolicyBinding,
+    registry: &ResourceRegistry,
+    request: &AdmissionRequest<'_>,
 ) -> Result<Vec<Option<Json>>, String> {
     let Some((api_version, kind)) = &policy.param_kind else {
         return Ok(vec![None]);
@@ -275,9 +288,9 @@ pub(super) fn params(
     if !reference.is_object() {
         return Ok(vec![None]);
     }
-    let namespace = params_namespace(&resource, word(reference, "namespace"), asked)?;
-    let found = find(world, &resource, namespace, reference)?;
-    if found.is_empty() && word(reference, "parameterNotFoundAction") == "Deny" {
+    let namespace = params_namespace(&resource, str_field(reference, "namespace"), request)?;
+    let found = find(staged, &resource, namespace, reference)?;
+    if found.is_empty() && str_field(reference, "parameterNotFoundAction") == "Deny" {
         const TEXT: &str = "no params found for policy binding with `Deny` parameterNotFoundAction";
         return Err(TEXT.to_owned());
     }
@@ -285,16 +298,16 @@ pub(super) fn params(
 }
 
 fn params_namespace<'a>(
-    resource: &Descriptor,
+    resource: &ResourceDescriptor,
     named: &'a str,
-    asked: &Asked<'a>,
+    request: &AdmissionRequest<'a>,
 ) -> Result<Option<&'a str>, String> {
     match (resource.namespaced, named) {
         (false, "") => Ok(None),
         (false, _) => {
             Err("paramRef.namespace must not be provided for a cluster-scoped `paramKind`".to_owned())
         }
-        (true, "") => asked.namespace.map(Some).ok_or_else(|| {
+        (true, "") => request.namespace.map(Some).ok_or_else(|| {
             "cannot use namespaced paramRef in policy binding that matches cluster-scoped resources".to_owned()
         }),
         (true, name) => Ok(Some(name)),
@@ -302,30 +315,32 @@ fn params_namespace<'a>(
 }
 
 fn find(
-    world: &mut World,
-    resource: &Descriptor,
+    staged: &mut StagedTxn,
+    resource: &ResourceDescriptor,
     namespace: Option<&str>,
     reference: &Json,
 ) -> Result<Vec<Json>, String> {
-    let name = word(reference, "name");
+    let name = str_field(reference, "name");
     if !name.is_empty() {
-        let found = world.read(&keys::of(resource, namespace, name));
+        let found = staged.read(&keys::of(resource, namespace, name));
         return Ok(found
-            .map(|one| shown(Some(&one), resource))
+            .map(|one| with_type_meta(Some(&one), resource))
             .into_iter()
             .collect());
     }
     let requirements = labels::requirements(&reference["selector"])?;
     let prefix = keys::list(resource, namespace);
-    let all = world
+    let all = staged
         .view()
         .prefix(&prefix)
-        .map(|item| object::decode(&world.vault().open(item)));
+        .map(|item| object::decode(&staged.vault().open(item)));
     let selected = all.filter(|one| {
         let labels = one.pointer("/metadata/labels").and_then(Json::as_object);
         requirements
             .iter()
             .all(|requirement| requirement.holds(labels))
     });
-    Ok(selected.map(|one| shown(Some(&one), resource)).collect())
+    Ok(selected
+        .map(|one| with_type_meta(Some(&one), resource))
+        .collect())
 }

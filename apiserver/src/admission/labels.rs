@@ -1,22 +1,22 @@
 //! Label selectors written as objects: `{matchLabels: {...}, matchExpressions: [...]}`.
 
-use objects::selector::label::{Operator, Requirement};
+use objects::selector::label::{LabelOperator, LabelRequirement};
 use serde_json::Value;
 
-/// The requirements of a selector; none select everything.
+/// Parses a selector into requirements. An empty list selects everything.
 ///
 /// # Errors
-/// What is wrong with the selector.
-pub fn requirements(selector: &Value) -> Result<Vec<Requirement>, String> {
+/// The selector is invalid.
+pub fn requirements(selector: &Value) -> Result<Vec<LabelRequirement>, String> {
     let labels = selector.get("matchLabels").and_then(Value::as_object);
     let mut found = Vec::new();
     for (key, value) in labels.into_iter().flatten() {
         let value = value
             .as_str()
             .ok_or("matchLabels: values must be strings")?;
-        found.push(Requirement {
+        found.push(LabelRequirement {
             key: key.clone(),
-            operator: Operator::In,
+            operator: LabelOperator::In,
             values: vec![value.to_owned()],
         });
     }
@@ -27,7 +27,7 @@ pub fn requirements(selector: &Value) -> Result<Vec<Requirement>, String> {
     Ok(found)
 }
 
-fn requirement(expression: &Value) -> Result<Requirement, String> {
+fn requirement(expression: &Value) -> Result<LabelRequirement, String> {
     let word = |field: &str| {
         expression
             .get(field)
@@ -41,13 +41,13 @@ fn requirement(expression: &Value) -> Result<Requirement, String> {
         .filter_map(|value| value.as_str().map(str::to_owned))
         .collect();
     let operator = match word("operator") {
-        "In" => Operator::In,
-        "NotIn" => Operator::NotIn,
-        "Exists" => Operator::Exists,
-        "DoesNotExist" => Operator::DoesNotExist,
+        "In" => LabelOperator::In,
+        "NotIn" => LabelOperator::NotIn,
+        "Exists" => LabelOperator::Exists,
+        "DoesNotExist" => LabelOperator::DoesNotExist,
         other => return Err(format!("{other:?}: not a valid selector operator")),
     };
-    let lists = matches!(operator, Operator::In | Operator::NotIn);
+    let lists = matches!(operator, LabelOperator::In | LabelOperator::NotIn);
     if lists == values.is_empty() {
         return Err(if lists {
             "must be specified when `operator` is 'In' or 'NotIn'".to_owned()
@@ -55,7 +55,7 @@ fn requirement(expression: &Value) -> Result<Requirement, String> {
             "may not be specified when `operator` is 'Exists' or 'DoesNotExist'".to_owned()
         });
     }
-    Ok(Requirement {
+    Ok(LabelRequirement {
         key: word("key").to_owned(),
         operator,
         values,

@@ -8,14 +8,15 @@ use manifests::resources::{MEM, Milli, amount_text, canonical};
 use objects::registry::builtin::admission::RANGES;
 use objects::{keys, object};
 use serde_json::{Map, Value, json};
-use store::View;
+use store::StoreView;
 
-/// The type of items that concern tasks. Items of other types are stored and have no effect.
+/// The LimitRange item type that applies to tasks. Items of other types are stored but have no
+/// effect.
 pub const TASK: &str = "Task";
 
-/// The items that concern tasks of a namespace, ordered by the objects' names.
+/// Returns the `Task` items of a namespace's LimitRanges, ordered by object name.
 #[must_use]
-pub fn items(view: &View, namespace: &str) -> Vec<Value> {
+pub fn items(view: &StoreView, namespace: &str) -> Vec<Value> {
     let prefix = keys::object("", RANGES, Some(namespace), "");
     let ranges = view.prefix(&prefix).map(|item| object::decode(&item));
     let mut found = Vec::new();
@@ -63,34 +64,35 @@ fn fill_one(defaults: &Map<String, Value>, field: &str, task: &mut Value) {
     }
 }
 
-/// Where a task's resources violate the items.
+/// Returns one message for each limit that the task's resources violate.
 #[must_use]
 pub fn problems(items: &[Value], task: &Value) -> Vec<String> {
     let requests = amounts(task.pointer("/spec/resources"));
     let mut limits = amounts(task.pointer("/spec/limits"));
-    // Without another limit, an agent limits memory to the requested amount.
+    // Without an explicit limit, the agent limits memory to the request.
     if let Some(memory) = requests.get(MEM) {
         limits.entry(MEM.to_owned()).or_insert(*memory);
     }
     let mut problems = Vec::new();
     for item in items {
         for (name, least) in amounts(item.get("min")) {
-            let asked = (requests.get(&name), limits.get(&name));
-            problems.extend(below(&name, least, asked.0, asked.1));
+            let request = (requests.get(&name), limits.get(&name));
+            problems.extend(below(&name, least, request.0, request.1));
         }
         for (name, most) in amounts(item.get("max")) {
-            let asked = (requests.get(&name), limits.get(&name));
-            problems.extend(above(&name, most, asked.0, asked.1));
+            let request = (requests.get(&name), limits.get(&name));
+            problems.extend(above(&name, most, request.0, request.1));
         }
         for (name, ratio) in amounts(item.get("maxLimitRequestRatio")) {
-            let asked = (requests.get(&name), limits.get(&name));
-            problems.extend(apart(&name, ratio, asked.0, asked.1));
+            let request = (requests.get(&name), limits.get(&name));
+            problems.extend(ratio_violation(&name, ratio, request.0, request.1));
         }
     }
     problems
 }
 
-/// Amounts by canonical name. Another check reports those that do not parse.
+/// Parses a resource list, keyed by canonical name. Skips invalid quantities, which validation
+/// reports.
 pub(super) fn amounts(list: Option<&Value>) -> BTreeMap<String, Milli> {
     let entries = list.and_then(Value::as_object).into_iter().flatten();
     let parsed = entries.filter_map(|(name, amount)| {
@@ -142,7 +144,7 @@ fn above(
     }
 }
 
-fn apart(
+fn ratio_violation(
     name: &str,
     ratio: Milli,
     request: Option<&Milli>,
@@ -166,9 +168,9 @@ fn apart(
     Some(format!("{intro}, but provided ratio is {provided:.6}"))
 }
 
-/// Several problems as one sentence, joined as in Kubernetes.
+/// Joins several messages the way Kubernetes formats an aggregate error.
 #[must_use]
-pub fn sentence(problems: &[String]) -> String {
+pub fn aggregate(problems: &[String]) -> String {
     match problems {
         [one] => one.clone(),
         many => format!("[{}]", many.join(", ")),
@@ -253,6 +255,6 @@ mod tests {
             let found = problems(&items, &task(&resources, &limits));
             assert_eq!(found, expected);
         }
-        assert_eq!(sentence(&["a".into(), "b".into()]), "[a, b]");
+        assert_eq!(aggregate(&["a".into(), "b".into()]), "[a, b]");
     }
 }

@@ -1,10 +1,10 @@
-//! Decides which requests concern a webhook or a policy, by rules and selectors.
+//! Matches requests against the rules and selectors of a webhook or policy.
 
 use std::sync::Arc;
 
 use objects::metadata;
-use objects::registry::{Descriptor, Registry};
-use objects::selector::label::Requirement;
+use objects::registry::{ResourceDescriptor, ResourceRegistry};
+use objects::selector::label::LabelRequirement;
 use objects::user::User;
 use serde_json::{Map, Value};
 
@@ -13,11 +13,11 @@ use crate::authorize::Authorizer;
 
 /// A request as admission sees it.
 #[derive(Clone, Copy, Debug)]
-pub struct Asked<'a> {
+pub struct AdmissionRequest<'a> {
     /// `CREATE`, `UPDATE` or `DELETE`.
     pub operation: &'static str,
     /// The resource, in the version that the client uses.
-    pub resource: &'a Arc<Descriptor>,
+    pub resource: &'a Arc<ResourceDescriptor>,
     /// Empty for the object itself.
     pub subresource: &'a str,
     /// None for cluster-scoped resources.
@@ -26,7 +26,7 @@ pub struct Asked<'a> {
     pub name: &'a str,
     /// The user who sent it.
     pub user: &'a User,
-    /// The policy that decides what users may do.
+    /// The authorizer that authorized the request.
     pub authorizer: &'a Authorizer,
     /// True if nothing will be stored.
     pub dry_run: bool,
@@ -36,15 +36,15 @@ pub struct Asked<'a> {
     pub old: Option<&'a Value>,
 }
 
-impl Asked<'_> {
+impl AdmissionRequest<'_> {
     fn is_namespace(&self) -> bool {
         self.resource.group.is_empty() && self.resource.plural == "namespaces"
     }
 }
 
-/// One rule of a list.
+/// One entry of `rules`, `resourceRules` or `excludeResourceRules`.
 #[derive(Clone, Debug)]
-struct Rule {
+struct MatchRule {
     operations: Vec<String>,
     groups: Vec<String>,
     versions: Vec<String>,
@@ -55,21 +55,21 @@ struct Rule {
 
 /// Rules and selectors of one webhook, policy or binding.
 #[derive(Clone, Debug, Default)]
-pub struct Matching {
-    rules: Vec<Rule>,
-    excluded: Vec<Rule>,
+pub struct AdmissionMatcher {
+    rules: Vec<MatchRule>,
+    excluded: Vec<MatchRule>,
     exact: bool,
-    namespaces: Vec<Requirement>,
-    objects: Vec<Requirement>,
+    namespaces: Vec<LabelRequirement>,
+    objects: Vec<LabelRequirement>,
 }
 
-impl Matching {
-    /// Of a webhook (`rules`), or of a policy's constraints (`resourceRules`).
+impl AdmissionMatcher {
+    /// Parses a webhook (`rules`) or a policy's constraints (`resourceRules`).
     #[must_use]
     pub fn of(value: &Value) -> Self {
-        let list = |field: &str| -> Vec<Rule> {
+        let list = |field: &str| -> Vec<MatchRule> {
             let all = value.get(field).and_then(Value::as_array);
-            all.into_iter().flatten().map(Rule::of).collect()
+            all.into_iter().flatten().map(MatchRule::of).collect()
         };
         let selector = |field: &str| {
             let found = value.get(field).map(labels::requirements);
@@ -110,19 +110,27 @@ impl Matching {
         Some(named)
     }
 
-    /// The resource in a version that the rules name: the requested one, or another.
+    /// Returns the resource in the version that the rules match: the requested version, or an
+    /// equivalent one.
     #[must_use]
-    pub fn resource(&self, asked: &Asked<'_>, registry: &Registry) -> Option<Arc<Descriptor>> {
-        let hit = |rules: &[Rule]| -> Option<Arc<Descriptor>> {
-            if rules.iter().any(|rule| rule.matches(asked, asked.resource)) {
-                return Some(Arc::clone(asked.resource));
+    pub fn resource(
+        &self,
+        request: &AdmissionRequest<'_>,
+        registry: &ResourceRegistry,
+    ) -> Option<Arc<ResourceDescriptor>> {
+        let hit = |rules: &[MatchRule]| -> Option<Arc<ResourceDescriptor>> {
+            if rules
+                .iter()
+                .any(|rule| rule.matches(request, request.resource))
+            {
+                return Some(Arc::clone(request.resource));
             }
-            let same = |other: &&Arc<Descriptor>| {
-                (&other.group, &other.plural) == (&asked.resource.group, &asked.resource.plural)
+            let same = |other: &&Arc<ResourceDescriptor>| {
+                (&other.group, &other.plural) == (&request.resource.group, &request.resource.plural)
             };
             let others = registry.iter().filter(same).filter(|_| !self.exact);
             let mut hits =
-                others.filter(|other| rules.iter().any(|rule| rule.matches(asked, other)));
+                others.filter(|other| rules.iter().any(|rule| rule.matches(request, other)));
             hits.next().cloned()
         };
         if !self.excluded.is_empty() && hit(&self.excluded).is_some() {
@@ -133,10 +141,10 @@ impl Matching {
 
     /// True if the selector matches the new or the old object.
     #[must_use]
-    pub fn selects_object(&self, asked: &Asked<'_>) -> bool {
+    pub fn selects_object(&self, request: &AdmissionRequest<'_>) -> bool {
         let selected =
             |object: Option<&Value>| object.is_some_and(|object| holds(&self.objects, object));
-        self.objects.is_empty() || selected(asked.object) || selected(asked.old)
+        self.objects.is_empty() || selected(request.object) || selected(request.old)
     }
 
     /// True if the selector matches the request's namespace. For cluster-scoped resources it only
@@ -144,19 +152,19 @@ impl Matching {
     #[must_use]
     pub fn selects_namespace(
         &self,
-        asked: &Asked<'_>,
+        request: &AdmissionRequest<'_>,
         namespace: impl FnOnce(&str) -> Option<Arc<Value>>,
     ) -> bool {
         if self.namespaces.is_empty() {
             return true;
         }
-        match asked.namespace {
+        match request.namespace {
             Some(name) => {
                 let found = namespace(name);
                 found.is_some_and(|found| holds(&self.namespaces, &found))
             }
-            None if asked.is_namespace() => {
-                let itself = asked.object.or(asked.old);
+            None if request.is_namespace() => {
+                let itself = request.object.or(request.old);
                 itself.is_some_and(|itself| holds(&self.namespaces, itself))
             }
             None => true,
@@ -164,7 +172,7 @@ impl Matching {
     }
 }
 
-fn holds(requirements: &[Requirement], object: &Value) -> bool {
+fn holds(requirements: &[LabelRequirement], object: &Value) -> bool {
     let labels: Option<&Map<String, Value>> = object
         .pointer("/metadata/labels")
         .and_then(Value::as_object);
@@ -173,7 +181,7 @@ fn holds(requirements: &[Requirement], object: &Value) -> bool {
         .all(|requirement| requirement.holds(labels))
 }
 
-impl Rule {
+impl MatchRule {
     fn of(value: &Value) -> Self {
         let words = |field: &str| -> Vec<String> {
             let all = value.get(field).and_then(Value::as_array);
@@ -195,29 +203,29 @@ impl Rule {
         }
     }
 
-    fn matches(&self, asked: &Asked<'_>, resource: &Descriptor) -> bool {
+    fn matches(&self, request: &AdmissionRequest<'_>, resource: &ResourceDescriptor) -> bool {
         let any = |words: &[String], word: &str| words.iter().any(|own| own == "*" || own == word);
         let scope = match self.scope.as_str() {
-            "Namespaced" => asked.namespace.is_some(),
-            "Cluster" => asked.namespace.is_none(),
+            "Namespaced" => request.namespace.is_some(),
+            "Cluster" => request.namespace.is_none(),
             _ => true,
         };
         let is = |own: &str, word: &str| own == "*" || own == word;
         scope
-            && any(&self.operations, asked.operation)
+            && any(&self.operations, request.operation)
             && any(&self.groups, &resource.group)
             && any(&self.versions, &resource.version)
             && self
                 .resources
                 .iter()
-                .any(|(name, sub)| is(name, &resource.plural) && is(sub, asked.subresource))
-            && (self.names.is_empty() || self.names.iter().any(|name| name == asked.name))
+                .any(|(name, sub)| is(name, &resource.plural) && is(sub, request.subresource))
+            && (self.names.is_empty() || self.names.iter().any(|name| name == request.name))
     }
 }
 
-/// An object in a version of its kind.
+/// Returns a copy of the object with the `apiVersion` and `kind` of `resource`, or null.
 #[must_use]
-pub fn shown(object: Option<&Value>, resource: &Descriptor) -> Value {
+pub fn with_type_meta(object: Option<&Value>, resource: &ResourceDescriptor) -> Value {
     let Some(object) = object else {
         return Value::Null;
     };
@@ -240,12 +248,12 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn descriptor(group: &str, version: &str, plural: &str) -> Arc<Descriptor> {
-        Arc::new(Descriptor {
+    fn descriptor(group: &str, version: &str, plural: &str) -> Arc<ResourceDescriptor> {
+        Arc::new(ResourceDescriptor {
             group: group.into(),
             version: version.into(),
             plural: plural.into(),
-            ..Descriptor::default()
+            ..ResourceDescriptor::default()
         })
     }
 
@@ -257,7 +265,7 @@ mod tests {
     fn rules() {
         let user = User::default();
         let tasks = descriptor("stoa.dev", "v1", "tasks");
-        let registry = Registry::new(
+        let registry = ResourceRegistry::new(
             vec![descriptor("stoa.dev", "v2", "tasks"), Arc::clone(&tasks)],
             0,
         );
@@ -303,7 +311,7 @@ mod tests {
                 Some("v2"),
             ),
         ] {
-            let asked = Asked {
+            let request = AdmissionRequest {
                 operation: "CREATE",
                 resource: &tasks,
                 subresource: sub,
@@ -315,15 +323,15 @@ mod tests {
                 object: None,
                 old: None,
             };
-            let matching = Matching::of(&json!({"rules": [rule], "matchPolicy": policy}));
-            let found = matching.resource(&asked, &registry);
+            let matching = AdmissionMatcher::of(&json!({"rules": [rule], "matchPolicy": policy}));
+            let found = matching.resource(&request, &registry);
             assert_eq!(
                 found.as_ref().map(|d| d.version.as_str()),
                 version,
                 "{rule} {policy} {sub}"
             );
             let excluding = json!({"resourceRules": [own], "excludeResourceRules": [rule], "matchPolicy": policy});
-            let found = Matching::of(&excluding).resource(&asked, &registry);
+            let found = AdmissionMatcher::of(&excluding).resource(&request, &registry);
             assert_eq!(
                 found.is_some(),
                 version.is_none() && sub.is_empty(),
@@ -339,10 +347,10 @@ mod tests {
         let resource = descriptor("", "v1", "configmaps");
         let labelled = json!({"metadata": {"labels": {"a": "b"}}});
         let other = json!({"metadata": {}});
-        let matching = Matching::of(&json!({
+        let matching = AdmissionMatcher::of(&json!({
             "objectSelector": {"matchLabels": {"a": "b"}}, "namespaceSelector": {"matchLabels": {"a": "b"}},
         }));
-        let asked = |namespace, object, old| Asked {
+        let request = |namespace, object, old| AdmissionRequest {
             operation: "UPDATE",
             resource: &resource,
             subresource: "",
@@ -354,11 +362,11 @@ mod tests {
             object,
             old,
         };
-        assert!(matching.selects_object(&asked(None, Some(&other), Some(&labelled))));
-        assert!(!matching.selects_object(&asked(None, Some(&other), Some(&other))));
-        let inside = asked(Some("n"), Some(&other), None);
+        assert!(matching.selects_object(&request(None, Some(&other), Some(&labelled))));
+        assert!(!matching.selects_object(&request(None, Some(&other), Some(&other))));
+        let inside = request(Some("n"), Some(&other), None);
         assert!(matching.selects_namespace(&inside, |_| Some(Arc::new(labelled.clone()))));
         assert!(!matching.selects_namespace(&inside, |_| Some(Arc::new(other.clone()))));
-        assert!(matching.selects_namespace(&asked(None, Some(&other), None), |_| None));
+        assert!(matching.selects_namespace(&request(None, Some(&other), None), |_| None));
     }
 }

@@ -3,33 +3,33 @@
 //! Rules and texts: Kubernetes' `pkg/admission/plugin/policy/validating`.
 
 use objects::metadata;
-use objects::registry::{Descriptor, Registry};
-use objects::status::Failure;
+use objects::registry::{ResourceDescriptor, ResourceRegistry};
+use objects::status::StatusError;
 use serde_json::Value as Json;
 
-use super::expression::{Composed, Expression, Known, Wanted};
-use super::inputs::{Variables, namespace};
-use super::judging::{self, Judgement, Objection};
-use super::matching::{Asked, Matching};
-use super::notes::{self, Notes};
-use super::snapshot::word;
-use crate::world::World;
+use super::audit_annotations::{self, AuditAnnotations};
+use super::evaluation::{self, PolicyResult, PolicyViolation};
+use super::expression::{Declarations, ExpectedType, Expression, VariableTypes};
+use super::inputs::{PolicyVariables, namespace};
+use super::matching::{AdmissionMatcher, AdmissionRequest};
+use super::snapshot::str_field;
+use crate::staged_txn::StagedTxn;
 
 /// A compiled policy with its bindings.
 #[derive(Debug)]
-pub struct Policy {
+pub struct AdmissionPolicy {
     name: String,
-    /// The requests that it concerns.
-    pub matching: Matching,
+    /// Selects the requests that the policy applies to.
+    pub matching: AdmissionMatcher,
     pub(super) conditions: Vec<Compiled>,
     /// The kind of its parameters: apiVersion and kind.
     pub(super) param_kind: Option<(String, String)>,
     /// The variables that it computes, in order.
-    pub(super) variables: Variables,
-    pub(super) validations: Vec<Validation>,
+    pub(super) variables: PolicyVariables,
+    pub(super) validations: Vec<PolicyValidation>,
     pub(super) annotations: Vec<Annotation>,
     pub(super) fails_open: bool,
-    bindings: Vec<Binding>,
+    bindings: Vec<PolicyBinding>,
 }
 
 /// An expression that was compiled when the policy was written. If it no longer compiles, the
@@ -37,7 +37,7 @@ pub struct Policy {
 pub(super) type Compiled = Result<Expression, String>;
 
 #[derive(Debug)]
-pub(super) struct Validation {
+pub(super) struct PolicyValidation {
     pub(super) expression: Compiled,
     pub(super) message: String,
     pub(super) message_expression: Option<Compiled>,
@@ -53,16 +53,16 @@ pub(super) struct Annotation {
 
 /// A binding of a policy.
 #[derive(Debug)]
-pub struct Binding {
+pub struct PolicyBinding {
     name: String,
-    matching: Matching,
+    matching: AdmissionMatcher,
     /// `paramRef`, or null.
     pub(super) reference: Json,
     actions: Vec<String>,
 }
 
-fn compile(value: &Json, field: &str, known: Known<'_>, wanted: Wanted) -> Compiled {
-    Expression::compile(word(value, field), known, wanted)
+fn compile(value: &Json, field: &str, known: Declarations<'_>, wanted: ExpectedType) -> Compiled {
+    Expression::compile(str_field(value, field), known, wanted)
 }
 
 fn list<'a>(value: &'a Json, field: &str) -> impl Iterator<Item = &'a Json> {
@@ -75,19 +75,19 @@ fn list<'a>(value: &'a Json, field: &str) -> impl Iterator<Item = &'a Json> {
 
 /// `matchConditions` of a webhook or a policy.
 pub(super) fn conditions(value: &Json, params: bool) -> Vec<Compiled> {
-    let known = Known {
+    let known = Declarations {
         params,
         authorizer: true,
         variables: None,
-        ..Known::default()
+        ..Declarations::default()
     };
     list(value, "matchConditions")
-        .map(|one| compile(one, "expression", known, Wanted::Bool))
+        .map(|one| compile(one, "expression", known, ExpectedType::Bool))
         .collect()
 }
 
-impl Policy {
-    /// Compiles a policy with those of the bindings that name it.
+impl AdmissionPolicy {
+    /// Compiles a policy together with the bindings that refer to it.
     #[must_use]
     pub fn of(object: &Json, bindings: &[Json]) -> Self {
         let spec = &object["spec"];
@@ -95,131 +95,131 @@ impl Policy {
         let param_kind = spec.get("paramKind").filter(|kind| kind.is_object());
         let params = param_kind.is_some();
         let (variables, composed) = variables(spec, params);
-        let known = Known {
+        let known = Declarations {
             params,
             authorizer: true,
             variables: Some(&composed),
-            ..Known::default()
+            ..Declarations::default()
         };
         let own = bindings
             .iter()
-            .filter(|one| word(&one["spec"], "policyName") == name);
+            .filter(|one| str_field(&one["spec"], "policyName") == name);
         Self {
-            matching: Matching::of(&spec["matchConstraints"]),
+            matching: AdmissionMatcher::of(&spec["matchConstraints"]),
             conditions: conditions(spec, params),
             param_kind: param_kind.map(|kind| {
                 (
-                    word(kind, "apiVersion").to_owned(),
-                    word(kind, "kind").to_owned(),
+                    str_field(kind, "apiVersion").to_owned(),
+                    str_field(kind, "kind").to_owned(),
                 )
             }),
             variables,
             validations: list(spec, "validations")
-                .map(|one| Validation::of(one, known))
+                .map(|one| PolicyValidation::of(one, known))
                 .collect(),
             annotations: list(spec, "auditAnnotations")
                 .map(|one| Annotation {
-                    key: word(one, "key").to_owned(),
-                    value: compile(one, "valueExpression", known, Wanted::TextOrNull),
+                    key: str_field(one, "key").to_owned(),
+                    value: compile(one, "valueExpression", known, ExpectedType::TextOrNull),
                 })
                 .collect(),
-            fails_open: word(spec, "failurePolicy") == "Ignore",
-            bindings: own.map(Binding::of).collect(),
+            fails_open: str_field(spec, "failurePolicy") == "Ignore",
+            bindings: own.map(PolicyBinding::of).collect(),
             name,
         }
     }
 
     /// True if the policy has no binding.
     #[must_use]
-    pub fn is_idle(&self) -> bool {
+    pub fn is_unbound(&self) -> bool {
         self.bindings.is_empty()
     }
 }
 
 /// The policy's variables. Each can read those before it.
-fn variables(spec: &Json, params: bool) -> (Variables, Composed) {
-    let (mut variables, mut composed) = (Variables::default(), Composed::default());
+fn variables(spec: &Json, params: bool) -> (PolicyVariables, VariableTypes) {
+    let (mut variables, mut composed) = (PolicyVariables::default(), VariableTypes::default());
     for one in list(spec, "variables") {
-        let known = Known {
+        let known = Declarations {
             params,
             authorizer: true,
             variables: Some(&composed),
-            ..Known::default()
+            ..Declarations::default()
         };
-        let compiled = compile(one, "expression", known, Wanted::Anything);
-        let name = word(one, "name");
+        let compiled = compile(one, "expression", known, ExpectedType::Anything);
+        let name = str_field(one, "name");
         composed.add(name, compiled.as_ref().ok());
         variables.add(name, compiled);
     }
     (variables, composed)
 }
 
-impl Validation {
-    fn of(value: &Json, known: Known<'_>) -> Self {
-        let words = word(value, "messageExpression");
+impl PolicyValidation {
+    fn of(value: &Json, known: Declarations<'_>) -> Self {
+        let words = str_field(value, "messageExpression");
         // Messages cannot use the authorizer.
-        let spoken = Known {
+        let for_message = Declarations {
             authorizer: false,
             ..known
         };
         Self {
-            expression: compile(value, "expression", known, Wanted::Bool),
-            message: word(value, "message").trim().to_owned(),
+            expression: compile(value, "expression", known, ExpectedType::Bool),
+            message: str_field(value, "message").trim().to_owned(),
             message_expression: (!words.is_empty())
-                .then(|| compile(value, "messageExpression", spoken, Wanted::Text)),
-            reason: word(value, "reason").to_owned(),
+                .then(|| compile(value, "messageExpression", for_message, ExpectedType::Text)),
+            reason: str_field(value, "reason").to_owned(),
         }
     }
 }
 
-impl Binding {
+impl PolicyBinding {
     fn of(object: &Json) -> Self {
         let spec = &object["spec"];
         let actions = list(spec, "validationActions").filter_map(Json::as_str);
         Self {
             name: metadata::text(object, "name").to_owned(),
-            matching: Matching::of(&spec["matchResources"]),
+            matching: AdmissionMatcher::of(&spec["matchResources"]),
             reference: spec["paramRef"].clone(),
             actions: actions.map(str::to_owned).collect(),
         }
     }
 }
 
-/// Evaluates all policies. Answers warnings.
+/// Evaluates all policies and returns the warnings.
 ///
 /// # Errors
-/// The first denial.
+/// Returns the first denial.
 pub fn validate(
-    world: &mut World,
-    policies: &[Policy],
-    registry: &Registry,
-    asked: &Asked<'_>,
-    notes: &mut Notes,
-) -> Result<Vec<String>, Failure> {
-    let mut findings = Findings {
+    staged: &mut StagedTxn,
+    policies: &[AdmissionPolicy],
+    registry: &ResourceRegistry,
+    request: &AdmissionRequest<'_>,
+    notes: &mut AuditAnnotations,
+) -> Result<Vec<String>, StatusError> {
+    let mut findings = PolicyResults {
         notes,
         warnings: Vec::new(),
         denied: None,
     };
     for policy in policies {
-        let Some(matched) = about(world, &policy.matching, registry, asked) else {
+        let Some(matched) = matched_resource(staged, &policy.matching, registry, request) else {
             continue;
         };
         for binding in &policy.bindings {
             let narrowed = binding
                 .matching
                 .has_no_rule()
-                .then(|| asked.resource.clone());
-            let narrowed = narrowed.or_else(|| binding.matching.resource(asked, registry));
-            if narrowed.is_none() || !selected(world, &binding.matching, asked) {
+                .then(|| request.resource.clone());
+            let narrowed = narrowed.or_else(|| binding.matching.resource(request, registry));
+            if narrowed.is_none() || !selected(staged, &binding.matching, request) {
                 continue;
             }
-            let parties = Parties {
+            let parties = BoundPolicy {
                 policy,
                 binding,
-                asked,
+                request,
             };
-            match judging::judgements(world, &parties, registry, &matched) {
+            match evaluation::evaluate_binding(staged, &parties, registry, &matched) {
                 Err(problem) => findings.deny(&parties, &problem, ""),
                 Ok(judgements) => {
                     for judgement in &judgements {
@@ -235,42 +235,46 @@ pub fn validate(
     }
 }
 
-fn about(
-    world: &mut World,
-    matching: &Matching,
-    registry: &Registry,
-    asked: &Asked<'_>,
-) -> Option<std::sync::Arc<Descriptor>> {
-    let matched = matching.resource(asked, registry)?;
-    selected(world, matching, asked).then_some(matched)
+fn matched_resource(
+    staged: &mut StagedTxn,
+    matching: &AdmissionMatcher,
+    registry: &ResourceRegistry,
+    request: &AdmissionRequest<'_>,
+) -> Option<std::sync::Arc<ResourceDescriptor>> {
+    let matched = matching.resource(request, registry)?;
+    selected(staged, matching, request).then_some(matched)
 }
 
-fn selected(world: &mut World, matching: &Matching, asked: &Asked<'_>) -> bool {
-    matching.selects_object(asked)
-        && matching.selects_namespace(asked, |name| namespace(world, name))
+fn selected(
+    staged: &mut StagedTxn,
+    matching: &AdmissionMatcher,
+    request: &AdmissionRequest<'_>,
+) -> bool {
+    matching.selects_object(request)
+        && matching.selects_namespace(request, |name| namespace(staged, name))
 }
 
 /// A policy, a binding that applies it, and the request.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Parties<'a> {
-    pub(super) policy: &'a Policy,
-    pub(super) binding: &'a Binding,
-    pub(super) asked: &'a Asked<'a>,
+pub(super) struct BoundPolicy<'a> {
+    pub(super) policy: &'a AdmissionPolicy,
+    pub(super) binding: &'a PolicyBinding,
+    pub(super) request: &'a AdmissionRequest<'a>,
 }
 
 /// The results of all policies. They are all evaluated, even after a denial.
 #[derive(Debug)]
-struct Findings<'n> {
-    notes: &'n mut Notes,
+struct PolicyResults<'n> {
+    notes: &'n mut AuditAnnotations,
     warnings: Vec<String>,
     /// The first denial.
-    denied: Option<Failure>,
+    denied: Option<StatusError>,
 }
 
-impl Findings<'_> {
-    fn take(&mut self, parties: &Parties<'_>, judgement: &Judgement) {
-        for objection in &judgement.objections {
-            self.weigh(parties, objection);
+impl PolicyResults<'_> {
+    fn take(&mut self, parties: &BoundPolicy<'_>, judgement: &PolicyResult) {
+        for objection in &judgement.violations {
+            self.apply_actions(parties, objection);
         }
         for (key, value) in &judgement.annotations {
             self.notes.publish(&parties.policy.name, key, value);
@@ -281,13 +285,13 @@ impl Findings<'_> {
     }
 
     /// Applies the binding's actions to a failed validation.
-    fn weigh(&mut self, parties: &Parties<'_>, objection: &Objection) {
+    fn apply_actions(&mut self, parties: &BoundPolicy<'_>, objection: &PolicyViolation) {
         let (own, bound) = (&parties.policy.name, &parties.binding.name);
         let message = &objection.message;
         for action in &parties.binding.actions {
             match action.as_str() {
                 "Deny" => self.deny(parties, message, &objection.reason),
-                "Audit" => self.notes.fail(notes::Failure {
+                "Audit" => self.notes.fail(audit_annotations::ValidationFailure {
                     message: message.clone(),
                     policy: own.clone(),
                     binding: bound.clone(),
@@ -302,13 +306,20 @@ impl Findings<'_> {
         }
     }
 
-    fn deny(&mut self, parties: &Parties<'_>, message: &str, reason: &str) {
+    fn deny(&mut self, parties: &BoundPolicy<'_>, message: &str, reason: &str) {
         let (own, bound) = (&parties.policy.name, &parties.binding.name);
         let text = format!(
             "ValidatingAdmissionPolicy '{own}' with binding '{bound}' denied request: {message}"
         );
-        let asked = parties.asked;
-        let denied = || Failure::policy(&asked.resource.gr(), asked.name, reason, text);
+        let request = parties.request;
+        let denied = || {
+            StatusError::policy(
+                &request.resource.group_resource(),
+                request.name,
+                reason,
+                text,
+            )
+        };
         self.denied.get_or_insert_with(denied);
     }
 }

@@ -1,9 +1,8 @@
-//! ResourceQuota: what a namespace may contain, and what it contains.
+//! ResourceQuota: limits on what a namespace may contain, and its current usage.
 //!
-//! A transaction that creates a counted object also adds it to the quota's `status.used`, so that
-//! two clients cannot both take the last place. Nothing is ever subtracted; a recount finds what
-//! was released, so nothing can be released twice
-//! (docs/decisions/017-admission.md).
+//! A transaction that creates a counted object also adds it to the quota's `status.used`, so two
+//! clients cannot both take the last unit. Usage is never decremented. A recount picks up what was
+//! released, so nothing can be released twice (docs/decisions/017-admission.md).
 
 pub mod measure;
 
@@ -13,17 +12,17 @@ use bytes::Bytes;
 use manifests::kinds::GROUP;
 use manifests::resources::Milli;
 use serde_json::{Map, Value, json};
-use store::View;
+use store::StoreView;
 
-pub use measure::{Measure, Usage};
+pub use measure::{QuotaMeasure, TaskQuotaUsage};
 use objects::registry::builtin::admission::QUOTAS;
 use objects::{keys, metadata, object};
 
-use crate::world::World;
+use crate::staged_txn::StagedTxn;
 
 /// A write: the resource, and the object before and after.
 #[derive(Clone, Copy, Debug)]
-pub struct Change<'a> {
+pub struct QuotaChange<'a> {
     /// API group.
     pub group: &'a str,
     /// Plural.
@@ -36,23 +35,23 @@ pub struct Change<'a> {
     pub new: &'a Value,
 }
 
-impl Change<'_> {
+impl QuotaChange<'_> {
     fn is_task(&self) -> bool {
         self.group == GROUP && self.plural == "tasks"
     }
 }
 
-/// Adds a change to the quotas of its namespace.
+/// Charges a write to the quotas of its namespace.
 ///
 /// # Errors
-/// The text that follows `is forbidden: `.
-pub fn charge(world: &mut World, change: &Change<'_>) -> Result<(), String> {
+/// Returns the text that follows `is forbidden: ` in the response.
+pub fn charge(staged: &mut StagedTxn, change: &QuotaChange<'_>) -> Result<(), String> {
     // Objects are counted when they are created. Later changes matter only for a task's resources.
     if change.old.is_some() && !change.is_task() {
         return Ok(());
     }
     let prefix = keys::object("", QUOTAS, Some(change.namespace), "");
-    let quotas: Vec<(Bytes, Value)> = world
+    let quotas: Vec<(Bytes, Value)> = staged
         .view()
         .prefix(&prefix)
         .map(|item| (item.key.clone(), object::decode(&item)))
@@ -60,38 +59,38 @@ pub fn charge(world: &mut World, change: &Change<'_>) -> Result<(), String> {
     if quotas.is_empty() {
         return Ok(());
     }
-    let usage = change.is_task().then(|| Usage::of(change.new));
-    let before = change.old.map(Usage::of);
+    let usage = change.is_task().then(|| TaskQuotaUsage::of(change.new));
+    let before = change.old.map(TaskQuotaUsage::of);
     for (key, seen) in quotas {
         // The transaction is guarded only by quotas that count this change.
         let wanted = requested(&seen, change, usage.as_ref(), before.as_ref())?;
         if wanted.is_empty() {
             continue;
         }
-        if let Some(quota) = world.read(&key) {
+        if let Some(quota) = staged.read(&key) {
             let charged = charged(&quota, &wanted)?;
-            world.put(&key, charged);
+            staged.put(&key, charged);
         }
     }
     Ok(())
 }
 
-type Wanted = BTreeMap<String, (Measure, Milli)>;
+type QuotaCharges = BTreeMap<String, (QuotaMeasure, Milli)>;
 
 /// How much the change adds to each entry of a quota; entries without a change are left out.
 fn requested(
     quota: &Value,
-    change: &Change<'_>,
-    usage: Option<&Usage>,
-    before: Option<&Usage>,
-) -> Result<Wanted, String> {
-    let (mut wanted, mut unsaid) = (Wanted::new(), Vec::new());
+    change: &QuotaChange<'_>,
+    usage: Option<&TaskQuotaUsage>,
+    before: Option<&TaskQuotaUsage>,
+) -> Result<QuotaCharges, String> {
+    let (mut wanted, mut unspecified) = (QuotaCharges::new(), Vec::new());
     for (name, _) in hard(quota) {
-        let Some(measure) = Measure::of(name) else {
+        let Some(measure) = QuotaMeasure::of(name) else {
             continue;
         };
-        if usage.is_some_and(|usage| usage.live && measure.is_unsaid(usage)) {
-            unsaid.push(name.as_str());
+        if usage.is_some_and(|usage| usage.live && measure.is_unspecified(usage)) {
+            unspecified.push(name.as_str());
         }
         let now = measure.taken(change.group, change.plural, usage);
         let then = match change.old {
@@ -103,12 +102,13 @@ fn requested(
             wanted.insert(name.clone(), (measure, added));
         }
     }
-    // A task that never named the resource may still change in other ways.
-    if !unsaid.is_empty() && (change.old.is_none() || !wanted.is_empty()) {
+    // An existing task that omits the resource may still be updated, as long as its usage does not
+    // grow.
+    if !unspecified.is_empty() && (change.old.is_none() || !wanted.is_empty()) {
         let name = metadata::text(quota, "name");
         return Err(format!(
             "failed quota: {name}: must specify {}",
-            unsaid.join(",")
+            unspecified.join(",")
         ));
     }
     Ok(wanted)
@@ -120,16 +120,16 @@ fn hard(quota: &Value) -> impl Iterator<Item = (&String, &Value)> {
 }
 
 /// An entry whose limit the change exceeds.
-struct Over<'a> {
+struct ExceededLimit<'a> {
     name: &'a str,
-    measure: &'a Measure,
+    measure: &'a QuotaMeasure,
     added: Milli,
     used: Milli,
     limit: Milli,
 }
 
-/// The quota with the additions in its status.
-fn charged(quota: &Value, wanted: &Wanted) -> Result<Value, String> {
+/// Returns the quota with the charges added to `status.used`.
+fn charged(quota: &Value, wanted: &QuotaCharges) -> Result<Value, String> {
     let (mut charged, mut over) = (quota.clone(), Vec::new());
     for (name, (measure, added)) in wanted {
         let amount = |part: &str| {
@@ -141,7 +141,7 @@ fn charged(quota: &Value, wanted: &Wanted) -> Result<Value, String> {
         let (used, limit) = (amount("/status/used"), amount("/spec/hard"));
         match used.checked_add(*added).filter(|sum| *sum <= limit) {
             Some(sum) => set(&mut charged, "used", name, measure.text(sum)),
-            None => over.push(Over {
+            None => over.push(ExceededLimit {
                 name,
                 measure,
                 added: *added,
@@ -153,7 +153,7 @@ fn charged(quota: &Value, wanted: &Wanted) -> Result<Value, String> {
     if over.is_empty() {
         return Ok(charged);
     }
-    let list = |which: fn(&Over<'_>) -> Milli| {
+    let list = |which: fn(&ExceededLimit<'_>) -> Milli| {
         let entries = over
             .iter()
             .map(|one| format!("{}={}", one.name, one.measure.text(which(one))));
@@ -176,24 +176,29 @@ fn set(quota: &mut Value, field: &str, name: &str, text: String) {
     place[name] = text.into();
 }
 
-/// Results of the last count. A recount parses only changed objects.
+/// Task usage cached from the last recount, so that the next one parses only changed objects.
 #[derive(Debug, Default)]
-pub struct Tally {
-    tasks: BTreeMap<Bytes, (u64, Usage)>,
+pub struct QuotaUsageCache {
+    tasks: BTreeMap<Bytes, (u64, TaskQuotaUsage)>,
 }
 
 /// The status of a quota for the objects in a view.
 #[must_use]
-pub fn status(view: &View, quota: &Value, namespace: &str, tally: &mut Tally) -> Value {
+pub fn status(
+    view: &StoreView,
+    quota: &Value,
+    namespace: &str,
+    tally: &mut QuotaUsageCache,
+) -> Value {
     let names: BTreeSet<&String> = hard(quota).map(|(name, _)| name).collect();
-    let measures: Vec<(&String, Measure)> = names
+    let measures: Vec<(&String, QuotaMeasure)> = names
         .into_iter()
-        .filter_map(|name| Some((name, Measure::of(name)?)))
+        .filter_map(|name| Some((name, QuotaMeasure::of(name)?)))
         .collect();
-    let weighs = |measure: &Measure| {
+    let weighs = |measure: &QuotaMeasure| {
         matches!(
             measure,
-            Measure::Tasks | Measure::Requests(_) | Measure::Limits(_)
+            QuotaMeasure::Tasks | QuotaMeasure::Requests(_) | QuotaMeasure::Limits(_)
         )
     };
     if measures.iter().any(|(_, measure)| weighs(measure)) {
@@ -202,17 +207,18 @@ pub fn status(view: &View, quota: &Value, namespace: &str, tally: &mut Tally) ->
     let mut used = Map::new();
     for (name, measure) in measures {
         let amount = match &measure {
-            Measure::Count(group, plural) => count(view, group, plural, namespace),
-            Measure::Tasks | Measure::Requests(_) | Measure::Limits(_) | Measure::Nothing => {
-                tally.sum(&measure)
-            }
+            QuotaMeasure::Count(group, plural) => count(view, group, plural, namespace),
+            QuotaMeasure::Tasks
+            | QuotaMeasure::Requests(_)
+            | QuotaMeasure::Limits(_)
+            | QuotaMeasure::Unsupported => tally.sum(&measure),
         };
         used.insert(name.clone(), measure.text(amount).into());
     }
     json!({"hard": quota.pointer("/spec/hard").cloned().unwrap_or_else(|| json!({})), "used": used})
 }
 
-fn count(view: &View, group: &str, plural: &str, namespace: &str) -> Milli {
+fn count(view: &StoreView, group: &str, plural: &str, namespace: &str) -> Milli {
     let found = view
         .prefix(&keys::object(group, plural, Some(namespace), ""))
         .count();
@@ -222,20 +228,24 @@ fn count(view: &View, group: &str, plural: &str, namespace: &str) -> Milli {
         .unwrap_or(Milli::MAX)
 }
 
-impl Tally {
-    fn refresh(&mut self, view: &View, namespace: &str) {
+impl QuotaUsageCache {
+    fn refresh(&mut self, view: &StoreView, namespace: &str) {
         let mut before = std::mem::take(&mut self.tasks);
         for item in view.prefix(&keys::object(GROUP, "tasks", Some(namespace), "")) {
             let known = before
                 .remove(&item.key)
                 .filter(|known| known.0 == item.mod_revision);
-            let known =
-                known.unwrap_or_else(|| (item.mod_revision, Usage::of(&object::decode(&item))));
+            let known = known.unwrap_or_else(|| {
+                (
+                    item.mod_revision,
+                    TaskQuotaUsage::of(&object::decode(&item)),
+                )
+            });
             self.tasks.insert(item.key, known);
         }
     }
 
-    fn sum(&self, measure: &Measure) -> Milli {
+    fn sum(&self, measure: &QuotaMeasure) -> Milli {
         let each = self
             .tasks
             .values()
@@ -246,27 +256,27 @@ impl Tally {
     }
 }
 
-/// Recounts the quotas of a namespace. Every creation that was charged has changed its quota, so a
-/// quota that is unchanged since the view was taken has missed no creation.
-pub fn recount(world: &mut World, namespace: &str, tally: &mut Tally) {
+/// Recounts the quotas of a namespace. Every charged creation modifies its quota, so if the quota
+/// is unchanged since the view was taken, the count has missed no creation.
+pub fn recount(staged: &mut StagedTxn, namespace: &str, tally: &mut QuotaUsageCache) {
     let prefix = keys::object("", QUOTAS, Some(namespace), "");
-    let found: Vec<Bytes> = world.view().keys(&prefix).map(|(key, _)| key).collect();
+    let found: Vec<Bytes> = staged.view().keys(&prefix).map(|(key, _)| key).collect();
     for key in found {
-        let Some(quota) = world.read(&key) else {
+        let Some(quota) = staged.read(&key) else {
             continue;
         };
-        let status = status(world.view(), &quota, namespace, tally);
+        let status = status(staged.view(), &quota, namespace, tally);
         if quota.get("status") != Some(&status) {
             let mut counted = (*quota).clone();
             counted["status"] = status;
-            world.put(&key, counted);
+            staged.put(&key, counted);
         }
     }
 }
 
 /// True if the namespace has a quota.
 #[must_use]
-pub fn is_limited(view: &View, namespace: &str) -> bool {
+pub fn is_limited(view: &StoreView, namespace: &str) -> bool {
     let prefix = keys::object("", QUOTAS, Some(namespace), "");
     view.keys(&prefix).next().is_some()
 }

@@ -1,17 +1,17 @@
-//! AdmissionReview (admission.k8s.io/v1): the question to a webhook, and its answer.
+//! AdmissionReview (admission.k8s.io/v1): the request to a webhook and its response.
 //!
 //! Rules and texts: Kubernetes' `pkg/admission/plugin/webhook/request/admissionreview.go`.
 
-use objects::octets;
-use objects::registry::Descriptor;
+use objects::byte_fields;
+use objects::registry::ResourceDescriptor;
 use objects::user::User;
 use serde_json::{Value, json};
 
-use super::matching::{Asked, shown};
+use super::matching::{AdmissionRequest, with_type_meta};
 
-/// The answer of a webhook.
+/// The response of a webhook.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Verdict {
+pub struct AdmissionResponse {
     /// True if it accepts the request.
     pub allowed: bool,
     /// `code`, `reason` and `message` of a denial.
@@ -22,34 +22,34 @@ pub struct Verdict {
     pub warnings: Vec<String>,
 }
 
-/// Most warnings of one answer that reach the client.
+/// Maximum number of warnings passed from one response to the client.
 const WARNINGS_MAX: usize = 16;
 
 /// The `request` without a uid. `matched` is the version of the resource that the webhook's rules
 /// name.
 #[must_use]
-pub fn request(asked: &Asked<'_>, matched: &Descriptor) -> Value {
-    let kind = |d: &Descriptor| json!({"group": d.group, "version": d.version, "kind": d.kind});
-    let resource =
-        |d: &Descriptor| json!({"group": d.group, "version": d.version, "resource": d.plural});
-    let options = match asked.operation {
+pub fn request(attrs: &AdmissionRequest<'_>, matched: &ResourceDescriptor) -> Value {
+    let kind =
+        |d: &ResourceDescriptor| json!({"group": d.group, "version": d.version, "kind": d.kind});
+    let resource = |d: &ResourceDescriptor| json!({"group": d.group, "version": d.version, "resource": d.plural});
+    let options = match attrs.operation {
         "CREATE" => "CreateOptions",
         "UPDATE" => "UpdateOptions",
         _ => "DeleteOptions",
     };
     let mut request = json!({
         "kind": kind(matched), "resource": resource(matched),
-        "requestKind": kind(asked.resource), "requestResource": resource(asked.resource),
-        "name": asked.name, "operation": asked.operation, "userInfo": user(asked.user),
-        "object": shown(asked.object, matched), "oldObject": shown(asked.old, matched),
-        "dryRun": asked.dry_run,
+        "requestKind": kind(attrs.resource), "requestResource": resource(attrs.resource),
+        "name": attrs.name, "operation": attrs.operation, "userInfo": user(attrs.user),
+        "object": with_type_meta(attrs.object, matched), "oldObject": with_type_meta(attrs.old, matched),
+        "dryRun": attrs.dry_run,
         "options": {"kind": options, "apiVersion": "meta.k8s.io/v1"},
     });
-    if !asked.subresource.is_empty() {
-        request["subResource"] = asked.subresource.into();
-        request["requestSubResource"] = asked.subresource.into();
+    if !attrs.subresource.is_empty() {
+        request["subResource"] = attrs.subresource.into();
+        request["requestSubResource"] = attrs.subresource.into();
     }
-    if let Some(namespace) = asked.namespace {
+    if let Some(namespace) = attrs.namespace {
         request["namespace"] = namespace.into();
     }
     request
@@ -76,11 +76,11 @@ pub fn review(request: &Value, uid: &str) -> Value {
     json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "request": request})
 }
 
-/// Reads an answer.
+/// Parses a webhook's response.
 ///
 /// # Errors
-/// What is wrong with it, in Kubernetes' words.
-pub fn read(bytes: &[u8], uid: &str, mutating: bool) -> Result<Verdict, String> {
+/// The response is invalid. The text matches Kubernetes.
+pub fn read(bytes: &[u8], uid: &str, mutating: bool) -> Result<AdmissionResponse, String> {
     let review: Value = serde_json::from_slice(bytes)
         .map_err(|error| format!("couldn't get version/kind; json parse error: {error}"))?;
     let word = |value: &Value, field: &str| value[field].as_str().unwrap_or_default().to_owned();
@@ -99,15 +99,15 @@ pub fn read(bytes: &[u8], uid: &str, mutating: bool) -> Result<Verdict, String> 
     if echoed != uid {
         return Err(format!("expected response.uid={uid:?}, got {echoed:?}"));
     }
-    // What is not said is false, as in Go.
+    // A missing `allowed` means false, as in Go.
     let allowed = match response["allowed"].is_null() {
         true => Some(false),
         false => response["allowed"].as_bool(),
     };
     let warnings = response["warnings"].as_array();
     let warnings = warnings.into_iter().flatten().filter_map(Value::as_str);
-    Ok(Verdict {
-        allowed: allowed.ok_or("webhook response.allowed is no boolean")?,
+    Ok(AdmissionResponse {
+        allowed: allowed.ok_or("webhook response.allowed is not a boolean")?,
         status: response.get("status").cloned().unwrap_or_default(),
         patch: patch(response, mutating)?,
         warnings: warnings.take(WARNINGS_MAX).map(str::to_owned).collect(),
@@ -117,7 +117,7 @@ pub fn read(bytes: &[u8], uid: &str, mutating: bool) -> Result<Verdict, String> 
 fn patch(response: &Value, mutating: bool) -> Result<Option<Value>, String> {
     let undecodable =
         |error: String| format!("received undecodable patch in webhook response: {error}");
-    let patch = octets::read(&response["patch"]).map_err(undecodable)?;
+    let patch = byte_fields::read(&response["patch"]).map_err(undecodable)?;
     let type_ = response["patchType"].as_str().unwrap_or_default();
     if !mutating {
         return match (patch.is_empty(), type_.is_empty()) {
@@ -148,14 +148,14 @@ mod tests {
 
     use super::*;
 
-    fn answer(response: &Value) -> Vec<u8> {
+    fn response_body(response: &Value) -> Vec<u8> {
         json!({"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response})
             .to_string()
             .into()
     }
 
     #[test]
-    fn answers() {
+    fn responses() {
         const PATCH: &str = r#"[{"op": "remove", "path": "/a"}]"#;
         let patch = STANDARD.encode(PATCH);
         for (response, mutating, expected) in [
@@ -166,7 +166,7 @@ mod tests {
                 Ok(Some(json!([{"op": "remove", "path": "/a"}]))),
             ),
             (
-                // As kube-rs writes bytes.
+                // An array of numbers, which is how kube-rs serializes bytes.
                 json!({"uid": "u", "allowed": true, "patchType": "JSONPatch", "patch": PATCH.as_bytes()}),
                 true,
                 Ok(Some(json!([{"op": "remove", "path": "/a"}]))),
@@ -198,7 +198,7 @@ mod tests {
             ),
             (Value::Null, true, Err("webhook response was absent")),
         ] {
-            let found = read(&answer(&response), "u", mutating).map(|verdict| verdict.patch);
+            let found = read(&response_body(&response), "u", mutating).map(|verdict| verdict.patch);
             assert_eq!(found, expected.map_err(str::to_owned), "{response}");
         }
         assert!(read(b"\x00", "u", true).is_err());

@@ -1,40 +1,40 @@
-//! The compiled webhooks and policies of a view, in the order in which they are asked.
+//! The compiled webhooks and policies of a store view, in evaluation order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use objects::derived::{Derive, Mark};
-use objects::registry::Descriptor;
+use objects::derived::{Derive, KeyRevision};
+use objects::registry::ResourceDescriptor;
 use objects::registry::builtin::admission::{BINDINGS, GROUP, MUTATING, POLICIES, VALIDATING};
 use objects::{keys, object};
 use serde_json::Value;
-use store::Item;
+use store::KvItem;
 
-use super::matching::Matching;
-use super::policy::Policy;
-use super::webhooks::Webhook;
+use super::matching::AdmissionMatcher;
+use super::policy::AdmissionPolicy;
+use super::webhooks::AdmissionWebhook;
 
 /// All webhooks and policies in one view of the store.
 #[derive(Debug, Default)]
-pub struct Snapshot {
+pub struct AdmissionSnapshot {
     /// Ordered by the names of their configurations.
-    pub mutating: Vec<Arc<Webhook>>,
+    pub mutating: Vec<Arc<AdmissionWebhook>>,
     /// Ordered by the names of their configurations.
-    pub validating: Vec<Arc<Webhook>>,
+    pub validating: Vec<Arc<AdmissionWebhook>>,
     /// Policies that have a binding.
-    pub policies: Vec<Policy>,
-    watched: Watched,
+    pub policies: Vec<AdmissionPolicy>,
+    watched: MatchedResources,
 }
 
-/// The resources that webhooks or policies concern.
+/// The resources that at least one webhook or policy matches.
 #[derive(Debug, Default)]
-struct Watched {
+struct MatchedResources {
     all: bool,
     named: BTreeMap<String, BTreeSet<String>>,
 }
 
-impl Derive for Snapshot {
+impl Derive for AdmissionSnapshot {
     /// The configuration as it is stored.
     type Part = Value;
 
@@ -42,27 +42,28 @@ impl Derive for Snapshot {
         format!("/{GROUP}/").into()
     }
 
-    fn part(item: &Item) -> Value {
+    fn part(item: &KvItem) -> Value {
         object::decode(item)
     }
 
-    fn whole(configurations: &[(Mark, Arc<Value>)]) -> Self {
+    fn whole(configurations: &[(KeyRevision, Arc<Value>)]) -> Self {
         let all = |plural: &'static str| {
             let own = move |key: &[u8]| keys::parse(key).is_some_and(|key| key.plural == plural);
             let found = configurations.iter().filter(move |((key, _), _)| own(key));
             found.map(|((_, revision), object)| (*revision, &**object))
         };
-        let hooks = |plural| -> Vec<Arc<Webhook>> {
-            let hooks = all(plural).flat_map(|(revision, object)| Webhook::all(object, revision));
+        let hooks = |plural| -> Vec<Arc<AdmissionWebhook>> {
+            let hooks =
+                all(plural).flat_map(|(revision, object)| AdmissionWebhook::all(object, revision));
             hooks.map(Arc::new).collect()
         };
         let bindings: Vec<Value> = all(BINDINGS).map(|(_, object)| object.clone()).collect();
-        let policies = all(POLICIES).map(|(_, object)| Policy::of(object, &bindings));
+        let policies = all(POLICIES).map(|(_, object)| AdmissionPolicy::of(object, &bindings));
         let mut made = Self {
             mutating: hooks(MUTATING),
             validating: hooks(VALIDATING),
-            policies: policies.filter(|policy| !policy.is_idle()).collect(),
-            watched: Watched::default(),
+            policies: policies.filter(|policy| !policy.is_unbound()).collect(),
+            watched: MatchedResources::default(),
         };
         let hooks = made.mutating.iter().chain(&made.validating);
         let matchings = hooks.map(|hook| &hook.matching);
@@ -73,24 +74,24 @@ impl Derive for Snapshot {
     }
 }
 
-impl Snapshot {
-    /// False if no webhook or policy concerns this resource. That holds for most requests.
+impl AdmissionSnapshot {
+    /// Returns false if no webhook or policy matches this resource, which is the common case.
     #[must_use]
-    pub fn concerns(&self, resource: &Descriptor) -> bool {
+    pub fn applies_to(&self, resource: &ResourceDescriptor) -> bool {
         let named = self.watched.named.get(&resource.group);
         (self.watched.all || named.is_some_and(|plurals| plurals.contains(&resource.plural)))
             && !is_exempt(resource)
     }
 }
 
-/// True for the configurations of admission themselves. An administrator must be able to repair one
-/// that blocks everything.
-fn is_exempt(resource: &Descriptor) -> bool {
+/// Returns true for the admission configuration resources. An administrator must be able to fix a
+/// configuration that blocks every request.
+fn is_exempt(resource: &ResourceDescriptor) -> bool {
     resource.group == GROUP
 }
 
-impl Watched {
-    fn add(&mut self, matching: &Matching) {
+impl MatchedResources {
+    fn add(&mut self, matching: &AdmissionMatcher) {
         match matching.named() {
             None => self.all = true,
             Some(named) => {
@@ -102,7 +103,7 @@ impl Watched {
     }
 }
 
-/// The field of a configuration as text.
-pub(super) fn word<'a>(value: &'a Value, field: &str) -> &'a str {
+/// Returns a string field of a configuration, or "" if it is missing.
+pub(super) fn str_field<'a>(value: &'a Value, field: &str) -> &'a str {
     value.get(field).and_then(Value::as_str).unwrap_or_default()
 }

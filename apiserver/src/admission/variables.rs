@@ -41,7 +41,7 @@ pub(crate) fn request_schema() -> &'static Json {
             ("requestResource", resource),
             ("userInfo", user),
             ("dryRun", json!({"type": "boolean"})),
-            // In a schema this stands for an unknown type.
+            // In a schema, this marks a value of dynamic type.
             ("options", json!({"x-kubernetes-int-or-string": true})),
         ] {
             request["properties"][name] = schema;

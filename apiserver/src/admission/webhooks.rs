@@ -1,49 +1,50 @@
-//! Admission webhooks: which ones a request concerns, and how their answers count.
+//! Admission webhooks: which ones match a request, and how their responses are applied.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use objects::byte_fields;
 use objects::metadata;
-use objects::octets;
-use objects::registry::{Descriptor, Registry};
-use objects::status::Failure;
+use objects::registry::{ResourceDescriptor, ResourceRegistry};
+use objects::status::StatusError;
 use serde_json::Value;
 
-use super::inputs::{Facts, Inputs, namespace};
-use super::judging;
-use super::matching::{Asked, Matching};
+use super::evaluation;
+use super::inputs::{Inputs, RequestData, namespace};
+use super::matching::{AdmissionMatcher, AdmissionRequest};
 use super::policy::{self, Compiled};
-use super::review::{self, Verdict};
-use super::rulings::{Question, Ruling, Rulings};
-use super::snapshot::word;
-use crate::world::World;
+use super::review::{self, AdmissionResponse};
+use super::snapshot::str_field;
+use super::webhook_calls::{WebhookCall, WebhookCalls, WebhookResult};
+use crate::staged_txn::StagedTxn;
 
 /// One webhook of a configuration.
 #[derive(Debug)]
-pub struct Webhook {
+pub struct AdmissionWebhook {
     /// The configuration's name.
     pub configuration: String,
     /// The configuration's revision.
     pub revision: u64,
-    /// Its own name.
+    /// The webhook's name.
     pub name: String,
-    /// The requests that it concerns.
-    pub matching: Matching,
+    /// Selects the requests that the webhook is called for.
+    pub matching: AdmissionMatcher,
     /// Its match conditions.
     conditions: Vec<Compiled>,
-    /// True if a failure to answer counts as consent.
+    /// True if a failed call allows the request (`failurePolicy: Ignore`).
     pub fails_open: bool,
-    /// True if it is asked again after a later webhook changed the object.
+    /// True if it is called again after a later webhook changed the object.
     pub is_reinvoked: bool,
-    /// Its time to answer, in seconds.
+    /// The call timeout, in seconds.
     pub timeout_s: u64,
-    /// Its address.
+    /// The URL to call.
     pub url: String,
-    /// PEM certificates of the authorities for its certificate. Empty: those of the machine.
+    /// PEM CA bundle for verifying the webhook's certificate. If empty, the host's trusted roots
+    /// are used.
     pub ca_bundle: Vec<u8>,
 }
 
-impl Webhook {
+impl AdmissionWebhook {
     /// All webhooks of a configuration.
     #[must_use]
     pub fn all(configuration: &Value, revision: u64) -> Vec<Self> {
@@ -52,150 +53,160 @@ impl Webhook {
         let one = |hook: &Value| Self {
             configuration: metadata::text(configuration, "name").to_owned(),
             revision,
-            name: word(hook, "name").to_owned(),
-            matching: Matching::of(hook),
+            name: str_field(hook, "name").to_owned(),
+            matching: AdmissionMatcher::of(hook),
             conditions: policy::conditions(hook, false),
-            fails_open: word(hook, "failurePolicy") == "Ignore",
-            is_reinvoked: word(hook, "reinvocationPolicy") == "IfNeeded",
+            fails_open: str_field(hook, "failurePolicy") == "Ignore",
+            is_reinvoked: str_field(hook, "reinvocationPolicy") == "IfNeeded",
             timeout_s: hook["timeoutSeconds"].as_u64().unwrap_or(10).clamp(1, 30),
-            url: word(&hook["clientConfig"], "url").to_owned(),
-            ca_bundle: octets::read(&hook["clientConfig"]["caBundle"]).unwrap_or_default(),
+            url: str_field(&hook["clientConfig"], "url").to_owned(),
+            ca_bundle: byte_fields::read(&hook["clientConfig"]["caBundle"]).unwrap_or_default(),
         };
         hooks.map(one).collect()
     }
 
-    /// The resource in the version that this webhook's rules name; none if the request does not
-    /// concern it.
+    /// Returns the resource in the version that this webhook's rules match, or `None` if the
+    /// request does not match.
     ///
     /// # Errors
-    /// 403 if a condition cannot be evaluated, unless the webhook fails open.
-    fn concerns(
+    /// 403 if a match condition cannot be evaluated, unless the webhook fails open.
+    fn matched_resource(
         &self,
-        asked: &Asked<'_>,
-        registry: &Registry,
-        world: &mut World,
-    ) -> Result<Option<Arc<Descriptor>>, Failure> {
-        let Some(matched) = self.matching.resource(asked, registry) else {
+        request: &AdmissionRequest<'_>,
+        registry: &ResourceRegistry,
+        staged: &mut StagedTxn,
+    ) -> Result<Option<Arc<ResourceDescriptor>>, StatusError> {
+        let Some(matched) = self.matching.resource(request, registry) else {
             return Ok(None);
         };
-        if !self.matching.selects_object(asked)
+        if !self.matching.selects_object(request)
             || !self
                 .matching
-                .selects_namespace(asked, |name| namespace(world, name))
+                .selects_namespace(request, |name| namespace(staged, name))
         {
             return Ok(None);
         }
         if self.conditions.is_empty() {
             return Ok(Some(matched));
         }
-        let facts = Facts::new(world, asked, &matched);
-        match judging::hold(&self.conditions, &mut Inputs::new(&facts, None)) {
+        let facts = RequestData::new(staged, request, &matched);
+        match evaluation::conditions_match(&self.conditions, &mut Inputs::new(&facts, None)) {
             Ok(true) => Ok(Some(matched)),
             Ok(false) => Ok(None),
             Err(_) if self.fails_open => Ok(None),
-            Err(problem) => Err(Failure::forbidden(
-                &asked.resource.gr(),
-                asked.name,
+            Err(problem) => Err(StatusError::forbidden(
+                &request.resource.group_resource(),
+                request.name,
                 &problem,
             )),
         }
     }
 }
 
-/// The effect of a ruling.
+/// The effect of a webhook call that does not deny the request.
 #[derive(Debug, PartialEq)]
-enum Outcome<'a> {
-    Allowed(&'a Verdict),
+enum WebhookOutcome<'a> {
+    Allowed(&'a AdmissionResponse),
     Ignored,
 }
 
-fn judge<'a>(hook: &Webhook, ruling: &'a Ruling) -> Result<Outcome<'a>, Failure> {
-    match ruling {
-        Ruling::Answered(verdict) if verdict.allowed => Ok(Outcome::Allowed(verdict)),
-        Ruling::Answered(verdict) => Err(Failure::denied(&hook.name, &verdict.status)),
-        Ruling::Failed(_) if hook.fails_open => Ok(Outcome::Ignored),
-        Ruling::Failed(reason) => Err(Failure::internal(format!(
+fn outcome_of<'a>(
+    hook: &AdmissionWebhook,
+    result: &'a WebhookResult,
+) -> Result<WebhookOutcome<'a>, StatusError> {
+    match result {
+        WebhookResult::Responded(verdict) if verdict.allowed => {
+            Ok(WebhookOutcome::Allowed(verdict))
+        }
+        WebhookResult::Responded(verdict) => Err(StatusError::denied(&hook.name, &verdict.status)),
+        WebhookResult::Failed(_) if hook.fails_open => Ok(WebhookOutcome::Ignored),
+        WebhookResult::Failed(reason) => Err(StatusError::internal(format!(
             "failed calling webhook {:?}: {reason}",
             hook.name
         ))),
     }
 }
 
-/// What is needed to ask webhooks.
-pub struct Asking<'a> {
+/// The state needed to call webhooks.
+pub struct WebhookDispatch<'a> {
     /// The webhooks.
-    pub hooks: &'a [Arc<Webhook>],
-    /// Known answers and open questions.
-    pub rulings: &'a Rulings,
-    /// Finds other versions of a resource.
-    pub registry: &'a Registry,
-    /// Finds namespaces.
-    pub world: &'a mut World,
+    pub hooks: &'a [Arc<AdmissionWebhook>],
+    /// The request's completed and pending calls.
+    pub calls: &'a WebhookCalls,
+    /// Used to find equivalent versions of a resource.
+    pub registry: &'a ResourceRegistry,
+    /// Used to read namespaces.
+    pub staged: &'a mut StagedTxn,
 }
 
-impl std::fmt::Debug for Asking<'_> {
+impl std::fmt::Debug for WebhookDispatch<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Asking")
+        f.debug_struct("WebhookDispatch")
             .field("hooks", &self.hooks)
             .finish_non_exhaustive()
     }
 }
 
-/// Asks all validating webhooks at once. Answers warnings.
+/// Calls all validating webhooks in parallel and returns their warnings.
 ///
 /// # Errors
-/// The first denial. Undecided if an answer is not known yet.
-pub fn validate(asking: &mut Asking<'_>, asked: &Asked<'_>) -> Result<Vec<String>, Failure> {
-    let (mut rulings, mut decided) = (Vec::new(), true);
-    for hook in asking.hooks {
-        if let Some(matched) = hook.concerns(asked, asking.registry, asking.world)? {
-            let request = review::request(asked, &matched);
-            let known = asking.rulings.ask(Question::new(hook, request, false));
+/// The first denial, or an "undecided" failure if a response is still pending.
+pub fn validate(
+    dispatch: &mut WebhookDispatch<'_>,
+    attrs: &AdmissionRequest<'_>,
+) -> Result<Vec<String>, StatusError> {
+    let (mut results, mut decided) = (Vec::new(), true);
+    for hook in dispatch.hooks {
+        if let Some(matched) = hook.matched_resource(attrs, dispatch.registry, dispatch.staged)? {
+            let request = review::request(attrs, &matched);
+            let known = dispatch
+                .calls
+                .get_or_queue(WebhookCall::new(hook, request, false));
             decided &= known.is_some();
-            rulings.extend(known.map(|ruling| (hook, ruling)));
+            results.extend(known.map(|ruling| (hook, ruling)));
         }
     }
     if !decided {
-        return Err(Failure::undecided());
+        return Err(StatusError::undecided());
     }
     let mut warnings = Vec::new();
-    for (hook, ruling) in &rulings {
-        match judge(hook, ruling)? {
-            Outcome::Allowed(verdict) => warnings.extend(verdict.warnings.iter().cloned()),
-            Outcome::Ignored => {}
+    for (hook, ruling) in &results {
+        match outcome_of(hook, ruling)? {
+            WebhookOutcome::Allowed(verdict) => warnings.extend(verdict.warnings.iter().cloned()),
+            WebhookOutcome::Ignored => {}
         }
     }
     Ok(warnings)
 }
 
-/// Asks the mutating webhooks one after another. Those that request it are asked again about later
-/// changes. `apply` applies a patch to the object. Answers the object, if it changed, and warnings.
+/// Calls the mutating webhooks in order, and reinvokes those with `IfNeeded` after a later change.
+/// `apply` applies a patch to the object. Returns the object if it changed, and the warnings.
 ///
 /// # Errors
-/// The first denial. Undecided at the first answer that is not known yet.
+/// The first denial, or an "undecided" failure at the first response that is still pending.
 pub fn mutate(
-    asking: &mut Asking<'_>,
-    asked: &Asked<'_>,
-    apply: &dyn Fn(&Value, &Value) -> Result<Value, Failure>,
-) -> Result<(Option<Value>, Vec<String>), Failure> {
+    dispatch: &mut WebhookDispatch<'_>,
+    request: &AdmissionRequest<'_>,
+    apply: &dyn Fn(&Value, &Value) -> Result<Value, StatusError>,
+) -> Result<(Option<Value>, Vec<String>), StatusError> {
     let (mut changed, mut warnings): (Option<Value>, Vec<String>) = (None, Vec::new());
     let (mut invoked, mut again) = (BTreeSet::new(), BTreeSet::new());
-    let hooks = asking.hooks;
+    let hooks = dispatch.hooks;
     for round in 0..2 {
         for (n, hook) in hooks.iter().enumerate() {
             if round == 1 && !again.contains(&n) {
                 continue;
             }
-            let present = changed.as_ref().or(asked.object);
-            let step = ask(
-                asking,
+            let present = changed.as_ref().or(request.object);
+            let step = call_mutating(
+                dispatch,
                 hook,
-                &Asked {
+                &AdmissionRequest {
                     object: present,
-                    ..*asked
+                    ..*request
                 },
             )?;
-            let Step::Asked(patch, said) = step else {
+            let MutationStep::Allowed(patch, said) = step else {
                 continue;
             };
             warnings.extend(said);
@@ -215,31 +226,39 @@ pub fn mutate(
     Ok((changed, warnings))
 }
 
-fn not_modifiable(hook: &Webhook) -> Failure {
-    Failure::internal(format!(
+fn not_modifiable(hook: &AdmissionWebhook) -> StatusError {
+    StatusError::internal(format!(
         "admission webhook {:?} attempted to modify the object, which is not supported for this operation",
         hook.name
     ))
 }
 
-/// The result of asking one webhook.
+/// The result of calling one mutating webhook.
 #[derive(Debug)]
-enum Step {
-    /// The request does not concern it, or it failed and fails open.
-    Passed,
-    /// It accepts, with this patch and these warnings.
-    Asked(Option<Value>, Vec<String>),
+enum MutationStep {
+    /// The request does not match, or the call failed and the webhook fails open.
+    Skipped,
+    /// The webhook allows the request, with this patch and these warnings.
+    Allowed(Option<Value>, Vec<String>),
 }
 
-fn ask(asking: &mut Asking<'_>, hook: &Arc<Webhook>, asked: &Asked<'_>) -> Result<Step, Failure> {
-    let Some(matched) = hook.concerns(asked, asking.registry, asking.world)? else {
-        return Ok(Step::Passed);
+fn call_mutating(
+    dispatch: &mut WebhookDispatch<'_>,
+    hook: &Arc<AdmissionWebhook>,
+    attrs: &AdmissionRequest<'_>,
+) -> Result<MutationStep, StatusError> {
+    let Some(matched) = hook.matched_resource(attrs, dispatch.registry, dispatch.staged)? else {
+        return Ok(MutationStep::Skipped);
     };
-    let request = review::request(asked, &matched);
-    let ruling = asking.rulings.ask(Question::new(hook, request, true));
-    let ruling = ruling.ok_or_else(Failure::undecided)?;
-    Ok(match judge(hook, &ruling)? {
-        Outcome::Allowed(verdict) => Step::Asked(verdict.patch.clone(), verdict.warnings.clone()),
-        Outcome::Ignored => Step::Passed,
+    let request = review::request(attrs, &matched);
+    let ruling = dispatch
+        .calls
+        .get_or_queue(WebhookCall::new(hook, request, true));
+    let ruling = ruling.ok_or_else(StatusError::undecided)?;
+    Ok(match outcome_of(hook, &ruling)? {
+        WebhookOutcome::Allowed(verdict) => {
+            MutationStep::Allowed(verdict.patch.clone(), verdict.warnings.clone())
+        }
+        WebhookOutcome::Ignored => MutationStep::Skipped,
     })
 }

@@ -2,42 +2,43 @@
 
 use bytes::Bytes;
 use jiff::Timestamp;
-use objects::user::{Attributes, User};
+use objects::user::{RequestAttributes, User};
 use serde_json::{Map, Value, json};
 
-use super::policy::{Decision, Level, Stage};
+use super::policy::{AuditDecision, AuditLevel, AuditStage};
 use crate::call::Annotations;
 
 /// Larger bodies are left out of records.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
-/// The facts about a request. They are collected while it is answered.
+/// The audit data of a request, collected while it is handled.
 #[derive(Clone, Debug, Default)]
-pub struct Noted {
-    /// The policy's decision; none if it was not asked yet.
-    pub decision: Option<Decision>,
+pub struct AuditData {
+    /// The audit policy's decision; `None` until the policy has been evaluated.
+    pub decision: Option<AuditDecision>,
     /// The user; none for an anonymous request.
     pub user: Option<User>,
     /// The user that it impersonates.
     pub impersonated: Option<User>,
-    /// The request on a resource; none for other paths.
-    pub attributes: Option<Attributes>,
+    /// The attributes of a resource request; `None` for non-resource paths.
+    pub attributes: Option<RequestAttributes>,
     /// The request's body.
-    pub sent: Option<Bytes>,
-    /// The answer's body.
-    pub answered: Option<Bytes>,
+    pub request_body: Option<Bytes>,
+    /// The response body.
+    pub response_body: Option<Bytes>,
     /// Annotations from admission.
     pub annotations: Annotations,
 }
 
-impl Noted {
-    /// The detail of the record.
+impl AuditData {
+    /// Returns the audit level of the record.
     #[must_use]
-    pub fn level(&self) -> Level {
-        self.decision.map_or(Level::None, |decision| decision.level)
+    pub fn level(&self) -> AuditLevel {
+        self.decision
+            .map_or(AuditLevel::None, |decision| decision.level)
     }
 
-    /// True for a watch, whose answer may take long.
+    /// True for a watch, which is a long-running request.
     #[must_use]
     pub fn is_watch(&self) -> bool {
         self.attributes
@@ -46,39 +47,39 @@ impl Noted {
     }
 }
 
-/// The other fields of a record.
+/// The fields of an audit record that do not come from [`AuditData`].
 #[derive(Clone, Debug)]
 pub struct Event<'a> {
     /// The request's id.
     pub id: &'a str,
-    /// When it is written.
-    pub stage: Stage,
+    /// The stage at which the record is written.
+    pub stage: AuditStage,
     /// Path and query.
     pub uri: &'a str,
-    /// HTTP method, for paths that are no resource.
+    /// The HTTP method, used as the verb for non-resource paths.
     pub method: &'a str,
     /// The client's address; empty for a request from inside this process.
     pub source: &'a str,
     /// `User-Agent`.
     pub agent: &'a str,
-    /// HTTP status of the answer.
+    /// The HTTP status code of the response.
     pub code: u16,
     /// When the request arrived.
     pub received: Timestamp,
-    /// Now.
+    /// The stage timestamp.
     pub now: Timestamp,
 }
 
 impl Event<'_> {
     /// The record as a line of JSON, with its newline.
     #[must_use]
-    pub fn line(&self, noted: &Noted) -> Vec<u8> {
+    pub fn line(&self, noted: &AuditData) -> Vec<u8> {
         let mut line = Value::from(self.value(noted)).to_string().into_bytes();
         line.push(b'\n');
         line
     }
 
-    fn value(&self, noted: &Noted) -> Map<String, Value> {
+    fn value(&self, noted: &AuditData) -> Map<String, Value> {
         let verb = noted.attributes.as_ref().map_or_else(
             || self.method.to_lowercase(),
             |attributes| attributes.verb.clone(),
@@ -92,9 +93,9 @@ impl Event<'_> {
         set("stage", self.stage.as_str().into());
         set("requestURI", self.uri.into());
         set("verb", verb.into());
-        set("user", who(noted.user.as_ref()));
+        set("user", user_json(noted.user.as_ref()));
         if let Some(user) = &noted.impersonated {
-            set("impersonatedUser", who(Some(user)));
+            set("impersonatedUser", user_json(Some(user)));
         }
         if !self.source.is_empty() {
             set("sourceIPs", json!([self.source]));
@@ -107,11 +108,11 @@ impl Event<'_> {
         let omits = noted
             .decision
             .is_some_and(|decision| decision.omits_managed_fields);
-        if noted.level() >= Level::Request {
-            set("requestObject", body(noted.sent.as_ref(), omits));
+        if noted.level() >= AuditLevel::Request {
+            set("requestObject", body(noted.request_body.as_ref(), omits));
         }
-        if noted.level() >= Level::RequestResponse {
-            set("responseObject", body(noted.answered.as_ref(), omits));
+        if noted.level() >= AuditLevel::RequestResponse {
+            set("responseObject", body(noted.response_body.as_ref(), omits));
         }
         let annotations = noted.annotations.get();
         if !annotations.is_empty() {
@@ -124,16 +125,16 @@ impl Event<'_> {
     }
 }
 
-const fn level(level: Level) -> &'static str {
+const fn level(level: AuditLevel) -> &'static str {
     match level {
-        Level::None => "None",
-        Level::Metadata => "Metadata",
-        Level::Request => "Request",
-        Level::RequestResponse => "RequestResponse",
+        AuditLevel::None => "None",
+        AuditLevel::Metadata => "Metadata",
+        AuditLevel::Request => "Request",
+        AuditLevel::RequestResponse => "RequestResponse",
     }
 }
 
-fn who(user: Option<&User>) -> Value {
+fn user_json(user: Option<&User>) -> Value {
     let Some(user) = user else {
         return json!({"username": "system:anonymous", "groups": ["system:unauthenticated"]});
     };
@@ -147,10 +148,10 @@ fn who(user: Option<&User>) -> Value {
     shown
 }
 
-fn reference(asked: &Attributes) -> Value {
+fn reference(request: &RequestAttributes) -> Value {
     let mut reference = json!({
-        "resource": asked.resource, "namespace": asked.namespace, "name": asked.name,
-        "apiGroup": asked.group, "apiVersion": asked.version, "subresource": asked.subresource,
+        "resource": request.resource, "namespace": request.namespace, "name": request.name,
+        "apiGroup": request.group, "apiVersion": request.version, "subresource": request.subresource,
     });
     if let Some(map) = reference.as_object_mut() {
         map.retain(|_, value| value != "");
@@ -197,32 +198,32 @@ mod tests {
     fn a_note() {
         let annotations = Annotations::default();
         annotations.set([("p/k".to_owned(), "v".to_owned())].into());
-        let noted = Noted {
-            decision: Some(Decision {
-                level: Level::RequestResponse,
+        let noted = AuditData {
+            decision: Some(AuditDecision {
+                level: AuditLevel::RequestResponse,
                 omits_managed_fields: true,
-                ..Decision::default()
+                ..AuditDecision::default()
             }),
             user: Some(User::new("eve", "people")),
             impersonated: Some(User::new("bob", "people")),
-            attributes: Some(Attributes {
+            attributes: Some(RequestAttributes {
                 verb: "update".into(),
                 group: "stoa.dev".into(),
                 version: "v1".into(),
                 resource: "tasks".into(),
                 namespace: "a".into(),
                 name: "x".into(),
-                ..Attributes::default()
+                ..RequestAttributes::default()
             }),
-            sent: Some(Bytes::from_static(
+            request_body: Some(Bytes::from_static(
                 br#"{"metadata":{"name":"x","managedFields":[]}}"#,
             )),
-            answered: Some(Bytes::from_static(b"a: b")),
+            response_body: Some(Bytes::from_static(b"a: b")),
             annotations,
         };
         let event = Event {
             id: "i",
-            stage: Stage::ResponseComplete,
+            stage: AuditStage::ResponseComplete,
             uri: "/apis/stoa.dev/v1/namespaces/a/tasks/x?dryRun=All",
             method: "PUT",
             source: "10.0.0.1",
@@ -257,10 +258,10 @@ mod tests {
     }
 
     #[test]
-    fn a_stranger_asks_for_a_path() {
+    fn anonymous_request_for_a_path() {
         let event = Event {
             id: "i",
-            stage: Stage::ResponseComplete,
+            stage: AuditStage::ResponseComplete,
             uri: "/version",
             method: "GET",
             source: "",
@@ -269,7 +270,7 @@ mod tests {
             received: Timestamp::UNIX_EPOCH,
             now: Timestamp::UNIX_EPOCH,
         };
-        let shown: Value = serde_json::from_slice(&event.line(&Noted::default())).unwrap();
+        let shown: Value = serde_json::from_slice(&event.line(&AuditData::default())).unwrap();
         assert_eq!(shown["verb"], "get");
         assert_eq!(shown["user"]["username"], "system:anonymous");
         assert!(shown.get("objectRef").is_none() && shown.get("requestObject").is_none());

@@ -1,11 +1,11 @@
 //! The audit policy: the first rule that matches a request determines its record.
 
-use objects::user::{AGENTS, Attributes, CONTROLLERS, SERVERS, User};
+use objects::user::{AGENTS, CONTROLLERS, RequestAttributes, SERVERS, User};
 use serde::Deserialize;
 
-/// The detail of a record.
+/// How much of a request is recorded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
-pub enum Level {
+pub enum AuditLevel {
     /// No record.
     #[default]
     None,
@@ -13,22 +13,22 @@ pub enum Level {
     Metadata,
     /// Also the request's body.
     Request,
-    /// Also the answer's body.
+    /// Also the response body.
     RequestResponse,
 }
 
 /// `kind: Policy` of `audit.k8s.io/v1`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Policy {
+pub struct AuditPolicy {
     api_version: String,
     kind: String,
     #[serde(default)]
-    /// Accepted in the file, without effect.
+    /// Accepted in the file but ignored.
     metadata: Ignored,
-    rules: Vec<Rule>,
+    rules: Vec<AuditRule>,
     #[serde(default)]
-    omit_stages: Vec<Stage>,
+    omit_stages: Vec<AuditStage>,
     #[serde(default)]
     omit_managed_fields: bool,
 }
@@ -44,18 +44,18 @@ impl<'de> Deserialize<'de> for Ignored {
 
 /// When a record is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-pub enum Stage {
+pub enum AuditStage {
     /// Before the request is processed. Never recorded, because nothing is known about it yet.
     RequestReceived,
-    /// When a watch begins to answer.
+    /// When a watch starts its response.
     ResponseStarted,
-    /// When the answer is complete.
+    /// When the response is complete.
     ResponseComplete,
     /// After the server panicked.
     Panic,
 }
 
-impl Stage {
+impl AuditStage {
     /// Its name in the record.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
@@ -70,54 +70,54 @@ impl Stage {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-struct Rule {
-    level: Level,
+struct AuditRule {
+    level: AuditLevel,
     users: Vec<String>,
     user_groups: Vec<String>,
     verbs: Vec<String>,
-    resources: Vec<Resources>,
+    resources: Vec<GroupResources>,
     namespaces: Vec<String>,
     #[serde(rename = "nonResourceURLs")]
     non_resource_urls: Vec<String>,
-    omit_stages: Vec<Stage>,
+    omit_stages: Vec<AuditStage>,
     omit_managed_fields: Option<bool>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-struct Resources {
+struct GroupResources {
     group: String,
     resources: Vec<String>,
     resource_names: Vec<String>,
 }
 
-/// The request that the policy decides about.
+/// The request that the policy is evaluated for.
 #[derive(Clone, Copy, Debug)]
-pub enum Asked<'a> {
+pub enum AuditedRequest<'a> {
     /// A request on a resource.
-    Resource(&'a Attributes),
-    /// Another path, with a verb such as `get`.
+    Resource(&'a RequestAttributes),
+    /// A non-resource request: a verb such as `get`, and the path.
     Path(&'a str, &'a str),
 }
 
-/// The policy's decision about one request.
+/// The result of evaluating the audit policy for one request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Decision {
-    /// The detail.
-    pub level: Level,
-    /// True to leave out the record of a watch's beginning.
+pub struct AuditDecision {
+    /// The audit level.
+    pub level: AuditLevel,
+    /// True to omit the `ResponseStarted` record of a watch.
     pub omits_start: bool,
-    /// True to leave out the record of the end.
+    /// True to omit the `ResponseComplete` record.
     pub omits_end: bool,
     /// True to leave `metadata.managedFields` out of bodies.
     pub omits_managed_fields: bool,
 }
 
-impl Policy {
-    /// Reads a policy file.
+impl AuditPolicy {
+    /// Parses a policy file.
     ///
     /// # Errors
-    /// What is wrong with it, in words.
+    /// A message that says why the policy is invalid.
     pub fn parse(yaml: &str) -> Result<Self, String> {
         let policy: Self = serde_saphyr::from_str(yaml).map_err(|error| error.to_string())?;
         if policy.api_version != "audit.k8s.io/v1" || policy.kind != "Policy" {
@@ -135,75 +135,76 @@ impl Policy {
         Ok(policy)
     }
 
-    /// The default policy: every change by a user and every read of a Secret, without bodies.
-    /// Events record what the cluster's own programs do.
+    /// The default policy: records every write by a user and every read of a Secret, without
+    /// bodies. The cluster's own components are not audited; Events record what they do.
     #[must_use]
-    pub fn usual() -> Self {
+    pub fn builtin() -> Self {
         let words = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
-        let rule = Rule::default;
-        let secrets = Resources {
+        let rule = AuditRule::default;
+        let secrets = GroupResources {
             resources: words(&["secrets", "serviceaccounts/token"]),
-            ..Resources::default()
+            ..GroupResources::default()
         };
         Self {
             api_version: "audit.k8s.io/v1".to_owned(),
             kind: "Policy".to_owned(),
             metadata: Ignored,
             rules: vec![
-                Rule {
+                AuditRule {
                     user_groups: words(&[CONTROLLERS, SERVERS, AGENTS]),
                     ..rule()
                 },
-                Rule {
-                    level: Level::Metadata,
+                AuditRule {
+                    level: AuditLevel::Metadata,
                     resources: vec![secrets],
                     ..rule()
                 },
-                Rule {
-                    level: Level::Metadata,
+                AuditRule {
+                    level: AuditLevel::Metadata,
                     verbs: words(&["create", "update", "patch", "delete", "deletecollection"]),
                     ..rule()
                 },
             ],
-            omit_stages: vec![Stage::ResponseStarted],
+            omit_stages: vec![AuditStage::ResponseStarted],
             omit_managed_fields: true,
         }
     }
 
-    /// True if no request of this user is recorded, whatever it is.
+    /// Returns true if no request from this user can ever be recorded.
     #[must_use]
     pub fn ignores(&self, user: Option<&User>) -> bool {
-        let is_unconditional = |rule: &Rule| {
+        let is_unconditional = |rule: &AuditRule| {
             let lists = [&rule.verbs, &rule.namespaces, &rule.non_resource_urls];
             rule.resources.is_empty() && lists.iter().all(|list| list.is_empty())
         };
-        let mut rules = self.rules.iter().filter(|rule| rule.fits_user(user));
-        let first = rules.find(|rule| rule.level != Level::None || is_unconditional(rule));
-        first.is_none_or(|rule| rule.level == Level::None)
+        let mut rules = self.rules.iter().filter(|rule| rule.matches_user(user));
+        let first = rules.find(|rule| rule.level != AuditLevel::None || is_unconditional(rule));
+        first.is_none_or(|rule| rule.level == AuditLevel::None)
     }
 
-    /// The decision about a request.
+    /// Evaluates the policy for a request.
     #[must_use]
-    pub fn decide(&self, user: Option<&User>, asked: Asked<'_>) -> Decision {
-        let Some(rule) = self.rules.iter().find(|rule| rule.fits(user, asked)) else {
-            return Decision::default();
+    pub fn decide(&self, user: Option<&User>, request: AuditedRequest<'_>) -> AuditDecision {
+        let Some(rule) = self.rules.iter().find(|rule| rule.matches(user, request)) else {
+            return AuditDecision::default();
         };
         let omits = |stage| self.omit_stages.contains(&stage) || rule.omit_stages.contains(&stage);
-        Decision {
+        AuditDecision {
             level: rule.level,
-            omits_start: omits(Stage::ResponseStarted),
-            omits_end: omits(Stage::ResponseComplete),
+            omits_start: omits(AuditStage::ResponseStarted),
+            omits_end: omits(AuditStage::ResponseComplete),
             omits_managed_fields: rule.omit_managed_fields.unwrap_or(self.omit_managed_fields),
         }
     }
 }
 
-impl Rule {
+impl AuditRule {
     fn check(&self) -> Result<(), String> {
         let on_resources = !self.resources.is_empty() || !self.namespaces.is_empty();
         if on_resources && !self.non_resource_urls.is_empty() {
             return Err(
-                "nonResourceURLs cannot go with resources or namespaces: make two rules".to_owned(),
+                "nonResourceURLs cannot be combined with resources or namespaces; use two rules"
+                    .to_owned(),
             );
         }
         let odd = |url: &&String| {
@@ -213,13 +214,13 @@ impl Rule {
         };
         match self.non_resource_urls.iter().find(odd) {
             Some(url) => Err(format!(
-                "nonResourceURLs: {url:?} must begin with a slash, and may have * at its end only"
+                "nonResourceURLs: {url:?} must begin with a slash and may contain * only at the end"
             )),
             None => Ok(()),
         }
     }
 
-    fn fits_user(&self, user: Option<&User>) -> bool {
+    fn matches_user(&self, user: Option<&User>) -> bool {
         let name = user.map_or("system:anonymous", |user| user.name.as_str());
         let in_group = |group: &String| match user {
             Some(user) => user.is_in(group),
@@ -229,19 +230,19 @@ impl Rule {
             && (self.user_groups.is_empty() || self.user_groups.iter().any(in_group))
     }
 
-    fn fits(&self, user: Option<&User>, asked: Asked<'_>) -> bool {
-        if !self.fits_user(user) {
+    fn matches(&self, user: Option<&User>, request: AuditedRequest<'_>) -> bool {
+        if !self.matches_user(user) {
             return false;
         }
-        match asked {
-            Asked::Resource(attributes) => {
+        match request {
+            AuditedRequest::Resource(attributes) => {
                 among(&self.verbs, &attributes.verb)
                     && self.non_resource_urls.is_empty()
                     && among(&self.namespaces, &attributes.namespace)
                     && (self.resources.is_empty()
-                        || self.resources.iter().any(|one| one.fits(attributes)))
+                        || self.resources.iter().any(|one| one.matches(attributes)))
             }
-            Asked::Path(verb, path) => {
+            AuditedRequest::Path(verb, path) => {
                 among(&self.verbs, verb)
                     && self.resources.is_empty()
                     && self.namespaces.is_empty()
@@ -252,22 +253,22 @@ impl Rule {
     }
 }
 
-impl Resources {
-    fn fits(&self, asked: &Attributes) -> bool {
-        self.group == asked.group
-            && (self.resources.is_empty() || self.resources.iter().any(|own| names(own, asked)))
-            && among(&self.resource_names, &asked.name)
+impl GroupResources {
+    fn matches(&self, request: &RequestAttributes) -> bool {
+        self.group == request.group
+            && (self.resources.is_empty() || self.resources.iter().any(|own| names(own, request)))
+            && among(&self.resource_names, &request.name)
     }
 }
 
 /// `pods`, `pods/log`, `pods/*`, `*/status` or `*`.
-fn names(pattern: &str, asked: &Attributes) -> bool {
+fn names(pattern: &str, request: &RequestAttributes) -> bool {
     if pattern == "*" {
         return true;
     }
     let (resource, subresource) = pattern.split_once('/').unwrap_or((pattern, ""));
-    (resource == "*" || resource == asked.resource)
-        && (subresource == "*" || subresource == asked.subresource)
+    (resource == "*" || resource == request.resource)
+        && (subresource == "*" || subresource == request.subresource)
 }
 
 fn covers(pattern: &str, path: &str) -> bool {
@@ -287,15 +288,15 @@ mod tests {
     use super::*;
     use objects::user::MASTERS;
 
-    fn asked(verb: &str, resource: &str) -> Attributes {
+    fn attributes(verb: &str, resource: &str) -> RequestAttributes {
         let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
-        Attributes {
+        RequestAttributes {
             verb: verb.into(),
             resource: resource.into(),
             subresource: subresource.into(),
             namespace: "a".into(),
             name: "x".into(),
-            ..Attributes::default()
+            ..RequestAttributes::default()
         }
     }
 
@@ -313,40 +314,54 @@ rules:
 - {level: None, nonResourceURLs: ['/healthz*']}
 - {level: Metadata}
 ";
-        let policy = Policy::parse(policy).unwrap();
+        let policy = AuditPolicy::parse(policy).unwrap();
         let (bob, eve) = (User::new("bob", "g"), User::new("eve", MASTERS));
         for (user, verb, resource, level) in [
-            (&bob, "get", "configmaps", Level::None),
-            (&eve, "get", "configmaps", Level::RequestResponse),
-            (&bob, "update", "configmaps", Level::RequestResponse),
-            (&eve, "update", "configmaps/status", Level::Request),
-            (&eve, "get", "secrets", Level::Request),
-            (&eve, "get", "leases", Level::Metadata),
+            (&bob, "get", "configmaps", AuditLevel::None),
+            (&eve, "get", "configmaps", AuditLevel::RequestResponse),
+            (&bob, "update", "configmaps", AuditLevel::RequestResponse),
+            (&eve, "update", "configmaps/status", AuditLevel::Request),
+            (&eve, "get", "secrets", AuditLevel::Request),
+            (&eve, "get", "leases", AuditLevel::Metadata),
         ] {
-            let found = policy.decide(Some(user), Asked::Resource(&asked(verb, resource)));
+            let found = policy.decide(
+                Some(user),
+                AuditedRequest::Resource(&attributes(verb, resource)),
+            );
             assert_eq!(found.level, level, "{} {verb} {resource}", user.name);
         }
-        let path = |path| policy.decide(None, Asked::Path("get", path)).level;
+        let path = |path| policy.decide(None, AuditedRequest::Path("get", path)).level;
         assert_eq!(
             (path("/healthz/ping"), path("/version")),
-            (Level::None, Level::Metadata)
+            (AuditLevel::None, AuditLevel::Metadata)
         );
-        let start = policy.decide(Some(&eve), Asked::Resource(&asked("watch", "secrets")));
+        let start = policy.decide(
+            Some(&eve),
+            AuditedRequest::Resource(&attributes("watch", "secrets")),
+        );
         assert!(start.omits_start && !start.omits_end);
     }
 
     #[test]
     fn usually() {
-        let policy = Policy::usual();
+        let policy = AuditPolicy::builtin();
         let (eve, agent) = (User::new("eve", "g"), User::new("stoa:agent:a", AGENTS));
         for (user, verb, resource, level) in [
-            (&eve, "get", "tasks", Level::None),
-            (&eve, "get", "secrets", Level::Metadata),
-            (&eve, "patch", "tasks", Level::Metadata),
-            (&eve, "create", "serviceaccounts/token", Level::Metadata),
-            (&agent, "patch", "tasks/status", Level::None),
+            (&eve, "get", "tasks", AuditLevel::None),
+            (&eve, "get", "secrets", AuditLevel::Metadata),
+            (&eve, "patch", "tasks", AuditLevel::Metadata),
+            (
+                &eve,
+                "create",
+                "serviceaccounts/token",
+                AuditLevel::Metadata,
+            ),
+            (&agent, "patch", "tasks/status", AuditLevel::None),
         ] {
-            let found = policy.decide(Some(user), Asked::Resource(&asked(verb, resource)));
+            let found = policy.decide(
+                Some(user),
+                AuditedRequest::Resource(&attributes(verb, resource)),
+            );
             assert_eq!(found.level, level, "{} {verb} {resource}", user.name);
         }
     }
@@ -362,9 +377,9 @@ rules:
             ("[{nonResourceURLs: ['*'], namespaces: [a]}]", "two rules"),
         ] {
             let text = format!("{{apiVersion: audit.k8s.io/v1, kind: Policy, rules: {rules}}}");
-            let error = Policy::parse(&text).unwrap_err();
+            let error = AuditPolicy::parse(&text).unwrap_err();
             assert!(error.contains(why), "{rules}: {error}");
         }
-        assert!(Policy::parse("{apiVersion: v1, kind: Policy, rules: [{}]}").is_err());
+        assert!(AuditPolicy::parse("{apiVersion: v1, kind: Policy, rules: [{}]}").is_err());
     }
 }

@@ -1,5 +1,5 @@
-//! Bootstrap tokens: Secrets of a special type in kube-system that let new machines join. Rules:
-//! plugin/pkg/auth/authenticator/token/bootstrap.
+//! Bootstrap tokens: Secrets of a special type in kube-system that let new hosts join. Rules:
+//! Kubernetes' `plugin/pkg/auth/authenticator/token/bootstrap`.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -9,12 +9,12 @@ use objects::user::User;
 use objects::{keys, metadata};
 use serde_json::Value;
 
-use super::{AUTHENTICATED, Verified, same};
+use super::{AUTHENTICATED, VerifiedToken, constant_time_eq};
 
 /// Type of their Secrets.
 pub const TYPE: &str = "bootstrap.kubernetes.io/token";
 
-/// Group of all their users, and the prefix of further groups.
+/// The group of all bootstrap users, and the required prefix of extra groups.
 const GROUP: &str = "system:bootstrappers";
 
 /// The parts of a bootstrap token: a public id of six characters, and a secret of sixteen.
@@ -37,9 +37,9 @@ pub fn key(id: &str) -> Bytes {
     keys::object("", "secrets", Some("kube-system"), &name)
 }
 
-/// Verifies the token with its Secret. None unless all conditions hold.
+/// Verifies a token against its Secret. Returns `None` if it is invalid or expired.
 #[must_use]
-pub fn verify(id: &str, secret: &str, stored: &Value, now_s: u64) -> Option<Verified> {
+pub fn verify(id: &str, secret: &str, stored: &Value, now_s: u64) -> Option<VerifiedToken> {
     let field = |name: &str| -> Option<String> {
         let bytes = STANDARD.decode(stored["data"][name].as_str()?).ok()?;
         String::from_utf8(bytes).ok()
@@ -48,7 +48,8 @@ pub fn verify(id: &str, secret: &str, stored: &Value, now_s: u64) -> Option<Veri
         && !metadata::is_deleting(stored)
         && field("token-id").as_deref() == Some(id)
         && field("usage-bootstrap-authentication").as_deref() == Some("true")
-        && field("token-secret").is_some_and(|own| same(own.as_bytes(), secret.as_bytes()));
+        && field("token-secret")
+            .is_some_and(|own| constant_time_eq(own.as_bytes(), secret.as_bytes()));
     let expires_s = match field("expiration").filter(|text| good && !text.is_empty()) {
         Some(text) => Some(u64::try_from(text.parse::<Timestamp>().ok()?.as_second()).ok()?),
         None => None,
@@ -56,14 +57,14 @@ pub fn verify(id: &str, secret: &str, stored: &Value, now_s: u64) -> Option<Veri
     if !good || expires_s.is_some_and(|end_s| end_s <= now_s) {
         return None;
     }
-    Some(Verified {
+    Some(VerifiedToken {
         user: User {
             name: format!("system:bootstrap:{id}"),
             groups: groups(&field("auth-extra-groups").unwrap_or_default())?,
             ..User::default()
         },
         expires_s,
-        ..Verified::default()
+        ..VerifiedToken::default()
     })
 }
 

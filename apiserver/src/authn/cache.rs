@@ -6,16 +6,16 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use ring::digest;
 
-use super::Verified;
+use super::VerifiedToken;
 
-/// Most cached tokens. Beyond that the older half is dropped.
-const MOST: usize = 8192;
+/// Maximum number of cached tokens. Beyond that, the older half is dropped.
+const TOKENS_MAX: usize = 8192;
 
 /// The hash of a token. The cache never stores the token itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Hash([u8; 32]);
+pub struct TokenHash([u8; 32]);
 
-impl Hash {
+impl TokenHash {
     /// The hash of a token.
     #[must_use]
     pub fn of(token: &str) -> Self {
@@ -24,29 +24,30 @@ impl Hash {
     }
 }
 
-/// Two generations. Used tokens move to the young one; when it is full, the old one is dropped.
+/// A two-generation cache. A hit moves the token to the young generation; when that is full, the
+/// old one is dropped.
 #[derive(Debug, Default)]
-pub struct Cache {
-    young: HashMap<Hash, Verified>,
-    old: HashMap<Hash, Verified>,
+pub struct TokenCache {
+    young: HashMap<TokenHash, VerifiedToken>,
+    old: HashMap<TokenHash, VerifiedToken>,
 }
 
-impl Cache {
-    /// The content of a token, if it is cached and still valid. `revision` answers the present
-    /// revision of an object.
+impl TokenCache {
+    /// Returns a cached token if it is still valid. `revision` returns the current revision of an
+    /// object.
     pub fn get(
         &mut self,
-        hash: Hash,
+        hash: TokenHash,
         now_s: u64,
         mut revision: impl FnMut(&Bytes) -> Option<u64>,
-    ) -> Option<Verified> {
+    ) -> Option<VerifiedToken> {
         if let Some(kept) = self.old.remove(&hash) {
             self.put(hash, kept);
         }
         let kept = self.young.get(&hash)?;
         let holds = kept.expires_s.is_none_or(|end_s| end_s > now_s)
             && kept
-                .witnesses
+                .dependencies
                 .iter()
                 .all(|(key, seen)| revision(key) == Some(*seen));
         if holds {
@@ -57,8 +58,8 @@ impl Cache {
     }
 
     /// Caches a verified token.
-    pub fn put(&mut self, hash: Hash, verified: Verified) {
-        if self.young.len() >= MOST / 2 {
+    pub fn put(&mut self, hash: TokenHash, verified: VerifiedToken) {
+        if self.young.len() >= TOKENS_MAX / 2 {
             self.old = std::mem::take(&mut self.young);
         }
         self.young.insert(hash, verified);
@@ -70,25 +71,25 @@ mod tests {
     use super::*;
     use objects::user::User;
 
-    fn verified(expires_s: u64) -> Verified {
-        Verified {
+    fn verified(expires_s: u64) -> VerifiedToken {
+        VerifiedToken {
             user: User::new("u", "g"),
             expires_s: Some(expires_s),
-            witnesses: vec![(Bytes::from_static(b"/k"), 7)],
-            ..Verified::default()
+            dependencies: vec![(Bytes::from_static(b"/k"), 7)],
+            ..VerifiedToken::default()
         }
     }
 
     #[test]
     fn nothing_outlives_its_time_or_its_objects() {
-        let hash = Hash::of("t");
+        let hash = TokenHash::of("t");
         for (now_s, revision, holds) in [
             (9, Some(7), true),
             (10, Some(7), false),
             (9, Some(8), false),
             (9, None, false),
         ] {
-            let mut cache = Cache::default();
+            let mut cache = TokenCache::default();
             cache.put(hash, verified(10));
             assert_eq!(
                 cache.get(hash, now_s, |_| revision).is_some(),
@@ -98,21 +99,21 @@ mod tests {
             assert_eq!(
                 cache.get(hash, 9, |_| Some(7)).is_some(),
                 holds,
-                "gone for good"
+                "evicted permanently"
             );
         }
     }
 
     #[test]
     fn bounded() {
-        let mut cache = Cache::default();
-        for n in 0..MOST * 2 {
-            cache.put(Hash::of(&n.to_string()), verified(10));
+        let mut cache = TokenCache::default();
+        for n in 0..TOKENS_MAX * 2 {
+            cache.put(TokenHash::of(&n.to_string()), verified(10));
             assert!(
-                cache.get(Hash::of("0"), 9, |_| Some(7)).is_some(),
+                cache.get(TokenHash::of("0"), 9, |_| Some(7)).is_some(),
                 "in use, so kept"
             );
         }
-        assert!(cache.young.len() + cache.old.len() <= MOST);
+        assert!(cache.young.len() + cache.old.len() <= TOKENS_MAX);
     }
 }

@@ -19,58 +19,59 @@ const CREDENTIAL: &str = "authentication.kubernetes.io/credential-id";
 
 /// The claims.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Claims {
+pub struct TokenClaims {
     /// Its audiences.
     pub aud: Vec<String>,
-    /// The second of its end. None: it ends with its Secret, which holds it.
+    /// The expiry time in Unix seconds. If `None`, the token is valid as long as its Secret
+    /// contains it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exp: Option<u64>,
-    /// The second of its issue.
+    /// The issue time in Unix seconds.
     pub iat: u64,
     /// Its issuer.
     pub iss: String,
     /// Its id.
     pub jti: String,
-    /// The second of its beginning.
+    /// The start of validity in Unix seconds.
     pub nbf: u64,
     /// The user.
     pub sub: String,
     /// The objects that it depends on.
     #[serde(rename = "kubernetes.io")]
-    pub objects: Objects,
+    pub objects: TokenObjects,
 }
 
 /// The objects that a token depends on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Objects {
+pub struct TokenObjects {
     /// Their namespace.
     pub namespace: String,
     /// The account.
-    pub serviceaccount: Reference,
-    /// A Secret. The token ends with it.
+    pub serviceaccount: TokenObjectRef,
+    /// The Secret that the token is bound to. Deleting it invalidates the token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub secret: Option<Reference>,
+    pub secret: Option<TokenObjectRef>,
 }
 
 /// A reference to one object, identified by its uid.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Reference {
+pub struct TokenObjectRef {
     /// `metadata.name`.
     pub name: String,
     /// `metadata.uid`.
     pub uid: String,
 }
 
-impl Claims {
+impl TokenClaims {
     /// The keys of the objects that the token depends on, each with its expected uid.
     #[must_use]
-    pub fn stands_on(&self) -> Vec<(Bytes, &str)> {
-        let Objects {
+    pub fn dependencies(&self) -> Vec<(Bytes, &str)> {
+        let TokenObjects {
             namespace,
             serviceaccount,
             secret,
         } = &self.objects;
-        let at = |plural: &str, reference: &Reference| {
+        let at = |plural: &str, reference: &TokenObjectRef| {
             keys::object("", plural, Some(namespace), &reference.name)
         };
         let account = (at("serviceaccounts", serviceaccount), &*serviceaccount.uid);
@@ -100,13 +101,13 @@ impl Claims {
 }
 
 /// Puts a token into its Secret.
-pub fn keep(secret: &mut Value, token: &str) {
+pub fn store_token(secret: &mut Value, token: &str) {
     secret["data"]["token"] = STANDARD.encode(token).into();
 }
 
 /// True if the Secret holds this token.
 #[must_use]
-pub fn keeps(secret: &Value, token: &str) -> bool {
+pub fn contains_token(secret: &Value, token: &str) -> bool {
     secret["data"]["token"] == STANDARD.encode(token).as_str()
 }
 

@@ -1,5 +1,5 @@
-//! Issues and verifies tokens of service accounts, and publishes the keys with which others verify
-//! them.
+//! Issues and verifies service account tokens, and publishes the public keys (JWKS) that others
+//! verify them with.
 
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -7,50 +7,50 @@ use bytes::Bytes;
 use objects::metadata;
 use serde_json::{Value, json};
 
-use super::Verified;
-use super::claims::{Claims, Objects, keeps, user_name};
+use super::VerifiedToken;
+use super::claims::{TokenClaims, TokenObjects, contains_token, user_name};
 use super::jws::{self, Signer};
 
 /// The default issuer, as in Kubernetes.
 pub const DEFAULT_URL: &str = "https://kubernetes.default.svc.cluster.local";
 
-/// How far the clock may have been ahead when a token was issued. As with certificates, that is a day: then the
-/// tokens of a first start hold after the clock was corrected. All of them are issued to be used at once, so
-/// none is let in early.
+/// Allowed clock skew for a token's issue time. It is a day, as for certificates, so that tokens
+/// issued at first start stay valid after the clock is corrected. Every token is meant for
+/// immediate use, so the skew admits none too early.
 const SKEW_S: u64 = 24 * 60 * 60;
 
 /// Issues and verifies tokens for one issuer URL.
 #[derive(Debug)]
 pub struct Issuer {
     url: String,
-    /// Replaced while the cluster goes from one authority to the next.
-    keys: RwLock<Arc<Keys>>,
+    /// Replaced during CA rotation.
+    keys: RwLock<Arc<IssuerKeys>>,
 }
 
 #[derive(Debug, Default)]
-struct Keys {
-    /// The first one signs. The tokens of all of them count.
+struct IssuerKeys {
+    /// The first one signs. Tokens from any of them are accepted.
     signers: Vec<Signer>,
-    /// Public keys of signers that are gone.
+    /// Public keys of retired signers.
     retired: Vec<Vec<u8>>,
 }
 
-/// The content of a new token.
+/// The parameters of a new token.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wanted {
+pub struct TokenParams {
     /// Its audiences; empty means this API.
     pub audiences: Vec<String>,
     /// Its lifetime.
-    pub lasts_s: u64,
+    pub lifetime_s: u64,
     /// The objects that it depends on.
-    pub objects: Objects,
+    pub objects: TokenObjects,
 }
 
 impl Issuer {
     /// An issuer with this name.
     #[must_use]
     pub fn new(url: String, signer: Signer) -> Self {
-        let keys = Keys {
+        let keys = IssuerKeys {
             signers: vec![signer],
             retired: Vec::new(),
         };
@@ -60,14 +60,15 @@ impl Issuer {
         }
     }
 
-    /// From now on the first of these signs, and the tokens of all of them count. Of the tokens of `retired`
-    /// public keys only those count that a Secret holds. Nobody can make such a token with a stolen key.
+    /// Replaces the keys. The first signer signs new tokens, and tokens from any signer are
+    /// accepted. A token signed by a `retired` key is accepted only if a Secret contains it, so a
+    /// stolen retired key cannot be used to forge one.
     pub fn replace(&self, signers: Vec<Signer>, retired: Vec<Vec<u8>>) {
         let mut keys = self.keys.write().unwrap_or_else(PoisonError::into_inner);
-        *keys = Arc::new(Keys { signers, retired });
+        *keys = Arc::new(IssuerKeys { signers, retired });
     }
 
-    fn keys(&self) -> Arc<Keys> {
+    fn keys(&self) -> Arc<IssuerKeys> {
         Arc::clone(&self.keys.read().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -77,26 +78,32 @@ impl Issuer {
         &self.url
     }
 
-    /// Issues a token. Answers it with the second of its end. None if the system has no randomness.
+    /// Issues a token and returns it with its expiry time in Unix seconds. Returns `None` if the
+    /// system's random source fails.
     #[must_use]
-    pub fn issue(&self, wanted: Wanted, now_s: u64, id: String) -> Option<(String, u64)> {
-        let Wanted {
+    pub fn issue(&self, wanted: TokenParams, now_s: u64, id: String) -> Option<(String, u64)> {
+        let TokenParams {
             mut audiences,
-            lasts_s,
+            lifetime_s,
             objects,
         } = wanted;
         if audiences.is_empty() {
             audiences.push(self.url.clone());
         }
-        let expires_s = now_s.saturating_add(lasts_s);
+        let expires_s = now_s.saturating_add(lifetime_s);
         let token = self.sign(audiences, Some(expires_s), now_s, id, objects)?;
         Some((token, expires_s))
     }
 
-    /// Issues a token for this API that is valid as long as the Secret among the objects holds it. None if the
-    /// system has no randomness.
+    /// Issues a token for this API that stays valid as long as the Secret in `objects` contains it.
+    /// Returns `None` if the system's random source fails.
     #[must_use]
-    pub fn issue_kept(&self, objects: Objects, now_s: u64, id: String) -> Option<String> {
+    pub fn issue_for_secret(
+        &self,
+        objects: TokenObjects,
+        now_s: u64,
+        id: String,
+    ) -> Option<String> {
         self.sign(vec![self.url.clone()], None, now_s, id, objects)
     }
 
@@ -106,9 +113,9 @@ impl Issuer {
         exp: Option<u64>,
         now_s: u64,
         jti: String,
-        objects: Objects,
+        objects: TokenObjects,
     ) -> Option<String> {
-        self.keys().signers.first()?.sign(&Claims {
+        self.keys().signers.first()?.sign(&TokenClaims {
             aud,
             exp,
             iat: now_s,
@@ -120,17 +127,18 @@ impl Issuer {
         })
     }
 
-    /// The claims of a valid token of ours. The objects that it depends on are still to be checked.
+    /// Verifies a token from this issuer and returns its claims. The caller must still check the
+    /// objects that it depends on.
     #[must_use]
-    pub fn claims(&self, token: &str, now_s: u64) -> Option<Claims> {
+    pub fn claims(&self, token: &str, now_s: u64) -> Option<TokenClaims> {
         let keys = self.keys();
         let signed = keys.signers.iter().find_map(|one| one.verify(token));
         let kept = || {
             let mut retired = keys.retired.iter();
-            let claims: Option<Claims> = retired.find_map(|key| jws::verify_by(key, token));
+            let claims: Option<TokenClaims> = retired.find_map(|key| jws::verify_by(key, token));
             claims.filter(|claims| claims.exp.is_none())
         };
-        let claims: Claims = signed.or_else(kept)?;
+        let claims: TokenClaims = signed.or_else(kept)?;
         let account = &claims.objects.serviceaccount.name;
         let good = claims.iss == self.url
             && claims.exp.is_none_or(|end_s| end_s > now_s)
@@ -139,33 +147,33 @@ impl Issuer {
         good.then_some(claims)
     }
 
-    /// Checks the objects that a token depends on. `find` answers an object and its revision, or none if it is
-    /// missing or being deleted.
+    /// Checks the objects that a token depends on. `find` returns an object and its revision, or
+    /// `None` if it is missing or being deleted.
     pub fn verified(
         token: &str,
-        claims: &Claims,
+        claims: &TokenClaims,
         mut find: impl FnMut(&Bytes) -> Option<(Value, u64)>,
-    ) -> Option<Verified> {
-        let (mut witnesses, mut is_kept) = (Vec::new(), false);
-        for (key, wanted) in claims.stands_on() {
+    ) -> Option<VerifiedToken> {
+        let (mut dependencies, mut is_kept) = (Vec::new(), false);
+        for (key, wanted) in claims.dependencies() {
             let (object, revision) = find(&key)?;
             if metadata::text(&object, "uid") != wanted {
                 return None;
             }
-            is_kept |= keeps(&object, token);
-            witnesses.push((key, revision));
+            is_kept |= contains_token(&object, token);
+            dependencies.push((key, revision));
         }
-        // Whoever takes such a token out of its Secret ends it.
+        // Removing a non-expiring token from its Secret invalidates it.
         if claims.exp.is_none() && !is_kept {
             return None;
         }
-        Some(Verified {
+        Some(VerifiedToken {
             user: claims.user(),
             audiences: claims.aud.clone(),
             expires_s: claims.exp,
             id: Some(claims.jti.clone()),
             issued_s: Some(claims.iat),
-            witnesses,
+            dependencies,
         })
     }
 
@@ -200,7 +208,7 @@ impl Issuer {
 
 #[cfg(test)]
 mod tests {
-    use super::super::claims::{Reference, keep};
+    use super::super::claims::{TokenObjectRef, store_token};
     use super::*;
 
     const NOW_S: u64 = 1_800_000_000;
@@ -209,15 +217,15 @@ mod tests {
         Issuer::new(url.to_owned(), Signer::of(b"seed"))
     }
 
-    fn wanted(secret: bool) -> Wanted {
-        let reference = |name: &str, uid: &str| Reference {
+    fn wanted(secret: bool) -> TokenParams {
+        let reference = |name: &str, uid: &str| TokenObjectRef {
             name: name.to_owned(),
             uid: uid.to_owned(),
         };
-        Wanted {
+        TokenParams {
             audiences: Vec::new(),
-            lasts_s: 600,
-            objects: Objects {
+            lifetime_s: 600,
+            objects: TokenObjects {
                 namespace: "ns".to_owned(),
                 serviceaccount: reference("robot", "u1"),
                 secret: secret.then(|| reference("s", "u2")),
@@ -257,7 +265,7 @@ mod tests {
     #[test]
     fn an_earlier_signer_counts_until_it_is_gone_and_longer_for_kept_tokens() {
         let key = |seed: u64| {
-            crate::pki::Authority::create(seed)
+            crate::pki::ClusterCa::create(seed)
                 .unwrap()
                 .key_der()
                 .unwrap()
@@ -266,7 +274,7 @@ mod tests {
         let ours = Issuer::new("https://a".to_owned(), Signer::of(&old));
         let (short, _) = ours.issue(wanted(true), NOW_S, "1".into()).unwrap();
         let kept = ours
-            .issue_kept(wanted(true).objects, NOW_S, "2".into())
+            .issue_for_secret(wanted(true).objects, NOW_S, "2".into())
             .unwrap();
         let counts = |token: &str| ours.claims(token, NOW_S).is_some();
 
@@ -311,7 +319,7 @@ mod tests {
                 found.map(|uid| (json!({"metadata": {"uid": uid}}), 7))
             });
             assert_eq!(verified.is_some(), good, "{account:?} {secret:?}");
-            assert!(verified.is_none_or(|v| v.witnesses.len() == 2 && v.witnesses[0].1 == 7));
+            assert!(verified.is_none_or(|v| v.dependencies.len() == 2 && v.dependencies[0].1 == 7));
         }
     }
 
@@ -319,7 +327,10 @@ mod tests {
     fn a_token_without_an_end_lives_in_its_secret() {
         let ours = issuer("https://a");
         let objects = wanted(true).objects;
-        let issue = |id: &str| ours.issue_kept(objects.clone(), NOW_S, id.into()).unwrap();
+        let issue = |id: &str| {
+            ours.issue_for_secret(objects.clone(), NOW_S, id.into())
+                .unwrap()
+        };
         let (token, other) = (issue("1"), issue("2"));
         let century_s = 100 * 365 * 24 * 60 * 60;
         let claims = ours.claims(&token, NOW_S + century_s).unwrap();
@@ -328,7 +339,7 @@ mod tests {
                 let is_secret = key.starts_with(b"/core/secrets");
                 let mut object = json!({"metadata": {"uid": if is_secret { "u2" } else { "u1" }}});
                 if let Some(kept) = kept.filter(|_| is_secret) {
-                    keep(&mut object, kept);
+                    store_token(&mut object, kept);
                 }
                 Some((object, 7))
             });

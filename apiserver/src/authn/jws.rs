@@ -1,5 +1,5 @@
-//! Signed claims in the compact form of RFC 7515. There is one algorithm and one key; a token that
-//! names another algorithm is refused, whatever its signature.
+//! JSON Web Signatures in compact form (RFC 7515). A signer has one algorithm and one key; a token
+//! that names another algorithm is rejected regardless of its signature.
 
 use std::fmt;
 
@@ -17,16 +17,16 @@ use serde_json::{Value, json};
 
 use super::TOKEN_BYTES_MAX;
 
-/// The purpose from which the key is derived. Another purpose gives another key.
+/// The context string for key derivation. A different string yields a different key.
 const PURPOSE: &[u8] = b"stoa service account tokens";
 
 /// Signs and verifies claims.
 pub struct Signer {
-    key: Key,
+    key: JwsKey,
     id: String,
 }
 
-enum Key {
+enum JwsKey {
     Es256(Box<EcdsaKeyPair>),
     EdDsa(Ed25519KeyPair),
 }
@@ -40,17 +40,18 @@ impl fmt::Debug for Signer {
 }
 
 impl Signer {
-    /// The signer for a PKCS#8 key: the key itself if it is on P-256, as ours are, or else an
-    /// Ed25519 key derived from it. Every holder of the key gets the same signer.
+    /// Creates the signer for a PKCS#8 key. A P-256 key, which is what Stoa generates, is used
+    /// directly; for any other key an Ed25519 key is derived from it. The same key always yields
+    /// the same signer.
     ///
-    /// The signature of a certificate cannot pass for one of a token: the signed part of a
-    /// certificate is DER and begins with byte 0x30, that of a token is base64 of a JSON object and
-    /// begins with `eyJ`.
+    /// A certificate signature cannot be mistaken for a token signature: the signed part of a
+    /// certificate is DER and starts with byte 0x30, while that of a token is base64-encoded JSON
+    /// and starts with `eyJ`.
     #[must_use]
     pub fn of(pkcs8: &[u8]) -> Self {
         let random = SystemRandom::new();
         let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, pkcs8, &random)
-            .map_or_else(|_other| derived(pkcs8), |key| Key::Es256(Box::new(key)));
+            .map_or_else(|_other| derived(pkcs8), |key| JwsKey::Es256(Box::new(key)));
         let id = BASE64.encode(digest::digest(&digest::SHA256, key.public()));
         Self { key, id }
     }
@@ -59,20 +60,20 @@ impl Signer {
     #[must_use]
     pub fn algorithm(&self) -> &'static str {
         match self.key {
-            Key::Es256(_) => "ES256",
-            Key::EdDsa(_) => "EdDSA",
+            JwsKey::Es256(_) => "ES256",
+            JwsKey::EdDsa(_) => "EdDSA",
         }
     }
 
-    /// Signs claims. None if the system has no randomness.
+    /// Signs claims. Returns `None` if the system's random source fails.
     #[must_use]
     pub fn sign(&self, claims: &impl Serialize) -> Option<String> {
         let header = json!({"alg": self.algorithm(), "kid": self.id}).to_string();
         let claims = serde_json::to_vec(claims).ok()?;
         let signed = format!("{}.{}", BASE64.encode(header), BASE64.encode(claims));
         let signature = match &self.key {
-            Key::Es256(key) => key.sign(&SystemRandom::new(), signed.as_bytes()).ok()?,
-            Key::EdDsa(key) => key.sign(signed.as_bytes()),
+            JwsKey::Es256(key) => key.sign(&SystemRandom::new(), signed.as_bytes()).ok()?,
+            JwsKey::EdDsa(key) => key.sign(signed.as_bytes()),
         };
         Some(format!("{signed}.{}", BASE64.encode(signature)))
     }
@@ -81,8 +82,8 @@ impl Signer {
     #[must_use]
     pub fn verify<T: DeserializeOwned>(&self, token: &str) -> Option<T> {
         let algorithm: &dyn VerificationAlgorithm = match self.key {
-            Key::Es256(_) => &ECDSA_P256_SHA256_FIXED,
-            Key::EdDsa(_) => &ED25519,
+            JwsKey::Es256(_) => &ECDSA_P256_SHA256_FIXED,
+            JwsKey::EdDsa(_) => &ED25519,
         };
         let public = UnparsedPublicKey::new(algorithm, self.key.public());
         verify(token, (self.algorithm(), &self.id), &public)
@@ -95,14 +96,14 @@ impl Signer {
         let mut key = json!({"use": "sig", "kid": self.id, "alg": self.algorithm()});
         match self.key {
             // An uncompressed point: 0x04, then both coordinates.
-            Key::Es256(_) => {
+            JwsKey::Es256(_) => {
                 let (x, y) = public[1..].split_at((public.len() - 1) / 2);
                 key["kty"] = "EC".into();
                 key["crv"] = "P-256".into();
                 key["x"] = BASE64.encode(x).into();
                 key["y"] = BASE64.encode(y).into();
             }
-            Key::EdDsa(_) => {
+            JwsKey::EdDsa(_) => {
                 key["kty"] = "OKP".into();
                 key["crv"] = "Ed25519".into();
                 key["x"] = BASE64.encode(public).into();
@@ -112,7 +113,7 @@ impl Signer {
     }
 }
 
-/// The claims of a token that was signed by the key on P-256 with this public part.
+/// Verifies a token against a P-256 public key and returns its claims.
 #[must_use]
 pub fn verify_by<T: DeserializeOwned>(public: &[u8], token: &str) -> Option<T> {
     let id = BASE64.encode(digest::digest(&digest::SHA256, public));
@@ -137,7 +138,7 @@ fn verify<T: DeserializeOwned>(
     serde_json::from_slice(&BASE64.decode(claims).ok()?).ok()
 }
 
-impl Key {
+impl JwsKey {
     fn public(&self) -> &[u8] {
         match self {
             Self::Es256(key) => key.public_key().as_ref(),
@@ -146,11 +147,11 @@ impl Key {
     }
 }
 
-fn derived(pkcs8: &[u8]) -> Key {
+fn derived(pkcs8: &[u8]) -> JwsKey {
     let seed = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, pkcs8), PURPOSE);
-    Key::EdDsa(
+    JwsKey::EdDsa(
         Ed25519KeyPair::from_seed_unchecked(seed.as_ref())
-            .expect("every 32 bytes are a seed of Ed25519"),
+            .expect("any 32 bytes are a valid Ed25519 seed"),
     )
 }
 

@@ -1,40 +1,40 @@
 //! TokenRequest of authentication.k8s.io/v1: its fields and their checks. Limits and texts are
 //! those of pkg/apis/authentication/validation and of the storage of `serviceaccounts/token`.
 
-use objects::body::shaped;
-use objects::status::{Cause, Failure, Gr};
+use objects::body::deserialize;
+use objects::status::{GroupResource, StatusCause, StatusError};
 use serde::Deserialize;
 use serde_json::Value;
 
 /// The default lifetime of a token.
-const LASTS_S: i64 = 60 * 60;
+const LIFETIME_S: i64 = 60 * 60;
 
-const LASTS_S_MIN: i64 = 10 * 60;
+const LIFETIME_S_MIN: i64 = 10 * 60;
 
-const LASTS_S_MAX: i64 = 1 << 32;
+const LIFETIME_S_MAX: i64 = 1 << 32;
 
-/// The longest lifetime. Longer ones would never be renewed.
-const LASTS_S_GIVEN: i64 = 365 * 24 * 60 * 60;
+/// Longer lifetimes are shortened to this, because such tokens would never be rotated.
+const LIFETIME_S_GRANTED_MAX: i64 = 365 * 24 * 60 * 60;
 
-/// Most audiences of one token.
+/// Maximum number of audiences of one token.
 const AUDIENCES_MAX: usize = 64;
 
 /// The fields of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Spec {
+pub struct TokenRequestSpec {
     /// The token's audiences.
     pub audiences: Vec<String>,
     /// Its lifetime.
     pub expiration_seconds: Option<i64>,
-    /// The object that it ends with.
-    pub bound_object_ref: Option<Bound>,
+    /// The object that the token is bound to.
+    pub bound_object_ref: Option<BoundObjectReference>,
 }
 
-/// The object that a token ends with.
+/// The object that a token is bound to. Deleting the object invalidates the token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Bound {
+pub struct BoundObjectReference {
     /// `Secret`. There are no Pods and Nodes here.
     pub kind: String,
     /// `v1`.
@@ -45,34 +45,38 @@ pub struct Bound {
     pub uid: String,
 }
 
-impl Spec {
-    /// Reads and checks a TokenRequest for the account of this name. Answers warnings, too.
+impl TokenRequestSpec {
+    /// Parses and validates a TokenRequest for the named service account. Also returns warnings.
     ///
     /// # Errors
-    /// 400 for a request that names another account or does not decode, 422 for a lifetime out of
-    /// bounds.
-    pub fn of(body: &Value, namespace: &str, name: &str) -> Result<(Self, Vec<String>), Failure> {
-        check_place(body, namespace, name)?;
+    /// 400 if the request names another account or cannot be decoded, 422 if the lifetime is out of
+    /// range.
+    pub fn of(
+        body: &Value,
+        namespace: &str,
+        name: &str,
+    ) -> Result<(Self, Vec<String>), StatusError> {
+        check_identity(body, namespace, name)?;
         let spec = body.get("spec").filter(|spec| !spec.is_null()).cloned();
         let mut spec: Self = spec.map_or(Ok(Self::default()), |spec| {
-            shaped(spec, "spec of a TokenRequest")
+            deserialize(spec, "spec of a TokenRequest")
         })?;
-        let lasts_s = spec.expiration_seconds.unwrap_or(LASTS_S);
-        let causes = problems(&spec, lasts_s);
+        let lifetime_s = spec.expiration_seconds.unwrap_or(LIFETIME_S);
+        let causes = problems(&spec, lifetime_s);
         if !causes.is_empty() {
-            return Err(Failure::invalid(
+            return Err(StatusError::invalid(
                 "authentication.k8s.io",
                 "TokenRequest",
                 "",
                 causes,
             ));
         }
-        let given_s = lasts_s.min(LASTS_S_GIVEN);
+        let given_s = lifetime_s.min(LIFETIME_S_GRANTED_MAX);
         spec.expiration_seconds = Some(given_s);
         let mut warnings = Vec::new();
-        if given_s < lasts_s {
+        if given_s < lifetime_s {
             warnings.push(format!(
-                "requested expiration of {lasts_s} seconds shortened to {given_s} seconds"
+                "requested expiration of {lifetime_s} seconds shortened to {given_s} seconds"
             ));
         }
         Ok((spec, warnings))
@@ -80,15 +84,15 @@ impl Spec {
 
     /// The lifetime of the token.
     #[must_use]
-    pub fn lasts_s(&self) -> u64 {
-        u64::try_from(self.expiration_seconds.unwrap_or(LASTS_S)).unwrap_or(0)
+    pub fn lifetime_s(&self) -> u64 {
+        u64::try_from(self.expiration_seconds.unwrap_or(LIFETIME_S)).unwrap_or(0)
     }
 
-    /// The Secret that the token ends with.
+    /// Returns the Secret that the token is bound to, if any.
     ///
     /// # Errors
-    /// 400 for an object of another kind.
-    pub fn secret(&self) -> Result<Option<&Bound>, Failure> {
+    /// 400 if the bound object is of another kind.
+    pub fn secret(&self) -> Result<Option<&BoundObjectReference>, StatusError> {
         let Some(bound) = &self.bound_object_ref else {
             return Ok(None);
         };
@@ -100,18 +104,18 @@ impl Spec {
             .split_once('/')
             .unwrap_or(("", &bound.api_version));
         let kind = &bound.kind;
-        Err(Failure::bad_request(format!(
+        Err(StatusError::bad_request(format!(
             "cannot bind token to object of type {group}/{version}, Kind={kind}"
         )))
     }
 }
 
-impl Bound {
+impl BoundObjectReference {
     /// Checks the uid of the object that was found.
     ///
     /// # Errors
     /// 409.
-    pub fn check_uid(&self, uid: &str) -> Result<(), Failure> {
+    pub fn check_uid(&self, uid: &str) -> Result<(), StatusError> {
         if self.uid.is_empty() || self.uid == uid {
             return Ok(());
         }
@@ -120,15 +124,15 @@ impl Bound {
             "the UID in the bound object reference ({wanted}) does not match the UID in record ({uid}). \
              The object might have been deleted and then recreated"
         );
-        Err(Failure::conflict(
-            &Gr::new("", &self.kind),
+        Err(StatusError::conflict(
+            &GroupResource::new("", &self.kind),
             &self.name,
             &text,
         ))
     }
 }
 
-fn check_place(body: &Value, namespace: &str, name: &str) -> Result<(), Failure> {
+fn check_identity(body: &Value, namespace: &str, name: &str) -> Result<(), StatusError> {
     for (field, expected, text) in [
         ("name", name, "must match the service account name"),
         (
@@ -139,7 +143,7 @@ fn check_place(body: &Value, namespace: &str, name: &str) -> Result<(), Failure>
     ] {
         let found = body["metadata"][field].as_str().unwrap_or_default();
         if !found.is_empty() && found != expected {
-            return Err(Failure::bad_request(format!(
+            return Err(StatusError::bad_request(format!(
                 "metadata.{field}: {found:?} {text}"
             )));
         }
@@ -150,7 +154,7 @@ fn check_place(body: &Value, namespace: &str, name: &str) -> Result<(), Failure>
     ] {
         let found = body[field].as_str().unwrap_or_default();
         if !found.is_empty() && found != expected {
-            return Err(Failure::bad_request(format!(
+            return Err(StatusError::bad_request(format!(
                 "the {field} in the data ({found}) does not match the expected {field} ({expected})"
             )));
         }
@@ -158,23 +162,23 @@ fn check_place(body: &Value, namespace: &str, name: &str) -> Result<(), Failure>
     Ok(())
 }
 
-fn problems(spec: &Spec, lasts_s: i64) -> Vec<Cause> {
+fn problems(spec: &TokenRequestSpec, lifetime_s: i64) -> Vec<StatusCause> {
     let field = "spec.expirationSeconds";
     let mut causes = Vec::new();
-    if lasts_s < LASTS_S_MIN {
+    if lifetime_s < LIFETIME_S_MIN {
         const TEXT: &str = "may not specify a duration less than 10 minutes";
-        causes.push(Cause::invalid(field, &lasts_s.into(), TEXT));
+        causes.push(StatusCause::invalid(field, &lifetime_s.into(), TEXT));
     }
-    if lasts_s > LASTS_S_MAX {
+    if lifetime_s > LIFETIME_S_MAX {
         const TEXT: &str = "may not specify a duration larger than 2^32 seconds";
-        causes.push(Cause::invalid(field, &lasts_s.into(), TEXT));
+        causes.push(StatusCause::invalid(field, &lifetime_s.into(), TEXT));
     }
     if spec.audiences.len() > AUDIENCES_MAX {
         let text = format!(
             "Too many: {}: must have at most {AUDIENCES_MAX} items",
             spec.audiences.len()
         );
-        causes.push(Cause::of("spec.audiences", text));
+        causes.push(StatusCause::of("spec.audiences", text));
     }
     causes
 }
@@ -186,7 +190,7 @@ mod tests {
 
     #[test]
     fn requests() {
-        let of = |spec: Value| Spec::of(&json!({ "spec": spec }), "ns", "robot");
+        let of = |spec: Value| TokenRequestSpec::of(&json!({ "spec": spec }), "ns", "robot");
         for (spec, outcome) in [
             (json!(null), Ok(3600)),
             (json!({"expirationSeconds": 600}), Ok(600)),
@@ -202,7 +206,7 @@ mod tests {
             (json!(["a"]), Err(400)),
         ] {
             let found = of(spec.clone())
-                .map(|(spec, _)| spec.lasts_s())
+                .map(|(spec, _)| spec.lifetime_s())
                 .map_err(|f| f.code());
             assert_eq!(found, outcome, "{spec}");
         }
@@ -216,7 +220,12 @@ mod tests {
         );
         for metadata in [json!({"name": "x"}), json!({"namespace": "x"})] {
             let body = json!({ "metadata": metadata });
-            assert_eq!(Spec::of(&body, "ns", "robot").unwrap_err().code(), 400);
+            assert_eq!(
+                TokenRequestSpec::of(&body, "ns", "robot")
+                    .unwrap_err()
+                    .code(),
+                400
+            );
         }
     }
 
@@ -228,15 +237,15 @@ mod tests {
             ("Secret", "g/v1", 400),
         ] {
             let body = json!({"spec": {"boundObjectRef": {"kind": kind, "apiVersion": version, "name": "s"}}});
-            let (spec, _) = Spec::of(&body, "ns", "robot").unwrap();
-            let answer = spec.secret().map_or_else(|f| f.code(), |_| 200);
-            assert_eq!(answer, code, "{kind}");
+            let (spec, _) = TokenRequestSpec::of(&body, "ns", "robot").unwrap();
+            let response = spec.secret().map_or_else(|f| f.code(), |_| 200);
+            assert_eq!(response, code, "{kind}");
         }
-        let bound = Bound {
+        let bound = BoundObjectReference {
             kind: "Secret".into(),
             name: "s".into(),
             uid: "u1".into(),
-            ..Bound::default()
+            ..BoundObjectReference::default()
         };
         assert!(bound.check_uid("u1").is_ok());
         assert_eq!(bound.check_uid("u2").unwrap_err().code(), 409);

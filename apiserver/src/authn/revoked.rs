@@ -10,26 +10,26 @@ use std::sync::Arc;
 use bytes::Bytes;
 use jiff::Timestamp;
 use manifests::kinds::GROUP;
-use objects::derived::{Derive, Mark};
+use objects::derived::{Derive, KeyRevision};
 use objects::{keys, object};
 use serde_json::Value;
-use store::Item;
+use store::KvItem;
 
 use crate::pki::serial_of;
 
-/// Plural of the objects that revoke.
+/// The plural name of the Revocation resource.
 pub const PLURAL: &str = "revocations";
 
 /// All revocations at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Revoked {
+pub struct RevocationList {
     serials: HashSet<String>,
     tokens: HashSet<String>,
-    /// For each user the second up to which all credentials are revoked.
+    /// Per user, the time in Unix seconds up to which all issued credentials are revoked.
     users: HashMap<String, u64>,
 }
 
-impl Derive for Revoked {
+impl Derive for RevocationList {
     /// The Revocation object.
     type Part = Value;
 
@@ -37,16 +37,16 @@ impl Derive for Revoked {
         keys::resource(GROUP, PLURAL)
     }
 
-    fn part(item: &Item) -> Value {
+    fn part(item: &KvItem) -> Value {
         object::decode(item)
     }
 
-    fn whole(objects: &[(Mark, Arc<Value>)]) -> Self {
+    fn whole(objects: &[(KeyRevision, Arc<Value>)]) -> Self {
         Self::of(objects.iter().map(|(_, object)| &**object))
     }
 }
 
-impl Revoked {
+impl RevocationList {
     /// Combines Revocation objects.
     #[must_use]
     pub fn of<'a>(objects: impl IntoIterator<Item = &'a Value>) -> Self {
@@ -67,7 +67,7 @@ impl Revoked {
         }
         if let Some(user) = text("user") {
             let created = object["metadata"]["creationTimestamp"].as_str();
-            // A time that does not parse revokes everything.
+            // An unparsable time revokes all of the user's credentials.
             let until_s = seconds(text("issuedBefore").or(created)).unwrap_or(u64::MAX);
             let last = self.users.entry(user.to_owned()).or_default();
             *last = until_s.max(*last);
@@ -87,8 +87,8 @@ impl Revoked {
         id.is_some_and(|id| self.tokens.contains(id)) || self.user(user, issued_s)
     }
 
-    /// Credentials from the very second of the revocation are revoked too, because their order is
-    /// unknown.
+    /// Credentials issued in the same second as the revocation are revoked too, because the order
+    /// of the two is unknown.
     fn user(&self, user: &str, issued_s: Option<u64>) -> bool {
         let last = self.users.get(user);
         last.is_some_and(|&until_s| issued_s.unwrap_or(0) <= until_s)
@@ -108,10 +108,10 @@ mod tests {
     const MADE: &str = "2027-01-15T08:00:00Z";
     const MADE_S: u64 = 1_800_000_000;
 
-    fn revoked(specs: &[Value]) -> Revoked {
+    fn revoked(specs: &[Value]) -> RevocationList {
         let object = |spec: &Value| json!({"metadata": {"creationTimestamp": MADE}, "spec": spec});
         let objects: Vec<Value> = specs.iter().map(object).collect();
-        Revoked::of(&objects)
+        RevocationList::of(&objects)
     }
 
     #[test]

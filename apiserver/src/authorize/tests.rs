@@ -1,16 +1,16 @@
-//! The hard-wired rules, and that roles add to them but never for our own programs.
+//! Tests the hard-wired rules, and that roles extend them except for Stoa's own components.
 
 use super::*;
 use serde_json::json;
 
-fn authorize(user: &User, attributes: &Attributes) -> Result<(), Failure> {
+fn authorize(user: &User, attributes: &RequestAttributes) -> Result<(), StatusError> {
     Authorizer::default().authorize(user, attributes)
 }
 
-fn asked(verb: &str, resource: &str, name: &str, field_selector: &str) -> Attributes {
+fn attributes(verb: &str, resource: &str, name: &str, field_selector: &str) -> RequestAttributes {
     let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
     let core = matches!(resource, "events" | "secrets" | "configmaps");
-    Attributes {
+    RequestAttributes {
         verb: verb.into(),
         group: if core { "" } else { GROUP }.into(),
         version: "v1".into(),
@@ -18,7 +18,7 @@ fn asked(verb: &str, resource: &str, name: &str, field_selector: &str) -> Attrib
         subresource: subresource.into(),
         name: name.into(),
         field_selector: field_selector.into(),
-        ..Attributes::default()
+        ..RequestAttributes::default()
     }
 }
 
@@ -75,14 +75,18 @@ fn agents() {
         ("create", "join", "", "", true),
         ("create", "offers/accept", "o", "", false),
     ] {
-        let answer = authorize(&a1, &asked(verb, resource, name, fields));
-        assert_eq!(answer.is_ok(), allowed, "{verb} {resource} {name} {fields}");
+        let response = authorize(&a1, &attributes(verb, resource, name, fields));
+        assert_eq!(
+            response.is_ok(),
+            allowed,
+            "{verb} {resource} {name} {fields}"
+        );
     }
 }
 
 #[test]
 fn others() {
-    let everything = asked("delete", "members", "s1", "");
+    let everything = attributes("delete", "members", "s1", "");
     for (user, allowed) in [
         (User::new("admin", MASTERS), true),
         (User::new("stoa:server:s1", SERVERS), true),
@@ -99,10 +103,10 @@ fn others() {
         );
     }
     let joiner = User::new("stoa:joiner:agent", JOINERS);
-    assert!(authorize(&joiner, &asked("create", "join", "", "")).is_ok());
-    assert!(authorize(&joiner, &asked("list", "tasks", "", "")).is_err());
+    assert!(authorize(&joiner, &attributes("create", "join", "", "")).is_ok());
+    assert!(authorize(&joiner, &attributes("list", "tasks", "", "")).is_err());
     let mallory = User::new("mallory", "people");
-    let mut list = asked("list", "tasks", "", "");
+    let mut list = attributes("list", "tasks", "", "");
     list.namespace = "ns".into();
     assert_eq!(
         authorize(&mallory, &list).unwrap_err().message(),
@@ -133,10 +137,10 @@ fn paths() {
         (Some(&admin), "/stoa/v1/snapshot", 200),
     ] {
         let authorizer = Authorizer::default();
-        let answer = authorizer
+        let response = authorizer
             .authorize_path(user, "get", path)
             .map_or_else(|f| f.code(), |()| 200);
-        assert_eq!(answer, code, "{path}");
+        assert_eq!(response, code, "{path}");
     }
 }
 
@@ -156,21 +160,21 @@ fn ownership() {
     }
 }
 
-/// One role: everything on everything, for everybody who showed credentials and for agents.
+/// One role that grants everything to all authenticated users and to agents.
 fn everything() -> Authorizer {
     let piece = |plural: &str, object: &Value| {
-        let parts = objects::keys::Parts {
+        let parts = objects::keys::ObjectKeyParts {
             group: crate::rbac::GROUP,
             plural,
             namespace: None,
             name: "all",
         };
-        Arc::new(crate::rbac::piece::Piece::read(&parts, object).unwrap())
+        Arc::new(crate::rbac::parse::RbacObject::read(&parts, object).unwrap())
     };
-    let rules = [Rule::everything(), Rule::everywhere()];
+    let rules = [PolicyRule::everything(), PolicyRule::everywhere()];
     let groups =
         [AUTHENTICATED, AGENTS, JOINERS].map(|name| json!({"kind": "Group", "name": name}));
-    Authorizer::of(Arc::new(Rules::of(&[
+    Authorizer::of(Arc::new(RbacIndex::of(&[
         piece("clusterroles", &json!({ "rules": rules })),
         piece(
             "clusterrolebindings",
@@ -182,7 +186,7 @@ fn everything() -> Authorizer {
 #[test]
 fn roles_do_not_widen_our_own_programs() {
     let authorizer = everything();
-    let delete = asked("delete", "members", "s1", "");
+    let delete = attributes("delete", "members", "s1", "");
     for (user, allowed) in [
         (User::new("jane", "people").authenticated(), true),
         (User::new("jane", "people"), false),
@@ -193,10 +197,10 @@ fn roles_do_not_widen_our_own_programs() {
             false,
         ),
     ] {
-        let answer = authorizer.authorize(&user, &delete);
-        assert_eq!(answer.is_ok(), allowed, "{user:?}");
-        let answer = authorizer.authorize_path(Some(&user), "get", "/stoa/v1/snapshot");
-        assert_eq!(answer.is_ok(), allowed, "{user:?}");
+        let response = authorizer.authorize(&user, &delete);
+        assert_eq!(response.is_ok(), allowed, "{user:?}");
+        let response = authorizer.authorize_path(Some(&user), "get", "/stoa/v1/snapshot");
+        assert_eq!(response.is_ok(), allowed, "{user:?}");
     }
     let jane = User::new("jane", "people").authenticated();
     assert_eq!(
@@ -219,7 +223,7 @@ fn everybody_may_discover() {
         ("get", "/metrics", false),
         ("get", "/etc/passwd", false),
     ] {
-        let answer = authorizer.authorize_path(Some(&jane), verb, path);
-        assert_eq!(answer.is_ok(), allowed, "{verb} {path}");
+        let response = authorizer.authorize_path(Some(&jane), verb, path);
+        assert_eq!(response.is_ok(), allowed, "{verb} {path}");
     }
 }

@@ -1,20 +1,20 @@
 //! The default roles and bindings.
 
-use manifests::kinds::{Row, TABLE};
-use objects::running::INSIDE;
+use manifests::kinds::{StoaKindInfo, TABLE};
+use objects::task_subresources::SESSION_SUBRESOURCES;
 use objects::user::{AUTHENTICATED, MASTERS, SERVICE_ACCOUNTS, UNAUTHENTICATED};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::authorize::DISCOVERY;
 use crate::rbac::GROUP;
-use crate::special::task::rights::{AGENT_USERS, HOST_NETWORKS, HOST_PATHS, USERS};
+use crate::special::task::host_permissions::{AGENT_USERS, HOST_NETWORKS, HOST_PATHS, USERS};
 
-/// Role, and group, of Mesos's clients that show no credentials.
+/// The role and the group of Mesos clients that present no credentials.
 const MESOS: &str = "stoa:mesos-frameworks";
 
-/// Role of those clients. They are programs of root or of the server's user, who can read the administrator's
-/// credentials anyway.
+/// An additional role for those clients. They run as root or as the server's user, so they can read
+/// the administrator's credentials anyway.
 const MESOS_LOCAL: &str = "stoa:mesos-local";
 
 const READ: &[&str] = &["get", "list", "watch"];
@@ -42,13 +42,13 @@ const EDITED_CORE: &[&str] = &[
     "services",
 ];
 
-/// Disruption budgets. Their status is the controllers'.
+/// PodDisruptionBudgets. Only the controllers write their status.
 const BUDGETS: &[&str] = &["poddisruptionbudgets", "poddisruptionbudgets/status"];
 
 /// Paths for anonymous clients.
 const PUBLIC: &[&str] = &["/healthz", "/livez", "/readyz", "/version", "/version/"];
 
-/// Plural, name and object of each, in the order of their creation.
+/// Returns the plural, name and body of every default role and binding, in creation order.
 #[must_use]
 pub fn objects() -> Vec<(&'static str, String, Value)> {
     let roles = roles().into_iter().map(|role| ("clusterroles", role));
@@ -62,8 +62,8 @@ pub fn objects() -> Vec<(&'static str, String, Value)> {
     named.collect()
 }
 
-/// The role as it should be stored: ours, with the additions of administrators. None if they have
-/// set `autoupdate: "false"`.
+/// Returns the role or binding to store: the default, merged with administrators' additions.
+/// Returns `None` if they have set `autoupdate: "false"`.
 #[must_use]
 pub fn reconcile(mut ours: Value, present: Option<&Value>) -> Option<Value> {
     const AUTOUPDATE: &str = "/metadata/annotations/rbac.authorization.kubernetes.io~1autoupdate";
@@ -91,9 +91,9 @@ fn roles() -> Vec<Value> {
     let everywhere = json!({"nonResourceURLs": ["*"], "verbs": ["*"]});
     let mut roles = vec![
         role("cluster-admin", &[], &[everything, everywhere]),
-        gathering("admin", &["admin"], &[]),
-        gathering("edit", &["edit"], &["admin"]),
-        gathering("view", &["view"], &["edit"]),
+        aggregated_role("admin", &["admin"], &[]),
+        aggregated_role("edit", &["edit"], &["admin"]),
+        aggregated_role("view", &["view"], &["edit"]),
         role("system:aggregate-to-admin", &["admin"], &admin()),
         role("system:aggregate-to-edit", &["edit"], &edit()),
         role("system:aggregate-to-view", &["view"], &view()),
@@ -105,7 +105,7 @@ fn roles() -> Vec<Value> {
     roles
 }
 
-/// Running frameworks, and nothing else: what Mesos's clients may do that show no credentials.
+/// The rules for unauthenticated Mesos clients: running frameworks and nothing else.
 fn frameworks() -> Vec<Value> {
     let own = ["frameworks", "tasks", "offers"];
     vec![
@@ -125,7 +125,7 @@ fn frameworks() -> Vec<Value> {
     ]
 }
 
-/// Roles for all users, and for programs that check others' permissions.
+/// Roles for all users, and for components that check other users' permissions.
 fn everybody() -> [Value; 5] {
     let authentication = "authentication.k8s.io";
     let authorization = "authorization.k8s.io";
@@ -160,7 +160,7 @@ fn everybody() -> [Value; 5] {
     ]
 }
 
-/// Our kinds in namespaces, with their status and the output of tasks.
+/// Stoa's namespaced resources, with their status subresources and task logs.
 fn viewed() -> Vec<String> {
     let mut viewed = vec!["tasks/log".to_owned(), "usage".to_owned()];
     for (_, plural) in in_namespaces() {
@@ -170,21 +170,25 @@ fn viewed() -> Vec<String> {
     viewed
 }
 
-/// What leads into running tasks. It is for those who may start tasks of their own there.
-fn inside() -> Vec<String> {
-    INSIDE.iter().map(|name| format!("tasks/{name}")).collect()
+/// The exec, attach and port-forward subresources. They go to users who may create tasks in the
+/// namespace anyway.
+fn exec_subresources() -> Vec<String> {
+    SESSION_SUBRESOURCES
+        .iter()
+        .map(|name| format!("tasks/{name}"))
+        .collect()
 }
 
-/// Our kinds in namespaces that people write.
+/// Stoa's namespaced resources that users write.
 fn edited() -> Vec<String> {
-    let edited = in_namespaces().filter(|(row, _)| row.edited);
+    let edited = in_namespaces().filter(|(row, _)| row.is_editable);
     let mut edited: Vec<String> = edited.map(|(_, plural)| plural).collect();
     edited.sort();
     edited
 }
 
-/// The rows of our kinds in namespaces, each with its plural.
-fn in_namespaces() -> impl Iterator<Item = (&'static Row, String)> {
+/// The table rows of Stoa's namespaced kinds, each with its plural.
+fn in_namespaces() -> impl Iterator<Item = (&'static StoaKindInfo, String)> {
     TABLE.iter().filter_map(|row| {
         let spec = (row.definition)().spec;
         (spec.scope == "Namespaced").then_some((row, spec.names.plural))
@@ -217,7 +221,7 @@ fn edit() -> Vec<Value> {
             &["create"],
         ),
         on(&["stoa.dev"], &[HOST_NETWORKS, USERS], &["use"]),
-        on(&["stoa.dev"], &inside(), &["create"]),
+        on(&["stoa.dev"], &exec_subresources(), &["create"]),
     ]
 }
 
@@ -260,21 +264,21 @@ fn paths(paths: &[&str]) -> Value {
 }
 
 /// A role that is aggregated into the roles of these names.
-fn role(name: &str, gathered_by: &[&str], rules: &[Value]) -> Value {
+fn role(name: &str, aggregated_by: &[&str], rules: &[Value]) -> Value {
     json!({
         "apiVersion": format!("{GROUP}/v1"), "kind": "ClusterRole",
-        "metadata": metadata(name, gathered_by), "rules": rules,
+        "metadata": metadata(name, aggregated_by), "rules": rules,
     })
 }
 
-fn gathering(name: &str, gathers: &[&str], gathered_by: &[&str]) -> Value {
-    let selectors: Vec<Value> = gathers
+fn aggregated_role(name: &str, selects: &[&str], aggregated_by: &[&str]) -> Value {
+    let selectors: Vec<Value> = selects
         .iter()
         .map(|word| json!({"matchLabels": {label(word): "true"}}))
         .collect();
     json!({
         "apiVersion": format!("{GROUP}/v1"), "kind": "ClusterRole",
-        "metadata": metadata(name, gathered_by),
+        "metadata": metadata(name, aggregated_by),
         "aggregationRule": {"clusterRoleSelectors": selectors},
     })
 }
@@ -291,9 +295,9 @@ fn binding(name: &str, role: &str, groups: &[&str]) -> Value {
     })
 }
 
-fn metadata(name: &str, gathered_by: &[&str]) -> Value {
+fn metadata(name: &str, aggregated_by: &[&str]) -> Value {
     let mut labels = json!({"kubernetes.io/bootstrapping": "rbac-defaults"});
-    for word in gathered_by {
+    for word in aggregated_by {
         labels[label(word)] = "true".into();
     }
     let annotations = json!({"rbac.authorization.kubernetes.io/autoupdate": "true"});

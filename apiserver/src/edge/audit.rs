@@ -1,5 +1,5 @@
 //! Writes the audit log. Each request has a record, and one thread writes finished records to the
-//! file. A full queue slows requests down, but loses no record of them.
+//! file. A full queue applies backpressure to requests instead of dropping records.
 
 mod file;
 mod transaction;
@@ -17,63 +17,63 @@ use http::HeaderValue;
 use http::request::Parts;
 use http_body_util::BodyExt;
 use jiff::Timestamp;
-use objects::object::Form;
-use objects::user::{Attributes, User};
+use objects::object::ResponseObject;
+use objects::user::{RequestAttributes, User};
 use objects::{keys, metadata};
 use tokio::sync::{mpsc, oneshot};
 
-use super::info;
+use super::request_info;
 use crate::ambient;
-use crate::audit::policy::{Asked, Decision, Stage};
-use crate::audit::{Event, Level, Noted, Policy};
+use crate::audit::policy::{AuditDecision, AuditStage, AuditedRequest};
+use crate::audit::{AuditData, AuditLevel, AuditPolicy, Event};
 use crate::call::Annotations;
 
-/// Most records that wait to be written.
+/// Maximum number of records waiting to be written.
 const QUEUE: usize = 4_096;
 
-/// Longer answers are not recorded, so that they need not be held in memory.
-const ANSWER_BYTES_MAX: u64 = 1 << 20;
+/// Longer response bodies are not recorded, so that they need not be buffered.
+const RESPONSE_BYTES_MAX: u64 = 1 << 20;
 
 /// Where and how the audit log is written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// The file. Older files lie beside it, named by their end.
+    /// The log file. Rotated files are kept next to it, with the rotation time in their names.
     pub path: PathBuf,
-    /// Which requests are recorded, and in which detail.
-    pub policy: Policy,
-    /// A file that would exceed this size is renamed, and a new one begins.
+    /// Which requests are recorded, and at which level.
+    pub policy: AuditPolicy,
+    /// The file is rotated before it would exceed this size.
     pub file_bytes: u64,
-    /// Older files kept; 0: all.
+    /// How many rotated files to keep; 0 keeps all.
     pub backups: usize,
-    /// Older files are removed after this time; zero: never.
+    /// Rotated files are removed after this time; zero means never.
     pub age: Duration,
 }
 
 /// Writes records.
 #[derive(Debug)]
 pub(crate) struct Audit {
-    policy: Policy,
-    to: mpsc::Sender<Message>,
+    policy: AuditPolicy,
+    to: mpsc::Sender<AuditCommand>,
     lost: Arc<AtomicU64>,
 }
 
 #[derive(Debug)]
-enum Message {
+enum AuditCommand {
     Line(Vec<u8>),
-    /// Answered when all earlier records are in the file.
+    /// Acknowledged once all earlier records are in the file.
     Flush(oneshot::Sender<()>),
 }
 
-/// The facts about one request. They are collected while it is answered, and clones share them.
+/// The audit record of one request, filled in while it is handled. Clones share their content.
 #[derive(Clone, Debug)]
-pub(crate) struct Record {
+pub(crate) struct AuditRecord {
     audit: Arc<Audit>,
-    noted: Arc<Mutex<Noted>>,
-    head: Arc<Head>,
+    data: Arc<Mutex<AuditData>>,
+    head: Arc<AuditRequestHead>,
 }
 
 #[derive(Debug)]
-struct Head {
+struct AuditRequestHead {
     id: HeaderValue,
     uri: String,
     method: String,
@@ -81,7 +81,7 @@ struct Head {
     agent: String,
     received: Timestamp,
     /// The parts of a transaction.
-    operations: Mutex<Vec<transaction::Operation>>,
+    operations: Mutex<Vec<transaction::AuditedOperation>>,
 }
 
 impl Audit {
@@ -92,7 +92,7 @@ impl Audit {
     pub(crate) fn start(options: Options) -> std::io::Result<Arc<Self>> {
         let (to, from) = mpsc::channel(QUEUE);
         let lost = Arc::new(AtomicU64::new(0));
-        let file = file::Log::open(&options)?;
+        let file = file::AuditFile::open(&options)?;
         let count = Arc::clone(&lost);
         std::thread::Builder::new()
             .name("audit".to_owned())
@@ -109,20 +109,20 @@ impl Audit {
     /// Waits until all records so far are in the file.
     pub(crate) async fn flush(&self) {
         let (done, flushed) = oneshot::channel();
-        if self.to.send(Message::Flush(done)).await.is_ok() {
+        if self.to.send(AuditCommand::Flush(done)).await.is_ok() {
             _ = flushed.await;
         }
     }
 
-    /// A record for a request, and the client's address if it came over the network.
+    /// Starts the record for a request. `from` is the client's address if it came over the network.
     pub(crate) fn record(
         self: &Arc<Self>,
         id: &HeaderValue,
         head: &Parts,
         from: Option<SocketAddr>,
-    ) -> Record {
+    ) -> AuditRecord {
         let agent = head.headers.get(http::header::USER_AGENT);
-        let head = Head {
+        let head = AuditRequestHead {
             id: id.clone(),
             uri: head
                 .uri
@@ -137,24 +137,24 @@ impl Audit {
             received: ambient::now(),
             operations: Mutex::default(),
         };
-        Record {
+        AuditRecord {
             audit: Arc::clone(self),
-            noted: Arc::default(),
+            data: Arc::default(),
             head: Arc::new(head),
         }
     }
 }
 
 /// The thread's loop. It ends when no sender is left.
-fn write(mut file: file::Log, mut from: mpsc::Receiver<Message>, lost: &AtomicU64) {
+fn write(mut file: file::AuditFile, mut from: mpsc::Receiver<AuditCommand>, lost: &AtomicU64) {
     let mut batch = Vec::new();
     while from.blocking_recv_many(&mut batch, QUEUE) > 0 {
         let mut waiting = Vec::new();
         let mut failed = 0;
         for message in batch.drain(..) {
             match message {
-                Message::Line(line) => failed += u64::from(!file.append(&line)),
-                Message::Flush(done) => waiting.push(done),
+                AuditCommand::Line(line) => failed += u64::from(!file.append(&line)),
+                AuditCommand::Flush(done) => waiting.push(done),
             }
         }
         failed += file.flush();
@@ -165,29 +165,29 @@ fn write(mut file: file::Log, mut from: mpsc::Receiver<Message>, lost: &AtomicU6
     }
 }
 
-impl Record {
-    /// Notes the user, and the user that they impersonate.
+impl AuditRecord {
+    /// Records the user, and the user that they impersonate.
     pub(crate) fn user(&self, user: Option<&User>, impersonated: Option<&User>) {
         let mut noted = self.lock();
         noted.user = user.cloned();
         noted.impersonated = impersonated.cloned();
     }
 
-    /// Notes the request on a resource.
-    pub(crate) fn resource(&self, attributes: &Attributes) {
+    /// Records the attributes of a resource request.
+    pub(crate) fn resource(&self, attributes: &RequestAttributes) {
         let mut noted = self.lock();
-        let asked = Asked::Resource(attributes);
-        noted.decision = Some(self.audit.policy.decide(noted.user.as_ref(), asked));
-        if noted.level() > Level::None {
+        let request = AuditedRequest::Resource(attributes);
+        noted.decision = Some(self.audit.policy.decide(noted.user.as_ref(), request));
+        if noted.level() > AuditLevel::None {
             noted.attributes = Some(attributes.clone());
         }
     }
 
-    /// Notes the name of a created object, which the request may have left to the server.
-    pub(crate) fn created(&self, object: &Form) {
+    /// Records the name of a created object, which the server may have generated.
+    pub(crate) fn created(&self, object: &ResponseObject) {
         let name = match object {
-            Form::Stored(item) => keys::parse(&item.key).map(|parts| parts.name),
-            Form::Value(value) => Some(metadata::text(value, "name")),
+            ResponseObject::Stored(item) => keys::parse(&item.key).map(|parts| parts.name),
+            ResponseObject::Value(value) => Some(metadata::text(value, "name")),
         };
         if let (Some(name), Some(attributes)) = (name, &mut self.lock().attributes)
             && attributes.name.is_empty()
@@ -196,36 +196,36 @@ impl Record {
         }
     }
 
-    /// Where the engine puts annotations from admission.
+    /// Returns the map into which the engine writes admission annotations.
     pub(crate) fn annotations(&self) -> Annotations {
         self.lock().annotations.clone()
     }
 
-    /// Notes the request's body.
-    pub(crate) fn sent(&self, body: &Bytes) {
+    /// Records the request body.
+    pub(crate) fn request_body(&self, body: &Bytes) {
         let mut noted = self.lock();
-        if noted.level() >= Level::Request {
-            noted.sent = Some(body.clone());
+        if noted.level() >= AuditLevel::Request {
+            noted.request_body = Some(body.clone());
         }
     }
 
-    /// Writes the record at the end of the request. A watch has one at its beginning and one at its
-    /// end.
+    /// Writes the record at the end of the request. A watch gets one record when it starts and one
+    /// when it ends.
     pub(crate) async fn finish(self, response: Response, is_panic: bool) -> Response {
         let code = response.status().as_u16();
         self.finish_operations(code).await;
         let decision = self.decision();
-        if decision.level == Level::None {
+        if decision.level == AuditLevel::None {
             return response;
         }
         if self.lock().is_watch() && response.status().is_success() {
             return self.watch(response, code, decision).await;
         }
-        let response = self.answered(response, decision.level).await;
+        let response = self.record_response_body(response, decision.level).await;
         let stage = if is_panic {
-            Stage::Panic
+            AuditStage::Panic
         } else {
-            Stage::ResponseComplete
+            AuditStage::ResponseComplete
         };
         if !decision.omits_end || is_panic {
             let line = self.line(stage, code);
@@ -234,30 +234,31 @@ impl Record {
         response
     }
 
-    /// The policy's decision. A request that reached no resource is judged by its path.
-    fn decision(&self) -> Decision {
+    /// Returns the audit policy's decision. A request that reached no resource is matched by its
+    /// path.
+    fn decision(&self) -> AuditDecision {
         let mut noted = self.lock();
         if let Some(decision) = noted.decision {
             return decision;
         }
         let path = self.head.uri.split('?').next().unwrap_or_default();
-        let plain = info::plain(path);
+        let plain = request_info::normalize(path);
         let verb = self.head.method.to_lowercase();
-        let asked = Asked::Path(&verb, plain.as_deref().unwrap_or(path));
-        let decision = self.audit.policy.decide(noted.user.as_ref(), asked);
+        let request = AuditedRequest::Path(&verb, plain.as_deref().unwrap_or(path));
+        let decision = self.audit.policy.decide(noted.user.as_ref(), request);
         noted.decision = Some(decision);
         decision
     }
 
-    async fn watch(self, response: Response, code: u16, decision: Decision) -> Response {
+    async fn watch(self, response: Response, code: u16, decision: AuditDecision) -> Response {
         if !decision.omits_start {
-            let line = self.line(Stage::ResponseStarted, code);
+            let line = self.line(AuditStage::ResponseStarted, code);
             self.send(line).await;
         }
         if decision.omits_end {
             return response;
         }
-        let end = End { record: self, code };
+        let end = WatchEndGuard { record: self, code };
         response.map(|body| {
             let end = Arc::new(end);
             Body::new(body.map_frame(move |frame| {
@@ -268,33 +269,33 @@ impl Record {
         })
     }
 
-    /// Keeps the answer's bytes if the policy wants them and they are few enough.
-    async fn answered(&self, response: Response, level: Level) -> Response {
+    /// Records the response body if the audit level calls for it and it is small enough.
+    async fn record_response_body(&self, response: Response, level: AuditLevel) -> Response {
         use http_body::Body as _;
         let short = |body: &Body| {
             body.size_hint()
                 .exact()
-                .is_some_and(|bytes| bytes <= ANSWER_BYTES_MAX)
+                .is_some_and(|bytes| bytes <= RESPONSE_BYTES_MAX)
         };
-        if level < Level::RequestResponse || !short(response.body()) {
+        if level < AuditLevel::RequestResponse || !short(response.body()) {
             return response;
         }
         let (head, body) = response.into_parts();
         match body.collect().await {
             Ok(collected) => {
                 let bytes = collected.to_bytes();
-                self.lock().answered = Some(bytes.clone());
+                self.lock().response_body = Some(bytes.clone());
                 Response::from_parts(head, Body::from(bytes))
             }
             Err(_broken) => Response::from_parts(head, Body::empty()),
         }
     }
 
-    fn line(&self, stage: Stage, code: u16) -> Message {
+    fn line(&self, stage: AuditStage, code: u16) -> AuditCommand {
         self.line_of(&self.lock(), stage, code)
     }
 
-    fn line_of(&self, noted: &Noted, stage: Stage, code: u16) -> Message {
+    fn line_of(&self, noted: &AuditData, stage: AuditStage, code: u16) -> AuditCommand {
         let head = &self.head;
         let event = Event {
             id: head.id.to_str().unwrap_or("-"),
@@ -307,34 +308,34 @@ impl Record {
             received: head.received,
             now: ambient::now(),
         };
-        Message::Line(event.line(noted))
+        AuditCommand::Line(event.line(noted))
     }
 
-    async fn send(&self, line: Message) {
+    async fn send(&self, line: AuditCommand) {
         if self.audit.to.send(line).await.is_err() {
             self.audit.lost.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    fn operations(&self) -> MutexGuard<'_, Vec<transaction::Operation>> {
+    fn operations(&self) -> MutexGuard<'_, Vec<transaction::AuditedOperation>> {
         let operations = self.head.operations.lock();
         operations.unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Noted> {
-        self.noted.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, AuditData> {
+        self.data.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Writes the record of a watch's end when its body is dropped.
-struct End {
-    record: Record,
+struct WatchEndGuard {
+    record: AuditRecord,
     code: u16,
 }
 
-impl Drop for End {
+impl Drop for WatchEndGuard {
     fn drop(&mut self) {
-        let line = self.record.line(Stage::ResponseComplete, self.code);
+        let line = self.record.line(AuditStage::ResponseComplete, self.code);
         // Drop cannot wait. If the queue is full, the record is lost and counted.
         if self.record.audit.to.try_send(line).is_err() {
             self.record.audit.lost.fetch_add(1, Ordering::Relaxed);

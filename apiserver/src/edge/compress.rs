@@ -1,4 +1,4 @@
-//! Compresses answers piece by piece.
+//! Streaming gzip compression of responses.
 
 use std::io::Write as _;
 
@@ -6,14 +6,14 @@ use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
-/// Shorter answers are not compressed, as in Kubernetes: it would cost more time than it saves.
+/// As in Kubernetes, shorter responses are not compressed: it would cost more time than it saves.
 pub(crate) const BYTES_MIN: usize = 128 << 10;
 
 /// The fastest level, as in Kubernetes. JSON of objects is so repetitive that higher levels gain
 /// little.
 const LEVEL: u32 = 1;
 
-/// Compresses the pieces to one gzip stream. Pieces that only fill the encoder's buffer yield
+/// Compresses the chunks into one gzip stream. A chunk that only fills the encoder's buffer yields
 /// nothing.
 pub(crate) fn gzip(pieces: impl Iterator<Item = Bytes>) -> impl Iterator<Item = Bytes> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::new(LEVEL));

@@ -1,4 +1,4 @@
-//! The state that every request can use, and the limits of the API.
+//! The state shared by all request handlers, and the API's limits.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -9,58 +9,58 @@ use bytes::Bytes;
 use futures::FutureExt;
 use manifests::wire::HeartbeatAges;
 use objects::discovery;
-use objects::openapi::{self, Document};
+use objects::openapi::{self, OpenApiDocument};
 use objects::order;
-use store::{LeaderHandler, Store};
+use store::{LeaderHandler, ReplicatedStore};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::agent_proxy::AgentProxy;
 use super::audit::Audit;
-use super::body::Intake;
-use super::identity::Identities;
-use super::metrics::Counts;
-use super::running::Agents;
-use super::turns::Turns;
-use super::warden::Warden;
-use crate::engine::Engine;
-use crate::fair::Shape;
-use crate::heartbeats::{Ask, Heartbeats};
-use crate::hub::Hub;
+use super::flow_control::RequestLimiter;
+use super::metrics::ApiMetrics;
+use super::reauthorizer::Reauthorizer;
+use super::request_body::BodyReader;
+use super::token_auth::TokenAuthenticator;
+use crate::engine::ApiEngine;
+use crate::fair::FairQueueLimits;
+use crate::heartbeats::{Heartbeats, LeaderRequest};
+use crate::hub::WatchHub;
 use crate::members;
-use crate::pki::Authorities;
-use crate::rate::Rate;
+use crate::pki::CaSet;
+use crate::rate::RateLimit;
 
 /// Limits of size, number and time.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Limits {
+pub struct ApiLimits {
     /// Largest body of a request, as in Kubernetes.
     pub body_bytes: usize,
     /// Largest body of a transaction.
     pub transaction_bytes: usize,
     /// Total size of the bodies of all requests in progress. Small ones do not count.
     pub bodies_bytes: usize,
-    /// How long a body waits for room.
+    /// How long a body waits for memory budget.
     pub bodies_wait: Duration,
-    /// Most connections. Further ones wait until they are accepted.
+    /// Maximum number of connections. Further ones wait in the accept queue.
     pub connections: usize,
-    /// Most unauthenticated connections from one address. Further ones are closed.
-    pub strangers: usize,
-    /// Most requests in progress, except watches and logs; most of one user; and most that may
-    /// wait. Further ones get 429.
-    pub requests: Shape,
-    /// How long a request waits for its turn.
-    pub turn: Duration,
-    /// Most open watches.
+    /// Maximum number of unauthenticated connections from one address. Further ones are closed.
+    pub unauthenticated: usize,
+    /// Maximum number of requests in flight (watches and logs excluded), in total and per user, and
+    /// the queue lengths. Further requests get 429.
+    pub requests: FairQueueLimits,
+    /// How long a request may wait in the queue.
+    pub queue_wait: Duration,
+    /// Maximum number of open watches.
     pub watches: usize,
-    /// Most open watches of one user.
+    /// Maximum number of open watches per user.
     pub user_watches: usize,
     /// How many requests a user may send per second; none: no limit.
-    pub rate: Option<Rate>,
+    pub rate: Option<RateLimit>,
     /// Time limit for a TLS handshake.
     pub handshake: Duration,
-    /// Time limit for the head of a request. Also how long a connection may be idle, and how long a
-    /// client may read nothing of its answer.
+    /// Time limit for a request's headers. Also the idle timeout of a connection, and how long a
+    /// client may go without reading its response.
     pub head: Duration,
     /// Time limit for the body of a request.
     pub body: Duration,
@@ -70,26 +70,26 @@ pub struct Limits {
     pub drain: Duration,
 }
 
-impl Default for Limits {
+impl Default for ApiLimits {
     fn default() -> Self {
         Self {
             body_bytes: 3 << 20,
             transaction_bytes: 16 << 20,
             bodies_bytes: 256 << 20,
             bodies_wait: Duration::from_secs(5),
-            // Ten thousand agents hold two each, or three: a line waits on one of them.
+            // Ten thousand agents hold two connections each, or three if they keep a tunnel open.
             connections: 32_768,
             // An eighth of all connections. Even if thousands of agents behind one address connect
             // at once, they are unauthenticated only during the handshake.
-            strangers: 4_096,
+            unauthenticated: 4_096,
             // More concurrent requests only slow each other down. The others wait in a fair queue.
-            requests: Shape {
-                seats: 768,
-                flow_seats: 512,
+            requests: FairQueueLimits {
+                permits: 768,
+                flow_permits: 512,
                 waiting: 16_384,
                 flow_waiting: 2_048,
             },
-            turn: Duration::from_secs(15),
+            queue_wait: Duration::from_secs(15),
             watches: 200_000,
             user_watches: 20_000,
             rate: None,
@@ -103,38 +103,38 @@ impl Default for Limits {
 }
 
 /// The limits of watches. A watch never waits: it is accepted or gets 429.
-fn watches(limits: &Limits) -> Shape {
-    Shape {
-        seats: limits.watches,
-        flow_seats: limits.user_watches,
+fn watches(limits: &ApiLimits) -> FairQueueLimits {
+    FairQueueLimits {
+        permits: limits.watches,
+        flow_permits: limits.user_watches,
         waiting: 0,
         flow_waiting: 0,
     }
 }
 
-/// The state that every request can use.
+/// The state shared by all request handlers.
 #[derive(Debug)]
-pub(crate) struct Context {
-    pub(crate) engine: Engine,
-    pub(crate) hub: Hub,
-    pub(crate) authority: Authorities,
-    pub(crate) identities: Identities,
+pub(crate) struct ApiContext {
+    pub(crate) engine: ApiEngine,
+    pub(crate) hub: WatchHub,
+    pub(crate) cas: CaSet,
+    pub(crate) identities: TokenAuthenticator,
     /// `host:port` at which clients reach this server.
     pub(crate) address: String,
-    pub(crate) limits: Limits,
+    pub(crate) limits: ApiLimits,
     pub(crate) audit: Option<Arc<Audit>>,
-    pub(crate) requests: Arc<Turns>,
-    pub(crate) watches: Arc<Turns>,
-    pub(crate) warden: Warden,
-    pub(crate) intake: Intake,
-    pub(crate) agents: Agents,
+    pub(crate) requests: Arc<RequestLimiter>,
+    pub(crate) watches: Arc<RequestLimiter>,
+    pub(crate) reauthorizer: Reauthorizer,
+    pub(crate) body_reader: BodyReader,
+    pub(crate) agents: AgentProxy,
     pub(crate) shutdown: CancellationToken,
-    pub(crate) counts: Counts,
+    pub(crate) counts: ApiMetrics,
     documents: Mutex<Option<Arc<Documents>>>,
     servers: tokio::sync::Mutex<Option<(Instant, Vec<String>)>>,
 }
 
-/// Documents made from the registry, cached until it changes.
+/// Discovery and OpenAPI documents, cached until the registry changes.
 #[derive(Debug)]
 pub(crate) struct Documents {
     hash: u64,
@@ -142,7 +142,7 @@ pub(crate) struct Documents {
     pub(crate) core: Bytes,
     pub(crate) groups: Bytes,
     /// OpenAPI documents by path, such as `apis/stoa.dev/v1`.
-    pub(crate) openapi: BTreeMap<String, Document>,
+    pub(crate) openapi: BTreeMap<String, OpenApiDocument>,
     pub(crate) openapi_index: Bytes,
 }
 
@@ -153,48 +153,48 @@ impl Documents {
     }
 }
 
-impl Context {
+impl ApiContext {
     pub(crate) fn new(
-        engine: Engine,
-        hub: Hub,
-        identities: Identities,
+        engine: ApiEngine,
+        hub: WatchHub,
+        identities: TokenAuthenticator,
         address: String,
-        limits: Limits,
-        agents: Agents,
+        limits: ApiLimits,
+        agents: AgentProxy,
         audit: Option<Arc<Audit>>,
     ) -> Self {
         Self {
             engine,
             hub,
-            authority: identities.authority.clone(),
+            cas: identities.cas.clone(),
             identities,
             address,
             audit,
-            requests: Turns::new(limits.requests, limits.rate, limits.turn),
-            watches: Turns::new(watches(&limits), limits.rate, Duration::ZERO),
-            warden: Warden::default(),
-            intake: Intake::new(&limits),
+            requests: RequestLimiter::new(limits.requests, limits.rate, limits.queue_wait),
+            watches: RequestLimiter::new(watches(&limits), limits.rate, Duration::ZERO),
+            reauthorizer: Reauthorizer::default(),
+            body_reader: BodyReader::new(&limits),
             limits,
             agents,
             shutdown: CancellationToken::new(),
-            counts: Counts::default(),
+            counts: ApiMetrics::default(),
             documents: Mutex::new(None),
             servers: tokio::sync::Mutex::new(None),
         }
     }
 
-    /// Tells of this directory's disk and certificates in the metrics.
+    /// Sets the data directory whose disk usage and certificates the metrics report.
     pub(crate) fn in_dir(mut self, data_dir: PathBuf) -> Self {
         self.counts.data_dir = data_dir;
         self
     }
 
-    pub(crate) fn store(&self) -> &Store {
+    pub(crate) fn store(&self) -> &ReplicatedStore {
         self.engine.store()
     }
 
-    /// URLs of all servers, at most a few seconds old. Agents ask at every heartbeat, and reading
-    /// the members costs a round trip to each.
+    /// Returns the URLs of all servers, cached for a few seconds. Every heartbeat needs them, and
+    /// listing the members costs a round trip to each.
     pub(crate) async fn servers(&self) -> Vec<String> {
         const FRESH: Duration = Duration::from_secs(5);
         let mut kept = self.servers.lock().await;
@@ -241,11 +241,11 @@ impl Context {
     }
 }
 
-/// Answers the questions of other replicas to the leader. The table of heartbeats starts anew with
-/// each epoch, and after each cut.
+/// Returns the handler for requests that other replicas send to the leader. The heartbeat table is
+/// reset at each new leadership epoch, and after each gap in which no heartbeat arrived.
 pub(crate) fn leader_handler(
     cluster_id: u128,
-    leadership: watch::Receiver<store::Leadership>,
+    leadership: watch::Receiver<store::RaftLeadership>,
 ) -> LeaderHandler {
     let started = Instant::now();
     let table = Arc::new(Mutex::new(Heartbeats::default()));
@@ -254,13 +254,13 @@ pub(crate) fn leader_handler(
         let epoch = leadership.borrow().epoch;
         let mut table = table.lock().unwrap_or_else(PoisonError::into_inner);
         table.enter(epoch, now_ms);
-        let answer = match serde_json::from_slice(&payload) {
-            Ok(Ask::Beat { agent, boot_id }) => {
+        let response = match serde_json::from_slice(&payload) {
+            Ok(LeaderRequest::Beat { agent, boot_id }) => {
                 table.beat(&agent, &boot_id, now_ms);
                 Bytes::from_static(b"{}")
             }
-            // Only a newer replica sends an unknown question. It gets an empty answer.
-            Ok(Ask::Ages) => serde_json::to_vec(&HeartbeatAges {
+            // An unknown request can only come from a newer replica. It gets an empty response.
+            Ok(LeaderRequest::Ages) => serde_json::to_vec(&HeartbeatAges {
                 cluster: cluster_id.to_string(),
                 ..table.ages(now_ms)
             })
@@ -268,6 +268,6 @@ pub(crate) fn leader_handler(
             .into(),
             Err(_unknown) => Bytes::new(),
         };
-        async move { answer }.boxed()
+        async move { response }.boxed()
     })
 }

@@ -7,15 +7,15 @@ use objects::keys;
 use objects::user::User;
 use serde_json::json;
 
-use super::answer;
-use super::context::Context;
+use super::context::ApiContext;
+use super::response;
 use crate::ambient;
 
 /// How long a readiness check waits for a linearizable read.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The reported minor version of Kubernetes. kubectl warns if its own differs by more than one.
-/// This value suits current clients and 1.36, whose behaviour this server has.
+/// The Kubernetes minor version that the server reports. kubectl warns if its own differs by more
+/// than one. This value suits current clients and 1.36, whose behaviour this server implements.
 const MINOR: &str = "35";
 
 /// `GET /version`.
@@ -26,16 +26,16 @@ pub(crate) fn version() -> Response {
         "buildDate": "1970-01-01T00:00:00Z", "goVersion": "none", "compiler": "rustc",
         "platform": format!("{}/{}", std::env::consts::OS, std::env::consts::ARCH),
     });
-    answer::value(200, &value)
+    response::value(200, &value)
 }
 
-/// One line of the verbose answer.
-struct Check {
+/// One line of the verbose response.
+struct HealthzCheck {
     name: &'static str,
     failure: Option<String>,
 }
 
-impl Check {
+impl HealthzCheck {
     fn passes(name: &'static str) -> Self {
         let failure = None;
         Self { name, failure }
@@ -47,10 +47,10 @@ impl Check {
     }
 }
 
-/// `GET /healthz` and the like. `check` selects one check, `query` may exclude some. Only users who
-/// may read metrics are told why a check fails.
+/// `GET /healthz`, `/livez` and `/readyz`. `check` selects one check; `query` may exclude some.
+/// Only users who may read metrics see why a check fails.
 pub(crate) async fn health(
-    context: &Context,
+    context: &ApiContext,
     user: Option<&User>,
     kind: &str,
     check: Option<&str>,
@@ -59,7 +59,7 @@ pub(crate) async fn health(
     let mut checks = match kind {
         "readyz" => ready(context).await,
         "livez" => live(context),
-        _ => vec![Check::passes("ping")],
+        _ => vec![HealthzCheck::passes("ping")],
     };
     let mut warnings = Vec::new();
     if context
@@ -68,7 +68,7 @@ pub(crate) async fn health(
         .authorize_path(user, "get", "/metrics")
         .is_ok()
     {
-        warnings = context.authority.warnings(ambient::now_s());
+        warnings = context.cas.warnings(ambient::now_s());
     } else {
         for failure in checks.iter_mut().filter_map(|one| one.failure.as_mut()) {
             "reason withheld".clone_into(failure);
@@ -80,31 +80,31 @@ pub(crate) async fn health(
     }
 }
 
-fn single(checks: &[Check], name: &str) -> Response {
+fn single(checks: &[HealthzCheck], name: &str) -> Response {
     match checks.iter().find(|one| one.name == name) {
-        None => answer::unknown_path(),
-        Some(Check { failure: None, .. }) => answer::text(200, "ok"),
-        Some(Check {
+        None => response::unknown_path(),
+        Some(HealthzCheck { failure: None, .. }) => response::text(200, "ok"),
+        Some(HealthzCheck {
             name,
             failure: Some(why),
-        }) => answer::text(
+        }) => response::text(
             500,
             format!("internal server error: {name} failed: {why}\n"),
         ),
     }
 }
 
-/// `warnings` are told with the checks, and fail none.
-fn all(checks: &[Check], kind: &str, query: &str, warnings: &[String]) -> Response {
+/// `warnings` are listed after the checks and do not affect the result.
+fn all(checks: &[HealthzCheck], kind: &str, query: &str, warnings: &[String]) -> Response {
     let pairs: Vec<(&str, &str)> = query
         .split('&')
         .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
         .collect();
     let excluded = |name: &str| pairs.contains(&("exclude", name));
-    let fails = |one: &Check| one.failure.is_some() && !excluded(one.name);
+    let fails = |one: &HealthzCheck| one.failure.is_some() && !excluded(one.name);
     let failed = checks.iter().any(fails);
     if !failed && !pairs.iter().any(|(key, _)| *key == "verbose") {
-        return answer::text(200, "ok");
+        return response::text(200, "ok");
     }
     let mut text = String::new();
     for one in checks {
@@ -119,49 +119,53 @@ fn all(checks: &[Check], kind: &str, query: &str, warnings: &[String]) -> Respon
     }
     let outcome = if failed { "failed" } else { "passed" };
     text += &format!("{kind} check {outcome}\n");
-    answer::text(if failed { 500 } else { 200 }, text)
+    response::text(if failed { 500 } else { 200 }, text)
 }
 
-/// Checks that a restart could mend: the server answers, and its store has not stopped.
-fn live(context: &Context) -> Vec<Check> {
+/// Liveness checks, which a restart could fix: the server responds and its store has not stopped.
+fn live(context: &ApiContext) -> Vec<HealthzCheck> {
     let health = context.store().health();
     let vital = health.checks.into_iter().filter(|check| check.vital);
-    std::iter::once(Check::passes("ping"))
+    std::iter::once(HealthzCheck::passes("ping"))
         .chain(vital.map(of_store))
         .collect()
 }
 
 /// Checks whether clients should use this server: the store is healthy, a linearizable read works,
 /// and the cluster's initial objects exist.
-async fn ready(context: &Context) -> Vec<Check> {
+async fn ready(context: &ApiContext) -> Vec<HealthzCheck> {
     let store = context.store();
-    let barrier = tokio::time::timeout(PATIENCE, store.barrier()).await;
+    let barrier = tokio::time::timeout(TIMEOUT, store.barrier()).await;
     let caught_up = match barrier {
         Ok(Ok(_)) => None,
         Ok(Err(error)) => Some(error.to_string()),
-        Err(_elapsed) => Some(format!("no linearizable read within {PATIENCE:?}")),
+        Err(_elapsed) => Some(format!("no linearizable read within {TIMEOUT:?}")),
     };
-    let mut checks = vec![Check::passes("ping")];
+    let mut checks = vec![HealthzCheck::passes("ping")];
     checks.extend(store.health().checks.into_iter().map(of_store));
-    checks.push(Check {
+    checks.push(HealthzCheck {
         name: "store-caught-up",
         failure: caught_up,
     });
     // The first leader creates it. Until then every create in a namespace would fail.
     let default = keys::object("", "namespaces", None, "default");
     let made = store.view().revision_of(&default).is_some();
-    checks.push(Check::of(
+    checks.push(HealthzCheck::of(
         "system-objects",
         made,
-        "the first leader has not made them yet",
+        "the first leader has not created them yet",
     ));
     let stays = !context.shutdown.is_cancelled();
-    checks.push(Check::of("shutdown", stays, "the server is stopping"));
+    checks.push(HealthzCheck::of(
+        "shutdown",
+        stays,
+        "the server is stopping",
+    ));
     checks
 }
 
-fn of_store(check: store::Check) -> Check {
-    Check {
+fn of_store(check: store::StoreHealthCheck) -> HealthzCheck {
+    HealthzCheck {
         name: check.name,
         failure: check.failure,
     }

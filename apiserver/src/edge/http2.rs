@@ -1,14 +1,13 @@
-//! Serves one HTTP/2 connection: reads frames, lets every stream that can proceed do so, writes,
-//! and waits.
+//! Serves one HTTP/2 connection: reads frames, polls the streams that are ready, writes, and waits.
 //!
 //! All streams share one task. Requests are processed where their frames are read, and events for a
-//! thousand watches on thirty connections cost thirty wake-ups and thirty writes. A waiting
+//! thousand watches on thirty connections cost thirty wake-ups and thirty writes. An idle
 //! connection holds no buffer.
 
-mod bells;
-mod task;
-mod upkeep;
+mod stream_task;
+mod timers;
 mod upload;
+mod wakers;
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -27,18 +26,18 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use bells::{Bell, Bells};
-use task::{Task, Turn, Work};
-use upkeep::{Chore, Marks, Upkeep};
+use stream_task::{StreamPhase, StreamPoll, StreamTask};
+use timers::{ConnectionActivity, ConnectionTimers, TimerAction};
 use upload::upload;
+use wakers::{ReadyList, StreamWaker};
 
-use http2::frame::Reason;
-use http2::request::Asked;
-use http2::session::{Event, Session};
-use http2::streams::Streams;
-pub(crate) use upkeep::Patience;
+use http2::frame::Http2ErrorCode;
+use http2::request::Http2RequestHead;
+use http2::session::{Event, Http2Session};
+use http2::streams::Http2StreamMap;
+pub(crate) use timers::ConnectionTimeouts;
 
-use super::front::{Front, Origin};
+use super::pipeline::{ApiHandler, RequestOrigin};
 
 /// Streams pause while this many bytes wait to be sent: a few TLS records.
 const FULL: usize = 64 << 10;
@@ -50,11 +49,11 @@ const READ: usize = 32 << 10;
 const SLICE: usize = 2 << 10;
 const SLICES: usize = FULL / SLICE;
 
-/// Reads per round, and rounds per poll. Then other connections have their turn.
+/// Reads per round, and rounds per poll, before the task yields to other connections.
 const READS: usize = 4;
 const ROUNDS: usize = 8;
 
-/// The number of the timer's bell. No stream has it.
+/// The id of the timer's waker. No stream has id 0.
 const CLOCK: u32 = 0;
 
 thread_local! {
@@ -63,27 +62,27 @@ thread_local! {
     static OUTPUT: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
-/// The origin of the requests, and the API that answers them.
+/// The origin of a connection's requests, and the API that handles them.
 #[derive(Clone, Debug)]
-pub(crate) struct Asker {
-    pub(crate) front: Front,
-    pub(crate) origin: Arc<Origin>,
+pub(crate) struct ConnectionHandler {
+    pub(crate) api: ApiHandler,
+    pub(crate) origin: Arc<RequestOrigin>,
 }
 
-impl Asker {
-    pub(crate) fn ask(&self, request: Request<Body>) -> impl Future<Output = Response> + use<> {
-        self.front.clone().answer(Arc::clone(&self.origin), request)
+impl ConnectionHandler {
+    pub(crate) fn handle(&self, request: Request<Body>) -> impl Future<Output = Response> + use<> {
+        self.api.clone().handle(Arc::clone(&self.origin), request)
     }
 }
 
 /// A connection. The future ends when nothing is left to do.
-pub(crate) struct Connection<S> {
+pub(crate) struct Http2Connection<S> {
     stream: S,
-    session: Session,
-    tasks: Streams<Box<Task>>,
-    bells: Arc<Bells>,
-    /// Streams that can proceed, in order.
-    turns: VecDeque<u32>,
+    session: Http2Session,
+    tasks: Http2StreamMap<Box<StreamTask>>,
+    ready_list: Arc<ReadyList>,
+    /// The run queue of streams that are ready.
+    run_queue: VecDeque<u32>,
     /// The beginning of a frame that has not arrived completely.
     rest: Vec<u8>,
     /// Bytes to send, how many of them are sent, and whether the socket is flushed.
@@ -91,58 +90,58 @@ pub(crate) struct Connection<S> {
     sent: usize,
     is_flushed: bool,
     /// Total bytes received and sent.
-    came: u64,
-    went: u64,
-    clock: Arc<Bell>,
-    upkeep: Upkeep,
-    asker: Asker,
-    /// True once the connection only sends its remaining bytes.
-    closes: bool,
+    bytes_received: u64,
+    bytes_sent: u64,
+    clock: Arc<StreamWaker>,
+    timers: ConnectionTimers,
+    handler: ConnectionHandler,
+    /// True once the connection is closing and only sends its remaining bytes.
+    is_closing: bool,
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> Http2Connection<S> {
     pub(crate) fn new(
         stream: S,
-        asker: Asker,
-        patience: Patience,
+        handler: ConnectionHandler,
+        timeouts: ConnectionTimeouts,
         shutdown: CancellationToken,
     ) -> Self {
         let mut out = Vec::new();
-        let session = Session::begin(&mut out);
-        let bells = Arc::new(Bells::default());
-        let clock = Bell::new(CLOCK, &bells);
-        clock.ring();
+        let session = Http2Session::begin(&mut out);
+        let ready_list = Arc::new(ReadyList::default());
+        let clock = StreamWaker::new(CLOCK, &ready_list);
+        clock.notify();
         Self {
             stream,
             session,
-            tasks: Streams::default(),
-            bells,
-            turns: VecDeque::new(),
+            tasks: Http2StreamMap::default(),
+            ready_list,
+            run_queue: VecDeque::new(),
             rest: Vec::new(),
             out,
             sent: 0,
             is_flushed: true,
-            came: 0,
-            went: 0,
+            bytes_received: 0,
+            bytes_sent: 0,
             clock,
-            upkeep: Upkeep::new(patience, shutdown),
-            asker,
-            closes: false,
+            timers: ConnectionTimers::new(timeouts, shutdown),
+            handler,
+            is_closing: false,
         }
     }
 
-    /// Reads, works and writes until nothing changes.
+    /// Reads, polls streams and writes until there is no more progress.
     fn poll_rounds(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.bells.watch(cx.waker());
+        self.ready_list.register(cx.waker());
         for _ in 0..ROUNDS {
-            let mut moves = self.read(cx)?;
-            self.bells.take(&mut self.turns);
-            moves |= self.work()?;
-            moves |= self.write(cx)?;
-            if self.closes || self.session.is_over() {
+            let mut progressed = self.read(cx)?;
+            self.ready_list.take(&mut self.run_queue);
+            progressed |= self.poll_streams()?;
+            progressed |= self.write(cx)?;
+            if self.is_closing || self.session.is_over() {
                 return self.poll_close(cx);
             }
-            if !moves {
+            if !progressed {
                 return Poll::Pending;
             }
         }
@@ -154,12 +153,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.out.len() - self.sent
     }
 
-    /// Reads available bytes. Pauses while the peer does not read its answers.
+    /// Reads the available bytes. Stops reading while the peer is not reading its responses.
     fn read(&mut self, cx: &mut Context<'_>) -> io::Result<bool> {
-        let mut moves = false;
+        let mut progressed = false;
         INPUT.with_borrow_mut(|input| {
             for _ in 0..READS {
-                if self.waiting() >= FULL || self.closes {
+                if self.waiting() >= FULL || self.is_closing {
                     break;
                 }
                 let mut buf = ReadBuf::new(input);
@@ -172,11 +171,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 if buf.filled().is_empty() {
                     return Err(io::ErrorKind::UnexpectedEof.into());
                 }
-                self.came += buf.filled().len() as u64;
+                self.bytes_received += buf.filled().len() as u64;
                 self.take(buf.filled());
-                moves = true;
+                progressed = true;
             }
-            Ok(moves)
+            Ok(progressed)
         })
     }
 
@@ -190,12 +189,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         loop {
             let mut event = None;
             match self.session.step(&mut bytes, &mut self.out, &mut event) {
-                Ok(true) => event.into_iter().for_each(|event| self.happen(event)),
+                Ok(true) => event.into_iter().for_each(|event| self.handle_event(event)),
                 Ok(false) => break,
                 Err(reason) => {
-                    tracing::debug!(?reason, "an HTTP/2 connection breaks the rules");
+                    tracing::debug!(?reason, "HTTP/2 protocol error");
                     self.session.fail(reason, &mut self.out);
-                    self.closes = true;
+                    self.is_closing = true;
                     return;
                 }
             }
@@ -203,49 +202,45 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.rest = bytes.to_vec();
     }
 
-    fn happen(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         match event {
-            Event::Request {
-                stream,
-                asked,
-                ends,
-            } => self.request(stream, *asked, ends),
+            Event::Request { stream, head, ends } => self.request(stream, *head, ends),
             Event::Data { stream, data, ends } => self.data(stream, data, ends),
-            Event::Gone { stream } => self.forget(stream),
-            Event::Open {
+            Event::Reset { stream } => self.forget(stream),
+            Event::WindowUpdate {
                 stream: Some(stream),
             } => {
                 if let Some(task) = self.tasks.get(stream) {
-                    line_up(&mut self.turns, task);
+                    enqueue(&mut self.run_queue, task);
                 }
             }
-            Event::Open { stream: None } => {
+            Event::WindowUpdate { stream: None } => {
                 for (_, task) in self.tasks.iter_mut() {
-                    line_up(&mut self.turns, task);
+                    enqueue(&mut self.run_queue, task);
                 }
             }
         }
     }
 
-    fn request(&mut self, stream: u32, asked: Asked, ends: bool) {
-        let bell = Bell::new(stream, &self.bells);
+    fn request(&mut self, stream: u32, head: Http2RequestHead, ends: bool) {
+        let waker = StreamWaker::new(stream, &self.ready_list);
         let (upload, body) = match ends {
             true => (None, Body::empty()),
             false => {
-                let (upload, reader) = upload(&bell, asked.length);
+                let (upload, reader) = upload(&waker, head.length);
                 (Some(upload), Body::new(reader))
             }
         };
-        let answer = self.asker.ask(asked.request.map(|()| body));
-        let work = Work::Asking(Box::pin(answer));
-        let task = Box::new(Task {
+        let response = self.handler.handle(head.request.map(|()| body));
+        let work = StreamPhase::Handling(Box::pin(response));
+        let task = Box::new(StreamTask {
             stream,
-            bell,
+            waker,
             upload,
             work,
             stuck: None,
         });
-        line_up(&mut self.turns, &task);
+        enqueue(&mut self.run_queue, &task);
         self.tasks.push(stream, task);
     }
 
@@ -255,106 +250,108 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             Some(upload) => upload.put(data, ends),
             None => data.len(),
         };
-        // Bytes that nobody will read count as consumed at once.
-        self.session.take(0, unread, &mut self.out);
+        // Bytes that no handler will read are released to flow control immediately.
+        self.session.release_capacity(0, unread, &mut self.out);
         if ends && let Some(task) = self.tasks.get(stream) {
-            line_up(&mut self.turns, task);
+            enqueue(&mut self.run_queue, task);
         }
     }
 
-    /// Forgets a finished stream. The unread rest of its request counts as consumed.
+    /// Removes a finished stream, and releases the unread part of its request to flow control.
     fn forget(&mut self, stream: u32) {
         let task = self.tasks.remove(stream);
         if let Some(upload) = task.and_then(|task| task.upload) {
-            self.session.take(0, upload.outstanding(), &mut self.out);
+            self.session
+                .release_capacity(0, upload.outstanding(), &mut self.out);
         }
     }
 
-    /// Lets every stream proceed that can, while there is room to send.
-    fn work(&mut self) -> io::Result<bool> {
-        let mut moves = false;
+    /// Polls the ready streams while the output buffer has space.
+    fn poll_streams(&mut self) -> io::Result<bool> {
+        let mut progressed = false;
         while self.waiting() < FULL
-            && let Some(stream) = self.turns.pop_front()
+            && let Some(stream) = self.run_queue.pop_front()
         {
-            moves = true;
+            progressed = true;
             let Some(task) = self.tasks.get_mut(stream) else {
                 continue;
             };
-            task.bell.hush();
-            match task.turn(&mut self.session, &mut self.out) {
-                Turn::Waits => {}
-                Turn::Again => line_up(&mut self.turns, task),
-                Turn::Over => self.forget(stream),
+            task.waker.reset();
+            match task.poll(&mut self.session, &mut self.out) {
+                StreamPoll::Pending => {}
+                StreamPoll::Yielded => enqueue(&mut self.run_queue, task),
+                StreamPoll::Done => self.forget(stream),
             }
         }
-        if self.clock.has_rung() {
-            self.keep_up()?;
+        if self.clock.is_woken() {
+            self.poll_timers()?;
         }
-        Ok(moves)
+        Ok(progressed)
     }
 
-    fn keep_up(&mut self) -> io::Result<()> {
-        self.clock.hush();
-        let waits = self.waiting() > 0 || !self.is_flushed || self.closes;
-        let marks = Marks {
-            came: self.came,
-            waiting: waits.then_some(self.went),
+    fn poll_timers(&mut self) -> io::Result<()> {
+        self.clock.reset();
+        let waits = self.waiting() > 0 || !self.is_flushed || self.is_closing;
+        let marks = ConnectionActivity {
+            received: self.bytes_received,
+            waiting: waits.then_some(self.bytes_sent),
             idle: self.session.is_idle().then_some(self.session.last()),
         };
         let waker = Waker::from(Arc::clone(&self.clock));
-        match self.upkeep.poll(&mut Context::from_waker(&waker), marks) {
-            Chore::Nothing => {}
-            Chore::Ping => self.session.ping(&mut self.out),
-            Chore::Leave => self.session.leave(&mut self.out),
-            Chore::Cut => return Err(io::ErrorKind::TimedOut.into()),
+        match self.timers.poll(&mut Context::from_waker(&waker), marks) {
+            TimerAction::Nothing => {}
+            TimerAction::Ping => self.session.ping(&mut self.out),
+            TimerAction::GoAway => self.session.go_away(&mut self.out),
+            TimerAction::Abort => return Err(io::ErrorKind::TimedOut.into()),
         }
-        if let Some(limit) = self.upkeep.stall() {
-            self.give_up(limit);
+        if let Some(limit) = self.timers.stall() {
+            self.reset_stalled(limit);
         }
         Ok(())
     }
 
-    /// Resets streams whose peer has not read its answer for too long.
-    fn give_up(&mut self, limit: Duration) {
+    /// Resets streams whose peer has not read the response for too long.
+    fn reset_stalled(&mut self, limit: Duration) {
         let (session, now) = (&self.session, Instant::now());
         let tasks = self.tasks.iter_mut();
         let stuck =
             tasks.filter_map(|(stream, task)| task.is_stuck(session, now, limit).then_some(stream));
         for stream in stuck.collect::<Vec<_>>() {
-            self.session.reset(stream, Reason::Calm, &mut self.out);
+            self.session
+                .reset(stream, Http2ErrorCode::EnhanceYourCalm, &mut self.out);
             self.forget(stream);
         }
     }
 
-    /// Sends waiting bytes. Answers true if some were sent.
+    /// Writes pending bytes. Returns true if any were written.
     fn write(&mut self, cx: &mut Context<'_>) -> io::Result<bool> {
-        let mut moves = false;
+        let mut progressed = false;
         while self.waiting() > 0 {
             let (slices, many) = sliced(&self.out[self.sent..]);
             let stream = Pin::new(&mut self.stream);
             let Poll::Ready(written) = stream.poll_write_vectored(cx, &slices[..many])? else {
-                return Ok(moves);
+                return Ok(progressed);
             };
             if written == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
             self.sent += written;
-            self.went += written as u64;
+            self.bytes_sent += written as u64;
             self.is_flushed = false;
-            moves = true;
+            progressed = true;
         }
         self.out.clear();
         self.sent = 0;
         if !self.is_flushed {
             self.is_flushed = Pin::new(&mut self.stream).poll_flush(cx)?.is_ready();
         }
-        Ok(moves)
+        Ok(progressed)
     }
 
     /// Sends the last bytes of a connection that is ending.
     fn poll_close(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.closes = true;
-        self.tasks = Streams::default();
+        self.is_closing = true;
+        self.tasks = Http2StreamMap::default();
         if self.waiting() > 0 || !self.is_flushed {
             return Poll::Pending;
         }
@@ -362,7 +359,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 }
 
-/// The first bytes as small slices, and their number.
+/// Splits the leading bytes into small slices, and returns them with their count.
 ///
 /// TLS copies each slice separately. For larger copies the C library uses an instruction that is
 /// three times slower on AMD's Zen 3 and 4 when source and target are badly aligned: a list of 28
@@ -378,13 +375,13 @@ fn sliced(bytes: &[u8]) -> ([IoSlice<'_>; SLICES], usize) {
 }
 
 /// Queues a stream, unless it is queued already.
-fn line_up(turns: &mut VecDeque<u32>, task: &Task) {
-    if task.bell.claim() {
-        turns.push_back(task.stream);
+fn enqueue(run_queue: &mut VecDeque<u32>, task: &StreamTask) {
+    if task.waker.claim() {
+        run_queue.push_back(task.stream);
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Future for Connection<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> Future for Http2Connection<S> {
     type Output = io::Result<()>;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

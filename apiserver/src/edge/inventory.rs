@@ -1,48 +1,48 @@
-//! `POST /apis/stoa.dev/v1/agents/NAME/inventory`: an agent tells what it runs to a cluster that may have been
-//! restored from a snapshot.
+//! `POST /apis/stoa.dev/v1/agents/NAME/inventory`: an agent reports its runs to a cluster that may
+//! have been restored from a snapshot.
 
 use axum::extract::Request;
 use axum::response::Response;
-use manifests::wire::{INVENTORY_MAX, Inventory, InventoryAck};
-use objects::status::Failure;
+use manifests::wire::{AgentInventory, INVENTORY_MAX, InventoryAck};
+use objects::status::StatusError;
 
-use super::answer;
-use super::context::Context;
-use super::extras;
+use super::context::ApiContext;
+use super::response;
+use super::stoa_routes;
 use crate::engine::write;
+use crate::staged_txn::StagedTxn;
 use crate::verbs::inventory;
-use crate::world::World;
 use crate::{ambient, write as writes};
 
-/// Takes in one part of what the agent knows, as one transaction.
+/// Applies one batch of the agent's inventory as one transaction.
 ///
 /// # Errors
-/// 400 for a malformed body, 404 for an agent that is not registered, 409 when another cluster is meant, 413 for
-/// too many runs.
-pub(crate) async fn answer(
-    context: &Context,
+/// 400 for a malformed body, 404 if the agent is not registered, 409 if the inventory is for
+/// another cluster, 413 for too many runs.
+pub(crate) async fn handle(
+    context: &ApiContext,
     agent: &str,
     request: Request,
-) -> Result<Response, Failure> {
-    let told: Inventory = extras::json(context, request).await?;
+) -> Result<Response, StatusError> {
+    let reported: AgentInventory = stoa_routes::json(context, request).await?;
     let cluster = context.store().cluster_id().to_string();
-    if told.cluster != cluster {
+    if reported.cluster != cluster {
         let text = format!(
-            "this is cluster {cluster}, and the runs were meant for {}",
-            told.cluster
+            "this is cluster {cluster}, but the inventory is for cluster {}",
+            reported.cluster
         );
-        return Err(Failure::conflict_text(text));
+        return Err(StatusError::conflict_text(text));
     }
-    if told.runs.len() > INVENTORY_MAX {
-        let text = format!("a part has at most {INVENTORY_MAX} runs");
-        return Err(Failure::too_large(text));
+    if reported.runs.len() > INVENTORY_MAX {
+        let text = format!("an inventory batch may contain at most {INVENTORY_MAX} runs");
+        return Err(StatusError::too_large(text));
     }
-    // A follower that is behind would not know tasks that there are.
+    // A lagging follower would miss tasks that exist.
     context.store().barrier().await?;
-    let own = write::Request::own(ambient::now(), ambient::seed());
-    let plan = |world: &mut World, context: &mut writes::Context<'_>| {
-        inventory::take(world, context, agent, &told)
+    let own = write::WriteRequest::own(ambient::now(), ambient::seed());
+    let plan = |staged: &mut StagedTxn, context: &mut writes::WriteContext<'_>| {
+        inventory::take(staged, context, agent, &reported)
     };
     context.engine.write(&own, &plan).await?;
-    answer::object(200, &InventoryAck { cluster })
+    response::object(200, &InventoryAck { cluster })
 }

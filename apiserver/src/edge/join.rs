@@ -8,109 +8,119 @@ use manifests::kinds::GROUP;
 use manifests::names;
 use manifests::token::JoinRole;
 use manifests::wire::{JoinRequest, JoinResponse};
-use objects::status::Failure;
+use objects::status::StatusError;
 use objects::user::User;
 use objects::{keys, object};
 use serde_json::Value;
-use store::{Guard, Item, NewMember, Op, Txn, TxnOutcome, View};
+use store::{KvItem, NewMember, StoreView, Txn, TxnGuard, TxnOp, TxnOutcome};
 
-use super::context::Context;
-use super::{answer, extras, joiners};
-use crate::pki::{Authority, Certified, PkiError, Subject};
+use super::context::ApiContext;
+use super::{join_tokens, response, stoa_routes};
+use crate::pki::{CertIdentity, CertSubject, ClusterCa, PkiError};
 use crate::{ambient, authn, authorize};
 
 /// The name in every agent's certificate, which servers check when they connect to agents.
 pub(crate) const AGENT_NAME: &str = "stoa-agent";
 
-/// How often to retry if the Agent object changes meanwhile.
-const CLAIMS: u32 = 8;
+/// How many times to retry if the Agent object changes concurrently.
+const CLAIM_ATTEMPTS: u32 = 8;
 
-pub(crate) async fn answer(
-    context: &Context,
+pub(crate) async fn handle(
+    context: &ApiContext,
     user: &User,
     request: Request,
-) -> Result<Response, Failure> {
-    let token = joiners::shown(request.headers());
-    let asked: JoinRequest = extras::json(context, request).await?;
-    let role = JoinRole::parse(&asked.role)
-        .ok_or_else(|| Failure::bad_request("role: must be `agent` or `server`"))?;
+) -> Result<Response, StatusError> {
+    let token = join_tokens::presented(request.headers());
+    let join_request: JoinRequest = stoa_routes::json(context, request).await?;
+    let role = JoinRole::parse(&join_request.role)
+        .ok_or_else(|| StatusError::bad_request("role: must be `agent` or `server`"))?;
     // Administrators need no token.
     if authn::joiner_role(user).is_some_and(|granted| granted != role) {
-        return Err(Failure::forbidden_text(format!(
-            "this token is not for role `{}`: use the other one",
-            asked.role
+        return Err(StatusError::forbidden_text(format!(
+            "this token is not valid for role `{}`; use a token for that role",
+            join_request.role
         )));
     }
-    // An agent needs none either, for its own certificate vouches for the next one.
-    let renews = |own: &str| role == JoinRole::Agent && asked.name == own;
+    // Nor does an agent that is renewing: its current certificate authenticates it.
+    let renews = |own: &str| role == JoinRole::Agent && join_request.name == own;
     if authorize::agent_name(user).is_some_and(|own| !renews(own)) {
-        return Err(Failure::forbidden_text(
-            "an agent may renew its own certificate and ask for no other: use a join token",
+        return Err(StatusError::forbidden_text(
+            "an agent may only renew its own certificate; use a join token to request another",
         ));
     }
-    if let Some(problem) = names::dns_subdomain(&asked.name) {
-        return Err(Failure::bad_request(format!("name: {problem}")));
+    if let Some(problem) = names::dns_subdomain(&join_request.name) {
+        return Err(StatusError::bad_request(format!("name: {problem}")));
     }
     let response = match role {
-        JoinRole::Agent => agent(context, &asked).await?,
+        JoinRole::Agent => agent(context, &join_request).await?,
         JoinRole::Server => {
-            joiners::once(context, token, &asked.csr, server(context, &asked)).await?
+            join_tokens::use_once(
+                context,
+                token,
+                &join_request.csr,
+                server(context, &join_request),
+            )
+            .await?
         }
     };
     tracing::info!(
-        role = asked.role,
-        name = asked.name,
-        address = asked.address,
+        role = join_request.role,
+        name = join_request.name,
+        address = join_request.address,
         "joined"
     );
-    answer::object(200, &response)
+    response::object(200, &response)
 }
 
-async fn agent(context: &Context, asked: &JoinRequest) -> Result<JoinResponse, Failure> {
-    let subject = Subject::Agent(asked.name.clone());
+async fn agent(
+    context: &ApiContext,
+    join_request: &JoinRequest,
+) -> Result<JoinResponse, StatusError> {
+    let subject = CertSubject::Agent(join_request.name.clone());
     let certificate = context
-        .authority
+        .cas
         .sign_request(
-            &asked.csr,
+            &join_request.csr,
             &subject,
             &[AGENT_NAME.to_owned()],
             ambient::now_s(),
         )
         .map_err(|error| refused(&error))?;
-    let key = Authority::key_of_request(&asked.csr).map_err(|error| refused(&error))?;
-    claim(context, &asked.name, key.into()).await?;
+    let key = ClusterCa::key_of_request(&join_request.csr).map_err(|error| refused(&error))?;
+    claim(context, &join_request.name, key.into()).await?;
     Ok(JoinResponse {
         certificate,
-        ca: context.authority.certificate_pem(),
+        ca: context.cas.certificate_pem(),
         servers: context.servers().await,
-        authority: authority(context),
+        ca_set_id: ca_version(context),
         ..JoinResponse::default()
     })
 }
 
-/// A word that changes when agents need other certificates, or have to trust others.
-pub(crate) fn authority(context: &Context) -> String {
-    context.authority.word()
+/// Returns an opaque string that changes whenever agents need new certificates or must trust
+/// different CAs.
+pub(crate) fn ca_version(context: &ApiContext) -> String {
+    context.cas.version()
 }
 
-/// Notes the key that owns an agent's name. A token lets a new agent join, but cannot replace an
-/// active one: that agent keeps its name until it is silent or deleted.
-async fn claim(context: &Context, name: &str, key: Bytes) -> Result<(), Failure> {
+/// Records which key owns an agent's name. A token lets a new agent join but cannot replace an
+/// active one, which keeps its name until it is Unreachable or deleted.
+async fn claim(context: &ApiContext, name: &str, key: Bytes) -> Result<(), StatusError> {
     let (agent, identity) = (
         keys::object(GROUP, "agents", None, name),
         keys::agent_identity(name),
     );
-    for _ in 0..CLAIMS {
+    for _ in 0..CLAIM_ATTEMPTS {
         context.store().barrier().await?;
         let view = context.store().view();
         let (present, known) = (view.get(&agent), view.get(&identity));
         if known.as_ref().is_some_and(|known| known.value == key) {
             return Ok(());
         }
-        if known.is_some() && present.as_ref().is_some_and(is_at_work) {
-            return Err(Failure::conflict_text(format!(
-                "agent \"{name}\" is at work with another key: join under another name, delete the \
-                 Agent object if that machine is gone, or wait until it counts as Unreachable"
+        if known.is_some() && present.as_ref().is_some_and(is_active) {
+            return Err(StatusError::conflict_text(format!(
+                "agent \"{name}\" is active with a different key: join under another name, delete \
+                 the Agent object if that host is gone, or wait until it becomes Unreachable"
             )));
         }
         let txn = Txn {
@@ -120,7 +130,7 @@ async fn claim(context: &Context, name: &str, key: Bytes) -> Result<(), Failure>
                 unchanged(agent.clone(), present.as_ref()),
                 unchanged(identity.clone(), known.as_ref()),
             ],
-            ops: vec![Op::Put {
+            ops: vec![TxnOp::Put {
                 key: identity.clone(),
                 value: key.clone(),
             }],
@@ -131,90 +141,102 @@ async fn claim(context: &Context, name: &str, key: Bytes) -> Result<(), Failure>
         }
     }
     const BUSY: &str = "the Agent object of this name keeps changing: try again";
-    Err(Failure::too_many_requests(BUSY))
+    Err(StatusError::too_many_requests(BUSY))
 }
 
-/// Checks that the certificate's key still owns the agent's name: the key that joined last does. An
-/// agent that lost its name can do nothing more, however long its certificate is valid. A name
-/// under which nobody has joined is not checked.
+/// Checks that the certificate's key still owns the agent's name. The key that joined last is the
+/// owner. An agent that has lost its name is rejected even while its certificate is valid. A name
+/// under which no agent has joined is not checked.
 ///
 /// # Errors
 /// 401 if another key owns the name.
-pub(crate) async fn check_name(context: &Context, shown: &Certified) -> Result<(), Failure> {
+pub(crate) async fn check_name(
+    context: &ApiContext,
+    certificate: &CertIdentity,
+) -> Result<(), StatusError> {
     let store = context.store();
-    if still_named(&store.view(), shown).is_ok() {
+    if recheck_name(&store.view(), certificate).is_ok() {
         return Ok(());
     }
     // This replica may lag behind the one where the agent just joined.
     store.barrier().await?;
-    still_named(&store.view(), shown)
+    recheck_name(&store.view(), certificate)
 }
 
-/// As [`check_name`], for an agent that had the name on this replica before.
+/// Like [`check_name`], but without a read barrier, for an agent that this replica has already
+/// accepted.
 ///
 /// # Errors
 /// 401.
-pub(crate) fn still_named(view: &View, shown: &Certified) -> Result<(), Failure> {
-    let Some(name) = authorize::agent_name(&shown.user) else {
+pub(crate) fn recheck_name(
+    view: &StoreView,
+    certificate: &CertIdentity,
+) -> Result<(), StatusError> {
+    let Some(name) = authorize::agent_name(&certificate.user) else {
         return Ok(());
     };
     let noted = view.get(&keys::agent_identity(name));
-    if noted.is_none_or(|noted| noted.value == shown.key.as_bytes()) {
+    if noted.is_none_or(|noted| noted.value == certificate.key.as_bytes()) {
         return Ok(());
     }
-    Err(Failure::unauthorized_text(format!(
-        "the name of agent \"{name}\" has passed to another key: join under another name"
+    Err(StatusError::unauthorized_text(format!(
+        "the name of agent \"{name}\" now belongs to a different key: join under another name"
     )))
 }
 
-fn unchanged(key: Bytes, present: Option<&Item>) -> Guard {
+fn unchanged(key: Bytes, present: Option<&KvItem>) -> TxnGuard {
     match present.map(|item| item.mod_revision) {
-        Some(revision) => Guard::Revision { key, revision },
-        None => Guard::Absent(key),
+        Some(revision) => TxnGuard::Revision { key, revision },
+        None => TxnGuard::Absent(key),
     }
 }
 
-fn is_at_work(agent: &Item) -> bool {
+fn is_active(agent: &KvItem) -> bool {
     let agent = object::decode(agent);
     let phase = agent.pointer("/status/phase").and_then(Value::as_str);
     phase != Some("Unreachable")
 }
 
-/// Adds a server. It has the authority's key and issues its own certificates. The one returned here
-/// only shows that its request was valid.
-async fn server(context: &Context, asked: &JoinRequest) -> Result<JoinResponse, Failure> {
-    if asked.peer_address.is_empty() || asked.address.is_empty() {
-        return Err(Failure::bad_request(
+/// Adds a server. It receives the CA key and issues its own certificates. The certificate returned
+/// here only proves that its request was valid.
+async fn server(
+    context: &ApiContext,
+    join_request: &JoinRequest,
+) -> Result<JoinResponse, StatusError> {
+    if join_request.peer_address.is_empty() || join_request.address.is_empty() {
+        return Err(StatusError::bad_request(
             "address and peerAddress: required for a server",
         ));
     }
-    let subject = Subject::Server(asked.name.clone());
+    let subject = CertSubject::Server(join_request.name.clone());
     let certificate = context
-        .authority
-        .sign_request(&asked.csr, &subject, &[], ambient::now_s())
+        .cas
+        .sign_request(&join_request.csr, &subject, &[], ambient::now_s())
         .map_err(|error| refused(&error))?;
     let store = context.store();
     let member = NewMember {
-        name: asked.name.clone(),
-        peer_addr: asked.peer_address.clone(),
-        api_addr: asked.address.clone(),
+        name: join_request.name.clone(),
+        peer_addr: join_request.peer_address.clone(),
+        api_addr: join_request.address.clone(),
     };
     let node_id = store.add_member(member).await?;
     let members = store.members().await?;
-    let others = members.iter().filter(|member| member.name != asked.name);
+    let others = members
+        .iter()
+        .filter(|member| member.name != join_request.name);
     Ok(JoinResponse {
         certificate,
-        ca: context.authority.certificate_pem(),
-        ca_key: context.authority.key_pem(),
+        ca: context.cas.certificate_pem(),
+        ca_key: context.cas.key_pem(),
         encryption_keys: context.engine.vault().roots().text().to_owned(),
         node_id,
         cluster_id: store.cluster_id().to_string(),
         peers: others.map(|member| member.peer_addr.clone()).collect(),
         servers: context.servers().await,
-        authority: String::new(),
+        ca_set_id: String::new(),
     })
 }
 
-fn refused(error: &PkiError) -> Failure {
-    Failure::bad_request(format!("csr: {error}"))
+fn refused(error: &PkiError) -> StatusError {
+    StatusError::bad_request(format!("csr: {error}"))
 }

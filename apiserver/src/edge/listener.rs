@@ -1,5 +1,5 @@
-//! The API's listener: TLS, client certificates, HTTP/1.1 and HTTP/2, and limits for
-//! unauthenticated clients: on connections, handshakes and heads.
+//! The API's listener: TLS, client certificates, HTTP/1.1 and HTTP/2, and the limits on
+//! connections, handshakes and headers that apply before authentication.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use ::http2::request::HEAD_BYTES;
 use axum::body::Body;
-use client::clock::trouble;
+use client::clock::explain_validity_error;
 use futures::FutureExt;
 use http::header::UPGRADE;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use lasting::Lasting;
+use log_throttle::LogThrottle;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
@@ -26,93 +26,93 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::context::Limits;
-use super::crowd::{Crowd, Stranger};
-use super::front::{Front, Origin};
-use super::gather::Gather;
-use super::http2::{self, Asker, Patience};
-use super::switch::{Below, Keep};
+use super::connection_limits::{UnauthenticatedConnections, UnauthenticatedSlot};
+use super::context::ApiLimits;
+use super::http2::{self, ConnectionHandler, ConnectionTimeouts};
+use super::pipeline::{ApiHandler, RequestOrigin};
+use super::upgrade::{ConnectionLease, UpgradableConnection};
+use super::write_coalescing::CoalescingStream;
 
-/// Pause after a failed accept. The usual reason is a lack of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// Backoff after a failed accept. The usual cause is running out of file descriptors.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
-/// Pause between two words on certificates that do not hold now.
-const TOLD_PAUSE: Duration = Duration::from_secs(60);
+/// Minimum interval between log lines about expired or not yet valid certificates.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Accepts and serves connections.
 #[derive(Debug)]
-pub(crate) struct Listener {
+pub(crate) struct ApiListener {
     pub(crate) tcp: TcpListener,
     pub(crate) tls: Arc<rustls::ServerConfig>,
-    pub(crate) front: Front,
-    pub(crate) limits: Limits,
+    pub(crate) api: ApiHandler,
+    pub(crate) limits: ApiLimits,
 }
 
-impl Listener {
+impl ApiListener {
     /// Serves until `shutdown`, then lets open connections finish their requests.
     pub(crate) async fn run(self, shutdown: CancellationToken) {
         let Self {
             tcp,
             tls,
-            front,
+            api,
             limits,
         } = self;
-        let room = Arc::new(Semaphore::new(limits.connections));
-        let crowd = Crowd::new(limits.strangers);
-        let door = Arc::new(Door {
+        let permits = Arc::new(Semaphore::new(limits.connections));
+        let unauthenticated = UnauthenticatedConnections::new(limits.unauthenticated);
+        let acceptor = Arc::new(ConnectionAcceptor {
             acceptor: TlsAcceptor::from(tls),
-            front,
+            api,
             limits,
             shutdown,
             tasks: TaskTracker::new(),
-            told: Mutex::new(None),
+            last_logged: Mutex::new(None),
         });
-        let mut fails = Lasting::new();
+        let mut fails = LogThrottle::new();
         while let Some((stream, peer, permit)) =
-            accept(&tcp, &room, &door.shutdown, &mut fails).await
+            accept(&tcp, &permits, &acceptor.shutdown, &mut fails).await
         {
-            let Some(stranger) = crowd.enter(peer.ip()) else {
-                tracing::debug!(%peer, "closed: too many connections from there say not whose they are");
+            let Some(slot) = unauthenticated.try_acquire(peer.ip()) else {
+                tracing::debug!(%peer, "connection closed: too many unauthenticated connections from this address");
                 continue;
             };
-            let keep = Keep {
+            let lease = ConnectionLease {
                 permit: Arc::new(permit),
-                tasks: door.tasks.clone(),
+                tasks: acceptor.tasks.clone(),
             };
-            let own = Arc::clone(&door);
-            door.tasks.spawn(own.admit(stream, (peer, stranger), keep));
+            let own = Arc::clone(&acceptor);
+            acceptor.tasks.spawn(own.admit(stream, (peer, slot), lease));
         }
         drop(tcp);
-        door.tasks.close();
-        door.tasks.wait().await;
+        acceptor.tasks.close();
+        acceptor.tasks.wait().await;
     }
 }
 
-/// Waits for room and accepts a connection; none at shutdown.
+/// Waits for a connection permit and accepts a connection. Returns `None` at shutdown.
 async fn accept(
     tcp: &TcpListener,
-    room: &Arc<Semaphore>,
+    permits: &Arc<Semaphore>,
     shutdown: &CancellationToken,
-    fails: &mut Lasting,
+    fails: &mut LogThrottle,
 ) -> Option<(TcpStream, SocketAddr, OwnedSemaphorePermit)> {
     let next = async {
-        let permit = Arc::clone(room).acquire_owned().await.ok()?;
+        let permit = Arc::clone(permits).acquire_owned().await.ok()?;
         loop {
             match tcp.accept().await {
                 Ok((stream, peer)) => {
-                    if let Some(lasted) = fails.ends(Instant::now().into_std()) {
+                    if let Some(lasted) = fails.clear(Instant::now().into_std()) {
                         tracing::info!(
                             lasted_s = lasted.as_secs(),
-                            "connections are accepted again"
+                            "accepting connections works again"
                         );
                     }
                     return Some((stream, peer, permit));
                 }
                 Err(error) => {
-                    if fails.holds((), Instant::now().into_std()).is_some() {
+                    if fails.observe((), Instant::now().into_std()).is_some() {
                         tracing::warn!(%error, "cannot accept a connection");
                     }
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
             }
         }
@@ -124,21 +124,26 @@ async fn accept(
     }
 }
 
-struct Door {
+struct ConnectionAcceptor {
     acceptor: TlsAcceptor,
-    front: Front,
-    limits: Limits,
+    api: ApiHandler,
+    limits: ApiLimits,
     shutdown: CancellationToken,
     tasks: TaskTracker,
-    /// When the log last said that a certificate was refused for its dates.
-    told: Mutex<Option<Instant>>,
+    /// When a certificate was last logged as rejected for its validity period.
+    last_logged: Mutex<Option<Instant>>,
 }
 
-impl Door {
-    /// Makes the handshake and starts a task for the connection. The task is as small as the
+impl ConnectionAcceptor {
+    /// Performs the TLS handshake and spawns a task for the connection. The task is as small as the
     /// protocol allows.
-    async fn admit(self: Arc<Self>, stream: TcpStream, from: (SocketAddr, Stranger), keep: Keep) {
-        // Without this, small answers would wait for a full packet.
+    async fn admit(
+        self: Arc<Self>,
+        stream: TcpStream,
+        from: (SocketAddr, UnauthenticatedSlot),
+        lease: ConnectionLease,
+    ) {
+        // Without `TCP_NODELAY`, small responses would wait for a full packet.
         let _best_effort = stream.set_nodelay(true);
         let handshake = tokio::time::timeout(self.limits.handshake, self.acceptor.accept(stream));
         let stream = tokio::select! {
@@ -146,25 +151,28 @@ impl Door {
             stream = handshake => stream,
         };
         match stream {
-            Ok(Ok(stream)) => Self::serve(self, stream, from, keep),
+            Ok(Ok(stream)) => Self::serve(self, stream, from, lease),
             Ok(Err(error)) => {
                 tracing::debug!(%error, "TLS handshake failed");
-                self.tell_of_clocks(&error, from.0);
+                self.log_validity_error(&error, from.0);
             }
-            Err(_elapsed) => tracing::debug!("TLS handshake took too long"),
+            Err(_elapsed) => tracing::debug!("TLS handshake timed out"),
         }
     }
 
-    /// A client whose certificate does not hold now hears no more than that. The log says why, once a minute:
-    /// strangers may try it as often as they like.
-    fn tell_of_clocks(&self, error: &io::Error, peer: SocketAddr) {
-        let Some(words) = trouble(error, None, None) else {
+    /// Logs why a certificate is outside its validity period; the client gets only a TLS alert. At
+    /// most once a minute, because anyone can trigger it.
+    fn log_validity_error(&self, error: &io::Error, peer: SocketAddr) {
+        let Some(words) = explain_validity_error(error, None, None) else {
             return;
         };
-        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
-        if told.is_none_or(|told| told.elapsed() > TOLD_PAUSE) {
-            *told = Some(Instant::now());
-            tracing::info!(%peer, "a client's certificate is refused: {words}");
+        let mut at = self
+            .last_logged
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if at.is_none_or(|at| at.elapsed() > LOG_INTERVAL) {
+            *at = Some(Instant::now());
+            tracing::info!(%peer, "rejected a client certificate: {words}");
         }
     }
 
@@ -173,75 +181,80 @@ impl Door {
     fn serve(
         self: Arc<Self>,
         stream: TlsStream<TcpStream>,
-        (peer, stranger): (SocketAddr, Stranger),
-        keep: Keep,
+        (peer, slot): (SocketAddr, UnauthenticatedSlot),
+        lease: ConnectionLease,
     ) {
         let session = stream.get_ref().1;
         let certificate = session.peer_certificates();
-        let asker = Asker {
-            front: self.front.clone(),
-            origin: Arc::new(Origin::network(
+        let handler = ConnectionHandler {
+            api: self.api.clone(),
+            origin: Arc::new(RequestOrigin::network(
                 peer,
-                certificate.and_then(|chain| self.front.certified(chain)),
-                stranger,
+                certificate.and_then(|chain| self.api.certified(chain)),
+                slot,
             )),
         };
         let tasks = self.tasks.clone();
         if session.alpn_protocol() == Some(b"h2") {
-            let patience = Patience {
+            let timeouts = ConnectionTimeouts {
                 head: self.limits.head,
                 drain: self.limits.drain,
             };
             let shutdown = self.shutdown.clone();
-            let connection = http2::Connection::new(stream, asker, patience, shutdown);
+            let connection = http2::Http2Connection::new(stream, handler, timeouts, shutdown);
             tasks.spawn(async move {
                 if let Err(error) = connection.await {
                     tracing::debug!(%error, "connection ended");
                 }
-                drop(keep);
+                drop(lease);
             });
         } else {
             tasks.spawn(async move {
-                self.http1(stream, asker, keep).await;
+                self.http1(stream, handler, lease).await;
             });
         }
     }
 
-    async fn http1(&self, stream: TlsStream<TcpStream>, asker: Asker, keep: Keep) {
-        let stream = Gather::new(stream);
-        let straight = stream.straight();
+    async fn http1(
+        &self,
+        stream: TlsStream<TcpStream>,
+        handler: ConnectionHandler,
+        lease: ConnectionLease,
+    ) {
+        let stream = CoalescingStream::new(stream);
+        let straight = stream.unbuffered();
         let service = service_fn(move |request: http::Request<Incoming>| {
             let mut request = request.map(Body::new);
             if request.headers().contains_key(UPGRADE) {
-                request.extensions_mut().insert(Below {
-                    straight: straight.clone(),
-                    keep: keep.clone(),
+                request.extensions_mut().insert(UpgradableConnection {
+                    stream: straight.clone(),
+                    lease: lease.clone(),
                 });
             }
             // Boxed, because hyper moves the future.
-            Box::pin(asker.ask(request).map(Ok::<_, Infallible>))
+            Box::pin(handler.handle(request).map(Ok::<_, Infallible>))
         });
         let mut builder = http1::Builder::new();
         builder
             .timer(TokioTimer::new())
             .header_read_timeout(self.limits.head)
             .max_buf_size(HEAD_BYTES);
-        let turns = stream.turns();
+        let driver = stream.driver();
         let connection = builder.serve_connection(TokioIo::new(stream), service);
         let mut connection = std::pin::pin!(connection.with_upgrades());
         let ended = tokio::select! {
-            ended = poll_fn(|cx| turns.poll(connection.as_mut(), cx)) => Some(ended),
-            () = turns.stalled(self.limits.head) => None,
+            ended = poll_fn(|cx| driver.poll(connection.as_mut(), cx)) => Some(ended),
+            () = driver.stalled(self.limits.head) => None,
             () = self.shutdown.cancelled() => {
                 connection.as_mut().graceful_shutdown();
-                let ended = poll_fn(|cx| turns.poll(connection.as_mut(), cx));
+                let ended = poll_fn(|cx| driver.poll(connection.as_mut(), cx));
                 tokio::time::timeout(self.limits.drain, ended).await.ok()
             }
         };
         match ended {
             Some(Ok(())) => {}
             Some(Err(error)) => tracing::debug!(%error, "connection ended"),
-            None => tracing::debug!("connection cut: nothing moved on it any more"),
+            None => tracing::debug!("connection aborted: no progress within the time limit"),
         }
     }
 }

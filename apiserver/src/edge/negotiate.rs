@@ -1,70 +1,73 @@
 //! Content negotiation: `Accept` and `Content-Type`.
 
 use objects::body::Media;
-use objects::status::Failure;
+use objects::status::StatusError;
 
-/// The encoding of an answer.
+/// The encoding of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Encoding {
+pub(crate) enum NegotiatedEncoding {
     Json,
     Yaml,
 }
 
-/// The shape of an answer.
+/// The representation of the objects in a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Shape {
+pub(crate) enum Representation {
     /// The objects themselves.
     Full,
     /// Rows and columns.
     Table,
     /// Metadata only.
     Partial,
-    /// Discovery of all groups at once.
+    /// Aggregated discovery.
     Discovery,
 }
 
-/// The kind of answer. Each supports only some shapes.
+/// The kind of response. Each supports only some representations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum ResponseKind {
     /// One object.
     Object,
-    /// Many.
+    /// A list of objects.
     List,
     /// A stream of objects.
     Watch,
     /// `/api` and `/apis`.
     Discovery,
-    /// Something without metadata.
+    /// A value without object metadata.
     Plain,
 }
 
 const ACCEPTED: &[&str] = &["application/json", "application/yaml"];
 
-struct Clause<'a> {
+struct AcceptClause<'a> {
     media: &'a str,
     parameters: Vec<(&'a str, &'a str)>,
     /// In thousandths.
     quality: u32,
 }
 
-/// The first form in the client's order that this server supports.
+/// Returns the client's most preferred format that this server supports.
 ///
 /// # Errors
 /// 406 if there is none.
-pub(crate) fn accept(header: Option<&str>, answer: Answer) -> Result<(Encoding, Shape), Failure> {
+pub(crate) fn accept(
+    header: Option<&str>,
+    kind: ResponseKind,
+) -> Result<(NegotiatedEncoding, Representation), StatusError> {
     let header = header.map(str::trim).filter(|header| !header.is_empty());
     let Some(header) = header else {
-        return Ok((Encoding::Json, Shape::Full));
+        return Ok((NegotiatedEncoding::Json, Representation::Full));
     };
-    let mut clauses: Vec<Clause<'_>> = header.split(',').map(clause).collect();
+    let mut clauses: Vec<AcceptClause<'_>> = header.split(',').map(clause).collect();
     clauses.sort_by_key(|clause| std::cmp::Reverse(clause.quality));
     let mut usable = clauses.iter().filter(|clause| clause.quality > 0);
     usable
-        .find_map(|clause| Some((encoding(clause.media)?, shape(clause, answer)?)))
-        .ok_or_else(|| Failure::not_acceptable(ACCEPTED))
+        .find_map(|clause| Some((encoding(clause.media)?, shape(clause, kind)?)))
+        .ok_or_else(|| StatusError::not_acceptable(ACCEPTED))
 }
 
-fn clause(text: &str) -> Clause<'_> {
+fn clause(text: &str) -> AcceptClause<'_> {
     let mut parts = text.split(';').map(str::trim);
     let media = parts.next().unwrap_or_default();
     let parameters: Vec<_> = parts.filter_map(|part| part.split_once('=')).collect();
@@ -72,22 +75,22 @@ fn clause(text: &str) -> Clause<'_> {
     let quality = quality
         .and_then(|(_, value)| value.parse::<f32>().ok())
         .unwrap_or(1.0);
-    Clause {
+    AcceptClause {
         media,
         parameters,
         quality: (quality.clamp(0.0, 1.0) * 1000.0) as u32,
     }
 }
 
-fn encoding(media: &str) -> Option<Encoding> {
+fn encoding(media: &str) -> Option<NegotiatedEncoding> {
     match media.to_ascii_lowercase().as_str() {
-        "*/*" | "application/*" | "application/json" => Some(Encoding::Json),
-        "application/yaml" | "application/x-yaml" | "text/yaml" => Some(Encoding::Yaml),
+        "*/*" | "application/*" | "application/json" => Some(NegotiatedEncoding::Json),
+        "application/yaml" | "application/x-yaml" | "text/yaml" => Some(NegotiatedEncoding::Yaml),
         _ => None,
     }
 }
 
-fn shape(clause: &Clause<'_>, answer: Answer) -> Option<Shape> {
+fn shape(clause: &AcceptClause<'_>, kind: ResponseKind) -> Option<Representation> {
     let parameter = |key: &str| {
         clause
             .parameters
@@ -97,18 +100,22 @@ fn shape(clause: &Clause<'_>, answer: Answer) -> Option<Shape> {
     let (as_, group, version) = (parameter("as"), parameter("g"), parameter("v"));
     let meta = group == Some("meta.k8s.io") && version == Some("v1");
     let discovery = group == Some("apidiscovery.k8s.io") && version == Some("v2");
-    match (as_, answer) {
-        (None, _) => Some(Shape::Full),
-        (Some("Table"), Answer::Object | Answer::List | Answer::Watch) if meta => {
-            Some(Shape::Table)
+    match (as_, kind) {
+        (None, _) => Some(Representation::Full),
+        (Some("Table"), ResponseKind::Object | ResponseKind::List | ResponseKind::Watch)
+            if meta =>
+        {
+            Some(Representation::Table)
         }
-        (Some("PartialObjectMetadata"), Answer::Object | Answer::Watch) if meta => {
-            Some(Shape::Partial)
+        (Some("PartialObjectMetadata"), ResponseKind::Object | ResponseKind::Watch) if meta => {
+            Some(Representation::Partial)
         }
-        (Some("PartialObjectMetadataList"), Answer::List | Answer::Watch) if meta => {
-            Some(Shape::Partial)
+        (Some("PartialObjectMetadataList"), ResponseKind::List | ResponseKind::Watch) if meta => {
+            Some(Representation::Partial)
         }
-        (Some("APIGroupDiscoveryList"), Answer::Discovery) if discovery => Some(Shape::Discovery),
+        (Some("APIGroupDiscoveryList"), ResponseKind::Discovery) if discovery => {
+            Some(Representation::Discovery)
+        }
         (Some(_), _) => None,
     }
 }
@@ -118,11 +125,11 @@ fn shape(clause: &Clause<'_>, answer: Answer) -> Option<Shape> {
 ///
 /// # Errors
 /// 415 for anything but JSON and YAML.
-pub(crate) fn body_media(header: Option<&str>) -> Result<Media, Failure> {
+pub(crate) fn body_media(header: Option<&str>) -> Result<Media, StatusError> {
     match media_type(header).as_str() {
         "" | "application/json" | "*/*" => Ok(Media::Json),
         "application/yaml" | "application/x-yaml" | "text/yaml" => Ok(Media::Yaml),
-        _ => Err(Failure::unsupported_media(ACCEPTED)),
+        _ => Err(StatusError::unsupported_media(ACCEPTED)),
     }
 }
 
@@ -130,7 +137,7 @@ pub(crate) fn body_media(header: Option<&str>) -> Result<Media, Failure> {
 ///
 /// # Errors
 /// 415 for anything but JSON, YAML and protobuf.
-pub(crate) fn typed_media(header: Option<&str>) -> Result<Media, Failure> {
+pub(crate) fn typed_media(header: Option<&str>) -> Result<Media, StatusError> {
     match media_type(header).as_str() {
         "application/vnd.kubernetes.protobuf" => Ok(Media::Protobuf),
         _ => body_media(header),
@@ -140,14 +147,14 @@ pub(crate) fn typed_media(header: Option<&str>) -> Result<Media, Failure> {
 /// The format of a patch.
 ///
 /// # Errors
-/// 415 with the `accepted` types for anything that is no patch type.
-pub(crate) fn patch_media(header: Option<&str>, accepted: &[&str]) -> Result<Media, Failure> {
+/// 415, listing the `accepted` types, if the media type is not a patch type.
+pub(crate) fn patch_media(header: Option<&str>, accepted: &[&str]) -> Result<Media, StatusError> {
     match media_type(header).as_str() {
         "application/json-patch+json" => Ok(Media::JsonPatch),
         "application/merge-patch+json" => Ok(Media::MergePatch),
         "application/strategic-merge-patch+json" => Ok(Media::StrategicMerge),
         "application/apply-patch+yaml" | "application/apply-patch+json" => Ok(Media::Apply),
-        _ => Err(Failure::unsupported_media(accepted)),
+        _ => Err(StatusError::unsupported_media(accepted)),
     }
 }
 
@@ -177,53 +184,53 @@ mod tests {
 
     #[test]
     fn accepting() {
-        use Answer::{Discovery, List, Object, Plain, Watch};
+        use ResponseKind::{Discovery, List, Object, Plain, Watch};
         const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
         const PARTIAL: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";
         const V2: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json";
-        let json = |shape| Some((Encoding::Json, shape));
-        for (header, answer, expected) in [
-            ("", Object, json(Shape::Full)),
-            ("*/*", List, json(Shape::Full)),
+        let json = |shape| Some((NegotiatedEncoding::Json, shape));
+        for (header, kind, expected) in [
+            ("", Object, json(Representation::Full)),
+            ("*/*", List, json(Representation::Full)),
             (
                 "application/yaml",
                 Object,
-                Some((Encoding::Yaml, Shape::Full)),
+                Some((NegotiatedEncoding::Yaml, Representation::Full)),
             ),
-            (TABLE, List, json(Shape::Table)),
-            (TABLE, Plain, json(Shape::Full)),
+            (TABLE, List, json(Representation::Table)),
+            (TABLE, Plain, json(Representation::Full)),
             ("application/json;as=Table;v=v1;g=meta.k8s.io", Plain, None),
             (
                 "application/json;as=Table;v=v1beta1;g=meta.k8s.io",
                 List,
                 None,
             ),
-            (PARTIAL, Object, json(Shape::Partial)),
+            (PARTIAL, Object, json(Representation::Partial)),
             (PARTIAL, List, None),
-            (PARTIAL, Watch, json(Shape::Partial)),
-            (V2, Discovery, json(Shape::Discovery)),
+            (PARTIAL, Watch, json(Representation::Partial)),
+            (V2, Discovery, json(Representation::Discovery)),
             (
                 "application/vnd.kubernetes.protobuf,application/json",
                 Object,
-                json(Shape::Full),
+                json(Representation::Full),
             ),
             ("application/vnd.kubernetes.protobuf", Object, None),
             (
                 "text/html;q=0.9, application/json;q=0.1",
                 Object,
-                json(Shape::Full),
+                json(Representation::Full),
             ),
             ("application/json;q=0", Object, None),
             (
                 "application/yaml;q=0.5,application/json",
                 Object,
-                json(Shape::Full),
+                json(Representation::Full),
             ),
         ] {
             assert_eq!(
-                accept(Some(header), answer).ok(),
+                accept(Some(header), kind).ok(),
                 expected,
-                "{header} {answer:?}"
+                "{header} {kind:?}"
             );
         }
     }

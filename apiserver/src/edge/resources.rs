@@ -1,97 +1,100 @@
-//! Requests on resources: checks permissions and the verb, then calls the engine, a watch or one of
-//! our own verbs.
+//! Resource requests: checks permissions and the verb, then calls the engine, starts a watch, or
+//! passes the request to one of Stoa's own endpoints.
 
 use std::sync::Arc;
 
 use axum::extract::Request;
 use axum::response::Response;
 use http::{HeaderMap, header};
-use objects::body::Body;
+use objects::body::RawBody;
 use objects::discovery;
-use objects::managed::author;
+use objects::managed::field_manager;
 use objects::params::Params;
-use objects::registry::{Descriptor, Origin};
+use objects::registry::{ResourceDescriptor, ResourceOrigin};
 use objects::selector::field;
-use objects::status::{Failure, Gr};
-use objects::user::{Attributes, CONTROLLERS, User};
+use objects::status::{GroupResource, StatusError};
+use objects::user::{CONTROLLERS, RequestAttributes, User};
 
-use super::answer::{self, Look};
-use super::audit::Record;
-use super::context::Context;
-use super::info::{self, Place};
-use super::negotiate::{self, Answer};
-use super::turns::Seat;
-use super::warrant::{Standing, Warrant};
-use super::{extras, inside, reviews, socket, watch};
+use super::access_grant::{AccessGrant, Authentication};
+use super::audit::AuditRecord;
+use super::context::ApiContext;
+use super::flow_control::RequestPermit;
+use super::negotiate::{self, ResponseKind};
+use super::request_info::{self, ResourcePath};
+use super::response::{self, ResponseFormat};
+use super::{exec, reviews, stoa_routes, watch, websocket};
 use crate::ambient;
-use crate::call::{Annotations, Call, Reply, Verb};
-use crate::scope::Scope;
+use crate::call::{Annotations, EngineReply, RequestVerb, ResourceCall};
+use crate::scope::ReadScope;
 
-/// Answers a request on a resource.
-pub(crate) async fn answer(
-    context: &Arc<Context>,
-    (user, standing): (Option<User>, Standing),
-    place: Place,
+/// Handles a resource request.
+pub(crate) async fn handle(
+    context: &Arc<ApiContext>,
+    (user, login): (Option<User>, Authentication),
+    path: ResourcePath,
     request: Request,
-) -> Result<Response, Failure> {
-    let user = user.ok_or_else(Failure::unauthorized)?;
+) -> Result<Response, StatusError> {
+    let user = user.ok_or_else(StatusError::unauthorized)?;
     let params = Params::parse(request.uri().query().unwrap_or_default())?;
-    let gr = Gr::new(&place.group, &place.resource);
-    let verb = info::verb(request.method(), &place, params.watch)
-        .ok_or_else(|| Failure::method_not_allowed(&gr, request.method().as_str()))?;
-    let verb = inside::verb(&place).unwrap_or(verb);
-    let attributes = attributes(verb, &place, &params);
-    if let Some(record) = request.extensions().get::<Record>() {
+    let gr = GroupResource::new(&path.group, &path.resource);
+    let verb = request_info::verb(request.method(), &path, params.watch)
+        .ok_or_else(|| StatusError::method_not_allowed(&gr, request.method().as_str()))?;
+    let verb = exec::verb(&path).unwrap_or(verb);
+    let attributes = attributes(verb, &path, &params);
+    if let Some(record) = request.extensions().get::<AuditRecord>() {
         record.resource(&attributes);
     }
     let authorizer = context.engine.authorizer();
     authorizer.authorize(&user, &attributes)?;
-    let asked = Asked {
+    let info = RequestInfo {
         user,
-        place,
+        path,
         params,
         verb,
-        warrant: Warrant::new(standing, attributes),
+        grant: AccessGrant::new(login, attributes),
     };
-    if extras::serves(&asked.place) {
-        let _seat = seat(context, &asked.user).await?;
-        return Box::pin(extras::answer(context, asked, request)).await;
+    if stoa_routes::serves(&info.path) {
+        let _permit = acquire_permit(context, &info.user).await?;
+        return Box::pin(stoa_routes::handle(context, info, request)).await;
     }
-    let resource = find(context, &asked)?;
+    let resource = find(context, &info)?;
     if verb == "watch" {
-        return start_watch(context, asked, resource, &request);
+        return start_watch(context, info, resource, &request);
     }
-    let _seat = seat(context, &asked.user).await?;
+    let _permit = acquire_permit(context, &info.user).await?;
     let limit = context.limits.request;
-    let call = Box::pin(call(context, asked, resource, request));
-    let late = || Failure::timeout("the request took too long; its outcome is unknown");
+    let call = Box::pin(call(context, info, resource, request));
+    let late = || StatusError::timeout("the request took too long; its outcome is unknown");
     tokio::time::timeout(limit, call)
         .await
         .map_err(|_elapsed| late())?
 }
 
-/// A request that is parsed and authorised.
+/// A parsed and authorized resource request.
 #[derive(Debug)]
-pub(crate) struct Asked {
+pub(crate) struct RequestInfo {
     pub(crate) user: User,
-    pub(crate) place: Place,
+    pub(crate) path: ResourcePath,
     pub(crate) params: Params,
     pub(crate) verb: &'static str,
-    /// For answers that take long.
-    pub(crate) warrant: Warrant,
+    /// Used to re-authorize long-running requests.
+    pub(crate) grant: AccessGrant,
 }
 
-/// Waits until the request may proceed. The cluster's controllers are exempt: they limit
-/// themselves, and everybody depends on them.
-async fn seat(context: &Context, user: &User) -> Result<Option<Seat>, Failure> {
+/// Waits for a concurrency permit. The cluster's controllers are exempt: they limit themselves, and
+/// everything depends on them.
+async fn acquire_permit(
+    context: &ApiContext,
+    user: &User,
+) -> Result<Option<RequestPermit>, StatusError> {
     if user.is_in(CONTROLLERS) {
         return Ok(None);
     }
-    context.requests.seat(&user.name).await.map(Some)
+    context.requests.acquire(&user.name).await.map(Some)
 }
 
-fn attributes(verb: &str, place: &Place, params: &Params) -> Attributes {
-    Attributes {
+fn attributes(verb: &str, place: &ResourcePath, params: &Params) -> RequestAttributes {
+    RequestAttributes {
         verb: verb.to_owned(),
         group: place.group.clone(),
         version: place.version.clone(),
@@ -101,41 +104,42 @@ fn attributes(verb: &str, place: &Place, params: &Params) -> Attributes {
         name: name(verb, place, params).unwrap_or_default(),
         field_selector: params.field_selector.clone(),
     }
-    .placed()
+    .with_own_namespace()
 }
 
-/// The name that a request concerns. A list that selects one name concerns that object.
-fn name(verb: &str, place: &Place, params: &Params) -> Option<String> {
+/// Returns the object name for authorization. A list that selects one name counts as a request for
+/// that object.
+fn name(verb: &str, place: &ResourcePath, params: &Params) -> Option<String> {
     let everywhere = matches!(verb, "list" | "watch" | "deletecollection");
-    let selected = || field::demanded_name(&params.field_selector);
+    let selected = || field::required_name(&params.field_selector);
     let own = place.name.clone();
     own.or_else(|| everywhere.then(selected).flatten())
 }
 
-/// The resource, if it is served at this place with this verb.
-fn find(context: &Context, asked: &Asked) -> Result<Arc<Descriptor>, Failure> {
-    let Asked { place, verb, .. } = asked;
+/// Returns the resource if it is served at this path with this verb.
+fn find(context: &ApiContext, info: &RequestInfo) -> Result<Arc<ResourceDescriptor>, StatusError> {
+    let RequestInfo { path, verb, .. } = info;
     let registry = context.engine.registry();
     let resource = registry
-        .lookup(&place.group, &place.version, &place.resource)
-        .ok_or_else(Failure::no_such_resource)?;
+        .lookup(&path.group, &path.version, &path.resource)
+        .ok_or_else(StatusError::no_such_resource)?;
     let everywhere = matches!(*verb, "list" | "watch" | "deletecollection");
-    let scoped = match &place.namespace {
+    let scoped = match &path.namespace {
         Some(_) => resource.namespaced,
-        None => !resource.namespaced || place.name.is_none() && everywhere,
+        None => !resource.namespaced || path.name.is_none() && everywhere,
     };
-    let known = place
+    let known = path
         .subresource
         .as_deref()
         .is_none_or(|sub| resource.has_subresource(sub));
     if !scoped || !known {
-        return Err(Failure::no_such_resource());
+        return Err(StatusError::no_such_resource());
     }
-    let served = match &place.subresource {
+    let served = match &path.subresource {
         Some(sub) => discovery::subresource_verbs(sub).contains(verb),
         // POST needs a collection, PUT and PATCH need an object.
         None => {
-            let named = place.name.is_some();
+            let named = path.name.is_some();
             let fits = if *verb == "create" {
                 !named
             } else {
@@ -145,29 +149,32 @@ fn find(context: &Context, asked: &Asked) -> Result<Arc<Descriptor>, Failure> {
         }
     };
     if !served {
-        return Err(Failure::method_not_allowed(&resource.gr(), verb));
+        return Err(StatusError::method_not_allowed(
+            &resource.group_resource(),
+            verb,
+        ));
     }
     Ok(resource)
 }
 
 fn start_watch(
-    context: &Context,
-    asked: Asked,
-    resource: Arc<Descriptor>,
+    context: &ApiContext,
+    info: RequestInfo,
+    resource: Arc<ResourceDescriptor>,
     request: &Request,
-) -> Result<Response, Failure> {
-    let Asked {
+) -> Result<Response, StatusError> {
+    let RequestInfo {
         user,
-        place,
+        path,
         mut params,
-        warrant,
+        grant,
         ..
-    } = asked;
+    } = info;
     let accept = text(request.headers(), header::ACCEPT);
-    let (_, shape) = negotiate::accept(accept, Answer::Watch)?;
-    let call = socket::call(request)?;
-    let seat = context.watches.seat_now(&user.name)?;
-    if let Some(name) = &place.name {
+    let (_, shape) = negotiate::accept(accept, ResponseKind::Watch)?;
+    let call = websocket::upgrade_request(request)?;
+    let permit = context.watches.try_acquire(&user.name)?;
+    if let Some(name) = &path.name {
         // The old `/watch/.../NAME`, and GET of a name with `watch=true`.
         let comma = if params.field_selector.is_empty() {
             ""
@@ -176,59 +183,63 @@ fn start_watch(
         };
         params.field_selector += &format!("{comma}metadata.name={name}");
     }
-    let ask = watch::Ask {
-        scope: Scope::of(&resource, warrant.attributes()),
+    let watch_request = watch::WatchRequest {
+        scope: ReadScope::of(&resource, grant.attributes()),
         resource,
-        namespace: place.namespace,
+        namespace: path.namespace,
         params,
         shape,
-        seat,
-        care: context.warden.care(warrant),
+        permit,
+        guard: context.reauthorizer.register(grant),
     };
-    let response = watch::start(ask, &context.engine, context.hub.clone())?;
+    let response = watch::start(watch_request, &context.engine, context.hub.clone())?;
     Ok(match call {
-        Some(call) => call.answer(response, context.limits.head),
+        Some(call) => call.serve(response, context.limits.head),
         None => response,
     })
 }
 
 async fn call(
-    context: &Context,
-    asked: Asked,
-    resource: Arc<Descriptor>,
+    context: &ApiContext,
+    info: RequestInfo,
+    resource: Arc<ResourceDescriptor>,
     request: Request,
-) -> Result<Response, Failure> {
-    if let Some(row) = reviews::find(asked.verb, &asked.place) {
-        return reviews::answer(context, &asked, &resource, row, request).await;
+) -> Result<Response, StatusError> {
+    if let Some(row) = reviews::find(info.verb, &info.path) {
+        return reviews::handle(context, &info, &resource, row, request).await;
     }
-    let Asked {
+    let RequestInfo {
         user,
-        place,
+        path,
         params,
         verb,
-        warrant,
-    } = asked;
-    let verb =
-        engine_verb(verb).ok_or_else(|| Failure::method_not_allowed(&resource.gr(), verb))?;
+        grant,
+    } = info;
+    let verb = engine_verb(verb)
+        .ok_or_else(|| StatusError::method_not_allowed(&resource.group_resource(), verb))?;
     let form = match verb {
-        Verb::List | Verb::DeleteCollection => Answer::List,
-        Verb::Get | Verb::Create | Verb::Update | Verb::Patch | Verb::Delete => Answer::Object,
+        RequestVerb::List | RequestVerb::DeleteCollection => ResponseKind::List,
+        RequestVerb::Get
+        | RequestVerb::Create
+        | RequestVerb::Update
+        | RequestVerb::Patch
+        | RequestVerb::Delete => ResponseKind::Object,
     };
     let (encoding, shape) = negotiate::accept(text(request.headers(), header::ACCEPT), form)?;
     let mut params = params;
     params.agent = agent(verb, request.headers());
     let gzip = negotiate::takes_gzip(text(request.headers(), header::ACCEPT_ENCODING));
-    let record = request.extensions().get::<Record>().cloned();
+    let record = request.extensions().get::<AuditRecord>().cloned();
     let annotations = record
         .as_ref()
-        .map_or_else(Annotations::default, Record::annotations);
+        .map_or_else(Annotations::default, AuditRecord::annotations);
     let body = read(context, verb, &resource, request).await?;
-    let call = Call {
+    let call = ResourceCall {
         verb,
         resource: Arc::clone(&resource),
-        namespace: place.namespace,
-        name: place.name,
-        subresource: place.subresource,
+        namespace: path.namespace,
+        name: path.name,
+        subresource: path.subresource,
         params: params.clone(),
         user,
         body,
@@ -236,19 +247,19 @@ async fn call(
         seed: ambient::seed(),
         annotations,
     };
-    let look = Look {
+    let format = ResponseFormat {
         resource: &resource,
         params: &params,
         encoding,
         shape,
     };
     let mut reply = context.engine.call(call).await?;
-    if matches!(verb, Verb::Get | Verb::List) {
-        reply = Scope::of(&resource, warrant.attributes()).restrict(reply)?;
+    if matches!(verb, RequestVerb::Get | RequestVerb::List) {
+        reply = ReadScope::of(&resource, grant.attributes()).restrict(reply)?;
     }
     if let (
         Some(record),
-        Reply::Object {
+        EngineReply::Object {
             code: 201, object, ..
         },
     ) = (&record, &reply)
@@ -256,65 +267,71 @@ async fn call(
         record.created(object);
     }
     match reply {
-        Reply::List(list) if answer::is_streamed(&list, look) => {
+        EngineReply::List(list) if response::is_streamed(&list, format) => {
             let limit = context.limits.request;
-            Ok(answer::streamed(list, &resource, gzip, limit))
+            Ok(response::streamed(list, &resource, gzip, limit))
         }
-        Reply::List(_) | Reply::Object { .. } | Reply::Status { .. } | Reply::Encoded { .. } => {
-            answer::reply(reply, look)
-        }
+        EngineReply::List(_)
+        | EngineReply::Object { .. }
+        | EngineReply::Status { .. }
+        | EngineReply::Encoded { .. } => response::reply(reply, format),
     }
 }
 
-/// The client's program. It becomes the field manager if the request names none.
-fn agent(verb: Verb, headers: &HeaderMap) -> String {
+/// Returns the client's program name, which becomes the field manager if the request names none.
+fn agent(verb: RequestVerb, headers: &HeaderMap) -> String {
     match verb {
-        Verb::Create | Verb::Update | Verb::Patch => {
-            author::agent(text(headers, header::USER_AGENT).unwrap_or_default())
+        RequestVerb::Create | RequestVerb::Update | RequestVerb::Patch => {
+            field_manager::agent(text(headers, header::USER_AGENT).unwrap_or_default())
         }
-        Verb::Get | Verb::List | Verb::Delete | Verb::DeleteCollection => String::new(),
+        RequestVerb::Get
+        | RequestVerb::List
+        | RequestVerb::Delete
+        | RequestVerb::DeleteCollection => String::new(),
     }
 }
 
-fn engine_verb(verb: &str) -> Option<Verb> {
-    const ALL: [Verb; 7] = [
-        Verb::Get,
-        Verb::List,
-        Verb::Create,
-        Verb::Update,
-        Verb::Patch,
-        Verb::Delete,
-        Verb::DeleteCollection,
+fn engine_verb(verb: &str) -> Option<RequestVerb> {
+    const ALL: [RequestVerb; 7] = [
+        RequestVerb::Get,
+        RequestVerb::List,
+        RequestVerb::Create,
+        RequestVerb::Update,
+        RequestVerb::Patch,
+        RequestVerb::Delete,
+        RequestVerb::DeleteCollection,
     ];
     ALL.into_iter().find(|one| one.as_str() == verb)
 }
 
 async fn read(
-    context: &Context,
-    verb: Verb,
-    resource: &Descriptor,
+    context: &ApiContext,
+    verb: RequestVerb,
+    resource: &ResourceDescriptor,
     request: Request,
-) -> Result<Body, Failure> {
+) -> Result<RawBody, StatusError> {
     let content_type = text(request.headers(), header::CONTENT_TYPE);
     let media = match verb {
-        Verb::Get | Verb::List => return Ok(Body::default()),
-        Verb::Patch => negotiate::patch_media(content_type, resource.patch_types())?,
+        RequestVerb::Get | RequestVerb::List => return Ok(RawBody::default()),
+        RequestVerb::Patch => negotiate::patch_media(content_type, resource.patch_types())?,
         // Options may be protobuf for every kind, objects only for built-in ones.
-        Verb::Delete | Verb::DeleteCollection => negotiate::typed_media(content_type)?,
-        Verb::Create | Verb::Update if resource.origin == Origin::BuiltIn => {
+        RequestVerb::Delete | RequestVerb::DeleteCollection => {
             negotiate::typed_media(content_type)?
         }
-        Verb::Create | Verb::Update => negotiate::body_media(content_type)?,
+        RequestVerb::Create | RequestVerb::Update if resource.origin == ResourceOrigin::BuiltIn => {
+            negotiate::typed_media(content_type)?
+        }
+        RequestVerb::Create | RequestVerb::Update => negotiate::body_media(content_type)?,
     };
-    let record = request.extensions().get::<Record>().cloned();
+    let record = request.extensions().get::<AuditRecord>().cloned();
     let bytes = context
-        .intake
+        .body_reader
         .read(request.into_body(), context.limits.body_bytes)
         .await?;
     if let Some(record) = record {
-        record.sent(&bytes);
+        record.request_body(&bytes);
     }
-    Ok(Body { bytes, media })
+    Ok(RawBody { bytes, media })
 }
 
 pub(crate) fn text(headers: &HeaderMap, name: header::HeaderName) -> Option<&str> {

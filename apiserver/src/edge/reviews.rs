@@ -1,67 +1,67 @@
-//! Answers requests that are never stored: access reviews, and other questions in the form of an
-//! object.
+//! Handles review resources, which are never stored: access reviews, TokenReview and
+//! SelfSubjectReview.
 //!
-//! The body of a POST to a row of `TABLE` is decoded as the row's kind and checked by its schema.
-//! The row's handler returns the `status`, and the client gets its own object back with that status
-//! and 201. To add a kind: write a descriptor with the verb `create` alone in
-//! `apiserver/objects/src/registry/builtin/review.rs`, which also adds discovery and OpenAPI, and a
-//! row here. A row for a subresource (`serviceaccounts/token`) names the kind of its body. The
-//! request was authorised before, like every request on a resource.
+//! The body of a POST to a row of `TABLE` is decoded as the row's kind and validated against its
+//! schema. The row's handler returns the `status`, and the client gets its own object back with
+//! that status and 201. To add a kind, write a descriptor whose only verb is `create` in
+//! `apiserver/objects/src/registry/builtin/review.rs`, which also adds discovery and OpenAPI, and
+//! add a row here. A row for a subresource (`serviceaccounts/token`) names the kind of its body.
+//! The request has already been authorized, like every resource request.
 
 use axum::extract::Request;
 use axum::response::Response;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::header;
-use objects::body::{self, Body};
+use objects::body::{self, RawBody};
 use objects::metadata;
-use objects::object::Form;
-use objects::registry::Descriptor;
+use objects::object::ResponseObject;
+use objects::registry::ResourceDescriptor;
 use objects::registry::builtin::review::{AUTHENTICATION_GROUP, AUTHORIZATION_GROUP};
-use objects::status::Failure;
+use objects::status::StatusError;
 use objects::user::User;
 use serde_json::Value;
 
-use super::answer::{self, Look};
-use super::context::Context;
-use super::identity;
-use super::info::Place;
-use super::negotiate::{self, Answer};
-use super::resources::{Asked, text};
-use crate::call::Reply;
+use super::context::ApiContext;
+use super::negotiate::{self, ResponseKind};
+use super::request_info::ResourcePath;
+use super::resources::{RequestInfo, text};
+use super::response::{self, ResponseFormat};
+use super::token_auth;
+use crate::call::EngineReply;
 use crate::review;
-use crate::verbs::judge;
+use crate::verbs::validation;
 
-/// A decoded question.
+/// A decoded review request.
 #[derive(Debug)]
-pub(crate) struct Review<'a> {
-    pub(crate) context: &'a Context,
+pub(crate) struct ReviewRequest<'a> {
+    pub(crate) context: &'a ApiContext,
     /// The user.
     pub(crate) user: &'a User,
-    /// The kind of the question.
-    pub(crate) resource: &'a Descriptor,
+    /// The review's resource.
+    pub(crate) resource: &'a ResourceDescriptor,
     /// The URL. Its namespace is the object's too. Its name is that of the object whose subresource
     /// was called.
-    pub(crate) place: &'a Place,
+    pub(crate) place: &'a ResourcePath,
     /// The object: decoded, pruned, with defaults, and valid by its schema.
     pub(crate) object: &'a Value,
 }
 
-type Handler = for<'a> fn(&'a Review<'a>) -> BoxFuture<'a, Result<Value, Failure>>;
+type ReviewHandler = for<'a> fn(&'a ReviewRequest<'a>) -> BoxFuture<'a, Result<Value, StatusError>>;
 
-/// One kind of question.
+/// The route of one kind of review.
 #[derive(Debug)]
-pub(crate) struct Row {
+pub(crate) struct ReviewRoute {
     group: &'static str,
     resource: &'static str,
-    /// Empty if the question is a resource itself.
+    /// Empty if the review is a top-level resource.
     subresource: &'static str,
     /// The kind of the body; none: the resource's own.
-    kind: Option<fn() -> &'static Descriptor>,
-    answer: Handler,
+    kind: Option<fn() -> &'static ResourceDescriptor>,
+    handler: ReviewHandler,
 }
 
-const TABLE: [Row; 6] = [
+const TABLE: [ReviewRoute; 6] = [
     row("localsubjectaccessreviews", |review| {
         access(review, review::local_access)
     }),
@@ -74,35 +74,35 @@ const TABLE: [Row; 6] = [
     row("subjectaccessreviews", |review| {
         access(review, review::access)
     }),
-    Row {
+    ReviewRoute {
         group: AUTHENTICATION_GROUP,
         ..row("selfsubjectreviews", |review| {
-            std::future::ready(Ok(identity::own(review.user))).boxed()
+            std::future::ready(Ok(token_auth::self_review(review.user))).boxed()
         })
     },
-    Row {
+    ReviewRoute {
         group: AUTHENTICATION_GROUP,
         ..row("tokenreviews", |review| {
-            identity::review(review.context, review.object).boxed()
+            token_auth::review(review.context, review.object).boxed()
         })
     },
 ];
 
-const fn row(resource: &'static str, answer: Handler) -> Row {
-    Row {
+const fn row(resource: &'static str, handler: ReviewHandler) -> ReviewRoute {
+    ReviewRoute {
         group: AUTHORIZATION_GROUP,
         resource,
         subresource: "",
         kind: None,
-        answer,
+        handler,
     }
 }
 
 fn access<'a>(
-    review: &'a Review<'a>,
-    judge: fn(&review::Question<'_>) -> Result<Value, Failure>,
-) -> BoxFuture<'a, Result<Value, Failure>> {
-    let question = review::Question {
+    review: &'a ReviewRequest<'a>,
+    judge: fn(&review::AccessReview<'_>) -> Result<Value, StatusError>,
+) -> BoxFuture<'a, Result<Value, StatusError>> {
+    let question = review::AccessReview {
         authorizer: &review.context.engine.authorizer(),
         user: review.user,
         resource: review.resource,
@@ -112,69 +112,69 @@ fn access<'a>(
     std::future::ready(judge(&question)).boxed()
 }
 
-/// The row for a place, if there is one.
-pub(crate) fn find(verb: &str, place: &Place) -> Option<&'static Row> {
+/// Returns the route for a path, if there is one.
+pub(crate) fn find(verb: &str, place: &ResourcePath) -> Option<&'static ReviewRoute> {
     let subresource = place.subresource.as_deref().unwrap_or_default();
-    let fits = |row: &&Row| {
+    let fits = |row: &&ReviewRoute| {
         row.resource == place.resource && row.group == place.group && row.subresource == subresource
     };
     (verb == "create").then(|| TABLE.iter().find(fits))?
 }
 
-/// Answers a question.
-pub(crate) async fn answer(
-    context: &Context,
-    asked: &Asked,
-    resource: &Descriptor,
-    row: &Row,
+/// Handles a review request.
+pub(crate) async fn handle(
+    context: &ApiContext,
+    info: &RequestInfo,
+    resource: &ResourceDescriptor,
+    row: &ReviewRoute,
     request: Request,
-) -> Result<Response, Failure> {
+) -> Result<Response, StatusError> {
     let resource = row.kind.map_or(resource, |kind| kind());
     let accept = text(request.headers(), header::ACCEPT);
-    let (encoding, shape) = negotiate::accept(accept, Answer::Plain)?;
-    let (mut object, warnings) = read(context, asked, resource, request).await?;
-    let review = Review {
+    let (encoding, shape) = negotiate::accept(accept, ResponseKind::Plain)?;
+    let (mut object, warnings) = read(context, info, resource, request).await?;
+    let review = ReviewRequest {
         context,
-        user: &asked.user,
+        user: &info.user,
         resource,
-        place: &asked.place,
+        place: &info.path,
         object: &object,
     };
-    object["status"] = (row.answer)(&review).await?;
-    let reply = Reply::Object {
+    object["status"] = (row.handler)(&review).await?;
+    let reply = EngineReply::Object {
         code: 201,
-        object: Form::Value(object),
+        object: ResponseObject::Value(object),
         warnings,
     };
-    let look = Look {
+    let look = ResponseFormat {
         resource,
-        params: &asked.params,
+        params: &info.params,
         encoding,
         shape,
     };
-    answer::reply(reply, look)
+    response::reply(reply, look)
 }
 
 async fn read(
-    context: &Context,
-    asked: &Asked,
-    resource: &Descriptor,
+    context: &ApiContext,
+    info: &RequestInfo,
+    resource: &ResourceDescriptor,
     request: Request,
-) -> Result<(Value, Vec<String>), Failure> {
+) -> Result<(Value, Vec<String>), StatusError> {
     let media = negotiate::typed_media(text(request.headers(), header::CONTENT_TYPE))?;
     let limit = context.limits.body_bytes;
-    let bytes = context.intake.read(request.into_body(), limit).await?;
-    let input = body::parse(&Body { bytes, media })?;
-    let (mut object, warnings) = judge::decode(resource, input, asked.params.field_validation)?;
-    place(asked.place.namespace.as_deref(), &mut object)?;
+    let bytes = context.body_reader.read(request.into_body(), limit).await?;
+    let input = body::parse(&RawBody { bytes, media })?;
+    let (mut object, warnings) = validation::decode(resource, input, info.params.field_validation)?;
+    set_namespace(info.path.namespace.as_deref(), &mut object)?;
     if let Some(map) = object.as_object_mut() {
         map.remove("status");
     }
-    judge::check_question(resource, &object)?;
+    validation::check_review(resource, &object)?;
     Ok((object, warnings))
 }
 
-fn place(namespace: Option<&str>, object: &mut Value) -> Result<(), Failure> {
+fn set_namespace(namespace: Option<&str>, object: &mut Value) -> Result<(), StatusError> {
     const TEXT: &str =
         "the namespace of the provided object does not match the namespace sent on the request";
     let own = metadata::text(object, "namespace");
@@ -182,7 +182,7 @@ fn place(namespace: Option<&str>, object: &mut Value) -> Result<(), Failure> {
         Some(namespace) if own.is_empty() => {
             metadata::map(object).insert("namespace".into(), namespace.into());
         }
-        Some(namespace) if own != namespace => return Err(Failure::bad_request(TEXT)),
+        Some(namespace) if own != namespace => return Err(StatusError::bad_request(TEXT)),
         Some(_) | None => {}
     }
     Ok(())

@@ -1,12 +1,12 @@
-//! One watch, from its beginning to its end.
+//! Serves one watch.
 //!
-//! It sends the present state (if requested), the changes since the requested revision, then new
-//! changes, and an end. An error after the request was parsed is sent as an ERROR line of a 200
-//! answer, because only that makes clients list again.
+//! It sends the current state (if requested), the changes since the requested resourceVersion, and
+//! then new changes until it ends. An error after the request has been parsed is sent as an ERROR
+//! event in a 200 response, because only that makes clients relist.
 
-mod begin;
 mod converted;
-mod lines;
+mod encoder;
+mod starting_point;
 mod stream;
 
 use std::sync::Arc;
@@ -16,101 +16,109 @@ use axum::body::Body;
 use axum::response::Response;
 use tokio::time::Instant;
 
-use lines::{Given, Lines};
+use encoder::{WatchEncoder, WatchInput};
 use objects::params::Params;
-use objects::registry::Descriptor;
+use objects::registry::ResourceDescriptor;
 use objects::selector::Selector;
-use objects::status::Failure;
-use stream::{Phase, Watch};
+use objects::status::StatusError;
+use stream::{WatchBody, WatchPhase};
 
-use super::answer;
-use super::negotiate::Shape;
-use super::turns::Seat;
-use super::warden::Care;
+use super::flow_control::RequestPermit;
+use super::negotiate::Representation;
+use super::reauthorizer::ReauthorizationGuard;
+use super::response;
 use crate::ambient;
-use crate::engine::Engine;
-use crate::hub::{Hub, Interest};
-use crate::scope::Scope;
-use crate::table::Include;
+use crate::engine::ApiEngine;
+use crate::hub::{WatchFilter, WatchHub};
+use crate::scope::ReadScope;
+use crate::table::IncludeObject;
 
 /// The shortest default duration of a watch. A random part of up to the same length is added, so
 /// that not all clients reconnect at once.
-const LIFE_S: u64 = 1800;
+const TIMEOUT_S_MIN: u64 = 1800;
 
-/// A requested watch.
+/// The parameters of a watch.
 #[derive(Debug)]
-pub(crate) struct Ask {
-    pub(crate) resource: Arc<Descriptor>,
+pub(crate) struct WatchRequest {
+    pub(crate) resource: Arc<ResourceDescriptor>,
     pub(crate) namespace: Option<String>,
-    pub(crate) scope: Scope,
+    pub(crate) scope: ReadScope,
     pub(crate) params: Params,
-    pub(crate) shape: Shape,
-    pub(crate) seat: Seat,
-    pub(crate) care: Care,
+    pub(crate) shape: Representation,
+    pub(crate) permit: RequestPermit,
+    pub(crate) guard: ReauthorizationGuard,
 }
 
 /// Starts a watch. Its body ends only with the watch, or when the hub closes.
 ///
 /// # Errors
-/// 400 or 422 for contradicting parameters.
-pub(crate) fn start(ask: Ask, engine: &Engine, hub: Hub) -> Result<Response, Failure> {
-    let Ask {
+/// 400 or 422 for conflicting parameters.
+pub(crate) fn start(
+    request: WatchRequest,
+    engine: &ApiEngine,
+    hub: WatchHub,
+) -> Result<Response, StatusError> {
+    let WatchRequest {
         resource,
         namespace,
         scope,
         params,
         shape,
-        seat,
-        care,
-    } = ask;
-    let from = begin::beginning(&params)?;
+        permit,
+        guard,
+    } = request;
+    let from = starting_point::parse(&params)?;
     let selector = Selector::parse(&params.label_selector, &params.field_selector, &resource)?;
-    let interest = Interest {
+    let interest = WatchFilter {
         group: resource.stored().group.clone(),
         plural: resource.stored().plural.clone(),
         namespace: namespace.filter(|_| resource.namespaced),
         selector,
     };
-    let spread = || LIFE_S + u64::try_from(ambient::seed() % u128::from(LIFE_S)).unwrap_or(0);
-    let life = params
+    let spread =
+        || TIMEOUT_S_MIN + u64::try_from(ambient::seed() % u128::from(TIMEOUT_S_MIN)).unwrap_or(0);
+    let timeout_s = params
         .timeout_seconds
         .filter(|&seconds| seconds > 0)
         .unwrap_or_else(spread);
     let now = Instant::now();
     // No connection lives longer than a day, and the limit prevents an overflow of the clock.
-    let deadline = now + Duration::from_secs(life.min(24 * 60 * 60));
+    let deadline = now + Duration::from_secs(timeout_s.min(24 * 60 * 60));
     let store = engine.store().clone();
-    let include = Include::of(&params.include_object);
+    let include = IncludeObject::of(&params.include_object);
     // If a webhook converts the resource, stored objects pass through it.
-    let lines = |shape, given| Lines::new(Arc::clone(&resource), shape, include, given);
-    let converter = resource.webhook().is_some().then(|| converted::Converter {
-        engine: engine.clone(),
-        lines: lines(shape, Given::Shown),
-    });
+    let lines = |shape, given| WatchEncoder::new(Arc::clone(&resource), shape, include, given);
+    let converter = resource
+        .webhook()
+        .is_some()
+        .then(|| converted::WatchConverter {
+            engine: engine.clone(),
+            lines: lines(shape, WatchInput::Converted),
+        });
     let lines = match converter {
-        Some(_) => lines(Shape::Full, Given::Raw),
-        None => lines(shape, Given::Stored),
+        Some(_) => lines(Representation::Full, WatchInput::Raw),
+        None => lines(shape, WatchInput::Stored),
     };
     let shown = Arc::clone(&resource);
-    let beginning = begin::begin(engine.clone(), hub.clone(), (shown, interest), from);
-    let mut watch = Watch {
+    let beginning = starting_point::begin(engine.clone(), hub.clone(), (shown, interest), from);
+    let mut watch = WatchBody {
         store,
         hub,
         scope,
         lines,
         bookmarks: params.allow_bookmarks,
         marks_initial: params.send_initial_events == Some(true),
-        phase: Phase::Begin(Box::pin(beginning)),
+        phase: WatchPhase::Begin(Box::pin(beginning)),
         sent: 0,
         next_bookmark: now,
         deadline,
         alarm: None,
-        seat,
+        permit,
     };
     watch.schedule_bookmark(now);
     let body = match converter {
-        Some(converter) => Body::new(care.over(converter.body(watch), lines::error)),
-        None => Body::new(care.over(watch, lines::error)),
+        Some(converter) => Body::new(guard.wrap(converter.body(watch), encoder::error)),
+        None => Body::new(guard.wrap(watch, encoder::error)),
     };
-    Ok(answer::bytes(200, answer::JSON, body))
+    Ok(response::bytes(200, response::JSON, body))
 }

@@ -1,4 +1,4 @@
-//! The engine over a real store of one replica.
+//! Engine tests on a real single-replica store.
 #![allow(
     clippy::disallowed_methods,
     clippy::needless_pass_by_value,
@@ -33,11 +33,11 @@ mod pools;
 
 mod quotas;
 
-mod rights;
+mod permissions;
 
-mod rounds;
+mod retries;
 
-mod shelves;
+mod field_indexes;
 
 mod transactions;
 
@@ -45,15 +45,15 @@ mod typing;
 
 mod webhooks;
 
-use objects::body::{Body, Media};
+use objects::body::{Media, RawBody};
 use serde_json::{Value, json};
 
-use crate::table::Include;
-use rig::{Rig, config_map, task};
+use crate::table::IncludeObject;
+use rig::{EngineFixture, config_map, task};
 
 #[tokio::test]
 async fn an_object_lives_and_dies() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let created = rig.create("tasks", task("x")).await.unwrap();
     assert_eq!(created["metadata"]["generation"], 1);
     assert_eq!(created["metadata"]["namespace"], "default");
@@ -93,7 +93,7 @@ async fn an_object_lives_and_dies() {
 
 #[tokio::test]
 async fn a_write_that_changes_nothing_has_no_revision() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let created = rig.create("tasks", task("x")).await.unwrap();
     let again = rig.update("tasks", created.clone()).await.unwrap();
     assert_eq!(again, created);
@@ -106,7 +106,7 @@ async fn a_write_that_changes_nothing_has_no_revision() {
 
 #[tokio::test]
 async fn what_is_wrong_is_said_all_at_once() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let mut bad = task("x");
     bad["spec"] = json!({"command": "echo", "priority": "high"});
     let failure = rig.create("tasks", bad).await.unwrap_err();
@@ -146,7 +146,7 @@ async fn what_is_wrong_is_said_all_at_once() {
 
 #[tokio::test]
 async fn cel_rules_hold() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     rig.create("tasks", task("x")).await.unwrap();
     let failure = rig
         .merge("tasks", "x", "", json!({"spec": {"framework": "g"}}))
@@ -161,7 +161,7 @@ async fn cel_rules_hold() {
 
 #[tokio::test]
 async fn unknown_fields_are_refused_or_warned_of() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let mut object = task("x");
     object["spec"]["comand"] = json!(["x"]);
     let strict = rig
@@ -194,7 +194,7 @@ async fn unknown_fields_are_refused_or_warned_of() {
 
 #[tokio::test]
 async fn status_is_written_apart() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     rig.create("tasks", task("x")).await.unwrap();
     let ignored = rig
         .merge("tasks", "x", "", json!({"status": {"state": "Running"}}))
@@ -220,7 +220,7 @@ async fn status_is_written_apart() {
 
 #[tokio::test]
 async fn patches() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     rig.create("configmaps", config_map("c", "1"))
         .await
         .unwrap();
@@ -277,7 +277,7 @@ async fn patches() {
 
 #[tokio::test]
 async fn finalizers_hold_an_object() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let mut object = config_map("c", "1");
     object["metadata"]["finalizers"] = json!(["example.com/hold"]);
     let created = rig.create("configmaps", object).await.unwrap();
@@ -325,10 +325,11 @@ async fn finalizers_hold_an_object() {
 
 #[tokio::test]
 async fn a_policy_on_dependents_holds_until_another_is_given() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let policy = |policy: &str| json!({ "propagationPolicy": policy });
     let orphans = json!({ "orphanDependents": true });
-    // What the object says of itself, the deletions, and the finalizers after each; `None`: it is gone.
+    // Each case: the object's metadata, the deletions, and the finalizers after each; `None` means
+    // that it is gone.
     let table = [
         (
             "foregroundDeletion",
@@ -340,7 +341,7 @@ async fn a_policy_on_dependents_holds_until_another_is_given() {
         ("foregroundDeletion", orphans, Some("orphan")),
     ];
     for (n, (before, options, after)) in table.into_iter().enumerate() {
-        // The same holds for a deletion that is under way.
+        // The same holds for a deletion that is in progress.
         for under_way in [false, true] {
             let name = format!("c{n}-{under_way}");
             let mut object = config_map(&name, "1");
@@ -362,7 +363,7 @@ async fn a_policy_on_dependents_holds_until_another_is_given() {
 
 #[tokio::test]
 async fn pages_are_of_one_moment() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     for n in 0..5 {
         rig.create("configmaps", config_map(&format!("c{n}"), "1"))
             .await
@@ -400,7 +401,7 @@ async fn pages_are_of_one_moment() {
 
 #[tokio::test]
 async fn selectors_select() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     for (name, label) in [("a", "x"), ("b", "y"), ("c", "x")] {
         let mut object = task(name);
         object["metadata"]["labels"] = json!({"app": label});
@@ -441,7 +442,7 @@ async fn selectors_select() {
 
 #[tokio::test]
 async fn dry_runs_write_nothing() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let (created, _) = rig
         .create_with("tasks", task("x"), "dryRun=All")
         .await
@@ -453,7 +454,7 @@ async fn dry_runs_write_nothing() {
 
 #[tokio::test]
 async fn too_large_is_refused() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let failure = rig
         .create("configmaps", config_map("c", &"v".repeat(4 << 20)))
         .await
@@ -476,7 +477,7 @@ async fn too_large_is_refused() {
 
 #[tokio::test]
 async fn writers_of_one_object_do_not_lose_updates() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     rig.create("configmaps", config_map("c", "0"))
         .await
         .unwrap();
@@ -500,7 +501,7 @@ async fn writers_of_one_object_do_not_lose_updates() {
 
 #[tokio::test]
 async fn namespaces_end_empty() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "n"}});
     let created = rig.create("namespaces", namespace).await.unwrap();
     assert_eq!(created["status"]["phase"], "Active");
@@ -532,7 +533,7 @@ async fn namespaces_end_empty() {
 
 #[tokio::test]
 async fn the_start_is_the_same_twice() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let before = rig.engine.store().view().revision();
     crate::bootstrap::ensure_system_objects(&rig.engine, rig::now(), 99)
         .await
@@ -550,11 +551,11 @@ async fn the_start_is_the_same_twice() {
 
 #[tokio::test]
 async fn a_page_too_old_says_how_to_go_on() {
-    let limits = store::Limits {
+    let limits = store::StoreLimits {
         history_bytes: 0,
-        ..store::Limits::default()
+        ..store::StoreLimits::default()
     };
-    let rig = Rig::start_with(limits).await;
+    let rig = EngineFixture::start_with(limits).await;
     for n in 0..4 {
         rig.create("configmaps", config_map(&format!("c{n}"), "1"))
             .await
@@ -595,7 +596,7 @@ async fn a_page_too_old_says_how_to_go_on() {
 
 #[tokio::test]
 async fn names_are_generated() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let mut object = config_map("", "1");
     object["metadata"] = json!({"generateName": "run-"});
     let (one, two) = (
@@ -618,31 +619,31 @@ async fn names_are_generated() {
 
 #[tokio::test]
 async fn yaml_is_understood() {
-    let rig = Rig::start().await;
-    let text = "kind: ConfigMap\napiVersion: v1\nmetadata: {name: y}\ndata: {answer: 'yes'}\n";
+    let rig = EngineFixture::start().await;
+    let text = "kind: ConfigMap\napiVersion: v1\nmetadata: {name: y}\ndata: {reply: 'yes'}\n";
     let made = rig.call("configmaps", Some("default"), |call| {
-        call.body = Body {
+        call.body = RawBody {
             bytes: text.into(),
             media: Media::Yaml,
         };
     });
     made.await.unwrap();
     assert_eq!(
-        rig.get("configmaps", "y").await.unwrap()["data"]["answer"],
+        rig.get("configmaps", "y").await.unwrap()["data"]["reply"],
         "yes"
     );
 }
 
 #[tokio::test]
 async fn built_in_kinds_have_tables() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let event = json!({
         "metadata": {"name": "e"}, "involvedObject": {"kind": "Task", "name": "x", "namespace": "default"},
         "reason": "Started", "message": "it runs", "type": "Normal", "lastTimestamp": "2026-01-01T00:00:00Z",
     });
     let made = rig.create("events", event).await.unwrap();
     let resource = rig.engine.registry().lookup("", "v1", "events").unwrap();
-    let table = crate::table::single(&resource, made, Include::None, true, rig::now());
+    let table = crate::table::single(&resource, made, IncludeObject::None, true, rig::now());
     let shown = &table["rows"][0]["cells"].as_array().unwrap()[..8];
     assert_eq!(
         shown,
@@ -671,9 +672,10 @@ async fn built_in_kinds_have_tables() {
 
 #[tokio::test]
 async fn agents_read_only_what_is_theirs() {
-    let mut rig = Rig::start().await;
+    let mut rig = EngineFixture::start().await;
     rig.create("tasks", task("x")).await.unwrap();
-    rig.engine = crate::engine::Engine::new(rig.engine.store().clone(), crate::authorize::policy());
+    rig.engine =
+        crate::engine::ApiEngine::new(rig.engine.store().clone(), crate::authorize::policy());
     rig.user = objects::user::User::new("stoa:agent:a1", objects::user::AGENTS);
     assert_eq!(rig.get("tasks", "x").await.unwrap_err().code(), 403);
     let agent = |name: &str| json!({"metadata": {"name": name}, "spec": {}});
@@ -694,7 +696,7 @@ async fn agents_read_only_what_is_theirs() {
 
 #[tokio::test]
 async fn a_small_json_patch_cannot_make_a_huge_object() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     rig.create("configmaps", config_map("c", "1"))
         .await
         .unwrap();
@@ -720,10 +722,10 @@ async fn a_small_json_patch_cannot_make_a_huge_object() {
             200,
         ),
     ] {
-        let answer = rig.patch("configmaps", "c", "json-patch", &patch).await;
-        let found = answer.as_ref().map_or_else(|f| f.code(), |_| 200);
-        assert_eq!(found, code, "{answer:?}");
-        if let (Err(failure), 422) = (answer, code) {
+        let response = rig.patch("configmaps", "c", "json-patch", &patch).await;
+        let found = response.as_ref().map_or_else(|f| f.code(), |_| 200);
+        assert_eq!(found, code, "{response:?}");
+        if let (Err(failure), 422) = (response, code) {
             assert!(failure.message().contains("'/1'"), "{}", failure.message());
         }
     }

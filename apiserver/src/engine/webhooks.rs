@@ -1,4 +1,4 @@
-//! Calls webhooks over HTTPS, and keeps the connections.
+//! The HTTPS client for admission and conversion webhooks, with connection pooling.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,8 +12,8 @@ use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::{self, connect::HttpConnector};
 use hyper_util::rt::TokioExecutor;
 use objects::conversion;
-use objects::status::Failure;
-use objects::webhook::Webhook;
+use objects::status::StatusError;
+use objects::webhook::ConversionWebhook;
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
@@ -21,16 +21,17 @@ use serde_json::Value;
 use tokio::sync::Semaphore;
 
 use crate::admission::review;
-use crate::admission::rulings::{Key, Question, Ruling};
+use crate::admission::webhook_calls::{WebhookCall, WebhookCallKey, WebhookResult};
 use crate::ambient;
 
-/// Concurrent calls on one replica. Further calls wait, and their timeouts run.
+/// Maximum number of concurrent calls on one replica. Further calls wait, and the wait counts
+/// towards their timeout.
 const CALLS: usize = 256;
 
-/// Largest answer. A patch may replace a whole object, in base64.
-const ANSWER_BYTES: usize = 8 << 20;
+/// Maximum size of a response. A patch may replace a whole object, in base64.
+const RESPONSE_BYTES: usize = 8 << 20;
 
-/// Most clients. There is one for each set of trusted roots.
+/// Maximum number of cached clients. There is one per CA bundle.
 const CLIENTS: usize = 64;
 
 /// Files in which systems keep public root certificates.
@@ -40,19 +41,19 @@ const SYSTEM_ROOTS: [&str; 3] = [
     "/etc/ssl/cert.pem",
 ];
 
-type Client = legacy::Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
+type WebhookHttpClient = legacy::Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
 
 /// Calls webhooks. Cloning is cheap.
 #[derive(Clone, Debug)]
-pub(crate) struct Caller(Arc<Inner>);
+pub(crate) struct WebhookClient(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
     slots: Semaphore,
-    clients: Mutex<BTreeMap<Vec<u8>, Client>>,
+    clients: Mutex<BTreeMap<Vec<u8>, WebhookHttpClient>>,
 }
 
-impl Default for Caller {
+impl Default for WebhookClient {
     fn default() -> Self {
         Self(Arc::new(Inner {
             slots: Semaphore::new(CALLS),
@@ -61,79 +62,83 @@ impl Default for Caller {
     }
 }
 
-impl Caller {
-    /// Asks all questions at once and waits for all answers. Each has its own timeout.
-    pub(crate) async fn ask(&self, questions: Vec<Question>) -> Vec<(Key, Ruling)> {
-        let calls = questions.into_iter().map(|question| async move {
-            let ruling = self.rule(&question).await;
-            (question.key, ruling)
+impl WebhookClient {
+    /// Makes all calls concurrently and waits for all results. Each has its own timeout.
+    pub(crate) async fn call_all(
+        &self,
+        calls: Vec<WebhookCall>,
+    ) -> Vec<(WebhookCallKey, WebhookResult)> {
+        let futures = calls.into_iter().map(|call| async move {
+            let result = self.call_and_log(&call).await;
+            (call.key, result)
         });
-        futures::future::join_all(calls).await
+        futures::future::join_all(futures).await
     }
 
-    async fn rule(&self, question: &Question) -> Ruling {
-        let hook = &question.hook;
-        match self.call(question).await {
-            Ok(verdict) => Ruling::Answered(verdict),
+    async fn call_and_log(&self, call: &WebhookCall) -> WebhookResult {
+        let hook = &call.hook;
+        match self.call(call).await {
+            Ok(verdict) => WebhookResult::Responded(verdict),
             Err(reason) => {
                 tracing::warn!(
                     configuration = hook.configuration, webhook = hook.name, fails_open = hook.fails_open,
-                    %reason, "a webhook was of no use"
+                    %reason, "webhook call failed"
                 );
-                Ruling::Failed(reason)
+                WebhookResult::Failed(reason)
             }
         }
     }
 
-    async fn call(&self, question: &Question) -> Result<review::Verdict, String> {
-        let hook = &question.hook;
+    async fn call(&self, call: &WebhookCall) -> Result<review::AdmissionResponse, String> {
+        let hook = &call.hook;
         let uid = uid();
-        let server = Server {
+        let server = WebhookEndpoint {
             url: &hook.url,
             ca_bundle: &hook.ca_bundle,
             timeout_s: hook.timeout_s,
         };
-        let asked = review::review(&question.request, &uid);
-        let answer = self.post(server, &asked).await;
-        let body = answer.map_err(|problem| format!("failed to call webhook: {problem}"))?;
-        review::read(&body, &uid, question.mutating)
+        let request_body = review::review(&call.request, &uid);
+        let response = self.post(server, &request_body).await;
+        let body = response.map_err(|problem| format!("failed to call webhook: {problem}"))?;
+        review::read(&body, &uid, call.mutating)
             .map_err(|problem| format!("received invalid webhook response: {problem}"))
     }
 
-    /// Has a webhook convert objects into another version.
+    /// Calls a webhook to convert objects to another version.
     ///
     /// # Errors
-    /// 500 when the webhook does not answer, or answers wrongly.
+    /// 500 if the call fails or the response is invalid.
     pub(crate) async fn convert(
         &self,
-        webhook: &Webhook,
+        webhook: &ConversionWebhook,
         objects: &[Value],
         to: &str,
-    ) -> Result<Vec<Value>, Failure> {
+    ) -> Result<Vec<Value>, StatusError> {
         let Some(first) = objects.first() else {
             return Ok(Vec::new());
         };
         let uid = uid();
-        let server = Server {
+        let server = WebhookEndpoint {
             url: &webhook.url,
             ca_bundle: &webhook.ca_bundle,
             timeout_s: conversion::TIMEOUT_S,
         };
-        let asked = conversion::review(objects, to, &uid);
-        let answer = self.post(server, &asked).await;
+        let request_body = conversion::review(objects, to, &uid);
+        let response = self.post(server, &request_body).await;
         let body =
-            answer.map_err(|problem| conversion::failed(first, &format!("failed: {problem}")))?;
+            response.map_err(|problem| conversion::failed(first, &format!("failed: {problem}")))?;
         conversion::read(&body, &uid, objects, to)
     }
 
-    /// Posts a review and returns the answer.
-    async fn post(&self, server: Server<'_>, review: &Value) -> Result<Bytes, String> {
+    /// Posts a review and returns the response body.
+    async fn post(&self, server: WebhookEndpoint<'_>, review: &Value) -> Result<Bytes, String> {
         let url = format!("{}?timeout={}s", server.url, server.timeout_s);
         let limit = Duration::from_secs(server.timeout_s);
-        let answered = tokio::time::timeout(limit, self.exchange(&url, server.ca_bundle, review));
-        let answered = answered.await;
-        let answered = answered.unwrap_or_else(|_late| Err("context deadline exceeded".to_owned()));
-        answered.map_err(|problem| format!("Post {url:?}: {problem}"))
+        let responded = tokio::time::timeout(limit, self.exchange(&url, server.ca_bundle, review));
+        let responded = responded.await;
+        let responded =
+            responded.unwrap_or_else(|_late| Err("context deadline exceeded".to_owned()));
+        responded.map_err(|problem| format!("Post {url:?}: {problem}"))
     }
 
     async fn exchange(&self, url: &str, roots: &[u8], review: &Value) -> Result<Bytes, String> {
@@ -148,18 +153,18 @@ impl Caller {
         let response = client.request(request).await;
         let response = response.map_err(|error| chain(&error))?;
         let code = response.status();
-        let body = Limited::new(response.into_body(), ANSWER_BYTES)
+        let body = Limited::new(response.into_body(), RESPONSE_BYTES)
             .collect()
             .await;
         let body = body.map_err(|error| error.to_string())?.to_bytes();
         if !code.is_success() {
-            return Err(format!("the server answered {code}"));
+            return Err(format!("the server responded with {code}"));
         }
         Ok(body)
     }
 
     /// The client that trusts these roots.
-    fn client(&self, bundle: &[u8]) -> Result<Client, String> {
+    fn client(&self, bundle: &[u8]) -> Result<WebhookHttpClient, String> {
         let mut clients = self
             .0
             .clients
@@ -178,9 +183,9 @@ impl Caller {
     }
 }
 
-/// A webhook's address, its roots, and its timeout.
+/// A webhook's URL, CA bundle and timeout.
 #[derive(Clone, Copy, Debug)]
-struct Server<'a> {
+struct WebhookEndpoint<'a> {
     url: &'a str,
     ca_bundle: &'a [u8],
     timeout_s: u64,
@@ -191,7 +196,7 @@ fn uid() -> String {
     uid.into_uuid().to_string()
 }
 
-fn build(bundle: &[u8]) -> Result<Client, String> {
+fn build(bundle: &[u8]) -> Result<WebhookHttpClient, String> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let tls = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
@@ -217,7 +222,7 @@ fn roots(bundle: &[u8]) -> Result<RootCertStore, String> {
             .into_iter()
             .map(Path::new)
             .find_map(|path| std::fs::read(path).ok());
-        system = found.ok_or("this machine has no certificates of authorities; set caBundle")?;
+        system = found.ok_or("this host has no trusted CA certificates; set caBundle")?;
         &system
     } else {
         bundle
@@ -225,7 +230,7 @@ fn roots(bundle: &[u8]) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     let (added, _) = roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem).flatten());
     if added == 0 {
-        return Err("caBundle holds no certificate that can be used".to_owned());
+        return Err("caBundle contains no usable certificate".to_owned());
     }
     Ok(roots)
 }

@@ -6,11 +6,11 @@ use bytes::Bytes;
 use objects::selector::Selector;
 use objects::{keys, object};
 use serde_json::Value;
-use store::{Change, Item, Revision};
+use store::{KeyChange, KvItem, Revision};
 
 /// The type of a watch event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum WatchEventType {
     /// The object was created, or now matches.
     Added,
     /// The object changed.
@@ -19,8 +19,8 @@ pub enum Kind {
     Deleted,
 }
 
-impl Kind {
-    /// Its name in the answer.
+impl WatchEventType {
+    /// Its name in a watch event.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -34,9 +34,9 @@ impl Kind {
 /// One change of one object.
 #[derive(Debug)]
 pub struct Event {
-    change: Arc<Change>,
+    change: Arc<KeyChange>,
     /// The last state with the revision of the deletion, for DELETED events.
-    gone: Option<Item>,
+    gone: Option<KvItem>,
     new_value: OnceLock<Value>,
     old_value: OnceLock<Value>,
     frames: [OnceLock<Bytes>; 3],
@@ -45,8 +45,8 @@ pub struct Event {
 impl Event {
     /// Wraps a change of the store.
     #[must_use]
-    pub fn new(change: Arc<Change>) -> Self {
-        let gone = change.old.clone().map(|old| Item {
+    pub fn new(change: Arc<KeyChange>) -> Self {
+        let gone = change.old.clone().map(|old| KvItem {
             mod_revision: change.revision,
             ..old
         });
@@ -73,7 +73,7 @@ impl Event {
 
     /// The parts of the object's key; none if it is no object.
     #[must_use]
-    pub fn parts(&self) -> Option<keys::Parts<'_>> {
+    pub fn parts(&self) -> Option<keys::ObjectKeyParts<'_>> {
         keys::parse(&self.change.key)
     }
 
@@ -97,11 +97,11 @@ impl Event {
         Some(self.old_value.get_or_init(|| object::decode(item)))
     }
 
-    /// The event type for a watch with this selector; none if it does not concern the watch. An
-    /// object that begins to match is ADDED, one that no longer matches is DELETED.
+    /// Returns the event type for a watch with this selector, or `None` if it does not match. An
+    /// object that starts to match is ADDED; one that stops matching is DELETED.
     #[must_use]
-    pub fn kind_for(&self, selector: &Selector) -> Option<Kind> {
-        let selects = |item: Option<&Item>, value: fn(&Self) -> Option<&Value>| {
+    pub fn kind_for(&self, selector: &Selector) -> Option<WatchEventType> {
+        let selects = |item: Option<&KvItem>, value: fn(&Self) -> Option<&Value>| {
             // A search in the text excludes most objects without parsing them.
             item.is_some_and(|item| {
                 selector.is_everything()
@@ -113,24 +113,24 @@ impl Event {
         let old = selects(self.change.old.as_ref(), Self::old_value);
         match (old, new) {
             (false, false) => None,
-            (false, true) => Some(Kind::Added),
-            (true, true) => Some(Kind::Modified),
-            (true, false) => Some(Kind::Deleted),
+            (false, true) => Some(WatchEventType::Added),
+            (true, true) => Some(WatchEventType::Modified),
+            (true, false) => Some(WatchEventType::Deleted),
         }
     }
 
     /// The stored object that an event of this type contains.
     #[must_use]
-    pub fn item(&self, kind: Kind) -> Option<&Item> {
+    pub fn item(&self, kind: WatchEventType) -> Option<&KvItem> {
         match kind {
-            Kind::Added | Kind::Modified => self.change.new.as_ref(),
-            Kind::Deleted => self.gone.as_ref(),
+            WatchEventType::Added | WatchEventType::Modified => self.change.new.as_ref(),
+            WatchEventType::Deleted => self.gone.as_ref(),
         }
     }
 
     /// The encoded line, which is made once and shared by all watches.
     #[must_use]
-    pub fn frame(&self, kind: Kind) -> Bytes {
+    pub fn frame(&self, kind: WatchEventType) -> Bytes {
         let make = || match self.item(kind) {
             Some(item) => frame(kind.as_str(), |out| object::append_to(out, item)),
             None => Bytes::new(),
@@ -155,15 +155,15 @@ pub fn frame(kind: &str, object: impl FnOnce(&mut Vec<u8>)) -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use objects::registry::Descriptor;
+    use objects::registry::ResourceDescriptor;
     use serde_json::json;
 
-    fn item(agent: &str, revision: u64) -> Item {
+    fn item(agent: &str, revision: u64) -> KvItem {
         let object = json!({
             "apiVersion": "stoa.dev/v1", "kind": "Task", "metadata": {"name": "x", "labels": {"a": agent}},
             "spec": {"agent": agent},
         });
-        Item {
+        KvItem {
             key: Bytes::from_static(b"/stoa.dev/tasks/default/x"),
             value: object::encode(&object),
             create_revision: 1,
@@ -173,7 +173,7 @@ mod tests {
     }
 
     fn event(old: Option<&str>, new: Option<&str>) -> Event {
-        Event::new(Arc::new(Change {
+        Event::new(Arc::new(KeyChange {
             revision: 9,
             key: Bytes::from_static(b"/stoa.dev/tasks/default/x"),
             old: old.map(|agent| item(agent, 5)),
@@ -184,35 +184,45 @@ mod tests {
 
     #[test]
     fn transitions() {
-        let resource = Descriptor {
+        let resource = ResourceDescriptor {
             selectable: vec!["spec.agent".into()],
-            ..Descriptor::default()
+            ..ResourceDescriptor::default()
         };
         let by_field = Selector::parse("", "spec.agent=a1", &resource).unwrap();
         let by_label = Selector::parse("a=a1", "", &resource).unwrap();
         for (old, new, filtered, all) in [
-            (None, Some("a1"), Some(Kind::Added), Some(Kind::Added)),
-            (None, Some("a2"), None, Some(Kind::Added)),
+            (
+                None,
+                Some("a1"),
+                Some(WatchEventType::Added),
+                Some(WatchEventType::Added),
+            ),
+            (None, Some("a2"), None, Some(WatchEventType::Added)),
             (
                 Some("a2"),
                 Some("a1"),
-                Some(Kind::Added),
-                Some(Kind::Modified),
+                Some(WatchEventType::Added),
+                Some(WatchEventType::Modified),
             ),
             (
                 Some("a1"),
                 Some("a1"),
-                Some(Kind::Modified),
-                Some(Kind::Modified),
+                Some(WatchEventType::Modified),
+                Some(WatchEventType::Modified),
             ),
             (
                 Some("a1"),
                 Some("a2"),
-                Some(Kind::Deleted),
-                Some(Kind::Modified),
+                Some(WatchEventType::Deleted),
+                Some(WatchEventType::Modified),
             ),
-            (Some("a1"), None, Some(Kind::Deleted), Some(Kind::Deleted)),
-            (Some("a2"), None, None, Some(Kind::Deleted)),
+            (
+                Some("a1"),
+                None,
+                Some(WatchEventType::Deleted),
+                Some(WatchEventType::Deleted),
+            ),
+            (Some("a2"), None, None, Some(WatchEventType::Deleted)),
         ] {
             let event = event(old, new);
             assert_eq!(event.kind_for(&by_field), filtered, "{old:?} {new:?}");
@@ -225,9 +235,9 @@ mod tests {
     fn frames_are_single_lines_with_the_right_version() {
         let event = event(Some("a1"), Some("a2"));
         for (kind, agent) in [
-            (Kind::Added, "a2"),
-            (Kind::Modified, "a2"),
-            (Kind::Deleted, "a1"),
+            (WatchEventType::Added, "a2"),
+            (WatchEventType::Modified, "a2"),
+            (WatchEventType::Deleted, "a1"),
         ] {
             let line = event.frame(kind);
             assert_eq!(line.iter().filter(|&&byte| byte == b'\n').count(), 1);

@@ -1,8 +1,8 @@
-//! Finds the watches that a change concerns.
+//! Finds the watches that a change may match.
 //!
-//! Each watch is indexed once, by namespace and most selective condition. A change reads only the index
-//! entries that match it: a thousand agents that each watch their own tasks cost nothing for each
-//! other's changes.
+//! Each watch is indexed once, by namespace and by its most selective condition. A change reads
+//! only the index entries that match it, so a thousand agents that each watch their own tasks cost
+//! nothing for each other's changes.
 
 use std::collections::BTreeMap;
 
@@ -11,9 +11,9 @@ use objects::selector::field::value_at;
 
 use super::event::Event;
 
-/// What a watch covers.
+/// The objects that a watch selects.
 #[derive(Clone, Debug, Default)]
-pub struct Interest {
+pub struct WatchFilter {
     /// API group.
     pub group: String,
     /// Plural.
@@ -24,8 +24,9 @@ pub struct Interest {
     pub selector: Selector,
 }
 
-impl Interest {
-    /// True if the object may concern the watch. Its selector is not evaluated.
+impl WatchFilter {
+    /// Returns true if the object has the watch's resource and namespace. The selector is not
+    /// evaluated.
     #[must_use]
     pub fn covers(&self, event: &Event) -> bool {
         event.parts().is_some_and(|parts| {
@@ -38,24 +39,24 @@ impl Interest {
         })
     }
 
-    fn drawer(&self) -> Drawer {
+    fn bucket(&self) -> WatchBucketKey {
         let condition = if let Some((path, value)) = self.selector.narrowest() {
-            Condition::Field(path.to_owned(), value.to_owned())
+            IndexedCondition::Field(path.to_owned(), value.to_owned())
         } else if let Some(name) = self.selector.exact_field("metadata.name") {
-            Condition::Name(name.to_owned())
+            IndexedCondition::Name(name.to_owned())
         } else {
-            Condition::None
+            IndexedCondition::None
         };
         (self.namespace.clone(), condition)
     }
 }
 
-/// An entry of the index: the namespace of its watches (none for all), and their condition.
-type Drawer = (Option<String>, Condition);
+/// The key of an index entry: the namespace of its watches (`None` for all) and their condition.
+type WatchBucketKey = (Option<String>, IndexedCondition);
 
 /// The most selective condition of a watch.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Condition {
+enum IndexedCondition {
     None,
     Name(String),
     Field(String, String),
@@ -63,20 +64,20 @@ enum Condition {
 
 /// All watches by index entry. `W` is the hub's data about a watch.
 #[derive(Debug)]
-pub struct Index<W> {
-    resources: BTreeMap<(String, String), Cabinet<W>>,
+pub struct WatchIndex<W> {
+    resources: BTreeMap<(String, String), ResourceWatches<W>>,
     next: u64,
 }
 
 /// The watches of one resource.
 #[derive(Debug)]
-struct Cabinet<W> {
-    drawers: BTreeMap<Drawer, BTreeMap<u64, W>>,
-    /// Fields by which watches select, with their number. Objects are parsed only for these.
+struct ResourceWatches<W> {
+    buckets: BTreeMap<WatchBucketKey, BTreeMap<u64, W>>,
+    /// The fields that watches select by, with a count for each. Objects are parsed only for these.
     fields: BTreeMap<String, usize>,
 }
 
-impl<W> Default for Index<W> {
+impl<W> Default for WatchIndex<W> {
     fn default() -> Self {
         Self {
             resources: BTreeMap::new(),
@@ -85,58 +86,58 @@ impl<W> Default for Index<W> {
     }
 }
 
-impl<W> Default for Cabinet<W> {
+impl<W> Default for ResourceWatches<W> {
     fn default() -> Self {
         Self {
-            drawers: BTreeMap::new(),
+            buckets: BTreeMap::new(),
             fields: BTreeMap::new(),
         }
     }
 }
 
-impl<W> Index<W> {
-    /// Adds a watch. Answers a number with which to remove it.
-    pub fn insert(&mut self, interest: &Interest, watcher: W) -> u64 {
+impl<W> WatchIndex<W> {
+    /// Adds a watch. Returns the id with which to remove it.
+    pub fn insert(&mut self, interest: &WatchFilter, watcher: W) -> u64 {
         self.next += 1;
-        let cabinet = self.resources.entry(resource(interest)).or_default();
-        let drawer = interest.drawer();
-        if let Condition::Field(path, _) = &drawer.1 {
-            *cabinet.fields.entry(path.clone()).or_default() += 1;
+        let per_resource = self.resources.entry(resource(interest)).or_default();
+        let bucket = interest.bucket();
+        if let IndexedCondition::Field(path, _) = &bucket.1 {
+            *per_resource.fields.entry(path.clone()).or_default() += 1;
         }
-        cabinet
-            .drawers
-            .entry(drawer)
+        per_resource
+            .buckets
+            .entry(bucket)
             .or_default()
             .insert(self.next, watcher);
         self.next
     }
 
     /// Removes a watch, and the index entries that only it needed.
-    pub fn remove(&mut self, interest: &Interest, id: u64) -> Option<W> {
-        let cabinet = self.resources.get_mut(&resource(interest))?;
-        let drawer = interest.drawer();
-        let watchers = cabinet.drawers.get_mut(&drawer)?;
+    pub fn remove(&mut self, interest: &WatchFilter, id: u64) -> Option<W> {
+        let per_resource = self.resources.get_mut(&resource(interest))?;
+        let bucket = interest.bucket();
+        let watchers = per_resource.buckets.get_mut(&bucket)?;
         let removed = watchers.remove(&id)?;
         if watchers.is_empty() {
-            cabinet.drawers.remove(&drawer);
+            per_resource.buckets.remove(&bucket);
         }
-        if let Condition::Field(path, _) = &drawer.1
-            && let Some(count) = cabinet.fields.get_mut(path)
+        if let IndexedCondition::Field(path, _) = &bucket.1
+            && let Some(count) = per_resource.fields.get_mut(path)
         {
             *count -= 1;
             if *count == 0 {
-                cabinet.fields.remove(path);
+                per_resource.fields.remove(path);
             }
         }
-        if cabinet.drawers.is_empty() {
+        if per_resource.buckets.is_empty() {
             self.resources.remove(&resource(interest));
         }
         Some(removed)
     }
 
-    /// The watches that a change may concern.
+    /// Returns the watches that a change may match.
     pub fn route<'a>(&'a self, event: &Event) -> impl Iterator<Item = (u64, &'a W)> + use<'a, W> {
-        let opened = self.opened(event);
+        let opened = self.matching_buckets(event);
         opened
             .into_iter()
             .flatten()
@@ -145,55 +146,59 @@ impl<W> Index<W> {
 
     /// All watchers of a resource.
     pub fn of_resource(&self, group: &str, plural: &str) -> impl Iterator<Item = (u64, &W)> {
-        let cabinet = self.resources.get(&(group.to_owned(), plural.to_owned()));
-        let drawers = cabinet
+        let per_resource = self.resources.get(&(group.to_owned(), plural.to_owned()));
+        let buckets = per_resource
             .into_iter()
-            .flat_map(|cabinet| cabinet.drawers.values());
-        drawers.flatten().map(|(&id, watcher)| (id, watcher))
+            .flat_map(|per_resource| per_resource.buckets.values());
+        buckets.flatten().map(|(&id, watcher)| (id, watcher))
     }
 
     /// All watchers.
     pub fn iter(&self) -> impl Iterator<Item = (u64, &W)> {
-        let drawers = self
+        let buckets = self
             .resources
             .values()
-            .flat_map(|cabinet| cabinet.drawers.values());
-        drawers.flatten().map(|(&id, watcher)| (id, watcher))
+            .flat_map(|per_resource| per_resource.buckets.values());
+        buckets.flatten().map(|(&id, watcher)| (id, watcher))
     }
 
-    fn opened(&self, event: &Event) -> Vec<&BTreeMap<u64, W>> {
+    fn matching_buckets(&self, event: &Event) -> Vec<&BTreeMap<u64, W>> {
         let Some(parts) = event.parts() else {
             return Vec::new();
         };
         let key = (parts.group.to_owned(), parts.plural.to_owned());
-        let Some(cabinet) = self.resources.get(&key) else {
+        let Some(per_resource) = self.resources.get(&key) else {
             return Vec::new();
         };
-        let mut wanted = vec![Condition::None, Condition::Name(parts.name.to_owned())];
-        for path in cabinet.fields.keys() {
+        let mut wanted = vec![
+            IndexedCondition::None,
+            IndexedCondition::Name(parts.name.to_owned()),
+        ];
+        for path in per_resource.fields.keys() {
             // Old and new value: a watch for the old one must learn that the object no longer
             // matches.
             let values = [event.new_value(), event.old_value()];
             let present = values.into_iter().flatten();
-            wanted
-                .extend(present.map(|value| Condition::Field(path.clone(), value_at(value, path))));
+            wanted.extend(
+                present.map(|value| IndexedCondition::Field(path.clone(), value_at(value, path))),
+            );
         }
         wanted.sort();
         wanted.dedup();
         let mut found = Vec::new();
         for condition in wanted {
-            let mut drawer = (None, condition);
-            found.extend(cabinet.drawers.get(&drawer));
+            let mut bucket = (None, condition);
+            found.extend(per_resource.buckets.get(&bucket));
             if let Some(namespace) = parts.namespace {
-                drawer.0 = Some(namespace.to_owned());
-                found.extend(cabinet.drawers.get(&drawer));
+                bucket.0 = Some(namespace.to_owned());
+                found.extend(per_resource.buckets.get(&bucket));
             }
         }
         found
     }
 }
 
-fn resource(interest: &Interest) -> (String, String) {
+fn resource(interest: &WatchFilter) -> (String, String) {
     (interest.group.clone(), interest.plural.clone())
 }
 
@@ -203,15 +208,15 @@ mod tests {
 
     use bytes::Bytes;
     use serde_json::json;
-    use store::{Change, Item};
+    use store::{KeyChange, KvItem};
 
     use super::*;
     use objects::object;
-    use objects::registry::Descriptor;
+    use objects::registry::ResourceDescriptor;
 
     fn event(namespace: &str, name: &str, old: Option<&str>, new: Option<&str>) -> Event {
         let key = Bytes::from(format!("/stoa.dev/tasks/{namespace}/{name}"));
-        let item = |agent: &str| Item {
+        let item = |agent: &str| KvItem {
             key: key.clone(),
             value: object::encode(&json!({
                 "kind": "Task", "apiVersion": "stoa.dev/v1",
@@ -222,7 +227,7 @@ mod tests {
             version: 1,
         };
         let (old, new) = (old.map(item), new.map(item));
-        Event::new(Arc::new(Change {
+        Event::new(Arc::new(KeyChange {
             revision: 2,
             key: key.clone(),
             old,
@@ -232,12 +237,12 @@ mod tests {
     }
 
     #[test]
-    fn routing_opens_only_the_drawers_that_matter() {
-        let resource = Descriptor {
+    fn routing_opens_only_the_buckets_that_matter() {
+        let resource = ResourceDescriptor {
             selectable: vec!["spec.agent".into()],
-            ..Descriptor::default()
+            ..ResourceDescriptor::default()
         };
-        let interest = |plural: &str, namespace: Option<&str>, fields: &str| Interest {
+        let interest = |plural: &str, namespace: Option<&str>, fields: &str| WatchFilter {
             group: "stoa.dev".into(),
             plural: plural.into(),
             namespace: namespace.map(String::from),
@@ -258,7 +263,7 @@ mod tests {
             ("not-a1", interest("tasks", None, "spec.agent!=a1")),
             ("offers", interest("offers", None, "")),
         ];
-        let mut index = Index::default();
+        let mut index = WatchIndex::default();
         let ids: Vec<u64> = watchers
             .iter()
             .map(|(name, interest)| index.insert(interest, *name))

@@ -6,50 +6,50 @@ use std::task::{Context, Poll, Waker};
 
 use super::event::Event;
 
-/// How many events a watch may lag before it is cut.
+/// How many events a watch may fall behind before it is closed.
 pub const QUEUE: usize = 1024;
 
 /// Capacity that an empty queue keeps. Thousands of idle watches have one each.
 const KEPT: usize = 16;
 
-/// Why a queue ended.
+/// Why a watch's queue was closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cut {
+pub enum WatchCloseReason {
     /// The watch was too slow, its resource is gone, or the server stops. The client should resume.
     Resume,
-    /// The changes in between are unknown here. The client must list again.
+    /// This replica does not have the intervening changes. The client must relist.
     Expired,
 }
 
 /// The queue between the hub and one watcher.
 #[derive(Debug, Default)]
-pub struct Mailbox(Mutex<Inner>);
+pub struct WatchMailbox(Mutex<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
     events: VecDeque<Arc<Event>>,
-    ended: Option<Cut>,
+    ended: Option<WatchCloseReason>,
     reader: Option<Waker>,
 }
 
 /// The queue is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Full;
+pub(super) struct MailboxFull;
 
-impl Mailbox {
-    /// Adds an event. Answers a waiting reader, which the caller must wake after all queues are
-    /// filled.
-    pub(super) fn put(&self, event: Arc<Event>) -> Result<Option<Waker>, Full> {
+impl WatchMailbox {
+    /// Adds an event. Returns the waker of a waiting reader, which the caller must wake after all
+    /// queues are filled.
+    pub(super) fn put(&self, event: Arc<Event>) -> Result<Option<Waker>, MailboxFull> {
         let mut inner = self.lock();
         if inner.events.len() >= QUEUE {
-            return Err(Full);
+            return Err(MailboxFull);
         }
         inner.events.push_back(event);
         Ok(inner.reader.take())
     }
 
-    /// Ends the queue. Its events are still delivered, and the first reason counts.
-    pub(super) fn end(&self, why: Cut) -> Option<Waker> {
+    /// Closes the queue. Its events are still delivered, and the first reason wins.
+    pub(super) fn end(&self, why: WatchCloseReason) -> Option<Waker> {
         let mut inner = self.lock();
         inner.ended.get_or_insert(why);
         inner.reader.take()
@@ -65,7 +65,7 @@ impl Mailbox {
         &self,
         cx: &mut Context<'_>,
         into: &mut VecDeque<Arc<Event>>,
-    ) -> Poll<Result<(), Cut>> {
+    ) -> Poll<Result<(), WatchCloseReason>> {
         let mut inner = self.lock();
         if !inner.events.is_empty() {
             inner.hand_over(into);
@@ -78,7 +78,7 @@ impl Mailbox {
         Poll::Pending
     }
 
-    /// After a panic the queue is complete, because every step is one call.
+    /// The queue stays consistent after a panic, because every update is a single call.
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

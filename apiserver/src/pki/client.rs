@@ -11,9 +11,9 @@ use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::pem::Pem;
 use x509_parser::prelude::FromDer;
 
-use super::authority::failed;
-use super::dates::{begin, dated};
-use super::{Authority, PkiError};
+use super::ca::failed;
+use super::dates::{dated, not_before_s};
+use super::{ClusterCa, PkiError};
 
 /// The library supports each kind of name once, but has two spellings for organisations.
 const GROUPS_MAX: usize = 2;
@@ -23,18 +23,18 @@ const ORGANIZATION: [u64; 4] = [2, 5, 4, 10];
 
 /// The subject of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Request {
+pub struct CsrSubject {
     /// CN.
     pub name: String,
     /// Every O.
     pub groups: Vec<String>,
 }
 
-impl Request {
+impl CsrSubject {
     /// Parses a request and verifies its signature.
     ///
     /// # Errors
-    /// A sentence on what is wrong with it.
+    /// A message that says what is wrong with it.
     pub fn parse(pem: &str) -> Result<Self, String> {
         let der = CertificateSigningRequestDer::from_pem_slice(pem.as_bytes())
             .map_err(|_pem| "PEM block type must be CERTIFICATE REQUEST".to_owned())?;
@@ -51,7 +51,7 @@ impl Request {
             .iter_organization()
             .map(|o| o.as_str().map(str::to_owned));
         let groups: Result<Vec<String>, _> = groups.collect();
-        let groups = groups.map_err(|_text| "an organization is no text".to_owned())?;
+        let groups = groups.map_err(|_text| "an organization is not a string".to_owned())?;
         if groups.len() > GROUPS_MAX {
             return Err(format!(
                 "the subject has more than {GROUPS_MAX} organizations"
@@ -65,10 +65,10 @@ impl Request {
     }
 }
 
-/// Checks that a text in PEM holds certificates and nothing else.
+/// Checks that a PEM text contains certificates and nothing else.
 ///
 /// # Errors
-/// A sentence on what is wrong with it.
+/// A message that says what is wrong with it.
 pub fn check_certificates(pem: &[u8]) -> Result<(), String> {
     let mut is_empty = true;
     for block in Pem::iter_from_buffer(pem) {
@@ -88,7 +88,7 @@ pub fn check_certificates(pem: &[u8]) -> Result<(), String> {
     }
 }
 
-impl Authority {
+impl ClusterCa {
     /// A client certificate for the subject of a request.
     ///
     /// # Errors
@@ -100,7 +100,7 @@ impl Authority {
         now_s: u64,
         serial: u64,
     ) -> Result<String, PkiError> {
-        let named = Request::parse(pem).map_err(PkiError::Request)?;
+        let named = CsrSubject::parse(pem).map_err(PkiError::Request)?;
         let mut request = CertificateSigningRequestParams::from_pem(pem)
             .map_err(failed("read the certificate request"))?;
         let mut params = CertificateParams::default();
@@ -111,7 +111,7 @@ impl Authority {
         params.serial_number = Some(SerialNumber::from(dated(now_s, serial.to_be_bytes())));
         let epoch = rcgen::date_time_ymd(1970, 1, 1);
         let at = |s: u64| epoch + std::time::Duration::from_secs(s);
-        params.not_before = at(begin(now_s));
+        params.not_before = at(not_before_s(now_s));
         params.not_after = at(now_s + lasts_s);
         request.params = params;
         let certificate = request.signed_by(&self.issuer()?);
@@ -119,7 +119,7 @@ impl Authority {
     }
 }
 
-fn subject(named: &Request) -> DistinguishedName {
+fn subject(named: &CsrSubject) -> DistinguishedName {
     let mut subject = DistinguishedName::new();
     let spellings = [
         DnType::OrganizationName,
@@ -143,7 +143,7 @@ mod tests {
 
     fn request(name: &str, groups: &[&str]) -> String {
         let mut params = CertificateParams::new(["stoa-peer".to_owned()]).unwrap();
-        params.distinguished_name = subject(&Request {
+        params.distinguished_name = subject(&CsrSubject {
             name: name.into(),
             groups: groups.iter().map(|&group| group.to_owned()).collect(),
         });
@@ -153,11 +153,11 @@ mod tests {
 
     #[test]
     fn names_and_groups_are_carried_over_and_nothing_else() {
-        let authority = Authority::create(NOW_S).unwrap();
+        let ca = ClusterCa::create(NOW_S).unwrap();
         for groups in [&[][..], &["g1"], &["g1", "g2"]] {
             let pem = request("jane", groups);
-            assert_eq!(Request::parse(&pem).unwrap().groups, groups);
-            let signed = authority.sign_client(&pem, 600, NOW_S, 7).unwrap();
+            assert_eq!(CsrSubject::parse(&pem).unwrap().groups, groups);
+            let signed = ca.sign_client(&pem, 600, NOW_S, 7).unwrap();
             let leaf = CertificateDer::from_pem_slice(signed.as_bytes()).unwrap();
             let user = user_of(&leaf).unwrap();
             assert_eq!(
@@ -176,7 +176,7 @@ mod tests {
             let ends = parsed.validity().not_after.timestamp();
             assert_eq!(ends, i64::try_from(NOW_S + 600).unwrap());
         }
-        let certificate = authority.certificate_pem();
+        let certificate = ca.certificate_pem();
         for (pem, is_good) in [
             (certificate.to_owned(), true),
             (certificate.repeat(2), true),
@@ -195,8 +195,8 @@ mod tests {
             &good.replace("MI", "MA"),
             &good.replace("REQUEST", "X"),
         ] {
-            assert!(Request::parse(bad).is_err(), "{bad}");
-            assert!(authority.sign_client(bad, 600, NOW_S, 7).is_err());
+            assert!(CsrSubject::parse(bad).is_err(), "{bad}");
+            assert!(ca.sign_client(bad, 600, NOW_S, 7).is_err());
         }
     }
 }

@@ -1,34 +1,34 @@
-//! When certificates begin, and when they were made.
+//! Backdating of certificates (`notBefore`), and the issue time that their serial numbers encode.
 
 use client::clock::Validity;
 
-use super::Authority;
+use super::ClusterCa;
 
 pub(super) const DAY_S: u64 = 24 * 60 * 60;
 
-/// Certificates begin this long before they are made. The clock of a machine may be slow, or ahead when it
-/// makes the first certificates: by up to 14 hours where local time was taken for UTC. Other authorities
-/// choose five minutes to an hour, but they are not made by machines whose clock nobody has set yet.
-const HEAD_START_S: u64 = DAY_S;
+/// Certificates are backdated by this much. A host's clock may be slow, or ahead when it creates
+/// the first certificates: by up to 14 hours where local time was mistaken for UTC. Other CAs use
+/// five minutes to an hour, but they do not run on hosts whose clock has never been set.
+const BACKDATE_S: u64 = DAY_S;
 
-/// The same for certificates of earlier releases, whose serial numbers do not hold the time of issue.
+/// The backdating used by earlier releases, whose serial numbers do not encode the issue time.
 const EARLIER_S: u64 = 5 * 60;
 
-/// Begins the serial numbers that do.
+/// The first byte of a serial number that encodes the issue time.
 const DATED: u8 = 0x51;
 
-/// When a certificate begins that is made now.
-pub(super) const fn begin(now_s: u64) -> u64 {
-    now_s.saturating_sub(HEAD_START_S)
+/// Returns `notBefore` for a certificate that is issued now.
+pub(super) const fn not_before_s(now_s: u64) -> u64 {
+    now_s.saturating_sub(BACKDATE_S)
 }
 
-/// A serial number that holds the second of issue and ends with these eight bytes. Positive, without leading
-/// zeros.
+/// Builds a serial number that encodes the issue time and ends with these eight bytes. It is
+/// positive and has no leading zeros.
 pub(super) fn dated(now_s: u64, rest: [u8; 8]) -> Vec<u8> {
     [&[DATED][..], &now_s.to_be_bytes()[3..], &rest].concat()
 }
 
-/// The second in which a certificate was issued that has this serial number and begins then.
+/// Returns the issue time of a certificate with this serial number and `notBefore`.
 pub(super) fn issued_s(serial: &[u8], begins_s: u64) -> u64 {
     match *serial {
         [DATED, a, b, c, d, e, _, _, _, _, _, _, _, _] => {
@@ -38,46 +38,48 @@ pub(super) fn issued_s(serial: &[u8], begins_s: u64) -> u64 {
     }
 }
 
-impl Authority {
-    /// What is wrong with the authority's dates, or with the clock; none if nothing is. kubectl, for one,
-    /// refuses every certificate of an authority that does not hold.
+impl ClusterCa {
+    /// Returns a message if the CA is not valid at this time, which may mean that the clock is
+    /// wrong. kubectl, for example, rejects every certificate from a CA outside its validity
+    /// period.
     #[must_use]
     pub fn clock_problem(&self, now_s: u64) -> Option<String> {
         let now_s = i64::try_from(now_s).unwrap_or(i64::MAX);
-        Validity::of(self.certificate())?.problem("the cluster authority's", now_s)
+        Validity::of(self.certificate())?.problem("the cluster CA's", now_s)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pki::{Subject, certified};
+    use crate::pki::{CertSubject, certified};
 
     const NOW_S: u64 = 1_800_000_000;
 
     #[test]
     fn certificates_begin_a_day_early_and_say_when_they_were_made() {
-        let authority = Authority::create(NOW_S).unwrap();
-        let pair = authority.issue(&Subject::Admin, &[], NOW_S).unwrap();
+        let ca = ClusterCa::create(NOW_S).unwrap();
+        let pair = ca.issue(&CertSubject::Admin, &[], NOW_S).unwrap();
         let chain = pair.chain().unwrap();
         for certificate in &chain {
-            let begins_s = Validity::of(certificate).unwrap().begins_s;
+            let begins_s = Validity::of(certificate).unwrap().not_before_s;
             assert_eq!(begins_s, i64::try_from(NOW_S - DAY_S).unwrap());
         }
         assert_eq!(certified(&chain[0]).unwrap().issued_s, NOW_S);
-        // Of earlier releases: sixteen bytes, which may happen to begin alike, or up to eight.
+        // Serial numbers of earlier releases: sixteen bytes, which may start with the same byte, or
+        // up to eight.
         for serial in [[DATED; 16].as_slice(), &[DATED, 7]] {
             assert_eq!(issued_s(serial, NOW_S - EARLIER_S), NOW_S);
         }
     }
 
     #[test]
-    fn an_authority_from_the_future_is_told_with_both_times() {
-        let authority = Authority::create(NOW_S + 3 * DAY_S).unwrap();
-        let problem = authority.clock_problem(NOW_S).unwrap();
+    fn a_ca_from_the_future_is_reported_with_both_times() {
+        let ca = ClusterCa::create(NOW_S + 3 * DAY_S).unwrap();
+        let problem = ca.clock_problem(NOW_S).unwrap();
         for part in ["2027-01-17T08:00:00Z", "clock says 2027-01-15T08:00:00Z"] {
             assert!(problem.contains(part), "{problem}");
         }
-        assert_eq!(authority.clock_problem(NOW_S + 2 * DAY_S), None);
+        assert_eq!(ca.clock_problem(NOW_S + 2 * DAY_S), None);
     }
 }

@@ -1,4 +1,4 @@
-//! Stores the authority and certificates in files. Only their owner can read keys.
+//! Stores the CA and certificates in files. Only their owner can read the keys.
 
 use std::fs;
 use std::io::{ErrorKind, Write};
@@ -7,14 +7,14 @@ use std::path::Path;
 
 use jiff::Timestamp;
 
-use super::{Authority, Pair, PkiError};
+use super::{CertAndKey, ClusterCa, PkiError};
 
-/// 2026 began then, and no machine that runs this program is in an earlier year. A machine without a battery
-/// starts in 1970 or so.
+/// The start of 2026. An earlier time means that the clock is not set: a host without an RTC
+/// battery boots in about 1970.
 const RELEASED_S: u64 = 1_767_225_600;
 
-impl Authority {
-    /// The authority in `dir` (`ca.crt`, `ca.key`); none if neither file exists.
+impl ClusterCa {
+    /// Loads the CA from `dir` (`ca.crt`, `ca.key`). Returns `None` if neither file exists.
     ///
     /// # Errors
     /// A file cannot be read, or only one of the two exists.
@@ -22,14 +22,14 @@ impl Authority {
         match (read(&dir.join("ca.crt"))?, read(&dir.join("ca.key"))?) {
             (Some(certificate), Some(key)) => Self::from_pem(&certificate, &key).map(Some),
             (None, None) => Ok(None),
-            (Some(_), None) | (None, Some(_)) => Err(PkiError::Half(dir.to_path_buf())),
+            (Some(_), None) | (None, Some(_)) => Err(PkiError::IncompleteCa(dir.to_path_buf())),
         }
     }
 
-    /// The authority in `dir`. Creates it if there is none.
+    /// Loads the CA from `dir`, or creates it if there is none.
     ///
     /// # Errors
-    /// A file cannot be read or written, or there is none and the clock was never set.
+    /// A file cannot be read or written, or there is no CA and the clock is not set.
     pub fn load_or_create(dir: &Path, now_s: u64) -> Result<Self, PkiError> {
         if let Some(found) = Self::load(dir)? {
             return Ok(found);
@@ -55,7 +55,7 @@ impl Authority {
     }
 }
 
-impl Pair {
+impl CertAndKey {
     /// Writes `<name>.crt` and `<name>.key` to `dir`.
     ///
     /// # Errors
@@ -116,17 +116,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_authority_is_made_before_the_clock_is_set() {
+    fn no_ca_is_made_before_the_clock_is_set() {
         let dir = tempfile::tempdir().unwrap();
-        let refused = Authority::load_or_create(dir.path(), 77).unwrap_err();
+        let refused = ClusterCa::load_or_create(dir.path(), 77).unwrap_err();
         assert!(
             refused
                 .to_string()
                 .contains("clock says 1970-01-01T00:01:17Z"),
             "{refused}"
         );
-        let made = Authority::load_or_create(dir.path(), RELEASED_S).unwrap();
-        let found = Authority::load_or_create(dir.path(), 77).unwrap();
+        let made = ClusterCa::load_or_create(dir.path(), RELEASED_S).unwrap();
+        let found = ClusterCa::load_or_create(dir.path(), 77).unwrap();
         assert_eq!(found.certificate_pem(), made.certificate_pem());
     }
 }

@@ -5,16 +5,16 @@ use base64::engine::general_purpose::STANDARD;
 
 use serde_json::{Value, json};
 
-use super::{Authority, Pair};
+use super::{CertAndKey, ClusterCa};
 
-/// The extension of a kubeconfig's cluster that names all of its servers. kubectl knows one server
-/// and leaves extensions alone; `stoa` asks the next server where one is out of reach.
+/// The kubeconfig cluster extension that lists all servers. kubectl uses one server and ignores
+/// extensions; `stoa` fails over to the next server when one is unreachable.
 pub const SERVERS: &str = "stoa.dev/servers";
 
 /// A kubeconfig (YAML) with embedded certificates, so that the file can be copied elsewhere.
 #[must_use]
-pub fn kubeconfig(authority: &Authority, admin: &Pair, url: &str) -> String {
-    let ca = STANDARD.encode(authority.certificate_pem());
+pub fn kubeconfig(cluster_ca: &ClusterCa, admin: &CertAndKey, url: &str) -> String {
+    let ca = STANDARD.encode(cluster_ca.certificate_pem());
     let certificate = STANDARD.encode(&admin.certificate);
     let key = STANDARD.encode(&admin.key);
     format!(
@@ -41,8 +41,8 @@ contexts:
     )
 }
 
-/// The kubeconfig with these servers (`https://host:port`) named as those of its clusters. None if it
-/// names them already, or is none.
+/// Returns the kubeconfig with these servers (`https://host:port`) listed for each of its clusters.
+/// Returns `None` if it already lists them or is not a kubeconfig.
 #[must_use]
 pub fn with_servers(text: &str, servers: &[String]) -> Option<String> {
     let before = manifests::decode::value(text.as_bytes()).ok()?;
@@ -60,7 +60,7 @@ pub fn with_servers(text: &str, servers: &[String]) -> Option<String> {
     if after == before {
         return None;
     }
-    // People read single values with grep: each stays on its line, however long it is.
+    // Users extract single values with grep, so each stays on one line, however long.
     let options = serde_saphyr::ser_options! { prefer_block_scalars: false };
     serde_saphyr::to_string_with_options(&after, options).ok()
 }

@@ -1,4 +1,4 @@
-//! TLS configurations made from the authority and a certificate.
+//! TLS configurations built from the CA and a certificate.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,20 +11,19 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::ParsedExtension;
 
-use super::authority::{hex, key_hash};
+use super::ca::{hex, key_hash};
 use super::dates::issued_s;
-use super::verifier::InGroup;
-use super::{Authority, Pair, PkiError};
+use super::verifier::GroupClientVerifier;
+use super::{CertAndKey, ClusterCa, PkiError};
 
 /// For the API's listener. Clients may come without a certificate, but an invalid one is refused.
 ///
 /// # Errors
 /// The certificates do not fit together.
-pub fn api_server(authority: &Authority, server: &Pair) -> Result<ServerConfig, PkiError> {
-    let verifier =
-        WebPkiClientVerifier::builder_with_provider(roots(authority)?.into(), provider())
-            .allow_unauthenticated()
-            .build()?;
+pub fn api_server(ca: &ClusterCa, server: &CertAndKey) -> Result<ServerConfig, PkiError> {
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots(ca)?.into(), provider())
+        .allow_unauthenticated()
+        .build()?;
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(verifier)
@@ -37,12 +36,11 @@ pub fn api_server(authority: &Authority, server: &Pair) -> Result<ServerConfig, 
 ///
 /// # Errors
 /// The certificates do not fit together.
-pub fn peer_server(authority: &Authority, server: &Pair) -> Result<ServerConfig, PkiError> {
-    let any = WebPkiClientVerifier::builder_with_provider(roots(authority)?.into(), provider())
-        .build()?;
+pub fn peer_server(ca: &ClusterCa, server: &CertAndKey) -> Result<ServerConfig, PkiError> {
+    let any = WebPkiClientVerifier::builder_with_provider(roots(ca)?.into(), provider()).build()?;
     Ok(ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
-        .with_client_cert_verifier(Arc::new(InGroup {
+        .with_client_cert_verifier(Arc::new(GroupClientVerifier {
             any,
             group: SERVERS,
         }))
@@ -53,10 +51,10 @@ pub fn peer_server(authority: &Authority, server: &Pair) -> Result<ServerConfig,
 ///
 /// # Errors
 /// The certificates do not fit together.
-pub fn peer_client(authority: &Authority, server: &Pair) -> Result<ClientConfig, PkiError> {
+pub fn peer_client(ca: &ClusterCa, server: &CertAndKey) -> Result<ClientConfig, PkiError> {
     Ok(ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots(authority)?)
+        .with_root_certificates(roots(ca)?)
         .with_client_auth_cert(server.chain()?, server.private_key()?)?)
 }
 
@@ -64,8 +62,8 @@ pub fn peer_client(authority: &Authority, server: &Pair) -> Result<ClientConfig,
 ///
 /// # Errors
 /// The certificates do not fit together.
-pub fn agent_client(authority: &Authority, server: &Pair) -> Result<ClientConfig, PkiError> {
-    peer_client(authority, server)
+pub fn agent_client(ca: &ClusterCa, server: &CertAndKey) -> Result<ClientConfig, PkiError> {
+    peer_client(ca, server)
 }
 
 /// The user of a verified certificate: CN is the name, and every O a group.
@@ -82,50 +80,51 @@ pub fn user_of(certificate: &CertificateDer<'_>) -> Option<User> {
     })
 }
 
-/// A verified client certificate.
+/// The identity in a verified client certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Certified {
+pub struct CertIdentity {
     /// Its user.
     pub user: User,
-    /// Its public key, as `Authority::key_of_request` returns it.
+    /// The hash of its public key, as `ClusterCa::key_of_request` returns it.
     pub key: String,
     /// Its serial number in the form of [`serial_of`].
     pub serial: String,
-    /// The second of its issue.
+    /// The issue time in Unix seconds.
     pub issued_s: u64,
-    /// The second of its end.
+    /// The expiry time in Unix seconds.
     pub expires_s: u64,
-    /// The hash of the CA that signed it. Empty unless [`super::Authorities::certified`] found a trusted one.
-    pub authority: String,
+    /// The hash of the CA that signed it. Empty unless [`super::CaSet::certified`] found a trusted
+    /// one.
+    pub ca_hash: String,
 }
 
 /// Reads a verified certificate.
 #[must_use]
-pub fn certified(certificate: &CertificateDer<'_>) -> Option<Certified> {
+pub fn certified(certificate: &CertificateDer<'_>) -> Option<CertIdentity> {
     let user = user_of(certificate)?;
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
     let seconds = |time: x509_parser::time::ASN1Time| u64::try_from(time.timestamp()).ok();
     let validity = parsed.validity();
-    Some(Certified {
+    Some(CertIdentity {
         user,
         key: key_hash(&parsed.public_key().subject_public_key.data),
         serial: serial_of(&hex(parsed.raw_serial())),
-        // Certificates of this authority begin before their issue.
+        // Stoa's certificates are backdated, so `notBefore` is not the issue time.
         issued_s: issued_s(parsed.raw_serial(), seconds(validity.not_before)?),
         expires_s: seconds(validity.not_after)?,
-        authority: String::new(),
+        ca_hash: String::new(),
     })
 }
 
-/// The id of an authority's key, as the certificates name it that it signs; empty if it has none.
-pub(super) fn id_of(authority: &Authority) -> String {
-    let parsed = x509_parser::parse_x509_certificate(authority.certificate());
+/// Returns a CA's subject key identifier; empty if it has none.
+pub(super) fn id_of(ca: &ClusterCa) -> String {
+    let parsed = x509_parser::parse_x509_certificate(ca.certificate());
     let id = parsed.ok().and_then(|(_, parsed)| key_id(&parsed));
     id.unwrap_or_default()
 }
 
 /// True if this CA has signed a client's chain, and the chain is valid at this time.
-pub(super) fn is_issued_by(chain: &[CertificateDer<'_>], ca: &Authority, now_s: u64) -> bool {
+pub(super) fn is_issued_by(chain: &[CertificateDer<'_>], ca: &ClusterCa, now_s: u64) -> bool {
     let (Some((leaf, intermediates)), Ok(roots)) = (chain.split_first(), roots(ca)) else {
         return false;
     };
@@ -179,9 +178,9 @@ pub fn serial_of_pem(text: &str) -> Result<String, PkiError> {
     }
 }
 
-pub(super) fn roots(authority: &Authority) -> Result<RootCertStore, PkiError> {
+pub(super) fn roots(ca: &ClusterCa) -> Result<RootCertStore, PkiError> {
     let mut roots = RootCertStore::empty();
-    roots.add(authority.certificate().clone())?;
+    roots.add(ca.certificate().clone())?;
     Ok(roots)
 }
 

@@ -9,15 +9,15 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 
 use super::user_of;
 
-/// Accepts what `any` accepts, if the subject's organisation is `group`. Agents have certificates
-/// of the same authority, and must not reach the port of the replicas.
+/// Accepts what `any` accepts, if the subject's organization is `group`. Agents have certificates
+/// from the same CA and must not reach the peer port.
 #[derive(Debug)]
-pub(super) struct InGroup {
+pub(super) struct GroupClientVerifier {
     pub(super) any: Arc<dyn ClientCertVerifier>,
     pub(super) group: &'static str,
 }
 
-impl ClientCertVerifier for InGroup {
+impl ClientCertVerifier for GroupClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.any.root_hint_subjects()
     }

@@ -3,17 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::piece::Role;
-use super::rule::Rule;
+use super::parse::RbacRole;
+use super::rule::PolicyRule;
 
-/// The effective rules of each ClusterRole. An aggregated one has the rules of all roles that it
-/// selects, directly or through other aggregated ones. Its own rules do not count.
+/// Returns the effective rules of each ClusterRole. An aggregated role has the rules of all roles
+/// that it selects, directly or through other aggregated roles. Its own rules are ignored.
 #[must_use]
-pub fn effective<'a>(roles: impl Iterator<Item = &'a Role>) -> BTreeMap<&'a str, Arc<[Rule]>> {
-    let roles: BTreeMap<&str, &Role> = roles.map(|role| (role.name.as_str(), role)).collect();
-    let resolve = |role: &Role| match role.gathers.is_empty() {
+pub fn effective<'a>(
+    roles: impl Iterator<Item = &'a RbacRole>,
+) -> BTreeMap<&'a str, Arc<[PolicyRule]>> {
+    let roles: BTreeMap<&str, &RbacRole> = roles.map(|role| (role.name.as_str(), role)).collect();
+    let resolve = |role: &RbacRole| match role.selectors.is_empty() {
         true => Arc::clone(&role.rules),
-        false => gather(role, &roles),
+        false => aggregate(role, &roles),
     };
     roles
         .iter()
@@ -21,19 +23,19 @@ pub fn effective<'a>(roles: impl Iterator<Item = &'a Role>) -> BTreeMap<&'a str,
         .collect()
 }
 
-/// Roles may select each other in a circle, so each is visited once.
-fn gather(role: &Role, roles: &BTreeMap<&str, &Role>) -> Arc<[Rule]> {
+/// Roles may select each other in a cycle, so each is visited once.
+fn aggregate(role: &RbacRole, roles: &BTreeMap<&str, &RbacRole>) -> Arc<[PolicyRule]> {
     let mut found: BTreeSet<&str> = BTreeSet::from([role.name.as_str()]);
     let mut open = vec![role];
     while let Some(next) = open.pop() {
         for other in roles.values().filter(|other| selects(next, other)) {
-            if found.insert(&other.name) && !other.gathers.is_empty() {
+            if found.insert(&other.name) && !other.selectors.is_empty() {
                 open.push(other);
             }
         }
     }
-    let gathered = found.iter().filter_map(|name| roles.get(name));
-    let plain = gathered.filter(|role| role.gathers.is_empty());
+    let selected = found.iter().filter_map(|name| roles.get(name));
+    let plain = selected.filter(|role| role.selectors.is_empty());
     let mut seen = BTreeSet::new();
     plain
         .flat_map(|role| role.rules.iter())
@@ -42,12 +44,12 @@ fn gather(role: &Role, roles: &BTreeMap<&str, &Role>) -> Arc<[Rule]> {
         .collect()
 }
 
-fn selects(role: &Role, other: &Role) -> bool {
-    let holds = |selector: &Vec<objects::selector::label::Requirement>| {
+fn selects(role: &RbacRole, other: &RbacRole) -> bool {
+    let holds = |selector: &Vec<objects::selector::label::LabelRequirement>| {
         let mut requirements = selector.iter();
         requirements.all(|requirement| requirement.holds(other.labels.as_ref()))
     };
-    role.gathers.iter().any(holds)
+    role.selectors.iter().any(holds)
 }
 
 #[cfg(test)]
@@ -55,11 +57,11 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::rbac::piece::Piece;
-    use objects::keys::Parts;
+    use crate::rbac::parse::RbacObject;
+    use objects::keys::ObjectKeyParts;
 
-    fn role(name: &str, label: &str, gathers: &str, resource: &str) -> Role {
-        let selectors: Vec<Value> = match gathers {
+    fn role(name: &str, label: &str, aggregation_selectors: &str, resource: &str) -> RbacRole {
+        let selectors: Vec<Value> = match aggregation_selectors {
             "" => Vec::new(),
             own => vec![json!({"matchLabels": {own: "true"}})],
         };
@@ -68,27 +70,27 @@ mod tests {
             "aggregationRule": {"clusterRoleSelectors": selectors},
             "rules": [{"apiGroups": ["g"], "resources": [resource], "verbs": ["get"]}],
         });
-        let parts = Parts {
+        let parts = ObjectKeyParts {
             group: "",
             plural: "clusterroles",
             namespace: None,
             name,
         };
-        match Piece::read(&parts, &object) {
-            Some(Piece::Role(role)) => role,
-            Some(Piece::Binding(_)) | None => panic!("a role"),
+        match RbacObject::read(&parts, &object) {
+            Some(RbacObject::Role(role)) => role,
+            Some(RbacObject::Binding(_)) | None => panic!("a role"),
         }
     }
 
     #[test]
-    fn gathering() {
+    fn aggregation() {
         let roles = [
             role("admin", "x", "to-admin", "stale"),
             role("edit", "to-admin", "to-edit", "stale"),
             role("plain", "to-edit", "", "tasks"),
             role("plain-too", "to-admin", "", "tasks"),
             role("roles", "to-admin", "", "roles"),
-            // In a circle.
+            // A cycle.
             role("one", "two", "one", "stale"),
             role("two", "one", "two", "stale"),
         ];

@@ -1,19 +1,20 @@
-//! Checks whether some rules grant everything that others grant. Nobody may hand out permissions
-//! that they do not have.
+//! Checks whether one set of rules covers another, so that a user cannot grant permissions that
+//! they do not have.
 
 use std::collections::BTreeMap;
 
-use super::rule::{Rule, leads};
+use super::rule::{PolicyRule, path_matches};
 
-/// Most single permissions that are compared. A rule with three long lists has as many as their
-/// product. A larger role must be covered by a single rule of its author, or is refused.
+/// Maximum number of individual permissions that are compared. A rule with three long lists expands
+/// to their product. A larger role must be covered by a single rule of its author, or it is
+/// rejected.
 const PARTS_MAX: usize = 10_000;
 
 /// Why rules are not covered.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Gap {
+pub enum CoverageError {
     /// These are missing.
-    Missing(Vec<Rule>),
+    Missing(Vec<PolicyRule>),
     /// There are too many permissions to compare.
     TooMany,
 }
@@ -22,7 +23,7 @@ pub enum Gap {
 ///
 /// # Errors
 /// The missing permissions.
-pub fn check(held: &[&Rule], wanted: &[Rule]) -> Result<(), Gap> {
+pub fn check(held: &[&PolicyRule], wanted: &[PolicyRule]) -> Result<(), CoverageError> {
     let mut missing = Vec::new();
     let mut parts = 0;
     for rule in wanted {
@@ -31,19 +32,19 @@ pub fn check(held: &[&Rule], wanted: &[Rule]) -> Result<(), Gap> {
         }
         parts += size(rule);
         if parts > PARTS_MAX {
-            return Err(Gap::TooMany);
+            return Err(CoverageError::TooMany);
         }
-        let uncovered = |part: &Rule| !held.iter().any(|own| covers(own, part));
+        let uncovered = |part: &PolicyRule| !held.iter().any(|own| covers(own, part));
         missing.extend(break_down(rule).into_iter().filter(uncovered));
     }
     if missing.is_empty() {
         Ok(())
     } else {
-        Err(Gap::Missing(compact(missing)))
+        Err(CoverageError::Missing(compact(missing)))
     }
 }
 
-fn size(rule: &Rule) -> usize {
+fn size(rule: &PolicyRule) -> usize {
     let names = rule.resource_names.len().max(1);
     let resources = [rule.api_groups.len(), rule.resources.len(), names]
         .into_iter()
@@ -53,19 +54,19 @@ fn size(rule: &Rule) -> usize {
 }
 
 /// Splits a rule into rules with one verb on one resource.
-fn break_down(rule: &Rule) -> Vec<Rule> {
+fn break_down(rule: &PolicyRule) -> Vec<PolicyRule> {
     let one = |word: &String| vec![word.clone()];
     let mut parts = Vec::new();
     for group in &rule.api_groups {
         for resource in &rule.resources {
             for verb in &rule.verbs {
-                let part = Rule {
+                let part = PolicyRule {
                     api_groups: one(group),
                     resources: one(resource),
                     verbs: one(verb),
-                    ..Rule::default()
+                    ..PolicyRule::default()
                 };
-                let named = rule.resource_names.iter().map(|name| Rule {
+                let named = rule.resource_names.iter().map(|name| PolicyRule {
                     resource_names: one(name),
                     ..part.clone()
                 });
@@ -78,16 +79,16 @@ fn break_down(rule: &Rule) -> Vec<Rule> {
     }
     let paths = rule.non_resource_urls.iter();
     let pairs = paths.flat_map(|url| rule.verbs.iter().map(move |verb| (url, verb)));
-    parts.extend(pairs.map(|(url, verb)| Rule {
+    parts.extend(pairs.map(|(url, verb)| PolicyRule {
         non_resource_urls: one(url),
         verbs: one(verb),
-        ..Rule::default()
+        ..PolicyRule::default()
     }));
     parts
 }
 
 /// True if one rule grants everything that another grants.
-fn covers(own: &Rule, other: &Rule) -> bool {
+fn covers(own: &PolicyRule, other: &PolicyRule) -> bool {
     let named = own.resource_names.is_empty()
         || !other.resource_names.is_empty() && holds(&own.resource_names, &other.resource_names);
     let resource = |wanted: &String| {
@@ -96,7 +97,11 @@ fn covers(own: &Rule, other: &Rule) -> bool {
             one == "*" || one == wanted || below.as_ref().is_some_and(|below| one == below)
         })
     };
-    let url = |wanted: &String| own.non_resource_urls.iter().any(|one| leads(one, wanted));
+    let url = |wanted: &String| {
+        own.non_resource_urls
+            .iter()
+            .any(|one| path_matches(one, wanted))
+    };
     named
         && holds(&own.verbs, &other.verbs)
         && holds(&own.api_groups, &other.api_groups)
@@ -109,8 +114,8 @@ fn holds(own: &[String], others: &[String]) -> bool {
 }
 
 /// Joins rules that differ only in their verb, ordered by their text.
-fn compact(parts: Vec<Rule>) -> Vec<Rule> {
-    let mut joined: BTreeMap<Rule, Vec<String>> = BTreeMap::new();
+fn compact(parts: Vec<PolicyRule>) -> Vec<PolicyRule> {
+    let mut joined: BTreeMap<PolicyRule, Vec<String>> = BTreeMap::new();
     for mut part in parts {
         let simple = part.resource_names.is_empty() && part.non_resource_urls.is_empty();
         let verbs = if simple {
@@ -122,7 +127,7 @@ fn compact(parts: Vec<Rule>) -> Vec<Rule> {
     }
     let rules = joined.into_iter().map(|(rule, verbs)| {
         let verbs = if verbs.is_empty() { rule.verbs } else { verbs };
-        Rule { verbs, ..rule }
+        PolicyRule { verbs, ..rule }
     });
     rules.collect()
 }
@@ -133,17 +138,19 @@ mod tests {
 
     use super::*;
 
-    fn rules(value: &Value) -> Vec<Rule> {
-        Rule::of(&json!({ "rules": value }))
+    fn rules(value: &Value) -> Vec<PolicyRule> {
+        PolicyRule::of(&json!({ "rules": value }))
     }
 
     fn gap(held: &Value, wanted: &Value) -> Vec<String> {
         let held = rules(held);
-        let held: Vec<&Rule> = held.iter().collect();
+        let held: Vec<&PolicyRule> = held.iter().collect();
         match check(&held, &rules(wanted)) {
             Ok(()) => Vec::new(),
-            Err(Gap::Missing(missing)) => missing.iter().map(Rule::to_string).collect(),
-            Err(Gap::TooMany) => vec!["too many".to_owned()],
+            Err(CoverageError::Missing(missing)) => {
+                missing.iter().map(PolicyRule::to_string).collect()
+            }
+            Err(CoverageError::TooMany) => vec!["too many".to_owned()],
         }
     }
 
@@ -183,7 +190,7 @@ mod tests {
                 json!([on(&["tasks"], &["*"])]),
                 vec![],
             ),
-            // A list of all known verbs does not cover a star.
+            // A list of all known verbs does not cover `*`.
             (
                 json!([on(&["tasks"], &["get"])]),
                 json!([on(&["tasks"], &["*"])]),

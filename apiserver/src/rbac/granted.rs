@@ -3,28 +3,28 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use objects::derived::{Derive, Mark};
+use objects::derived::{Derive, KeyRevision};
 use objects::{keys, object};
-use store::Item;
+use store::KvItem;
 
-use crate::rbac::piece::Piece;
-use crate::rbac::{GROUP, Rules};
+use crate::rbac::parse::RbacObject;
+use crate::rbac::{GROUP, RbacIndex};
 
-impl Derive for Rules {
-    /// None for what is neither a role nor a binding.
-    type Part = Option<Arc<Piece>>;
+impl Derive for RbacIndex {
+    /// `None` for an object that is neither a role nor a binding.
+    type Part = Option<Arc<RbacObject>>;
 
-    /// What the keys of all kinds of the group begin with.
+    /// The key prefix of all kinds in the RBAC group.
     fn prefix() -> Bytes {
         format!("/{GROUP}/").into()
     }
 
-    fn part(item: &Item) -> Self::Part {
+    fn part(item: &KvItem) -> Self::Part {
         let parts = keys::parse(&item.key)?;
-        Piece::read(&parts, &object::decode(item)).map(Arc::new)
+        RbacObject::read(&parts, &object::decode(item)).map(Arc::new)
     }
 
-    fn whole(pieces: &[(Mark, Arc<Self::Part>)]) -> Self {
+    fn whole(pieces: &[(KeyRevision, Arc<Self::Part>)]) -> Self {
         let pieces = pieces.iter().filter_map(|(_, piece)| Option::clone(piece));
         Self::of(&pieces.collect::<Vec<_>>())
     }

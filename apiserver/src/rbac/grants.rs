@@ -3,56 +3,57 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use objects::user::{Attributes, User};
+use objects::user::{RequestAttributes, User};
 
 use super::aggregate;
-use super::piece::{Binding, Piece, Role, Subject};
-use super::rule::Rule;
+use super::parse::{RbacBinding, RbacObject, RbacRole, RbacSubject};
+use super::rule::PolicyRule;
 
 /// All roles and bindings of one view.
 #[derive(Debug, Default)]
-pub struct Rules {
-    cluster: Bound,
-    namespaces: HashMap<String, Bound>,
-    cluster_roles: BTreeMap<String, Arc<[Rule]>>,
+pub struct RbacIndex {
+    cluster: ScopeGrants,
+    namespaces: HashMap<String, ScopeGrants>,
+    cluster_roles: BTreeMap<String, Arc<[PolicyRule]>>,
 }
 
 /// The grants in one namespace, or in the whole cluster.
 #[derive(Debug, Default)]
-struct Bound {
-    users: HashMap<String, Vec<Held>>,
-    groups: HashMap<String, Vec<Held>>,
+struct ScopeGrants {
+    users: HashMap<String, Vec<BindingGrant>>,
+    groups: HashMap<String, Vec<BindingGrant>>,
 }
 
 /// The rules that one binding grants.
 #[derive(Clone, Debug)]
-pub struct Held {
+pub struct BindingGrant {
     /// The rules.
-    pub rules: Arc<[Rule]>,
-    /// The binding in Kubernetes' words: `ClusterRoleBinding "b" of ClusterRole "r" to User "u"`.
+    pub rules: Arc<[PolicyRule]>,
+    /// The binding as Kubernetes describes it: `ClusterRoleBinding "b" of ClusterRole "r" to User
+    /// "u"`.
     pub by: Arc<str>,
     /// True if the role does not exist. Then `rules` is empty, and `by` says so.
-    pub is_lost: bool,
+    pub is_role_missing: bool,
 }
 
-impl Rules {
+impl RbacIndex {
     /// Combines roles and bindings. A binding to a missing role grants nothing.
     #[must_use]
-    pub fn of(pieces: &[Arc<Piece>]) -> Self {
+    pub fn of(pieces: &[Arc<RbacObject>]) -> Self {
         let roles = pieces.iter().filter_map(|piece| match &**piece {
-            Piece::Role(role) => Some(role),
-            Piece::Binding(_) => None,
+            RbacObject::Role(role) => Some(role),
+            RbacObject::Binding(_) => None,
         });
-        let (cluster, local): (Vec<&Role>, Vec<&Role>) =
+        let (cluster, local): (Vec<&RbacRole>, Vec<&RbacRole>) =
             roles.partition(|role| role.namespace.is_none());
         let cluster_roles = aggregate::effective(cluster.into_iter());
-        let local: HashMap<(Option<&str>, &str), &Arc<[Rule]>> = local
+        let local: HashMap<(Option<&str>, &str), &Arc<[PolicyRule]>> = local
             .into_iter()
             .map(|role| ((role.namespace.as_deref(), role.name.as_str()), &role.rules))
             .collect();
         let mut rules = Self::default();
         for piece in pieces {
-            let Piece::Binding(binding) = &**piece else {
+            let RbacObject::Binding(binding) = &**piece else {
                 continue;
             };
             let role = binding.role.as_str();
@@ -69,7 +70,7 @@ impl Rules {
         rules
     }
 
-    fn bind(&mut self, binding: &Binding, granted: Option<&Arc<[Rule]>>) {
+    fn bind(&mut self, binding: &RbacBinding, granted: Option<&Arc<[PolicyRule]>>) {
         let bound = match &binding.namespace {
             None => &mut self.cluster,
             Some(namespace) => self.namespaces.entry(namespace.clone()).or_default(),
@@ -81,12 +82,12 @@ impl Rules {
             };
             let by = match granted {
                 Some(_) => reason(binding, subject),
-                None => loss(binding),
+                None => missing_role_text(binding),
             };
-            let held = Held {
+            let held = BindingGrant {
                 rules: granted.cloned().unwrap_or_default(),
                 by: by.into(),
-                is_lost: granted.is_none(),
+                is_role_missing: granted.is_none(),
             };
             place.entry(subject.name.clone()).or_default().push(held);
         }
@@ -97,7 +98,7 @@ impl Rules {
         &'r self,
         user: &'u User,
         namespace: &str,
-    ) -> impl Iterator<Item = &'r Held> + use<'r, 'u> {
+    ) -> impl Iterator<Item = &'r BindingGrant> + use<'r, 'u> {
         let local = Some(namespace).filter(|namespace| !namespace.is_empty());
         let local = local.and_then(|namespace| self.namespaces.get(namespace));
         let scopes = std::iter::once(&self.cluster).chain(local);
@@ -109,15 +110,15 @@ impl Rules {
         })
     }
 
-    /// The binding by which the user may do this; none if they may not.
+    /// Returns the binding that allows this request, or `None` if none does.
     #[must_use]
-    pub fn allow(&self, user: &User, asked: &Attributes) -> Option<&Arc<str>> {
-        self.held(user, &asked.namespace)
-            .find(|held| held.rules.iter().any(|rule| rule.allows(asked)))
+    pub fn allow(&self, user: &User, attrs: &RequestAttributes) -> Option<&Arc<str>> {
+        self.held(user, &attrs.namespace)
+            .find(|held| held.rules.iter().any(|rule| rule.allows(attrs)))
             .map(|held| &held.by)
     }
 
-    /// The binding by which the user may use this path; none if they may not.
+    /// Returns the binding that allows this non-resource request, or `None` if none does.
     #[must_use]
     pub fn allow_path(&self, user: &User, verb: &str, path: &str) -> Option<&Arc<str>> {
         self.held(user, "")
@@ -125,21 +126,23 @@ impl Rules {
             .map(|held| &held.by)
     }
 
-    /// The missing roles that the user is bound to, in Kubernetes' words.
+    /// Returns a "not found" message for each missing role that the user is bound to.
     #[must_use]
-    pub fn lost(&self, user: &User, namespace: &str) -> Vec<Arc<str>> {
-        let held = self.held(user, namespace).filter(|held| held.is_lost);
+    pub fn missing_roles(&self, user: &User, namespace: &str) -> Vec<Arc<str>> {
+        let held = self
+            .held(user, namespace)
+            .filter(|held| held.is_role_missing);
         held.map(|held| Arc::clone(&held.by)).collect()
     }
 
     /// The effective rules of a ClusterRole.
     #[must_use]
-    pub fn cluster_role(&self, name: &str) -> Option<&Arc<[Rule]>> {
+    pub fn cluster_role(&self, name: &str) -> Option<&Arc<[PolicyRule]>> {
         self.cluster_roles.get(name)
     }
 }
 
-fn loss(binding: &Binding) -> String {
+fn missing_role_text(binding: &RbacBinding) -> String {
     let kind = match binding.of_cluster_role {
         true => "clusterrole",
         false => "role",
@@ -147,7 +150,7 @@ fn loss(binding: &Binding) -> String {
     format!("{kind}.{} {:?} not found", super::GROUP, binding.role)
 }
 
-fn reason(binding: &Binding, subject: &Subject) -> String {
+fn reason(binding: &RbacBinding, subject: &RbacSubject) -> String {
     let kind = match binding.of_cluster_role {
         true => "ClusterRole",
         false => "Role",
@@ -167,16 +170,16 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use objects::keys::Parts;
+    use objects::keys::ObjectKeyParts;
 
-    fn piece(plural: &str, namespace: Option<&str>, object: &Value) -> Arc<Piece> {
-        let parts = Parts {
+    fn piece(plural: &str, namespace: Option<&str>, object: &Value) -> Arc<RbacObject> {
+        let parts = ObjectKeyParts {
             group: crate::rbac::GROUP,
             plural,
             namespace,
             name: object["metadata"]["name"].as_str().unwrap(),
         };
-        Arc::new(Piece::read(&parts, object).unwrap())
+        Arc::new(RbacObject::read(&parts, object).unwrap())
     }
 
     fn role(name: &str, resource: &str) -> Value {
@@ -193,9 +196,9 @@ mod tests {
         })
     }
 
-    fn rules() -> Rules {
+    fn rules() -> RbacIndex {
         let user = |name: &str| json!({"kind": "User", "name": name});
-        Rules::of(&[
+        RbacIndex::of(&[
             piece("clusterroles", None, &role("c", "nodes")),
             piece("roles", Some("a"), &role("r", "secrets")),
             piece("roles", Some("b"), &role("r", "pods")),
@@ -266,20 +269,20 @@ mod tests {
             ),
             ("system:serviceaccount:b:s", "", "a", "nodes", ""),
         ] {
-            let asked = Attributes {
+            let attrs = RequestAttributes {
                 verb: "get".into(),
                 resource: resource.into(),
                 namespace: namespace.into(),
-                ..Attributes::default()
+                ..RequestAttributes::default()
             };
-            let found = rules.allow(&User::new(user, group), &asked);
+            let found = rules.allow(&User::new(user, group), &attrs);
             let found = found.map(|by| &**by).unwrap_or_default();
             assert_eq!(found, by, "{user} {namespace} {resource}");
         }
-        let lost = rules.lost(&User::new("u", ""), "a");
+        let lost = rules.missing_roles(&User::new("u", ""), "a");
         let lost: Vec<&str> = lost.iter().map(|text| &**text).collect();
         let text = "role.rbac.authorization.k8s.io \"nowhere\" not found";
         assert_eq!(lost, [text]);
-        assert!(rules.lost(&User::new("v", "g"), "a").is_empty());
+        assert!(rules.missing_roles(&User::new("v", "g"), "a").is_empty());
     }
 }

@@ -2,14 +2,14 @@
 
 use std::fmt;
 
-use objects::user::Attributes;
+use objects::user::RequestAttributes;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// Verbs on resources, or on paths.
+/// An RBAC PolicyRule: verbs on resources or on non-resource paths.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Rule {
+pub struct PolicyRule {
     /// API groups; `*` means all.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub api_groups: Vec<String>,
@@ -26,8 +26,8 @@ pub struct Rule {
     pub verbs: Vec<String>,
 }
 
-impl Rule {
-    /// The rules of a role. Malformed ones are skipped; the schema does not let them in.
+impl PolicyRule {
+    /// Parses the rules of a role. Malformed ones are skipped; the schema rejects them anyway.
     #[must_use]
     pub fn of(object: &Value) -> Vec<Self> {
         let rules = object.get("rules").and_then(Value::as_array);
@@ -61,17 +61,24 @@ impl Rule {
 
     /// True if the rule allows this request.
     #[must_use]
-    pub fn allows(&self, asked: &Attributes) -> bool {
-        any(&self.verbs, &asked.verb)
-            && any(&self.api_groups, &asked.group)
-            && self.resources.iter().any(|own| reaches(own, asked))
-            && (self.resource_names.is_empty() || self.resource_names.contains(&asked.name))
+    pub fn allows(&self, attrs: &RequestAttributes) -> bool {
+        any(&self.verbs, &attrs.verb)
+            && any(&self.api_groups, &attrs.group)
+            && self
+                .resources
+                .iter()
+                .any(|own| resource_matches(own, attrs))
+            && (self.resource_names.is_empty() || self.resource_names.contains(&attrs.name))
     }
 
     /// True if the rule allows the verb on this path.
     #[must_use]
     pub fn allows_path(&self, verb: &str, path: &str) -> bool {
-        any(&self.verbs, verb) && self.non_resource_urls.iter().any(|own| leads(own, path))
+        any(&self.verbs, verb)
+            && self
+                .non_resource_urls
+                .iter()
+                .any(|own| path_matches(own, path))
     }
 }
 
@@ -81,23 +88,23 @@ fn any(words: &[String], wanted: &str) -> bool {
 
 /// `*` matches everything, `a` the objects, `a/b` their subresource, `*/b` that subresource of all
 /// resources.
-fn reaches(own: &str, asked: &Attributes) -> bool {
+fn resource_matches(own: &str, attrs: &RequestAttributes) -> bool {
     let below = match own {
         "*" => return true,
-        _ if asked.subresource.is_empty() => return own == asked.resource,
-        _ => own.strip_suffix(asked.subresource.as_str()),
+        _ if attrs.subresource.is_empty() => return own == attrs.resource,
+        _ => own.strip_suffix(attrs.subresource.as_str()),
     };
     let resource = below.and_then(|rest| rest.strip_suffix('/'));
-    resource.is_some_and(|resource| resource == "*" || resource == asked.resource)
+    resource.is_some_and(|resource| resource == "*" || resource == attrs.resource)
 }
 
-/// True if the rule's path is this one, or a prefix of it that ends with `*`.
+/// Returns true if the rule's path equals this path, or ends with `*` and is a prefix of it.
 #[must_use]
-pub fn leads(own: &str, path: &str) -> bool {
+pub fn path_matches(own: &str, path: &str) -> bool {
     own == path || own.ends_with('*') && path.starts_with(own.trim_end_matches('*'))
 }
 
-impl fmt::Display for Rule {
+impl fmt::Display for PolicyRule {
     /// In the format of Kubernetes' lists of missing permissions.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let parts = [
@@ -126,24 +133,24 @@ mod tests {
 
     use super::*;
 
-    fn rule(value: &Value) -> Rule {
+    fn rule(value: &Value) -> PolicyRule {
         let role = json!({ "rules": [value] });
-        Rule::of(&role).pop().unwrap()
+        PolicyRule::of(&role).pop().unwrap()
     }
 
     /// `verb resource[/sub].group[:name]`.
-    fn asked(text: &str) -> Attributes {
+    fn attributes(text: &str) -> RequestAttributes {
         let (verb, rest) = text.split_once(' ').unwrap();
         let (rest, name) = rest.split_once(':').unwrap_or((rest, ""));
         let (rest, group) = rest.split_once('.').unwrap_or((rest, ""));
         let (resource, subresource) = rest.split_once('/').unwrap_or((rest, ""));
-        Attributes {
+        RequestAttributes {
             verb: verb.into(),
             group: group.into(),
             resource: resource.into(),
             subresource: subresource.into(),
             name: name.into(),
-            ..Attributes::default()
+            ..RequestAttributes::default()
         }
     }
 
@@ -171,10 +178,10 @@ mod tests {
             (&named, "get tasks.g:y", false),
             (&named, "list tasks.g", false),
             (&named, "list tasks.g:x", true),
-            (&all, "escalate roles/any.thing:y", true),
+            (&all, "escalate roles/any.group:y", true),
             (&nothing, "get tasks.g", false),
         ] {
-            let found = rule(rule_).allows(&asked(text));
+            let found = rule(rule_).allows(&attributes(text));
             assert_eq!(found, allowed, "{rule_} {text}");
         }
     }
@@ -192,8 +199,8 @@ mod tests {
         ] {
             assert_eq!(rule.allows_path(verb, path), allowed, "{verb} {path}");
         }
-        assert!(Rule::everywhere().allows_path("get", "/any"));
-        assert!(!Rule::everything().allows_path("get", "/any"));
+        assert!(PolicyRule::everywhere().allows_path("get", "/any"));
+        assert!(!PolicyRule::everything().allows_path("get", "/any"));
     }
 
     #[test]
@@ -206,7 +213,7 @@ mod tests {
             "{APIGroups:[\"stoa.dev\"], Resources:[\"tasks\"], ResourceNames:[\"x\"], Verbs:[\"get\" \"list\"]}"
         );
         assert_eq!(
-            Rule::everywhere().to_string(),
+            PolicyRule::everywhere().to_string(),
             "{NonResourceURLs:[\"*\"], Verbs:[\"*\"]}"
         );
     }

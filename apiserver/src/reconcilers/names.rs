@@ -1,50 +1,50 @@
-//! Gives a name that has become free to a definition that waits for it. That changes a definition, so the
-//! reconciler runs again, until no name is left to give.
+//! Assigns a name that has become free to a definition that is waiting for it. That changes a
+//! definition, so the reconciler runs again until no name is left to assign.
 
 use std::borrow::Cow;
 
 use futures::FutureExt;
 use objects::registry::builtin::{DEFINITIONS, DEFINITIONS_GROUP};
-use objects::status::Failure;
-use store::View;
+use objects::status::StatusError;
+use store::StoreView;
 
-use super::{Reconciled, Reconciler, Seen, own};
-use crate::engine::Engine;
+use super::{ObservedChange, ReconcileFuture, StoreReconciler, own};
+use crate::engine::ApiEngine;
 use crate::special::naming;
-use crate::world::World;
-use crate::write::Context;
+use crate::staged_txn::StagedTxn;
+use crate::write::WriteContext;
 
 /// All names are reconciled together, because any definition may wait for any name.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Names;
+pub(super) struct DefinitionNamingReconciler;
 
-impl Reconciler for Names {
+impl StoreReconciler for DefinitionNamingReconciler {
     fn name(&self) -> &'static str {
         "names of definitions"
     }
 
-    fn concerned<'a>(&self, seen: &Seen<'a>) -> Option<Cow<'a, str>> {
+    fn key_for<'a>(&self, seen: &ObservedChange<'a>) -> Option<Cow<'a, str>> {
         let resource = (seen.parts.group, seen.parts.plural);
         (resource == (DEFINITIONS_GROUP, DEFINITIONS)).then_some("".into())
     }
 
-    fn all(&self, _: &View) -> Vec<String> {
+    fn all(&self, _: &StoreView) -> Vec<String> {
         vec![String::new()]
     }
 
-    fn reconcile<'a>(&'a self, engine: &'a Engine, _: &'a str) -> Reconciled<'a> {
+    fn reconcile<'a>(&'a self, engine: &'a ApiEngine, _: &'a str) -> ReconcileFuture<'a> {
         hand_out(engine).boxed()
     }
 }
 
 /// Gives one free name to one definition.
-async fn hand_out(engine: &Engine) -> Result<(), Failure> {
-    let plan = |world: &mut World, context: &mut Context<'_>| {
-        let found = naming::released(world.view(), context.registry, context.now);
+async fn hand_out(engine: &ApiEngine) -> Result<(), StatusError> {
+    let plan = |staged: &mut StagedTxn, context: &mut WriteContext<'_>| {
+        let found = naming::released(staged.view(), context.registry, context.now);
         if let Some((item, definition)) = found {
-            let _guarded = world.read(&item.key);
-            naming::claim(world, &definition);
-            world.put(&item.key, definition);
+            let _guarded = staged.read(&item.key);
+            naming::claim(staged, &definition);
+            staged.put(&item.key, definition);
         }
         Ok(Vec::new())
     };

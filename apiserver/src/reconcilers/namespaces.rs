@@ -1,20 +1,20 @@
-//! Gives every namespace the ServiceAccount `default` and the ConfigMap `kube-root-ca.crt`, which holds the
-//! certificate of the cluster's authority. Gives the namespace `default` the Service `kubernetes`, which
-//! people delete with all their own.
+//! Gives every namespace the ServiceAccount `default` and the ConfigMap `kube-root-ca.crt`, which
+//! holds the cluster's CA certificate. Also recreates the Service `kubernetes` in `default`, which
+//! users often delete along with their own.
 
 use std::borrow::Cow;
 
 use futures::FutureExt;
-use objects::status::Failure;
+use objects::status::StatusError;
 use objects::{keys, metadata, object};
 use serde_json::json;
-use store::View;
+use store::StoreView;
 
-use super::{Reconciled, Reconciler, Seen, names_of, put};
+use super::{ObservedChange, ReconcileFuture, StoreReconciler, names_of, put};
 use crate::bootstrap::{self, KUBERNETES};
-use crate::call::Verb;
-use crate::engine::Engine;
-use crate::pki::Authorities;
+use crate::call::RequestVerb;
+use crate::engine::ApiEngine;
+use crate::pki::CaSet;
 
 const ACCOUNTS: &str = "serviceaccounts";
 const ACCOUNT: &str = "default";
@@ -23,14 +23,14 @@ const SERVICES: &str = "services";
 const ROOT: &str = "kube-root-ca.crt";
 
 #[derive(Clone, Debug)]
-pub(super) struct Namespaces(pub(super) Authorities);
+pub(super) struct NamespaceDefaultsReconciler(pub(super) CaSet);
 
-impl Reconciler for Namespaces {
+impl StoreReconciler for NamespaceDefaultsReconciler {
     fn name(&self) -> &'static str {
-        "what namespaces begin with"
+        "namespace defaults"
     }
 
-    fn concerned<'a>(&self, seen: &Seen<'a>) -> Option<Cow<'a, str>> {
+    fn key_for<'a>(&self, seen: &ObservedChange<'a>) -> Option<Cow<'a, str>> {
         let parts = &seen.parts;
         let namespace = match (parts.group, parts.plural, parts.name) {
             ("", "namespaces", name) if !seen.is_gone => Some(name),
@@ -42,17 +42,21 @@ impl Reconciler for Namespaces {
         namespace.map(Cow::from)
     }
 
-    fn all(&self, view: &View) -> Vec<String> {
+    fn all(&self, view: &StoreView) -> Vec<String> {
         names_of(view, "", "namespaces")
     }
 
-    fn reconcile<'a>(&'a self, engine: &'a Engine, namespace: &'a str) -> Reconciled<'a> {
-        self.furnish(engine, namespace).boxed()
+    fn reconcile<'a>(&'a self, engine: &'a ApiEngine, namespace: &'a str) -> ReconcileFuture<'a> {
+        self.ensure_defaults(engine, namespace).boxed()
     }
 }
 
-impl Namespaces {
-    async fn furnish(&self, engine: &Engine, namespace: &str) -> Result<(), Failure> {
+impl NamespaceDefaultsReconciler {
+    async fn ensure_defaults(
+        &self,
+        engine: &ApiEngine,
+        namespace: &str,
+    ) -> Result<(), StatusError> {
         let view = engine.store().view();
         let found = view.get(&keys::object("", "namespaces", None, namespace));
         if found.is_none_or(|item| metadata::is_deleting(&object::decode(&item))) {
@@ -64,13 +68,20 @@ impl Namespaces {
                 "apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": ACCOUNT},
             });
             let accounts = ("", ACCOUNTS, None);
-            put(engine, Verb::Create, accounts, Some(namespace), &account).await?;
+            put(
+                engine,
+                RequestVerb::Create,
+                accounts,
+                Some(namespace),
+                &account,
+            )
+            .await?;
         }
         if namespace == "default" && own(SERVICES, KUBERNETES).is_none() {
             let services = ("", SERVICES, None);
             put(
                 engine,
-                Verb::Create,
+                RequestVerb::Create,
                 services,
                 Some(namespace),
                 &bootstrap::service(),
@@ -83,14 +94,14 @@ impl Namespaces {
             Some(root) if root["data"] == data => return Ok(()),
             Some(mut root) => {
                 root["data"] = data;
-                (Verb::Update, root)
+                (RequestVerb::Update, root)
             }
             None => {
                 let metadata = json!({"name": ROOT});
                 let root = json!({
                     "apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data,
                 });
-                (Verb::Create, root)
+                (RequestVerb::Create, root)
             }
         };
         put(engine, verb, ("", MAPS, None), Some(namespace), &root).await

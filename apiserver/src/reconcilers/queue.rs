@@ -1,4 +1,4 @@
-//! What a reconciler still has to look at. However often a thing changes, the queue holds it once.
+//! The work queue of a reconciler. It holds each key once, however often the object changes.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -8,16 +8,16 @@ use tokio::sync::Notify;
 
 /// The queue of one reconciler.
 #[derive(Debug, Default)]
-pub(super) struct Queue {
-    things: Mutex<BTreeSet<String>>,
+pub(super) struct ReconcilerQueue {
+    items: Mutex<BTreeSet<String>>,
     filled: Notify,
 }
 
-impl Queue {
-    pub(super) fn add(&self, thing: Cow<'_, str>) {
-        let mut things = self.things.lock().unwrap_or_else(PoisonError::into_inner);
-        if !things.contains(&*thing) {
-            things.insert(thing.into_owned());
+impl ReconcilerQueue {
+    pub(super) fn add(&self, item: Cow<'_, str>) {
+        let mut items = self.items.lock().unwrap_or_else(PoisonError::into_inner);
+        if !items.contains(&*item) {
+            items.insert(item.into_owned());
             self.filled.notify_one();
         }
     }
@@ -25,16 +25,16 @@ impl Queue {
     /// Empties the queue. Waits while there is nothing in it.
     pub(super) async fn take(&self) -> BTreeSet<String> {
         loop {
-            let things = self.take_now();
-            if !things.is_empty() {
-                return things;
+            let items = self.take_now();
+            if !items.is_empty() {
+                return items;
             }
             self.filled.notified().await;
         }
     }
 
     pub(super) fn take_now(&self) -> BTreeSet<String> {
-        std::mem::take(&mut self.things.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.items.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
@@ -43,10 +43,10 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn each_thing_once_and_nobody_waits_in_vain() {
-        let queue = Queue::default();
-        for thing in ["b", "a", "b"] {
-            queue.add(thing.into());
+    async fn keys_are_deduplicated_and_no_wakeup_is_lost() {
+        let queue = ReconcilerQueue::default();
+        for item in ["b", "a", "b"] {
+            queue.add(item.into());
         }
         assert_eq!(queue.take().await.into_iter().collect::<String>(), "ab");
         let mut next = std::pin::pin!(queue.take());

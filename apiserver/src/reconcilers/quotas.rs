@@ -1,5 +1,5 @@
-//! Counts what quotas limit. A creation adds to `status.used` by itself; counting releases what has ended, and
-//! corrects any mistake.
+//! Recounts quota usage. A creation adds to `status.used` itself; the recount releases what has
+//! ended and corrects any drift.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -9,34 +9,34 @@ use std::time::Duration;
 use futures::FutureExt;
 use objects::keys;
 use objects::registry::builtin::admission::QUOTAS;
-use objects::status::Failure;
-use store::View;
+use objects::status::StatusError;
+use store::StoreView;
 
-use super::{Reconciled, Reconciler, Seen, own};
-use crate::admission::quota::{self, Tally};
-use crate::engine::Engine;
-use crate::world::World;
-use crate::write::Context;
+use super::{ObservedChange, ReconcileFuture, StoreReconciler, own};
+use crate::admission::quota::{self, QuotaUsageCache};
+use crate::engine::ApiEngine;
+use crate::staged_txn::StagedTxn;
+use crate::write::WriteContext;
 
-/// Pause between two counts. Counting ten thousand tasks takes a few milliseconds. Users see deleted objects
-/// released within this time.
-const REST: Duration = Duration::from_millis(100);
+/// Delay between two recounts. Counting ten thousand tasks takes a few milliseconds. Users see
+/// deleted objects released within this time.
+const INTERVAL: Duration = Duration::from_millis(100);
 
 /// The last count of each namespace with quotas. The next count parses only what has changed.
 #[derive(Debug, Default)]
-pub(super) struct Quotas(Mutex<BTreeMap<String, Tally>>);
+pub(super) struct QuotaReconciler(Mutex<BTreeMap<String, QuotaUsageCache>>);
 
-impl Reconciler for Quotas {
+impl StoreReconciler for QuotaReconciler {
     fn name(&self) -> &'static str {
         "quotas"
     }
 
-    fn concerned<'a>(&self, seen: &Seen<'a>) -> Option<Cow<'a, str>> {
+    fn key_for<'a>(&self, seen: &ObservedChange<'a>) -> Option<Cow<'a, str>> {
         let counts = seen.is_new || seen.is_gone || matches!(seen.parts.plural, "tasks" | QUOTAS);
         seen.parts.namespace.filter(|_| counts).map(Cow::from)
     }
 
-    fn all(&self, view: &View) -> Vec<String> {
+    fn all(&self, view: &StoreView) -> Vec<String> {
         let prefix = keys::resource("", QUOTAS);
         let namespace = |key: &[u8]| Some(keys::parse(key)?.namespace?.to_owned());
         view.keys(&prefix)
@@ -44,31 +44,31 @@ impl Reconciler for Quotas {
             .collect()
     }
 
-    fn reconcile<'a>(&'a self, engine: &'a Engine, namespace: &'a str) -> Reconciled<'a> {
+    fn reconcile<'a>(&'a self, engine: &'a ApiEngine, namespace: &'a str) -> ReconcileFuture<'a> {
         self.count(engine, namespace).boxed()
     }
 
-    fn rest(&self) -> Duration {
-        REST
+    fn interval(&self) -> Duration {
+        INTERVAL
     }
 }
 
-impl Quotas {
-    fn tallies(&self) -> MutexGuard<'_, BTreeMap<String, Tally>> {
+impl QuotaReconciler {
+    fn tallies(&self) -> MutexGuard<'_, BTreeMap<String, QuotaUsageCache>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn count(&self, engine: &Engine, namespace: &str) -> Result<(), Failure> {
+    async fn count(&self, engine: &ApiEngine, namespace: &str) -> Result<(), StatusError> {
         if !quota::is_limited(&engine.store().view(), namespace) {
             self.tallies().remove(namespace);
             return Ok(());
         }
-        // Without a turn, creations and counts would refuse each other.
-        let _turn = engine.turn_in(namespace).await;
-        let plan = |world: &mut World, _: &mut Context<'_>| {
+        // Without the lock, creations and recounts would conflict with each other.
+        let _lock = engine.lock_quotas_in(namespace).await;
+        let plan = |staged: &mut StagedTxn, _: &mut WriteContext<'_>| {
             let mut tallies = self.tallies();
             let tally = tallies.entry(namespace.to_owned()).or_default();
-            quota::recount(world, namespace, tally);
+            quota::recount(staged, namespace, tally);
             Ok(Vec::new())
         };
         engine.write(&own(), &plan).await.map(|_settled| ())

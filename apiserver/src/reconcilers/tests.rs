@@ -9,21 +9,21 @@ use tokio::task::JoinHandle;
 
 use super::*;
 use crate::authn::jws::Signer;
-use crate::engine::tests::rig::{Rig, config_map};
-use crate::pki::Authority;
+use crate::engine::tests::rig::{EngineFixture, config_map};
+use crate::pki::ClusterCa;
 
-/// Runs the reconcilers that need no authority until nothing changes any more.
-pub(crate) async fn settle(engine: &Engine) {
-    let all: [Box<dyn Reconciler>; 3] = [
-        Box::new(definitions::Definitions::default()),
-        Box::new(names::Names),
-        Box::new(roles::Roles),
+/// Runs the reconcilers that need no CA until nothing changes.
+pub(crate) async fn settle(engine: &ApiEngine) {
+    let all: [Box<dyn StoreReconciler>; 3] = [
+        Box::new(definitions::DefinitionFinalizer::default()),
+        Box::new(names::DefinitionNamingReconciler),
+        Box::new(roles::RoleAggregationReconciler),
     ];
     loop {
         let view = engine.store().view();
         for one in &all {
-            for thing in one.all(&view) {
-                one.reconcile(engine, &thing).await.unwrap();
+            for item in one.all(&view) {
+                one.reconcile(engine, &item).await.unwrap();
             }
         }
         if engine.store().view().revision() == view.revision() {
@@ -33,27 +33,27 @@ pub(crate) async fn settle(engine: &Engine) {
 }
 
 /// Counts quotas as a leader does, until the task is aborted.
-pub(crate) fn count(engine: &Engine) -> JoinHandle<()> {
-    lead(engine, Box::new(quotas::Quotas::default()))
+pub(crate) fn count(engine: &ApiEngine) -> JoinHandle<()> {
+    lead(engine, Box::new(quotas::QuotaReconciler::default()))
 }
 
-fn lead(engine: &Engine, one: Box<dyn Reconciler>) -> JoinHandle<()> {
-    let reconcilers = Reconcilers::of(engine.clone(), vec![one]);
+fn lead(engine: &ApiEngine, one: Box<dyn StoreReconciler>) -> JoinHandle<()> {
+    let reconcilers = StoreReconcilers::of(engine.clone(), vec![one]);
     tokio::spawn(async move { reconcilers.run().await })
 }
 
 /// All of them, in the order of the columns below.
-fn all() -> [Box<dyn Reconciler>; 7] {
-    let authority = Authorities::from(Authority::create(1_700_000_000).unwrap());
+fn all() -> [Box<dyn StoreReconciler>; 7] {
+    let cas = CaSet::from(ClusterCa::create(1_700_000_000).unwrap());
     let issuer = Arc::new(Issuer::new("https://a".to_owned(), Signer::of(b"seed")));
     [
-        Box::new(definitions::Definitions::default()),
-        Box::new(names::Names),
-        Box::new(roles::Roles),
-        Box::new(quotas::Quotas::default()),
-        Box::new(namespaces::Namespaces(authority.clone())),
-        Box::new(certificates::Certificates(authority.clone())),
-        Box::new(tokens::Tokens { authority, issuer }),
+        Box::new(definitions::DefinitionFinalizer::default()),
+        Box::new(names::DefinitionNamingReconciler),
+        Box::new(roles::RoleAggregationReconciler),
+        Box::new(quotas::QuotaReconciler::default()),
+        Box::new(namespaces::NamespaceDefaultsReconciler(cas.clone())),
+        Box::new(certificates::CsrSigner(cas.clone())),
+        Box::new(tokens::TokenReconciler { cas, issuer }),
     ]
 }
 
@@ -114,14 +114,14 @@ fn what_concerns_whom() {
             ["d", "*", "", "", "", "", ""],
         ),
     ] {
-        let seen = Seen {
+        let seen = ObservedChange {
             parts: keys::parse(key.as_bytes()).unwrap(),
             is_new: change == "new",
             is_gone: change == "gone",
         };
-        let found = all.each_ref().map(|one| match one.concerned(&seen) {
+        let found = all.each_ref().map(|one| match one.key_for(&seen) {
             // Everything is reconciled together.
-            Some(thing) if thing.is_empty() => "*".to_owned(),
+            Some(item) if item.is_empty() => "*".to_owned(),
             other => other.unwrap_or_default().into_owned(),
         });
         assert_eq!(found, expected, "{key} {change}");
@@ -130,30 +130,30 @@ fn what_concerns_whom() {
 
 /// Creates one ConfigMap, but fails the first time.
 #[derive(Debug, Default)]
-struct Clumsy(Arc<AtomicU32>);
+struct FailsOnce(Arc<AtomicU32>);
 
-impl Reconciler for Clumsy {
+impl StoreReconciler for FailsOnce {
     fn name(&self) -> &'static str {
         "a test"
     }
 
-    fn concerned<'a>(&self, seen: &Seen<'a>) -> Option<Cow<'a, str>> {
+    fn key_for<'a>(&self, seen: &ObservedChange<'a>) -> Option<Cow<'a, str>> {
         (seen.parts.name == "seen").then_some("x".into())
     }
 
-    fn all(&self, _: &View) -> Vec<String> {
+    fn all(&self, _: &StoreView) -> Vec<String> {
         vec!["x".to_owned()]
     }
 
-    fn reconcile<'a>(&'a self, engine: &'a Engine, thing: &'a str) -> Reconciled<'a> {
+    fn reconcile<'a>(&'a self, engine: &'a ApiEngine, item: &'a str) -> ReconcileFuture<'a> {
         let look = async move {
             let looks = self.0.fetch_add(1, Ordering::Relaxed);
             if looks == 0 {
-                return Err(Failure::internal("clumsy"));
+                return Err(StatusError::internal("clumsy"));
             }
-            let object = json!({"metadata": {"name": thing}, "data": {"looks": looks.to_string()}});
+            let object = json!({"metadata": {"name": item}, "data": {"looks": looks.to_string()}});
             let maps = ("", "configmaps", None);
-            put(engine, Verb::Create, maps, Some("default"), &object).await
+            put(engine, RequestVerb::Create, maps, Some("default"), &object).await
         };
         look.boxed()
     }
@@ -161,11 +161,11 @@ impl Reconciler for Clumsy {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_failed_is_looked_at_again() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let store = rig.engine.store();
     let mut changes = store.changes(store.view().revision()).unwrap();
     let looks = Arc::new(AtomicU32::new(0));
-    let leading = lead(&rig.engine, Box::new(Clumsy(Arc::clone(&looks))));
+    let leading = lead(&rig.engine, Box::new(FailsOnce(Arc::clone(&looks))));
     let key = keys::object("", "configmaps", Some("default"), "x");
     let made = async {
         while store.view().get(&key).is_none() {
@@ -178,30 +178,30 @@ async fn what_failed_is_looked_at_again() {
     leading.abort();
 }
 
-/// Fails for one thing each time, and counts how often it looks at another.
+/// Always fails for one key, and counts how often it reconciles another.
 #[derive(Debug)]
-struct Stubborn {
+struct AlwaysFailsOneKey {
     failures: Arc<AtomicU32>,
     looks: watch::Sender<u32>,
 }
 
-impl Reconciler for Stubborn {
+impl StoreReconciler for AlwaysFailsOneKey {
     fn name(&self) -> &'static str {
         "a test"
     }
 
-    fn concerned<'a>(&self, seen: &Seen<'a>) -> Option<Cow<'a, str>> {
+    fn key_for<'a>(&self, seen: &ObservedChange<'a>) -> Option<Cow<'a, str>> {
         (seen.parts.name == "seen").then_some("good".into())
     }
 
-    fn all(&self, _: &View) -> Vec<String> {
+    fn all(&self, _: &StoreView) -> Vec<String> {
         vec!["bad".to_owned(), "good".to_owned()]
     }
 
-    fn reconcile<'a>(&'a self, _: &'a Engine, thing: &'a str) -> Reconciled<'a> {
-        let outcome = if thing == "bad" {
+    fn reconcile<'a>(&'a self, _: &'a ApiEngine, item: &'a str) -> ReconcileFuture<'a> {
+        let outcome = if item == "bad" {
             self.failures.fetch_add(1, Ordering::Relaxed);
-            Err(Failure::internal("stubborn"))
+            Err(StatusError::internal("stubborn"))
         } else {
             self.looks.send_modify(|looks| *looks += 1);
             Ok(())
@@ -212,10 +212,10 @@ impl Reconciler for Stubborn {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_waits_for_what_fails() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let failures = Arc::new(AtomicU32::new(0));
     let (looks, mut looked) = watch::channel(0);
-    let stubborn = Stubborn {
+    let stubborn = AlwaysFailsOneKey {
         failures: Arc::clone(&failures),
         looks,
     };
@@ -237,11 +237,11 @@ async fn nothing_waits_for_what_fails() {
 /// The store keeps no history, so the reconciler misses nearly every change.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_missed_is_found() {
-    let limits = store::Limits {
+    let limits = store::StoreLimits {
         history_bytes: 0,
-        ..store::Limits::default()
+        ..store::StoreLimits::default()
     };
-    let rig = Rig::start_with(limits).await;
+    let rig = EngineFixture::start_with(limits).await;
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"configmaps": "100"}}});
     rig.create("resourcequotas", quota).await.unwrap();
     let leading = count(&rig.engine);
@@ -260,7 +260,7 @@ async fn what_was_missed_is_found() {
             if quota["status"]["used"]["configmaps"] == "20" {
                 return;
             }
-            tokio::time::sleep(REST).await;
+            tokio::time::sleep(INTERVAL).await;
         }
     };
     let waited = tokio::time::timeout(Duration::from_secs(30), right).await;

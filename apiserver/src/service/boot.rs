@@ -1,4 +1,5 @@
-//! The steps of a start: listeners, certificates, files for people, a place in the cluster, store.
+//! The steps of server startup: listeners, certificates, the kubeconfig and token files, cluster
+//! membership, and the store.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -8,23 +9,26 @@ use manifests::names;
 use manifests::token::JoinRole;
 use manifests::wire::JoinRequest;
 use serde::{Deserialize, Serialize};
-use store::{PeerTls, Store};
+use store::{PeerTls, ReplicatedStore};
 use tokio::net::TcpListener;
 
-use super::{Bootstrap, Options, StartError, seat};
+use super::{Options, ServerBootstrap, ServerStartError, promotion};
 use crate::ambient;
 use crate::authn::issuer::Issuer;
 use crate::authn::jws::Signer;
-use crate::edge::custody::signers;
-use crate::edge::enlist;
-use crate::edge::identity::Identities;
-use crate::edge::tokenfile::TokenFile;
-use crate::pki::{self, Authorities, Authority, Live, Pair, Papers, Trust, lasts_s};
-use crate::vault::roots::Roots;
+use crate::edge::cert_rotation::signers;
+use crate::edge::join_client;
+use crate::edge::token_auth::TokenAuthenticator;
+use crate::edge::token_file::TokenFile;
+use crate::pki::{
+    self, CaSet, CertAndKey, ClusterCa, CredentialFiles, ReloadableTls, TrustState,
+    token_lifetime_s,
+};
+use crate::vault::roots::RootKeys;
 use crate::vault::{self, Vault};
 
-/// The bound listeners and the addresses told to others.
-pub(super) struct Bound {
+/// The bound listeners and the advertised addresses.
+pub(super) struct BoundListeners {
     pub(super) api: TcpListener,
     peer: Option<TcpListener>,
     /// `host:port` of the API.
@@ -34,27 +38,28 @@ pub(super) struct Bound {
     host: String,
 }
 
-/// Whom the server trusts, its certificate, and how the store begins.
-pub(super) struct Identity {
-    pub(super) trust: Trust,
-    pub(super) papers: Papers,
-    pub(super) server: Pair,
-    /// What the server shows, for all its TLS configurations.
-    pub(super) live: Live,
-    bootstrap: store::Bootstrap,
+/// The server's trusted CAs and certificate, and how its store bootstraps.
+pub(super) struct ServerIdentity {
+    pub(super) trust: TrustState,
+    pub(super) files: CredentialFiles,
+    pub(super) server: CertAndKey,
+    /// The certificate and trusted CAs behind all of the server's TLS configurations.
+    pub(super) live: ReloadableTls,
+    bootstrap: store::StoreBootstrap,
 }
 
-/// What a join brought, kept so that a crash before the store's first write does not ask twice.
+/// The result of a join. It is persisted so that a crash before the store's first write does not
+/// cause a second join.
 #[derive(Debug, Serialize, Deserialize)]
-struct Joined {
+struct JoinRecord {
     node_id: u64,
     cluster_id: String,
     peers: Vec<String>,
 }
 
-pub(super) async fn bind(options: &Options) -> Result<Bound, StartError> {
+pub(super) async fn bind(options: &Options) -> Result<BoundListeners, ServerStartError> {
     if let Some(problem) = names::dns_subdomain(&options.name) {
-        return Err(StartError::Invalid(format!(
+        return Err(ServerStartError::Invalid(format!(
             "--name {:?}: {problem}",
             options.name
         )));
@@ -72,17 +77,19 @@ pub(super) async fn bind(options: &Options) -> Result<Bound, StartError> {
             .map(|(_, address)| address.clone())
     };
     let peer_address = match &options.bootstrap {
-        // The others dial what they were told, so this is what counts.
-        Bootstrap::Initial(members) => own(members).ok_or_else(|| {
-            StartError::Invalid(format!(
+        // The others dial the address in the initial member list, so that is the one to advertise.
+        ServerBootstrap::Initial(members) => own(members).ok_or_else(|| {
+            ServerStartError::Invalid(format!(
                 "the initial cluster does not name {:?}",
                 options.name
             ))
         })?,
-        Bootstrap::Alone | Bootstrap::Join { .. } => format!("{}:{peer_port}", bracketed(&host)),
+        ServerBootstrap::Alone | ServerBootstrap::Join { .. } => {
+            format!("{}:{peer_port}", bracketed(&host))
+        }
     };
     let api_address = format!("{}:{port}", bracketed(&host));
-    Ok(Bound {
+    Ok(BoundListeners {
         api,
         peer: Some(peer),
         api_address,
@@ -91,7 +98,7 @@ pub(super) async fn bind(options: &Options) -> Result<Bound, StartError> {
     })
 }
 
-async fn listen(address: SocketAddr) -> Result<(TcpListener, u16), StartError> {
+async fn listen(address: SocketAddr) -> Result<(TcpListener, u16), ServerStartError> {
     let bound = async {
         let listener = TcpListener::bind(address).await?;
         let port = listener.local_addr()?.port();
@@ -99,10 +106,11 @@ async fn listen(address: SocketAddr) -> Result<(TcpListener, u16), StartError> {
     };
     bound
         .await
-        .map_err(|source| StartError::Listen { address, source })
+        .map_err(|source| ServerStartError::Listen { address, source })
 }
 
-/// The host others dial when none is advertised: an unspecified address is no place to go.
+/// Returns the host that others dial when none is advertised. An unspecified address cannot be
+/// dialled, so it becomes the host name.
 fn reachable(ip: IpAddr) -> String {
     if ip.is_unspecified() {
         hostname().unwrap_or_else(|| "localhost".into())
@@ -118,8 +126,9 @@ fn hostname() -> Option<String> {
 }
 
 /// `host`, `host:port`, `[v6]:port` or a bare v6 address.
-fn advertised(text: &str, port: u16) -> Result<(String, u16), StartError> {
-    let wrong = || StartError::Invalid(format!("--advertise {text:?} is not HOST or HOST:PORT"));
+fn advertised(text: &str, port: u16) -> Result<(String, u16), ServerStartError> {
+    let wrong =
+        || ServerStartError::Invalid(format!("--advertise {text:?} is not HOST or HOST:PORT"));
     if text.parse::<IpAddr>().is_ok() {
         return Ok((text.to_owned(), port));
     }
@@ -145,35 +154,38 @@ fn bracketed(host: &str) -> String {
     }
 }
 
-pub(super) async fn identity(options: &Options, bound: &Bound) -> Result<Identity, StartError> {
-    let (authority, bootstrap) = authority(options, bound).await?;
+pub(super) async fn identity(
+    options: &Options,
+    bound: &BoundListeners,
+) -> Result<ServerIdentity, ServerStartError> {
+    let (ca, bootstrap) = ca_and_bootstrap(options, bound).await?;
     let now_s = ambient::now_s();
-    if let Some(problem) = authority.clock_problem(now_s) {
+    if let Some(problem) = ca.clock_problem(now_s) {
         tracing::warn!("{problem}");
     }
-    let papers = Papers {
+    let files = CredentialFiles {
         name: options.name.clone(),
         data_dir: options.data_dir.clone(),
         keys: pki_dir(options),
         sans: sans(options, bound),
         url: format!("https://{}", bound.api_address),
     };
-    let trust = papers.trust(authority)?;
-    let server = papers.renew(&trust, now_s)?;
-    let authorities = Authorities::from(trust.clone());
+    let trust = files.trust(ca)?;
+    let server = files.renew(&trust, now_s)?;
+    let cas = CaSet::from(trust.clone());
     for role in [JoinRole::Agent, JoinRole::Server] {
-        papers.hand_out(role, &mint(&authorities, role, now_s))?;
+        files.write_join_token(role, &mint(&cas, role, now_s))?;
     }
-    Ok(Identity {
-        live: Live::new(&trust, &server)?,
+    Ok(ServerIdentity {
+        live: ReloadableTls::new(&trust, &server)?,
         trust,
-        papers,
+        files,
         server,
         bootstrap,
     })
 }
 
-/// The store's folder in the data directory.
+/// The store's subdirectory of the data directory.
 const STORE: &str = "store";
 
 /// Where the shared keys are.
@@ -182,23 +194,23 @@ fn pki_dir(options: &Options) -> PathBuf {
     options.pki_dir.clone().unwrap_or_else(own)
 }
 
-/// The roots of Secrets at rest, beside the authority. Without the file, the authority's key is the
-/// only root.
+/// The file with the root keys for encryption at rest, next to the CA. Without it, the CA's key is
+/// the only root key.
 const ROOTS: &str = "encryption.keys";
 
-/// What seals Secrets, if all of what is stored can be opened.
+/// Creates the vault that encrypts Secrets, and checks that it can decrypt what is stored.
 pub(super) fn vault(
     options: &Options,
-    authority: &Authority,
-    store: &Store,
-) -> Result<Vault, StartError> {
+    ca: &ClusterCa,
+    store: &ReplicatedStore,
+) -> Result<Vault, ServerStartError> {
     let unknown = options
         .sealed
         .iter()
         .find(|plural| !vault::KINDS.contains(&plural.as_str()));
     if let Some(plural) = unknown {
         let known = vault::KINDS.join(", ");
-        return Err(StartError::Invalid(format!(
+        return Err(ServerStartError::Invalid(format!(
             "--seal {plural:?}: must be one of {known}"
         )));
     }
@@ -207,162 +219,173 @@ pub(super) fn vault(
     let file = match std::fs::read_to_string(&path) {
         Ok(text) => Some(text),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
-        Err(source) => return Err(StartError::Io { path, source }),
+        Err(source) => return Err(ServerStartError::Io { path, source }),
     };
     let wrong = |line| {
         let path = path.display();
-        StartError::Invalid(format!("{path}, line {line}: must be 32 bytes in base64"))
+        ServerStartError::Invalid(format!("{path}, line {line}: must be 32 bytes in base64"))
     };
-    let roots = Roots::new(file.as_deref(), &authority.key_der()?).map_err(wrong)?;
+    let roots = RootKeys::new(file.as_deref(), &ca.key_der()?).map_err(wrong)?;
     let vault = Vault::new(store.clone(), roots, &options.sealed);
     let missing = vault
         .check(&store.view())
-        .map_err(|missing| StartError::Sealed {
+        .map_err(|missing| ServerStartError::Sealed {
             dir,
             problem: missing.to_string(),
         });
     missing.map(|()| vault)
 }
 
-/// What turns tokens into users.
-pub(super) fn identities(options: &Options, trust: &Trust) -> Result<Identities, StartError> {
+/// Creates the token authenticator.
+pub(super) fn identities(
+    options: &Options,
+    trust: &TrustState,
+) -> Result<TokenAuthenticator, ServerStartError> {
     let file = options.token_auth_file.clone().map(|path| {
-        let unusable =
-            |error| StartError::Invalid(format!("--token-auth-file {}: {error}", path.display()));
+        let unusable = |error| {
+            ServerStartError::Invalid(format!("--token-auth-file {}: {error}", path.display()))
+        };
         TokenFile::open(path.clone()).map_err(unusable)
     });
     let url = options.service_account_issuer.clone();
     let issuer = Issuer::new(url, Signer::of(&trust.issuing.key_der()?));
     issuer.replace(signers(trust)?, trust.retired.clone());
-    Ok(Identities::new(
+    Ok(TokenAuthenticator::new(
         trust.clone().into(),
         issuer,
         file.transpose()?,
     ))
 }
 
-pub(super) fn mint(authorities: &Authorities, role: JoinRole, now_s: u64) -> String {
-    authorities.mint(role, (now_s, now_s + lasts_s(role)), ambient::dice())
+pub(super) fn mint(cas: &CaSet, role: JoinRole, now_s: u64) -> String {
+    cas.mint(
+        role,
+        (now_s, now_s + token_lifetime_s(role)),
+        ambient::random_u32(),
+    )
 }
 
-async fn authority(
+async fn ca_and_bootstrap(
     options: &Options,
-    bound: &Bound,
-) -> Result<(Authority, store::Bootstrap), StartError> {
+    bound: &BoundListeners,
+) -> Result<(ClusterCa, store::StoreBootstrap), ServerStartError> {
     let dir = &pki_dir(options);
-    // Before anybody looks whether this server has a store.
+    // This must happen before anything checks whether this server has a store.
     let store = options.data_dir.join(STORE);
-    store::backup::settle(&store).map_err(|source| StartError::Io {
+    store::backup::complete_interrupted(&store).map_err(|source| ServerStartError::Io {
         path: store,
         source,
     })?;
     match &options.bootstrap {
-        Bootstrap::Alone => {
+        ServerBootstrap::Alone => {
             let initial = vec![(options.name.clone(), bound.peer_address.clone())];
-            let authority = Authority::load_or_create(dir, ambient::now_s())?;
-            Ok((authority, store::Bootstrap::Static { initial }))
+            let ca = ClusterCa::load_or_create(dir, ambient::now_s())?;
+            Ok((ca, store::StoreBootstrap::Static { initial }))
         }
-        Bootstrap::Initial(members) => {
+        ServerBootstrap::Initial(members) => {
             let found = match members.len() {
-                0 | 1 => Some(Authority::load_or_create(dir, ambient::now_s())?),
-                _ => Authority::load(dir)?,
+                0 | 1 => Some(ClusterCa::load_or_create(dir, ambient::now_s())?),
+                _ => ClusterCa::load(dir)?,
             };
-            let authority = found.ok_or_else(|| StartError::NoAuthority(dir.clone()))?;
+            let ca = found.ok_or_else(|| ServerStartError::NoCa(dir.clone()))?;
             Ok((
-                authority,
-                store::Bootstrap::Static {
+                ca,
+                store::StoreBootstrap::Static {
                     initial: members.clone(),
                 },
             ))
         }
-        Bootstrap::Join { url, token } => join(options, bound, dir, url, token).await,
+        ServerBootstrap::Join { url, token } => join(options, bound, dir, url, token).await,
     }
 }
 
-/// What a join brought, between the join and the store's first start. After that it must be gone, also
-/// if the start failed: a store that is wiped later may not come back under the old id, but has to join
-/// again.
+/// The file that holds the result of a join until the store's first start. It must be removed then,
+/// even if the start failed: a store that is wiped later must join again, not come back under its
+/// old id.
 const JOINED: &str = "join.json";
 
-/// The place this replica has in its cluster, the one it was just given, or a new one.
+/// Determines this replica's membership: the existing one, the one from a recorded join, or a new
+/// one from joining now.
 async fn join(
     options: &Options,
-    bound: &Bound,
+    bound: &BoundListeners,
     dir: &Path,
     url: &str,
     token: &str,
-) -> Result<(Authority, store::Bootstrap), StartError> {
+) -> Result<(ClusterCa, store::StoreBootstrap), ServerStartError> {
     let record = options.data_dir.join(JOINED);
-    if let Some(authority) = Authority::load(dir)? {
-        // The store writes this file last of all when it becomes a member, and heeds it alone.
+    if let Some(ca) = ClusterCa::load(dir)? {
+        // The store writes this file last when it becomes a member, and from then on ignores the
+        // bootstrap options.
         if options.data_dir.join(STORE).join("identity").exists() {
-            let nobody = store::Bootstrap::Join {
+            let nobody = store::StoreBootstrap::Join {
                 node_id: 0,
                 cluster_id: 0,
                 peers: Vec::new(),
             };
-            return Ok((authority, nobody));
+            return Ok((ca, nobody));
         }
         if let Some(joined) = remembered(&record)? {
-            return Ok((authority, place(joined)?));
+            return Ok((ca, join_bootstrap(joined)?));
         }
     }
     let request = JoinRequest {
         role: JoinRole::Server.as_str().to_owned(),
         name: options.name.clone(),
-        csr: Authority::throwaway_request()?,
+        csr: ClusterCa::throwaway_request()?,
         address: bound.api_address.clone(),
         peer_address: bound.peer_address.clone(),
     };
-    let answer = enlist::enlist(url, token, &request).await?;
-    let authority = Authority::from_pem(&answer.ca, &answer.ca_key)?;
-    authority.save(dir)?;
-    if !answer.encryption_keys.is_empty() {
-        pki::write_secret(&dir.join(ROOTS), &answer.encryption_keys)?;
+    let response = join_client::join_cluster(url, token, &request).await?;
+    let ca = ClusterCa::from_pem(&response.ca, &response.ca_key)?;
+    ca.save(dir)?;
+    if !response.encryption_keys.is_empty() {
+        pki::write_secret(&dir.join(ROOTS), &response.encryption_keys)?;
     }
-    let joined = Joined {
-        node_id: answer.node_id,
-        cluster_id: answer.cluster_id,
-        peers: answer.peers,
+    let joined = JoinRecord {
+        node_id: response.node_id,
+        cluster_id: response.cluster_id,
+        peers: response.peers,
     };
-    seat::want(&options.data_dir, !options.learner)?;
+    promotion::want(&options.data_dir, !options.learner)?;
     let text = serde_json::to_string(&joined)
-        .map_err(|error| StartError::Invalid(format!("join.json: {error}")))?;
+        .map_err(|error| ServerStartError::Invalid(format!("join.json: {error}")))?;
     pki::write_secret(&record, &text)?;
-    Ok((authority, place(joined)?))
+    Ok((ca, join_bootstrap(joined)?))
 }
 
-fn remembered(path: &Path) -> Result<Option<Joined>, StartError> {
+fn remembered(path: &Path) -> Result<Option<JoinRecord>, ServerStartError> {
     let text = match std::fs::read_to_string(path) {
         Ok(text) => text,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         Err(source) => {
-            return Err(StartError::Io {
+            return Err(ServerStartError::Io {
                 path: path.to_path_buf(),
                 source,
             });
         }
     };
-    let damaged = |error| StartError::Invalid(format!("{} is damaged: {error}", path.display()));
+    let damaged =
+        |error| ServerStartError::Invalid(format!("{} is damaged: {error}", path.display()));
     serde_json::from_str(&text).map(Some).map_err(damaged)
 }
 
-fn place(joined: Joined) -> Result<store::Bootstrap, StartError> {
+fn join_bootstrap(joined: JoinRecord) -> Result<store::StoreBootstrap, ServerStartError> {
     let cluster_id = joined.cluster_id.parse().map_err(|_digits| {
-        StartError::Invalid(format!(
+        ServerStartError::Invalid(format!(
             "cluster id {:?} is not a number",
             joined.cluster_id
         ))
     })?;
-    Ok(store::Bootstrap::Join {
+    Ok(store::StoreBootstrap::Join {
         node_id: joined.node_id,
         cluster_id,
         peers: joined.peers,
     })
 }
 
-/// Every name under which somebody may dial this server.
-fn sans(options: &Options, bound: &Bound) -> Vec<String> {
+/// Returns the subject alternative names: every name under which a client may dial this server.
+fn sans(options: &Options, bound: &BoundListeners) -> Vec<String> {
     let fixed = [
         "localhost",
         "127.0.0.1",
@@ -382,16 +405,16 @@ fn sans(options: &Options, bound: &Bound) -> Vec<String> {
 
 pub(super) async fn store(
     options: &Options,
-    bound: &mut Bound,
-    identity: &Identity,
-) -> Result<(Store, store::Service), StartError> {
+    bound: &mut BoundListeners,
+    identity: &ServerIdentity,
+) -> Result<(ReplicatedStore, store::Service), ServerStartError> {
     let tls = PeerTls {
         server: Arc::new(identity.live.peer_server()?),
         client: Arc::new(identity.live.client()?),
     };
     let peer_listener = bound.peer.take();
     let peer_listener = peer_listener
-        .ok_or_else(|| StartError::Invalid("the store was started twice".to_owned()))?;
+        .ok_or_else(|| ServerStartError::Invalid("the store was started twice".to_owned()))?;
     let record = options.data_dir.join(JOINED);
     let options = store::Options {
         name: options.name.clone(),
@@ -405,13 +428,13 @@ pub(super) async fn store(
         faults: store::Faults::default(),
     };
     let member = options.data_dir.join("identity");
-    let started = Store::start(options).await;
+    let started = ReplicatedStore::start(options).await;
     if member.exists()
         && let Err(source) = std::fs::remove_file(&record)
         && source.kind() != std::io::ErrorKind::NotFound
     {
         let path = record;
-        return Err(StartError::Io { path, source });
+        return Err(ServerStartError::Io { path, source });
     }
     Ok(started?)
 }

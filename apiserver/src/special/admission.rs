@@ -1,4 +1,4 @@
-//! Defaults and checks of the kinds that steer admission. Texts and rules are Kubernetes'
+//! Defaulting and validation of the kinds that configure admission. Texts and rules are Kubernetes'
 //! (`pkg/apis/admissionregistration/validation`, `pkg/apis/core/validation`).
 
 pub mod matching;
@@ -11,15 +11,15 @@ pub mod ranges;
 
 pub mod webhooks;
 
-use objects::registry::Descriptor;
+use objects::registry::ResourceDescriptor;
 use objects::registry::builtin::admission::{
     BINDINGS, MUTATING, POLICIES, QUOTAS, RANGES, VALIDATING,
 };
-use objects::status::Cause;
+use objects::status::StatusCause;
 use serde_json::{Map, Value, json};
 
 /// Fills in defaults, so that readers see the effective values.
-pub fn complete(resource: &Descriptor, object: &mut Value) {
+pub fn complete(resource: &ResourceDescriptor, object: &mut Value) {
     match resource.plural.as_str() {
         MUTATING | VALIDATING => webhooks::complete(object, resource.plural == MUTATING),
         POLICIES => policies::complete(object),
@@ -30,9 +30,9 @@ pub fn complete(resource: &Descriptor, object: &mut Value) {
     }
 }
 
-/// All mistakes in an object.
+/// Returns all validation errors of an object.
 #[must_use]
-pub fn check(resource: &Descriptor, object: &Value) -> Vec<Cause> {
+pub fn check(resource: &ResourceDescriptor, object: &Value) -> Vec<StatusCause> {
     match resource.plural.as_str() {
         MUTATING | VALIDATING => webhooks::check(object, resource.plural == MUTATING),
         POLICIES => policies::check(object),
@@ -70,28 +70,28 @@ fn word<'a>(value: &'a Value, field: &str) -> &'a str {
     value.get(field).and_then(Value::as_str).unwrap_or_default()
 }
 
-/// Checks that a field has one of the allowed words.
-fn one_of(value: &Value, field: &str, words: &[&str], place: &str, causes: &mut Vec<Cause>) {
+/// Checks that a field has one of the allowed values.
+fn one_of(value: &Value, field: &str, words: &[&str], place: &str, causes: &mut Vec<StatusCause>) {
     let found = word(value, field);
     if !found.is_empty() && !words.contains(&found) {
         causes.push(not_supported(&format!("{place}.{field}"), found, words));
     }
 }
 
-fn not_supported(place: &str, found: &str, words: &[&str]) -> Cause {
+fn not_supported(place: &str, found: &str, words: &[&str]) -> StatusCause {
     let words: Vec<String> = words.iter().map(|word| format!("{word:?}")).collect();
     let text = format!(
         "Unsupported value: {found:?}: supported values: {}",
         words.join(", ")
     );
-    Cause::of(place, text)
+    StatusCause::of(place, text)
 }
 
-fn duplicate(place: impl Into<String>, found: &str) -> Cause {
-    Cause::of(place, format!("Duplicate value: {found:?}"))
+fn duplicate(place: impl Into<String>, found: &str) -> StatusCause {
+    StatusCause::of(place, format!("Duplicate value: {found:?}"))
 }
 
-/// Turns numbers into text, the form in which amounts are stored.
+/// Converts numbers to strings, the form in which quantities are stored.
 fn amounts_as_text(map: Option<&mut Value>) {
     for amount in map
         .and_then(Value::as_object_mut)

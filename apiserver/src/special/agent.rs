@@ -1,25 +1,31 @@
-//! Agent: what an agent may write to its own object. Cordon, taints, drain and maintenance are the administrator's.
+//! Agent: restricts what an agent may write to its own object. Only administrators set cordon,
+//! taints, drain and maintenance.
 
 use manifests::kinds::GROUP;
 use objects::metadata;
-use objects::status::Failure;
+use objects::status::StatusError;
 use objects::user::{AGENTS, User};
 use serde_json::{Map, Value};
 
-use crate::write::Write;
+use crate::write::ObjectWrite;
 
 /// Fields of the spec that come from the agent's command line.
 const OWN: [&str; 2] = ["attributes", "reserved"];
 
-/// With an owner that is gone, the garbage collector would delete the object, and the agent could register again
-/// without its cordon.
+/// Metadata that an agent may not change. With a missing owner, for example, the garbage collector
+/// would delete the object, and the agent could register again without its cordon.
 const METADATA: [&str; 4] = ["ownerReferences", "finalizers", "labels", "annotations"];
 
 /// Checks that an agent writes only the fields that it reports.
 ///
 /// # Errors
-/// 403 with the other fields.
-pub fn check(write: &Write, user: &User, new: &Value, old: Option<&Value>) -> Result<(), Failure> {
+/// 403, listing the other fields.
+pub fn check(
+    write: &ObjectWrite,
+    user: &User,
+    new: &Value,
+    old: Option<&Value>,
+) -> Result<(), StatusError> {
     let resource = &write.resource;
     let is_own_object = user.is_in(AGENTS) && resource.group == GROUP && resource.kind == "Agent";
     if !is_own_object || !write.subresource.is_empty() {
@@ -45,7 +51,11 @@ pub fn check(write: &Write, user: &User, new: &Value, old: Option<&Value>) -> Re
         changed.join(", ")
     );
     let name = metadata::text(new, "name");
-    Err(Failure::forbidden(&resource.gr(), name, &text))
+    Err(StatusError::forbidden(
+        &resource.group_resource(),
+        name,
+        &text,
+    ))
 }
 
 /// The value, unless it is absent, false or empty.

@@ -1,5 +1,5 @@
-//! The user for whom the controllers write the members of a TaskGroup. The group records who last changed its spec,
-//! and each member is admitted as that user's own task would be.
+//! The user on whose behalf the controllers write the members of a TaskGroup. The group records who
+//! last changed its spec, and each member is admitted as if that user had created it.
 
 use manifests::kinds::{Author, GROUP};
 use objects::keys;
@@ -7,31 +7,31 @@ use objects::user::User;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::world::World;
-use crate::write::{Action, Write};
+use crate::staged_txn::StagedTxn;
+use crate::write::{ObjectWrite, WriteAction};
 
 #[derive(Deserialize)]
-struct Member {
-    spec: MemberSpec,
+struct GroupMemberJson {
+    spec: GroupMemberSpecJson,
 }
 
 #[derive(Deserialize)]
-struct MemberSpec {
+struct GroupMemberSpecJson {
     group: String,
 }
 
 #[derive(Deserialize)]
-struct Group {
-    status: GroupStatus,
+struct AuthoredGroupJson {
+    status: AuthoredGroupStatusJson,
 }
 
 #[derive(Deserialize)]
-struct GroupStatus {
+struct AuthoredGroupStatusJson {
     author: Author,
 }
 
-/// Sets `status.author` of a TaskGroup: the user if the spec changes, and otherwise what it was.
-pub fn record(write: &Write, user: &User, object: &mut Value, old: Option<&Value>) {
+/// Sets `status.author` of a TaskGroup to the user if the spec changes, and otherwise keeps it.
+pub fn record(write: &ObjectWrite, user: &User, object: &mut Value, old: Option<&Value>) {
     if write.resource.group != GROUP || write.resource.kind != "TaskGroup" {
         return;
     }
@@ -48,27 +48,28 @@ pub fn record(write: &Write, user: &User, object: &mut Value, old: Option<&Value
     }
 }
 
-/// True when the controllers write the spec of a task as its group has it now. A person has changed the group, so the
-/// task is completed and admitted like a new one.
+/// Returns true when the controllers rewrite a task's spec from its group's current template. A
+/// user has changed the group, so the task is defaulted and admitted like a new one.
 #[must_use]
-pub fn is_remade(write: &Write, user: &User) -> bool {
+pub fn is_remade(write: &ObjectWrite, user: &User) -> bool {
     write.is_task() && user.is_system() && write.input.value.pointer("/spec/command").is_some()
 }
 
-/// The author of the group whose member the controllers create or remake. None for every other write, and for a group
-/// whose spec was last changed by commit cc235a3 or earlier.
+/// Returns the author of the group whose member the controllers are creating or rewriting. Returns
+/// `None` for any other write, and for a group whose spec was last changed by commit cc235a3 or
+/// earlier.
 #[must_use]
-pub fn of_member(world: &World, write: &Write, user: &User) -> Option<User> {
-    let member = if write.action == Action::Create && write.is_task() && user.is_system() {
-        Member::deserialize(&write.input.value).ok()?
+pub fn of_member(staged: &StagedTxn, write: &ObjectWrite, user: &User) -> Option<User> {
+    let member = if write.action == WriteAction::Create && write.is_task() && user.is_system() {
+        GroupMemberJson::deserialize(&write.input.value).ok()?
     } else if is_remade(write, user) {
-        world.peek(&write.key())?
+        staged.peek(&write.key())?
     } else {
         return None;
     };
     let namespace = write.namespace.as_deref();
     let key = keys::object(GROUP, "taskgroups", namespace, &member.spec.group);
-    let author = world.peek::<Group>(&key)?.status.author;
+    let author = staged.peek::<AuthoredGroupJson>(&key)?.status.author;
     Some(User {
         name: author.username,
         groups: author.groups,

@@ -5,7 +5,7 @@ use base64::alphabet;
 use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig, STANDARD};
 use manifests::names;
 use manifests::validate::base64 as rules;
-use objects::status::{Cause, Failure};
+use objects::status::{StatusCause, StatusError};
 use serde_json::{Value, json};
 
 /// Size of all data together, as in Kubernetes.
@@ -17,20 +17,20 @@ const LENIENT: GeneralPurpose = GeneralPurpose::new(
     GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true),
 );
 
-/// Completes a ConfigMap or Secret, as Kubernetes does on every write.
+/// Normalizes a ConfigMap or Secret, as Kubernetes does on every write.
 ///
 /// # Errors
-/// 400 with every key whose value does not decode. No message holds a value.
-pub fn complete(object: &mut Value) -> Result<(), Failure> {
+/// 400, listing every key whose value cannot be decoded. The message never contains a value.
+pub fn complete(object: &mut Value) -> Result<(), StatusError> {
     if object["kind"] == "Secret" {
         fold_string_data(object)?;
-        return encode_anew(object, "data", "Secret");
+        return reencode(object, "data", "Secret");
     }
-    encode_anew(object, "binaryData", "ConfigMap")
+    reencode(object, "binaryData", "ConfigMap")
 }
 
-/// Writes all Base64 in its usual form. Go does so by decoding the data and encoding it again.
-fn encode_anew(object: &mut Value, field: &str, kind: &str) -> Result<(), Failure> {
+/// Rewrites all base64 in canonical form, as Go does by decoding and re-encoding it.
+fn reencode(object: &mut Value, field: &str, kind: &str) -> Result<(), StatusError> {
     let fields = object.get_mut(field).and_then(Value::as_object_mut);
     let mut wrong = Vec::new();
     for (key, value) in fields.into_iter().flatten() {
@@ -42,7 +42,7 @@ fn encode_anew(object: &mut Value, field: &str, kind: &str) -> Result<(), Failur
                 continue;
             }
         };
-        // What the rules let through decodes.
+        // Anything that passed the check above decodes.
         if let Some(usual) = bytes.map(|bytes| STANDARD.encode(bytes))
             && usual != text
         {
@@ -53,14 +53,14 @@ fn encode_anew(object: &mut Value, field: &str, kind: &str) -> Result<(), Failur
         return Ok(());
     }
     let intro = format!("{kind} in version \"v1\" cannot be handled as a {kind}");
-    Err(Failure::bad_request(format!(
+    Err(StatusError::bad_request(format!(
         "{intro}: {}",
         wrong.join(", ")
     )))
 }
 
 /// Moves `stringData` into `data` and fills in the type.
-fn fold_string_data(object: &mut Value) -> Result<(), Failure> {
+fn fold_string_data(object: &mut Value) -> Result<(), StatusError> {
     let Some(map) = object.as_object_mut() else {
         return Ok(());
     };
@@ -71,7 +71,9 @@ fn fold_string_data(object: &mut Value) -> Result<(), Failure> {
         return Ok(());
     };
     let Value::Object(plain) = plain else {
-        return Err(Failure::bad_request("stringData must be a map of strings"));
+        return Err(StatusError::bad_request(
+            "stringData must be a map of strings",
+        ));
     };
     let data = map.entry("data").or_insert_with(|| json!({}));
     if data.is_null() {
@@ -80,7 +82,7 @@ fn fold_string_data(object: &mut Value) -> Result<(), Failure> {
     for (key, value) in plain {
         let text = value.as_str().ok_or_else(|| {
             let text = format!("stringData[{key}] must be a string: put it in quotes");
-            Failure::bad_request(text)
+            StatusError::bad_request(text)
         })?;
         if let Some(data) = data.as_object_mut() {
             data.insert(key, STANDARD.encode(text).into());
@@ -91,7 +93,7 @@ fn fold_string_data(object: &mut Value) -> Result<(), Failure> {
 
 /// Checks keys, encodings and immutability.
 #[must_use]
-pub fn check(object: &Value, old: Option<&Value>) -> Vec<Cause> {
+pub fn check(object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
     let mut causes = Vec::new();
     let secret = object["kind"] == "Secret";
     let mut bytes = 0;
@@ -104,7 +106,7 @@ pub fn check(object: &Value, old: Option<&Value>) -> Vec<Cause> {
         {
             let place = format!("{field}[{key}]");
             if let Some(problem) = names::data_key(key) {
-                causes.push(Cause::invalid(
+                causes.push(StatusCause::invalid(
                     place.clone(),
                     &key.as_str().into(),
                     &problem,
@@ -112,7 +114,11 @@ pub fn check(object: &Value, old: Option<&Value>) -> Vec<Cause> {
             }
             if field == "data" && object["binaryData"].get(key).is_some() {
                 const TEXT: &str = "duplicate of key present in binaryData";
-                causes.push(Cause::invalid(place.clone(), &key.as_str().into(), TEXT));
+                causes.push(StatusCause::invalid(
+                    place.clone(),
+                    &key.as_str().into(),
+                    TEXT,
+                ));
             }
             let text = value.as_str().unwrap_or_default();
             // Base64 encodes three bytes as four.
@@ -122,14 +128,17 @@ pub fn check(object: &Value, old: Option<&Value>) -> Vec<Cause> {
                 text.len()
             };
             if encoded && STANDARD.decode(text).is_err() {
-                causes.push(Cause::of(place, "Invalid value: must be base64 encoded"));
+                causes.push(StatusCause::of(
+                    place,
+                    "Invalid value: must be base64 encoded",
+                ));
             }
         }
     }
     if bytes > DATA_BYTES_MAX {
         let field = if secret { "data" } else { "" };
         let text = format!("Too long: may not be more than {DATA_BYTES_MAX} bytes");
-        causes.push(Cause::of(field, text));
+        causes.push(StatusCause::of(field, text));
     }
     if secret {
         causes.extend(super::secret::check(object));
@@ -140,10 +149,10 @@ pub fn check(object: &Value, old: Option<&Value>) -> Vec<Cause> {
     causes
 }
 
-fn immutable(object: &Value, old: &Value) -> Vec<Cause> {
+fn immutable(object: &Value, old: &Value) -> Vec<StatusCause> {
     let mut causes = Vec::new();
     if old.get("type") != object.get("type") {
-        causes.push(Cause::invalid(
+        causes.push(StatusCause::invalid(
             "type",
             &object["type"],
             "field is immutable",
@@ -153,7 +162,7 @@ fn immutable(object: &Value, old: &Value) -> Vec<Cause> {
         for field in ["data", "binaryData", "immutable"] {
             if old.get(field) != object.get(field) {
                 const TEXT: &str = "field is immutable when `immutable` is set";
-                causes.push(Cause::forbidden(field, TEXT));
+                causes.push(StatusCause::forbidden(field, TEXT));
             }
         }
     }
@@ -203,16 +212,19 @@ mod tests {
         let mut bad = secret(json!({"a": "pass word", "b": "Zg==", "c": "hunter2!"}));
         let failure = complete(&mut bad).unwrap_err();
         assert_eq!(failure.code(), 400);
-        let told = failure.message();
+        let reported = failure.message();
         assert!(
-            told.contains("data[a]: illegal base64 data at input byte 4"),
-            "{told}"
+            reported.contains("data[a]: illegal base64 data at input byte 4"),
+            "{reported}"
         );
         assert!(
-            told.contains("data[c]: illegal base64 data at input byte 7"),
-            "{told}"
+            reported.contains("data[c]: illegal base64 data at input byte 7"),
+            "{reported}"
         );
-        assert!(!told.contains("pass") && !told.contains("hunter"), "{told}");
+        assert!(
+            !reported.contains("pass") && !reported.contains("hunter"),
+            "{reported}"
+        );
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! CertificateSigningRequest. The server writes who created it, its spec never changes, and
-//! approving and signing need permissions of their own. Rules and texts are those of
+//! CertificateSigningRequest. The server records who created it, its spec is immutable, and
+//! approving and signing each need their own permission. Rules and texts are those of
 //! pkg/apis/certificates and of the admission plugins for approval, signing and subjects.
 
 mod conditions;
@@ -7,25 +7,25 @@ mod conditions;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use objects::metadata;
-use objects::registry::Descriptor;
+use objects::registry::ResourceDescriptor;
 pub use objects::registry::builtin::certificates::{GROUP, PLURAL};
-use objects::status::{Cause, Failure};
-use objects::user::{Attributes, MASTERS, User};
+use objects::status::{StatusCause, StatusError};
+use objects::user::{MASTERS, RequestAttributes, User};
 use serde_json::{Value, json};
 
 use self::conditions::{FINAL, is};
 use crate::authn::user_info;
-use crate::pki::{self, Request};
-use crate::write::{Context, Write};
+use crate::pki::{self, CsrSubject};
+use crate::write::{ObjectWrite, WriteContext};
 
-/// The signer that uses the cluster's authority.
+/// The signer that uses the cluster's CA.
 pub const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
 
 /// Shortest lifetime that may be requested.
-const LASTS_S_MIN: i64 = 600;
+const LIFETIME_S_MIN: i64 = 600;
 
 /// Default and longest lifetime of a certificate.
-const LASTS_S_MAX: u64 = 365 * 24 * 60 * 60;
+const LIFETIME_S_MAX: u64 = 365 * 24 * 60 * 60;
 
 /// Usages of certificates.k8s.io/v1.
 const USAGES: [&str; 23] = [
@@ -54,14 +54,18 @@ const USAGES: [&str; 23] = [
     "timestamping",
 ];
 
-/// The usages that the authority grants to clients.
+/// The usages that the CA grants to clients.
 const CLIENT_USAGES: [&str; 3] = ["client auth", "digital signature", "key encipherment"];
 
-/// Writes the user who creates the request. Refuses names with unlimited permissions.
+/// Records the user who creates the request. Rejects subjects with unlimited permissions.
 ///
 /// # Errors
 /// 403.
-pub fn on_create(resource: &Descriptor, object: &mut Value, user: &User) -> Result<(), Failure> {
+pub fn on_create(
+    resource: &ResourceDescriptor,
+    object: &mut Value,
+    user: &User,
+) -> Result<(), StatusError> {
     let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) else {
         return Ok(());
     };
@@ -73,16 +77,16 @@ pub fn on_create(resource: &Descriptor, object: &mut Value, user: &User) -> Resu
     if object["spec"]["signerName"] != CLIENT {
         return Ok(());
     }
-    match pem(object).and_then(|pem| Request::parse(&pem)) {
+    match pem(object).and_then(|pem| CsrSubject::parse(&pem)) {
         Ok(named) => check_subject(resource, object, &named),
         // `check` reports what is wrong with it.
         Err(_wrong) => Ok(()),
     }
 }
 
-/// Why a request may not name this user; none if it may. Administrators and the cluster's own
-/// programs get their certificates in other ways.
-fn reserved(named: &Request) -> Option<String> {
+/// Returns the reserved group or user that a request names, if any. Administrators and the
+/// cluster's own components get their certificates in other ways.
+fn reserved(named: &CsrSubject) -> Option<String> {
     let ours = |name: &str| name.starts_with("stoa:");
     let group = named
         .groups
@@ -95,13 +99,17 @@ fn reserved(named: &Request) -> Option<String> {
     }
 }
 
-fn check_subject(resource: &Descriptor, object: &Value, named: &Request) -> Result<(), Failure> {
+fn check_subject(
+    resource: &ResourceDescriptor,
+    object: &Value,
+    named: &CsrSubject,
+) -> Result<(), StatusError> {
     let Some(what) = reserved(named) else {
         return Ok(());
     };
     let text = format!("use of {CLIENT} signer with {what} is not allowed");
-    Err(Failure::forbidden(
-        &resource.gr(),
+    Err(StatusError::forbidden(
+        &resource.group_resource(),
         metadata::text(object, "name"),
         &text,
     ))
@@ -112,17 +120,18 @@ pub fn on_update(object: &mut Value, old: &Value) {
     object["spec"] = old["spec"].clone();
 }
 
-/// `/approval` changes only conditions, and it alone decides about the request.
+/// Handles `/approval`, which changes only conditions and is the only way to approve or deny a
+/// request.
 ///
 /// # Errors
 /// 403, 422.
 pub fn on_approval(
-    write: &Write,
+    write: &ObjectWrite,
     old: &Value,
     new: &Value,
-    context: &Context<'_>,
-) -> Result<Value, Failure> {
-    check_right(write, old, "approve", context)?;
+    context: &WriteContext<'_>,
+) -> Result<Value, StatusError> {
+    check_permission(write, old, "approve", context)?;
     let mut object = old.clone();
     if !object["status"].is_object() {
         object["status"] = json!({});
@@ -140,33 +149,33 @@ pub fn on_approval(
     Ok(object)
 }
 
-/// `/status` changes the certificate and all conditions but the decision, which stays as it is.
+/// Handles `/status`, which changes the certificate and all conditions except Approved and Denied.
 ///
 /// # Errors
 /// 403, 422.
 pub fn on_status(
-    write: &Write,
+    write: &ObjectWrite,
     old: &Value,
     new: &mut Value,
-    context: &Context<'_>,
-) -> Result<(), Failure> {
+    context: &WriteContext<'_>,
+) -> Result<(), StatusError> {
     conditions::keep_decisions(old, new);
     conditions::stamp(old, new, context.now);
     if certificate(old) == certificate(new) && conditions::of(old).eq(conditions::of(new)) {
         return Ok(());
     }
-    check_right(write, old, "sign", context)?;
+    check_permission(write, old, "sign", context)?;
     let mut causes = conditions::changes(old, new, false);
     causes.extend(check_certificate(old, new));
     refuse(write, causes)
 }
 
-fn refuse(write: &Write, causes: Vec<Cause>) -> Result<(), Failure> {
+fn refuse(write: &ObjectWrite, causes: Vec<StatusCause>) -> Result<(), StatusError> {
     if causes.is_empty() {
         return Ok(());
     }
     let resource = &write.resource;
-    Err(Failure::invalid(
+    Err(StatusError::invalid(
         &resource.group,
         &resource.kind,
         &write.name,
@@ -179,8 +188,8 @@ fn certificate(object: &Value) -> &str {
     object["status"]["certificate"].as_str().unwrap_or_default()
 }
 
-/// Checks that a certificate is one, and that it replaces no other.
-fn check_certificate(old: &Value, new: &Value) -> Option<Cause> {
+/// Checks that the certificate is valid PEM and does not replace an existing one.
+fn check_certificate(old: &Value, new: &Value) -> Option<StatusCause> {
     const FIELD: &str = "status.certificate";
     let (before, after) = (certificate(old), certificate(new));
     if before == after {
@@ -188,39 +197,47 @@ fn check_certificate(old: &Value, new: &Value) -> Option<Cause> {
     }
     if !before.is_empty() {
         const TEXT: &str = "updates may not modify existing certificate content";
-        return Some(Cause::forbidden(FIELD, TEXT));
+        return Some(StatusCause::forbidden(FIELD, TEXT));
     }
     let pem = STANDARD
         .decode(after)
         .map_err(|_text| "must be base64 encoded".to_owned());
     let wrong = pem.and_then(|pem| pki::check_certificates(&pem)).err()?;
-    Some(Cause::invalid(FIELD, &"<certificate data>".into(), &wrong))
+    Some(StatusCause::invalid(
+        FIELD,
+        &"<certificate data>".into(),
+        &wrong,
+    ))
 }
 
-fn check_right(
-    write: &Write,
+fn check_permission(
+    write: &ObjectWrite,
     old: &Value,
     verb: &str,
-    context: &Context<'_>,
-) -> Result<(), Failure> {
+    context: &WriteContext<'_>,
+) -> Result<(), StatusError> {
     let signer = old["spec"]["signerName"].as_str().unwrap_or_default();
     let domain = signer.split('/').next().unwrap_or_default();
     let may = |name: String| {
-        let asked = Attributes {
+        let attrs = RequestAttributes {
             verb: verb.to_owned(),
             group: GROUP.to_owned(),
             version: "*".to_owned(),
             resource: "signers".to_owned(),
             name,
-            ..Attributes::default()
+            ..RequestAttributes::default()
         };
-        context.authorizer.authorize(context.user, &asked).is_ok()
+        context.authorizer.authorize(context.user, &attrs).is_ok()
     };
     if may(signer.to_owned()) || may(format!("{domain}/*")) {
         return Ok(());
     }
     let text = format!("user not permitted to {verb} requests with signerName {signer:?}");
-    Err(Failure::forbidden(&write.resource.gr(), &write.name, &text))
+    Err(StatusError::forbidden(
+        &write.resource.group_resource(),
+        &write.name,
+        &text,
+    ))
 }
 
 fn pem(object: &Value) -> Result<String, String> {
@@ -232,9 +249,9 @@ fn pem(object: &Value) -> Result<String, String> {
         .map_err(|_bytes| "PEM block type must be CERTIFICATE REQUEST".to_owned())
 }
 
-/// All mistakes in a request.
+/// Returns all validation errors of a request.
 #[must_use]
-pub fn check(object: &Value, old: Option<&Value>) -> Vec<Cause> {
+pub fn check(object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
     let mut causes = conditions::check(object);
     // The other fields never change.
     if let Some(old) = old {
@@ -243,26 +260,33 @@ pub fn check(object: &Value, old: Option<&Value>) -> Vec<Cause> {
         return causes;
     }
     let spec = &object["spec"];
-    if let Err(text) = pem(object).and_then(|pem| Request::parse(&pem)) {
-        causes.push(Cause::of("spec.request", format!("Invalid value: {text}")));
+    if let Err(text) = pem(object).and_then(|pem| CsrSubject::parse(&pem)) {
+        causes.push(StatusCause::of(
+            "spec.request",
+            format!("Invalid value: {text}"),
+        ));
     }
     causes.extend(check_usages(&spec["usages"]));
     let signer = spec["signerName"].as_str().unwrap_or_default();
     if signer.is_empty() {
-        causes.push(Cause::required("spec.signerName", ""));
+        causes.push(StatusCause::required("spec.signerName", ""));
     } else if !is_signer(signer) {
         const TEXT: &str =
             "must be a fully qualified domain and path of the form 'example.com/signer-name'";
-        causes.push(Cause::invalid("spec.signerName", &signer.into(), TEXT));
+        causes.push(StatusCause::invalid(
+            "spec.signerName",
+            &signer.into(),
+            TEXT,
+        ));
     }
-    if let Some(lasts_s) = spec["expirationSeconds"]
+    if let Some(lifetime_s) = spec["expirationSeconds"]
         .as_i64()
-        .filter(|s| *s < LASTS_S_MIN)
+        .filter(|s| *s < LIFETIME_S_MIN)
     {
         const TEXT: &str = "may not specify a duration less than 600 seconds (10 minutes)";
-        causes.push(Cause::invalid(
+        causes.push(StatusCause::invalid(
             "spec.expirationSeconds",
-            &lasts_s.into(),
+            &lifetime_s.into(),
             TEXT,
         ));
     }
@@ -279,25 +303,28 @@ fn is_signer(name: &str) -> bool {
     })
 }
 
-fn check_usages(usages: &Value) -> Vec<Cause> {
+fn check_usages(usages: &Value) -> Vec<StatusCause> {
     let all = usages.as_array().map_or(&[][..], Vec::as_slice);
     if all.is_empty() {
-        return vec![Cause::required("spec.usages", "")];
+        return vec![StatusCause::required("spec.usages", "")];
     }
     let mut causes = Vec::new();
     for (n, usage) in all.iter().enumerate() {
         let field = format!("spec.usages[{n}]");
         if !USAGES.iter().any(|known| usage == known) {
-            causes.push(Cause::of(field, format!("Unsupported value: {usage}")));
+            causes.push(StatusCause::of(
+                field,
+                format!("Unsupported value: {usage}"),
+            ));
         } else if all[..n].contains(usage) {
-            causes.push(Cause::of(field, format!("Duplicate value: {usage}")));
+            causes.push(StatusCause::of(field, format!("Duplicate value: {usage}")));
         }
     }
     causes
 }
 
-/// The request in PEM and the certificate's lifetime in seconds, or why it cannot be signed. None
-/// if it is not approved, finished, or for another signer.
+/// Returns the request in PEM and the certificate's lifetime in seconds, or why it cannot be
+/// signed. Returns `None` if it is not approved, already finished, or for another signer.
 #[must_use]
 pub fn to_sign(object: &Value) -> Option<Result<(String, u64), String>> {
     let spec = &object["spec"];
@@ -321,11 +348,11 @@ pub fn to_sign(object: &Value) -> Option<Result<(String, u64), String>> {
             "missing required usage for client certificate: client auth".to_owned(),
         ));
     }
-    let asked_s = spec["expirationSeconds"].as_u64().unwrap_or(LASTS_S_MAX);
-    let lasts_s = asked_s.min(LASTS_S_MAX);
-    let named = |pem: String| match Request::parse(&pem).map(|named| reserved(&named)) {
-        Ok(None) => Ok((pem, lasts_s)),
-        Ok(Some(what)) => Err(format!("the {what} is not certified")),
+    let requested_s = spec["expirationSeconds"].as_u64().unwrap_or(LIFETIME_S_MAX);
+    let lifetime_s = requested_s.min(LIFETIME_S_MAX);
+    let named = |pem: String| match CsrSubject::parse(&pem).map(|named| reserved(&named)) {
+        Ok(None) => Ok((pem, lifetime_s)),
+        Ok(Some(what)) => Err(format!("certificates are not issued for the {what}")),
         Err(wrong) => Err(wrong),
     };
     Some(pem(object).and_then(named))

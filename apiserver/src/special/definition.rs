@@ -1,10 +1,11 @@
-//! CustomResourceDefinition: defaults, structural rules, and the status that makes it served.
+//! CustomResourceDefinition: defaults, structural validation, and the status conditions that make
+//! it served.
 
 use std::collections::BTreeSet;
 
 use objects::metadata;
-use objects::registry::{Origin, Registry, definition};
-use objects::status::{Cause, Failure, Gr};
+use objects::registry::{ResourceOrigin, ResourceRegistry, definition};
+use objects::status::{GroupResource, StatusCause, StatusError};
 use objects::user::User;
 use serde_json::{Value, json};
 
@@ -14,12 +15,12 @@ pub const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
 /// Fills in names, conversion and status. The kind is served as soon as this write is committed.
 ///
 /// # Errors
-/// 403 if anybody but a server writes one of our own definitions.
-pub fn complete(object: &mut Value, user: &User) -> Result<(), Failure> {
+/// 403 if anyone but a server writes one of Stoa's own definitions.
+pub fn complete(object: &mut Value, user: &User) -> Result<(), StatusError> {
     if object["spec"]["group"] == manifests::kinds::GROUP && !user.is_system() {
-        let gr = Gr::new("apiextensions.k8s.io", "customresourcedefinitions");
+        let gr = GroupResource::new("apiextensions.k8s.io", "customresourcedefinitions");
         let name = metadata::text(object, "name");
-        return Err(Failure::forbidden(
+        return Err(StatusError::forbidden(
             &gr,
             name,
             "the kinds of stoa.dev belong to the server",
@@ -36,18 +37,18 @@ pub fn complete(object: &mut Value, user: &User) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The steps of a deletion, as the condition `Terminating` tells them.
+/// The steps of a deletion, as the `Terminating` condition reports them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
-    /// The definition is marked. No new objects of its kind can appear.
+pub enum DefinitionDeletionStep {
+    /// The definition is marked for deletion. No new objects of its kind can be created.
     Pending,
     /// Its objects are being deleted.
     InProgress,
-    /// They are gone. Only finalizers of others keep the definition.
+    /// Its objects are gone. Only other finalizers keep the definition.
     Completed,
 }
 
-impl Step {
+impl DefinitionDeletionStep {
     fn texts(self) -> (&'static str, &'static str) {
         match self {
             Self::Pending => (
@@ -63,9 +64,9 @@ impl Step {
     }
 }
 
-/// True if the deletion of a definition has got to this step.
+/// Returns true if the deletion of a definition is at this step.
 #[must_use]
-pub fn is_at(object: &Value, step: Step) -> bool {
+pub fn is_at(object: &Value, step: DefinitionDeletionStep) -> bool {
     let conditions = object
         .pointer("/status/conditions")
         .and_then(Value::as_array);
@@ -74,12 +75,17 @@ pub fn is_at(object: &Value, step: Step) -> bool {
     conditions.any(|one| one["type"] == "Terminating" && one["reason"] == reason)
 }
 
-/// Notes a step of the deletion.
-pub fn note(object: &mut Value, step: Step) {
+/// Sets the `Terminating` condition to this step.
+pub fn set_step(object: &mut Value, step: DefinitionDeletionStep) {
     let since = metadata::text(object, "deletionTimestamp")
         .to_owned()
         .into();
-    let terminating = condition("Terminating", step != Step::Completed, step.texts(), &since);
+    let terminating = condition(
+        "Terminating",
+        step != DefinitionDeletionStep::Completed,
+        step.texts(),
+        &since,
+    );
     let conditions = object
         .pointer_mut("/status/conditions")
         .and_then(Value::as_array_mut);
@@ -89,8 +95,8 @@ pub fn note(object: &mut Value, step: Step) {
     }
 }
 
-/// Keeps the clean-up finalizer in a user's update. Without it the definition could disappear while
-/// its objects exist, and nobody could reach them.
+/// Restores the cleanup finalizer if a user's update drops it. Without it the definition could
+/// disappear while its objects exist, leaving them unreachable.
 pub fn keep_cleanup(old: &Value, new: &mut Value) {
     let holds = |object: &Value| metadata::finalizers(object).iter().any(|f| f == CLEANUP);
     if holds(old) && !holds(new) {
@@ -179,10 +185,10 @@ fn status(object: &Value, since: &Value) -> Value {
     json!({"conditions": conditions, "acceptedNames": object["spec"]["names"], "storedVersions": stored})
 }
 
-/// Sets the conditions on names. A definition whose names are taken by others in its group is
-/// stored but not served (`controller/status/naming_controller.go`). If it was served before, it
-/// keeps its old names.
-pub fn accept_names(object: &mut Value, old: Option<&Value>, registry: &Registry) {
+/// Sets the `NamesAccepted` and `Established` conditions. A definition whose names are taken by
+/// others in its group is stored but not served (`controller/status/naming_controller.go`). If it
+/// was served before, it keeps its old names.
+pub fn accept_names(object: &mut Value, old: Option<&Value>, registry: &ResourceRegistry) {
     let before = old.and_then(|old| old.pointer("/status/acceptedNames"));
     let Some((reason, message)) = conflict(object, before, registry) else {
         return;
@@ -215,7 +221,7 @@ pub fn accept_names(object: &mut Value, old: Option<&Value>, registry: &Registry
         .unwrap_or_else(|| json!({"plural": "", "kind": ""}));
 }
 
-/// Sets the transition time of the conditions on names and on serving.
+/// Sets the transition time of the `NamesAccepted` and `Established` conditions.
 pub fn touch(object: &mut Value, now: &str) {
     let conditions = object.pointer_mut("/status/conditions");
     let conditions = conditions.and_then(Value::as_array_mut);
@@ -224,7 +230,7 @@ pub fn touch(object: &mut Value, now: &str) {
     }
 }
 
-/// One word, or a list of them.
+/// Reads a string or a list of strings.
 fn words(value: &Value) -> Vec<String> {
     let list = value.as_array();
     let list = list.map_or(std::slice::from_ref(value), Vec::as_slice);
@@ -232,18 +238,19 @@ fn words(value: &Value) -> Vec<String> {
     words.map(String::from).collect()
 }
 
-/// The last taken name, as in Kubernetes, and the message about it.
+/// Returns the reason and message for a name conflict. As in Kubernetes, the last conflicting field
+/// wins.
 fn conflict(
     object: &Value,
     before: Option<&Value>,
-    registry: &Registry,
+    registry: &ResourceRegistry,
 ) -> Option<(&'static str, String)> {
     let spec = &object["spec"];
     let word = |names: &Value, name: &str| names[name].as_str().unwrap_or_default().to_owned();
     let (group, plural) = (word(spec, "group"), word(&spec["names"], "plural"));
-    let others = registry
-        .iter()
-        .filter(|d| d.group == group && !(d.plural == plural && d.origin == Origin::Definition));
+    let others = registry.iter().filter(|d| {
+        d.group == group && !(d.plural == plural && d.origin == ResourceOrigin::Definition)
+    });
     let (mut resources, mut kinds) = (BTreeSet::new(), BTreeSet::new());
     for other in others {
         resources.extend([other.plural.clone(), other.singular.clone()]);
@@ -275,9 +282,9 @@ fn conflict(
     found
 }
 
-/// All mistakes in a definition.
+/// Returns all validation errors of a definition.
 #[must_use]
-pub fn check(object: &Value, old: Option<&Value>) -> Vec<Cause> {
+pub fn check(object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
     let mut causes = Vec::new();
     let spec = &object["spec"];
     let word = |path: &str| {
@@ -289,11 +296,12 @@ pub fn check(object: &Value, old: Option<&Value>) -> Vec<Cause> {
     let name = metadata::text(object, "name");
     if name != expected {
         let text = "must be spec.names.plural+\".\"+spec.group";
-        causes.push(Cause::invalid("metadata.name", &name.into(), text));
+        causes.push(StatusCause::invalid("metadata.name", &name.into(), text));
     }
     let mut wrong = definition::check_spec(spec);
     if let Some(old) = old.filter(|_| !wrong.is_empty()) {
-        // What an older release accepted, such as a pattern, does not keep anybody from other changes.
+        // Ratcheting: an error that an older release accepted, such as a bad pattern, does not
+        // block other changes.
         let known = definition::check_spec(&old["spec"]);
         wrong.retain(|cause| !known.contains(cause));
     }
@@ -306,7 +314,7 @@ pub fn check(object: &Value, old: Option<&Value>) -> Vec<Cause> {
 }
 
 /// Checks that all versions in which objects may be stored remain in the definition.
-fn stored_versions(object: &Value) -> Vec<Cause> {
+fn stored_versions(object: &Value) -> Vec<StatusCause> {
     let list = |path: &str| {
         let list = object.pointer(path).and_then(Value::as_array);
         list.map_or(&[][..], Vec::as_slice)
@@ -321,14 +329,14 @@ fn stored_versions(object: &Value) -> Vec<Cause> {
              in spec.versions until a storage migration ensures no data remains persisted in \
              {word} and removes {word} from status.storedVersions"
         );
-        Cause::invalid(format!("status.storedVersions[{n}]"), name, &text)
+        StatusCause::invalid(format!("status.storedVersions[{n}]"), name, &text)
     })
     .collect()
 }
 
 /// Checks the fields that cannot change: group and plural always, scope and kind once objects can
 /// exist.
-fn immutable(spec: &Value, old: &Value) -> Vec<Cause> {
+fn immutable(spec: &Value, old: &Value) -> Vec<StatusCause> {
     let conditions = old.pointer("/status/conditions").and_then(Value::as_array);
     let mut conditions = conditions.into_iter().flatten();
     let established = conditions.any(|one| one["type"] == "Established" && one["status"] == "True");
@@ -345,7 +353,7 @@ fn immutable(spec: &Value, old: &Value) -> Vec<Cause> {
     changed
         .map(|field| {
             let value = spec.pointer(&format!("/{field}")).unwrap_or(&Value::Null);
-            Cause::invalid(
+            StatusCause::invalid(
                 format!("spec.{}", field.replace('/', ".")),
                 value,
                 "field is immutable",
@@ -358,7 +366,7 @@ fn immutable(spec: &Value, old: &Value) -> Vec<Cause> {
 mod tests {
     use super::*;
 
-    /// The definition as the server completes it.
+    /// Returns the definition with the server's defaults.
     fn completed(definition: &Value) -> Value {
         let mut definition = definition.clone();
         complete(&mut definition, &User::controllers()).unwrap();

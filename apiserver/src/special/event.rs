@@ -4,29 +4,33 @@
 
 use manifests::names;
 use objects::metadata;
-use objects::registry::Descriptor;
-use objects::status::{Cause, Failure};
+use objects::registry::ResourceDescriptor;
+use objects::status::{StatusCause, StatusError};
 use serde_json::Value;
 
 use super::time;
 
-/// Most characters of action, reason and reporting instance.
+/// Maximum length of action, reason and reporting instance.
 const WORD_MAX: usize = 128;
 
-/// Most characters of the message.
+/// Maximum length of the message.
 const MESSAGE_MAX: usize = 1024;
 
 /// Normalises the times.
 ///
 /// # Errors
 /// 400 for an invalid time.
-pub fn complete(object: &mut Value) -> Result<(), Failure> {
+pub fn complete(object: &mut Value) -> Result<(), StatusError> {
     time::micro(object, &["/eventTime", "/series/lastObservedTime"])
 }
 
 /// Checks an event.
 #[must_use]
-pub fn check(resource: &Descriptor, object: &Value, old: Option<&Value>) -> Vec<Cause> {
+pub fn check(
+    resource: &ResourceDescriptor,
+    object: &Value,
+    old: Option<&Value>,
+) -> Vec<StatusCause> {
     let newer = resource.view.is_some();
     let mut causes = everywhere(object, newer);
     match old {
@@ -44,8 +48,8 @@ fn text<'a>(object: &'a Value, path: &str) -> &'a str {
         .unwrap_or_default()
 }
 
-/// Rules for both versions. An event without eventTime is of the older kind.
-fn everywhere(object: &Value, newer: bool) -> Vec<Cause> {
+/// Rules for both versions. An event without eventTime is a legacy event.
+fn everywhere(object: &Value, newer: bool) -> Vec<StatusCause> {
     let mut causes = Vec::new();
     let own = metadata::text(object, "namespace");
     let involved = text(object, "/involvedObject/namespace");
@@ -58,7 +62,7 @@ fn everywhere(object: &Value, newer: bool) -> Vec<Cause> {
     };
     if !agrees {
         const TEXT: &str = "does not match event.namespace";
-        causes.push(Cause::invalid(
+        causes.push(StatusCause::invalid(
             "involvedObject.namespace",
             &involved.into(),
             TEXT,
@@ -70,7 +74,7 @@ fn everywhere(object: &Value, newer: bool) -> Vec<Cause> {
     causes
 }
 
-fn words(object: &Value, newer: bool) -> Vec<Cause> {
+fn words(object: &Value, newer: bool) -> Vec<StatusCause> {
     let mut causes = Vec::new();
     let controller = if newer {
         "reportingController"
@@ -79,9 +83,9 @@ fn words(object: &Value, newer: bool) -> Vec<Cause> {
     };
     let reporter = text(object, "/reportingComponent");
     if reporter.is_empty() {
-        causes.push(Cause::required(controller, ""));
+        causes.push(StatusCause::required(controller, ""));
     } else if let Some(problem) = names::label_key(reporter) {
-        causes.push(Cause::invalid(controller, &reporter.into(), &problem));
+        causes.push(StatusCause::invalid(controller, &reporter.into(), &problem));
     }
     for (field, required, most) in [
         ("reportingInstance", true, WORD_MAX),
@@ -91,25 +95,25 @@ fn words(object: &Value, newer: bool) -> Vec<Cause> {
     ] {
         let word = object[field].as_str().unwrap_or_default();
         if required && word.is_empty() {
-            causes.push(Cause::required(field, ""));
+            causes.push(StatusCause::required(field, ""));
         } else if word.len() > most {
             let text = format!("can have at most {most} characters");
-            causes.push(Cause::invalid(field, &"".into(), &text));
+            causes.push(StatusCause::invalid(field, &"".into(), &text));
         }
     }
     causes
 }
 
 /// Rules for a new event of events.k8s.io/v1.
-fn created(object: &Value) -> Vec<Cause> {
+fn created(object: &Value) -> Vec<StatusCause> {
     let mut causes = series(object);
     if text(object, "/eventTime").is_empty() {
-        causes.push(Cause::required("eventTime", ""));
+        causes.push(StatusCause::required("eventTime", ""));
     }
     let type_ = text(object, "/type");
     if !matches!(type_, "Normal" | "Warning") {
         let text = format!("has invalid value: {type_}");
-        causes.push(Cause::invalid("type", &"".into(), &text));
+        causes.push(StatusCause::invalid("type", &"".into(), &text));
     }
     let source = ["/source/component", "/source/host"];
     for (field, is_set) in [
@@ -125,29 +129,29 @@ fn created(object: &Value) -> Vec<Cause> {
         ),
     ] {
         if is_set {
-            causes.push(Cause::invalid(field, &"".into(), "needs to be unset"));
+            causes.push(StatusCause::invalid(field, &"".into(), "needs to be unset"));
         }
     }
     causes
 }
 
-fn series(object: &Value) -> Vec<Cause> {
+fn series(object: &Value) -> Vec<StatusCause> {
     let mut causes = Vec::new();
     let Some(series) = object.get("series").filter(|series| series.is_object()) else {
         return causes;
     };
     if series["count"].as_i64().unwrap_or(0) < 2 {
         const TEXT: &str = "should be at least 2";
-        causes.push(Cause::invalid("series.count", &"".into(), TEXT));
+        causes.push(StatusCause::invalid("series.count", &"".into(), TEXT));
     }
     if text(series, "/lastObservedTime").is_empty() {
-        causes.push(Cause::required("series.lastObservedTime", ""));
+        causes.push(StatusCause::required("series.lastObservedTime", ""));
     }
     causes
 }
 
-/// Only the series of such an event may change.
-fn updated(object: &Value, old: &Value) -> Vec<Cause> {
+/// Only the series of an events.k8s.io/v1 event may change.
+fn updated(object: &Value, old: &Value) -> Vec<StatusCause> {
     const FIXED: [&str; 13] = [
         "involvedObject",
         "reason",
@@ -170,8 +174,9 @@ fn updated(object: &Value, old: &Value) -> Vec<Cause> {
     let changed = FIXED
         .iter()
         .filter(|field| !same(object.get(**field), old.get(**field)));
-    causes
-        .extend(changed.map(|field| Cause::invalid(*field, &object[*field], "field is immutable")));
+    causes.extend(
+        changed.map(|field| StatusCause::invalid(*field, &object[*field], "field is immutable")),
+    );
     causes
 }
 

@@ -1,7 +1,7 @@
-//! Lease: the holder of a leadership, and its end (kubernetes/kubernetes
+//! Lease: the holder of a leader election lock and its expiry (kubernetes/kubernetes
 //! `pkg/apis/coordination/validation`).
 
-use objects::status::{Cause, Failure};
+use objects::status::{StatusCause, StatusError};
 use serde_json::Value;
 
 use super::time;
@@ -10,13 +10,13 @@ use super::time;
 ///
 /// # Errors
 /// 400 for an invalid time.
-pub fn complete(object: &mut Value) -> Result<(), Failure> {
+pub fn complete(object: &mut Value) -> Result<(), StatusError> {
     time::micro(object, &["/spec/acquireTime", "/spec/renewTime"])
 }
 
-/// Checks the numbers.
+/// Validates the duration and the transition count.
 #[must_use]
-pub fn check(object: &Value) -> Vec<Cause> {
+pub fn check(object: &Value) -> Vec<StatusCause> {
     let mut causes = Vec::new();
     for (field, least, text) in [
         ("leaseDurationSeconds", 1, "must be greater than 0"),
@@ -24,7 +24,7 @@ pub fn check(object: &Value) -> Vec<Cause> {
     ] {
         let value = &object["spec"][field];
         if value.as_i64().is_some_and(|number| number < least) {
-            causes.push(Cause::invalid(format!("spec.{field}"), value, text));
+            causes.push(StatusCause::invalid(format!("spec.{field}"), value, text));
         }
     }
     causes

@@ -1,14 +1,14 @@
-//! Namespace: its phase, and its own finalizers, which a controller removes when the namespace is
+//! Namespace: its phase and its `spec.finalizers`, which a controller removes when the namespace is
 //! empty.
 
 use manifests::names;
 use objects::metadata;
-use objects::status::Cause;
+use objects::status::StatusCause;
 use objects::user::{MASTERS, User};
 use serde_json::{Value, json};
 
 /// Namespaces that may not be deleted.
-pub const KEPT: [&str; 3] = ["default", "kube-system", "kube-public"];
+pub const PROTECTED: [&str; 3] = ["default", "kube-system", "kube-public"];
 
 /// Label with the namespace's name, for selectors of namespaces.
 const NAME_LABEL: &str = "kubernetes.io/metadata.name";
@@ -53,17 +53,17 @@ pub fn on_update(object: &mut Value, old: &Value, user: &User) {
 
 /// Checks finalizers and phase.
 #[must_use]
-pub fn check(object: &Value) -> Vec<Cause> {
+pub fn check(object: &Value) -> Vec<StatusCause> {
     let mut causes = Vec::new();
     for (n, finalizer) in own_finalizers(object).iter().enumerate() {
         let text = finalizer.as_str().unwrap_or_default();
         let place = format!("spec.finalizers[{n}]");
         if let Some(problem) = names::label_key(text) {
-            causes.push(Cause::invalid(place, finalizer, &problem));
+            causes.push(StatusCause::invalid(place, finalizer, &problem));
         } else if !text.contains('/') && text != KUBERNETES {
             const TEXT: &str =
                 "name is neither a standard finalizer name nor is it fully qualified";
-            causes.push(Cause::invalid(place, finalizer, TEXT));
+            causes.push(StatusCause::invalid(place, finalizer, TEXT));
         }
     }
     let phase = &object["status"]["phase"];
@@ -73,12 +73,12 @@ pub fn check(object: &Value) -> Vec<Cause> {
         } else {
             "may only be 'Active' if `deletionTimestamp` is empty"
         };
-        causes.push(Cause::invalid("status.Phase", phase, text));
+        causes.push(StatusCause::invalid("status.Phase", phase, text));
     }
     causes
 }
 
-/// Sets the phase of a deletion.
+/// Sets the phase to Terminating.
 pub fn on_delete(object: &mut Value) {
     object["status"]["phase"] = "Terminating".into();
 }

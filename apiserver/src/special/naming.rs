@@ -2,33 +2,38 @@
 //! same time. A definition that waits for a name gets it when it is free.
 
 use jiff::Timestamp;
-use objects::registry::Registry;
+use objects::registry::ResourceRegistry;
 use objects::registry::builtin::{DEFINITIONS, DEFINITIONS_GROUP};
 use objects::user::User;
 use objects::{keys, metadata, object};
 use serde_json::{Value, json};
-use store::{Item, View};
+use store::{KvItem, StoreView};
 
 use crate::special::definition;
-use crate::world::World;
-use crate::write::Context;
+use crate::staged_txn::StagedTxn;
+use crate::write::WriteContext;
 
-/// Sets in a definition whether its names are accepted.
-pub fn settle(world: &mut World, context: &Context<'_>, object: &mut Value, old: Option<&Value>) {
+/// Claims a definition's names and sets whether they are accepted.
+pub fn settle(
+    staged: &mut StagedTxn,
+    context: &WriteContext<'_>,
+    object: &mut Value,
+    old: Option<&Value>,
+) {
     if !context.user.is_system() {
-        claim(world, object);
+        claim(staged, object);
     }
     definition::accept_names(object, old, context.registry);
 }
 
-/// Notes the names of a definition in an object that all definitions of the group share. If two are
-/// written at the same time, one of them conflicts, is computed again, and then sees the other. An
+/// Records a definition's names in an object that all definitions of the group share. If two are
+/// written at the same time, one of them conflicts, is planned again, and then sees the other. An
 /// unchanged claim writes nothing.
-pub fn claim(world: &mut World, definition: &Value) {
+pub fn claim(staged: &mut StagedTxn, definition: &Value) {
     let spec = &definition["spec"];
     let group = spec["group"].as_str().unwrap_or_default();
     let key = keys::names(group);
-    let before = world.read(&key);
+    let before = staged.read(&key);
     let before = before.as_deref().filter(|before| before.is_object());
     let mut claims = before.cloned().unwrap_or_else(|| {
         json!({"kind": "Names", "apiVersion": "internal", "metadata": {"name": group}, "claims": {}})
@@ -42,13 +47,17 @@ pub fn claim(world: &mut World, definition: &Value) {
         names["listKind"]
     ]);
     if before != Some(&claims) {
-        world.put(&key, claims);
+        staged.put(&key, claims);
     }
 }
 
 /// A definition whose names have become free, with its new conditions.
 #[must_use]
-pub fn released(view: &View, registry: &Registry, now: Timestamp) -> Option<(Item, Value)> {
+pub fn released(
+    view: &StoreView,
+    registry: &ResourceRegistry,
+    now: Timestamp,
+) -> Option<(KvItem, Value)> {
     let prefix = keys::resource(DEFINITIONS_GROUP, DEFINITIONS);
     view.prefix(&prefix).find_map(|item| {
         let old = object::decode(&item);

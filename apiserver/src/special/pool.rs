@@ -1,122 +1,132 @@
-//! ResourcePool: a promise that cannot be kept is refused, with the arithmetic.
+//! ResourcePool: rejects a guarantee that cannot be met, and shows the arithmetic.
 //!
-//! Other pools and agents are read as they are, and do not guard the write: their status changes all the time. Two
-//! promises that are written at the same moment may be too much together; the allocator then keeps what it can.
+//! Other pools and agents are read without guarding the write, because their status changes all the
+//! time. Two guarantees that are written at the same moment may therefore overcommit; the allocator
+//! then honours as much as it can.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::kinds::{GROUP, Quota};
 use manifests::resources::{Milli, ResourceList, Resources, amount_text, canonical};
-use objects::registry::Descriptor;
-use objects::status::{Cause, Failure};
+use objects::registry::ResourceDescriptor;
+use objects::status::{StatusCause, StatusError};
 use objects::{keys, metadata};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::world::World;
+use crate::staged_txn::StagedTxn;
 
-/// Pools that a message names; more are summed up.
+/// How many pools a message names; the rest are counted.
 const NAMED: usize = 5;
 
-/// What is read of a pool.
+/// The part of a pool that is read here.
 #[derive(Debug, Default, Deserialize)]
-struct Pool {
+struct PoolQuotaJson {
     #[serde(default)]
-    spec: PoolSpec,
+    spec: PoolQuotaSpecJson,
 }
 
 #[derive(Debug, Default, Deserialize)]
-struct PoolSpec {
+struct PoolQuotaSpecJson {
     quota: Option<Quota>,
 }
 
-/// What is read of an agent.
+/// The part of an agent that is read here.
 #[derive(Debug, Deserialize)]
-struct Agent {
-    status: AgentStatus,
+struct AgentCapacityJson {
+    status: AgentCapacityStatusJson,
 }
 
 #[derive(Debug, Deserialize)]
-struct AgentStatus {
+struct AgentCapacityStatusJson {
     #[serde(default)]
     allocatable: ResourceList,
     #[serde(default)]
     capacity: ResourceList,
 }
 
-/// Quotas by pool; those without one are left out.
-type Quotas = BTreeMap<String, Quota>;
+/// Quotas by pool name. Pools without one are left out.
+type PoolQuotas = BTreeMap<String, Quota>;
 
-/// Checks what a pool is promised against the pools above and below it, and against all agents. Nothing is said to an
-/// object that has the same quota as before, or breaks a rule less than before.
+/// Checks a pool's guarantees against its ancestors, its descendants and the total capacity of all
+/// agents. A write passes if it leaves the quota unchanged or does not make an existing violation
+/// worse.
 ///
 /// # Errors
-/// 422 with every promise that cannot be kept.
+/// 422, listing every guarantee that cannot be met.
 pub fn check(
-    world: &World,
-    resource: &Descriptor,
+    staged: &StagedTxn,
+    resource: &ResourceDescriptor,
     object: &Value,
     old: Option<&Value>,
-) -> Result<(), Failure> {
+) -> Result<(), StatusError> {
     if resource.group != GROUP || resource.kind != "ResourcePool" {
         return Ok(());
     }
-    let quota_of = |object: &Value| Pool::deserialize(object).ok().and_then(|p| p.spec.quota);
+    let quota_of = |object: &Value| {
+        PoolQuotaJson::deserialize(object)
+            .ok()
+            .and_then(|p| p.spec.quota)
+    };
     let (new, before) = (quota_of(object), old.and_then(quota_of));
     if new == before {
         return Ok(());
     }
     let name = metadata::text(object, "name");
-    let mut quotas = stored(world);
+    let mut quotas = stored(staged);
     quotas.remove(name);
     quotas.extend(before.map(|quota| (name.to_owned(), quota)));
-    let known = Promises::of(&quotas).breaches(name, None);
-    let known_sum = Promises::of(&quotas).sum("");
+    let known = GuaranteeTotals::of(&quotas).breaches(name, None);
+    let known_sum = GuaranteeTotals::of(&quotas).sum("");
     quotas.remove(name);
     let forced = new.as_ref().is_some_and(|quota| quota.force);
     quotas.extend(new.clone().map(|quota| (name.to_owned(), quota)));
-    let promises = Promises::of(&quotas);
-    let grows = !known_sum.contains(&promises.sum(""));
-    let agents = (grows && !forced).then(|| agents(world)).flatten();
-    let mut breaches = promises.breaches(name, agents.as_ref());
-    breaches.retain(|breach| match breach.whose {
-        Whose::Agents => breach.promised > known_sum.get(&breach.resource),
-        Whose::Guarantee(_) | Whose::Limit(_) => !known.iter().any(|old| breach.is_no_worse(old)),
+    let totals = GuaranteeTotals::of(&quotas);
+    let grows = !known_sum.contains(&totals.sum(""));
+    let agents = (grows && !forced).then(|| agents(staged)).flatten();
+    let mut breaches = totals.breaches(name, agents.as_ref());
+    breaches.retain(|breach| match breach.bound {
+        GuaranteeBound::Agents => breach.guaranteed > known_sum.get(&breach.resource),
+        GuaranteeBound::Guarantee(_) | GuaranteeBound::Limit(_) => {
+            !known.iter().any(|old| breach.is_no_worse(old))
+        }
     });
     if breaches.is_empty() {
         return Ok(());
     }
     let quota = new.unwrap_or_default();
-    let causes = breaches.iter().map(|b| b.cause(name, &quota, &promises));
+    let causes = breaches.iter().map(|b| b.cause(name, &quota, &totals));
     let (group, kind) = (&resource.group, &resource.kind);
-    Err(Failure::invalid(group, kind, name, causes.collect()))
+    Err(StatusError::invalid(group, kind, name, causes.collect()))
 }
 
-fn stored(world: &World) -> Quotas {
-    let keys = world.keys(&keys::resource(GROUP, "resourcepools"));
+fn stored(staged: &StagedTxn) -> PoolQuotas {
+    let keys = staged.keys(&keys::resource(GROUP, "resourcepools"));
     let quotas = keys.iter().filter_map(|key| {
-        let quota = world.peek::<Pool>(key)?.spec.quota?;
+        let quota = staged.peek::<PoolQuotaJson>(key)?.spec.quota?;
         Some((keys::parse(key)?.name.to_owned(), quota))
     });
     quotas.collect()
 }
 
-/// What all agents have; `None`: there are none, and nobody knows yet what there will be.
-fn agents(world: &World) -> Option<Resources> {
-    let keys = world.keys(&keys::resource(GROUP, "agents"));
-    let agents = keys.iter().filter_map(|key| world.peek::<Agent>(key));
-    let rooms = agents.map(|Agent { status }| {
+/// Returns the total capacity of all agents, or `None` if there are no agents yet.
+fn agents(staged: &StagedTxn) -> Option<Resources> {
+    let keys = staged.keys(&keys::resource(GROUP, "agents"));
+    let agents = keys
+        .iter()
+        .filter_map(|key| staged.peek::<AgentCapacityJson>(key));
+    let capacities = agents.map(|AgentCapacityJson { status }| {
         let known = [status.allocatable, status.capacity];
         let mut known = known.iter().filter(|list| !list.is_empty());
-        let room = known.next().and_then(|list| list.exact().ok());
-        room.unwrap_or_default().without_ports()
+        let capacity = known.next().and_then(|list| list.exact().ok());
+        capacity.unwrap_or_default().without_ports()
     });
-    let total = rooms.reduce(|sum, room| plus(&sum, &room));
+    let total = capacities.reduce(|sum, capacity| plus(&sum, &capacity));
     total.filter(|total| !total.is_zero())
 }
 
-/// The sum, each amount stopping at its largest.
+/// Returns the saturating sum.
 fn plus(a: &Resources, b: &Resources) -> Resources {
     let mut sum = a.clone();
     for (name, more) in b.scalars() {
@@ -126,17 +136,18 @@ fn plus(a: &Resources, b: &Resources) -> Resources {
     sum
 }
 
-/// What pools are promised, added up along the tree: of nested promises the larger counts once.
-struct Promises<'a> {
-    quotas: &'a Quotas,
-    /// What each pool needs for itself and those below it.
+/// Guarantees summed along the pool tree. A pool counts with the larger of its own guarantee and
+/// the sum of its children's.
+struct GuaranteeTotals<'a> {
+    quotas: &'a PoolQuotas,
+    /// The effective guarantee of each pool, including its descendants.
     needs: BTreeMap<&'a str, Resources>,
-    /// The same of all pools right below a name, added up; empty for the top.
+    /// The sum of the effective guarantees of each pool's children. The empty name is the root.
     below: BTreeMap<&'a str, Resources>,
 }
 
-impl<'a> Promises<'a> {
-    fn of(quotas: &'a Quotas) -> Self {
+impl<'a> GuaranteeTotals<'a> {
+    fn of(quotas: &'a PoolQuotas) -> Self {
         let names: BTreeSet<&str> = quotas.keys().flat_map(|name| lineage(name)).collect();
         let mut names: Vec<&str> = names.into_iter().collect();
         names.sort_by_key(|name| Reverse(name.matches('.').count()));
@@ -156,45 +167,49 @@ impl<'a> Promises<'a> {
         }
     }
 
-    /// What all pools right below a name are promised together.
+    /// Returns the sum of the guarantees of a pool's children.
     fn sum(&self, name: &str) -> Resources {
         self.below.get(name).cloned().unwrap_or_default()
     }
 
-    /// Promises that cannot be kept, in this pool and above it.
-    fn breaches(&self, pool: &str, agents: Option<&Resources>) -> Vec<Breach> {
+    /// Returns the guarantees that cannot be met, in this pool and its ancestors.
+    fn breaches(&self, pool: &str, agents: Option<&Resources>) -> Vec<GuaranteeViolation> {
         let mut breaches = Vec::new();
         for name in lineage(pool) {
             let Some(quota) = self.quotas.get(name) else {
                 continue;
             };
             let (guarantees, limits) = (exact(&quota.guarantees), exact(&quota.limits));
-            for (resource, promised) in self.sum(name).scalars() {
-                let mut compare = |whose: Whose, list: &ResourceList, most: Milli| {
+            for (resource, guaranteed) in self.sum(name).scalars() {
+                let mut compare = |bound: GuaranteeBound, list: &ResourceList, most: Milli| {
                     let mut named = list.iter().map(|(name, _)| canonical(name));
-                    if promised > most && named.any(|name| name == resource) {
-                        breaches.push(Breach {
-                            whose,
+                    if guaranteed > most && named.any(|name| name == resource) {
+                        breaches.push(GuaranteeViolation {
+                            bound,
                             resource: resource.to_owned(),
-                            promised,
+                            guaranteed,
                             most,
                         });
                     }
                 };
                 let most = guarantees.get(resource);
-                compare(Whose::Guarantee(name.to_owned()), &quota.guarantees, most);
+                compare(
+                    GuaranteeBound::Guarantee(name.to_owned()),
+                    &quota.guarantees,
+                    most,
+                );
                 let most = limits.get(resource);
-                compare(Whose::Limit(name.to_owned()), &quota.limits, most);
+                compare(GuaranteeBound::Limit(name.to_owned()), &quota.limits, most);
             }
         }
         let all = self.sum("");
-        for (resource, promised) in all.scalars().filter(|_| agents.is_some()) {
+        for (resource, guaranteed) in all.scalars().filter(|_| agents.is_some()) {
             let most = agents.map_or(Milli::ZERO, |agents| agents.get(resource));
-            if promised > most {
-                breaches.push(Breach {
-                    whose: Whose::Agents,
+            if guaranteed > most {
+                breaches.push(GuaranteeViolation {
+                    bound: GuaranteeBound::Agents,
                     resource: resource.to_owned(),
-                    promised,
+                    guaranteed,
                     most,
                 });
             }
@@ -202,7 +217,7 @@ impl<'a> Promises<'a> {
         breaches
     }
 
-    /// Who is promised how much of it right below a name: `eng.a 3 + eng.b 2`.
+    /// Formats the children's guarantees for one resource: `eng.a 3 + eng.b 2`.
     fn terms(&self, above: &str, resource: &str) -> String {
         let needs = self
             .needs
@@ -223,66 +238,68 @@ impl<'a> Promises<'a> {
     }
 }
 
-/// Whose amount is smaller than what is promised out of it.
+/// The amount that a sum of guarantees exceeds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Whose {
+enum GuaranteeBound {
     /// The guarantee of this pool.
     Guarantee(String),
     /// The limit of this pool.
     Limit(String),
-    /// What all agents have.
+    /// The total capacity of all agents.
     Agents,
 }
 
-/// A promise that cannot be kept.
+/// A guarantee that cannot be met.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Breach {
-    whose: Whose,
+struct GuaranteeViolation {
+    bound: GuaranteeBound,
     resource: String,
-    promised: Milli,
+    guaranteed: Milli,
     most: Milli,
 }
 
-impl Breach {
+impl GuaranteeViolation {
     fn is_no_worse(&self, old: &Self) -> bool {
-        let over = |breach: &Self| breach.promised.saturating_sub(breach.most);
-        self.whose == old.whose && self.resource == old.resource && over(self) <= over(old)
+        let over = |breach: &Self| breach.guaranteed.saturating_sub(breach.most);
+        self.bound == old.bound && self.resource == old.resource && over(self) <= over(old)
     }
 
-    /// The mistake, at the field of `pool` that makes it.
-    fn cause(&self, pool: &str, quota: &Quota, promises: &Promises<'_>) -> Cause {
+    /// Builds the validation error, at the field of `pool` that causes it.
+    fn cause(&self, pool: &str, quota: &Quota, totals: &GuaranteeTotals<'_>) -> StatusCause {
         let resource = &self.resource;
         let text = |amount| amount_text(resource, amount);
-        let (promised, most) = (text(self.promised), text(self.most));
+        let (guaranteed, most) = (text(self.guaranteed), text(self.most));
         let sum = |above: &str| {
-            let terms = promises.terms(above, resource);
-            format!("are guaranteed {promised} {resource} together ({terms})")
+            let terms = totals.terms(above, resource);
+            format!("are guaranteed {guaranteed} {resource} together ({terms})")
         };
-        let (list, detail) = match &self.whose {
-            Whose::Guarantee(above) => (
+        let (list, detail) = match &self.bound {
+            GuaranteeBound::Guarantee(above) => (
                 "guarantees",
                 format!(
-                    "the pools right below {above} {}, and {above} itself {most}: a child's guarantee is part of its \
-                     parent's, so raise that of {above} first, or promise less",
+                    "the pools directly below {above} {}, but {above} itself only {most}: a \
+                     child's guarantee is part of its parent's, so raise the guarantee of {above} \
+                     first, or lower theirs",
                     sum(above)
                 ),
             ),
-            Whose::Limit(above) => (
+            GuaranteeBound::Limit(above) => (
                 if above == pool {
                     "limits"
                 } else {
                     "guarantees"
                 },
                 format!(
-                    "the pools right below {above} {}, and {above} may have {most}: raise its limit first, or promise \
-                     less",
+                    "the pools directly below {above} {}, but the limit of {above} is {most}: \
+                     raise its limit first, or lower the guarantees",
                     sum(above)
                 ),
             ),
-            Whose::Agents => (
+            GuaranteeBound::Agents => (
                 "guarantees",
                 format!(
-                    "all pools {}, and all agents have {most}: promise less, or set spec.quota.force to true",
+                    "all pools {}, but all agents together have {most}: lower the guarantees, or \
+                     set spec.quota.force to true",
                     sum("")
                 ),
             ),
@@ -295,23 +312,23 @@ impl Breach {
         let written = written.find(|(name, _)| canonical(name) == resource);
         let (name, amount) = written.unzip();
         let field = format!("spec.quota.{list}.{}", name.unwrap_or(resource));
-        Cause::invalid(field, &serde_json::json!(amount), &detail)
+        StatusCause::invalid(field, &serde_json::json!(amount), &detail)
     }
 }
 
-/// Amounts that can be read, without ports. What cannot be read is refused elsewhere.
+/// Parses the quantities, without ports. Invalid ones are rejected elsewhere.
 fn exact(list: &ResourceList) -> Resources {
     list.exact().unwrap_or_default().without_ports()
 }
 
-/// The pool and all above it.
+/// Returns the pool and its ancestors.
 fn lineage(pool: &str) -> impl Iterator<Item = &str> {
     std::iter::successors(Some(pool), |name| {
         name.rsplit_once('.').map(|(parent, _)| parent)
     })
 }
 
-/// The name above a pool's; empty at the top.
+/// Returns the name of a pool's parent; empty for a top-level pool.
 fn parent(pool: &str) -> &str {
     pool.rsplit_once('.').map_or("", |(parent, _)| parent)
 }

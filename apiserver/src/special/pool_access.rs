@@ -1,22 +1,23 @@
-//! Which namespace may use which pool: `spec.namespaces` of pools, and the annotation that confines a namespace.
+//! Which namespace may use which pool: a pool's `spec.namespaces`, and the annotation that confines
+//! a namespace to some pools.
 //!
-//! Only what a write names for the first time is checked, so that an object whose pool was closed later can still be
-//! changed and deleted. The controllers give such an object nothing.
+//! Only pools that a write newly refers to are checked, so an object that later lost access to its
+//! pool can still be changed and deleted. The controllers allocate nothing to such an object.
 
 use manifests::kinds::pool::POOLS_ANNOTATION;
 use manifests::kinds::{GROUP, ReservationSpec, VERSION};
 use manifests::names;
-use objects::registry::Special;
-use objects::status::{Cause, Failure};
-use objects::user::Attributes;
+use objects::registry::SpecialKind;
+use objects::status::{StatusCause, StatusError};
+use objects::user::RequestAttributes;
 use objects::{keys, metadata};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::authorize::is_all_powerful;
-use crate::world::World;
-use crate::write::{Context, Write};
+use crate::authorize::is_superuser;
+use crate::staged_txn::StagedTxn;
+use crate::write::{ObjectWrite, WriteContext};
 
 /// The pools that a Framework or a Reservation names.
 #[derive(Debug, Default, Deserialize)]
@@ -36,36 +37,36 @@ struct NamedNamespaces {
 /// Checks a Namespace, ResourcePool, Framework or Reservation that is created, or replaces `old`.
 ///
 /// # Errors
-/// 403 for a pool that the namespace may not use, or a missing permission. 422 for names that cannot be.
+/// 403 for a pool that the namespace may not use, or a missing permission. 422 for invalid names.
 pub fn check(
-    world: &mut World,
-    write: &Write,
-    context: &Context<'_>,
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
     object: &Value,
     old: Option<&Value>,
-) -> Result<(), Failure> {
+) -> Result<(), StatusError> {
     let resource = &write.resource;
     let name = metadata::text(object, "name");
     let namespace = write.namespace.as_deref().unwrap_or_default();
     let (causes, allowed) = match (resource.group == GROUP).then_some(&*resource.kind) {
-        None if resource.special == Special::Namespace => (
+        None if resource.special == SpecialKind::Namespace => (
             annotation_causes(object, old),
             check_confinement(context, object, old),
         ),
         Some("ResourcePool") => (namespaces_causes(object, old), Ok(())),
-        Some("Framework") => (Vec::new(), check_pools(world, namespace, object, old)),
+        Some("Framework") => (Vec::new(), check_pools(staged, namespace, object, old)),
         Some("Reservation") => (
             Vec::new(),
-            check_pools(world, namespace, object, old)
-                .and_then(|()| check_reservation(world, context, namespace, object, old)),
+            check_pools(staged, namespace, object, old)
+                .and_then(|()| check_reservation(staged, context, namespace, object, old)),
         ),
         Some(_) | None => return Ok(()),
     };
-    allowed.map_err(|text| Failure::forbidden(&resource.gr(), name, &text))?;
+    allowed.map_err(|text| StatusError::forbidden(&resource.group_resource(), name, &text))?;
     if causes.is_empty() {
         return Ok(());
     }
-    Err(Failure::invalid(
+    Err(StatusError::invalid(
         &resource.group,
         &resource.kind,
         name,
@@ -81,7 +82,7 @@ fn annotation(namespace: &Value) -> Option<&str> {
     namespace["metadata"]["annotations"][POOLS_ANNOTATION].as_str()
 }
 
-fn annotation_causes(object: &Value, old: Option<&Value>) -> Vec<Cause> {
+fn annotation_causes(object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
     let new = annotation(object).filter(|new| old.and_then(annotation) != Some(*new));
     let is_name = |pool: &str| {
         pool.trim()
@@ -91,20 +92,21 @@ fn annotation_causes(object: &Value, old: Option<&Value>) -> Vec<Cause> {
     let bad = new.filter(|new| !new.split(',').all(is_name));
     let cause = bad.map(|bad| {
         let field = format!("metadata.annotations[{POOLS_ANNOTATION}]");
-        let text = "write names of pools with commas between them, e.g. \"eng.batch,shared\", or remove the annotation";
-        Cause::invalid(field, &json!(bad), text)
+        let text = "must be a comma-separated list of pool names, e.g. \"eng.batch,shared\"; or remove \
+             the annotation";
+        StatusCause::invalid(field, &json!(bad), text)
     });
     cause.into_iter().collect()
 }
 
-fn namespaces_causes(object: &Value, old: Option<&Value>) -> Vec<Cause> {
+fn namespaces_causes(object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
     let new: NamedNamespaces = spec(object).unwrap_or_default();
     if old.and_then(spec::<NamedNamespaces>).as_ref() == Some(&new) {
         return Vec::new();
     }
     let causes = new.namespaces.iter().enumerate().filter_map(|(n, name)| {
         let problem = names::dns_label(name)?;
-        Some(Cause::invalid(
+        Some(StatusCause::invalid(
             format!("spec.namespaces[{n}]"),
             &json!(name),
             &problem,
@@ -113,35 +115,36 @@ fn namespaces_causes(object: &Value, old: Option<&Value>) -> Vec<Cause> {
     causes.collect()
 }
 
-/// A RoleBinding may grant writes to its own Namespace object, so the annotation takes a cluster-wide permission.
+/// A RoleBinding can grant writes to its own Namespace object, so changing the annotation requires
+/// a cluster-wide permission.
 fn check_confinement(
-    context: &Context<'_>,
+    context: &WriteContext<'_>,
     object: &Value,
     old: Option<&Value>,
 ) -> Result<(), String> {
     let may = |verb: &str| {
-        let asked = Attributes {
+        let attrs = RequestAttributes {
             verb: verb.to_owned(),
             version: "v1".to_owned(),
             resource: "namespaces".to_owned(),
             name: metadata::text(object, "name").to_owned(),
-            ..Attributes::default()
+            ..RequestAttributes::default()
         };
-        is_allowed(context, &asked)
+        is_allowed(context, &attrs)
     };
     if old.is_none_or(|old| annotation(old) == annotation(object)) || may("patch") || may("update")
     {
         return Ok(());
     }
     Err(format!(
-        "user {:?} may not change the annotation {POOLS_ANNOTATION}: that needs the verb patch on namespaces from a \
-         ClusterRoleBinding; ask an administrator",
+        "user {:?} may not change the annotation {POOLS_ANNOTATION}: that needs the verb patch on \
+         namespaces from a ClusterRoleBinding; contact an administrator",
         context.user.name
     ))
 }
 
 fn check_pools(
-    world: &mut World,
+    staged: &mut StagedTxn,
     namespace: &str,
     object: &Value,
     old: Option<&Value>,
@@ -155,33 +158,34 @@ fn check_pools(
     let mut new = named(object)
         .into_iter()
         .filter(|pool| !known.contains(pool));
-    new.try_for_each(|pool| check_pool(world, namespace, &pool))
+    new.try_for_each(|pool| check_pool(staged, namespace, &pool))
 }
 
 /// Checks that the namespace may use the pool, which need not exist.
-fn check_pool(world: &mut World, namespace: &str, pool: &str) -> Result<(), String> {
+fn check_pool(staged: &mut StagedTxn, namespace: &str, pool: &str) -> Result<(), String> {
     let lineage = || std::iter::successors(Some(pool), |name| Some(name.rsplit_once('.')?.0));
-    let own = world.read(&keys::object("", "namespaces", None, namespace));
+    let own = staged.read(&keys::object("", "namespaces", None, namespace));
     if let Some(allowed) = own.as_deref().and_then(annotation)
         && !allowed
             .split(',')
             .any(|one| lineage().any(|above| above == one.trim()))
     {
         return Err(format!(
-            "namespace {namespace:?} may not use pool {pool:?}: it is confined to {allowed:?} and the pools below; \
-             name one of those, or ask an administrator to extend its annotation {POOLS_ANNOTATION}"
+            "namespace {namespace:?} may not use pool {pool:?}: it is confined to {allowed:?} and \
+             the pools below; name one of those, or have an administrator extend its annotation \
+             {POOLS_ANNOTATION}"
         ));
     }
     let nearest = lineage().find_map(|above| {
-        let stored = world.read(&keys::object(GROUP, "resourcepools", None, above))?;
+        let stored = staged.read(&keys::object(GROUP, "resourcepools", None, above))?;
         let NamedNamespaces { namespaces } = spec(&stored)?;
         (!namespaces.is_empty()).then_some((above, namespaces))
     });
     match nearest {
         Some((above, namespaces)) if !namespaces.iter().any(|one| one == namespace) => {
             Err(format!(
-                "namespace {namespace:?} may not use pool {pool:?}: name another pool, or ask an administrator to add the \
-             namespace to spec.namespaces of pool {above:?}"
+                "namespace {namespace:?} may not use pool {pool:?}: name another pool, or have an \
+                 administrator add the namespace to spec.namespaces of pool {above:?}"
             ))
         }
         Some(_) | None => Ok(()),
@@ -189,8 +193,8 @@ fn check_pool(world: &mut World, namespace: &str, pool: &str) -> Result<(), Stri
 }
 
 fn check_reservation(
-    world: &mut World,
-    context: &Context<'_>,
+    staged: &mut StagedTxn,
+    context: &WriteContext<'_>,
     namespace: &str,
     object: &Value,
     old: Option<&Value>,
@@ -200,11 +204,11 @@ fn check_reservation(
     else {
         return Ok(());
     };
-    // Any change of the spec may choose other agents.
+    // Any change to the spec may select other agents.
     if new.drain && !is_allowed(context, &patch("agents", "", "")) {
         return Err(format!(
-            "spec.drain stops the tasks of others, and user {:?} may not drain agents (the verb patch on agents of \
-             {GROUP}): leave spec.drain out, or ask an administrator",
+            "spec.drain stops other users' tasks, and user {:?} may not drain agents (the verb \
+             patch on agents of {GROUP}): leave spec.drain out, or contact an administrator",
             context.user.name
         ));
     }
@@ -213,33 +217,33 @@ fn check_reservation(
     // Checked before the other reservation is read, so that the response does not reveal whether it exists.
     if home != namespace && !is_allowed(context, &patch("reservations", home, name)) {
         return Err(format!(
-            "spec.from takes resources from a reservation of another namespace, which user {:?} may not patch: name \
-             one of this namespace, or ask an administrator",
+            "spec.from takes resources from a reservation of another namespace, which user {:?} \
+             may not patch: name one of this namespace, or contact an administrator",
             context.user.name
         ));
     }
     if before.is_some_and(|before| before.from == new.from) {
         return Ok(());
     }
-    let outer = world.read(&keys::object(GROUP, "reservations", Some(home), name));
+    let outer = staged.read(&keys::object(GROUP, "reservations", Some(home), name));
     let Some(outer) = outer.as_deref().and_then(spec::<NamedPools>) else {
         return Ok(());
     };
-    check_pool(world, namespace, &outer.pool).map_err(|text| format!("spec.from: {text}"))
+    check_pool(staged, namespace, &outer.pool).map_err(|text| format!("spec.from: {text}"))
 }
 
-fn patch(resource: &str, namespace: &str, name: &str) -> Attributes {
-    Attributes {
+fn patch(resource: &str, namespace: &str, name: &str) -> RequestAttributes {
+    RequestAttributes {
         verb: "patch".to_owned(),
         group: GROUP.to_owned(),
         version: VERSION.to_owned(),
         resource: resource.to_owned(),
         namespace: namespace.to_owned(),
         name: name.to_owned(),
-        ..Attributes::default()
+        ..RequestAttributes::default()
     }
 }
 
-fn is_allowed(context: &Context<'_>, asked: &Attributes) -> bool {
-    is_all_powerful(context.user) || context.authorizer.why(context.user, asked).is_some()
+fn is_allowed(context: &WriteContext<'_>, attrs: &RequestAttributes) -> bool {
+    is_superuser(context.user) || context.authorizer.why(context.user, attrs).is_some()
 }

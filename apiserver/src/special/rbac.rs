@@ -1,8 +1,8 @@
 //! Checks roles and bindings by the rules of Kubernetes' `pkg/apis/rbac`.
 
 use manifests::names;
-use objects::registry::Descriptor;
-use objects::status::Cause;
+use objects::registry::ResourceDescriptor;
+use objects::status::StatusCause;
 use serde_json::Value;
 
 use crate::rbac::GROUP;
@@ -28,16 +28,20 @@ pub fn complete(object: &mut Value) {
     }
 }
 
-/// Mistakes that the schema does not find.
+/// Returns the validation errors that the schema does not catch.
 #[must_use]
-pub fn check(resource: &Descriptor, object: &Value, old: Option<&Value>) -> Vec<Cause> {
+pub fn check(
+    resource: &ResourceDescriptor,
+    object: &Value,
+    old: Option<&Value>,
+) -> Vec<StatusCause> {
     match resource.kind.as_str() {
         "Role" | "ClusterRole" => rules(object, resource.namespaced),
         _ => binding(resource, object, old),
     }
 }
 
-fn rules(object: &Value, namespaced: bool) -> Vec<Cause> {
+fn rules(object: &Value, namespaced: bool) -> Vec<StatusCause> {
     let rules = object.get("rules").and_then(Value::as_array);
     let rules = rules.into_iter().flatten().enumerate();
     rules
@@ -45,7 +49,7 @@ fn rules(object: &Value, namespaced: bool) -> Vec<Cause> {
         .collect()
 }
 
-fn rule(rule: &Value, namespaced: bool, at: &str) -> Vec<Cause> {
+fn rule(rule: &Value, namespaced: bool, at: &str) -> Vec<StatusCause> {
     let count = |field: &str| {
         rule.get(field)
             .and_then(Value::as_array)
@@ -53,7 +57,7 @@ fn rule(rule: &Value, namespaced: bool, at: &str) -> Vec<Cause> {
     };
     let mut causes = Vec::new();
     let mut require = |field: &str, text: &str| {
-        causes.push(Cause::required(format!("{at}.{field}"), text));
+        causes.push(StatusCause::required(format!("{at}.{field}"), text));
     };
     if count("verbs") == 0 {
         require("verbs", "verbs must contain at least one value");
@@ -83,7 +87,7 @@ fn rule(rule: &Value, namespaced: bool, at: &str) -> Vec<Cause> {
     causes
 }
 
-fn paths(rule: &Value, namespaced: bool, at: &str) -> Vec<Cause> {
+fn paths(rule: &Value, namespaced: bool, at: &str) -> Vec<StatusCause> {
     const NAMESPACED: &str = "namespaced rules cannot apply to non-resource URLs";
     const MIXED: &str = "rules cannot apply to both regular resources and non-resource URLs";
     let filled = |field: &str| {
@@ -94,7 +98,7 @@ fn paths(rule: &Value, namespaced: bool, at: &str) -> Vec<Cause> {
         .iter()
         .any(|field| filled(field));
     let wrong = |text| {
-        Cause::invalid(
+        StatusCause::invalid(
             format!("{at}.nonResourceURLs"),
             &rule["nonResourceURLs"],
             text,
@@ -107,7 +111,7 @@ fn paths(rule: &Value, namespaced: bool, at: &str) -> Vec<Cause> {
         .collect()
 }
 
-fn binding(resource: &Descriptor, object: &Value, old: Option<&Value>) -> Vec<Cause> {
+fn binding(resource: &ResourceDescriptor, object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
     let mut causes = reference(&object["roleRef"], resource.namespaced);
     let subjects = object.get("subjects").and_then(Value::as_array);
     for (n, one) in subjects.into_iter().flatten().enumerate() {
@@ -115,12 +119,12 @@ fn binding(resource: &Descriptor, object: &Value, old: Option<&Value>) -> Vec<Ca
     }
     if old.is_some_and(|old| old["roleRef"] != object["roleRef"]) {
         let text = "cannot change roleRef";
-        causes.push(Cause::invalid("roleRef", &object["roleRef"], text));
+        causes.push(StatusCause::invalid("roleRef", &object["roleRef"], text));
     }
     causes
 }
 
-fn reference(reference: &Value, namespaced: bool) -> Vec<Cause> {
+fn reference(reference: &Value, namespaced: bool) -> Vec<StatusCause> {
     let (group, kind, name) = (
         text(reference, "apiGroup"),
         text(reference, "kind"),
@@ -139,16 +143,16 @@ fn reference(reference: &Value, namespaced: bool) -> Vec<Cause> {
         causes.push(unsupported("roleRef.kind", kind, kinds));
     }
     match name {
-        "" => causes.push(Cause::required("roleRef.name", "")),
+        "" => causes.push(StatusCause::required("roleRef.name", "")),
         _ => causes.extend(
             names::path_segment(name)
-                .map(|problem| Cause::invalid("roleRef.name", &name.into(), &problem)),
+                .map(|problem| StatusCause::invalid("roleRef.name", &name.into(), &problem)),
         ),
     }
     causes
 }
 
-fn subject(subject: &Value, namespaced: bool, at: &str) -> Vec<Cause> {
+fn subject(subject: &Value, namespaced: bool, at: &str) -> Vec<StatusCause> {
     const KINDS: [&str; 3] = ["Group", "ServiceAccount", "User"];
     let (group, kind, name) = (
         text(subject, "apiGroup"),
@@ -157,19 +161,19 @@ fn subject(subject: &Value, namespaced: bool, at: &str) -> Vec<Cause> {
     );
     let mut causes = Vec::new();
     if name.is_empty() {
-        causes.push(Cause::required(format!("{at}.name"), ""));
+        causes.push(StatusCause::required(format!("{at}.name"), ""));
     }
     match kind {
         "ServiceAccount" => {
             let problem = names::dns_subdomain(name).filter(|_| !name.is_empty());
             causes.extend(
-                problem.map(|text| Cause::invalid(format!("{at}.name"), &name.into(), &text)),
+                problem.map(|text| StatusCause::invalid(format!("{at}.name"), &name.into(), &text)),
             );
             if !group.is_empty() {
                 causes.push(unsupported(&format!("{at}.apiGroup"), group, &[""]));
             }
             if !namespaced && text(subject, "namespace").is_empty() {
-                causes.push(Cause::required(format!("{at}.namespace"), ""));
+                causes.push(StatusCause::required(format!("{at}.namespace"), ""));
             }
         }
         "User" | "Group" if group != GROUP => {
@@ -181,10 +185,10 @@ fn subject(subject: &Value, namespaced: bool, at: &str) -> Vec<Cause> {
     causes
 }
 
-fn unsupported(field: &str, value: &str, supported: &[&str]) -> Cause {
+fn unsupported(field: &str, value: &str, supported: &[&str]) -> StatusCause {
     let supported: Vec<String> = supported.iter().map(|one| format!("{one:?}")).collect();
     let supported = supported.join(", ");
-    Cause::of(
+    StatusCause::of(
         field,
         format!("Unsupported value: {value:?}: supported values: {supported}"),
     )

@@ -5,19 +5,19 @@ pub mod login;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use objects::status::Cause;
+use objects::status::StatusCause;
 use serde_json::Value;
 
 use super::token;
 
 /// Checks a Secret by its type.
 #[must_use]
-pub fn check(object: &Value) -> Vec<Cause> {
+pub fn check(object: &Value) -> Vec<StatusCause> {
     let has = |key: &str| object["data"].get(key).is_some();
     let missing = |keys: &[&str]| {
         let absent = keys.iter().filter(|key| !has(key));
         absent
-            .map(|key| Cause::required(format!("data[{key}]"), ""))
+            .map(|key| StatusCause::required(format!("data[{key}]"), ""))
             .collect()
     };
     match object["type"].as_str().unwrap_or_default() {
@@ -28,7 +28,7 @@ pub fn check(object: &Value) -> Vec<Cause> {
             missing(&["username", "password"])
         }
         "kubernetes.io/ssh-auth" if object["data"]["ssh-privatekey"] == "" => {
-            vec![Cause::required("data[ssh-privatekey]", "")]
+            vec![StatusCause::required("data[ssh-privatekey]", "")]
         }
         "kubernetes.io/ssh-auth" => missing(&["ssh-privatekey"]),
         "kubernetes.io/tls" => missing(&["tls.crt", "tls.key"]),
@@ -36,29 +36,29 @@ pub fn check(object: &Value) -> Vec<Cause> {
     }
 }
 
-fn account(object: &Value) -> Vec<Cause> {
+fn account(object: &Value) -> Vec<StatusCause> {
     let named = object["metadata"]["annotations"][token::NAME].as_str();
     if named.is_some_and(|name| !name.is_empty()) {
         return Vec::new();
     }
-    vec![Cause::required(
+    vec![StatusCause::required(
         format!("metadata.annotations[{}]", token::NAME),
         "",
     )]
 }
 
 /// Checks that the key exists and holds JSON. Messages never contain the data.
-fn json(object: &Value, key: &str) -> Vec<Cause> {
+fn json(object: &Value, key: &str) -> Vec<StatusCause> {
     let place = format!("data[{key}]");
     let Some(encoded) = object["data"].get(key).and_then(Value::as_str) else {
-        return vec![Cause::required(place, "")];
+        return vec![StatusCause::required(place, "")];
     };
     let text = STANDARD.decode(encoded).unwrap_or_default();
     if serde_json::from_slice::<serde::de::IgnoredAny>(&text).is_ok() {
         return Vec::new();
     }
     let hidden = "<secret contents redacted>".into();
-    vec![Cause::invalid(
+    vec![StatusCause::invalid(
         place,
         &hidden,
         "the content is not valid JSON",

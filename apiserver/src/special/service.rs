@@ -1,14 +1,14 @@
-//! Service: kept for clients that expect the kind. Nothing routes to it: there are no cluster
-//! addresses, so a Service is a name with ports and a selector.
+//! Service: stored for clients that expect the kind. Nothing routes to it: there are no cluster
+//! IPs, so a Service is only a name with ports and a selector.
 
-mod rules;
-mod shown;
+mod columns;
+mod validation;
 
-pub use rules::check;
+pub use columns::shown;
 use serde_json::{Map, Value, json};
-pub use shown::shown;
+pub use validation::check;
 
-/// How long a client stays with one address, unless the Service says so.
+/// The default session affinity timeout.
 const AFFINITY_S: u64 = 10_800;
 
 /// The defaults of `pkg/apis/core/v1/defaults.go` that do not depend on a network.
@@ -31,7 +31,7 @@ pub fn complete(object: &mut Value) {
     }
     if let Some(address) = spec
         .get("clusterIP")
-        .filter(|address| is_said(address))
+        .filter(|address| is_set(address))
         .cloned()
     {
         default(spec, "clusterIPs", json!([address]));
@@ -47,15 +47,15 @@ pub fn complete(object: &mut Value) {
     }
 }
 
-/// Every Service has the status of a load balancer, as Go's clients expect.
+/// Every Service has a `status.loadBalancer`, as Go clients expect.
 pub fn complete_status(object: &mut Value) {
     if object["status"]["loadBalancer"].is_null() {
         object["status"]["loadBalancer"] = json!({});
     }
 }
 
-/// Completes an update: takes over what an older client left out, and drops what a new type does not
-/// have.
+/// Defaults an update: carries over what an older client left out, and drops the fields that the
+/// new type does not have.
 pub fn on_update(object: &mut Value, old: &Value) {
     let (new_type, old_type) = (object["spec"]["type"].clone(), &old["spec"]["type"]);
     let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) else {
@@ -71,7 +71,7 @@ pub fn on_update(object: &mut Value, old: &Value) {
                 spec.remove(field);
             }
         }
-    } else if new_type != "ExternalName" && !spec.get("clusterIP").is_some_and(is_said) {
+    } else if new_type != "ExternalName" && !spec.get("clusterIP").is_some_and(is_set) {
         for field in ["clusterIP", "clusterIPs"] {
             if !old[field].is_null() {
                 spec.insert(field.into(), old[field].clone());
@@ -95,7 +95,7 @@ pub fn on_update(object: &mut Value, old: &Value) {
     complete(object);
 }
 
-/// Drops the numbers on nodes that the Service had with another type.
+/// Drops the node ports that the Service had under its previous type.
 fn drop_node_ports(spec: &mut Map<String, Value>, old: &Value) {
     let before: Vec<&Value> = old
         .as_array()
@@ -122,7 +122,7 @@ fn type_of(spec: &Map<String, Value>) -> &str {
     }
 }
 
-/// True if clients outside the cluster shall reach the Service.
+/// Returns true if the Service is meant to be reachable from outside the cluster.
 fn is_external(spec: &Map<String, Value>) -> bool {
     let has = |field: &str| {
         spec.get(field)
@@ -133,7 +133,7 @@ fn is_external(spec: &Map<String, Value>) -> bool {
     matches!(type_, "NodePort" | "LoadBalancer") || type_ == "ClusterIP" && has("externalIPs")
 }
 
-fn is_said(value: &Value) -> bool {
+fn is_set(value: &Value) -> bool {
     !value.is_null() && *value != ""
 }
 
@@ -142,7 +142,7 @@ fn word(value: &Value) -> &str {
 }
 
 fn default(map: &mut Map<String, Value>, field: &str, value: Value) {
-    if !map.get(field).is_some_and(is_said) {
+    if !map.get(field).is_some_and(is_set) {
         map.insert(field.to_owned(), value);
     }
 }
@@ -178,14 +178,14 @@ mod tests {
     fn what_an_update_takes_over_and_drops() {
         let ports = json!([{"port": 80}]);
         for (old, new, expected, refused) in [
-            // An update without the address keeps it.
+            // An update without the cluster IP keeps it.
             (
                 json!({"clusterIP": "None"}),
                 json!({"ports": ports}),
                 json!({"clusterIP": "None", "clusterIPs": ["None"]}),
                 "",
             ),
-            // Nor does one without the type change what was said.
+            // An update without the type does not change the fields that were set.
             (
                 json!({"externalIPs": ["10.0.0.9"], "externalTrafficPolicy": "Local", "ports": ports}),
                 json!({"externalIPs": ["10.0.0.9"], "externalTrafficPolicy": "Local", "ports": ports}),

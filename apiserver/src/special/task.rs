@@ -1,36 +1,40 @@
-//! Task: who may bind it, which state changes an agent may report, and what a change of its spec means
-//! for the run that there is.
+//! Task: who may bind it, which state transitions an agent may report, and what a spec change means
+//! for the current run.
 
-mod change;
-pub mod level;
+mod feasibility;
+pub mod host_permissions;
+pub mod pod_security;
 mod process;
-pub mod rights;
-mod room;
 pub mod security;
 mod size;
-mod tell;
+mod spec_change;
+mod status_updates;
 
-pub use change::settle;
-pub use tell::tell;
+pub use spec_change::settle;
+pub use status_updates::queue_updates;
 
 use manifests::lifecycle::{TaskEvent, TaskState, next};
 use objects::metadata;
-use objects::registry::Descriptor;
-use objects::status::{Cause, Failure};
+use objects::registry::ResourceDescriptor;
+use objects::status::{StatusCause, StatusError};
 use objects::user::{MASTERS, User};
 use serde_json::{Value, json};
 
 /// Fields of the spec that only the verb `accept` and the controllers write.
 const BOUND: [&str; 3] = ["agent", "reservation", "pool"];
 
-/// Also written by the controllers; a new task may name them.
-const MADE: [&str; 2] = ["group", "mesos"];
+/// Fields that a new task may set, but that only the controllers may change afterwards.
+const SET_AT_CREATION: [&str; 2] = ["group", "mesos"];
 
 /// Makes a new task Pending. A client's status is dropped.
 ///
 /// # Errors
 /// 422 if a client binds the task itself.
-pub fn on_create(resource: &Descriptor, object: &mut Value, user: &User) -> Result<(), Failure> {
+pub fn on_create(
+    resource: &ResourceDescriptor,
+    object: &mut Value,
+    user: &User,
+) -> Result<(), StatusError> {
     object["status"] = json!({"state": TaskState::Pending, "attempt": 0});
     size::complete(object, &Value::Null);
     guard_binding(resource, object, &Value::Null, user)
@@ -41,26 +45,30 @@ pub fn on_create(resource: &Descriptor, object: &mut Value, user: &User) -> Resu
 /// # Errors
 /// 422 if a client changes it.
 pub fn on_update(
-    resource: &Descriptor,
+    resource: &ResourceDescriptor,
     object: &mut Value,
     old: &Value,
     user: &User,
-) -> Result<(), Failure> {
+) -> Result<(), StatusError> {
     size::complete(object, old);
     guard_binding(resource, object, old, user)
 }
 
 fn guard_binding(
-    resource: &Descriptor,
+    resource: &ResourceDescriptor,
     object: &mut Value,
     old: &Value,
     user: &User,
-) -> Result<(), Failure> {
+) -> Result<(), StatusError> {
     if user.is_system() {
         return Ok(());
     }
     let mut causes = Vec::new();
-    let written = if old.is_null() { &[][..] } else { &MADE[..] };
+    let written = if old.is_null() {
+        &[][..]
+    } else {
+        &SET_AT_CREATION[..]
+    };
     for field in BOUND.iter().chain(written).copied() {
         let before = old
             .get("spec")
@@ -71,18 +79,21 @@ fn guard_binding(
             object["spec"][field] = before.clone();
         } else if now != before {
             let text = match field {
-                "group" => "may not be changed: a task belongs to the group that made it",
+                "group" => "may not be changed: a task belongs to the group that created it",
                 "mesos" => "may not be changed; create another task instead",
-                _ => "may not be set by hand: tasks are bound by accepting an offer",
+                _ => {
+                    "may not be set directly: it is set when the scheduler binds the task or an \
+                     offer is accepted"
+                }
             };
-            causes.push(Cause::forbidden(format!("spec.{field}"), text));
+            causes.push(StatusCause::forbidden(format!("spec.{field}"), text));
         }
     }
     if causes.is_empty() {
         return Ok(());
     }
     let name = metadata::text(object, "name");
-    Err(Failure::invalid(
+    Err(StatusError::invalid(
         &resource.group,
         &resource.kind,
         name,
@@ -95,11 +106,11 @@ fn guard_binding(
 /// # Errors
 /// 422 for a state that the task's lifecycle does not allow.
 pub fn on_status(
-    resource: &Descriptor,
+    resource: &ResourceDescriptor,
     object: &Value,
     old: &Value,
     user: &User,
-) -> Result<(), Failure> {
+) -> Result<(), StatusError> {
     if user.is_system() || user.is_in(MASTERS) {
         return Ok(());
     }
@@ -109,8 +120,8 @@ pub fn on_status(
     }
     let message =
         format!("Invalid value: \"{after}\": a task that is {before} cannot become {after}");
-    let causes = vec![Cause::of("status.state", message)];
-    Err(Failure::invalid(
+    let causes = vec![StatusCause::of("status.state", message)];
+    Err(StatusError::invalid(
         &resource.group,
         &resource.kind,
         metadata::text(object, "name"),
@@ -146,8 +157,8 @@ const REPORTS: [TaskEvent; 9] = [
     TaskEvent::Invalid,
 ];
 
-/// True if an agent's events lead from one state to the other. Agents report only their latest
-/// state, so several events may lie between. A Pending task has no agent.
+/// Returns true if a sequence of agent events leads from one state to the other. Agents report only
+/// their latest state, so several events may lie between. A Pending task has no agent.
 fn is_reachable(before: TaskState, after: TaskState) -> bool {
     let mut reached = vec![before];
     let mut looked_at = 0;
@@ -194,7 +205,7 @@ mod tests {
 
     #[test]
     fn binding_is_kept_and_guarded() {
-        let resource = Descriptor::default();
+        let resource = ResourceDescriptor::default();
         let person = User::new("ann", "people");
         let old = json!({"spec": {"agent": "a1"}});
         let mut absent = json!({"spec": {}});
@@ -212,7 +223,7 @@ mod tests {
 
     #[test]
     fn a_new_task_may_name_its_group_and_keeps_it() {
-        let (resource, person) = (Descriptor::default(), User::new("ann", "people"));
+        let (resource, person) = (ResourceDescriptor::default(), User::new("ann", "people"));
         let member = json!({"spec": {"group": "g"}});
         on_create(&resource, &mut member.clone(), &person).unwrap();
         let mut absent = json!({"spec": {}});

@@ -1,20 +1,20 @@
 //! Normalises times with microseconds (`MicroTime`) to six decimals.
 
 use jiff::Timestamp;
-use objects::status::Failure;
+use objects::status::StatusError;
 use serde_json::Value;
 
-/// Normalises the times at these places. Absent ones stay absent.
+/// Normalises the times at these JSON pointers. Absent ones stay absent.
 ///
 /// # Errors
 /// 400 for an invalid time.
-pub fn micro(object: &mut Value, places: &[&str]) -> Result<(), Failure> {
+pub fn micro(object: &mut Value, places: &[&str]) -> Result<(), StatusError> {
     for place in places {
         let Some(Value::String(text)) = object.pointer_mut(place) else {
             continue;
         };
         let time: Timestamp = text.parse().map_err(|_not_a_time| {
-            Failure::bad_request(format!(
+            StatusError::bad_request(format!(
                 "the object cannot be decoded: {}: {text:?} is not a time like \
                  2006-01-02T15:04:05.000000Z",
                 place.trim_start_matches('/').replace('/', "."),

@@ -1,5 +1,5 @@
-//! Secrets with the token of a service account: what the server adds to them, and how long they stay.
-//! `reconcilers/tokens.rs` does it.
+//! Service account token Secrets: what the server adds to them, and when it deletes them.
+//! `reconcilers/tokens.rs` applies these rules.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use objects::{keys, metadata};
 use serde_json::{Value, json};
 
-use crate::world::World;
+use crate::staged_txn::StagedTxn;
 
 /// The type of such a Secret.
 pub const TYPE: &str = "kubernetes.io/service-account-token";
@@ -19,14 +19,14 @@ pub const NAME: &str = "kubernetes.io/service-account.name";
 pub const UID: &str = "kubernetes.io/service-account.uid";
 
 /// How long a Secret waits for its account, which may come later in the same file. Kubernetes does not wait.
-const PATIENCE_S: i64 = 5;
+const TIMEOUT_S: i64 = 5;
 
 fn annotation<'a>(secret: &'a Value, name: &str) -> &'a str {
     let annotations = &secret["metadata"]["annotations"];
     annotations[name].as_str().unwrap_or_default()
 }
 
-/// The account whose token belongs into a Secret. None for other Secrets.
+/// Returns the account whose token belongs in this Secret, or `None` for other Secrets.
 #[must_use]
 pub fn account(secret: &Value) -> Option<&str> {
     let wants = secret["type"] == TYPE && !metadata::is_deleting(secret);
@@ -39,15 +39,15 @@ pub fn is_of(secret: &Value, account: &Value) -> bool {
     ["", metadata::text(account, "uid")].contains(&annotation(secret, UID))
 }
 
-/// True if the account of a Secret may still come.
+/// Returns true if the Secret's account may still be created in time.
 #[must_use]
 pub fn waits(secret: &Value, now: Timestamp) -> bool {
     let made = metadata::text(secret, "creationTimestamp").parse::<Timestamp>();
-    let is_young = made.is_ok_and(|made| now.as_second() - made.as_second() < PATIENCE_S);
+    let is_young = made.is_ok_and(|made| now.as_second() - made.as_second() < TIMEOUT_S);
     is_young && annotation(secret, UID).is_empty()
 }
 
-/// True if a Secret has no token yet. Whoever takes the old one out gets a new one.
+/// Returns true if a Secret has no token. Removing the old token causes a new one to be issued.
 #[must_use]
 pub fn lacks_token(secret: &Value) -> bool {
     secret["data"]["token"]
@@ -56,15 +56,15 @@ pub fn lacks_token(secret: &Value) -> bool {
         .is_empty()
 }
 
-/// True if people put a token of their own into a Secret that the server has not touched yet, as an older
-/// release let them. It is theirs, and does not go with an account.
+/// Returns true if a user put their own token into a Secret that the server has not touched yet, as
+/// an older release allowed. Such a Secret is not deleted with an account.
 #[must_use]
 pub fn is_foreign(secret: &Value) -> bool {
     annotation(secret, UID).is_empty() && !lacks_token(secret)
 }
 
-/// Adds everything but the token. `authority` is the cluster's certificate in PEM.
-pub fn complete(secret: &mut Value, account: &Value, authority: &str) {
+/// Adds everything but the token. `ca` is the cluster's CA certificate in PEM.
+pub fn complete(secret: &mut Value, account: &Value, ca: &str) {
     let annotations = metadata::map(secret).entry("annotations");
     annotations.or_insert_with(|| json!({}))[UID] = account["metadata"]["uid"].clone();
     let namespace = metadata::text(secret, "namespace").to_owned();
@@ -75,23 +75,23 @@ pub fn complete(secret: &mut Value, account: &Value, authority: &str) {
     {
         secret["data"]["namespace"] = STANDARD.encode(namespace).into();
     }
-    secret["data"]["ca.crt"] = STANDARD.encode(authority).into();
+    secret["data"]["ca.crt"] = STANDARD.encode(ca).into();
 }
 
-/// The warning that a new Secret will not stay. Guards the commit by the account.
-pub fn doubt(world: &mut World, secret: &Value) -> Option<String> {
+/// Returns a warning if a new Secret will be deleted. Guards the commit on the account.
+pub fn deletion_warning(staged: &mut StagedTxn, secret: &Value) -> Option<String> {
     let name = account(secret)?;
     let namespace = metadata::text(secret, "namespace");
-    let found = world.read(&keys::object("", "serviceaccounts", Some(namespace), name));
+    let found = staged.read(&keys::object("", "serviceaccounts", Some(namespace), name));
     match found {
         None if is_foreign(secret) => None,
         None => Some(format!(
             "serviceaccounts \"{name}\" not found: this Secret gets its token once the account exists, and is \
-             deleted if that takes more than {PATIENCE_S} seconds"
+             deleted if that takes more than {TIMEOUT_S} seconds"
         )),
         Some(found) if !is_of(secret, &found) => Some(format!(
-            "serviceaccounts \"{name}\" has another uid than the annotation {UID} says, so this Secret will be \
-             deleted: leave the annotation out"
+            "serviceaccounts \"{name}\" has a different uid from the annotation {UID}, so this \
+             Secret will be deleted: leave the annotation out"
         )),
         Some(_) => None,
     }
@@ -100,7 +100,7 @@ pub fn doubt(world: &mut World, secret: &Value) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::authn::claims::{keep, keeps};
+    use crate::authn::claims::{contains_token, store_token};
 
     fn secret(annotations: &Value, data: &Value) -> Value {
         let metadata = json!({
@@ -139,8 +139,10 @@ mod tests {
         let theirs = self::secret(&json!({NAME: "robot"}), &json!({"token": "dA=="}));
         assert!(is_foreign(&theirs));
         complete(&mut secret, &account, "PEM");
-        keep(&mut secret, "t");
-        assert!(!lacks_token(&secret) && keeps(&secret, "t") && !keeps(&secret, "T"));
+        store_token(&mut secret, "t");
+        assert!(
+            !lacks_token(&secret) && contains_token(&secret, "t") && !contains_token(&secret, "T")
+        );
         assert_eq!(
             secret["data"],
             json!({"token": "dA==", "namespace": "bnM=", "ca.crt": "UEVN"})

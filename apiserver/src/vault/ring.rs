@@ -1,32 +1,32 @@
-//! The stored ring of data keys, each wrapped by a root key. It is written before anything that its
-//! keys seal, so every reader of sealed data has it.
+//! The stored key ring: the data keys, each wrapped by a root key. It is written before anything
+//! that its keys encrypt, so every reader of encrypted data has it.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::roots::Roots;
+use super::roots::RootKeys;
 use super::seal::DataKey;
 
-/// Most keys in the ring. A rotation seals all objects again, and older keys only open older
-/// versions in the history.
+/// Maximum number of keys in the ring. A rotation re-encrypts all objects, so older keys are needed
+/// only for older versions in the history.
 const KEPT: usize = 16;
 
 /// The data keys, newest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ring {
-    keys: Vec<Wrapped>,
+pub struct KeyRing {
+    keys: Vec<WrappedDataKey>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Wrapped {
+struct WrappedDataKey {
     id: u32,
     root: String,
     secret: String,
 }
 
-impl Ring {
+impl KeyRing {
     /// Reads the stored form.
     #[must_use]
     pub fn parse(bytes: &[u8]) -> Option<Self> {
@@ -37,11 +37,11 @@ impl Ring {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         serde_json::to_vec(self)
-            .expect("words and numbers encode")
+            .expect("strings and numbers always serialize")
             .into()
     }
 
-    /// The id of the key that seals; 0 if there is none.
+    /// The id of the key that encrypts; 0 if there is none.
     #[must_use]
     pub fn primary(&self) -> u32 {
         self.keys.first().map_or(0, |key| key.id)
@@ -51,7 +51,7 @@ impl Ring {
     ///
     /// # Errors
     /// The name of the missing root key.
-    pub fn unwrap(&self, roots: &Roots) -> Result<Vec<DataKey>, String> {
+    pub fn unwrap(&self, roots: &RootKeys) -> Result<Vec<DataKey>, String> {
         let secrets = self.secrets(roots)?;
         Ok(secrets
             .iter()
@@ -59,29 +59,30 @@ impl Ring {
             .collect())
     }
 
-    /// The ring with a new key in front, wrapped completely by the first root key.
+    /// Returns the ring with a new primary key, with all keys rewrapped by the first root key.
     ///
     /// # Errors
     /// The name of the missing root key.
-    pub fn with_new(&self, secret: &[u8], roots: &Roots) -> Result<Self, String> {
+    pub fn with_new(&self, secret: &[u8], roots: &RootKeys) -> Result<Self, String> {
         let id = self.keys.iter().map(|key| key.id).max().unwrap_or(0) + 1;
         let mut secrets = vec![(id, secret.to_vec())];
         secrets.extend(self.secrets(roots)?);
         secrets.truncate(KEPT);
         let wrap = |(id, secret): (u32, Vec<u8>)| {
-            let (root, wrapped) = roots.wrap(&place(id), &secret)?;
+            let (root, wrapped) = roots.wrap(&associated_data(id), &secret)?;
             let secret = STANDARD.encode(wrapped);
-            Some(Wrapped { id, root, secret })
+            Some(WrappedDataKey { id, root, secret })
         };
-        let keys: Option<Vec<Wrapped>> = secrets.into_iter().map(wrap).collect();
+        let keys: Option<Vec<WrappedDataKey>> = secrets.into_iter().map(wrap).collect();
         let keys = keys.ok_or_else(|| "(none)".to_owned())?;
         Ok(Self { keys })
     }
 
-    fn secrets(&self, roots: &Roots) -> Result<Vec<(u32, Vec<u8>)>, String> {
-        let one = |key: &Wrapped| {
+    fn secrets(&self, roots: &RootKeys) -> Result<Vec<(u32, Vec<u8>)>, String> {
+        let one = |key: &WrappedDataKey| {
             let wrapped = STANDARD.decode(&key.secret).ok();
-            let secret = wrapped.and_then(|bytes| roots.unwrap(&key.root, &place(key.id), &bytes));
+            let secret =
+                wrapped.and_then(|bytes| roots.unwrap(&key.root, &associated_data(key.id), &bytes));
             secret
                 .map(|secret| (key.id, secret))
                 .ok_or_else(|| key.root.clone())
@@ -90,8 +91,9 @@ impl Ring {
     }
 }
 
-/// Binds a wrapped key to its id, so that it cannot replace another.
-fn place(id: u32) -> Vec<u8> {
+/// The associated data that binds a wrapped key to its id, so that it cannot be swapped for
+/// another.
+fn associated_data(id: u32) -> Vec<u8> {
     format!("data key {id}").into()
 }
 
@@ -101,12 +103,12 @@ mod tests {
 
     #[test]
     fn rotation_keeps_what_is_needed_for_reading() {
-        let roots = Roots::new(None, b"ca").unwrap();
-        let mut ring = Ring::default();
+        let roots = RootKeys::new(None, b"ca").unwrap();
+        let mut ring = KeyRing::default();
         let mut sealed = Vec::new();
         for n in 1..=20_u8 {
             ring = ring.with_new(&[n; 32], &roots).unwrap();
-            let ring = Ring::parse(&ring.encode()).unwrap();
+            let ring = KeyRing::parse(&ring.encode()).unwrap();
             let keys = ring.unwrap(&roots).unwrap();
             assert_eq!((ring.primary(), keys[0].id()), (u32::from(n), u32::from(n)));
             sealed.push(keys[0].seal(b"/a", b"x"));
@@ -120,18 +122,18 @@ mod tests {
 
     #[test]
     fn another_root_opens_nothing_until_it_is_handed_over() {
-        let old = Roots::new(None, b"ca").unwrap();
-        let ring = Ring::default().with_new(&[1; 32], &old).unwrap();
-        let stranger = Roots::new(None, b"other").unwrap();
+        let old = RootKeys::new(None, b"ca").unwrap();
+        let ring = KeyRing::default().with_new(&[1; 32], &old).unwrap();
+        let stranger = RootKeys::new(None, b"other").unwrap();
         assert!(ring.unwrap(&stranger).is_err() && ring.with_new(&[2; 32], &stranger).is_err());
         let file = STANDARD.encode([9; 32]);
-        let both = Roots::new(Some(&file), b"ca").unwrap();
+        let both = RootKeys::new(Some(&file), b"ca").unwrap();
         let moved = ring.with_new(&[2; 32], &both).unwrap();
         assert!(
             moved.unwrap(&old).is_err(),
             "the file's root wraps all of it now"
         );
-        let alone = Roots::new(Some(&file), b"other").unwrap();
+        let alone = RootKeys::new(Some(&file), b"other").unwrap();
         assert_eq!(moved.unwrap(&alone).unwrap().len(), 2);
     }
 }

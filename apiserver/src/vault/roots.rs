@@ -1,4 +1,5 @@
-//! Root keys, which wrap the data keys. They are in files of the replicas, never in the store.
+//! Root keys (key encryption keys), which wrap the data keys. They are kept in files on the
+//! replicas, never in the store.
 
 use std::fmt;
 
@@ -8,30 +9,30 @@ use ring::{digest, hmac};
 
 use super::seal::{DataKey, SECRET_BYTES};
 
-/// The purpose for which a root key is derived from the authority's key.
+/// The context string for deriving a root key from the CA's key.
 const PURPOSE: &[u8] = b"stoa secrets at rest";
 
 /// All root keys of a replica. The first one wraps.
 #[derive(Default)]
-pub struct Roots {
-    all: Vec<Root>,
-    /// All of them as lines of the file, for servers that join and for the time after the authority.
+pub struct RootKeys {
+    all: Vec<RootKey>,
+    /// All keys in the file's format, for servers that join and for use after a CA rotation.
     text: String,
 }
 
-impl fmt::Debug for Roots {
+impl fmt::Debug for RootKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = self.all.iter().map(|root| &root.name);
         f.debug_list().entries(names).finish()
     }
 }
 
-struct Root {
+struct RootKey {
     name: String,
     key: DataKey,
 }
 
-impl Root {
+impl RootKey {
     fn new(secret: &[u8]) -> Self {
         let hash = digest::digest(&digest::SHA256, &[PURPOSE, secret].concat());
         let name = hash.as_ref()[..8]
@@ -43,13 +44,14 @@ impl Root {
     }
 }
 
-impl Roots {
-    /// The root keys of the file, if there is one, then the one derived from the authority's key.
-    /// Without a file that one wraps; with a file it still unwraps older data keys.
+impl RootKeys {
+    /// Loads the root keys from the file, if there is one, followed by the key derived from the
+    /// CA's key. Without a file the derived key wraps; with a file it still unwraps older data
+    /// keys.
     ///
     /// # Errors
-    /// The number of a line that is no key.
-    pub fn new(file: Option<&str>, authority_key: &[u8]) -> Result<Self, usize> {
+    /// The number of a line that is not a key.
+    pub fn new(file: Option<&str>, ca_key: &[u8]) -> Result<Self, usize> {
         let mut all = Vec::new();
         for (n, line) in (1_usize..).zip(file.unwrap_or_default().lines()) {
             let line = line.trim();
@@ -60,22 +62,23 @@ impl Roots {
             let secret = secret
                 .filter(|bytes| bytes.len() == SECRET_BYTES)
                 .ok_or(n)?;
-            all.push(Root::new(&secret));
+            all.push(RootKey::new(&secret));
         }
-        let derived = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, authority_key), PURPOSE);
-        all.push(Root::new(derived.as_ref()));
+        let derived = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, ca_key), PURPOSE);
+        all.push(RootKey::new(derived.as_ref()));
         let text = with_lines(file.unwrap_or_default(), &STANDARD.encode(derived.as_ref()));
         Ok(Self { all, text })
     }
 
-    /// The root keys as lines of the file. The key derived from the authority's is the last one, unless the file
-    /// had it already. So a server with these lines can read everything, whatever authority it has.
+    /// Returns the root keys in the file's format. The key derived from the CA's is last, unless
+    /// the file already had it. A server with these lines can decrypt everything, whichever CA it
+    /// has.
     #[must_use]
     pub fn text(&self) -> &str {
         &self.text
     }
 
-    /// Wraps a data key's secret. Answers the name of the root key with it.
+    /// Wraps a data key's secret. Returns the root key's name and the wrapped bytes.
     #[must_use]
     pub fn wrap(&self, place: &[u8], secret: &[u8]) -> Option<(String, Vec<u8>)> {
         let root = self.all.first()?;
@@ -90,8 +93,8 @@ impl Roots {
     }
 }
 
-/// The text of a file of root keys with these lines in it. Those that it lacks come last, because the first
-/// line wraps.
+/// Merges these lines into the text of a root key file. Missing ones are appended, because the
+/// first line is the key that wraps.
 #[must_use]
 pub fn with_lines(file: &str, lines: &str) -> String {
     let mut text = file.to_owned();
@@ -116,8 +119,8 @@ mod tests {
     fn files() {
         let line = STANDARD.encode([5; SECRET_BYTES]);
         let file = format!("# newest first\n{line}\n\n");
-        let with = Roots::new(Some(&file), b"ca").unwrap();
-        let without = Roots::new(None, b"ca").unwrap();
+        let with = RootKeys::new(Some(&file), b"ca").unwrap();
+        let without = RootKeys::new(None, b"ca").unwrap();
         let (name, wrapped) = without.wrap(b"1", b"secret").unwrap();
         assert_eq!(with.unwrap(&name, b"1", &wrapped).unwrap(), b"secret");
         let (name, wrapped) = with.wrap(b"1", b"secret").unwrap();
@@ -128,16 +131,16 @@ mod tests {
             "the file's root is not here"
         );
         assert_eq!(with.unwrap(&name, b"2", &wrapped), None);
-        let heir = Roots::new(Some(with.text()), b"the next authority").unwrap();
+        let heir = RootKeys::new(Some(with.text()), b"the next CA").unwrap();
         let (by_old, wrapped_by_old) = without.wrap(b"1", b"secret").unwrap();
         assert_eq!(
             heir.unwrap(&by_old, b"1", &wrapped_by_old).unwrap(),
             b"secret",
-            "the lines outlive the authority"
+            "the root keys outlive the CA"
         );
         assert_eq!(with_lines(with.text(), without.text()), with.text());
         for (text, line) in [("x", 1), ("\nAAAA", 2)] {
-            assert_eq!(Roots::new(Some(text), b"ca").unwrap_err(), line);
+            assert_eq!(RootKeys::new(Some(text), b"ca").unwrap_err(), line);
         }
     }
 }

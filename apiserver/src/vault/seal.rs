@@ -1,4 +1,4 @@
-//! Seals one value with AES-256-GCM under a data key, bound to its key in the store.
+//! Encrypts one value with AES-256-GCM under a data key, bound to its key in the store.
 //!
 //! ```text
 //! byte 0       layout, 2
@@ -7,8 +7,8 @@
 //! bytes 17..   ciphertext and tag of the plain layout
 //! ```
 //!
-//! The nonce is a keyed hash of the store's key and the content. Equal content under one key gives
-//! equal bytes, so that a write without changes is still recognised. Other content gives another
+//! The nonce is a keyed hash of the store key and the content. The same content under the same key
+//! gives the same bytes, so a no-op write is still recognised. Different content gives a different
 //! nonce (docs/decisions/016-secrets-at-rest.md).
 
 use std::fmt;
@@ -17,7 +17,7 @@ use bytes::Bytes;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac;
 
-/// First byte of a sealed value. In the plain layout it is 1.
+/// First byte of an encrypted value. In the plain layout it is 1.
 pub const LAYOUT: u8 = 2;
 
 /// Length of the secret from which a data key is made.
@@ -25,7 +25,7 @@ pub const SECRET_BYTES: usize = 32;
 
 const HEADER: usize = 5;
 
-/// Seals and opens with one secret.
+/// Encrypts and decrypts with one secret.
 pub struct DataKey {
     id: u32,
     cipher: LessSafeKey,
@@ -60,12 +60,12 @@ impl DataKey {
         self.id
     }
 
-    /// Seals a value for the key `place`.
+    /// Encrypts a value, binding it to `store_key`.
     #[must_use]
-    pub fn seal(&self, place: &[u8], plain: &[u8]) -> Bytes {
-        let nonce = self.nonce(place, plain);
+    pub fn seal(&self, store_key: &[u8], plain: &[u8]) -> Bytes {
+        let nonce = self.nonce(store_key, plain);
         let mut body = plain.to_vec();
-        let aad = Aad::from(bound(self.id, place));
+        let aad = Aad::from(bound(self.id, store_key));
         self.cipher
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), aad, &mut body)
             .expect("objects are far smaller than what AES-GCM takes at once");
@@ -77,26 +77,27 @@ impl DataKey {
         out.into()
     }
 
-    /// Opens a value; none if it was sealed for another place or by another key, or was changed.
+    /// Decrypts a value. Returns `None` if it was encrypted for another store key or with another
+    /// data key, or was modified.
     #[must_use]
-    pub fn open(&self, place: &[u8], sealed: &[u8]) -> Option<Bytes> {
+    pub fn open(&self, store_key: &[u8], sealed: &[u8]) -> Option<Bytes> {
         if key_id(sealed)? != self.id {
             return None;
         }
         let (nonce, body) = sealed[HEADER..].split_at_checked(NONCE_LEN)?;
         let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
         let mut body = body.to_vec();
-        let aad = Aad::from(bound(self.id, place));
+        let aad = Aad::from(bound(self.id, store_key));
         let plain = self.cipher.open_in_place(nonce, aad, &mut body).ok()?.len();
         body.truncate(plain);
         Some(body.into())
     }
 
-    fn nonce(&self, place: &[u8], plain: &[u8]) -> [u8; NONCE_LEN] {
+    fn nonce(&self, store_key: &[u8], plain: &[u8]) -> [u8; NONCE_LEN] {
         let mut context = hmac::Context::with_key(&self.nonces);
-        // The length separates place and content.
-        context.update(&(place.len() as u64).to_be_bytes());
-        context.update(place);
+        // The length prefix separates the store key from the content.
+        context.update(&(store_key.len() as u64).to_be_bytes());
+        context.update(store_key);
         context.update(plain);
         let hash = context.sign();
         hash.as_ref()[..NONCE_LEN]
@@ -105,7 +106,7 @@ impl DataKey {
     }
 }
 
-/// The id of the key that sealed this value; none if it is not sealed.
+/// Returns the id of the data key that encrypted this value, or `None` if it is not encrypted.
 #[must_use]
 pub fn key_id(sealed: &[u8]) -> Option<u32> {
     let (head, _) = sealed.split_at_checked(HEADER)?;
@@ -113,11 +114,11 @@ pub fn key_id(sealed: &[u8]) -> Option<u32> {
     (head[0] == LAYOUT).then_some(id)
 }
 
-/// Authenticated with the content, so that a value cannot be opened at another place.
-fn bound(id: u32, place: &[u8]) -> Vec<u8> {
+/// The associated data, which prevents a value from being decrypted under another store key.
+fn bound(id: u32, store_key: &[u8]) -> Vec<u8> {
     let mut bound = vec![LAYOUT];
     bound.extend_from_slice(&id.to_be_bytes());
-    bound.extend_from_slice(place);
+    bound.extend_from_slice(store_key);
     bound
 }
 
@@ -126,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_same_key_at_the_same_place_opens() {
+    fn only_the_same_key_at_the_same_store_key_opens() {
         let key = DataKey::new(7, &[1; SECRET_BYTES]);
         let sealed = key.seal(b"/a", b"plain text");
         assert_eq!(key.open(b"/a", &sealed).unwrap(), &b"plain text"[..]);
@@ -152,8 +153,8 @@ mod tests {
     fn equal_content_gives_equal_bytes_and_other_content_another_nonce() {
         let key = DataKey::new(1, &[1; SECRET_BYTES]);
         assert_eq!(key.seal(b"/a", b"x"), key.seal(b"/a", b"x"));
-        let nonce = |place: &[u8], plain: &[u8]| {
-            key.seal(place, plain)[HEADER..HEADER + NONCE_LEN].to_vec()
+        let nonce = |store_key: &[u8], plain: &[u8]| {
+            key.seal(store_key, plain)[HEADER..HEADER + NONCE_LEN].to_vec()
         };
         let mut nonces: Vec<Vec<u8>> =
             vec![nonce(b"/a", b"bx"), nonce(b"/ab", b"x"), nonce(b"/a", b"x")];

@@ -4,57 +4,57 @@ pub mod bind;
 
 pub mod binding;
 
-pub mod seat;
+pub mod placement;
 
-mod room;
+mod fit;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bind::Accepted;
+use bind::AcceptedOffers;
 use manifests::kinds::{API_VERSION, Acceptance, AcceptedTask, GROUP, Refusal};
-use objects::body::{Input, shaped};
-use objects::registry::Descriptor;
-use objects::status::{Cause, Failure};
+use objects::body::{ParsedBody, deserialize};
+use objects::registry::ResourceDescriptor;
+use objects::status::{StatusCause, StatusError};
 use objects::{keys, metadata, object};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::{Answer, create, versions};
-use crate::world::World;
-use crate::write::{Action, Context, Write};
+use super::{PlannedResult, create, versions};
+use crate::staged_txn::StagedTxn;
+use crate::write::{ObjectWrite, WriteAction, WriteContext};
 
-/// Binds the tasks of the body to the offer's agent.
+/// Binds the tasks in the body to the offer's agent.
 ///
 /// # Errors
-/// 404 and 409 if offers or tasks have changed, 422 if the tasks do not fit, each with a cause of its own.
+/// 404 or 409 if offers or tasks have changed; 422 if tasks do not fit, with one cause for each.
 pub fn accept(
-    world: &mut World,
-    write: &Write,
-    context: &mut Context<'_>,
-) -> Result<Answer, Failure> {
-    let offer = versions::existing(world, write, context)?;
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &mut WriteContext<'_>,
+) -> Result<PlannedResult, StatusError> {
+    let offer = versions::existing(staged, write, context)?;
     let acceptance: Acceptance = body(&write.input.value)?;
-    let further = further(world, write, &acceptance, context)?;
+    let further = further(staged, write, &acceptance, context)?;
     let tasks = context
         .registry
         .by_plural(GROUP, "tasks")
-        .ok_or_else(Failure::no_such_resource)?;
+        .ok_or_else(StatusError::no_such_resource)?;
     let taker = bind::taker(&offer, &acceptance);
-    let launch = Launch {
+    let launch = AcceptContext {
         write,
         tasks: &tasks,
         offer: &offer,
         taker,
-        framework: framework(world, write, taker),
+        framework: framework(staged, write, taker),
     };
     let mut found = Vec::with_capacity(acceptance.tasks.len());
     for (n, wanted) in acceptance.tasks.iter().enumerate() {
-        let named = launch.candidate(world, wanted, context);
+        let named = launch.candidate(staged, wanted, context);
         found.push(named.map_err(|failure| failure.within(&format!("tasks[{n}]")))?);
     }
-    let accepted = Accepted {
-        executors: launch.executors(world, &found),
+    let accepted = AcceptedOffers {
+        executors: launch.executors(staged, &found),
         offer: &offer,
         further: &further,
     };
@@ -63,29 +63,29 @@ pub fn accept(
     let namespace = write.namespace.as_deref();
     for task in bound.tasks {
         let key = keys::of(&tasks, namespace, metadata::text(&task, "name"));
-        world.put(&key, task);
+        staged.put(&key, task);
     }
     for offer in bound.offers {
         let key = keys::of(&write.resource, namespace, metadata::text(&offer, "name"));
-        world.put(&key, offer);
+        staged.put(&key, offer);
     }
-    Ok(Answer::stored(write, 200, write.key(), Vec::new()))
+    Ok(PlannedResult::stored(write, 200, write.key(), Vec::new()))
 }
 
-/// The offers that are accepted with the one of the request.
+/// Reads the additional offers that are accepted together with the one in the URL.
 fn further(
-    world: &mut World,
-    write: &Write,
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
     acceptance: &Acceptance,
-    context: &Context<'_>,
-) -> Result<Vec<Arc<Value>>, Failure> {
+    context: &WriteContext<'_>,
+) -> Result<Vec<Arc<Value>>, StatusError> {
     let (resource, namespace) = (&write.resource, write.namespace.as_deref());
     let mut found = Vec::with_capacity(acceptance.offers.len());
     for (n, name) in acceptance.offers.iter().enumerate() {
-        let offer = world.read(&keys::of(resource, namespace, name));
-        let offer = offer.ok_or_else(|| Failure::not_found(&resource.gr(), name));
+        let offer = staged.read(&keys::of(resource, namespace, name));
+        let offer = offer.ok_or_else(|| StatusError::not_found(&resource.group_resource(), name));
         let offer = offer.and_then(|offer| {
-            context.check_owner(world, resource, &offer)?;
+            context.check_owner(staged, resource, &offer)?;
             Ok(offer)
         });
         found.push(offer.map_err(|failure| failure.within(&format!("offers[{n}]")))?);
@@ -93,11 +93,11 @@ fn further(
     Ok(found)
 }
 
-/// The framework of this name; null if there is none. It does not guard the write: what is read of it never
-/// changes.
-fn framework(world: &World, write: &Write, name: &str) -> Value {
+/// Returns the named framework, or null if there is none. It does not guard the write, because the
+/// fields that are read are immutable.
+fn framework(staged: &StagedTxn, write: &ObjectWrite, name: &str) -> Value {
     let key = keys::object(GROUP, "frameworks", write.namespace.as_deref(), name);
-    let item = world.view().get(&key);
+    let item = staged.view().get(&key);
     item.map_or(Value::Null, |item| object::decode(&item))
 }
 
@@ -105,30 +105,34 @@ fn framework(world: &World, write: &Write, name: &str) -> Value {
 ///
 /// # Errors
 /// 404, and 409 if the offer is no longer open.
-pub fn decline(world: &mut World, write: &Write, context: &Context<'_>) -> Result<Answer, Failure> {
-    let offer = versions::existing(world, write, context)?;
+pub fn decline(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
+) -> Result<PlannedResult, StatusError> {
+    let offer = versions::existing(staged, write, context)?;
     let refusal: Refusal = body(&write.input.value)?;
     bind::check_open(&offer, context.now).map_err(|refusal| refuse(write, refusal))?;
     let mut declined = (*offer).clone();
     let seconds = bind::refuse_seconds(refusal.refuse_seconds);
     declined["status"] = json!({"phase": "Declined", "refuseSeconds": seconds});
     let key = write.key();
-    world.put(&key, declined);
-    Ok(Answer::stored(write, 200, key, Vec::new()))
+    staged.put(&key, declined);
+    Ok(PlannedResult::stored(write, 200, key, Vec::new()))
 }
 
-fn body<T: DeserializeOwned + Default>(value: &Value) -> Result<T, Failure> {
+fn body<T: DeserializeOwned + Default>(value: &Value) -> Result<T, StatusError> {
     if value.is_null() {
         Ok(T::default())
     } else {
-        shaped(value.clone(), "the body")
+        deserialize(value.clone(), "the body")
     }
 }
 
-/// Where the tasks of an acceptance come from.
-struct Launch<'a> {
-    write: &'a Write,
-    tasks: &'a Arc<Descriptor>,
+/// The context for resolving the tasks of an accept call.
+struct AcceptContext<'a> {
+    write: &'a ObjectWrite,
+    tasks: &'a Arc<ResourceDescriptor>,
     offer: &'a Value,
     /// Name of the framework that accepts.
     taker: &'a str,
@@ -136,15 +140,16 @@ struct Launch<'a> {
     framework: Value,
 }
 
-impl Launch<'_> {
-    /// The executors that the tasks name and that run on the offer's agent already. They do not guard the write:
-    /// an executor may end at any moment, and its agent then says so of the task.
-    fn executors(&self, world: &World, tasks: &[Value]) -> BTreeSet<String> {
+impl AcceptContext<'_> {
+    /// Returns the executors that the tasks name and that are already running on the offer's agent.
+    /// They do not guard the write: an executor may exit at any moment, and its agent then reports
+    /// that on the task.
+    fn executors(&self, staged: &StagedTxn, tasks: &[Value]) -> BTreeSet<String> {
         let runs = |name: &&str| {
             let key = keys::of(self.tasks, self.write.namespace.as_deref(), name);
-            let item = world.view().get(&key);
+            let item = staged.view().get(&key);
             item.is_some_and(|item| {
-                room::is_executor(&object::decode(&item), self.offer, self.taker)
+                fit::is_executor(&object::decode(&item), self.offer, self.taker)
             })
         };
         let named = tasks
@@ -154,24 +159,24 @@ impl Launch<'_> {
         named.into_iter().filter(runs).map(str::to_owned).collect()
     }
 
-    /// The task to bind: a waiting one, or a new one. New tasks are planned at once, so that a name
-    /// that is taken or occurs twice is noticed.
+    /// Returns the task to bind: a pending one or a new one. New tasks are staged immediately, so
+    /// that a taken or duplicate name is detected.
     fn candidate(
         &self,
-        world: &mut World,
+        staged: &mut StagedTxn,
         wanted: &AcceptedTask,
-        context: &mut Context<'_>,
-    ) -> Result<Value, Failure> {
+        context: &mut WriteContext<'_>,
+    ) -> Result<Value, StatusError> {
         let Some(name) = &wanted.name else {
-            return self.new_task(world, wanted, context);
+            return self.new_task(staged, wanted, context);
         };
         let key = keys::of(self.tasks, self.write.namespace.as_deref(), name);
-        let task = world
+        let task = staged
             .read(&key)
-            .ok_or_else(|| Failure::not_found(&self.tasks.gr(), name))?;
+            .ok_or_else(|| StatusError::not_found(&self.tasks.group_resource(), name))?;
         match &wanted.resource_version {
             Some(version) if version != metadata::text(&task, "resourceVersion") => {
-                Err(Failure::modified(&self.tasks.gr(), name))
+                Err(StatusError::modified(&self.tasks.group_resource(), name))
             }
             Some(_) | None => Ok((*task).clone()),
         }
@@ -179,43 +184,43 @@ impl Launch<'_> {
 
     fn new_task(
         &self,
-        world: &mut World,
+        staged: &mut StagedTxn,
         wanted: &AcceptedTask,
-        context: &mut Context<'_>,
-    ) -> Result<Value, Failure> {
+        context: &mut WriteContext<'_>,
+    ) -> Result<Value, StatusError> {
         // Launching a new task needs the permission to create tasks.
         let namespace = self.write.namespace.as_deref();
         context.may_create(self.tasks, namespace, "")?;
-        let creation = Write {
-            action: Action::Create,
+        let creation = ObjectWrite {
+            action: WriteAction::Create,
             resource: Arc::clone(self.tasks),
             namespace: self.write.namespace.clone(),
             name: String::new(),
             subresource: String::new(),
-            input: Input::of(self.described(wanted)?),
+            input: ParsedBody::of(self.described(wanted)?),
             validation: self.write.validation,
         };
-        let (task, _) = create::prepare(world, &creation, context)?;
-        let key = create::store(world, &creation, task, context)?;
-        let planned = world
+        let (task, _) = create::prepare(staged, &creation, context)?;
+        let key = create::store(staged, &creation, task, context)?;
+        let planned = staged
             .read(&key)
-            .ok_or_else(|| Failure::internal("a planned task is missing"))?;
+            .ok_or_else(|| StatusError::internal("a planned task is missing"))?;
         Ok((*planned).clone())
     }
 
-    /// The new task as its creation has to name it.
-    fn described(&self, wanted: &AcceptedTask) -> Result<Value, Failure> {
-        let failure = |error| Failure::internal(format!("a task does not encode: {error}"));
+    /// Builds the body for creating the new task.
+    fn described(&self, wanted: &AcceptedTask) -> Result<Value, StatusError> {
+        let failure = |error| StatusError::internal(format!("a task does not encode: {error}"));
         let mut spec = serde_json::to_value(&wanted.spec).map_err(failure)?;
         if !spec.is_object() {
-            let cause = Cause::required("spec", "a task is named, or has metadata and spec");
-            return Err(Failure::invalid(GROUP, "Task", "", vec![cause]));
+            let cause = StatusCause::required("spec", "a task is named, or has metadata and spec");
+            return Err(StatusError::invalid(GROUP, "Task", "", vec![cause]));
         }
         if spec["framework"].as_str().unwrap_or_default().is_empty() {
             spec["framework"] = self.taker.into();
         }
         let mut metadata = serde_json::to_value(&wanted.metadata).map_err(failure)?;
-        // Whoever deletes a Mesos framework deletes its tasks: nobody else knows of them.
+        // Deleting a Mesos framework must delete its tasks, because nothing else tracks them.
         if !self.framework["spec"]["mesos"].is_null() && metadata["ownerReferences"].is_null() {
             let of = &self.framework["metadata"];
             metadata["ownerReferences"] = json!([{
@@ -226,12 +231,14 @@ impl Launch<'_> {
     }
 }
 
-fn refuse(write: &Write, refusal: bind::Refusal) -> Failure {
+fn refuse(write: &ObjectWrite, refusal: bind::BindError) -> StatusError {
     let (resource, name) = (&write.resource, write.name.as_str());
     match refusal {
-        bind::Refusal::Stale(text) => Failure::conflict(&resource.gr(), name, &text),
-        bind::Refusal::Invalid(causes) => {
-            Failure::invalid(&resource.group, &resource.kind, name, causes)
+        bind::BindError::Stale(text) => {
+            StatusError::conflict(&resource.group_resource(), name, &text)
+        }
+        bind::BindError::Invalid(causes) => {
+            StatusError::invalid(&resource.group, &resource.kind, name, causes)
         }
     }
 }

@@ -3,35 +3,35 @@
 
 use std::sync::Arc;
 
-use objects::body::{Input, Media};
+use objects::body::{Media, ParsedBody};
 use objects::managed::apply::Applier;
-use objects::managed::ledger::{Claim, Ledger};
-use objects::managed::{conflict, fit};
+use objects::managed::managers::{ManagedFields, ManagerWrite};
+use objects::managed::{conflict, validate};
 use objects::metadata;
 use objects::params::Params;
-use objects::registry::Descriptor;
-use objects::status::Failure;
+use objects::registry::ResourceDescriptor;
+use objects::status::StatusError;
 use serde_json::Value;
 
-use super::{Answer, create, fields, judge, update, versions};
-use crate::world::World;
-use crate::write::{Context, Write};
+use super::{PlannedResult, create, fields, update, validation, versions};
+use crate::staged_txn::StagedTxn;
+use crate::write::{ObjectWrite, WriteContext};
 
 /// Checks options before anything is read: apply needs a field manager, and only apply can be
 /// forced.
 ///
 /// # Errors
 /// 422.
-pub fn check_options(params: &Params, media: Media) -> Result<(), Failure> {
+pub fn check_options(params: &Params, media: Media) -> Result<(), StatusError> {
     const KIND: &str = "PatchOptions";
     let is_apply = media == Media::Apply;
     if is_apply && params.field_manager.is_empty() {
         let text = "Required value: is required for apply patch";
-        return Err(Failure::invalid_options(KIND, "fieldManager", text));
+        return Err(StatusError::invalid_options(KIND, "fieldManager", text));
     }
     if !is_apply && params.force.is_some() {
         let text = "Forbidden: may not be specified for non-apply patch";
-        return Err(Failure::invalid_options(KIND, "force", text));
+        return Err(StatusError::invalid_options(KIND, "force", text));
     }
     Ok(())
 }
@@ -41,18 +41,22 @@ pub fn check_options(params: &Params, media: Media) -> Result<(), Failure> {
 /// # Errors
 /// 400, 404 (status of a missing object), 409 (conflicts), 422, 500 (the body does not fit the
 /// schema; Kubernetes' code).
-pub fn run(world: &mut World, write: &Write, context: &mut Context<'_>) -> Result<Answer, Failure> {
+pub fn run(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &mut WriteContext<'_>,
+) -> Result<PlannedResult, StatusError> {
     let config = &write.input.value;
     check(&write.resource, config)?;
-    if write.subresource.is_empty() && world.read(&write.key()).is_none() {
-        return make(world, write, context);
+    if write.subresource.is_empty() && staged.read(&write.key()).is_none() {
+        return make(staged, write, context);
     }
-    let old = versions::existing(world, write, context)?;
-    lay(world, write, &old, config, context)
+    let old = versions::existing(staged, write, context)?;
+    merge_into(staged, write, &old, config, context)
 }
 
 /// Checks that the body has the URL's kind and version, and no managedFields.
-fn check(resource: &Descriptor, config: &Value) -> Result<(), Failure> {
+fn check(resource: &ResourceDescriptor, config: &Value) -> Result<(), StatusError> {
     let text = |field: &str| {
         config
             .get(field)
@@ -62,7 +66,7 @@ fn check(resource: &Descriptor, config: &Value) -> Result<(), Failure> {
     if !config.is_object() {
         let text =
             "error decoding YAML: the body must be an object with apiVersion, kind and metadata";
-        return Err(Failure::bad_request(text));
+        return Err(StatusError::bad_request(text));
     }
     check_kind(&resource.api_version(), &resource.kind, config)?;
     let metadata = config.get("metadata");
@@ -70,9 +74,11 @@ fn check(resource: &Descriptor, config: &Value) -> Result<(), Failure> {
         .and_then(|m| m.get("managedFields"))
         .is_some_and(|owners| !owners.is_null())
     {
-        return Err(Failure::bad_request("metadata.managedFields must be nil"));
+        return Err(StatusError::bad_request(
+            "metadata.managedFields must be nil",
+        ));
     }
-    let problems = fit::problems(resource.type_(), config);
+    let problems = validate::problems(resource.type_(), config);
     if problems.is_empty() {
         return Ok(());
     }
@@ -88,8 +94,8 @@ fn check(resource: &Descriptor, config: &Value) -> Result<(), Failure> {
         "{namespace}/{name}; {}",
         spelled(text("apiVersion"), text("kind"))
     );
-    let problems = fit::text(&problems);
-    Err(Failure::bare_500(&format!(
+    let problems = validate::text(&problems);
+    Err(StatusError::bare_500(&format!(
         "failed to create typed patch object ({what}): {problems}"
     )))
 }
@@ -98,7 +104,7 @@ fn check(resource: &Descriptor, config: &Value) -> Result<(), Failure> {
 ///
 /// # Errors
 /// 400.
-pub fn check_kind(api_version: &str, kind: &str, config: &Value) -> Result<(), Failure> {
+pub fn check_kind(api_version: &str, kind: &str, config: &Value) -> Result<(), StatusError> {
     let text = |field: &str| {
         config
             .get(field)
@@ -109,7 +115,7 @@ pub fn check_kind(api_version: &str, kind: &str, config: &Value) -> Result<(), F
         return Ok(());
     }
     let found = spelled(text("apiVersion"), text("kind"));
-    Err(Failure::bad_request(format!(
+    Err(StatusError::bad_request(format!(
         "invalid object type: {found}"
     )))
 }
@@ -121,12 +127,12 @@ fn spelled(api_version: &str, kind: &str) -> String {
 }
 
 fn with_applier<T>(
-    write: &Write,
-    context: &Context<'_>,
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
     with: impl FnOnce(&Applier<'_>) -> T,
 ) -> T {
     let resource = &write.resource;
-    fields::claim(write, context, |claim: &Claim<'_>| {
+    fields::claim(write, context, |claim: &ManagerWrite<'_>| {
         with(&Applier {
             type_: resource.type_(),
             scope: resource.scope(&write.subresource),
@@ -136,7 +142,11 @@ fn with_applier<T>(
 }
 
 /// Creates the object. `verbs::run` checks the permission to create.
-fn make(world: &mut World, write: &Write, context: &mut Context<'_>) -> Result<Answer, Failure> {
+fn make(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &mut WriteContext<'_>,
+) -> Result<PlannedResult, StatusError> {
     let config = &write.input.value;
     let name = metadata::text(config, "name");
     if name.is_empty() {
@@ -144,47 +154,52 @@ fn make(world: &mut World, write: &Write, context: &mut Context<'_>) -> Result<A
         let text = format!(
             "the name of the object ({url} based on URL) was undeterminable: name must be provided"
         );
-        return Err(Failure::bad_request(text));
+        return Err(StatusError::bad_request(text));
     }
     let uid = metadata::text(config, "uid");
     if !uid.is_empty() {
         let text = format!(
             "uid mismatch: the provided object specified uid {uid}, and no existing object was found"
         );
-        return Err(Failure::conflict(&write.resource.gr(), &write.name, &text));
+        return Err(StatusError::conflict(
+            &write.resource.group_resource(),
+            &write.name,
+            &text,
+        ));
     }
     let mut object = config.clone();
     with_applier(write, context, |applier| {
-        applier.note_applied(&mut object, config);
+        applier.update_last_applied(&mut object, config);
         fields::put(&mut object, applier.create(config).encode());
     });
-    let creation = Write {
-        input: Input::of(object),
+    let creation = ObjectWrite {
+        input: ParsedBody::of(object),
         ..write.clone()
     };
-    create::run(world, &creation, context)
+    create::run(staged, &creation, context)
 }
 
 /// Merges a configuration into an object.
 ///
 /// # Errors
 /// 400, 409, 422.
-pub fn lay(
-    world: &mut World,
-    write: &Write,
+pub fn merge_into(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
     old: &Arc<Value>,
     config: &Value,
-    context: &Context<'_>,
-) -> Result<Answer, Failure> {
+    context: &WriteContext<'_>,
+) -> Result<PlannedResult, StatusError> {
     let resource = &write.resource;
     let mut live = (**old).clone();
     // The configuration has the version of the URL.
-    resource.to_shown(&mut live);
+    resource.to_view(&mut live);
     live["apiVersion"] = resource.api_version().into();
     let before = metadata::map(&mut live).remove("managedFields");
-    let ledger = Ledger::decode(before.as_ref());
-    let mut ledger = ledger
-        .map_err(|error| Failure::bare_500(&format!("failed to decode managed fields: {error}")))?;
+    let ledger = ManagedFields::decode(before.as_ref());
+    let mut ledger = ledger.map_err(|error| {
+        StatusError::bare_500(&format!("failed to decode managed fields: {error}"))
+    })?;
     let is_first = ledger.is_empty();
     ledger.refresh(resource.type_(), |version| {
         fields::is_served(write, context, version)
@@ -196,18 +211,18 @@ pub fn lay(
         }
         merged(applier, &live, config, ledger, context.author.force)
     })?;
-    let (new, warnings) = judge::decode(resource, Input::of(object), write.validation)?;
-    update::replace(world, write, old, new, warnings, context)
+    let (new, warnings) = validation::decode(resource, ParsedBody::of(object), write.validation)?;
+    update::replace(staged, write, old, new, warnings, context)
 }
 
-/// The merged object with its owners.
+/// Returns the merged object with its managedFields.
 fn merged(
     applier: &Applier<'_>,
     live: &Value,
     config: &Value,
-    ledger: Ledger,
+    ledger: ManagedFields,
     force: bool,
-) -> Result<Value, Failure> {
+) -> Result<Value, StatusError> {
     let again = ledger.clone();
     let applied = match applier.apply(live, config, ledger, force) {
         Ok(applied) => applied,
@@ -221,7 +236,7 @@ fn merged(
         }
     };
     let (mut object, ledger) = applied;
-    applier.note_applied(&mut object, config);
+    applier.update_last_applied(&mut object, config);
     fields::put(&mut object, ledger.encode());
     Ok(object)
 }

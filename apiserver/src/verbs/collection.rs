@@ -2,24 +2,24 @@
 
 use std::sync::Arc;
 
-use objects::body::Input;
+use objects::body::ParsedBody;
 use objects::keys;
 use objects::params::FieldValidation;
-use objects::registry::Descriptor;
+use objects::registry::ResourceDescriptor;
 use objects::selector::Selector;
-use objects::status::Failure;
+use objects::status::StatusError;
 use serde_json::Value;
 
-use super::{Answer, Shown, delete};
+use super::{PlannedResult, ResultBody, delete};
 use crate::read;
-use crate::world::World;
-use crate::write::{Action, Context, Options, Write};
+use crate::staged_txn::StagedTxn;
+use crate::write::{ObjectWrite, Options, WriteAction, WriteContext};
 
 /// The objects to delete.
 #[derive(Clone, Debug)]
-pub struct Collection {
+pub struct DeleteCollectionRequest {
     /// The resource.
-    pub resource: Arc<Descriptor>,
+    pub resource: Arc<ResourceDescriptor>,
     /// Their namespace; none means all.
     pub namespace: Option<String>,
     /// The selectors.
@@ -31,53 +31,57 @@ pub struct Collection {
 /// Deletes the collection.
 ///
 /// # Errors
-/// As the delete of each object.
+/// Any error from deleting one of the objects.
 pub fn run(
-    world: &mut World,
-    wanted: &Collection,
-    context: &Context<'_>,
-) -> Result<Vec<Answer>, Failure> {
+    staged: &mut StagedTxn,
+    wanted: &DeleteCollectionRequest,
+    context: &WriteContext<'_>,
+) -> Result<Vec<PlannedResult>, StatusError> {
     if !wanted.resource.serves("deletecollection") {
-        return Err(Failure::method_not_allowed(
-            &wanted.resource.gr(),
+        return Err(StatusError::method_not_allowed(
+            &wanted.resource.group_resource(),
             "deletecollection",
         ));
     }
     let prefix = keys::list(&wanted.resource, wanted.namespace.as_deref());
-    let found = read::select((world.view(), world.vault()), &prefix, &wanted.selector);
+    let found = read::select((staged.view(), staged.vault()), &prefix, &wanted.selector);
     let names: Vec<(Option<String>, String)> = found
         .filter_map(|item| {
             let parts = keys::parse(&item.key)?;
             Some((parts.namespace.map(String::from), parts.name.to_owned()))
         })
         .collect();
-    let (mut answers, mut undecided) = (Vec::with_capacity(names.len()), None);
+    let (mut results, mut undecided) = (Vec::with_capacity(names.len()), None);
     for (namespace, name) in names {
-        let write = Write {
-            action: Action::Delete(wanted.options.clone()),
+        let write = ObjectWrite {
+            action: WriteAction::Delete(wanted.options.clone()),
             resource: Arc::clone(&wanted.resource),
             namespace,
             name,
             subresource: String::new(),
-            input: Input::default(),
+            input: ParsedBody::default(),
             validation: FieldValidation::Ignore,
         };
-        let old = world.read(&write.key());
-        match delete::run(world, &write, &wanted.options, context) {
-            Ok(answer) => answers.push(whole(answer, &write, old)),
-            // Continue, so that the webhooks of all objects are asked at the same time.
+        let old = staged.read(&write.key());
+        match delete::run(staged, &write, &wanted.options, context) {
+            Ok(result) => results.push(with_object(result, &write, old)),
+            // Continue, so that the webhooks for all objects are called concurrently.
             Err(failure) if failure.is_undecided() => undecided = Some(failure),
             Err(failure) => return Err(undecided.unwrap_or(failure)),
         }
     }
-    undecided.map_or(Ok(answers), Err)
+    undecided.map_or(Ok(results), Err)
 }
 
-/// The answer contains objects, also where a single delete would answer with a `Status`.
-fn whole(answer: Answer, write: &Write, old: Option<Arc<Value>>) -> Answer {
-    let shown = match (answer.shown, old) {
-        (Shown::Value(_), Some(old)) => Shown::Removed(write.key(), Value::clone(&old)),
-        (shown, _) => shown,
+/// Makes the result contain the object, even where a single delete would return a `Status`.
+fn with_object(
+    result: PlannedResult,
+    write: &ObjectWrite,
+    old: Option<Arc<Value>>,
+) -> PlannedResult {
+    let body = match (result.body, old) {
+        (ResultBody::Value(_), Some(old)) => ResultBody::Removed(write.key(), Value::clone(&old)),
+        (body, _) => body,
     };
-    Answer { shown, ..answer }
+    PlannedResult { body, ..result }
 }

@@ -1,16 +1,16 @@
 //! POST: creates an object.
 
 use bytes::Bytes;
-use objects::registry::{Origin, Special};
-use objects::status::{Cause, Failure, Gr};
+use objects::registry::{ResourceOrigin, SpecialKind};
+use objects::status::{GroupResource, StatusCause, StatusError};
 use objects::user::AGENTS;
 use objects::{keys, metadata};
 use serde_json::Value;
 
-use super::{Answer, fields, hooks, judge, versions};
+use super::{PlannedResult, fields, hooks, validation, versions};
 use crate::special;
-use crate::world::World;
-use crate::write::{Context, Write};
+use crate::staged_txn::StagedTxn;
+use crate::write::{ObjectWrite, WriteContext};
 
 /// How many generated names are tried.
 const NAMES_TRIED: u32 = 8;
@@ -19,27 +19,32 @@ const NAMES_TRIED: u32 = 8;
 ///
 /// # Errors
 /// 400, 403, 404 (namespace), 405, 409, 422.
-pub fn run(world: &mut World, write: &Write, context: &mut Context<'_>) -> Result<Answer, Failure> {
-    let (object, warnings) = prepare(world, write, context)?;
-    let key = store(world, write, object, context)?;
-    Ok(Answer::stored(write, 201, key, warnings))
+pub fn run(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &mut WriteContext<'_>,
+) -> Result<PlannedResult, StatusError> {
+    let (object, warnings) = prepare(staged, write, context)?;
+    let key = store(staged, write, object, context)?;
+    Ok(PlannedResult::stored(write, 201, key, warnings))
 }
 
-/// Decodes the body to an object that lacks only a generated name. Answers warnings too.
+/// Decodes, defaults and admits the body. Returns the object, whose generated name may still
+/// change, and warnings.
 ///
 /// # Errors
 /// 400, 403, 405, 422.
 pub fn prepare(
-    world: &mut World,
-    write: &Write,
-    context: &mut Context<'_>,
-) -> Result<(Value, Vec<String>), Failure> {
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &mut WriteContext<'_>,
+) -> Result<(Value, Vec<String>), StatusError> {
     let resource = &write.resource;
-    if !resource.serves("create") || resource.special == Special::Review {
+    if !resource.serves("create") || resource.special == SpecialKind::Review {
         return Err(write.not_allowed("create"));
     }
     let (mut object, mut warnings) =
-        judge::decode(resource, write.input.clone(), write.validation)?;
+        validation::decode(resource, write.input.clone(), write.validation)?;
     place(write, &mut object)?;
     identify(write, &mut object, context)?;
     if resource.subresources.status {
@@ -48,23 +53,23 @@ pub fn prepare(
     special::on_create(resource, &mut object, context.user)?;
     fields::on_create(write, &mut object, context);
     if context.user.is_in(AGENTS)
-        && (resource.origin == Origin::Definition || resource.special == Special::Event)
+        && (resource.origin == ResourceOrigin::Definition || resource.special == SpecialKind::Event)
     {
-        context.check_owner(world, resource, &object)?;
+        context.check_owner(staged, resource, &object)?;
     }
-    warnings.extend(hooks::mutate(world, write, context, &mut object, None)?);
-    judge::check(resource, &object, None)?;
-    special::secret::login::admit(world, write, context, &mut object, None)?;
-    special::pool::check(world, resource, &object, None)?;
-    warnings.extend(hooks::validate(world, write, context, &object, None)?);
-    if resource.special == Special::Secret {
-        warnings.extend(special::token::doubt(world, &object));
+    warnings.extend(hooks::mutate(staged, write, context, &mut object, None)?);
+    validation::check(resource, &object, None)?;
+    special::secret::login::admit(staged, write, context, &mut object, None)?;
+    special::pool::check(staged, resource, &object, None)?;
+    warnings.extend(hooks::validate(staged, write, context, &object, None)?);
+    if resource.special == SpecialKind::Secret {
+        warnings.extend(special::token::deletion_warning(staged, &object));
     }
     Ok((object, warnings))
 }
 
 /// Checks that namespace and name agree with the URL.
-fn place(write: &Write, object: &mut Value) -> Result<(), Failure> {
+fn place(write: &ObjectWrite, object: &mut Value) -> Result<(), StatusError> {
     let own = metadata::text(object, "namespace").to_owned();
     match write
         .namespace
@@ -77,11 +82,11 @@ fn place(write: &Write, object: &mut Value) -> Result<(), Failure> {
         Some(_) => {
             const TEXT: &str = "the namespace of the provided object does not match the namespace sent \
                                 on the request";
-            return Err(Failure::bad_request(TEXT));
+            return Err(StatusError::bad_request(TEXT));
         }
         None if write.resource.namespaced => {
-            return Err(Failure::bad_request(
-                "an object of this kind is created in a namespace",
+            return Err(StatusError::bad_request(
+                "objects of this kind must be created in a namespace",
             ));
         }
         None => _ = metadata::map(object).remove("namespace"),
@@ -94,24 +99,28 @@ fn place(write: &Write, object: &mut Value) -> Result<(), Failure> {
             "the name of the object ({name}) does not match the name on the URL ({})",
             write.name
         );
-        return Err(Failure::bad_request(text));
+        return Err(StatusError::bad_request(text));
     }
     Ok(())
 }
 
 /// Sets the metadata that only the server writes.
-fn identify(write: &Write, object: &mut Value, context: &mut Context<'_>) -> Result<(), Failure> {
+fn identify(
+    write: &ObjectWrite,
+    object: &mut Value,
+    context: &mut WriteContext<'_>,
+) -> Result<(), StatusError> {
     if !metadata::text(object, "resourceVersion").is_empty() {
-        return Err(Failure::bare_500(
+        return Err(StatusError::bare_500(
             "resourceVersion should not be set on objects to be created",
         ));
     }
     let base = metadata::text(object, "generateName").to_owned();
     if metadata::text(object, "name").is_empty() {
         if base.is_empty() {
-            let cause = Cause::required("metadata.name", "name or generateName is required");
+            let cause = StatusCause::required("metadata.name", "name or generateName is required");
             let (group, kind) = (&write.resource.group, &write.resource.kind);
-            return Err(Failure::invalid(group, kind, "", vec![cause]));
+            return Err(StatusError::invalid(group, kind, "", vec![cause]));
         }
         let name = context.ids.name(&base);
         metadata::map(object).insert("name".into(), name.into());
@@ -146,34 +155,35 @@ fn identify(write: &Write, object: &mut Value, context: &mut Context<'_>) -> Res
 /// # Errors
 /// 404 or 403 for its namespace, 409 if the name is taken.
 pub fn store(
-    world: &mut World,
-    write: &Write,
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
     mut object: Value,
-    context: &mut Context<'_>,
-) -> Result<Bytes, Failure> {
+    context: &mut WriteContext<'_>,
+) -> Result<Bytes, StatusError> {
     if let Some(namespace) = write
         .namespace
         .as_deref()
         .filter(|_| write.resource.namespaced)
     {
-        check_namespace(world, write, namespace)?;
+        check_namespace(staged, write, namespace)?;
     }
-    check_definition(world, write)?;
+    check_definition(staged, write)?;
     let base = metadata::text(&object, "generateName").to_owned();
-    // A name that the request gives is the one that was authorised and admitted.
+    // A name given in the request is the one that was authorised and admitted, so it is never
+    // replaced.
     let generated = write.name.is_empty() && metadata::text(&write.input.value, "name").is_empty();
     for attempt in 0..NAMES_TRIED {
         let name = metadata::text(&object, "name").to_owned();
         let key = keys::of(&write.resource, write.namespace.as_deref(), &name);
-        let Some(present) = world.read(&key) else {
-            versions::put(world, write, context, &key, object)?;
+        let Some(present) = staged.read(&key) else {
+            versions::put(staged, write, context, &key, object)?;
             return Ok(key);
         };
         if !generated || attempt + 1 == NAMES_TRIED {
-            let gr = write.resource.gr();
+            let gr = write.resource.group_resource();
             let failure = match metadata::is_deleting(&present) {
-                true => Failure::still_exists(&gr, &name),
-                false => Failure::already_exists(&gr, &name),
+                true => StatusError::still_exists(&gr, &name),
+                false => StatusError::already_exists(&gr, &name),
             };
             return Err(if generated {
                 failure.retry_after(1)
@@ -184,51 +194,59 @@ pub fn store(
         let other = context.ids.name(&base);
         metadata::map(&mut object).insert("name".into(), other.into());
     }
-    Err(Failure::internal("no name could be generated"))
+    Err(StatusError::internal("no name could be generated"))
 }
 
 /// Checks that the definition exists and is not being deleted. This guards the commit, so that no
 /// object can be created while its kind is deleted.
-fn check_definition(world: &mut World, write: &Write) -> Result<(), Failure> {
+fn check_definition(staged: &mut StagedTxn, write: &ObjectWrite) -> Result<(), StatusError> {
     let resource = &write.resource;
-    if resource.origin != Origin::Definition {
+    if resource.origin != ResourceOrigin::Definition {
         return Ok(());
     }
     let key = keys::definition(&resource.group, &resource.plural);
-    if world.is_at(&key, resource.defined_at) {
+    if staged.is_at(&key, resource.defined_at) {
         return Ok(());
     }
-    let Some(definition) = world.read(&key) else {
-        return Err(Failure::no_such_resource());
+    let Some(definition) = staged.read(&key) else {
+        return Err(StatusError::no_such_resource());
     };
     if metadata::is_deleting(&definition) {
         return Err(write.not_allowed("create"));
     }
     if resource.namespaced == (definition["spec"]["scope"] == "Cluster") {
-        return Err(Failure::conflict_text(
-            "the kind was defined anew meanwhile, with another scope: try again",
+        return Err(StatusError::conflict_text(
+            "the kind was redefined with a different scope in the meantime: try again",
         ));
     }
     Ok(())
 }
 
 /// Checks that the namespace exists and is not being deleted.
-fn check_namespace(world: &mut World, write: &Write, namespace: &str) -> Result<(), Failure> {
+fn check_namespace(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    namespace: &str,
+) -> Result<(), StatusError> {
     let key = keys::object("", "namespaces", None, namespace);
-    let Some(found) = world.read(&key) else {
-        return Err(Failure::not_found(&Gr::new("", "namespaces"), namespace));
+    let Some(found) = staged.read(&key) else {
+        return Err(StatusError::not_found(
+            &GroupResource::new("", "namespaces"),
+            namespace,
+        ));
     };
     if metadata::is_deleting(&found) {
         let text = format!(
             "unable to create new content in namespace {namespace} because it is being terminated"
         );
-        let cause = Cause {
+        let cause = StatusCause {
             reason: "NamespaceTerminating",
             message: format!("namespace {namespace} is being terminated"),
             field: "metadata.namespace".to_owned(),
         };
         return Err(
-            Failure::forbidden(&write.resource.gr(), &write.name, &text).with_causes(vec![cause])
+            StatusError::forbidden(&write.resource.group_resource(), &write.name, &text)
+                .with_causes(vec![cause]),
         );
     }
     Ok(())

@@ -4,35 +4,39 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use manifests::kinds::GROUP;
-use objects::registry::Special;
-use objects::status::{self, Failure, Gr};
+use objects::registry::SpecialKind;
+use objects::status::{self, GroupResource, StatusError};
 use objects::{keys, metadata};
 use serde_json::Value;
 
-use super::{Answer, Shown, hooks, versions};
+use super::{PlannedResult, ResultBody, hooks, versions};
 use crate::special::{definition, namespace};
-use crate::world::World;
-use crate::write::{Context, FOREGROUND, ORPHAN, Options, Write};
+use crate::staged_txn::StagedTxn;
+use crate::write::{FOREGROUND, ORPHAN, ObjectWrite, Options, WriteContext};
 
 /// Deletes the named object.
 ///
 /// # Errors
 /// 403, 404, 409.
 pub fn run(
-    world: &mut World,
-    write: &Write,
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
     options: &Options,
-    context: &Context<'_>,
-) -> Result<Answer, Failure> {
-    let old = versions::existing(world, write, context)?;
+    context: &WriteContext<'_>,
+) -> Result<PlannedResult, StatusError> {
+    let old = versions::existing(staged, write, context)?;
     check_preconditions(write, options, &old)?;
     check_allowed(write, context)?;
-    let warnings = hooks::delete(world, write, context, &old)?;
-    let answer = end(world, write, options, &old, context)?;
-    Ok(Answer { warnings, ..answer })
+    let warnings = hooks::delete(staged, write, context, &old)?;
+    let result = end(staged, write, options, &old, context)?;
+    Ok(PlannedResult { warnings, ..result })
 }
 
-fn check_preconditions(write: &Write, options: &Options, old: &Value) -> Result<(), Failure> {
+fn check_preconditions(
+    write: &ObjectWrite,
+    options: &Options,
+    old: &Value,
+) -> Result<(), StatusError> {
     let Some(wanted) = &options.preconditions else {
         return Ok(());
     };
@@ -45,33 +49,34 @@ fn check_preconditions(write: &Write, options: &Options, old: &Value) -> Result<
             &wanted.resource_version,
         ),
     ];
-    for (label, field, fate, wanted) in pairs {
+    for (label, field, cause, wanted) in pairs {
         let is = metadata::text(old, field);
         if let Some(wanted) = wanted.as_deref().filter(|wanted| *wanted != is) {
             let text = format!(
-                "the {label} in the precondition ({wanted}) does not match the {label} in record ({is}). The object might have been {fate}"
+                "the {label} in the precondition ({wanted}) does not match the {label} in record ({is}). The object might have been {cause}"
             );
             // Kubernetes names the kind here, and the resource elsewhere.
-            let kind = Gr::new(&write.resource.group, &write.resource.kind);
-            return Err(Failure::conflict(&kind, &write.name, &text));
+            let kind = GroupResource::new(&write.resource.group, &write.resource.kind);
+            return Err(StatusError::conflict(&kind, &write.name, &text));
         }
     }
     Ok(())
 }
 
-fn check_allowed(write: &Write, context: &Context<'_>) -> Result<(), Failure> {
-    let (gr, name) = (write.resource.gr(), write.name.as_str());
-    let kept = write.resource.special == Special::Namespace && namespace::KEPT.contains(&name);
+fn check_allowed(write: &ObjectWrite, context: &WriteContext<'_>) -> Result<(), StatusError> {
+    let (gr, name) = (write.resource.group_resource(), write.name.as_str());
+    let kept =
+        write.resource.special == SpecialKind::Namespace && namespace::PROTECTED.contains(&name);
     if kept {
-        return Err(Failure::forbidden(
+        return Err(StatusError::forbidden(
             &gr,
             name,
             "this namespace may not be deleted",
         ));
     }
     let ours = name.ends_with(&format!(".{}", manifests::kinds::GROUP));
-    if write.resource.special == Special::Definition && ours && !context.user.is_system() {
-        return Err(Failure::forbidden(
+    if write.resource.special == SpecialKind::Definition && ours && !context.user.is_system() {
+        return Err(StatusError::forbidden(
             &gr,
             name,
             "the kinds of stoa.dev belong to the server",
@@ -82,23 +87,24 @@ fn check_allowed(write: &Write, context: &Context<'_>) -> Result<(), Failure> {
 
 /// Marks the object, or removes it if nothing keeps it.
 fn end(
-    world: &mut World,
-    write: &Write,
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
     options: &Options,
     old: &Value,
-    context: &Context<'_>,
-) -> Result<Answer, Failure> {
+    context: &WriteContext<'_>,
+) -> Result<PlannedResult, StatusError> {
     let key = write.key();
     let mut object = old.clone();
     let mut finalizers = metadata::finalizers(old);
     if options.has_policy() {
-        // It replaces what an earlier deletion, or the object itself, says of its dependents.
+        // The policy overrides what an earlier deletion, or the object itself, specified for its
+        // dependents.
         finalizers.retain(|f| f != ORPHAN && f != FOREGROUND);
-        finalizers.extend(options.holder().map(String::from));
+        finalizers.extend(options.finalizer().map(String::from));
     }
     let is_first = !metadata::is_deleting(old);
     if is_first
-        && write.resource.special == Special::Definition
+        && write.resource.special == SpecialKind::Definition
         && !finalizers.iter().any(|f| f == definition::CLEANUP)
     {
         // The objects of the kind are deleted in a second step, when no new ones can appear.
@@ -109,34 +115,35 @@ fn end(
         mark(&mut object, write, context);
     }
     let held = !finalizers.is_empty()
-        || (write.resource.special == Special::Namespace && !namespace::is_released(&object));
+        || (write.resource.special == SpecialKind::Namespace && !namespace::is_released(&object));
     if held {
         if object != *old {
-            versions::put(world, write, context, &key, object)?;
+            versions::put(staged, write, context, &key, object)?;
         }
-        return Ok(Answer::stored(write, 200, key, Vec::new()));
+        return Ok(PlannedResult::stored(write, 200, key, Vec::new()));
     }
-    remove(world, &key);
+    remove(staged, &key);
     let resource = Arc::clone(&write.resource);
-    let shown = if resource.returns_deleted {
-        // As it was: an object that disappears at once was never marked.
-        Shown::Removed(key, old.clone())
+    let body = if resource.returns_deleted {
+        // Return the object unmodified: one that is removed immediately never gets a
+        // deletionTimestamp.
+        ResultBody::Removed(key, old.clone())
     } else {
-        Shown::Value(status::deleted(
-            &resource.gr(),
+        ResultBody::Value(status::deleted(
+            &resource.group_resource(),
             &write.name,
             metadata::text(old, "uid"),
         ))
     };
-    Ok(Answer {
+    Ok(PlannedResult {
         code: 200,
-        shown,
+        body,
         resource,
         warnings: Vec::new(),
     })
 }
 
-fn mark(object: &mut Value, write: &Write, context: &Context<'_>) {
+fn mark(object: &mut Value, write: &ObjectWrite, context: &WriteContext<'_>) {
     if write.resource.generation {
         metadata::next_generation(object);
     }
@@ -147,33 +154,33 @@ fn mark(object: &mut Value, write: &Write, context: &Context<'_>) {
     );
     map.insert("deletionGracePeriodSeconds".into(), 0.into());
     match write.resource.special {
-        Special::Namespace => namespace::on_delete(object),
-        Special::Definition => {
+        SpecialKind::Namespace => namespace::on_delete(object),
+        SpecialKind::Definition => {
             metadata::map(object).remove("deletionGracePeriodSeconds");
-            definition::note(object, definition::Step::Pending);
+            definition::set_step(object, definition::DefinitionDeletionStep::Pending);
         }
-        Special::None
-        | Special::Account
-        | Special::ConfigMap
-        | Special::Secret
-        | Special::Event
-        | Special::Admission
-        | Special::Service
-        | Special::Lease
-        | Special::Task
-        | Special::Offer
-        | Special::Rbac
-        | Special::Csr
-        | Special::Review => {}
+        SpecialKind::None
+        | SpecialKind::Account
+        | SpecialKind::ConfigMap
+        | SpecialKind::Secret
+        | SpecialKind::Event
+        | SpecialKind::Admission
+        | SpecialKind::Service
+        | SpecialKind::Lease
+        | SpecialKind::Task
+        | SpecialKind::Offer
+        | SpecialKind::Rbac
+        | SpecialKind::Csr
+        | SpecialKind::Review => {}
     }
 }
 
 /// Removes an object.
-pub fn remove(world: &mut World, key: &Bytes) {
-    world.remove(key);
+pub fn remove(staged: &mut StagedTxn, key: &Bytes) {
+    staged.remove(key);
     if let Some(parts) = keys::parse(key).filter(|p| (p.group, p.plural) == (GROUP, "agents")) {
-        // The next agent of this name is another machine.
-        world.remove(&keys::agent_identity(parts.name));
-        world.remove(&keys::agent_ca(parts.name));
+        // The next agent with this name is a different host.
+        staged.remove(&keys::agent_identity(parts.name));
+        staged.remove(&keys::agent_ca(parts.name));
     }
 }

@@ -1,39 +1,44 @@
-//! Prevents privilege escalation: nobody may grant permissions that they do not have. Checked on
-//! every write of a role or binding. Rules follow `pkg/registry/rbac/*/policybased` of Kubernetes.
+//! Prevents privilege escalation: a user may not grant permissions that they do not have. Checked
+//! on every write of a role or binding. Rules follow `pkg/registry/rbac/*/policybased` of
+//! Kubernetes.
 
 use std::sync::Arc;
 
-use objects::status::{Failure, Gr};
-use objects::user::Attributes;
+use objects::status::{GroupResource, StatusError};
+use objects::user::RequestAttributes;
 use objects::{keys, metadata};
 use serde_json::Value;
 
-use super::{Answer, Shown, compute};
-use crate::authorize::is_all_powerful;
-use crate::rbac::cover::{self, Gap};
-use crate::rbac::piece::gathers;
+use super::{PlannedResult, ResultBody, compute};
+use crate::authorize::is_superuser;
+use crate::rbac::cover::{self, CoverageError};
+use crate::rbac::parse::aggregation_selectors;
 use crate::rbac::rule::quoted;
-use crate::rbac::{GROUP, Rule};
-use crate::world::World;
-use crate::write::{Context, Write};
+use crate::rbac::{GROUP, PolicyRule};
+use crate::staged_txn::StagedTxn;
+use crate::write::{ObjectWrite, WriteContext};
 
-/// Most missing permissions in an answer.
+/// Maximum number of missing permissions listed in an error.
 const LINES_MAX: usize = 100;
 
-/// Computes a write of a role or binding.
+/// Plans a write of a role or binding.
 ///
 /// # Errors
-/// As the write itself; 403 with the missing permissions.
-pub fn run(world: &mut World, write: &Write, context: &mut Context<'_>) -> Result<Answer, Failure> {
+/// Any error of the write itself; 403, listing the missing permissions.
+pub fn run(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &mut WriteContext<'_>,
+) -> Result<PlannedResult, StatusError> {
     let named = (!write.name.is_empty()).then(|| write.key());
-    let old = named.and_then(|key| world.read(&key));
-    let answer = compute(world, write, context)?;
-    if let Shown::Stored(key) = &answer.shown
-        && let Some(new) = world.read(key)
+    let old = named.and_then(|key| staged.read(&key));
+    let result = compute(staged, write, context)?;
+    if let ResultBody::Stored(key) = &result.body
+        && let Some(new) = staged.read(key)
     {
-        check(world, write, old.as_deref(), &new, context)?;
+        check(staged, write, old.as_deref(), &new, context)?;
     }
-    Ok(answer)
+    Ok(result)
 }
 
 /// Checks a planned object against the one before the write.
@@ -41,24 +46,24 @@ pub fn run(world: &mut World, write: &Write, context: &mut Context<'_>) -> Resul
 /// # Errors
 /// 403 with the missing permissions, 404 if the role of a binding does not exist.
 fn check(
-    world: &mut World,
-    write: &Write,
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
     old: Option<&Value>,
     new: &Value,
-    context: &Context<'_>,
-) -> Result<(), Failure> {
-    if is_all_powerful(context.user) || old.is_some_and(|old| same_rights(old, new)) {
+    context: &WriteContext<'_>,
+) -> Result<(), StatusError> {
+    if is_superuser(context.user) || old.is_some_and(|old| same_permissions(old, new)) {
         return Ok(());
     }
     match write.resource.kind.as_str() {
         "Role" | "ClusterRole" => role(write, old, new, context),
-        _ => binding(world, write, new, context),
+        _ => binding(staged, write, new, context),
     }
 }
 
 /// True if only metadata other than labels differs. Labels matter because aggregated roles select
 /// by them.
-fn same_rights(old: &Value, new: &Value) -> bool {
+fn same_permissions(old: &Value, new: &Value) -> bool {
     let same = |field: &str| old.get(field) == new.get(field);
     let labels = |object: &Value| object.pointer("/metadata/labels").cloned();
     ["rules", "aggregationRule", "roleRef", "subjects"]
@@ -68,11 +73,11 @@ fn same_rights(old: &Value, new: &Value) -> bool {
 }
 
 fn role(
-    write: &Write,
+    write: &ObjectWrite,
     old: Option<&Value>,
     new: &Value,
-    context: &Context<'_>,
-) -> Result<(), Failure> {
+    context: &WriteContext<'_>,
+) -> Result<(), StatusError> {
     if may(
         write,
         context,
@@ -83,22 +88,22 @@ fn role(
         return Ok(());
     }
     let refuse = |text: &str| refusal(write, new, text);
-    covered(write, &Rule::of(new), context).map_err(|text| refuse(&text))?;
-    let is_aggregated = |role: &Value| !gathers(role).is_empty();
+    covered(write, &PolicyRule::of(new), context).map_err(|text| refuse(&text))?;
+    let is_aggregated = |role: &Value| !aggregation_selectors(role).is_empty();
     if is_aggregated(new) || old.is_some_and(is_aggregated) {
         const TEXT: &str = "must have cluster-admin privileges to use the aggregationRule";
-        let everything = [Rule::everything(), Rule::everywhere()];
+        let everything = [PolicyRule::everything(), PolicyRule::everywhere()];
         covered(write, &everything, context).map_err(|_missing| refuse(TEXT))?;
     }
     Ok(())
 }
 
 fn binding(
-    world: &mut World,
-    write: &Write,
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
     new: &Value,
-    context: &Context<'_>,
-) -> Result<(), Failure> {
+    context: &WriteContext<'_>,
+) -> Result<(), StatusError> {
     let name = new["roleRef"]["name"].as_str().unwrap_or_default();
     let plural = match new["roleRef"]["kind"].as_str() {
         Some("Role") => "roles",
@@ -107,56 +112,70 @@ fn binding(
     if may(write, context, "bind", plural, name) {
         return Ok(());
     }
-    let rules = rules_of(world, write, plural, name, context)?;
+    let rules = rules_of(staged, write, plural, name, context)?;
     covered(write, &rules, context).map_err(|text| refusal(write, new, &text))
 }
 
-/// The rules that a role grants. They are read from the world: the same transaction may have just
-/// written the role, and the read guards the commit.
+/// Returns the rules that a role grants. They are read through the staged transaction, because it
+/// may have just written the role, and because the read guards the commit.
 fn rules_of(
-    world: &mut World,
-    write: &Write,
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
     plural: &str,
     name: &str,
-    context: &Context<'_>,
-) -> Result<Vec<Rule>, Failure> {
+    context: &WriteContext<'_>,
+) -> Result<Vec<PolicyRule>, StatusError> {
     let namespace = write.namespace.as_deref().filter(|_| plural == "roles");
     let key = keys::object(GROUP, plural, namespace, name);
-    let role: Option<Arc<Value>> = world.read(&key);
-    let role = role.ok_or_else(|| Failure::not_found(&Gr::new(GROUP, plural), name))?;
-    let gathered = || context.authorizer.cluster_role(name);
-    match (!gathers(&role).is_empty()).then(gathered).flatten() {
+    let role: Option<Arc<Value>> = staged.read(&key);
+    let role =
+        role.ok_or_else(|| StatusError::not_found(&GroupResource::new(GROUP, plural), name))?;
+    let aggregated = || context.authorizer.cluster_role(name);
+    match (!aggregation_selectors(&role).is_empty())
+        .then(aggregated)
+        .flatten()
+    {
         Some(rules) => Ok(rules.to_vec()),
-        None => Ok(Rule::of(&role)),
+        None => Ok(PolicyRule::of(&role)),
     }
 }
 
-fn may(write: &Write, context: &Context<'_>, verb: &str, plural: &str, name: &str) -> bool {
-    let asked = Attributes {
+fn may(
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
+    verb: &str,
+    plural: &str,
+    name: &str,
+) -> bool {
+    let attrs = RequestAttributes {
         verb: verb.to_owned(),
         group: GROUP.to_owned(),
         version: "*".to_owned(),
         resource: plural.to_owned(),
         namespace: write.namespace.clone().unwrap_or_default(),
         name: name.to_owned(),
-        ..Attributes::default()
+        ..RequestAttributes::default()
     };
-    context.authorizer.why(context.user, &asked).is_some()
+    context.authorizer.why(context.user, &attrs).is_some()
 }
 
-fn covered(write: &Write, wanted: &[Rule], context: &Context<'_>) -> Result<(), String> {
+fn covered(
+    write: &ObjectWrite,
+    wanted: &[PolicyRule],
+    context: &WriteContext<'_>,
+) -> Result<(), String> {
     let namespace = write.namespace.as_deref().unwrap_or_default();
     let held = context.authorizer.rules(context.user, namespace);
-    let held: Vec<&Rule> = held.iter().flat_map(|rules| rules.iter()).collect();
+    let held: Vec<&PolicyRule> = held.iter().flat_map(|rules| rules.iter()).collect();
     cover::check(&held, wanted).map_err(|gap| describe(&gap, context))
 }
 
-fn describe(gap: &Gap, context: &Context<'_>) -> String {
+fn describe(gap: &CoverageError, context: &WriteContext<'_>) -> String {
     let user = context.user;
     let lines = match gap {
-        Gap::TooMany => "more than can be listed".to_owned(),
-        Gap::Missing(missing) => {
-            let mut lines: Vec<String> = missing.iter().map(Rule::to_string).collect();
+        CoverageError::TooMany => "more than can be listed".to_owned(),
+        CoverageError::Missing(missing) => {
+            let mut lines: Vec<String> = missing.iter().map(PolicyRule::to_string).collect();
             lines.sort();
             let more = lines.len().saturating_sub(LINES_MAX);
             lines.truncate(LINES_MAX);
@@ -173,6 +192,10 @@ fn describe(gap: &Gap, context: &Context<'_>) -> String {
     )
 }
 
-fn refusal(write: &Write, object: &Value, text: &str) -> Failure {
-    Failure::forbidden(&write.resource.gr(), metadata::text(object, "name"), text)
+fn refusal(write: &ObjectWrite, object: &Value, text: &str) -> StatusError {
+    StatusError::forbidden(
+        &write.resource.group_resource(),
+        metadata::text(object, "name"),
+        text,
+    )
 }

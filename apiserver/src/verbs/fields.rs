@@ -2,21 +2,21 @@
 //! has done it already.
 
 use objects::body::Media;
-use objects::managed::apply::same_but_for_owners;
-use objects::managed::ledger::{Claim, Ledger, is_reset};
+use objects::managed::apply::same_except_managed_fields;
+use objects::managed::managers::{ManagedFields, ManagerWrite, is_reset};
 use objects::metadata;
 use serde_json::Value;
 
-use crate::write::{Action, Context, Write};
+use crate::write::{ObjectWrite, WriteAction, WriteContext};
 
 const FIELD: &str = "managedFields";
 
-fn is_applied(write: &Write) -> bool {
-    write.action == Action::Patch(Media::Apply)
+fn is_applied(write: &ObjectWrite) -> bool {
+    write.action == WriteAction::Patch(Media::Apply)
 }
 
-/// Sets the owners of a new object.
-pub fn on_create(write: &Write, object: &mut Value, context: &Context<'_>) {
+/// Sets the managedFields of a new object.
+pub fn on_create(write: &ObjectWrite, object: &mut Value, context: &WriteContext<'_>) {
     if is_applied(write) {
         return;
     }
@@ -24,19 +24,19 @@ pub fn on_create(write: &Write, object: &mut Value, context: &Context<'_>) {
     if context.author.tracked {
         let resource = &write.resource;
         let changes = resource.scope("").changes(resource.type_(), None, object);
-        let mut ledger = Ledger::default();
+        let mut ledger = ManagedFields::default();
         claim(write, context, |claim| ledger.update(&changes, claim));
         put(object, ledger.encode());
     }
 }
 
-/// Sets the owners of an updated object. `given` is the managedFields of the client.
+/// Sets the managedFields of an updated object. `given` is what the client sent.
 pub fn on_update(
-    write: &Write,
+    write: &ObjectWrite,
     old: &Value,
     new: &mut Value,
     given: Option<Value>,
-    context: &Context<'_>,
+    context: &WriteContext<'_>,
 ) {
     let before = old["metadata"].get(FIELD);
     let owners = if is_applied(write) {
@@ -47,69 +47,73 @@ pub fn on_update(
         disowned(write, old, new)
     };
     match owners {
-        Owners::AsBefore => put(new, before.cloned()),
-        Owners::Now(owners) => put(new, owners),
+        ManagedFieldsUpdate::AsBefore => put(new, before.cloned()),
+        ManagedFieldsUpdate::Now(owners) => put(new, owners),
     }
 }
 
-enum Owners {
+enum ManagedFieldsUpdate {
     AsBefore,
     Now(Option<Value>),
 }
 
 /// Keeps the old entry if an apply changes only its time.
-fn applied(old: &Value, new: &Value, given: Option<Value>) -> Owners {
+fn applied(old: &Value, new: &Value, given: Option<Value>) -> ManagedFieldsUpdate {
     let before = old["metadata"].get(FIELD);
     let agree = || {
-        let (before, now) = (Ledger::decode(before), Ledger::decode(given.as_ref()));
+        let (before, now) = (
+            ManagedFields::decode(before),
+            ManagedFields::decode(given.as_ref()),
+        );
         before.is_ok_and(|before| now.is_ok_and(|now| now.agrees(&before)))
     };
-    if same_but_for_owners(old, new) && agree() {
-        Owners::AsBefore
+    if same_except_managed_fields(old, new) && agree() {
+        ManagedFieldsUpdate::AsBefore
     } else {
-        Owners::Now(given)
+        ManagedFieldsUpdate::Now(given)
     }
 }
 
 fn tracked(
-    write: &Write,
+    write: &ObjectWrite,
     old: &Value,
     new: &Value,
     given: Option<Value>,
-    context: &Context<'_>,
-) -> Owners {
+    context: &WriteContext<'_>,
+) -> ManagedFieldsUpdate {
     let before = old["metadata"].get(FIELD);
     // Only writes of the object itself may set managedFields.
     let given = given.filter(|_| write.subresource.is_empty());
     if given.as_ref().is_some_and(is_reset) {
-        return Owners::Now(None);
+        return ManagedFieldsUpdate::Now(None);
     }
     let theirs = given.filter(|given| Some(given) != before);
-    let theirs = theirs.and_then(|given| Ledger::decode(Some(&given)).ok());
+    let theirs = theirs.and_then(|given| ManagedFields::decode(Some(&given)).ok());
     let theirs = theirs.filter(|ledger| !ledger.is_empty());
     if theirs.is_none() && before.is_none() {
-        // Nobody has applied the object yet, and it was not tracked from the start.
-        return Owners::AsBefore;
+        // The object has never been applied, and was not tracked from its creation.
+        return ManagedFieldsUpdate::AsBefore;
     }
     let (resource, type_) = (&write.resource, write.resource.type_());
     let changes = resource
         .scope(&write.subresource)
         .changes(type_, Some(old), new);
     if theirs.is_none() && changes.is_empty() {
-        return Owners::AsBefore;
+        return ManagedFieldsUpdate::AsBefore;
     }
-    let mut ledger = theirs.unwrap_or_else(|| Ledger::decode(before).unwrap_or_default());
+    let mut ledger = theirs.unwrap_or_else(|| ManagedFields::decode(before).unwrap_or_default());
     if ledger.is_empty() {
-        return Owners::AsBefore;
+        return ManagedFieldsUpdate::AsBefore;
     }
     ledger.refresh(type_, |version| is_served(write, context, version));
     claim(write, context, |claim| ledger.update(&changes, claim));
-    Owners::Now(ledger.encode())
+    ManagedFieldsUpdate::Now(ledger.encode())
 }
 
-/// A write of the cluster's own programs: they own nothing, but others lose the fields that they
-/// change. Their most frequent write, a status that nobody else writes, is skipped.
-fn disowned(write: &Write, old: &Value, new: &Value) -> Owners {
+/// Handles a write by the cluster's own components: they own no fields, but other managers lose the
+/// fields that they change. Their most frequent write, a status that no other manager owns, is
+/// skipped.
+fn disowned(write: &ObjectWrite, old: &Value, new: &Value) -> ManagedFieldsUpdate {
     let before = old["metadata"].get(FIELD);
     let of_status = |entry: &Value| entry.get("subresource").is_some_and(|s| s == "status");
     let entries = before
@@ -117,24 +121,28 @@ fn disowned(write: &Write, old: &Value, new: &Value) -> Owners {
         .map_or(&[][..], Vec::as_slice);
     let status_only = write.subresource == "status" && !entries.iter().any(of_status);
     if entries.is_empty() || status_only {
-        return Owners::AsBefore;
+        return ManagedFieldsUpdate::AsBefore;
     }
     let (resource, type_) = (&write.resource, write.resource.type_());
     let changes = resource
         .scope(&write.subresource)
         .changes(type_, Some(old), new);
-    match Ledger::decode(before) {
+    match ManagedFields::decode(before) {
         Ok(mut ledger) if !changes.is_empty() => {
             ledger.disown(&changes);
-            Owners::Now(ledger.encode())
+            ManagedFieldsUpdate::Now(ledger.encode())
         }
-        Ok(_) | Err(_) => Owners::AsBefore,
+        Ok(_) | Err(_) => ManagedFieldsUpdate::AsBefore,
     }
 }
 
 /// Calls `with` for the manager of a write.
-pub fn claim<T>(write: &Write, context: &Context<'_>, with: impl FnOnce(&Claim<'_>) -> T) -> T {
-    with(&Claim {
+pub fn claim<T>(
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
+    with: impl FnOnce(&ManagerWrite<'_>) -> T,
+) -> T {
+    with(&ManagerWrite {
         manager: context.author.name,
         api_version: &write.resource.api_version(),
         subresource: &write.subresource,
@@ -143,7 +151,7 @@ pub fn claim<T>(write: &Write, context: &Context<'_>, with: impl FnOnce(&Claim<'
 }
 
 /// True if the resource has this served version, `group/version` or `v1`.
-pub fn is_served(write: &Write, context: &Context<'_>, api_version: &str) -> bool {
+pub fn is_served(write: &ObjectWrite, context: &WriteContext<'_>, api_version: &str) -> bool {
     let resource = &write.resource;
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
     let is_own = group == resource.group && version == resource.version;

@@ -1,158 +1,162 @@
-//! Runs admission on a write, in Kubernetes' order. First come the steps that may change the
-//! object: defaults from limit ranges, mutating webhooks, then the confinement of tasks. The steps
-//! that may refuse the final object follow: permissions and security levels, limit ranges, policies,
-//! validating webhooks, and quotas last.
+//! Runs admission on a write, in Kubernetes' order. The mutating steps come first: LimitRange
+//! defaults, mutating webhooks, then the confinement of tasks. The validating steps follow on the
+//! final object: permissions and Pod Security levels, LimitRange, policies, validating webhooks,
+//! and quotas last.
 
 use std::sync::Arc;
 
 use objects::body::Media;
-use objects::registry::Special;
+use objects::registry::SpecialKind;
 use objects::registry::builtin::admission::{GROUP, POLICIES, QUOTAS};
-use objects::status::Failure;
+use objects::status::StatusError;
 use objects::user::{AGENTS, User};
 use objects::{metadata, object};
 use serde_json::{Value, json};
 
 use super::readmit;
-use crate::admission::matching::{Asked, name_of};
-use crate::admission::rulings::Rulings;
-use crate::admission::snapshot::Snapshot;
-use crate::admission::webhooks::{self, Asking, Webhook};
-use crate::admission::{limits, policy, quota, typing};
+use crate::admission::matching::{AdmissionRequest, name_of};
+use crate::admission::snapshot::AdmissionSnapshot;
+use crate::admission::webhook_calls::WebhookCalls;
+use crate::admission::webhooks::{self, AdmissionWebhook, WebhookDispatch};
+use crate::admission::{limits, policy, quota, type_checking};
 use crate::special::author::{self, is_remade};
 use crate::special::task::security;
 use crate::special::{agent, naming, pool_access};
-use crate::world::World;
-use crate::write::{Action, Context, Write};
+use crate::staged_txn::StagedTxn;
+use crate::write::{ObjectWrite, WriteAction, WriteContext};
 
-/// Completes a new object, or one that replaces `old`. Answers warnings.
+/// Runs the mutating steps on a new object, or on one that replaces `old`. Returns warnings.
 ///
 /// # Errors
-/// Admission refuses it.
+/// Admission rejects the write.
 pub fn mutate(
-    world: &mut World,
-    write: &Write,
-    context: &Context<'_>,
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
     object: &mut Value,
     old: Option<&Value>,
-) -> Result<Vec<String>, Failure> {
+) -> Result<Vec<String>, StatusError> {
     if write.is_task() && (old.is_none() || is_remade(write, context.user)) {
-        let items = limits::items(world.view(), namespace(write));
+        let items = limits::items(staged.view(), namespace(write));
         limits::fill(&items, object);
     }
-    settle_own(world, write, context, object, old)?;
-    let (changed, warnings) = match concerned(write, context) {
-        Some(sources) => ask_mutating(world, write, context, sources, Some(object), old)?,
+    settle_own(staged, write, context, object, old)?;
+    let (changed, warnings) = match sources_for(write, context) {
+        Some(sources) => run_mutating(staged, write, context, sources, Some(object), old)?,
         None => (None, Vec::new()),
     };
     if let Some(changed) = changed {
         *object = changed;
-        settle_own(world, write, context, object, old)?;
+        settle_own(staged, write, context, object, old)?;
     }
     if sets_processes(write, context, old) {
-        let before = before_remake(world, write, context, old);
-        security::confine(world, write, context, object, before.as_ref().or(old));
+        let before = before_remake(staged, write, context, old);
+        security::confine(staged, write, context, object, before.as_ref().or(old));
     }
     author::record(write, context.user, object, old);
     Ok(warnings)
 }
 
-/// Checks an object in its final form. Answers warnings.
+/// Runs the validating steps on the final object. Returns warnings.
 ///
 /// # Errors
-/// Admission refuses it.
+/// Admission rejects the write.
 pub fn validate(
-    world: &mut World,
-    write: &Write,
-    context: &Context<'_>,
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
     object: &Value,
     old: Option<&Value>,
-) -> Result<Vec<String>, Failure> {
-    pool_access::check(world, write, context, object, old)?;
-    let before = before_remake(world, write, context, old);
+) -> Result<Vec<String>, StatusError> {
+    pool_access::check(staged, write, context, object, old)?;
+    let before = before_remake(staged, write, context, old);
     let old = before.as_ref().or(old);
     agent::check(write, context.user, object, old)?;
     let mut warnings = remarks(write, object, old);
     if sets_processes(write, context, old) {
-        warnings.extend(security::check(world, write, context, object, old)?);
+        warnings.extend(security::check(staged, write, context, object, old)?);
     }
     let changed =
         |field: &str| old.is_none_or(|old| old["spec"].get(field) != object["spec"].get(field));
     if write.is_task()
-        && is_judged(write, context, old)
+        && is_enforced(write, context, old)
         && (changed("resources") || changed("limits"))
     {
-        let items = limits::items(world.view(), namespace(write));
+        let items = limits::items(staged.view(), namespace(write));
         let problems = limits::problems(&items, object);
         if !problems.is_empty() {
-            return Err(forbidden(write, object, &limits::sentence(&problems)));
+            return Err(forbidden(write, object, &limits::aggregate(&problems)));
         }
     }
-    if let Some(desk) = concerned(write, context) {
-        warnings.extend(ask_validating(
-            world,
+    if let Some(admission) = sources_for(write, context) {
+        warnings.extend(run_validating(
+            staged,
             write,
             context,
-            desk,
+            admission,
             Some(object),
             old,
         )?);
     }
-    charge(world, write, context, object, old)?;
+    charge(staged, write, context, object, old)?;
     Ok(warnings)
 }
 
-/// Checks a deletion. Answers warnings.
+/// Runs admission on a deletion. Returns warnings.
 ///
 /// # Errors
-/// Admission refuses it.
+/// Admission rejects the deletion.
 pub fn delete(
-    world: &mut World,
-    write: &Write,
-    context: &Context<'_>,
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
     old: &Value,
-) -> Result<Vec<String>, Failure> {
-    let Some(desk) = concerned(write, context) else {
+) -> Result<Vec<String>, StatusError> {
+    let Some(admission) = sources_for(write, context) else {
         return Ok(Vec::new());
     };
-    let (_, mut warnings) = ask_mutating(world, write, context, desk, None, Some(old))?;
-    warnings.extend(ask_validating(
-        world,
+    let (_, mut warnings) = run_mutating(staged, write, context, admission, None, Some(old))?;
+    warnings.extend(run_validating(
+        staged,
         write,
         context,
-        desk,
+        admission,
         None,
         Some(old),
     )?);
     Ok(warnings)
 }
 
-/// What is valid and hardly meant, if this write says it.
-fn remarks(write: &Write, object: &Value, old: Option<&Value>) -> Vec<String> {
+/// Returns warnings about values in this write that are valid but probably unintended.
+fn remarks(write: &ObjectWrite, object: &Value, old: Option<&Value>) -> Vec<String> {
     let resource = &write.resource;
     let is_new = old.is_none_or(|old| old["spec"] != object["spec"]);
     if resource.group != manifests::kinds::GROUP || !write.subresource.is_empty() || !is_new {
         return Vec::new();
     }
-    manifests::validate::remarks(&resource.kind, object)
+    manifests::validate::warnings(&resource.kind, object)
 }
 
-type Sources<'a> = (&'a Snapshot, &'a Rulings);
+type AdmissionSources<'a> = (&'a AdmissionSnapshot, &'a WebhookCalls);
 
 /// The webhooks and policies for this write.
-fn concerned<'a>(write: &Write, context: &Context<'a>) -> Option<Sources<'a>> {
-    let snapshot = context.desk.snapshot?;
-    let applies = snapshot.concerns(&write.resource) && !is_exempt(write, context.user);
-    applies.then_some((snapshot, context.desk.rulings?))
+fn sources_for<'a>(
+    write: &ObjectWrite,
+    context: &WriteContext<'a>,
+) -> Option<AdmissionSources<'a>> {
+    let snapshot = context.admission.snapshot?;
+    let applies = snapshot.applies_to(&write.resource) && !is_exempt(write, context.user);
+    applies.then_some((snapshot, context.admission.webhook_calls?))
 }
 
-/// True for the operations by which the cluster's own programs run it: a failing webhook must not keep tasks from
-/// ending, or leaders from leading. Whatever else they create is admitted like anybody's.
-fn is_exempt(write: &Write, user: &User) -> bool {
+/// Returns true for the operations with which the cluster's own components keep it running: a
+/// failing webhook must not stop tasks from ending or leaders from leading. Anything else that they
+/// create goes through admission as usual.
+fn is_exempt(write: &ObjectWrite, user: &User) -> bool {
     let resource = &write.resource;
     let is_record = matches!(
         resource.special,
-        Special::Event | Special::Lease | Special::Offer
+        SpecialKind::Event | SpecialKind::Lease | SpecialKind::Offer
     );
     // Status, bindings and offers.
     let is_report = is_record || !write.subresource.is_empty();
@@ -161,28 +165,30 @@ fn is_exempt(write: &Write, user: &User) -> bool {
     }
     // Finalizers, retries, evictions, drains and garbage collection.
     let is_lifecycle = match write.action {
-        Action::Create | Action::Apply | Action::Patch(Media::Apply) => false,
-        Action::Update | Action::Patch(_) | Action::Delete(_) => !is_remade(write, user),
+        WriteAction::Create | WriteAction::Apply | WriteAction::Patch(Media::Apply) => false,
+        WriteAction::Update | WriteAction::Patch(_) | WriteAction::Delete(_) => {
+            !is_remade(write, user)
+        }
     };
     user.is_system() && (is_report || is_lifecycle)
 }
 
-/// A refusal for a controller is 403, whatever the webhook's code. After a 500 it would send the transaction again
-/// until the webhook is back, and its other writes would wait.
-fn definite(context: &Context<'_>, failure: Failure) -> Failure {
+/// Turns any webhook rejection of a controller's write into 403. After a 500 the controller would
+/// retry the transaction until the webhook is back, and its other writes would wait.
+fn definite(context: &WriteContext<'_>, failure: StatusError) -> StatusError {
     if !context.user.is_system() || failure.is_undecided() || failure.code() == 403 {
         return failure;
     }
-    Failure::forbidden_text(failure.message())
+    StatusError::forbidden_text(failure.message())
 }
 
-fn asked<'a>(
-    write: &'a Write,
-    context: &'a Context<'_>,
+fn admission_request<'a>(
+    write: &'a ObjectWrite,
+    context: &'a WriteContext<'_>,
     object: Option<&'a Value>,
     old: Option<&'a Value>,
-) -> Asked<'a> {
-    Asked {
+) -> AdmissionRequest<'a> {
+    AdmissionRequest {
         operation: match (object, old) {
             (None, _) => "DELETE",
             (Some(_), None) => "CREATE",
@@ -197,90 +203,100 @@ fn asked<'a>(
         name: name_of(object, old),
         user: context.requester(),
         authorizer: &context.authorizer,
-        dry_run: context.desk.dry_run,
+        dry_run: context.admission.dry_run,
         object,
         old,
     }
 }
 
-/// Calls `question` with some webhooks.
-fn put<T>(
-    world: &mut World,
-    context: &Context<'_>,
-    rulings: &Rulings,
-    hooks: &[Arc<Webhook>],
-    question: impl FnOnce(&mut Asking<'_>) -> Result<T, Failure>,
-) -> Result<T, Failure> {
-    question(&mut Asking {
+/// Calls `run` with a dispatch over these webhooks.
+fn with_dispatch<T>(
+    staged: &mut StagedTxn,
+    context: &WriteContext<'_>,
+    calls: &WebhookCalls,
+    hooks: &[Arc<AdmissionWebhook>],
+    run: impl FnOnce(&mut WebhookDispatch<'_>) -> Result<T, StatusError>,
+) -> Result<T, StatusError> {
+    run(&mut WebhookDispatch {
         hooks,
-        rulings,
+        calls,
         registry: context.registry,
-        world,
+        staged,
     })
 }
 
-fn ask_mutating(
-    world: &mut World,
-    write: &Write,
-    context: &Context<'_>,
-    (snapshot, rulings): Sources<'_>,
+fn run_mutating(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
+    (snapshot, webhook_calls): AdmissionSources<'_>,
     object: Option<&Value>,
     old: Option<&Value>,
-) -> Result<(Option<Value>, Vec<String>), Failure> {
-    let asked = asked(write, context, object, old);
+) -> Result<(Option<Value>, Vec<String>), StatusError> {
+    let attrs = admission_request(write, context, object, old);
     let apply =
         |present: &Value, patch: &Value| readmit::patched(write, context, present, old, patch);
-    put(world, context, rulings, &snapshot.mutating, |asking| {
-        webhooks::mutate(asking, &asked, &apply)
-    })
+    with_dispatch(
+        staged,
+        context,
+        webhook_calls,
+        &snapshot.mutating,
+        |dispatch| webhooks::mutate(dispatch, &attrs, &apply),
+    )
     .map_err(|failure| definite(context, failure))
 }
 
-fn ask_validating(
-    world: &mut World,
-    write: &Write,
-    context: &Context<'_>,
-    (snapshot, rulings): Sources<'_>,
+fn run_validating(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
+    (snapshot, webhook_calls): AdmissionSources<'_>,
     object: Option<&Value>,
     old: Option<&Value>,
-) -> Result<Vec<String>, Failure> {
-    let asked = asked(write, context, object, old);
+) -> Result<Vec<String>, StatusError> {
+    let attrs = admission_request(write, context, object, old);
     let policies = &snapshot.policies;
     let refused = |failure| definite(context, failure);
-    let mut warnings = rulings
-        .note(|notes| policy::validate(world, policies, context.registry, &asked, notes))
+    let mut warnings = webhook_calls
+        .with_annotations(|notes| {
+            policy::validate(staged, policies, context.registry, &attrs, notes)
+        })
         .map_err(refused)?;
-    let said = put(world, context, rulings, &snapshot.validating, |asking| {
-        webhooks::validate(asking, &asked)
-    });
+    let said = with_dispatch(
+        staged,
+        context,
+        webhook_calls,
+        &snapshot.validating,
+        |dispatch| webhooks::validate(dispatch, &attrs),
+    );
     warnings.extend(said.map_err(refused)?);
     Ok(warnings)
 }
 
-/// Charges quotas for a new object in a namespace, also for tasks that controllers create for
-/// users. Reports of what has happened are never refused.
+/// Charges quotas for a new namespaced object, including tasks that controllers create for users.
+/// Status reports are never rejected.
 fn charge(
-    world: &mut World,
-    write: &Write,
-    context: &Context<'_>,
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
     object: &Value,
     old: Option<&Value>,
-) -> Result<(), Failure> {
-    if !write.resource.namespaced || !is_judged(write, context, old) {
+) -> Result<(), StatusError> {
+    if !write.resource.namespaced || !is_enforced(write, context, old) {
         return Ok(());
     }
-    let change = quota::Change {
+    let change = quota::QuotaChange {
         group: &write.resource.group,
         plural: &write.resource.plural,
         namespace: namespace(write),
         old,
         new: object,
     };
-    quota::charge(world, &change).map_err(|text| forbidden(write, object, &text))
+    quota::charge(staged, &change).map_err(|text| forbidden(write, object, &text))
 }
 
-/// True if quotas and limits may refuse this write.
-fn is_judged(write: &Write, context: &Context<'_>, old: Option<&Value>) -> bool {
+/// Returns true if quotas and limits apply to this write.
+fn is_enforced(write: &ObjectWrite, context: &WriteContext<'_>, old: Option<&Value>) -> bool {
     let made_by_controllers = write.is_task() && (old.is_none() || is_remade(write, context.user));
     write.subresource.is_empty()
         && !context.user.is_in(AGENTS)
@@ -288,52 +304,57 @@ fn is_judged(write: &Write, context: &Context<'_>, old: Option<&Value>) -> bool 
 }
 
 /// True if a user's write, or a controller's for a user, may change what a task or the members of a group run.
-fn sets_processes(write: &Write, context: &Context<'_>, old: Option<&Value>) -> bool {
+fn sets_processes(write: &ObjectWrite, context: &WriteContext<'_>, old: Option<&Value>) -> bool {
     let resource = &write.resource;
     resource.group == manifests::kinds::GROUP
         && matches!(resource.kind.as_str(), "Task" | "TaskGroup")
-        && is_judged(write, context, old)
+        && is_enforced(write, context, old)
 }
 
-/// A task that is remade, as it was before this transaction: the first step has emptied what the second one fills.
+/// For a task that is being rewritten, returns it as it was before this transaction, whose first
+/// step cleared the fields that the second one sets.
 fn before_remake(
-    world: &World,
-    write: &Write,
-    context: &Context<'_>,
+    staged: &StagedTxn,
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
     old: Option<&Value>,
 ) -> Option<Value> {
     old.filter(|_| is_remade(write, context.user))?;
-    let item = world.view().get(&write.key())?;
-    Some(object::decode(&world.vault().open(item)))
+    let item = staged.view().get(&write.key())?;
+    Some(object::decode(&staged.vault().open(item)))
 }
 
-fn namespace(write: &Write) -> &str {
+fn namespace(write: &ObjectWrite) -> &str {
     write.namespace.as_deref().unwrap_or_default()
 }
 
-fn forbidden(write: &Write, object: &Value, text: &str) -> Failure {
-    Failure::forbidden(&write.resource.gr(), metadata::text(object, "name"), text)
+fn forbidden(write: &ObjectWrite, object: &Value, text: &str) -> StatusError {
+    StatusError::forbidden(
+        &write.resource.group_resource(),
+        metadata::text(object, "name"),
+        text,
+    )
 }
 
 /// Fills the status of definitions, quotas and policies as they are written.
 fn settle_own(
-    world: &mut World,
-    write: &Write,
-    context: &Context<'_>,
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
     object: &mut Value,
     old: Option<&Value>,
-) -> Result<(), Failure> {
+) -> Result<(), StatusError> {
     let resource = &write.resource;
-    if resource.special == Special::Definition && write.subresource.is_empty() {
-        naming::settle(world, context, object, old);
+    if resource.special == SpecialKind::Definition && write.subresource.is_empty() {
+        naming::settle(staged, context, object, old);
     }
     if resource.group.is_empty() && resource.plural == QUOTAS && write.subresource.is_empty() {
-        let mut tally = quota::Tally::default();
-        object["status"] = quota::status(world.view(), object, namespace(write), &mut tally);
+        let mut tally = quota::QuotaUsageCache::default();
+        object["status"] = quota::status(staged.view(), object, namespace(write), &mut tally);
     }
     if resource.group == GROUP && resource.plural == POLICIES && write.subresource.is_empty() {
         let generation = object["metadata"]["generation"].clone();
-        let checked = match typing::warnings(&object["spec"], context.registry) {
+        let checked = match type_checking::warnings(&object["spec"], context.registry) {
             warnings if warnings.is_empty() => json!({}),
             warnings => json!({"expressionWarnings": warnings}),
         };

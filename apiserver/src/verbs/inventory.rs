@@ -1,103 +1,107 @@
-//! What an agent knows and a restored cluster does not: the runs that began after the snapshot.
+//! Reconciles an agent's inventory with a restored cluster, which does not know the runs that
+//! started after the snapshot.
 //!
-//! | the cluster has | |
+//! | the cluster has | action |
 //! |---|---|
-//! | the task with this run, here | nothing: the agent reports it as always |
+//! | the task with this run, on this agent | none: the agent reports its status as usual |
 //! | the task as it was before this run | the run is adopted |
-//! | the task with a later run, or with this one elsewhere | nothing: the agent stops it, as it is bound here no longer |
-//! | no such task | an event says so, and the agent stops it |
+//! | the task with a later run, or with this run on another agent | none: the agent stops it, because it is no longer bound there |
+//! | no such task | an event is emitted, and the agent stops it |
 
 use jiff::Timestamp;
 use manifests::kinds::{API_VERSION, GROUP, TaskSpec, TaskStatus};
 use manifests::lifecycle::TaskState;
-use manifests::ports::Taken;
-use manifests::wire::{Inventory, KnownRun};
-use objects::body::Input;
+use manifests::ports::TaskAllocation;
+use manifests::wire::{AgentInventory, KnownRun};
+use objects::body::ParsedBody;
 use objects::params::FieldValidation;
-use objects::status::{Failure, Gr};
+use objects::status::{GroupResource, StatusError};
 use objects::{keys, metadata, object};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::accept::seat::Seat;
-use super::{Answer, create};
-use crate::world::World;
-use crate::write::{Action, Context, Write};
+use super::accept::placement::TaskPlacement;
+use super::{PlannedResult, create};
+use crate::staged_txn::StagedTxn;
+use crate::write::{ObjectWrite, WriteAction, WriteContext};
 
-/// Most bytes of the names in one event, whose message has at most 1024 characters.
+/// Maximum total length of the names in one event, whose message has at most 1024 characters.
 const NAMES_BYTES_MAX: usize = 700;
 
-/// What follows for a run that an agent knows.
+/// How a run in an agent's inventory relates to the cluster's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum InventoryVerdict {
     /// The cluster has it.
     Known,
     /// The cluster has the task as it was before this run.
     Adopted,
     /// The cluster has a later run, or has this one on another agent.
-    Past,
+    Superseded,
     /// The cluster has no such task.
     Unknown,
 }
 
-/// Takes in a part of what an agent knows.
+/// Applies one batch of an agent's inventory.
 ///
 /// # Errors
-/// 404 if the agent is not registered, and whatever keeps an event from being written for now.
+/// 404 if the agent is not registered, or a transient failure to write an event.
 pub fn take(
-    world: &mut World,
-    context: &mut Context<'_>,
+    staged: &mut StagedTxn,
+    context: &mut WriteContext<'_>,
     agent: &str,
-    told: &Inventory,
-) -> Result<Vec<Answer>, Failure> {
+    reported: &AgentInventory,
+) -> Result<Vec<PlannedResult>, StatusError> {
     let own = keys::object(GROUP, "agents", None, agent);
-    let item = world.view().get(&own);
-    let item = item.ok_or_else(|| Failure::not_found(&Gr::new(GROUP, "agents"), agent))?;
-    let mut strangers = Vec::new();
-    for run in &told.runs {
+    let item = staged.view().get(&own);
+    let item =
+        item.ok_or_else(|| StatusError::not_found(&GroupResource::new(GROUP, "agents"), agent))?;
+    let mut unknown = Vec::new();
+    for run in &reported.runs {
         let key = keys::object(GROUP, "tasks", Some(&run.namespace), &run.name);
-        // Only what is adopted guards the write: the statuses of all others change all the time.
-        let task = world.view().get(&key).map(|item| object::decode(&item));
-        match judge(task.as_ref(), run, agent) {
-            Verdict::Known | Verdict::Past => {}
-            Verdict::Adopted => {
-                // A task of another release that cannot be read must not silence the agent.
-                let task = world.read(&key);
+        // Only adopted tasks guard the write, because the statuses of all others change all the
+        // time.
+        let task = staged.view().get(&key).map(|item| object::decode(&item));
+        match classify(task.as_ref(), run, agent) {
+            InventoryVerdict::Known | InventoryVerdict::Superseded => {}
+            InventoryVerdict::Adopted => {
+                // A task from another release that cannot be parsed must not block the rest of the
+                // inventory.
+                let task = staged.read(&key);
                 let task =
                     task.and_then(|task| adopt((*task).clone(), run, agent, context.now).ok());
                 if let Some(task) = task {
-                    world.put(&key, task);
+                    staged.put(&key, task);
                 }
             }
-            Verdict::Unknown if run.is_over => {}
-            Verdict::Unknown => strangers.push(format!("{}/{}", run.namespace, run.name)),
+            InventoryVerdict::Unknown if run.is_over => {}
+            InventoryVerdict::Unknown => unknown.push(format!("{}/{}", run.namespace, run.name)),
         }
     }
     let uid = metadata::text(&object::decode(&item), "uid").to_owned();
-    for names in sentences(&strangers) {
-        tell(
-            world,
+    for names in name_lists(&unknown) {
+        emit_event(
+            staged,
             context,
             event((agent, uid.as_str()), &names, context.now),
         )?;
     }
-    if told.is_last
-        && let Some(agent) = world.read(&own)
+    if reported.is_last
+        && let Some(agent) = staged.read(&own)
     {
         let mut agent = (*agent).clone();
-        agent["status"]["cluster"] = told.cluster.as_str().into();
-        world.put(&own, agent);
+        agent["status"]["cluster"] = reported.cluster.as_str().into();
+        staged.put(&own, agent);
     }
     Ok(Vec::new())
 }
 
-/// What follows for a run, by the task that has its name.
+/// Classifies a run, given the stored task of the same name.
 #[must_use]
-pub fn judge(task: Option<&Value>, run: &KnownRun, agent: &str) -> Verdict {
+pub fn classify(task: Option<&Value>, run: &KnownRun, agent: &str) -> InventoryVerdict {
     let is_same =
         |task: &&Value| task["kind"] == "Task" && metadata::text(task, "uid") == run.uid.as_str();
     let Some(task) = task.filter(is_same) else {
-        return Verdict::Unknown;
+        return InventoryVerdict::Unknown;
     };
     let status = &task["status"];
     let (attempt, own) = (
@@ -107,25 +111,25 @@ pub fn judge(task: Option<&Value>, run: &KnownRun, agent: &str) -> Verdict {
     let state = TaskState::deserialize(&status["state"]).unwrap_or_default();
     let is_here = task["spec"]["agent"] == agent;
     if own < attempt {
-        Verdict::Past
+        InventoryVerdict::Superseded
     } else if state == TaskState::Pending {
-        // Nobody may hold on to what is being deleted.
+        // A task that is being deleted is not adopted.
         if metadata::is_deleting(task) {
-            Verdict::Past
+            InventoryVerdict::Superseded
         } else {
-            Verdict::Adopted
+            InventoryVerdict::Adopted
         }
     } else if own == attempt {
         if is_here {
-            Verdict::Known
+            InventoryVerdict::Known
         } else {
-            Verdict::Past
+            InventoryVerdict::Superseded
         }
     } else if state.is_active() && !began_after(run, &status["boundAt"]) {
-        // Placed after the restore, because this agent was not heard from in time.
-        Verdict::Past
+        // It was placed after the restore, because this agent did not report in time.
+        InventoryVerdict::Superseded
     } else {
-        Verdict::Adopted
+        InventoryVerdict::Adopted
     }
 }
 
@@ -139,7 +143,7 @@ fn began_after(run: &KnownRun, bound_at: &Value) -> bool {
     }
 }
 
-/// The task, bound to the agent that has its run. The agent reports next how that is.
+/// Returns the task bound to the agent that has its run. The agent reports its status next.
 fn adopt(
     task: Value,
     run: &KnownRun,
@@ -154,19 +158,19 @@ fn adopt(
     };
     let reservation = run.reservation.as_deref().map(Value::from);
     let pool = run.pool.as_deref().map(Value::from);
-    let seat = Seat {
+    let placement = TaskPlacement {
         agent: &agent.into(),
         reservation: reservation.as_ref(),
         pool: pool.as_ref(),
         reason: "Adopted",
-        // Its agent alone knows which ports the run was given.
-        taken: &Taken::default(),
+        // Only the agent knows which ports the run was given.
+        taken: &TaskAllocation::default(),
     };
-    Ok(seat.take(task, &spec, &before, now))
+    Ok(placement.bind(task, &spec, &before, now))
 }
 
-/// The names in as few lists as events can hold.
-fn sentences(names: &[String]) -> Vec<String> {
+/// Joins the names into as few event-sized lists as possible.
+fn name_lists(names: &[String]) -> Vec<String> {
     let mut lists: Vec<String> = Vec::new();
     for name in names {
         match lists.last_mut() {
@@ -183,39 +187,43 @@ fn sentences(names: &[String]) -> Vec<String> {
 fn event((agent, uid): (&str, &str), names: &str, now: Timestamp) -> Value {
     let now = metadata::stamp(now);
     let message = format!(
-        "stops what this cluster does not know, because it was deleted, or is newer than the snapshot that \
-         the cluster was restored from: {names}"
+        "stopping tasks that this cluster does not know, because they were deleted or are newer \
+         than the snapshot that the cluster was restored from: {names}"
     );
     json!({
         "apiVersion": "v1", "kind": "Event",
         "metadata": {"generateName": format!("{agent}-"), "namespace": "default"},
         "involvedObject": {"apiVersion": API_VERSION, "kind": "Agent", "name": agent, "uid": uid},
         "reason": "TaskUnknown", "message": message, "type": "Warning",
-        // An agent may only report what it names itself.
+        // An agent may only write events that name it as the source.
         "source": {"component": "stoa-agent", "host": agent},
         "count": 1, "firstTimestamp": now, "lastTimestamp": now,
     })
 }
 
-/// Writes the event, unless it is refused: the agent has to be heard all the same.
-fn tell(world: &mut World, context: &mut Context<'_>, event: Value) -> Result<(), Failure> {
+/// Writes the event. A rejection is only logged, because the inventory must still be applied.
+fn emit_event(
+    staged: &mut StagedTxn,
+    context: &mut WriteContext<'_>,
+    event: Value,
+) -> Result<(), StatusError> {
     let events = context.registry.by_plural("", "events");
-    let creation = Write {
-        action: Action::Create,
-        resource: events.ok_or_else(Failure::no_such_resource)?,
+    let creation = ObjectWrite {
+        action: WriteAction::Create,
+        resource: events.ok_or_else(StatusError::no_such_resource)?,
         namespace: Some("default".to_owned()),
         name: String::new(),
         subresource: String::new(),
-        input: Input::of(event),
+        input: ParsedBody::of(event),
         validation: FieldValidation::Ignore,
     };
-    match create::run(world, &creation, context) {
+    match create::run(staged, &creation, context) {
         Err(failure) if failure.is_undecided() || failure.is_redefined() => Err(failure),
         Ok(_) => Ok(()),
         Err(refused) => {
             tracing::warn!(
                 ?refused,
-                "the event about tasks that this cluster does not know is refused"
+                "cannot write the event about tasks that this cluster does not know"
             );
             Ok(())
         }
@@ -252,29 +260,65 @@ mod tests {
         let later = Some(11_000_000);
         let earlier = Some(9_000_000);
         let table = [
-            ("Pending", 1, "", run(1, later), Verdict::Adopted),
-            ("Pending", 1, "", run(3, None), Verdict::Adopted),
-            ("Pending", 1, "", run(0, later), Verdict::Past),
-            ("Running", 1, "a1", run(1, later), Verdict::Known),
-            ("Finished", 1, "a1", run(1, later), Verdict::Known),
-            ("Running", 1, "a2", run(1, later), Verdict::Past),
-            ("Running", 1, "a2", run(2, later), Verdict::Adopted),
-            ("Running", 1, "a2", run(2, earlier), Verdict::Past),
-            ("Running", 1, "a1", run(2, None), Verdict::Past),
-            ("Failed", 1, "a2", run(2, earlier), Verdict::Adopted),
+            ("Pending", 1, "", run(1, later), InventoryVerdict::Adopted),
+            ("Pending", 1, "", run(3, None), InventoryVerdict::Adopted),
+            (
+                "Pending",
+                1,
+                "",
+                run(0, later),
+                InventoryVerdict::Superseded,
+            ),
+            ("Running", 1, "a1", run(1, later), InventoryVerdict::Known),
+            ("Finished", 1, "a1", run(1, later), InventoryVerdict::Known),
+            (
+                "Running",
+                1,
+                "a2",
+                run(1, later),
+                InventoryVerdict::Superseded,
+            ),
+            ("Running", 1, "a2", run(2, later), InventoryVerdict::Adopted),
+            (
+                "Running",
+                1,
+                "a2",
+                run(2, earlier),
+                InventoryVerdict::Superseded,
+            ),
+            (
+                "Running",
+                1,
+                "a1",
+                run(2, None),
+                InventoryVerdict::Superseded,
+            ),
+            (
+                "Failed",
+                1,
+                "a2",
+                run(2, earlier),
+                InventoryVerdict::Adopted,
+            ),
         ];
         for (state, attempt, agent, run, wanted) in table {
             let task = task(state, attempt, agent);
-            let found = judge(Some(&task), &run, "a1");
+            let found = classify(Some(&task), &run, "a1");
             assert_eq!(found, wanted, "{state} {attempt} on {agent:?}: {run:?}");
         }
-        assert_eq!(judge(None, &run(0, later), "a1"), Verdict::Unknown);
+        assert_eq!(
+            classify(None, &run(0, later), "a1"),
+            InventoryVerdict::Unknown
+        );
         let other = KnownRun {
             uid: "v".to_owned(),
             ..run(0, later)
         };
         let task = task("Pending", 0, "");
-        assert_eq!(judge(Some(&task), &other, "a1"), Verdict::Unknown);
+        assert_eq!(
+            classify(Some(&task), &other, "a1"),
+            InventoryVerdict::Unknown
+        );
     }
 
     #[test]
@@ -294,9 +338,9 @@ mod tests {
     #[test]
     fn no_event_has_too_long_a_message() {
         let names: Vec<String> = (0..200).map(|n| format!("default/task-{n}")).collect();
-        let lists = sentences(&names);
+        let lists = name_lists(&names);
         assert!(lists.iter().all(|list| list.len() <= NAMES_BYTES_MAX));
         assert_eq!(lists.join(", "), names.join(", "));
-        assert_eq!(sentences(&[]), Vec::<String>::new());
+        assert_eq!(name_lists(&[]), Vec::<String>::new());
     }
 }

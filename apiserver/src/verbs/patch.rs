@@ -1,22 +1,22 @@
 //! PATCH: JSON patch (RFC 6902), merge patch (RFC 7396), strategic merge for built-in kinds.
 
 use json_patch::PatchOperation;
-use objects::body::{Input, Media};
+use objects::body::{Media, ParsedBody};
 use objects::object::{DEPTH_MAX, depth};
 use objects::params::FieldValidation;
-use objects::status::{Cause, Failure};
+use objects::status::{StatusCause, StatusError};
 use objects::strategic;
 use serde_json::Value;
 
-use super::{Answer, create, judge, update, versions};
-use crate::world::World;
-use crate::write::{Context, Write};
+use super::{PlannedResult, create, update, validation, versions};
+use crate::staged_txn::StagedTxn;
+use crate::write::{ObjectWrite, WriteContext};
 
-/// Most operations of a JSON patch, as in Kubernetes.
+/// Maximum number of operations in a JSON patch, as in Kubernetes.
 const OPERATIONS_MAX: usize = 10_000;
 
-/// Most bytes that a JSON patch may copy or move. Kubernetes has this limit for copies, each of
-/// which can double the object.
+/// Maximum number of bytes that a JSON patch may copy or move. Kubernetes has this limit for
+/// copies, each of which can double the object.
 const CARRIED_BYTES_MAX: usize = 3 << 20;
 
 /// Applies the body to the present object.
@@ -24,30 +24,30 @@ const CARRIED_BYTES_MAX: usize = 3 << 20;
 /// # Errors
 /// 400, 404, 409, 413, 415, 422.
 pub fn run(
-    world: &mut World,
-    write: &Write,
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
     media: Media,
-    context: &Context<'_>,
-) -> Result<Answer, Failure> {
-    let old = versions::existing(world, write, context)?;
+    context: &WriteContext<'_>,
+) -> Result<PlannedResult, StatusError> {
+    let old = versions::existing(staged, write, context)?;
     let resource = &write.resource;
     let mut patched = (*old).clone();
     // The patch has the version of the URL.
-    resource.to_shown(&mut patched);
+    resource.to_view(&mut patched);
     patched["apiVersion"] = resource.api_version().into();
-    let doubts = apply_to(write, media, &mut patched)?;
-    let input = Input {
+    let patch_warnings = apply_to(write, media, &mut patched)?;
+    let input = ParsedBody {
         value: patched,
         duplicates: write.input.duplicates.clone(),
     };
-    let (new, mut warnings) = match judge::decode(resource, input, write.validation) {
+    let (new, mut warnings) = match validation::decode(resource, input, write.validation) {
         Err(failure) if write.validation == FieldValidation::Strict => {
             return Err(strict(write, failure));
         }
         other => other?,
     };
-    warnings.extend(doubts);
-    update::replace(world, write, &old, new, warnings, context)
+    warnings.extend(patch_warnings);
+    update::replace(staged, write, &old, new, warnings, context)
 }
 
 /// Creates the object, or merges the body into it.
@@ -55,21 +55,21 @@ pub fn run(
 /// # Errors
 /// As create and patch.
 pub fn apply(
-    world: &mut World,
-    write: &Write,
-    context: &mut Context<'_>,
-) -> Result<Answer, Failure> {
-    if write.subresource.is_empty() && world.read(&write.key()).is_none() {
-        return create::run(world, write, context);
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &mut WriteContext<'_>,
+) -> Result<PlannedResult, StatusError> {
+    if write.subresource.is_empty() && staged.read(&write.key()).is_none() {
+        return create::run(staged, write, context);
     }
-    run(world, write, Media::MergePatch, context)
+    run(staged, write, Media::MergePatch, context)
 }
 
 /// Checks the media type before anything is read.
 ///
 /// # Errors
 /// 415 with the accepted types.
-pub fn check_media(write: &Write, media: Media) -> Result<(), Failure> {
+pub fn check_media(write: &ObjectWrite, media: Media) -> Result<(), StatusError> {
     let accepted = match media {
         Media::JsonPatch | Media::MergePatch | Media::Apply => true,
         Media::StrategicMerge => write.resource.strategic_merge,
@@ -78,15 +78,19 @@ pub fn check_media(write: &Write, media: Media) -> Result<(), Failure> {
     if accepted {
         Ok(())
     } else {
-        Err(Failure::unsupported_media(write.resource.patch_types()))
+        Err(StatusError::unsupported_media(write.resource.patch_types()))
     }
 }
 
-/// Applies the body to any document. Answers warnings.
+/// Applies the body to any document. Returns warnings.
 ///
 /// # Errors
 /// 400, 413, 415, 422.
-pub fn apply_to(write: &Write, media: Media, object: &mut Value) -> Result<Vec<String>, Failure> {
+pub fn apply_to(
+    write: &ObjectWrite,
+    media: Media,
+    object: &mut Value,
+) -> Result<Vec<String>, StatusError> {
     let patch = &write.input.value;
     match media {
         Media::JsonPatch => json_patch(write, patch, object).map(|()| Vec::new()),
@@ -98,38 +102,38 @@ pub fn apply_to(write: &Write, media: Media, object: &mut Value) -> Result<Vec<S
             strategic::merge(&write.resource.kind, object, patch)
         }
         Media::MergePatch | Media::StrategicMerge => {
-            Err(Failure::bad_request("a merge patch must be an object"))
+            Err(StatusError::bad_request("a merge patch must be an object"))
         }
         Media::Json | Media::Yaml | Media::Apply | Media::Protobuf => {
-            Err(Failure::unsupported_media(write.resource.patch_types()))
+            Err(StatusError::unsupported_media(write.resource.patch_types()))
         }
     }
 }
 
-fn json_patch(write: &Write, patch: &Value, object: &mut Value) -> Result<(), Failure> {
+fn json_patch(write: &ObjectWrite, patch: &Value, object: &mut Value) -> Result<(), StatusError> {
     let count = patch.as_array().map_or(0, Vec::len);
     if count > OPERATIONS_MAX {
         let text = format!(
             "The allowed maximum operations in a JSON patch is {OPERATIONS_MAX}, got {count}"
         );
-        return Err(Failure::too_large(text));
+        return Err(StatusError::too_large(text));
     }
     let operations: Vec<PatchOperation> =
         serde_json::from_value(patch.clone()).map_err(|error| {
-            Failure::bad_request(format!("the JSON patch does not decode: {error}"))
+            StatusError::bad_request(format!("the JSON patch does not decode: {error}"))
         })?;
     let mut budget = CARRIED_BYTES_MAX;
     for (n, operation) in operations.iter().enumerate() {
         // One at a time, because the cost of a copy depends on the operations before it.
-        weigh(operation, object, &mut budget)?;
+        check_limits(operation, object, &mut budget)?;
         if is_absent_as_tested(operation, object) {
             continue;
         }
         json_patch::patch(object, std::slice::from_ref(operation)).map_err(|mut error| {
             error.operation = n;
-            let cause = Cause::of("patch", format!("Invalid value: {error}"));
+            let cause = StatusCause::of("patch", format!("Invalid value: {error}"));
             let (group, kind) = (&write.resource.group, &write.resource.kind);
-            Failure::invalid(group, kind, &write.name, vec![cause])
+            StatusError::invalid(group, kind, &write.name, vec![cause])
         })?;
     }
     Ok(())
@@ -145,7 +149,11 @@ fn is_absent_as_tested(operation: &PatchOperation, object: &Value) -> bool {
 }
 
 /// Limits size and depth of the patched object.
-fn weigh(operation: &PatchOperation, object: &Value, budget: &mut usize) -> Result<(), Failure> {
+fn check_limits(
+    operation: &PatchOperation,
+    object: &Value,
+    budget: &mut usize,
+) -> Result<(), StatusError> {
     let carried = |from: &str| object.pointer(from);
     let (path, value, is_carried) = match operation {
         PatchOperation::Add(add) => (&add.path, Some(&add.value), false),
@@ -154,17 +162,17 @@ fn weigh(operation: &PatchOperation, object: &Value, budget: &mut usize) -> Resu
         PatchOperation::Move(moved) => (&moved.path, carried(moved.from.as_str()), true),
         PatchOperation::Remove(_) | PatchOperation::Test(_) => return Ok(()),
     };
-    // The application of the operation reports the missing path.
+    // Applying the operation reports the missing path.
     let Some(value) = value else {
         return Ok(());
     };
     if path.as_str().matches('/').count() + depth(value) > DEPTH_MAX {
         let text = format!("the JSON patch nests deeper than {DEPTH_MAX} levels");
-        return Err(Failure::bad_request(text));
+        return Err(StatusError::bad_request(text));
     }
     if is_carried {
         *budget = budget.checked_sub(value.to_string().len()).ok_or_else(|| {
-            Failure::too_large(format!(
+            StatusError::too_large(format!(
                 "a JSON patch may copy and move {CARRIED_BYTES_MAX} bytes in all"
             ))
         })?;
@@ -173,11 +181,16 @@ fn weigh(operation: &PatchOperation, object: &Value, budget: &mut usize) -> Resu
 }
 
 /// Strict decoding of a patched object fails with 422, not 400.
-fn strict(write: &Write, failure: Failure) -> Failure {
+fn strict(write: &ObjectWrite, failure: StatusError) -> StatusError {
     let Some((_, problems)) = failure.message().split_once("strict decoding error: ") else {
         return failure;
     };
     let text = format!("Invalid value: strict decoding error: {problems}");
     let (group, kind) = (&write.resource.group, &write.resource.kind);
-    Failure::invalid(group, kind, &write.name, vec![Cause::of("patch", text)])
+    StatusError::invalid(
+        group,
+        kind,
+        &write.name,
+        vec![StatusCause::of("patch", text)],
+    )
 }

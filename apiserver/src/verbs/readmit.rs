@@ -1,41 +1,41 @@
 //! Processes an object that a mutating webhook has changed like any other: decodes it, drops
 //! unknown fields, adds defaults, and restores fields that only the server writes.
 
-use objects::body::{Input, Media};
+use objects::body::{Media, ParsedBody};
 use objects::metadata;
 use objects::params::FieldValidation;
-use objects::status::Failure;
+use objects::status::StatusError;
 use serde_json::Value;
 
-use super::judge::decode;
+use super::validation::decode;
 use crate::special;
 use crate::verbs::{patch, update};
-use crate::write::{Context, Write};
+use crate::write::{ObjectWrite, WriteContext};
 
-/// The object with the webhook's patch applied.
+/// Returns the object with the webhook's patch applied.
 ///
 /// # Errors
-/// The patch does not apply, or the result is no object of the kind.
+/// The patch does not apply, or the result is not an object of this kind.
 pub fn patched(
-    write: &Write,
-    context: &Context<'_>,
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
     present: &Value,
     old: Option<&Value>,
     by: &Value,
-) -> Result<Value, Failure> {
+) -> Result<Value, StatusError> {
     let resource = &write.resource;
     let mut object = present.clone();
-    let carrier = Write {
-        input: Input::of(by.clone()),
+    let carrier = ObjectWrite {
+        input: ParsedBody::of(by.clone()),
         ..write.clone()
     };
     patch::apply_to(&carrier, Media::JsonPatch, &mut object)
-        .map_err(|failure| Failure::internal(failure.message()))?;
+        .map_err(|failure| StatusError::internal(failure.message()))?;
     if object.is_object() {
         object["apiVersion"] = resource.api_version().into();
     }
     // Unknown fields are dropped silently, as in Kubernetes.
-    let (mut object, _) = decode(resource, Input::of(object), FieldValidation::Ignore)?;
+    let (mut object, _) = decode(resource, ParsedBody::of(object), FieldValidation::Ignore)?;
     match old {
         Some(old) => update::merge(write, old, &mut object, context)?,
         None => {

@@ -1,72 +1,72 @@
-//! Keeps what a Secret holds out of refusals and warnings, whoever words them: a schema, a patch, a
-//! policy, or a webhook that repeats what it was sent.
+//! Redacts a Secret's data from errors and warnings, wherever they come from: a schema, a patch, a
+//! policy, or a webhook that echoes its input.
 
 use std::collections::BTreeSet;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use objects::registry::Special;
-use objects::status::Failure;
+use objects::registry::SpecialKind;
+use objects::status::StatusError;
 use serde_json::Value;
 
-use super::Answer;
-use crate::world::World;
-use crate::write::Write;
+use super::PlannedResult;
+use crate::staged_txn::StagedTxn;
+use crate::write::ObjectWrite;
 
-/// What stands in a text in place of a value.
+/// The replacement for a redacted value.
 const HIDDEN: &str = "<hidden>";
 
-/// A shorter value is taken out only where it stands in quotes: it may be part of any word.
+/// A shorter value is redacted only where it is quoted, because it may be part of any word.
 const BYTES_MIN: usize = 4;
 
-/// A shorter line of a value, such as `data:`, says nothing and may be part of any text.
+/// A shorter line of a value, such as `data:`, reveals nothing and may be part of any text.
 const LINE_BYTES_MIN: usize = 8;
 
-/// The result of a write, without values of the Secret that it is about.
+/// Returns the result of a write with the Secret's values redacted.
 ///
 /// # Errors
-/// Those of the result.
+/// The result's own error, redacted.
 pub fn redact(
-    world: &mut World,
-    write: &Write,
-    result: Result<Answer, Failure>,
-) -> Result<Answer, Failure> {
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    result: Result<PlannedResult, StatusError>,
+) -> Result<PlannedResult, StatusError> {
     let is_silent = result
         .as_ref()
-        .is_ok_and(|answer| answer.warnings.is_empty());
-    if write.resource.special != Special::Secret || is_silent {
+        .is_ok_and(|planned| planned.warnings.is_empty());
+    if write.resource.special != SpecialKind::Secret || is_silent {
         return result;
     }
-    let mut values = Values::default();
+    let mut values = SecretValues::default();
     values.of_body(&write.input.value);
     if !write.name.is_empty()
-        && let Some(old) = world.read(&write.key())
+        && let Some(old) = staged.read(&write.key())
     {
         values.of_body(&old);
     }
     match result {
-        Ok(mut answer) => {
-            for warning in &mut answer.warnings {
+        Ok(mut planned) => {
+            for warning in &mut planned.warnings {
                 *warning = values.hide(warning);
             }
-            Ok(answer)
+            Ok(planned)
         }
         Err(failure) => Err(failure.reworded(|text| values.hide(text))),
     }
 }
 
-/// Values that no text may hold, and the keys that it may.
+/// The values to redact, and the keys, which are not redacted.
 #[derive(Debug, Default)]
-struct Values {
+struct SecretValues {
     hidden: BTreeSet<String>,
     keys: BTreeSet<String>,
 }
 
-impl Values {
+impl SecretValues {
     /// Takes the data of an object or merge patch, or the values of a JSON patch.
     fn of_body(&mut self, body: &Value) {
         for field in ["data", "stringData"] {
-            // Where a map belongs, people write a single value too.
+            // Users sometimes write a single value where a map belongs.
             if let Some(value) = body.get(field) {
                 let fields = value.as_object().into_iter().flatten();
                 self.keys.extend(fields.map(|(key, _)| key.clone()));
@@ -88,7 +88,7 @@ impl Values {
         }
     }
 
-    /// The text, what it encodes, and the lines of both.
+    /// Adds the text, its base64 decoding, and the lines of both.
     fn text(&mut self, text: &str) {
         let decoded = STANDARD.decode(text.trim()).unwrap_or_default();
         let decoded = String::from_utf8(decoded).unwrap_or_default();
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn no_form_of_a_value_stays() {
-        let mut values = Values::default();
+        let mut values = SecretValues::default();
         values.of_body(&json!({
             "metadata": {"name": "web"}, "type": "Opaque",
             "data": {"password": "aHVudGVyMg==", "user": "user"},

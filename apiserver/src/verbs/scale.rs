@@ -1,27 +1,27 @@
-//! `/scale`: an autoscaling/v1 Scale, which shows the number of replicas of any object.
+//! `/scale`: the autoscaling/v1 Scale subresource, which exposes an object's number of replicas.
 
 use std::sync::Arc;
 
 use objects::body::Media;
 use objects::metadata;
-use objects::registry::{Descriptor, Scale};
-use objects::status::{Cause, Failure};
+use objects::registry::{ResourceDescriptor, ScalePaths};
+use objects::status::{StatusCause, StatusError};
 use serde_json::{Value, json};
 
-use super::{Answer, Shown, apply as apply_verb, patch, update, versions};
-use crate::world::World;
-use crate::write::{Action, Context, Write};
+use super::{PlannedResult, ResultBody, apply as apply_verb, patch, update, versions};
+use crate::staged_txn::StagedTxn;
+use crate::write::{ObjectWrite, WriteAction, WriteContext};
 
 /// The Scale of an object.
 ///
 /// # Errors
 /// 500 if the object has no number of replicas, as in Kubernetes.
-pub fn read(resource: &Descriptor, object: &Value) -> Result<Value, Failure> {
+pub fn read(resource: &ResourceDescriptor, object: &Value) -> Result<Value, StatusError> {
     let paths = paths(resource)?;
     let at = |path: &str| object.pointer(&path.replace('.', "/"));
     let wanted = at(&paths.spec).and_then(Value::as_i64);
     let wanted = wanted.ok_or_else(|| {
-        Failure::internal(format!(
+        StatusError::internal(format!(
             "the spec replicas field {:?} does not exist",
             paths.spec
         ))
@@ -49,28 +49,32 @@ pub fn read(resource: &Descriptor, object: &Value) -> Result<Value, Failure> {
     }))
 }
 
-fn paths(resource: &Descriptor) -> Result<&Scale, Failure> {
+fn paths(resource: &ResourceDescriptor) -> Result<&ScalePaths, StatusError> {
     resource
         .subresources
         .scale
         .as_ref()
-        .ok_or_else(Failure::no_such_resource)
+        .ok_or_else(StatusError::no_such_resource)
 }
 
 /// Writes the requested number to the object.
 ///
 /// # Errors
 /// As an update of the object.
-pub fn write(world: &mut World, write: &Write, context: &Context<'_>) -> Result<Answer, Failure> {
+pub fn write(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
+) -> Result<PlannedResult, StatusError> {
     let resource = &write.resource;
-    let old = versions::existing(world, write, context)?;
-    if write.action == Action::Patch(Media::Apply) {
-        return apply(world, write, &old, context);
+    let old = versions::existing(staged, write, context)?;
+    if write.action == WriteAction::Patch(Media::Apply) {
+        return apply(staged, write, &old, context);
     }
     let mut scale = read(resource, &old)?;
     match write.action {
-        Action::Patch(media) => _ = patch::apply_to(write, media, &mut scale)?,
-        Action::Create | Action::Update | Action::Apply | Action::Delete(_) => {
+        WriteAction::Patch(media) => _ = patch::apply_to(write, media, &mut scale)?,
+        WriteAction::Create | WriteAction::Update | WriteAction::Apply | WriteAction::Delete(_) => {
             scale = write.input.value.clone();
         }
     }
@@ -82,26 +86,26 @@ pub fn write(world: &mut World, write: &Write, context: &Context<'_>) -> Result<
     }
     let version = metadata::text(&scale, "resourceVersion");
     metadata::map(&mut new).insert("resourceVersion".into(), version.into());
-    let answer = update::replace(world, write, &old, new.clone(), Vec::new(), context)?;
+    let result = update::replace(staged, write, &old, new.clone(), Vec::new(), context)?;
     // The new version is known only after the commit.
     metadata::map(&mut new).remove("resourceVersion");
-    let shown = Shown::Value(read(resource, &new)?);
-    Ok(Answer {
-        shown,
+    let body = ResultBody::Value(read(resource, &new)?);
+    Ok(PlannedResult {
+        body,
         resource: Arc::clone(resource),
-        ..answer
+        ..result
     })
 }
 
-fn replicas(write: &Write, scale: &Value) -> Result<i64, Failure> {
+fn replicas(write: &ObjectWrite, scale: &Value) -> Result<i64, StatusError> {
     let replicas = scale.pointer("/spec/replicas").and_then(Value::as_i64);
     let replicas = replicas.unwrap_or(0);
     if replicas >= 0 {
         return Ok(replicas);
     }
     let detail = "should be a non-negative integer";
-    let cause = Cause::invalid("spec.replicas", &replicas.into(), detail);
-    Err(Failure::invalid(
+    let cause = StatusCause::invalid("spec.replicas", &replicas.into(), detail);
+    Err(StatusError::invalid(
         "autoscaling",
         "Scale",
         &write.name,
@@ -111,11 +115,11 @@ fn replicas(write: &Write, scale: &Value) -> Result<i64, Failure> {
 
 /// Applies a Scale as a configuration of the object that contains only the number.
 fn apply(
-    world: &mut World,
-    write: &Write,
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
     old: &Arc<Value>,
-    context: &Context<'_>,
-) -> Result<Answer, Failure> {
+    context: &WriteContext<'_>,
+) -> Result<PlannedResult, StatusError> {
     let resource = &write.resource;
     let scale = &write.input.value;
     apply_verb::check_kind("autoscaling/v1", "Scale", scale)?;
@@ -133,9 +137,9 @@ fn apply(
     if !version.is_empty() {
         config["metadata"] = json!({"resourceVersion": version});
     }
-    let answer = apply_verb::lay(world, write, old, &config, context)?;
-    let mut new = Value::clone(&*versions::existing(world, write, context)?);
+    let result = apply_verb::merge_into(staged, write, old, &config, context)?;
+    let mut new = Value::clone(&*versions::existing(staged, write, context)?);
     metadata::map(&mut new).remove("resourceVersion");
-    let shown = Shown::Value(read(resource, &new)?);
-    Ok(Answer { shown, ..answer })
+    let body = ResultBody::Value(read(resource, &new)?);
+    Ok(PlannedResult { body, ..result })
 }

@@ -1,67 +1,72 @@
-//! The later steps of a definition's deletion: notes that it goes on, deletes the objects of the kind,
-//! then the definition.
+//! The later steps of deleting a CustomResourceDefinition: marks the deletion as in progress,
+//! deletes the objects of the kind, then deletes the definition.
 //!
 //! The first step only marks the definition. Every create is guarded by the definition, so a view
-//! that shows the mark contains all objects that can ever exist. Each step is a write of its own, as in
-//! Kubernetes, so a watch sees the definition go.
+//! that shows the mark contains all objects that can ever exist. As in Kubernetes, each step is a
+//! separate write, so a watch sees the progress.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use objects::registry::Descriptor;
+use objects::registry::ResourceDescriptor;
 use objects::registry::definition::descriptors;
-use objects::status::Failure;
+use objects::status::StatusError;
 use objects::{keys, metadata, object};
 use serde_json::Value;
 
-use super::{Answer, delete};
-use crate::special::definition::{self, CLEANUP, Step};
-use crate::world::World;
-use crate::write::{Context, Options, Write};
+use super::{PlannedResult, delete};
+use crate::special::definition::{self, CLEANUP, DefinitionDeletionStep};
+use crate::staged_txn::StagedTxn;
+use crate::write::{ObjectWrite, Options, WriteContext};
 
 /// Objects per transaction.
 const BATCH: usize = 256;
 
-/// Takes the next step. Deletes some objects of a marked definition, and the definition after the last
-/// one. Answers for each object that was not marked before. No answers mean that the step is done.
+/// Takes the next step: deletes a batch of a marked definition's objects, and the definition after
+/// the last one. Returns a result for each object that was not already marked; no results means
+/// that the step is done.
 ///
 /// # Errors
-/// As the delete of each object.
-pub fn run(world: &mut World, key: &Bytes, context: &Context<'_>) -> Result<Vec<Answer>, Failure> {
-    let found = world.read(key);
+/// Any error from deleting one of the objects.
+pub fn run(
+    staged: &mut StagedTxn,
+    key: &Bytes,
+    context: &WriteContext<'_>,
+) -> Result<Vec<PlannedResult>, StatusError> {
+    let found = staged.read(key);
     let Some(definition) = found.filter(|definition| metadata::is_deleting(definition)) else {
         return Ok(Vec::new());
     };
-    if definition::is_at(&definition, Step::Pending) {
+    if definition::is_at(&definition, DefinitionDeletionStep::Pending) {
         let mut object = Value::clone(&definition);
-        definition::note(&mut object, Step::InProgress);
-        world.put(key, object);
+        definition::set_step(&mut object, DefinitionDeletionStep::InProgress);
+        staged.put(key, object);
         return Ok(Vec::new());
     }
     let Some(resource) = describe(&definition) else {
         // Another kind has its names. It was never served, so it has no objects.
-        release(world, key, &definition);
+        release(staged, key, &definition);
         return Ok(Vec::new());
     };
     let prefix = keys::resource(&resource.group, &resource.plural);
-    let unmarked = world
+    let unmarked = staged
         .view()
         .prefix(&prefix)
         .filter(|item| !metadata::is_deleting(&object::decode(item)));
     let some: Vec<Bytes> = unmarked.take(BATCH).map(|item| item.key).collect();
-    let mut answers = Vec::with_capacity(some.len());
+    let mut results = Vec::with_capacity(some.len());
     for parts in some.iter().filter_map(|key| keys::parse(key)) {
-        let write = Write::deletion(&resource, parts.namespace, parts.name);
-        answers.push(delete::run(world, &write, &Options::default(), context)?);
+        let write = ObjectWrite::deletion(&resource, parts.namespace, parts.name);
+        results.push(delete::run(staged, &write, &Options::default(), context)?);
     }
-    if world.keys(&prefix).is_empty() {
-        release(world, key, &definition);
+    if staged.keys(&prefix).is_empty() {
+        release(staged, key, &definition);
     }
-    Ok(answers)
+    Ok(results)
 }
 
 /// The resource of the definition, even if no version is served. None: its names were never accepted.
-fn describe(definition: &Value) -> Option<Arc<Descriptor>> {
+fn describe(definition: &Value) -> Option<Arc<ResourceDescriptor>> {
     let mut definition = definition.clone();
     let versions = definition.pointer_mut("/spec/versions")?.as_array_mut()?;
     for version in versions {
@@ -69,20 +74,23 @@ fn describe(definition: &Value) -> Option<Arc<Descriptor>> {
     }
     let first = descriptors(&definition, None).into_iter().next()?;
     // Objects that disappear with their kind are not converted.
-    let family = None;
-    Some(Arc::new(Descriptor { family, ..first }))
+    let crd_versions = None;
+    Some(Arc::new(ResourceDescriptor {
+        crd_versions,
+        ..first
+    }))
 }
 
-fn release(world: &mut World, key: &Bytes, definition: &Value) {
+fn release(staged: &mut StagedTxn, key: &Bytes, definition: &Value) {
     let before = metadata::finalizers(definition);
     let mut finalizers = before.clone();
     finalizers.retain(|finalizer| finalizer != CLEANUP);
     if finalizers.is_empty() {
-        world.remove(key);
+        staged.remove(key);
     } else if finalizers != before {
         let mut object = definition.clone();
         metadata::set_finalizers(&mut object, &finalizers);
-        definition::note(&mut object, Step::Completed);
-        world.put(key, object);
+        definition::set_step(&mut object, DefinitionDeletionStep::Completed);
+        staged.put(key, object);
     }
 }

@@ -2,46 +2,48 @@
 
 use std::sync::Arc;
 
-use manifests::bundle::{Guard, Operation, Target, Transaction, Verb};
-use objects::body::{Input, Media};
+use manifests::bundle::{
+    Transaction, TransactionGuard, TransactionOperation, TransactionTarget, TransactionVerb,
+};
+use objects::body::{Media, ParsedBody};
 use objects::params::{FieldValidation, Params};
-use objects::registry::{Descriptor, Registry};
-use objects::status::Failure;
-use objects::user::{Attributes, User};
+use objects::registry::{ResourceDescriptor, ResourceRegistry};
+use objects::status::StatusError;
+use objects::user::{RequestAttributes, User};
 use objects::{keys, metadata};
 use serde_json::Value;
 
-use super::{Answer, run as run_write};
+use super::{PlannedResult, run as run_write};
 use crate::authorize::Authorizer;
-use crate::world::World;
-use crate::write::{Action, Context, Options, Write};
+use crate::staged_txn::StagedTxn;
+use crate::write::{ObjectWrite, Options, WriteAction, WriteContext};
 
-/// Most operations of one transaction.
+/// Maximum number of operations in one transaction.
 pub const OPERATIONS_MAX: usize = 10_000;
 
-/// A transaction whose resources are known.
+/// A transaction whose resources have been resolved.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct ResolvedTransaction {
     /// Its guards.
-    pub guards: Vec<Check>,
+    pub guards: Vec<ResolvedGuard>,
     /// Its writes, in order.
-    pub writes: Vec<Write>,
+    pub writes: Vec<ObjectWrite>,
 }
 
-/// A guard whose resource is known.
+/// A guard whose resource has been resolved.
 #[derive(Clone, Debug)]
-pub enum Check {
+pub enum ResolvedGuard {
     /// The object exists, at this version if one is given.
-    Exists(Arc<Descriptor>, Target, Option<String>),
+    Exists(Arc<ResourceDescriptor>, TransactionTarget, Option<String>),
     /// The object does not exist.
-    Absent(Arc<Descriptor>, Target),
+    Absent(Arc<ResourceDescriptor>, TransactionTarget),
     /// The leader has this epoch.
     Epoch(u64),
 }
 
 /// A guard or an operation of a transaction, by its index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Part {
+pub enum TransactionPart {
     /// `guards[n]`.
     Guard(usize),
     /// `operations[n]`.
@@ -54,11 +56,11 @@ pub enum Part {
 /// 400, 403, 404, 413, with the operation in `details.causes[].field`.
 pub fn plan(
     transaction: Transaction,
-    registry: &Registry,
+    registry: &ResourceRegistry,
     validation: FieldValidation,
     user: &User,
     authorizer: &Authorizer,
-) -> Result<Plan, Failure> {
+) -> Result<ResolvedTransaction, StatusError> {
     check_head(&transaction)?;
     let mut guards = Vec::with_capacity(transaction.guards.len());
     for (n, guard) in transaction.guards.into_iter().enumerate() {
@@ -70,21 +72,24 @@ pub fn plan(
         let write = write(operation, registry, validation, user, authorizer);
         writes.push(write.map_err(|failure| failure.within(&format!("operations[{n}]")))?);
     }
-    Ok(Plan { guards, writes })
+    Ok(ResolvedTransaction { guards, writes })
 }
 
-/// Each guard and operation as the request that it stands for: its path in the transaction, what it is authorised
-/// as, and its body. What names no resource of the server is left out.
+/// Returns each guard and operation as the equivalent request: its position in the transaction, its
+/// authorization attributes, and its body. Parts that name an unknown resource are left out.
 #[must_use]
-pub fn requests(transaction: Transaction, registry: &Registry) -> Vec<(Part, Attributes, Value)> {
+pub fn requests(
+    transaction: Transaction,
+    registry: &ResourceRegistry,
+) -> Vec<(TransactionPart, RequestAttributes, Value)> {
     let guards = transaction.guards.into_iter().enumerate();
     let guards = guards.filter_map(|(n, guard)| {
-        let (Guard::Exists(target, _) | Guard::Absent(target)) = guard else {
+        let (TransactionGuard::Exists(target, _) | TransactionGuard::Absent(target)) = guard else {
             return None;
         };
         let resource = resolve(&target, registry).ok()?;
-        let asked = attributes("get", &resource, &target, "");
-        Some((Part::Guard(n), asked, Value::Null))
+        let attrs = attributes("get", &resource, &target, "");
+        Some((TransactionPart::Guard(n), attrs, Value::Null))
     });
     let operations = transaction.operations.into_iter().enumerate();
     let operations = operations.filter_map(|(n, mut operation)| {
@@ -92,23 +97,23 @@ pub fn requests(transaction: Transaction, registry: &Registry) -> Vec<(Part, Att
         let resource = resolve(&operation.target, registry).ok()?;
         let subresource = operation.subresource.unwrap_or_default();
         let verb = verbs(operation.verb).last()?;
-        let asked = attributes(verb, &resource, &operation.target, &subresource);
-        Some((Part::Operation(n), asked, operation.body))
+        let attrs = attributes(verb, &resource, &operation.target, &subresource);
+        Some((TransactionPart::Operation(n), attrs, operation.body))
     });
     guards.chain(operations).collect()
 }
 
 /// Takes the name from the body if the operation has none.
-fn name_target(operation: &mut Operation) {
+fn name_target(operation: &mut TransactionOperation) {
     if operation.target.name.is_empty() {
         metadata::text(&operation.body, "name").clone_into(&mut operation.target.name);
     }
 }
 
-fn check_head(transaction: &Transaction) -> Result<(), Failure> {
+fn check_head(transaction: &Transaction) -> Result<(), StatusError> {
     if transaction.api_version != manifests::kinds::API_VERSION || transaction.kind != "Transaction"
     {
-        return Err(Failure::bad_request(
+        return Err(StatusError::bad_request(
             "the body must be a Transaction of stoa.dev/v1",
         ));
     }
@@ -116,12 +121,15 @@ fn check_head(transaction: &Transaction) -> Result<(), Failure> {
     if count > OPERATIONS_MAX {
         let text =
             format!("a transaction may have {OPERATIONS_MAX} operations, this one has {count}");
-        return Err(Failure::too_large(text));
+        return Err(StatusError::too_large(text));
     }
     Ok(())
 }
 
-fn resolve(target: &Target, registry: &Registry) -> Result<Arc<Descriptor>, Failure> {
+fn resolve(
+    target: &TransactionTarget,
+    registry: &ResourceRegistry,
+) -> Result<Arc<ResourceDescriptor>, StatusError> {
     let (group, version) = target
         .api_version
         .split_once('/')
@@ -132,11 +140,11 @@ fn resolve(target: &Target, registry: &Registry) -> Result<Arc<Descriptor>, Fail
             "no resource {:?} in version {:?}",
             target.resource, target.api_version
         );
-        Failure::bad_request(text)
+        StatusError::bad_request(text)
     })?;
     if resource.namespaced && target.namespace.as_deref().unwrap_or_default().is_empty() {
-        return Err(Failure::bad_request(format!(
-            "{} live in a namespace: name it",
+        return Err(StatusError::bad_request(format!(
+            "{} are namespaced: specify a namespace",
             target.resource
         )));
     }
@@ -144,28 +152,33 @@ fn resolve(target: &Target, registry: &Registry) -> Result<Arc<Descriptor>, Fail
 }
 
 fn check(
-    guard: Guard,
-    registry: &Registry,
+    guard: TransactionGuard,
+    registry: &ResourceRegistry,
     user: &User,
     authorizer: &Authorizer,
-) -> Result<Check, Failure> {
+) -> Result<ResolvedGuard, StatusError> {
     match guard {
-        Guard::Epoch(epoch) => Ok(Check::Epoch(epoch)),
-        Guard::Exists(target, version) => {
+        TransactionGuard::Epoch(epoch) => Ok(ResolvedGuard::Epoch(epoch)),
+        TransactionGuard::Exists(target, version) => {
             let resource = resolve(&target, registry)?;
             authorizer.authorize(user, &attributes("get", &resource, &target, ""))?;
-            Ok(Check::Exists(resource, target, version))
+            Ok(ResolvedGuard::Exists(resource, target, version))
         }
-        Guard::Absent(target) => {
+        TransactionGuard::Absent(target) => {
             let resource = resolve(&target, registry)?;
             authorizer.authorize(user, &attributes("get", &resource, &target, ""))?;
-            Ok(Check::Absent(resource, target))
+            Ok(ResolvedGuard::Absent(resource, target))
         }
     }
 }
 
-fn attributes(verb: &str, resource: &Descriptor, target: &Target, subresource: &str) -> Attributes {
-    Attributes {
+fn attributes(
+    verb: &str,
+    resource: &ResourceDescriptor,
+    target: &TransactionTarget,
+    subresource: &str,
+) -> RequestAttributes {
+    RequestAttributes {
         verb: verb.to_owned(),
         group: resource.group.clone(),
         version: resource.version.clone(),
@@ -180,16 +193,16 @@ fn attributes(verb: &str, resource: &Descriptor, target: &Target, subresource: &
         name: target.name.clone(),
         field_selector: String::new(),
     }
-    .placed()
+    .with_own_namespace()
 }
 
 fn write(
-    mut operation: Operation,
-    registry: &Registry,
+    mut operation: TransactionOperation,
+    registry: &ResourceRegistry,
     validation: FieldValidation,
     user: &User,
     authorizer: &Authorizer,
-) -> Result<Write, Failure> {
+) -> Result<ObjectWrite, StatusError> {
     let resource = resolve(&operation.target, registry)?;
     name_target(&mut operation);
     let subresource = operation.subresource.unwrap_or_default();
@@ -197,18 +210,18 @@ fn write(
     for verb in verbs(operation.verb) {
         authorizer.authorize(user, &attributes(verb, &resource, &target, &subresource))?;
     }
-    if target.name.is_empty() && operation.verb != Verb::Create {
-        return Err(Failure::bad_request("a name is needed"));
+    if target.name.is_empty() && operation.verb != TransactionVerb::Create {
+        return Err(StatusError::bad_request("a name is required"));
     }
     let action = action(operation.verb, &operation.body)?;
     let input = match action {
-        Action::Delete(_) => Input::default(),
-        Action::Create | Action::Update | Action::Patch(_) | Action::Apply => {
-            Input::of(operation.body)
+        WriteAction::Delete(_) => ParsedBody::default(),
+        WriteAction::Create | WriteAction::Update | WriteAction::Patch(_) | WriteAction::Apply => {
+            ParsedBody::of(operation.body)
         }
     };
     let namespace = target.namespace.filter(|_| resource.namespaced);
-    Ok(Write {
+    Ok(ObjectWrite {
         action,
         resource,
         namespace,
@@ -219,44 +232,45 @@ fn write(
     })
 }
 
-fn verbs(verb: Verb) -> &'static [&'static str] {
+fn verbs(verb: TransactionVerb) -> &'static [&'static str] {
     match verb {
-        Verb::Create => &["create"],
-        Verb::Update => &["update"],
-        Verb::Patch => &["patch"],
-        Verb::Apply => &["create", "patch"],
-        Verb::Delete => &["delete"],
+        TransactionVerb::Create => &["create"],
+        TransactionVerb::Update => &["update"],
+        TransactionVerb::Patch => &["patch"],
+        TransactionVerb::Apply => &["create", "patch"],
+        TransactionVerb::Delete => &["delete"],
     }
 }
 
-fn action(verb: Verb, body: &Value) -> Result<Action, Failure> {
+fn action(verb: TransactionVerb, body: &Value) -> Result<WriteAction, StatusError> {
     Ok(match verb {
-        Verb::Create => Action::Create,
-        Verb::Update => Action::Update,
-        Verb::Patch => Action::Patch(Media::MergePatch),
-        Verb::Apply => Action::Apply,
-        Verb::Delete => Action::Delete(Options::of(body, &Params::default())?),
+        TransactionVerb::Create => WriteAction::Create,
+        TransactionVerb::Update => WriteAction::Update,
+        TransactionVerb::Patch => WriteAction::Patch(Media::MergePatch),
+        TransactionVerb::Apply => WriteAction::Apply,
+        TransactionVerb::Delete => WriteAction::Delete(Options::of(body, &Params::default())?),
     })
 }
 
-/// Computes the whole transaction. Later operations see the earlier ones.
+/// Plans the whole transaction. Later operations see the earlier ones.
 ///
 /// # Errors
 /// The first failure, with its operation.
 pub fn run(
-    world: &mut World,
-    plan: &Plan,
-    context: &mut Context<'_>,
-) -> Result<Vec<Answer>, Failure> {
+    staged: &mut StagedTxn,
+    plan: &ResolvedTransaction,
+    context: &mut WriteContext<'_>,
+) -> Result<Vec<PlannedResult>, StatusError> {
     for (n, check) in plan.guards.iter().enumerate() {
-        hold(world, check, context).map_err(|failure| failure.within(&format!("guards[{n}]")))?;
+        check_guard(staged, check, context)
+            .map_err(|failure| failure.within(&format!("guards[{n}]")))?;
     }
     let mut undecided = None;
-    let mut answers = Vec::with_capacity(plan.writes.len());
+    let mut results = Vec::with_capacity(plan.writes.len());
     for (n, write) in plan.writes.iter().enumerate() {
-        match run_write(world, write, context) {
-            Ok(answer) => answers.push(answer),
-            // Continue, so that the webhooks of all operations are asked at the same time.
+        match run_write(staged, write, context) {
+            Ok(result) => results.push(result),
+            // Continue, so that the webhooks for all operations are called concurrently.
             Err(failure) if failure.is_undecided() => undecided = Some(failure),
             Err(failure) => {
                 let within = failure.within(&format!("operations[{n}]"));
@@ -264,35 +278,43 @@ pub fn run(
             }
         }
     }
-    undecided.map_or(Ok(answers), Err)
+    undecided.map_or(Ok(results), Err)
 }
 
-fn hold(world: &mut World, check: &Check, context: &Context<'_>) -> Result<(), Failure> {
+fn check_guard(
+    staged: &mut StagedTxn,
+    check: &ResolvedGuard,
+    context: &WriteContext<'_>,
+) -> Result<(), StatusError> {
     match check {
-        Check::Epoch(epoch) => {
-            world.require_epoch(*epoch);
+        ResolvedGuard::Epoch(epoch) => {
+            staged.require_epoch(*epoch);
             Ok(())
         }
-        Check::Exists(resource, target, version) => {
-            let found = world.read(&key(resource, target));
-            let gr = resource.gr();
-            let found =
-                found.ok_or_else(|| Failure::conflict(&gr, &target.name, "it does not exist"))?;
-            context.check_owner(world, resource, &found)?;
+        ResolvedGuard::Exists(resource, target, version) => {
+            let found = staged.read(&key(resource, target));
+            let gr = resource.group_resource();
+            let found = found
+                .ok_or_else(|| StatusError::conflict(&gr, &target.name, "it does not exist"))?;
+            context.check_owner(staged, resource, &found)?;
             match version {
                 Some(version) if version != metadata::text(&found, "resourceVersion") => {
-                    Err(Failure::modified(&gr, &target.name))
+                    Err(StatusError::modified(&gr, &target.name))
                 }
                 Some(_) | None => Ok(()),
             }
         }
-        Check::Absent(resource, target) => match world.read(&key(resource, target)) {
-            Some(_) => Err(Failure::conflict(&resource.gr(), &target.name, "it exists")),
+        ResolvedGuard::Absent(resource, target) => match staged.read(&key(resource, target)) {
+            Some(_) => Err(StatusError::conflict(
+                &resource.group_resource(),
+                &target.name,
+                "it exists",
+            )),
             None => Ok(()),
         },
     }
 }
 
-fn key(resource: &Descriptor, target: &Target) -> bytes::Bytes {
+fn key(resource: &ResourceDescriptor, target: &TransactionTarget) -> bytes::Bytes {
     keys::of(resource, target.namespace.as_deref(), &target.name)
 }

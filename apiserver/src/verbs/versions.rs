@@ -3,26 +3,27 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use objects::conversion::Wanted;
-use objects::status::Failure;
+use objects::conversion::PendingConversion;
+use objects::status::StatusError;
 use objects::{keys, metadata};
 use serde_json::Value;
 
-use crate::world::World;
-use crate::write::{Context, Write};
+use crate::staged_txn::StagedTxn;
+use crate::write::{ObjectWrite, WriteContext};
 
-/// The object that a write names.
+/// Reads the object that a write names.
 ///
 /// # Errors
-/// 404 if it does not exist, 403 for an agent to which it does not belong, and as [`open`].
+/// 404 if it does not exist, 403 for an agent to which it does not belong, and as for [`open`].
 pub fn existing(
-    world: &mut World,
-    write: &Write,
-    context: &Context<'_>,
-) -> Result<Arc<Value>, Failure> {
-    let object = world.read(&write.key());
-    let object = object.ok_or_else(|| Failure::not_found(&write.resource.gr(), &write.name))?;
-    context.check_owner(world, &write.resource, &object)?;
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
+) -> Result<Arc<Value>, StatusError> {
+    let object = staged.read(&write.key());
+    let object = object
+        .ok_or_else(|| StatusError::not_found(&write.resource.group_resource(), &write.name))?;
+    context.check_owner(staged, &write.resource, &object)?;
     open(write, context, object)
 }
 
@@ -31,12 +32,12 @@ pub fn existing(
 /// # Errors
 /// Undecided until a webhook has converted it; the webhook's failure.
 pub fn open(
-    write: &Write,
-    context: &Context<'_>,
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
     object: Arc<Value>,
-) -> Result<Arc<Value>, Failure> {
+) -> Result<Arc<Value>, StatusError> {
     let resource = &write.resource;
-    let Some(family) = &resource.family else {
+    let Some(family) = &resource.crd_versions else {
         return Ok(object);
     };
     let working = resource.working_api_version();
@@ -45,7 +46,7 @@ pub fn open(
         return Ok(object);
     }
     let mut opened = Value::clone(&object);
-    family.settle(&mut opened);
+    family.prune_and_default(&mut opened);
     into(write, context, &working, opened).map(Arc::new)
 }
 
@@ -55,63 +56,65 @@ pub fn open(
 /// Undecided until a webhook has converted it; the webhook's failure. 409 if the definition has
 /// changed since the request arrived. The engine then starts again.
 pub fn put(
-    world: &mut World,
-    write: &Write,
-    context: &Context<'_>,
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
     key: &Bytes,
     mut object: Value,
-) -> Result<(), Failure> {
-    if write.resource.family.is_some() {
-        check_current(world, write)?;
+) -> Result<(), StatusError> {
+    if write.resource.crd_versions.is_some() {
+        check_current(staged, write)?;
         let resource = &write.resource;
         let storage = resource.storage_api_version();
         object = into(write, context, &storage, object)?;
-        if let Some(family) = &resource.family
+        if let Some(family) = &resource.crd_versions
             && resource.version != resource.storage_version
         {
             // It was written in another version, which may have fields that this one lacks.
             family.prune(&mut object);
         }
     }
-    world.put(key, object);
+    staged.put(key, object);
     Ok(())
 }
 
 fn into(
-    write: &Write,
-    context: &Context<'_>,
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
     to: &str,
     mut object: Value,
-) -> Result<Value, Failure> {
+) -> Result<Value, StatusError> {
     if object["apiVersion"] == *to {
         return Ok(object);
     }
-    if let Some(family) = &write.resource.family
+    if let Some(family) = &write.resource.crd_versions
         && family.webhook.is_none()
     {
         object["apiVersion"] = to.into();
         family.prune(&mut object);
         return Ok(object);
     }
-    let rulings = context.desk.rulings;
-    let rulings =
-        rulings.ok_or_else(|| Failure::internal("nobody can be asked to convert here"))?;
-    let known = rulings.convert(Wanted::new(&write.resource, to, &object));
-    known.ok_or_else(Failure::undecided)?
+    let webhook_calls = context.admission.webhook_calls;
+    let webhook_calls = webhook_calls
+        .ok_or_else(|| StatusError::internal("no conversion webhook can be called here"))?;
+    let known = webhook_calls.convert(PendingConversion::new(&write.resource, to, &object));
+    known.ok_or_else(StatusError::undecided)?
 }
 
 /// Checks that the request knows the present definition. Readers assume that an object written
 /// after the definition has its defaults. The read guards the commit.
-fn check_current(world: &mut World, write: &Write) -> Result<(), Failure> {
+fn check_current(staged: &mut StagedTxn, write: &ObjectWrite) -> Result<(), StatusError> {
     let resource = &write.resource;
     let key = keys::definition(&resource.group, &resource.plural);
-    if world.is_at(&key, resource.defined_at) {
+    if staged.is_at(&key, resource.defined_at) {
         return Ok(());
     }
-    let definition = world.read(&key).ok_or_else(Failure::no_such_resource)?;
+    let definition = staged
+        .read(&key)
+        .ok_or_else(StatusError::no_such_resource)?;
     let revision = metadata::text(&definition, "resourceVersion").parse().ok();
     if revision == resource.defined_at {
         return Ok(());
     }
-    Err(Failure::redefined())
+    Err(StatusError::redefined())
 }

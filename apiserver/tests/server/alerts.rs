@@ -1,5 +1,5 @@
-//! The alerts that operators are given: every metric that they name is exported, and every link leads to a section
-//! of the runbook.
+//! The shipped alert rules: every metric that they use is exported, and every link points to a
+//! section of the runbook.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -7,7 +7,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::rig::{PATIENCE, Rig, raw, task};
+use crate::rig::{TIMEOUT, TestApiServer, raw, task};
 
 fn read(path: &str) -> String {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
@@ -22,7 +22,7 @@ fn rules() -> Vec<Value> {
     rules.cloned().collect()
 }
 
-/// The words of an expression that name metrics of ours.
+/// Returns the names of Stoa metrics in an expression.
 fn metrics(expression: &str) -> impl Iterator<Item = &str> {
     let words = expression.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     words.filter(|word| word.starts_with("stoa_"))
@@ -47,8 +47,8 @@ async fn every_metric_of_an_alert_is_exported() {
         .map(str::to_owned)
         .collect();
     assert!(wanted.len() >= 10, "{wanted:?}");
-    // Only a server with others can tell whom it reaches.
-    let first = Rig::start().await;
+    // Peer reachability is exported only by a server that has peers.
+    let first = TestApiServer::start().await;
     let second = first.joined_by("s2").await;
     let client = first.admin().await;
     let mut missing = wanted.clone();
@@ -58,7 +58,7 @@ async fn every_metric_of_an_alert_is_exported() {
             missing = wanted.difference(&shown).cloned().collect();
         }
     };
-    let is_complete = tokio::time::timeout(PATIENCE, complete).await.is_ok();
+    let is_complete = tokio::time::timeout(TIMEOUT, complete).await.is_ok();
     assert!(is_complete, "not exported: {missing:?}");
     second.stop().await;
     first.stop().await;
@@ -87,23 +87,23 @@ fn every_alert_links_to_its_section() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tasks_and_requests_are_counted_as_they_change() {
-    let rig = Rig::start().await;
+    let rig = TestApiServer::start().await;
     let client = rig.admin().await;
-    let figures = async |line: &str| {
+    let metrics = async |line: &str| {
         let (_, text) = raw(&client, "GET", "/metrics", &[], "").await;
         text.as_str().unwrap().lines().any(|it| it == line)
     };
-    assert!(figures("stoa_tasks{state=\"Pending\"} 0").await);
-    assert!(figures("stoa_agents{phase=\"Unreachable\"} 0").await);
+    assert!(metrics("stoa_tasks{state=\"Pending\"} 0").await);
+    assert!(metrics("stoa_agents{phase=\"Unreachable\"} 0").await);
     let json = [("content-type", "application/json")];
     let tasks = "/apis/stoa.dev/v1/namespaces/default/tasks";
     for name in ["a", "b"] {
-        let (code, answer) = raw(&client, "POST", tasks, &json, task(name).to_string()).await;
-        assert_eq!(code, 201, "{answer}");
+        let (code, response) = raw(&client, "POST", tasks, &json, task(name).to_string()).await;
+        assert_eq!(code, 201, "{response}");
     }
-    let counted = async { while !figures("stoa_tasks{state=\"Pending\"} 2").await {} };
-    tokio::time::timeout(PATIENCE, counted).await.unwrap();
+    let counted = async { while !metrics("stoa_tasks{state=\"Pending\"} 2").await {} };
+    tokio::time::timeout(TIMEOUT, counted).await.unwrap();
     let created = "stoa_requests_total{verb=\"create\",resource=\"tasks\",code=\"201\"} 2";
-    assert!(figures(created).await);
+    assert!(metrics(created).await);
     rig.stop().await;
 }

@@ -1,12 +1,12 @@
-//! The audit log of a real server: who did what, how fully, and that nothing is missing at the end.
+//! The audit log of a real server: users, verbs, levels, and that no record is missing at shutdown.
 
 use std::time::Duration;
 
 use apiserver::AuditOptions;
-use apiserver::audit::Policy;
+use apiserver::audit::AuditPolicy;
 use serde_json::{Value, json};
 
-use crate::rig::{Rig, raw};
+use crate::rig::{TestApiServer, raw};
 
 const POLICY: &str = "
 apiVersion: audit.k8s.io/v1
@@ -20,17 +20,17 @@ rules:
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn notes() {
+async fn audit_records() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("audit/log.json");
     let audit = AuditOptions {
         path: path.clone(),
-        policy: Policy::parse(POLICY).unwrap(),
+        policy: AuditPolicy::parse(POLICY).unwrap(),
         file_bytes: 1 << 20,
         backups: 1,
         age: Duration::ZERO,
     };
-    let rig = Rig::with(dir, |options| options.audit = Some(audit)).await;
+    let rig = TestApiServer::with(dir, |options| options.audit = Some(audit)).await;
     let admin = rig.admin().await;
     const MAPS: &str = "/api/v1/namespaces/default/configmaps";
     let body = json!({"metadata": {"name": "x"}, "data": {"a": "b"}}).to_string();
@@ -64,9 +64,9 @@ async fn notes() {
             let word = |key: &str| note[key].as_str().unwrap_or("-").to_owned();
             let body = |key: &str| if note[key].is_null() { "" } else { " +body" };
             let (stage, verb, level) = (word("stage"), word("verb"), word("level"));
-            let (sent, answered) = (body("requestObject"), body("responseObject"));
+            let (sent, responded) = (body("requestObject"), body("responseObject"));
             let code = &note["responseStatus"]["code"];
-            format!("{stage} {verb} {level} {code}{sent}{answered}")
+            format!("{stage} {verb} {level} {code}{sent}{responded}")
         })
         .collect();
     assert_eq!(
@@ -86,7 +86,7 @@ async fn notes() {
     assert_eq!(first["sourceIPs"], json!(["127.0.0.1"]));
     assert_eq!(first["user"]["username"], "admin");
     assert_eq!(first["responseObject"]["metadata"]["name"], "x");
-    // The path of a POST names no object: the name is the answer's.
+    // The path of a POST names no object, so the name comes from the response.
     let reference = json!({
         "resource": "configmaps", "namespace": "default", "apiVersion": "v1", "name": "x",
     });

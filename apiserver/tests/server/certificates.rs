@@ -1,14 +1,14 @@
-//! Certificates on request: who may ask, approve and sign, and what the certificate is good for; and
-//! what every namespace has.
+//! CertificateSigningRequests: who may create, approve and sign them, and what the certificate
+//! allows. Also the default objects of every namespace.
 
-use apiserver::pki::{Pair, kubeconfig};
+use apiserver::pki::{CertAndKey, kubeconfig};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kube::config::Kubeconfig;
 use rcgen::{CertificateParams, DnType, KeyPair};
 use serde_json::{Value, json};
 
-use crate::rig::{PATIENCE, Rig, raw};
+use crate::rig::{TIMEOUT, TestApiServer, raw};
 
 const PATH: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 const JSON: (&str, &str) = ("content-type", "application/json");
@@ -42,18 +42,18 @@ async fn put(client: &kube::Client, path: &str, body: &Value) -> (u16, Value) {
     raw(client, "PUT", path, &[JSON], body.to_string()).await
 }
 
-/// Waits until the object at the path is as wished.
-async fn until(client: &kube::Client, path: &str, wished: impl Fn(&Value) -> bool) -> Value {
+/// Waits until the object at the path satisfies the predicate.
+async fn until(client: &kube::Client, path: &str, is_done: impl Fn(&Value) -> bool) -> Value {
     let seen = async {
         loop {
             let (_, object) = raw(client, "GET", path, &[], "").await;
-            if wished(&object) {
+            if is_done(&object) {
                 return object;
             }
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(PATIENCE, seen).await.expect(path)
+    tokio::time::timeout(TIMEOUT, seen).await.expect(path)
 }
 
 fn with(object: &Value, kind: &str) -> Value {
@@ -62,16 +62,16 @@ fn with(object: &Value, kind: &str) -> Value {
     object
 }
 
-/// The certificate of the request opens the door, and no further.
-async fn speaks_for_jane(rig: &Rig, key: &KeyPair, done: &Value) {
+/// Checks that the issued certificate authenticates the user but grants no permissions.
+async fn speaks_for_jane(rig: &TestApiServer, key: &KeyPair, done: &Value) {
     let certificate = STANDARD
         .decode(done["status"]["certificate"].as_str().unwrap())
         .unwrap();
-    let pair = Pair {
+    let pair = CertAndKey {
         certificate: String::from_utf8(certificate).unwrap(),
         key: key.serialize_pem(),
     };
-    let text = kubeconfig(&rig.authority(), &pair, &rig.handle.url());
+    let text = kubeconfig(&rig.ca(), &pair, &rig.handle.url());
     let jane = rig.client(Kubeconfig::from_yaml(&text).unwrap()).await;
     let (_, own) = post(
         &jane,
@@ -96,21 +96,21 @@ async fn what_stands_is_not_rewritten(admin: &kube::Client, done: &Value) {
     let (code, kept) = put(admin, &status, &other).await;
     assert_eq!((code, &kept["status"]), (200, &done["status"]), "{kept}");
     other["status"]["certificate"] = STANDARD.encode("other").into();
-    let (code, answer) = put(admin, &status, &other).await;
-    assert_eq!(code, 422, "{answer}");
+    let (code, response) = put(admin, &status, &other).await;
+    assert_eq!(code, 422, "{response}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_approved_request_becomes_a_certificate() {
-    let rig = Rig::start().await;
+    let rig = TestApiServer::start().await;
     let admin = rig.admin().await;
     let key = KeyPair::generate().unwrap();
-    let asked = csr("jane", &request(&key, "jane", "team"), &["client auth"]);
-    let (code, made) = post(&admin, PATH, &asked).await;
+    let requested = csr("jane", &request(&key, "jane", "team"), &["client auth"]);
+    let (code, made) = post(&admin, PATH, &requested).await;
     assert_eq!(code, 201, "{made}");
     assert_eq!(
         made["spec"]["username"], "admin",
-        "the server says who asks"
+        "the server records the requester"
     );
     assert_eq!(made["status"], json!({}), "nobody approves himself");
     let mut other = made.clone();
@@ -118,25 +118,25 @@ async fn an_approved_request_becomes_a_certificate() {
     let (code, kept) = put(&admin, &format!("{PATH}/jane"), &other).await;
     assert_eq!((code, &kept["spec"]), (200, &made["spec"]), "never changes");
 
-    let (code, answer) = put(
+    let (code, response) = put(
         &admin,
         &format!("{PATH}/jane/status"),
         &with(&made, "Approved"),
     )
     .await;
-    assert_eq!(code, 422, "{answer}");
+    assert_eq!(code, 422, "{response}");
     let approval = format!("{PATH}/jane/approval");
     let (code, seen) = put(&admin, &approval, &with(&made, "example.com/Seen")).await;
     assert_eq!(code, 200, "other conditions may be added: {seen}");
-    let (code, answer) = put(&admin, &approval, &with(&seen, "Approved")).await;
-    assert_eq!(code, 200, "{answer}");
-    assert!(answer["status"]["conditions"][0]["lastUpdateTime"].is_string());
+    let (code, response) = put(&admin, &approval, &with(&seen, "Approved")).await;
+    assert_eq!(code, 200, "{response}");
+    assert!(response["status"]["conditions"][0]["lastUpdateTime"].is_string());
     let done = until(&admin, &format!("{PATH}/jane"), |csr| {
         csr["status"]["certificate"].is_string()
     })
     .await;
-    let (code, answer) = put(&admin, &approval, &with(&done, "Denied")).await;
-    assert_eq!(code, 422, "decided is decided: {answer}");
+    let (code, response) = put(&admin, &approval, &with(&done, "Denied")).await;
+    assert_eq!(code, 422, "a decision is final: {response}");
     what_stands_is_not_rewritten(&admin, &done).await;
 
     speaks_for_jane(&rig, &key, &done).await;
@@ -145,7 +145,7 @@ async fn an_approved_request_becomes_a_certificate() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_refused_and_what_fails() {
-    let rig = Rig::start().await;
+    let rig = TestApiServer::start().await;
     let admin = rig.admin().await;
     let key = KeyPair::generate().unwrap();
     let good = request(&key, "jane", "team");
@@ -182,8 +182,8 @@ async fn what_is_refused_and_what_fails() {
         ("no usages", csr("x", &good, &[]), 422),
         ("unknown usages", csr("x", &good, &["flying"]), 422),
     ] {
-        let (found, answer) = post(&admin, PATH, &body).await;
-        assert_eq!(found, code, "{why}: {answer}");
+        let (found, response) = post(&admin, PATH, &body).await;
+        assert_eq!(found, code, "{why}: {response}");
     }
     let (_, made) = post(&admin, PATH, &csr("s", &good, &["server auth"])).await;
     let (code, _) = put(
@@ -209,7 +209,7 @@ async fn what_is_refused_and_what_fails() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_namespace_is_furnished() {
-    let rig = Rig::start().await;
+    let rig = TestApiServer::start().await;
     let admin = rig.admin().await;
     let namespaces = "/api/v1/namespaces";
     let (code, _) = post(&admin, namespaces, &json!({"metadata": {"name": "team"}})).await;
@@ -221,7 +221,7 @@ async fn every_namespace_is_furnished() {
         })
         .await;
         let root = format!("{namespaces}/{namespace}/configmaps/kube-root-ca.crt");
-        let ours = rig.authority().certificate_pem().to_owned();
+        let ours = rig.ca().certificate_pem().to_owned();
         until(&admin, &root, |found| {
             found["data"]["ca.crt"] == ours.as_str()
         })

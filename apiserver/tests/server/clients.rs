@@ -1,12 +1,12 @@
-//! kube-rs and raw requests: verbs, forms, identities, members, restart.
+//! kube-rs and raw requests: verbs, media types, identities, members, restart.
 
-use apiserver::pki::Subject;
+use apiserver::pki::CertSubject;
 use kube::api::{Api, DeleteParams, DynamicObject, ListParams, Patch, PatchParams, PostParams};
 use kube::core::{ApiResource, GroupVersionKind};
 use manifests::kinds::{Agent, Framework, Task};
 use serde_json::{Value, json};
 
-use crate::rig::{PATIENCE, Rig, framework, raw, task};
+use crate::rig::{TIMEOUT, TestApiServer, framework, raw, task};
 
 const JSON: (&str, &str) = ("content-type", "application/json");
 
@@ -16,7 +16,7 @@ fn parse<T: serde::de::DeserializeOwned>(value: Value) -> T {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn kube_client_writes_and_reads_and_a_restart_keeps_it() {
-    let rig = Rig::start().await;
+    let rig = TestApiServer::start().await;
     let client = rig.admin().await;
     let tasks: Api<Task> = Api::namespaced(client.clone(), "default");
     let frameworks: Api<Framework> = Api::namespaced(client.clone(), "default");
@@ -58,7 +58,7 @@ async fn kube_client_writes_and_reads_and_a_restart_keeps_it() {
     tasks.delete("b", &DeleteParams::default()).await.unwrap();
 
     let dir = rig.stop().await;
-    let rig = Rig::in_dir(dir).await;
+    let rig = TestApiServer::in_dir(dir).await;
     let tasks: Api<Task> = Api::namespaced(rig.admin().await, "default");
     let names: Vec<_> = tasks.list(&ListParams::default()).await.unwrap().items;
     let names: Vec<_> = names
@@ -75,7 +75,7 @@ const TABLE: (&str, &str) = (
     "application/json;as=Table;v=v1;g=meta.k8s.io,application/json",
 );
 
-/// Method, path, header, body, and the code and reason to be answered with.
+/// Method, path, header, body, and the expected code and reason.
 const FORMS: &str = "
 POST    TASKS           json    task     201 -
 GET     TASKS           table   -        200 -
@@ -97,7 +97,7 @@ PATCH   TASKS/one       strategic empty  415 UnsupportedMediaType
 
 #[tokio::test(flavor = "multi_thread")]
 async fn forms_and_refusals() {
-    let rig = Rig::start().await;
+    let rig = TestApiServer::start().await;
     let client = rig.admin().await;
     let frameworks = TASKS.replace("tasks", "frameworks");
     raw(
@@ -130,21 +130,21 @@ async fn forms_and_refusals() {
             "empty" => "{}".to_owned(),
             _ => String::new(),
         };
-        let (found, answer) = raw(&client, method, &path, &[header], body).await;
-        assert_eq!(found.to_string(), code, "{line}: {answer}");
+        let (found, response) = raw(&client, method, &path, &[header], body).await;
+        assert_eq!(found.to_string(), code, "{line}: {response}");
         assert_eq!(
-            answer["reason"].as_str().unwrap_or("-"),
+            response["reason"].as_str().unwrap_or("-"),
             reason,
-            "{line}: {answer}"
+            "{line}: {response}"
         );
     }
-    let (_, answer) = raw(&client, "GET", TASKS, &[TABLE], "").await;
-    assert_eq!(answer["kind"], "Table");
-    assert_eq!(answer["rows"][0]["cells"][0], "one");
+    let (_, response) = raw(&client, "GET", TASKS, &[TABLE], "").await;
+    assert_eq!(response["kind"], "Table");
+    assert_eq!(response["rows"][0]["cells"][0], "one");
     rig.stop().await;
 }
 
-/// What agent a1 may: method, path, body, code.
+/// What agent a1 may do: method, path, body, expected code.
 const OWN: &str = "
 POST GROUP/agents                                   agent-a2 403
 POST GROUP/agents                                   agent-a1 201
@@ -162,10 +162,10 @@ GET  /api                                           -        200
 
 #[tokio::test(flavor = "multi_thread")]
 async fn agents_reach_their_own_and_nothing_else() {
-    let rig = Rig::start().await;
+    let rig = TestApiServer::start().await;
     let (admin, a1) = (
         rig.admin().await,
-        rig.as_subject(&Subject::Agent("a1".into())).await,
+        rig.as_subject(&CertSubject::Agent("a1".into())).await,
     );
     let frameworks: Api<Framework> = Api::namespaced(admin.clone(), "default");
     frameworks
@@ -188,8 +188,8 @@ async fn agents_reach_their_own_and_nothing_else() {
             None => String::new(),
         };
         let path = path.replace("GROUP", "/apis/stoa.dev/v1");
-        let (found, answer) = raw(&a1, method, &path, &[JSON], body).await;
-        assert_eq!(found.to_string(), code, "{line}: {answer}");
+        let (found, response) = raw(&a1, method, &path, &[JSON], body).await;
+        assert_eq!(found.to_string(), code, "{line}: {response}");
     }
     let (_, ages) = raw(&admin, "GET", "/apis/stoa.dev/v1/heartbeats", &[], "").await;
     let age = &ages["items"][0];
@@ -216,15 +216,15 @@ async fn agents_reach_their_own_and_nothing_else() {
     rig.stop().await;
 }
 
-/// In a form that whoever reads Prometheus' text understands.
-async fn assert_figures(client: &kube::Client) {
-    let (code, figures) = raw(client, "GET", "/metrics", &[], "").await;
-    let figures = figures.as_str().unwrap();
+/// Checks that the metrics are valid Prometheus text.
+async fn assert_metrics(client: &kube::Client) {
+    let (code, metrics) = raw(client, "GET", "/metrics", &[], "").await;
+    let metrics = metrics.as_str().unwrap();
     assert_eq!(code, 200);
     let value = |name: &str| -> f64 {
-        let mut lines = figures.lines();
+        let mut lines = metrics.lines();
         let found = lines.find_map(|line| line.strip_prefix(&format!("{name} ")));
-        let found = found.unwrap_or_else(|| panic!("no {name} in\n{figures}"));
+        let found = found.unwrap_or_else(|| panic!("no {name} in\n{metrics}"));
         found.parse().unwrap()
     };
     for positive in [
@@ -258,12 +258,12 @@ async fn assert_figures(client: &kube::Client) {
     ] {
         assert_eq!(value(none), 0.0, "{none}");
     }
-    assert!(figures.ends_with("# EOF\n"));
+    assert!(metrics.ends_with("# EOF\n"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn health_discovery_and_documents() {
-    let rig = Rig::start().await;
+    let rig = TestApiServer::start().await;
     let client = rig.admin().await;
     let (_, version) = raw(&client, "GET", "/version/", &[], "").await;
     assert!(version["minor"].as_str().unwrap().parse::<u32>().is_ok());
@@ -291,7 +291,7 @@ async fn health_discovery_and_documents() {
     ];
     let expected = lines.map(|name| format!("[+]{name} ok\n")).concat();
     assert_eq!(verbose, format!("{expected}readyz check passed\n"));
-    assert_figures(&client).await;
+    assert_metrics(&client).await;
     let accept = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
     let (_, groups) = raw(&client, "GET", "/apis", &[("accept", accept)], "").await;
     let stoa = groups["items"].as_array().unwrap();
@@ -331,8 +331,8 @@ async fn health_discovery_and_documents() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_joins_by_token() {
-    use apiserver::{Bootstrap, Options, Service};
-    let rig = Rig::start().await;
+    use apiserver::{Options, ServerBootstrap, Service};
+    let rig = TestApiServer::start().await;
     let token = std::fs::read_to_string(rig.dir.path().join("data/tokens/server")).unwrap();
     let loopback = "127.0.0.1:0".parse().unwrap();
     // A member keeps its peer address: the others dial it there.
@@ -344,11 +344,11 @@ async fn a_server_joins_by_token() {
         data_dir: rig.dir.path().join("second"),
         listen: loopback,
         peer_listen: peer,
-        bootstrap: Bootstrap::Join {
+        bootstrap: ServerBootstrap::Join {
             url: rig.handle.url(),
             token: token.into(),
         },
-        // The first server has to go on alone.
+        // The first server must keep working alone.
         learner: true,
         ..Options::default()
     };
@@ -357,14 +357,14 @@ async fn a_server_joins_by_token() {
         .unwrap_err();
     let cause = std::error::Error::source(&wrong).unwrap().to_string();
     assert!(
-        cause.contains("a server joins with one for servers"),
+        cause.contains("a server needs a server join token"),
         "{cause}"
     );
     let first = second_server(&rig, options(token.trim())).await;
     assert_eq!(
         second_server(&rig, options(token.trim())).await,
         first,
-        "a restart asks for nothing"
+        "a restart does not join again"
     );
     std::fs::remove_dir_all(rig.dir.path().join("second/store")).unwrap();
     // A token lets one server join once.
@@ -373,17 +373,14 @@ async fn a_server_joins_by_token() {
     rig.stop().await;
 }
 
-/// Runs the second server until it knows the leader and has written through it; answers its id.
-async fn second_server(rig: &Rig, options: apiserver::Options) -> u64 {
+/// Runs the second server until it knows the leader and has written through it. Returns its id.
+async fn second_server(rig: &TestApiServer, options: apiserver::Options) -> u64 {
     let (service, handle) = apiserver::Service::start(options).await.unwrap();
     let shutdown = tokio_util::sync::CancellationToken::new();
     let run = tokio::spawn(service.run(shutdown.clone()));
     let mut leadership = handle.leadership();
     let known = leadership.wait_for(|now| now.leader.as_deref() == Some("s1"));
-    tokio::time::timeout(PATIENCE, known)
-        .await
-        .unwrap()
-        .unwrap();
+    tokio::time::timeout(TIMEOUT, known).await.unwrap().unwrap();
     let params = PatchParams::default();
     let spaces: Api<DynamicObject> = namespaces(handle.client());
     let note =

@@ -1,22 +1,22 @@
-//! What agents are told of ConfigMaps and Secrets: those that their own tasks name, and no others.
+//! Agents receive the ConfigMaps and Secrets that their own tasks reference, and no others.
 
 use std::time::Duration;
 
 use apiserver::AuditOptions;
-use apiserver::audit::Policy;
-use apiserver::pki::Subject;
-use manifests::wire::{ConfigAnswer, ConfigNews, ConfigRequest, ConfigTask};
+use apiserver::audit::AuditPolicy;
+use apiserver::pki::CertSubject;
+use manifests::wire::{ConfigRequest, ConfigResponse, ConfigTask, TaskConfigResult};
 use serde_json::{Value, json};
 
 use crate::logs::place;
-use crate::rig::{Rig, framework, raw, task};
+use crate::rig::{TestApiServer, framework, raw, task};
 
 const JSON: (&str, &str) = ("content-type", "application/json");
 const MERGE: (&str, &str) = ("content-type", "application/merge-patch+json");
 const TASKS: &str = "/apis/stoa.dev/v1/namespaces/default/tasks";
 const CONFIG: &str = "/apis/stoa.dev/v1/agents/a1/config";
 
-/// Records all that it can of everybody.
+/// Records config requests at the highest level.
 const POLICY: &str = "
 apiVersion: audit.k8s.io/v1
 kind: Policy
@@ -31,8 +31,9 @@ async fn make(admin: &kube::Client, path: &str, object: &Value) -> Value {
     made
 }
 
-/// A task that names the ConfigMap `c`, the Secret `s` and one that does not exist, beside a Secret that it does not name.
-async fn scene(rig: &Rig, admin: &kube::Client) -> ConfigTask {
+/// Creates a task that references the ConfigMap `c`, the Secret `s` and a missing one, and a Secret
+/// that it does not reference.
+async fn create_objects(rig: &TestApiServer, admin: &kube::Client) -> ConfigTask {
     let core = |plural: &str| format!("/api/v1/namespaces/default/{plural}");
     let map = json!({"metadata": {"name": "c"}, "data": {"k": "v"}});
     make(admin, &core("configmaps"), &map).await;
@@ -62,67 +63,70 @@ async fn scene(rig: &Rig, admin: &kube::Client) -> ConfigTask {
     }
 }
 
-async fn ask(client: &kube::Client, agent: &str, tasks: &[ConfigTask]) -> ConfigAnswer {
+async fn fetch_config(client: &kube::Client, agent: &str, tasks: &[ConfigTask]) -> ConfigResponse {
     let request = ConfigRequest {
         tasks: tasks.to_vec(),
     };
     let body = serde_json::to_vec(&request).unwrap();
     let path = format!("/apis/stoa.dev/v1/agents/{agent}/config");
-    let (code, answer) = raw(client, "POST", &path, &[JSON], body).await;
-    assert_eq!(code, 200, "{answer}");
-    serde_json::from_value(answer).unwrap()
+    let (code, response) = raw(client, "POST", &path, &[JSON], body).await;
+    assert_eq!(code, 200, "{response}");
+    serde_json::from_value(response).unwrap()
 }
 
-fn version(answer: &ConfigAnswer) -> String {
-    match answer.tasks.as_slice() {
-        [ConfigNews::Changed { version, .. }] => version.clone(),
+fn version(response: &ConfigResponse) -> String {
+    match response.tasks.as_slice() {
+        [TaskConfigResult::Changed { version, .. }] => version.clone(),
         other => panic!("{other:?}"),
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn agents_read_what_their_tasks_name() {
-    let rig = Rig::start().await;
+    let rig = TestApiServer::start().await;
     let admin = rig.admin().await;
-    let mut wanted = scene(&rig, &admin).await;
-    let agent = rig.as_subject(&Subject::Agent("a1".into())).await;
+    let mut wanted = create_objects(&rig, &admin).await;
+    let agent = rig.as_subject(&CertSubject::Agent("a1".into())).await;
 
-    let answer = ask(&agent, "a1", std::slice::from_ref(&wanted)).await;
-    let names: Vec<&str> = answer.objects.keys().map(String::as_str).collect();
+    let response = fetch_config(&agent, "a1", std::slice::from_ref(&wanted)).await;
+    let names: Vec<&str> = response.objects.keys().map(String::as_str).collect();
     assert_eq!(names, ["configmaps/default/c", "secrets/default/s"]);
-    assert_eq!(answer.objects["configmaps/default/c"].text["k"], "v");
-    assert_eq!(answer.objects["secrets/default/s"].bytes["k"].0, b"hunter2");
-    wanted.seen = version(&answer);
+    assert_eq!(response.objects["configmaps/default/c"].text["k"], "v");
+    assert_eq!(
+        response.objects["secrets/default/s"].bytes["k"].0,
+        b"hunter2"
+    );
+    wanted.seen = version(&response);
 
     let mut foreign = wanted.clone();
     foreign.uid = "another".into();
     let mut missing = wanted.clone();
     missing.name = "missing".into();
-    let answer = ask(&agent, "a1", &[wanted.clone(), foreign, missing]).await;
+    let response = fetch_config(&agent, "a1", &[wanted.clone(), foreign, missing]).await;
     let expected = [
-        ConfigNews::Unchanged,
-        ConfigNews::NotYours,
-        ConfigNews::NotYours,
+        TaskConfigResult::Unchanged,
+        TaskConfigResult::NotYours,
+        TaskConfigResult::NotYours,
     ];
-    assert_eq!(answer.tasks, expected);
-    assert!(answer.objects.is_empty());
+    assert_eq!(response.tasks, expected);
+    assert!(response.objects.is_empty());
 
     let other = json!({"data": {"k": "w"}}).to_string();
     let one = "/api/v1/namespaces/default/configmaps/c";
     assert_eq!(raw(&admin, "PATCH", one, &[MERGE], other).await.0, 200);
-    let answer = ask(&agent, "a1", std::slice::from_ref(&wanted)).await;
-    assert_ne!(version(&answer), wanted.seen);
-    assert_eq!(answer.objects["configmaps/default/c"].text["k"], "w");
+    let response = fetch_config(&agent, "a1", std::slice::from_ref(&wanted)).await;
+    assert_ne!(version(&response), wanted.seen);
+    assert_eq!(response.objects["configmaps/default/c"].text["k"], "w");
 
-    let other = rig.as_subject(&Subject::Agent("a2".into())).await;
-    let answer = ask(&other, "a2", &[wanted]).await;
-    assert_eq!(answer.tasks, [ConfigNews::NotYours]);
+    let other = rig.as_subject(&CertSubject::Agent("a2".into())).await;
+    let response = fetch_config(&other, "a2", &[wanted]).await;
+    assert_eq!(response.tasks, [TaskConfigResult::NotYours]);
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nobody_else_does() {
-    let rig = Rig::start().await;
+    let rig = TestApiServer::start().await;
     let admin = rig.admin().await;
     let everything = json!({
         "metadata": {"name": "all"},
@@ -139,10 +143,10 @@ async fn nobody_else_does() {
     let body = r#"{"tasks":[]}"#;
     let eve = [JSON, ("impersonate-user", "eve")];
     assert_eq!(raw(&admin, "POST", CONFIG, &eve, body).await.0, 403);
-    let other = rig.as_subject(&Subject::Agent("a2".into())).await;
+    let other = rig.as_subject(&CertSubject::Agent("a2".into())).await;
     assert_eq!(raw(&other, "POST", CONFIG, &[JSON], body).await.0, 403);
 
-    let agent = rig.as_subject(&Subject::Agent("a1".into())).await;
+    let agent = rig.as_subject(&CertSubject::Agent("a1".into())).await;
     let many = ConfigRequest {
         tasks: vec![ConfigTask::default(); 513],
     };
@@ -163,16 +167,16 @@ async fn the_audit_log_names_what_was_read_and_holds_none_of_it() {
     let path = dir.path().join("audit.json");
     let audit = AuditOptions {
         path: path.clone(),
-        policy: Policy::parse(POLICY).unwrap(),
+        policy: AuditPolicy::parse(POLICY).unwrap(),
         file_bytes: 1 << 20,
         backups: 1,
         age: Duration::ZERO,
     };
-    let rig = Rig::with(dir, |options| options.audit = Some(audit)).await;
+    let rig = TestApiServer::with(dir, |options| options.audit = Some(audit)).await;
     let admin = rig.admin().await;
-    let wanted = scene(&rig, &admin).await;
-    let agent = rig.as_subject(&Subject::Agent("a1".into())).await;
-    ask(&agent, "a1", &[wanted]).await;
+    let wanted = create_objects(&rig, &admin).await;
+    let agent = rig.as_subject(&CertSubject::Agent("a1".into())).await;
+    fetch_config(&agent, "a1", &[wanted]).await;
     drop((admin, agent));
     let _dir = rig.stop().await;
     let text = std::fs::read_to_string(&path).unwrap();
@@ -182,6 +186,6 @@ async fn the_audit_log_names_what_was_read_and_holds_none_of_it() {
         note["annotations"]["stoa.dev/read"],
         "configmaps/default/c secrets/default/s"
     );
-    // In clear, and as JSON has it.
+    // Both in plaintext and in its JSON encoding.
     assert!(!text.contains("hunter2") && !text.contains("aHVudGVyMg"));
 }

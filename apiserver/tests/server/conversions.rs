@@ -15,30 +15,30 @@ use rustls_pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
-use crate::rig::{Rig, raw};
-use crate::watches::Lines;
+use crate::rig::{TestApiServer, raw};
+use crate::watches::WatchLineReader;
 
-const V1: &str = "/apis/example.com/v1/namespaces/default/doors";
-const V2: &str = "/apis/example.com/v2/namespaces/default/doors";
+const V1: &str = "/apis/example.com/v1/namespaces/default/gates";
+const V2: &str = "/apis/example.com/v2/namespaces/default/gates";
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const JSON: (&str, &str) = ("content-type", "application/json");
 const MERGE: (&str, &str) = ("content-type", "application/merge-patch+json");
 const APPLY: (&str, &str) = ("content-type", "application/apply-patch+yaml");
 
-type Spoil = fn(&mut Value);
+type CorruptResponse = fn(&mut Value);
 
-/// What the webhook was asked for, and what it does to answers.
+/// The webhook's recorded requests, and how it corrupts its responses.
 #[derive(Default)]
-struct State {
-    asked: Vec<(String, usize)>,
-    spoil: Option<Spoil>,
+struct ConversionWebhookState {
+    received: Vec<(String, usize)>,
+    spoil: Option<CorruptResponse>,
 }
 
 #[derive(Clone)]
-struct Converter {
+struct ConversionWebhookServer {
     url: String,
     ca_bundle: String,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<ConversionWebhookState>>,
 }
 
 fn convert(mut object: Value, to: &str) -> Value {
@@ -63,23 +63,23 @@ fn convert(mut object: Value, to: &str) -> Value {
     object
 }
 
-impl Converter {
-    fn answer(&self, body: &[u8]) -> Vec<u8> {
+impl ConversionWebhookServer {
+    fn respond(&self, body: &[u8]) -> Vec<u8> {
         let review: Value = serde_json::from_slice(body).unwrap();
         let request = &review["request"];
         let to = request["desiredAPIVersion"].as_str().unwrap();
         let objects = request["objects"].as_array().unwrap();
         let converted: Vec<Value> = objects.iter().map(|one| convert(one.clone(), to)).collect();
-        let mut answer = json!({
+        let mut response = json!({
             "apiVersion": "apiextensions.k8s.io/v1", "kind": "ConversionReview",
             "response": {"uid": request["uid"], "result": {"status": "Success"}, "convertedObjects": converted},
         });
         let mut state = self.state.lock().unwrap();
-        state.asked.push((to.to_owned(), objects.len()));
+        state.received.push((to.to_owned(), objects.len()));
         if let Some(spoil) = state.spoil {
-            spoil(&mut answer);
+            spoil(&mut response);
         }
-        answer.to_string().into()
+        response.to_string().into()
     }
 
     async fn start() -> Self {
@@ -120,19 +120,19 @@ impl Converter {
             let this = self.clone();
             async move {
                 let body = request.into_body().collect().await.unwrap().to_bytes();
-                let answer = Full::new(Bytes::from(this.answer(&body)));
-                Ok::<_, Infallible>(hyper::Response::new(answer))
+                let response = Full::new(Bytes::from(this.respond(&body)));
+                Ok::<_, Infallible>(hyper::Response::new(response))
             }
         });
         let http = hyper::server::conn::http1::Builder::new();
         let _ended = http.serve_connection(TokioIo::new(stream), service).await;
     }
 
-    fn asked(&self) -> Vec<(String, usize)> {
-        std::mem::take(&mut self.state.lock().unwrap().asked)
+    fn received(&self) -> Vec<(String, usize)> {
+        std::mem::take(&mut self.state.lock().unwrap().received)
     }
 
-    fn spoil(&self, how: Option<Spoil>) {
+    fn spoil(&self, how: Option<CorruptResponse>) {
         self.state.lock().unwrap().spoil = how;
     }
 
@@ -145,9 +145,9 @@ impl Converter {
         let client = json!({"url": self.url, "caBundle": self.ca_bundle});
         json!({
             "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
-            "metadata": {"name": "doors.example.com"},
+            "metadata": {"name": "gates.example.com"},
             "spec": {
-                "group": "example.com", "scope": "Namespaced", "names": {"plural": "doors", "kind": "Door"},
+                "group": "example.com", "scope": "Namespaced", "names": {"plural": "gates", "kind": "Gate"},
                 "versions": [version("v1", json!({"host": text, "port": text})), version("v2", json!({"address": text}))],
                 "conversion": {"strategy": "Webhook",
                                "webhook": {"clientConfig": client, "conversionReviewVersions": ["v1"]}},
@@ -156,25 +156,28 @@ impl Converter {
     }
 }
 
-fn door(version: &str, name: &str, spec: &Value) -> String {
-    json!({"apiVersion": format!("example.com/{version}"), "kind": "Door",
+fn gate(version: &str, name: &str, spec: &Value) -> String {
+    json!({"apiVersion": format!("example.com/{version}"), "kind": "Gate",
            "metadata": {"name": name}, "spec": spec})
     .to_string()
 }
 
-async fn ready() -> (Rig, kube::Client, Converter) {
-    let (rig, converter) = (Rig::start().await, Converter::start().await);
+async fn ready() -> (TestApiServer, kube::Client, ConversionWebhookServer) {
+    let (rig, converter) = (
+        TestApiServer::start().await,
+        ConversionWebhookServer::start().await,
+    );
     let client = rig.admin().await;
     let body = converter.definition().to_string();
-    let (code, answer) = raw(&client, "POST", DEFINITIONS, &[JSON], body).await;
-    assert_eq!(code, 201, "{answer}");
+    let (code, response) = raw(&client, "POST", DEFINITIONS, &[JSON], body).await;
+    assert_eq!(code, 201, "{response}");
     (rig, client, converter)
 }
 
 async fn get(client: &kube::Client, path: &str) -> Value {
-    let (code, answer) = raw(client, "GET", path, &[], "").await;
-    assert_eq!(code, 200, "{answer}");
-    answer
+    let (code, response) = raw(client, "GET", path, &[], "").await;
+    assert_eq!(code, 200, "{response}");
+    response
 }
 
 async fn send(
@@ -184,9 +187,9 @@ async fn send(
     media: (&str, &str),
     body: String,
 ) -> Value {
-    let (code, answer) = raw(client, method, path, &[media], body).await;
-    assert!(code < 300, "{answer}");
-    answer
+    let (code, response) = raw(client, method, path, &[media], body).await;
+    assert!(code < 300, "{response}");
+    response
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -197,7 +200,7 @@ async fn objects_are_written_and_read_in_either_version() {
         "POST",
         V2,
         JSON,
-        door("v2", "a", &json!({"address": "h:1"})),
+        gate("v2", "a", &json!({"address": "h:1"})),
     )
     .await;
     assert_eq!(
@@ -205,13 +208,13 @@ async fn objects_are_written_and_read_in_either_version() {
         (&json!("example.com/v2"), &json!({"address": "h:1"}))
     );
     assert_eq!(made["metadata"]["generation"], 1);
-    converter.asked();
+    converter.received();
     let stored = get(&client, &format!("{V1}/a")).await;
     assert_eq!(stored["spec"], json!({"host": "h", "port": "1"}));
     assert_eq!(
-        converter.asked(),
+        converter.received(),
         [],
-        "what is stored as asked for needs nobody"
+        "an object stored in the requested version needs no webhook call"
     );
 
     send(
@@ -219,7 +222,7 @@ async fn objects_are_written_and_read_in_either_version() {
         "POST",
         V1,
         JSON,
-        door("v1", "b", &json!({"host": "g", "port": "2"})),
+        gate("v1", "b", &json!({"host": "g", "port": "2"})),
     )
     .await;
     send(
@@ -227,17 +230,17 @@ async fn objects_are_written_and_read_in_either_version() {
         "POST",
         V1,
         JSON,
-        door("v1", "c", &json!({"host": "f", "port": "3"})),
+        gate("v1", "c", &json!({"host": "f", "port": "3"})),
     )
     .await;
-    assert_eq!(converter.asked(), []);
+    assert_eq!(converter.received(), []);
     lists(&client, &converter).await;
     writes(&client).await;
     deletes(&client, &converter).await;
     rig.stop().await;
 }
 
-async fn lists(client: &kube::Client, converter: &Converter) {
+async fn lists(client: &kube::Client, converter: &ConversionWebhookServer) {
     let list = get(client, V2).await;
     let items = list["items"].as_array().unwrap();
     let addresses: Vec<&Value> = items.iter().map(|one| &one["spec"]).collect();
@@ -263,7 +266,7 @@ async fn lists(client: &kube::Client, converter: &Converter) {
         "metadata is not the webhook's"
     );
     assert_eq!(
-        converter.asked(),
+        converter.received(),
         [("example.com/v2".to_owned(), 3)],
         "one call for the list"
     );
@@ -286,7 +289,7 @@ async fn writes(client: &kube::Client) {
         "PATCH",
         &path,
         APPLY,
-        door("v2", "c", &json!({"address": "e:4"})),
+        gate("v2", "c", &json!({"address": "e:4"})),
     )
     .await;
     assert_eq!(applied["spec"]["address"], "e:4");
@@ -303,13 +306,13 @@ async fn writes(client: &kube::Client) {
     );
 }
 
-async fn deletes(client: &kube::Client, converter: &Converter) {
-    converter.asked();
+async fn deletes(client: &kube::Client, converter: &ConversionWebhookServer) {
+    converter.received();
     let gone = send(client, "DELETE", V2, JSON, String::new()).await;
     assert_eq!(gone["items"][0]["spec"], json!({"address": "h:1"}));
-    // Once to look at them, and once to show them.
+    // Once to read them, and once for the response.
     let all = ("example.com/v2".to_owned(), 3);
-    assert_eq!(converter.asked(), [all.clone(), all]);
+    assert_eq!(converter.received(), [all.clone(), all]);
     assert_eq!(get(client, V1).await["items"], json!([]));
 }
 
@@ -321,11 +324,11 @@ async fn watches_convert_and_end_when_that_fails() {
         "POST",
         V1,
         JSON,
-        door("v1", "a", &json!({"host": "h", "port": "1"})),
+        gate("v1", "a", &json!({"host": "h", "port": "1"})),
     )
     .await;
     let begin = "sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
-    let mut watch = Lines::open(&client, &format!("{V2}?watch=true&{begin}")).await;
+    let mut watch = WatchLineReader::open(&client, &format!("{V2}?watch=true&{begin}")).await;
     let added = watch.next().await.unwrap();
     assert_eq!(
         (&added["type"], &added["object"]["spec"]),
@@ -353,16 +356,16 @@ async fn watches_convert_and_end_when_that_fails() {
         "{V2}?watch=true&resourceVersion={}",
         version(&added["object"]).as_str().unwrap()
     );
-    let mut resumed = Lines::open(&client, &path).await;
+    let mut resumed = WatchLineReader::open(&client, &path).await;
     assert_eq!(resumed.next().await.unwrap(), modified);
 
-    converter.spoil(Some(|answer| {
-        answer["response"]["result"] = json!({"status": "Failed", "message": "no idea"});
+    converter.spoil(Some(|response| {
+        response["response"]["result"] = json!({"status": "Failed", "message": "no idea"});
     }));
     let patch = json!({"spec": {"port": "3"}}).to_string();
     send(&client, "PATCH", &format!("{V1}/a"), MERGE, patch).await;
     let error = watch.next().await.unwrap();
-    let text = "conversion webhook for example.com/v1, Kind=Door failed: no idea";
+    let text = "conversion webhook for example.com/v1, Kind=Gate failed: no idea";
     assert_eq!(
         (&error["type"], &error["object"]["message"]),
         (&json!("ERROR"), &json!(text))
@@ -373,51 +376,51 @@ async fn watches_convert_and_end_when_that_fails() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_webhook_that_fails_is_quoted_and_nothing_is_written() {
-    const WHO: &str = "conversion webhook for example.com/v1, Kind=Door ";
+    const WHO: &str = "conversion webhook for example.com/v1, Kind=Gate ";
     let (rig, client, converter) = ready().await;
     send(
         &client,
         "POST",
         V1,
         JSON,
-        door("v1", "a", &json!({"host": "h", "port": "1"})),
+        gate("v1", "a", &json!({"host": "h", "port": "1"})),
     )
     .await;
-    let spoilt: [(Spoil, &str); 4] = [
+    let spoilt: [(CorruptResponse, &str); 4] = [
         (
-            |answer| answer["response"] = Value::Null,
+            |response| response["response"] = Value::Null,
             "failed: no response provided",
         ),
         (
-            |answer| answer["response"]["convertedObjects"] = json!([]),
+            |response| response["response"]["convertedObjects"] = json!([]),
             "returned 0 objects, expected 1",
         ),
         (
-            |answer| answer["response"]["convertedObjects"][0]["metadata"]["name"] = "z".into(),
+            |response| response["response"]["convertedObjects"][0]["metadata"]["name"] = "z".into(),
             "returned invalid object: must have the same name: a != z",
         ),
         (
-            |answer| {
-                answer["response"]["convertedObjects"][0]["apiVersion"] = "example.com/v3".into()
+            |response| {
+                response["response"]["convertedObjects"][0]["apiVersion"] = "example.com/v3".into()
             },
             "returned invalid object at index 0: invalid groupVersion (expected example.com/v2, received example.com/v3)",
         ),
     ];
     for (spoil, text) in spoilt {
         converter.spoil(Some(spoil));
-        let (code, answer) = raw(&client, "GET", &format!("{V2}/a"), &[], "").await;
+        let (code, response) = raw(&client, "GET", &format!("{V2}/a"), &[], "").await;
         assert_eq!(
-            (code, &answer["message"]),
+            (code, &response["message"]),
             (500, &json!(format!("{WHO}{text}")))
         );
-        assert_eq!(answer.get("reason"), None, "{answer}");
+        assert_eq!(response.get("reason"), None, "{response}");
     }
     let (code, _) = raw(
         &client,
         "POST",
         V2,
         &[JSON],
-        door("v2", "b", &json!({"address": "g:1"})),
+        gate("v2", "b", &json!({"address": "g:1"})),
     )
     .await;
     assert_eq!(code, 500);
@@ -430,13 +433,14 @@ async fn a_webhook_that_fails_is_quoted_and_nothing_is_written() {
     rig.stop().await;
 }
 
-/// What is put in the place of a part of the definition's webhook, and what is said of it.
+/// Invalid values for parts of the definition's webhook configuration, with the expected errors.
 fn wrong_names() -> [(&'static str, Value, &'static str); 8] {
     [
         (
             "/clientConfig",
             json!({"service": {"name": "s", "namespace": "n"}}),
-            "spec.conversion.webhookClientConfig.service: Forbidden: there are no Services here",
+            "spec.conversion.webhookClientConfig.service: Forbidden: service references are not \
+             supported",
         ),
         (
             "/clientConfig",
@@ -478,9 +482,9 @@ fn wrong_names() -> [(&'static str, Value, &'static str); 8] {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn how_a_webhook_may_be_named() {
-    let rig = Rig::start().await;
+    let rig = TestApiServer::start().await;
     let client = rig.admin().await;
-    let converter = Converter {
+    let converter = ConversionWebhookServer {
         url: "https://localhost:1/convert".into(),
         ca_bundle: String::new(),
         state: Arc::default(),
@@ -491,7 +495,7 @@ async fn how_a_webhook_may_be_named() {
         *definition
             .pointer_mut(&format!("/spec/conversion/webhook{path}"))
             .unwrap() = value;
-        let (code, answer) = raw(
+        let (code, response) = raw(
             &client,
             "POST",
             DEFINITIONS,
@@ -499,12 +503,12 @@ async fn how_a_webhook_may_be_named() {
             definition.to_string(),
         )
         .await;
-        let message = answer["message"].as_str().unwrap();
+        let message = response["message"].as_str().unwrap();
         assert!(code == 422 && message.contains(text), "{message}");
     }
     let mut definition = good;
     definition["spec"]["conversion"]["strategy"] = "None".into();
-    let (_, answer) = raw(
+    let (_, response) = raw(
         &client,
         "POST",
         DEFINITIONS,
@@ -514,8 +518,8 @@ async fn how_a_webhook_may_be_named() {
     .await;
     let text = "spec.conversion.webhookClientConfig: Forbidden: should not be set when strategy is not set to Webhook";
     assert!(
-        answer["message"].as_str().unwrap().contains(text),
-        "{answer}"
+        response["message"].as_str().unwrap().contains(text),
+        "{response}"
     );
     rig.stop().await;
 }

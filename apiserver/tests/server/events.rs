@@ -1,6 +1,6 @@
 //! core/v1 and events.k8s.io/v1: two views of the same events.
 
-use apiserver::pki::Subject;
+use apiserver::pki::CertSubject;
 use k8s_openapi::api::core::v1::{ConfigMap, Event as CoreEvent};
 use k8s_openapi::api::events::v1::Event as NewEvent;
 use kube::Resource;
@@ -8,15 +8,15 @@ use kube::api::{Api, DeleteParams, ListParams, PostParams};
 use kube::runtime::events::{Event, EventType, Recorder, Reporter};
 use serde_json::{Value, json};
 
-use crate::rig::{Rig, framework, raw, task};
-use crate::watches::Lines;
+use crate::rig::{TestApiServer, framework, raw, task};
+use crate::watches::WatchLineReader;
 
 const CORE: &str = "/api/v1/namespaces/default/events";
 const NEW: &str = "/apis/events.k8s.io/v1/namespaces/default/events";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn events_have_two_views() {
-    let rig = Rig::start().await;
+    let rig = TestApiServer::start().await;
     let admin = rig.admin().await;
     recorded(&admin).await;
     written_in_core(&admin).await;
@@ -24,11 +24,11 @@ async fn events_have_two_views() {
     rig.stop().await;
 }
 
-/// What an agent may change of an event of its own, and of another's.
+/// Checks what an agent may change in its own events and in those of others.
 async fn changes(admin: &kube::Client, agent: &kube::Client, mut own: Value) {
     let put = async |client: &kube::Client, object: Value| {
-        let (code, answer) = raw(client, "POST", CORE, &[], object.to_string()).await;
-        assert_eq!(code, 201, "{answer}");
+        let (code, response) = raw(client, "POST", CORE, &[], object.to_string()).await;
+        assert_eq!(code, 201, "{response}");
     };
     let merge = [("content-type", "application/merge-patch+json")];
     own["metadata"] = json!({"name": "own"});
@@ -44,21 +44,21 @@ async fn changes(admin: &kube::Client, agent: &kube::Client, mut own: Value) {
         ("controllers", json!({"source": {"host": "a1"}}), 403),
     ] {
         let path = format!("{CORE}/{name}");
-        let (found, answer) = raw(agent, "PATCH", &path, &merge, patch.to_string()).await;
-        assert_eq!(found, code, "{name} {patch}: {answer}");
+        let (found, response) = raw(agent, "PATCH", &path, &merge, patch.to_string()).await;
+        assert_eq!(found, code, "{name} {patch}: {response}");
     }
 }
 
-/// An agent reports what befalls it and its tasks, in its own name.
+/// An agent reports events about itself and its tasks, under its own name.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_writes_of_its_own() {
-    let rig = Rig::start().await;
+    let rig = TestApiServer::start().await;
     let (admin, ours) = (rig.admin().await, rig.handle.client());
-    let agent = rig.as_subject(&Subject::Agent("a1".into())).await;
+    let agent = rig.as_subject(&CertSubject::Agent("a1".into())).await;
     let put = async |client: &kube::Client, path: &str, object: Value| {
-        let (code, answer) = raw(client, "POST", path, &[], object.to_string()).await;
-        assert_eq!(code, 201, "{answer}");
-        answer["metadata"]["uid"].as_str().unwrap().to_owned()
+        let (code, response) = raw(client, "POST", path, &[], object.to_string()).await;
+        assert_eq!(code, 201, "{response}");
+        response["metadata"]["uid"].as_str().unwrap().to_owned()
     };
     let namespaced = "/apis/stoa.dev/v1/namespaces/default";
     put(&admin, &format!("{namespaced}/frameworks"), framework()).await;
@@ -104,14 +104,14 @@ async fn an_agent_writes_of_its_own() {
         (json!({}), "a1", 403),
     ] {
         let body = event(&about, host).to_string();
-        let (found, answer) = raw(&agent, "POST", CORE, &[], body).await;
-        assert_eq!(found, code, "{about} {host}: {answer}");
+        let (found, response) = raw(&agent, "POST", CORE, &[], body).await;
+        assert_eq!(found, code, "{about} {host}: {response}");
     }
     changes(&admin, &agent, event(&about("Task", "mine"), "a1")).await;
     rig.stop().await;
 }
 
-/// What kube-rs's recorder writes is what `kubectl describe` asks for.
+/// Checks that the query of `kubectl describe` finds what kube-rs's recorder writes.
 async fn recorded(admin: &kube::Client) {
     let maps: Api<ConfigMap> = Api::namespaced(admin.clone(), "default");
     let map = serde_json::from_value(json!({"metadata": {"name": "about"}})).unwrap();
@@ -125,9 +125,9 @@ async fn recorded(admin: &kube::Client) {
         secondary: None,
     };
     let watch = format!("{CORE}?watch=true&fieldSelector=involvedObject.name%3Dabout");
-    let mut core = Lines::open(admin, &watch).await;
+    let mut core = WatchLineReader::open(admin, &watch).await;
     let watch = format!("{NEW}?watch=true&fieldSelector=regarding.name%3Dabout");
-    let mut new = Lines::open(admin, &watch).await;
+    let mut new = WatchLineReader::open(admin, &watch).await;
     for _ in 0..2 {
         recorder
             .publish(&event, &map.object_ref(&()))

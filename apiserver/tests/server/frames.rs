@@ -1,5 +1,5 @@
-//! Frames of HTTP/2, written by hand: what no decent client would send. RFC 9113 §4 and §6; header
-//! blocks are literals without an index, RFC 7541 §6.2.2.
+//! Hand-written HTTP/2 frames that no well-behaved client would send. RFC 9113 §4 and §6; header
+//! blocks are literals without indexing, RFC 7541 §6.2.2.
 
 use std::io;
 
@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
-use crate::rig::PATIENCE;
+use crate::rig::TIMEOUT;
 
 pub(crate) const DATA: u8 = 0;
 pub(crate) const HEADERS: u8 = 1;
@@ -21,7 +21,7 @@ pub(crate) const CONTINUATION: u8 = 9;
 pub(crate) const END_STREAM: u8 = 1;
 pub(crate) const END_HEADERS: u8 = 4;
 
-/// What every client begins with.
+/// The client connection preface.
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// One frame.
@@ -47,7 +47,7 @@ pub(crate) fn block(headers: &[(&str, &str)]) -> Vec<u8> {
     bytes
 }
 
-/// An integer of seven bits and more, RFC 7541 §5.1.
+/// Encodes an integer with a 7-bit prefix, RFC 7541 §5.1.
 fn length(bytes: &mut Vec<u8>, length: usize) {
     const FULL: usize = 127;
     if length < FULL {
@@ -63,7 +63,7 @@ fn length(bytes: &mut Vec<u8>, length: usize) {
     bytes.push(rest as u8);
 }
 
-/// The headers of a decent request, and these behind them.
+/// Returns the headers of a valid request, followed by these.
 pub(crate) fn request<'a>(
     method: &'a str,
     path: &'a str,
@@ -78,19 +78,19 @@ pub(crate) fn request<'a>(
     pseudo.iter().chain(more).copied().collect()
 }
 
-/// A frame that came.
+/// A received frame.
 #[derive(Debug)]
-pub(crate) struct Frame {
+pub(crate) struct ReceivedH2Frame {
     pub(crate) kind: u8,
     pub(crate) flags: u8,
     pub(crate) stream: u32,
     pub(crate) payload: Vec<u8>,
 }
 
-/// A connection that has said hello.
-pub(crate) struct Conversation(pub(crate) TlsStream<TcpStream>);
+/// A connection that has sent the preface.
+pub(crate) struct RawH2Connection(pub(crate) TlsStream<TcpStream>);
 
-impl Conversation {
+impl RawH2Connection {
     pub(crate) async fn begin(mut stream: TlsStream<TcpStream>) -> io::Result<Self> {
         stream.write_all(PREFACE).await?;
         stream.write_all(&frame(SETTINGS, 0, 0, &[])).await?;
@@ -103,7 +103,7 @@ impl Conversation {
     }
 
     /// The next frame; none once the server has closed.
-    pub(crate) async fn next(&mut self) -> Option<Frame> {
+    pub(crate) async fn next(&mut self) -> Option<ReceivedH2Frame> {
         let read = async {
             let mut head = [0; 9];
             self.0.read_exact(&mut head).await.ok()?;
@@ -111,14 +111,14 @@ impl Conversation {
             let mut payload = vec![0; length as usize];
             self.0.read_exact(&mut payload).await.ok()?;
             let stream = u32::from_be_bytes([head[5], head[6], head[7], head[8]]);
-            Some(Frame {
+            Some(ReceivedH2Frame {
                 kind: head[3],
                 flags: head[4],
                 stream,
                 payload,
             })
         };
-        tokio::time::timeout(PATIENCE, read)
+        tokio::time::timeout(TIMEOUT, read)
             .await
             .expect("a frame, or the end")
     }

@@ -1,26 +1,29 @@
-//! Strangers, forgers and a crowd that sends garbage: refused, and nobody else is harmed.
+//! Anonymous clients, forged credentials and floods of garbage are rejected without affecting other
+//! clients.
 
-use apiserver::pki::{Authority, Subject, kubeconfig};
+use apiserver::pki::{CertSubject, ClusterCa, kubeconfig};
 use kube::config::Kubeconfig;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
-use crate::rig::{PATIENCE, Rig, now_s, raw};
-use crate::socket::Door;
+use crate::raw_client::RawDialer;
+use crate::rig::{TIMEOUT, TestApiServer, now_s, raw};
 
 const YEAR_S: u64 = 366 * 24 * 60 * 60;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn strangers_and_forgers() {
-    let rig = Rig::start().await;
-    let ours = rig.authority();
-    let other = Authority::create(now_s()).unwrap();
-    let forged = other.issue(&Subject::Admin, &[], now_s()).unwrap();
+async fn anonymous_and_forgers() {
+    let rig = TestApiServer::start().await;
+    let ours = rig.ca();
+    let other = ClusterCa::create(now_s()).unwrap();
+    let forged = other.issue(&CertSubject::Admin, &[], now_s()).unwrap();
     let expired = ours
-        .issue(&Subject::Admin, &[], now_s() - 2 * YEAR_S)
+        .issue(&CertSubject::Admin, &[], now_s() - 2 * YEAR_S)
         .unwrap();
-    let premature = ours.issue(&Subject::Admin, &[], now_s() + YEAR_S).unwrap();
-    let good = ours.issue(&Subject::Admin, &[], now_s()).unwrap();
+    let premature = ours
+        .issue(&CertSubject::Admin, &[], now_s() + YEAR_S)
+        .unwrap();
+    let good = ours.issue(&CertSubject::Admin, &[], now_s()).unwrap();
     let token = |role| format!("Authorization: Bearer {role}\r\n");
     let get = |path: &str, header: &str| {
         format!("GET {path} HTTP/1.1\r\nHost: x\r\n{header}Connection: close\r\n\r\n")
@@ -67,23 +70,25 @@ async fn strangers_and_forgers() {
         (Some(&expired), get(LIST, ""), None),
         (Some(&premature), get(LIST, ""), None),
     ] {
-        let answers = Door::with(&rig, pair).ask(request.as_bytes()).await;
-        assert_eq!(answers.codes().first().copied(), code, "{request}");
+        let responses = RawDialer::with(&rig, pair)
+            .send_request(request.as_bytes())
+            .await;
+        assert_eq!(responses.codes().first().copied(), code, "{request}");
     }
     let text = kubeconfig(&other, &good, &rig.handle.url());
     let client = rig.client(Kubeconfig::from_yaml(&text).unwrap()).await;
     let refused = client.apiserver_version().await;
     assert!(
         refused.is_err(),
-        "a client that expects another authority must not talk to us"
+        "a client that trusts another CA must not connect"
     );
     rig.stop().await;
 }
 
-/// A small generator: the same garbage every time.
-struct Dice(u64);
+/// A small deterministic generator of garbage.
+struct GarbageGenerator(u64);
 
-impl Dice {
+impl GarbageGenerator {
     fn roll(&mut self, sides: u64) -> u64 {
         self.0 = self
             .0
@@ -164,9 +169,9 @@ impl Dice {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ten_thousand_garbage_requests() {
-    let rig = Rig::start().await;
+    let rig = TestApiServer::start().await;
     let client = rig.admin().await;
-    let mut dice = Dice(42);
+    let mut dice = GarbageGenerator(42);
     let before = raw(&client, "GET", "/apis/stoa.dev/v1/tasks", &[], "")
         .await
         .1;
@@ -203,11 +208,11 @@ async fn ten_thousand_garbage_requests() {
         else {
             continue;
         };
-        // The answer's head is all that is read: a watch may well go on.
-        let answer = tokio::time::timeout(PATIENCE, client.send(request))
+        // Read only the response head, because a watch may never end.
+        let reply = tokio::time::timeout(TIMEOUT, client.send(request))
             .await
-            .expect("an answer in time");
-        if let Ok(response) = answer {
+            .expect("a response in time");
+        if let Ok(response) = reply {
             assert_ne!(response.status(), 500, "{method} {path} {media}");
         }
     }
@@ -219,13 +224,10 @@ async fn ten_thousand_garbage_requests() {
     rig.stop().await;
 }
 
-/// Bytes that are no TLS, TLS that carries no HTTP, and connections that say nothing.
-async fn raw_sockets(rig: &Rig, dice: &mut Dice) {
-    let pair = rig
-        .authority()
-        .issue(&Subject::Admin, &[], now_s())
-        .unwrap();
-    let door = Door::with(rig, Some(&pair));
+/// Sends bytes that are not TLS and TLS that is not HTTP, and opens silent connections.
+async fn raw_sockets(rig: &TestApiServer, dice: &mut GarbageGenerator) {
+    let pair = rig.ca().issue(&CertSubject::Admin, &[], now_s()).unwrap();
+    let dialer = RawDialer::with(rig, Some(&pair));
     let mut silent = Vec::new();
     for n in 0..400 {
         let length = dice.roll(2_000);
@@ -235,7 +237,7 @@ async fn raw_sockets(rig: &Rig, dice: &mut Dice) {
             // The server may close while we still write.
             let _refused = tcp.write_all(&bytes).await;
             silent.push(tcp);
-        } else if let Ok(mut tls) = door.dial().await {
+        } else if let Ok(mut tls) = dialer.dial().await {
             let _refused = tls.write_all(&bytes).await;
         }
     }

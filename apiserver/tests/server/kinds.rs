@@ -1,10 +1,10 @@
-//! Kubernetes' own kinds as their clients know them: what patches merge, what a deletion answers, and how a
-//! definition goes.
+//! Kubernetes' built-in kinds as their clients expect them: how patches merge, what a deletion
+//! returns, and how a definition is deleted.
 
 use serde_json::{Value, json};
 
-use crate::rig::{Rig, raw};
-use crate::watches::Lines;
+use crate::rig::{TestApiServer, raw};
+use crate::watches::WatchLineReader;
 
 const JSON: (&str, &str) = ("content-type", "application/json");
 const STRATEGIC: (&str, &str) = ("content-type", "application/strategic-merge-patch+json");
@@ -28,7 +28,7 @@ fn ports(service: &Value) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_keeps_the_ports_that_nobody_removes() {
-    let rig = Rig::start().await;
+    let rig = TestApiServer::start().await;
     let admin = rig.admin().await;
     let port = |port: u16, protocol: &str, name: &str| json!({"port": port, "protocol": protocol, "name": name});
     let three = [
@@ -53,15 +53,15 @@ async fn a_service_keeps_the_ports_that_nobody_removes() {
     );
     assert_eq!(edited["spec"]["ports"][2]["name"], "web");
 
-    // Two who apply ports of their own. A port without a protocol is one of TCP.
+    // Two managers apply their own ports. A port without a protocol is TCP.
     let apply = async |manager: &str, wanted: Value| {
         let config = json!({
             "apiVersion": "v1", "kind": "Service", "metadata": {"name": "two"}, "spec": {"ports": wanted},
         });
         let path = format!("{DEFAULT}/services/two?fieldManager={manager}");
-        let (code, answer) = raw(&admin, "PATCH", &path, &[APPLY], config.to_string()).await;
-        assert!(code < 300, "{answer}");
-        ports(&answer)
+        let (code, response) = raw(&admin, "PATCH", &path, &[APPLY], config.to_string()).await;
+        assert!(code < 300, "{response}");
+        ports(&response)
     };
     let tcp = json!([{"port": 53, "name": "a"}]);
     assert_eq!(apply("one", tcp).await, "53/TCP");
@@ -73,8 +73,8 @@ async fn a_service_keeps_the_ports_that_nobody_removes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deletion_answers_as_in_kubernetes() {
-    let rig = Rig::start().await;
+async fn a_deletion_responds_as_in_kubernetes() {
+    let rig = TestApiServer::start().await;
     let admin = rig.admin().await;
     let held = json!({"name": "x", "finalizers": ["example.com/hold"]});
     let free = json!({"name": "x"});
@@ -93,14 +93,14 @@ async fn a_deletion_answers_as_in_kubernetes() {
         }
         created(&admin, &format!("{DEFAULT}/{plural}"), &object).await;
         let path = format!("{DEFAULT}/{plural}/x");
-        let (code, answer) = raw(&admin, "DELETE", &path, &[], "").await;
+        let (code, response) = raw(&admin, "DELETE", &path, &[], "").await;
         assert_eq!(
-            (code, answer["kind"].as_str()),
+            (code, response["kind"].as_str()),
             (200, Some(kind)),
-            "{answer}"
+            "{response}"
         );
-        let mark = &answer["metadata"]["deletionTimestamp"];
-        assert_eq!(mark.is_string(), is_marked, "{answer}");
+        let mark = &response["metadata"]["deletionTimestamp"];
+        assert_eq!(mark.is_string(), is_marked, "{response}");
         if is_marked {
             let all = format!("{DEFAULT}/{plural}");
             let (code, refused) = raw(&admin, "POST", &all, &[JSON], object.to_string()).await;
@@ -127,8 +127,9 @@ fn definition() -> Value {
     })
 }
 
-/// What a watch says about the deletion: each reason of the condition `Terminating`, then the end.
-async fn seen(watch: &mut Lines) -> Vec<String> {
+/// Returns what a watch sees of the deletion: each reason of the `Terminating` condition, then the
+/// removal.
+async fn seen(watch: &mut WatchLineReader) -> Vec<String> {
     let mut seen = Vec::new();
     while seen.last().is_none_or(|last| last != "DELETED") {
         let event = watch.next().await.unwrap();
@@ -149,11 +150,11 @@ async fn seen(watch: &mut Lines) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_definition_can_be_seen_going() {
-    let rig = Rig::start().await;
+    let rig = TestApiServer::start().await;
     let admin = rig.admin().await;
     created(&admin, DEFINITIONS, &definition()).await;
     let foos = "/apis/example.com/v1/namespaces/default/foos";
-    // Held until the watches have begun.
+    // A finalizer holds it until the watches have started.
     let held = json!({"metadata": {"name": "x", "finalizers": ["example.com/hold"]}});
     created(&admin, foos, &held).await;
     let path = format!("{DEFINITIONS}/foos.example.com");
@@ -177,9 +178,10 @@ async fn a_definition_can_be_seen_going() {
     let warning = warned.headers()["warning"].to_str().unwrap();
     assert!(warning.contains("is being deleted"), "{warning}");
     let only = format!("{DEFINITIONS}?watch=true&fieldSelector=metadata.name%3Dfoos.example.com");
-    let mut now = Lines::open(&admin, &only).await;
+    let mut now = WatchLineReader::open(&admin, &only).await;
     let revision = marked["metadata"]["resourceVersion"].as_str().unwrap();
-    let mut since = Lines::open(&admin, &format!("{only}&resourceVersion={revision}")).await;
+    let mut since =
+        WatchLineReader::open(&admin, &format!("{only}&resourceVersion={revision}")).await;
     let free = json!({"metadata": {"finalizers": null}}).to_string();
     let (code, _) = raw(&admin, "PATCH", &format!("{foos}/x"), &[MERGE], free).await;
     assert_eq!(code, 200);

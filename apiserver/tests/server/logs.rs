@@ -1,9 +1,9 @@
-//! What is asked of a task's agent at its address, as releases without lines have it: the agent is only
-//! a socket. `lines.rs` has the other way.
+//! Requests to a task's agent at its address, as for releases without tunnels. The agent is only a
+//! socket here. `tunnels.rs` tests the other path.
 
 use std::sync::Arc;
 
-use apiserver::pki::{self, Subject};
+use apiserver::pki::{self, CertSubject};
 use kube::api::{Api, Patch, PatchParams, PostParams};
 use manifests::kinds::{Agent, Framework, Task};
 use serde_json::json;
@@ -11,24 +11,24 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
-use crate::rig::{Rig, framework, now_s, raw, task};
+use crate::rig::{TestApiServer, framework, now_s, raw, task};
 
-/// Answers one request over mutual TLS with `answer`; yields the request's first line.
-async fn agent(rig: &Rig, listener: TcpListener, answer: &'static str) -> String {
-    let authority = rig.authority();
+/// Serves one request over mutual TLS with `response`. Returns the request line.
+async fn agent(rig: &TestApiServer, listener: TcpListener, response: &'static str) -> String {
+    let ca = rig.ca();
     let names = ["stoa-agent".to_owned()];
-    let pair = authority
-        .issue(&Subject::Agent("a1".into()), &names, now_s())
+    let pair = ca
+        .issue(&CertSubject::Agent("a1".into()), &names, now_s())
         .unwrap();
-    // Only servers may ask an agent for logs.
-    let acceptor = TlsAcceptor::from(Arc::new(pki::peer_server(&authority, &pair).unwrap()));
+    // Only servers may request logs from an agent.
+    let acceptor = TlsAcceptor::from(Arc::new(pki::peer_server(&ca, &pair).unwrap()));
     let (tcp, _) = listener.accept().await.unwrap();
     let mut tls = acceptor.accept(tcp).await.unwrap();
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         head.push(tls.read_u8().await.unwrap());
     }
-    tls.write_all(answer.as_bytes()).await.unwrap();
+    tls.write_all(response.as_bytes()).await.unwrap();
     tls.shutdown().await.unwrap();
     String::from_utf8(head)
         .unwrap()
@@ -42,7 +42,7 @@ pub(crate) const LOG: &str =
     "/apis/stoa.dev/v1/namespaces/default/tasks/t/log?follow=true&tailLines=3";
 
 /// Makes the task `t`.
-pub(crate) async fn make(rig: &Rig) -> Task {
+pub(crate) async fn make(rig: &TestApiServer) -> Task {
     let frameworks: Api<Framework> = Api::namespaced(rig.admin().await, "default");
     let framework = serde_json::from_value(framework()).unwrap();
     let params = PostParams::default();
@@ -52,12 +52,12 @@ pub(crate) async fn make(rig: &Rig) -> Task {
     tasks.create(&params, &created).await.unwrap()
 }
 
-/// Has the task run on the agent `a1`, which says that it answers at this address.
-pub(crate) async fn place(rig: &Rig, address: &str) {
+/// Runs the task on the agent `a1`, which reports this address.
+pub(crate) async fn place(rig: &TestApiServer, address: &str) {
     let agents: Api<Agent> = Api::all(rig.handle.client());
-    let machine = json!({"apiVersion": "stoa.dev/v1", "kind": "Agent", "metadata": {"name": "a1"}, "spec": {}});
-    let machine = serde_json::from_value(machine).unwrap();
-    let created = agents.create(&PostParams::default(), &machine).await;
+    let host = json!({"apiVersion": "stoa.dev/v1", "kind": "Agent", "metadata": {"name": "a1"}, "spec": {}});
+    let host = serde_json::from_value(host).unwrap();
+    let created = agents.create(&PostParams::default(), &host).await;
     created.unwrap();
     let merge = |value| Patch::Merge(value);
     let params = PatchParams::default();
@@ -70,13 +70,13 @@ pub(crate) async fn place(rig: &Rig, address: &str) {
     tasks.patch_status("t", &params, &status).await.unwrap();
 }
 
-/// An answer in pieces.
+/// A chunked response.
 pub(crate) const HELLO: &str =
     "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n6\r\nhello\n\r\n0\r\n\r\n";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn logs_come_from_the_agent() {
-    let rig = Rig::start().await;
+    let rig = TestApiServer::start().await;
     let (admin, created) = (rig.admin().await, make(&rig).await);
     let (code, waiting) = raw(&admin, "GET", LOG, &[], "").await;
     assert_eq!(code, 400);

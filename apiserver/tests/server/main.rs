@@ -1,40 +1,40 @@
-//! The whole server over real TLS on loopback, judged by clients that know nothing of it: kube-rs,
-//! and a crowd that sends garbage. kubectl judges it in `e2e/tests/compat`.
+//! Integration tests of the whole server over real TLS on loopback, with independent clients:
+//! kube-rs, and raw sockets that send garbage. `e2e/tests/compat` tests it with kubectl.
 #![allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")]
 
 mod alerts;
 mod audit;
-mod authority;
+mod ca_and_join_tokens;
 mod certificates;
 mod clients;
 mod config;
+mod connection_limits;
 mod conversions;
-mod crowds;
-mod dead;
 mod events;
+mod exec;
+mod fair_queueing;
 mod frames;
 mod hostile;
-mod inside;
+mod invalid_credentials;
 mod joins;
 mod kinds;
-mod lines;
 mod logs;
+mod permissions;
 mod policies;
 mod pool_access;
+mod raw_client;
+mod reauthorization;
 mod reviews;
 mod revocations;
 mod rig;
-mod rights;
 mod rotation;
 mod snapshots;
-mod socket;
-mod sockets;
-mod strangers;
 mod tenants;
 mod tokens;
 mod tricks;
+mod tunnels;
 mod vault;
-mod warrants;
 mod watch_property;
 mod watches;
+mod websockets;
 mod wire;

@@ -1,13 +1,12 @@
-//! Policies in CEL, as clients meet them: what they may ask about rights, what they warn of, and what
-//! they leave in the audit log.
+//! CEL policies as clients see them: `authorizer` checks, warnings, and audit annotations.
 
 use std::time::Duration;
 
 use apiserver::AuditOptions;
-use apiserver::audit::Policy;
+use apiserver::audit::AuditPolicy;
 use serde_json::{Value, json};
 
-use crate::rig::{Rig, raw};
+use crate::rig::{TestApiServer, raw};
 
 const POLICIES: &str = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies";
 const BINDINGS: &str = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicybindings";
@@ -15,11 +14,11 @@ const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 async fn make(admin: &kube::Client, path: &str, object: &Value) {
-    let (code, answer) = raw(admin, "POST", path, &[], object.to_string()).await;
-    assert_eq!(code, 201, "{path} {answer}");
+    let (code, response) = raw(admin, "POST", path, &[], object.to_string()).await;
+    assert_eq!(code, 201, "{path} {response}");
 }
 
-/// A policy about ConfigMaps, put to work by a binding.
+/// Creates a policy on ConfigMaps, and a binding for it.
 async fn set(admin: &kube::Client, name: &str, spec: Value, actions: Value) {
     let mut whole = json!({
         "matchConstraints": {"resourceRules": [{
@@ -50,7 +49,7 @@ async fn create_as(admin: &kube::Client, user: &str, map: &Value) -> (u16, Value
     raw(admin, "POST", MAPS, &headers, map.to_string()).await
 }
 
-/// A Role about ConfigMaps, and who has it.
+/// Creates a Role on ConfigMaps and binds it to these subjects.
 async fn grant(admin: &kube::Client, name: &str, verb: &str, subjects: Value) {
     let rules = json!([{"apiGroups": [""], "resources": ["configmaps"], "verbs": [verb]}]);
     let role = json!({"metadata": {"name": name}, "rules": rules});
@@ -65,11 +64,11 @@ async fn grant(admin: &kube::Client, name: &str, verb: &str, subjects: Value) {
     .await;
 }
 
-/// `ann` and `bob` may create ConfigMaps, `ann` delete them as well: who cannot clean up may not
-/// create, says the policy, nor point at what a robot cannot read.
+/// `ann` and `bob` may create ConfigMaps, and `ann` may also delete them. The policy denies
+/// creation to users who cannot delete, and references to what a service account cannot read.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_policy_asks_about_rights() {
-    let rig = Rig::start().await;
+async fn a_policy_checks_permissions() {
+    let rig = TestApiServer::start().await;
     let admin = rig.admin().await;
     let user =
         |name: &str| json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": name});
@@ -85,41 +84,41 @@ async fn a_policy_asks_about_rights() {
     grant(&admin, "readers", "get", json!([robot])).await;
     let spec = json!({
         "variables": [{"name": "account", "expression": "object.data.?account.orValue('robot')"},
-                      {"name": "rights", "expression": "authorizer.serviceAccount('default', variables.account)"}],
+                      {"name": "access", "expression": "authorizer.serviceAccount('default', variables.account)"}],
         "validations": [
             {"expression": "authorizer.requestResource.check('delete').allowed()",
              "messageExpression": "request.userInfo.username + ' cannot clean up'", "reason": "Forbidden"},
-            {"expression": "variables.rights.group('').resource('configmaps').namespace('default').check('get').allowed()",
+            {"expression": "variables.access.group('').resource('configmaps').namespace('default').check('get').allowed()",
              "messageExpression": "variables.account + ' cannot read it'"},
         ],
     });
-    set(&admin, "rights", spec, json!(["Deny"])).await;
+    set(&admin, "access", spec, json!(["Deny"])).await;
     let map = |name: &str, account: &str| json!({"metadata": {"name": name}, "data": {"account": account}});
     assert_eq!(create_as(&admin, "ann", &map("a", "robot")).await.0, 201);
-    let said = |answer: &Value| answer["message"].as_str().unwrap_or_default().to_owned();
+    let said = |response: &Value| response["message"].as_str().unwrap_or_default().to_owned();
     let denied = |name: &str, text: &str| {
         format!(
-            "configmaps \"{name}\" is forbidden: ValidatingAdmissionPolicy 'rights' with binding 'rights' \
-             denied request: {text}"
+            "configmaps \"{name}\" is forbidden: ValidatingAdmissionPolicy 'access' with binding \
+             'access' denied request: {text}"
         )
     };
-    let (code, answer) = create_as(&admin, "bob", &map("b", "robot")).await;
+    let (code, response) = create_as(&admin, "bob", &map("b", "robot")).await;
     assert_eq!(
-        (code, said(&answer)),
+        (code, said(&response)),
         (403, denied("b", "bob cannot clean up"))
     );
-    let (code, answer) = create_as(&admin, "ann", &map("c", "stranger")).await;
+    let (code, response) = create_as(&admin, "ann", &map("c", "stranger")).await;
     assert_eq!(
-        (code, said(&answer)),
+        (code, said(&response)),
         (422, denied("c", "stranger cannot read it"))
     );
-    // A right that is given now counts at once.
+    // A newly granted permission takes effect immediately.
     grant(&admin, "more", "delete", json!([user("bob")])).await;
     assert_eq!(create_as(&admin, "bob", &map("b", "robot")).await.0, 201);
     rig.stop().await;
 }
 
-/// What the audit log says of the writes of ConfigMaps: code and annotations.
+/// Returns the code and annotations of each ConfigMap write in the audit log.
 fn annotated(log: &str) -> Vec<(u64, Value)> {
     let notes = log
         .lines()
@@ -143,12 +142,12 @@ async fn policies_warn_and_leave_notes_in_the_audit_log() {
                  - {level: None, userGroups: ['stoa:controllers', 'stoa:servers']}\n- {level: Metadata}\n";
     let audit = AuditOptions {
         path: path.clone(),
-        policy: Policy::parse(rules).unwrap(),
+        policy: AuditPolicy::parse(rules).unwrap(),
         file_bytes: 1 << 20,
         backups: 1,
         age: Duration::ZERO,
     };
-    let rig = Rig::with(dir, |options| options.audit = Some(audit)).await;
+    let rig = TestApiServer::with(dir, |options| options.audit = Some(audit)).await;
     let admin = rig.admin().await;
     let spec = json!({
         "validations": [{"expression": "object.data.size() < 2", "message": "too much"}],
@@ -160,12 +159,12 @@ async fn policies_warn_and_leave_notes_in_the_audit_log() {
     make(&admin, MAPS, &map("small", small.clone())).await;
     let request = http::Request::post(MAPS).header("content-type", "application/json");
     let body = map("large", large.clone()).to_string().into_bytes();
-    let answer = admin
+    let response = admin
         .send(request.body(body.into()).unwrap())
         .await
         .unwrap();
     let warning = "299 - \"Validation failed for ValidatingAdmissionPolicy 'sizes' with binding 'sizes': too much\"";
-    assert_eq!(answer.headers()["warning"], warning);
+    assert_eq!(response.headers()["warning"], warning);
     let op = |map: Value| json!({"apiVersion": "v1", "resource": "configmaps", "namespace": "default", "verb": "create", "body": map});
     let bundle = json!({"apiVersion": "stoa.dev/v1", "kind": "Transaction", "operations": [
         op(map("s", small)), op(map("l", large)),
@@ -191,7 +190,7 @@ async fn policies_warn_and_leave_notes_in_the_audit_log() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_policy_knows_what_time_it_is_elsewhere() {
-    let rig = Rig::start().await;
+    let rig = TestApiServer::start().await;
     let admin = rig.admin().await;
     let spec = json!({
         "variables": [{"name": "at", "expression": "timestamp(object.data.at)"}],
@@ -212,11 +211,11 @@ async fn a_policy_knows_what_time_it_is_elsewhere() {
              unknown time zone Europe/Atlantis",
         ),
     ] {
-        let answer = raw(&admin, "POST", MAPS, &[], map(place).to_string()).await;
-        let said = answer.1["message"].as_str().unwrap_or_default();
+        let response = raw(&admin, "POST", MAPS, &[], map(place).to_string()).await;
+        let said = response.1["message"].as_str().unwrap_or_default();
         assert!(
-            answer.0 == code && said.ends_with(text),
-            "{place} {answer:?}"
+            response.0 == code && said.ends_with(text),
+            "{place} {response:?}"
         );
     }
     rig.stop().await;

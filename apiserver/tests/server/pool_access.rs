@@ -1,8 +1,8 @@
-//! Namespaces use only the pools that are theirs, and cannot lift that themselves.
+//! A namespace may use only its own pools, and cannot lift that restriction itself.
 
 use serde_json::{Value, json};
 
-use crate::rig::{Rig, raw};
+use crate::rig::{TestApiServer, raw};
 
 const POOLS: &str = "/apis/stoa.dev/v1/resourcepools";
 const FRAMEWORKS: &str = "/apis/stoa.dev/v1/namespaces/b/frameworks";
@@ -10,11 +10,11 @@ const RESERVATIONS: &str = "/apis/stoa.dev/v1/namespaces/b/reservations";
 const NAMESPACE: &str = "/api/v1/namespaces/b";
 
 /// Sends requests as the administrator (an empty name) or as another user.
-struct Users(kube::Client);
+struct PoolAccessClient(kube::Client);
 
-impl Users {
+impl PoolAccessClient {
     /// Jane has every permission within the namespace `b`, and none outside.
-    async fn new(rig: &Rig) -> Self {
+    async fn new(rig: &TestApiServer) -> Self {
         let users = Self(rig.admin().await);
         let namespace = json!({"metadata": {"name": "b"}});
         assert_eq!(
@@ -59,8 +59,8 @@ impl Users {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pool_is_for_the_namespaces_that_it_or_the_nearest_pool_above_names() {
-    let rig = Rig::start().await;
-    let users = Users::new(&rig).await;
+    let rig = TestApiServer::start().await;
+    let users = PoolAccessClient::new(&rig).await;
     assert_eq!(
         users
             .create("jane", FRAMEWORKS, "early", json!({"pool": "eng"}))
@@ -106,8 +106,8 @@ async fn a_pool_is_for_the_namespaces_that_it_or_the_nearest_pool_above_names() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_cluster_wide_permission_lifts_a_confinement() {
-    let rig = Rig::start().await;
-    let users = Users::new(&rig).await;
+    let rig = TestApiServer::start().await;
+    let users = PoolAccessClient::new(&rig).await;
     for (pools, expected) in [("", 422), ("b,,c", 422), ("B", 422), ("b, shared", 200)] {
         assert_eq!(users.confine("", json!(pools)).await, expected, "{pools}");
     }
@@ -127,8 +127,8 @@ async fn only_a_cluster_wide_permission_lifts_a_confinement() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reservation_takes_nothing_that_its_writer_may_not_take() {
-    let rig = Rig::start().await;
-    let users = Users::new(&rig).await;
+    let rig = TestApiServer::start().await;
+    let users = PoolAccessClient::new(&rig).await;
     let plain = json!({"pool": "eng", "resources": {"cpus": 1}});
     let with = |field: &str, value: Value| {
         let mut spec = json!({"pool": "eng.b", "exclusive": true, "resources": {"cpus": 1}});

@@ -1,14 +1,14 @@
-//! Questions in the form of objects: answered, shown in discovery, never stored.
+//! Review resources are evaluated and listed in discovery, but never stored.
 
-use apiserver::pki::Subject;
+use apiserver::pki::CertSubject;
 use serde_json::{Value, json};
 
-use crate::rig::{Rig, raw};
+use crate::rig::{TestApiServer, raw};
 
 const OWN: &str = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
 const LOCAL: &str = "/apis/authorization.k8s.io/v1/namespaces/default/localsubjectaccessreviews";
 
-fn question(spec: &Value) -> String {
+fn review(spec: &Value) -> String {
     json!({
         "kind": "SelfSubjectAccessReview", "apiVersion": "authorization.k8s.io/v1",
         "metadata": {"creationTimestamp": null}, "spec": spec,
@@ -18,28 +18,31 @@ fn question(spec: &Value) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn questions_are_answered_and_not_stored() {
-    let rig = Rig::start().await;
+async fn reviews_are_evaluated_and_not_stored() {
+    let rig = TestApiServer::start().await;
     let admin = rig.admin().await;
     let secrets =
         json!({"resourceAttributes": {"verb": "get", "resource": "secrets", "name": "x"}});
-    let (code, answer) = raw(&admin, "POST", OWN, &[], question(&secrets)).await;
-    assert_eq!((code, &answer["status"]["allowed"]), (201, &json!(true)));
-    assert_eq!(answer["spec"], secrets);
+    let (code, response) = raw(&admin, "POST", OWN, &[], review(&secrets)).await;
+    assert_eq!((code, &response["status"]["allowed"]), (201, &json!(true)));
+    assert_eq!(response["spec"], secrets);
     let local = json!({
         "spec": {"user": "x", "resourceAttributes": {"namespace": "default", "verb": "get", "resource": "secrets"}},
     });
-    let (code, answer) = raw(&admin, "POST", LOCAL, &[], local.to_string()).await;
-    assert_eq!((code, &answer["status"]), (201, &json!({"allowed": false})));
-    assert_eq!(answer["metadata"]["namespace"], "default");
-    refusals(&admin, &question(&secrets)).await;
+    let (code, response) = raw(&admin, "POST", LOCAL, &[], local.to_string()).await;
+    assert_eq!(
+        (code, &response["status"]),
+        (201, &json!({"allowed": false}))
+    );
+    assert_eq!(response["metadata"]["namespace"], "default");
+    refusals(&admin, &review(&secrets)).await;
     let (_, list) = raw(&admin, "GET", "/apis/authorization.k8s.io/v1", &[], "").await;
     let all = list["resources"].as_array().unwrap();
     let own = all
         .iter()
         .find(|one| one["name"] == "selfsubjectaccessreviews");
     assert_eq!(own.unwrap()["verbs"], json!(["create"]));
-    strangers_are_refused(&rig).await;
+    anonymous_are_refused(&rig).await;
     rig.stop().await;
 }
 
@@ -70,14 +73,14 @@ async fn refusals(admin: &kube::Client, question: &str) {
         ("GET", &format!("{OWN}/x"), &[], "", 405),
         ("POST", transactions, &[], &bundle.to_string(), 405),
     ] {
-        let (found, answer) = raw(admin, method, path, headers, body).await;
-        assert_eq!(found, code, "{method} {path} {body} {answer}");
+        let (found, response) = raw(admin, method, path, headers, body).await;
+        assert_eq!(found, code, "{method} {path} {body} {response}");
     }
 }
 
-/// Agents have no business with reviews.
-async fn strangers_are_refused(rig: &Rig) {
-    let agent = rig.as_subject(&Subject::Agent("a1".into())).await;
-    let (code, _) = raw(&agent, "POST", OWN, &[], question(&json!({}))).await;
+/// Agents may not create reviews.
+async fn anonymous_are_refused(rig: &TestApiServer) {
+    let agent = rig.as_subject(&CertSubject::Agent("a1".into())).await;
+    let (code, _) = raw(&agent, "POST", OWN, &[], review(&json!({}))).await;
     assert!(matches!(code, 401 | 403), "{code}");
 }

@@ -1,54 +1,54 @@
-//! Revocations: what is revoked is refused on every replica, on connections that are open and on new
-//! ones, and nobody else is.
+//! Revocations: a revoked credential is rejected on every replica, on open and on new connections,
+//! and other credentials are unaffected.
 
-use apiserver::pki::{Authority, Pair, Subject, certified};
+use apiserver::pki::{CertAndKey, CertSubject, ClusterCa, certified};
 use rcgen::{CertificateParams, DnType, KeyPair};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
-use crate::rig::{PATIENCE, Rig, now_s, raw};
-use crate::socket::Door;
+use crate::raw_client::RawDialer;
+use crate::rig::{TIMEOUT, TestApiServer, now_s, raw};
 
 pub(crate) const PATH: &str = "/apis/stoa.dev/v1/revocations";
 const JSON: (&str, &str) = ("content-type", "application/json");
 
-/// A client certificate for a user, made `ago_s` seconds ago, for this long.
-pub(crate) fn certificate(authority: &Authority, user: &str, ago_s: u64, lasts_s: u64) -> Pair {
+/// Returns a client certificate for a user, issued `ago_s` seconds ago with this lifetime.
+pub(crate) fn certificate(ca: &ClusterCa, user: &str, ago_s: u64, lasts_s: u64) -> CertAndKey {
     let key = KeyPair::generate().unwrap();
     let mut params = CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, user);
     let request = params.serialize_request(&key).unwrap().pem().unwrap();
     let made_s = now_s() - ago_s;
-    let certificate = authority.sign_client(&request, lasts_s, made_s, made_s ^ ago_s << 40 | 1);
-    Pair {
+    let certificate = ca.sign_client(&request, lasts_s, made_s, made_s ^ ago_s << 40 | 1);
+    CertAndKey {
         certificate: certificate.unwrap(),
         key: key.serialize_pem(),
     }
 }
 
-fn serial(pair: &Pair) -> String {
+fn serial(pair: &CertAndKey) -> String {
     certified(&pair.chain().unwrap()[0]).unwrap().serial
 }
 
 pub(crate) async fn revoke(admin: &kube::Client, name: &str, spec: Value) {
     let body = json!({"metadata": {"name": name}, "spec": spec});
-    let (code, answer) = raw(admin, "POST", PATH, &[JSON], body.to_string()).await;
-    assert_eq!(code, 201, "{answer}");
+    let (code, response) = raw(admin, "POST", PATH, &[JSON], body.to_string()).await;
+    assert_eq!(code, 201, "{response}");
 }
 
-/// One connection of HTTP/1.1 that is kept.
-struct Kept(TlsStream<TcpStream>);
+/// A persistent HTTP/1.1 connection.
+struct KeepAliveConnection(TlsStream<TcpStream>);
 
-impl Kept {
-    async fn dial(rig: &Rig, pair: &Pair) -> Self {
-        Self(Door::with(rig, Some(pair)).dial().await.unwrap())
+impl KeepAliveConnection {
+    async fn dial(rig: &TestApiServer, pair: &CertAndKey) -> Self {
+        Self(RawDialer::with(rig, Some(pair)).dial().await.unwrap())
     }
 
-    /// The code of an answer; its body is read, too.
-    async fn ask(&mut self, path: &str) -> u16 {
+    /// Returns the status code of a response, after reading its body.
+    async fn send_request(&mut self, path: &str) -> u16 {
         let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n");
         self.0.write_all(request.as_bytes()).await.unwrap();
         self.0.flush().await.unwrap();
@@ -67,40 +67,56 @@ impl Kept {
     }
 
     async fn until(&mut self, path: &str, code: u16) {
-        let turned = async { while self.ask(path).await != code {} };
-        tokio::time::timeout(PATIENCE, turned).await.expect(path);
+        let turned = async { while self.send_request(path).await != code {} };
+        tokio::time::timeout(TIMEOUT, turned).await.expect(path);
     }
 }
 
-/// Waits until this is what one is told.
+/// Waits until the response has this code.
 async fn until(client: &kube::Client, headers: &[(&str, &str)], path: &str, code: u16) {
     let turned = async { while raw(client, "GET", path, headers, "").await.0 != code {} };
-    tokio::time::timeout(PATIENCE, turned).await.expect(path);
+    tokio::time::timeout(TIMEOUT, turned).await.expect(path);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_certificate_is_refused_on_every_replica_and_connection() {
-    let first = Rig::start().await;
+    let first = TestApiServer::start().await;
     let second = first.joined_by("s2").await;
     let third = first.joined_by("s3").await;
     let replicas = [&first, &second, &third];
-    let lost = first.authority().issue(&Subject::Admin, &[], now_s() - 9);
+    let lost = first.ca().issue(&CertSubject::Admin, &[], now_s() - 9);
     let lost = lost.unwrap();
     let list = "/api/v1/namespaces/default/configmaps?limit=1";
     let mut open = Vec::new();
     for rig in replicas {
-        let mut kept = Kept::dial(rig, &lost).await;
-        assert_eq!(kept.ask(list).await, 200);
+        let mut kept = KeepAliveConnection::dial(rig, &lost).await;
+        assert_eq!(kept.send_request(list).await, 200);
         open.push(kept);
     }
     let admin = first.admin().await;
     let spec = json!({"serial": serial(&lost).to_uppercase(), "reason": "a laptop was lost"});
     revoke(&admin, "laptop", spec).await;
-    assert_eq!(open[0].ask(list).await, 401, "at once where it was written");
+    assert_eq!(
+        open[0].send_request(list).await,
+        401,
+        "at once where it was written"
+    );
     for (rig, kept) in replicas.into_iter().zip(&mut open) {
         kept.until(list, 401).await;
-        assert_eq!(Kept::dial(rig, &lost).await.ask(list).await, 401);
-        assert_eq!(Kept::dial(rig, &lost).await.ask("/readyz").await, 401);
+        assert_eq!(
+            KeepAliveConnection::dial(rig, &lost)
+                .await
+                .send_request(list)
+                .await,
+            401
+        );
+        assert_eq!(
+            KeepAliveConnection::dial(rig, &lost)
+                .await
+                .send_request("/readyz")
+                .await,
+            401
+        );
         let own = rig.admin().await;
         assert_eq!(raw(&own, "GET", list, &[], "").await.0, 200, "others");
     }
@@ -117,19 +133,13 @@ async fn a_certificate_is_refused_on_every_replica_and_connection() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_user_loses_what_he_was_given_until_then() {
-    let rig = Rig::start().await;
+    let rig = TestApiServer::start().await;
     let admin = rig.admin().await;
-    let authority = rig.authority();
+    let ca = rig.ca();
     let whoami = "/api/v1/namespaces/kube-system/secrets";
-    let old = rig
-        .with_pair(&certificate(&authority, "jane", 600, 3600))
-        .await;
-    let new = rig
-        .with_pair(&certificate(&authority, "jane", 60, 3600))
-        .await;
-    let joe = rig
-        .with_pair(&certificate(&authority, "joe", 600, 3600))
-        .await;
+    let old = rig.with_pair(&certificate(&ca, "jane", 600, 3600)).await;
+    let new = rig.with_pair(&certificate(&ca, "jane", 60, 3600)).await;
+    let joe = rig.with_pair(&certificate(&ca, "joe", 600, 3600)).await;
     for client in [&old, &new, &joe] {
         assert_eq!(raw(client, "GET", whoami, &[], "").await.0, 403);
     }
@@ -141,7 +151,7 @@ async fn a_user_loses_what_he_was_given_until_then() {
     assert_eq!(raw(&new, "GET", whoami, &[], "").await.0, 401);
     assert_eq!(raw(&joe, "GET", whoami, &[], "").await.0, 403);
 
-    let agent = rig.as_subject(&Subject::Agent("a1".into())).await;
+    let agent = rig.as_subject(&CertSubject::Agent("a1".into())).await;
     let own = "/apis/stoa.dev/v1/agents/a1";
     assert_eq!(raw(&agent, "GET", own, &[], "").await.0, 404);
     revoke(&admin, "a1", json!({"user": "stoa:agent:a1"})).await;
@@ -154,12 +164,12 @@ fn jiff_text(second: u64) -> String {
     time.unwrap().to_string()
 }
 
-/// What a bearer is told who asks for what only administrators see.
-async fn bearer(rig: &Rig, token: &str) -> u16 {
+/// Returns the status code that this token gets on an admin-only path.
+async fn bearer(rig: &TestApiServer, token: &str) -> u16 {
     let bearer = format!("Bearer {token}");
     let path = "/api/v1/namespaces/kube-system/secrets";
-    let stranger = rig.stranger().await;
-    raw(&stranger, "GET", path, &[("authorization", &bearer)], "")
+    let anonymous = rig.anonymous().await;
+    raw(&anonymous, "GET", path, &[("authorization", &bearer)], "")
         .await
         .0
 }
@@ -169,7 +179,7 @@ async fn tokens_one_by_one_and_all_of_a_user() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("tokens.csv");
     std::fs::write(&file, "l0w,bob,8\n").unwrap();
-    let rig = Rig::with(dir, |options| options.token_auth_file = Some(file)).await;
+    let rig = TestApiServer::with(dir, |options| options.token_auth_file = Some(file)).await;
     let admin = rig.admin().await;
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
     let robot = json!({"metadata": {"name": "robot"}}).to_string();
@@ -177,8 +187,8 @@ async fn tokens_one_by_one_and_all_of_a_user() {
     let mut tokens = Vec::new();
     for _ in 0..2 {
         let path = format!("{accounts}/robot/token");
-        let (_, answer) = raw(&admin, "POST", &path, &[JSON], "{}").await;
-        tokens.push(answer["status"]["token"].as_str().unwrap().to_owned());
+        let (_, response) = raw(&admin, "POST", &path, &[JSON], "{}").await;
+        tokens.push(response["status"]["token"].as_str().unwrap().to_owned());
     }
     for token in &tokens {
         assert_eq!(bearer(&rig, token).await, 403);
@@ -188,8 +198,12 @@ async fn tokens_one_by_one_and_all_of_a_user() {
     assert_eq!(bearer(&rig, &tokens[1]).await, 403);
     let path = "/apis/authentication.k8s.io/v1/tokenreviews";
     let review = json!({"spec": {"token": tokens[0]}}).to_string();
-    let (_, answer) = raw(&admin, "POST", path, &[JSON], review).await;
-    assert_eq!(answer["status"]["authenticated"], Value::Null, "{answer}");
+    let (_, response) = raw(&admin, "POST", path, &[JSON], review).await;
+    assert_eq!(
+        response["status"]["authenticated"],
+        Value::Null,
+        "{response}"
+    );
     let user = "system:serviceaccount:default:robot";
     revoke(&admin, "all", json!({"user": user})).await;
     assert_eq!(bearer(&rig, &tokens[1]).await, 401);
@@ -210,39 +224,37 @@ fn jti(token: &str) -> String {
     claims["jti"].as_str().unwrap().to_owned()
 }
 
-async fn join_tokens(rig: &Rig, admin: &kube::Client) {
+async fn join_tokens(rig: &TestApiServer, admin: &kube::Client) {
     use manifests::token::{JoinRole, JoinToken};
-    let stranger = rig.stranger().await;
+    let anonymous = rig.anonymous().await;
     let join = async |token: &str| {
-        let csr = Authority::throwaway_request().unwrap();
+        let csr = ClusterCa::throwaway_request().unwrap();
         let body = json!({"role": "agent", "name": "a9", "csr": csr}).to_string();
         let bearer = format!("Bearer {token}");
         let headers = [JSON, ("authorization", bearer.as_str())];
         let path = "/apis/stoa.dev/v1/join";
-        raw(&stranger, "POST", path, &headers, body).await.0
+        raw(&anonymous, "POST", path, &headers, body).await.0
     };
     let (one, other) = (rig.handle.agent_token(), rig.handle.agent_token());
     let nonce = JoinToken::parse(&one).unwrap().nonce;
     assert_eq!(join(&one).await, 200);
     revoke(admin, "join-one", json!({"token": nonce})).await;
     assert_eq!(join(&one).await, 401);
-    // What is not signed can be rewritten, and helps nobody.
+    // Rewriting the unsigned part of a token does not evade the revocation.
     let rewritten = format!("{}{}", &one[..one.len() - 64], "0".repeat(64));
     assert_eq!(join(&rewritten).await, 401);
     assert_eq!(join(&other).await, 200);
     revoke(admin, "joiners", json!({"user": "stoa:joiner:agent"})).await;
     assert_eq!(join(&other).await, 401);
     let now_s = now_s();
-    let later = rig
-        .authority()
-        .mint(JoinRole::Agent, (now_s + 60, now_s + 600), 1);
+    let later = rig.ca().mint(JoinRole::Agent, (now_s + 60, now_s + 600), 1);
     assert_eq!(join(&later).await, 200, "made later");
     assert_ne!(bearer(rig, &rig.handle.server_token()).await, 401);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_revocation_is_checked_and_never_changes() {
-    let rig = Rig::start().await;
+    let rig = TestApiServer::start().await;
     let admin = rig.admin().await;
     for spec in [
         json!({}),
@@ -253,20 +265,20 @@ async fn a_revocation_is_checked_and_never_changes() {
         json!({"serial": "1", "issuedBefore": "2026-01-01T00:00:00Z"}),
     ] {
         let body = json!({"metadata": {"name": "x"}, "spec": spec});
-        let (code, answer) = raw(&admin, "POST", PATH, &[JSON], body.to_string()).await;
-        assert_eq!(code, 422, "{spec}: {answer}");
+        let (code, response) = raw(&admin, "POST", PATH, &[JSON], body.to_string()).await;
+        assert_eq!(code, 422, "{spec}: {response}");
     }
     revoke(&admin, "x", json!({"serial": "0a:1B"})).await;
     let merge = ("content-type", "application/merge-patch+json");
     let other = json!({"spec": {"serial": "2"}}).to_string();
     let path = format!("{PATH}/x");
-    let (code, answer) = raw(&admin, "PATCH", &path, &[merge], other).await;
-    assert_eq!(code, 422, "{answer}");
+    let (code, response) = raw(&admin, "PATCH", &path, &[merge], other).await;
+    assert_eq!(code, 422, "{response}");
     for (user, code) in [("nobody", 403), ("system:serviceaccount:default:x", 403)] {
         let body = json!({"metadata": {"name": "y"}, "spec": {"user": "admin"}}).to_string();
         let headers = [JSON, ("impersonate-user", user)];
-        let (found, answer) = raw(&admin, "POST", PATH, &headers, body).await;
-        assert_eq!(found, code, "{user}: {answer}");
+        let (found, response) = raw(&admin, "POST", PATH, &headers, body).await;
+        assert_eq!(found, code, "{user}: {response}");
     }
     until(&admin, &[], PATH, 200).await;
     rig.stop().await;

@@ -1,32 +1,32 @@
-//! One server in a temporary directory.
+//! Test fixture: one server in a temporary directory.
 
 use std::time::Duration;
 
-use apiserver::pki::{Authority, Pair};
-use apiserver::{Bootstrap, Handle, Limits, Options, RunError, Service};
+use apiserver::pki::{CertAndKey, ClusterCa};
+use apiserver::{ApiLimits, Handle, Options, ServerBootstrap, ServerRunError, Service};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// Longest wait for anything that has to happen.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+/// The timeout for anything that must eventually happen.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(crate) struct Rig {
+pub(crate) struct TestApiServer {
     pub(crate) handle: Handle,
     pub(crate) dir: TempDir,
     shutdown: CancellationToken,
-    run: JoinHandle<Result<(), RunError>>,
+    run: JoinHandle<Result<(), ServerRunError>>,
 }
 
-impl Rig {
+impl TestApiServer {
     pub(crate) async fn start() -> Self {
         Self::in_dir(tempfile::tempdir().unwrap()).await
     }
 
     pub(crate) async fn in_dir(dir: TempDir) -> Self {
-        Self::with_history(dir, store::Limits::default().history_bytes).await
+        Self::with_history(dir, store::StoreLimits::default().history_bytes).await
     }
 
     pub(crate) async fn with_history(dir: TempDir, history_bytes: usize) -> Self {
@@ -36,16 +36,16 @@ impl Rig {
         .await
     }
 
-    /// With other options than usual.
+    /// Starts a server with modified options.
     pub(crate) async fn with(dir: TempDir, change: impl FnOnce(&mut Options)) -> Self {
         let loopback = "127.0.0.1:0".parse().unwrap();
         let mut options = Options {
             data_dir: dir.path().join("data"),
             listen: loopback,
             peer_listen: loopback,
-            limits: Limits {
+            limits: ApiLimits {
                 handshake: Duration::from_secs(2),
-                ..Limits::default()
+                ..ApiLimits::default()
             },
             ..Options::default()
         };
@@ -55,7 +55,7 @@ impl Rig {
         let run = tokio::spawn(service.run(shutdown.clone()));
         let mut leadership = handle.leadership();
         let led = leadership.wait_for(|now| now.local || now.leader.is_some());
-        tokio::time::timeout(PATIENCE, led).await.unwrap().unwrap();
+        tokio::time::timeout(TIMEOUT, led).await.unwrap().unwrap();
         Self {
             handle,
             dir,
@@ -64,9 +64,9 @@ impl Rig {
         }
     }
 
-    /// A further replica of this one's cluster.
+    /// Starts another replica that joins this one's cluster.
     pub(crate) async fn joined_by(&self, name: &str) -> Self {
-        let bootstrap = Bootstrap::Join {
+        let bootstrap = ServerBootstrap::Join {
             url: self.handle.url(),
             token: self.handle.server_token(),
         };
@@ -79,7 +79,7 @@ impl Rig {
 
     pub(crate) async fn stop(self) -> TempDir {
         self.shutdown.cancel();
-        tokio::time::timeout(PATIENCE, self.run)
+        tokio::time::timeout(TIMEOUT, self.run)
             .await
             .unwrap()
             .unwrap()
@@ -98,25 +98,25 @@ impl Rig {
         let mut config = kube::Config::from_custom_kubeconfig(kubeconfig, &options)
             .await
             .unwrap();
-        // A refusal is to be seen, not to be tried again.
+        // Tests must see rejections, so do not retry.
         config.default_retry = false;
         kube::Client::try_from(config).unwrap()
     }
 
     /// A client with a certificate for this subject.
-    pub(crate) async fn as_subject(&self, subject: &apiserver::pki::Subject) -> kube::Client {
-        let pair = self.authority().issue(subject, &[], now_s()).unwrap();
+    pub(crate) async fn as_subject(&self, subject: &apiserver::pki::CertSubject) -> kube::Client {
+        let pair = self.ca().issue(subject, &[], now_s()).unwrap();
         self.with_pair(&pair).await
     }
 
-    /// A client that shows this certificate.
-    pub(crate) async fn with_pair(&self, pair: &Pair) -> kube::Client {
-        let text = apiserver::pki::kubeconfig(&self.authority(), pair, &self.handle.url());
+    /// A client that presents this certificate.
+    pub(crate) async fn with_pair(&self, pair: &CertAndKey) -> kube::Client {
+        let text = apiserver::pki::kubeconfig(&self.ca(), pair, &self.handle.url());
         self.client(Kubeconfig::from_yaml(&text).unwrap()).await
     }
 
     /// A client that trusts the server and has no credentials.
-    pub(crate) async fn stranger(&self) -> kube::Client {
+    pub(crate) async fn anonymous(&self) -> kube::Client {
         let mut kubeconfig = Kubeconfig::read_from(self.handle.kubeconfig_path()).unwrap();
         for user in &mut kubeconfig.auth_infos {
             user.auth_info = Some(kube::config::AuthInfo::default());
@@ -124,8 +124,8 @@ impl Rig {
         self.client(kubeconfig).await
     }
 
-    pub(crate) fn authority(&self) -> Authority {
-        Authority::load(&self.dir.path().join("data/pki"))
+    pub(crate) fn ca(&self) -> ClusterCa {
+        ClusterCa::load(&self.dir.path().join("data/pki"))
             .unwrap()
             .unwrap()
     }
@@ -156,7 +156,7 @@ pub(crate) fn task(name: &str) -> Value {
     })
 }
 
-/// Sends a raw request and answers with status and body.
+/// Sends a raw request and returns the status and body.
 pub(crate) async fn raw(
     client: &kube::Client,
     method: &str,

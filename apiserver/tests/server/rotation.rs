@@ -1,12 +1,12 @@
 //! CA rotation: who lacks the new CA, and that a retired one stays retired.
 
-use apiserver::pki::{Pair, Stage, Subject, Succession};
+use apiserver::pki::{CaRotation, CaRotationStage, CertAndKey, CertSubject};
 use http_body_util::BodyExt;
 use rcgen::{CertificateParams, KeyPair};
 use serde_json::{Value, json};
 
-use crate::authority::reached;
-use crate::rig::{PATIENCE, Rig, now_s, raw};
+use crate::ca_and_join_tokens::reached;
+use crate::rig::{TIMEOUT, TestApiServer, now_s, raw};
 
 const JSON: (&str, &str) = ("content-type", "application/json");
 const ROTATION: &str = "/apis/stoa.dev/v1/authorities";
@@ -17,13 +17,13 @@ async fn post(client: &kube::Client, path: &str, body: &Value) -> (u16, Value) {
     raw(client, "POST", path, &[JSON], body.to_string()).await
 }
 
-async fn begin(rig: &Rig) {
+async fn begin(rig: &TestApiServer) {
     let admin = rig.handle.client();
     assert_eq!(post(&admin, ROTATION, &json!({})).await.0, 200);
     reached(&admin, "Issue").await;
 }
 
-async fn finish(rig: &Rig, force: bool) -> (u16, Value) {
+async fn finish(rig: &TestApiServer, force: bool) -> (u16, Value) {
     let (admin, path) = (rig.handle.client(), format!("{ROTATION}/new/finish"));
     let response = post(&admin, &path, &json!({"force": force})).await;
     if response.0 == 200 {
@@ -32,24 +32,24 @@ async fn finish(rig: &Rig, force: bool) -> (u16, Value) {
     response
 }
 
-async fn late(rig: &Rig) -> Value {
+async fn late(rig: &TestApiServer) -> Value {
     let (_, rotation) = raw(&rig.handle.client(), "GET", ROTATION, &[], "").await;
     rotation["status"]["late"].clone()
 }
 
 /// Gets a certificate for this agent and key.
-async fn issue(rig: &Rig, name: &str, key: &KeyPair) -> Pair {
+async fn issue(rig: &TestApiServer, name: &str, key: &KeyPair) -> CertAndKey {
     let csr = CertificateParams::default().serialize_request(key).unwrap();
     let request = json!({"role": "agent", "name": name, "csr": csr.pem().unwrap()});
     let (code, issued) = post(&rig.handle.client(), JOIN, &request).await;
     assert_eq!(code, 200, "{issued}");
-    Pair {
+    CertAndKey {
         certificate: issued["certificate"].as_str().unwrap().to_owned(),
         key: key.serialize_pem(),
     }
 }
 
-async fn register(rig: &Rig, name: &str) {
+async fn register(rig: &TestApiServer, name: &str) {
     let agent = json!({
         "apiVersion": "stoa.dev/v1", "kind": "Agent", "metadata": {"name": name}, "spec": {},
     });
@@ -62,7 +62,7 @@ async fn version(client: &kube::Client) -> u16 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_replica_names_the_agents_that_have_not_used_the_new_ca() {
-    let rig = Rig::start().await;
+    let rig = TestApiServer::start().await;
     let follower = rig.joined_by("s2").await;
     let key = KeyPair::generate().unwrap();
     let old = issue(&rig, "a1", &key).await;
@@ -103,7 +103,7 @@ async fn every_replica_names_the_agents_that_have_not_used_the_new_ca() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_list_survives_a_restart_and_names_locked_out_agents_until_they_rejoin() {
-    let rig = Rig::start().await;
+    let rig = TestApiServer::start().await;
     let key = KeyPair::generate().unwrap();
     issue(&rig, "off", &key).await;
     register(&rig, "off").await;
@@ -112,7 +112,7 @@ async fn the_list_survives_a_restart_and_names_locked_out_agents_until_they_rejo
     let new = issue(&rig, "a1", &KeyPair::generate().unwrap()).await;
     assert_eq!(version(&rig.with_pair(&new).await).await, 200);
 
-    let rig = Rig::in_dir(rig.stop().await).await;
+    let rig = TestApiServer::in_dir(rig.stop().await).await;
     assert_eq!(late(&rig).await, json!(["stoa:agent:off"]));
     assert_eq!(finish(&rig, false).await.0, 409);
     assert_eq!(finish(&rig, true).await.0, 200);
@@ -123,24 +123,21 @@ async fn the_list_survives_a_restart_and_names_locked_out_agents_until_they_rejo
     rig.stop().await;
 }
 
-async fn assert_refused(rig: &Rig, pair: &Pair, tokens: &[String]) {
+async fn assert_refused(rig: &TestApiServer, pair: &CertAndKey, tokens: &[String]) {
     let connected = rig.with_pair(pair).await.apiserver_version().await;
     assert!(connected.is_err(), "the certificate counts");
     for token in tokens {
         let bearer = format!("Bearer {token}");
         let headers = [("authorization", bearer.as_str())];
-        let response = raw(&rig.stranger().await, "GET", "/version", &headers, "").await;
+        let response = raw(&rig.anonymous().await, "GET", "/version", &headers, "").await;
         assert_eq!(response.0, 401, "{token}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_retired_ca_never_counts_again() {
-    let rig = Rig::start().await;
-    let pair = rig
-        .authority()
-        .issue(&Subject::Admin, &[], now_s())
-        .unwrap();
+    let rig = TestApiServer::start().await;
+    let pair = rig.ca().issue(&CertSubject::Admin, &[], now_s()).unwrap();
     let connected = rig.with_pair(&pair).await;
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
     let account = json!({"metadata": {"name": "robot"}});
@@ -156,7 +153,7 @@ async fn a_retired_ca_never_counts_again() {
 
     begin(&rig).await;
     assert_eq!(finish(&rig, true).await.0, 200);
-    let ended = tokio::time::timeout(PATIENCE, watch.into_body().collect()).await;
+    let ended = tokio::time::timeout(TIMEOUT, watch.into_body().collect()).await;
     assert!(ended.is_ok(), "the watch outlives its CA");
     for _ in 0..2 {
         assert_eq!(version(&connected).await, 401);
@@ -166,27 +163,31 @@ async fn a_retired_ca_never_counts_again() {
         assert_refused(&rig, &pair, &tokens).await;
         assert_eq!(finish(&rig, true).await.0, 200);
     }
-    let rig = Rig::in_dir(rig.stop().await).await;
+    let rig = TestApiServer::in_dir(rig.stop().await).await;
     assert_refused(&rig, &pair, &tokens).await;
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_store_from_the_middle_of_a_finished_rotation_does_not_bring_the_old_ca_back() {
-    let rig = Rig::start().await;
-    let old = rig.authority();
-    let pair = old.issue(&Subject::Admin, &[], now_s()).unwrap();
+    let rig = TestApiServer::start().await;
+    let old = rig.ca();
+    let pair = old.issue(&CertSubject::Admin, &[], now_s()).unwrap();
     let tokens = [rig.handle.agent_token()];
     begin(&rig).await;
-    // The store is at `Issue`, and the keys are those of after the rotation.
+    // The store is at `Issue`, but the keys are those from after the rotation.
     let dir = rig.stop().await;
     let pki = dir.path().join("data/pki");
     let text = std::fs::read_to_string(pki.join("succession.json")).unwrap();
-    let rotation: Succession = serde_json::from_str(&text).unwrap();
-    let new = rotation.at(Stage::Done).trust(&old).unwrap().shown;
+    let rotation: CaRotation = serde_json::from_str(&text).unwrap();
+    let new = rotation
+        .at(CaRotationStage::Done)
+        .trust(&old)
+        .unwrap()
+        .serving;
     new.save(&pki).unwrap();
 
-    let rig = Rig::in_dir(dir).await;
+    let rig = TestApiServer::in_dir(dir).await;
     assert_refused(&rig, &pair, &tokens).await;
     reached(&rig.handle.client(), "Done").await;
     assert_refused(&rig, &pair, &tokens).await;

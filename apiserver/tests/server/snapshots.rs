@@ -1,13 +1,13 @@
-//! A snapshot of a running server, damaged or whole, and the new cluster made from it.
+//! Snapshots of a running server, intact or corrupt, and restoring a new cluster from one.
 
 use std::path::Path;
 
-use apiserver::backup::{self, Restore};
+use apiserver::backup::{self, RestoreTarget};
 use http_body_util::BodyExt;
 use serde_json::json;
 
-use crate::rig::{Rig, framework, raw};
-use crate::watches::Lines;
+use crate::rig::{TestApiServer, framework, raw};
+use crate::watches::WatchLineReader;
 
 const FRAMEWORKS: &str = "/apis/stoa.dev/v1/namespaces/default/frameworks";
 
@@ -23,9 +23,9 @@ async fn download(client: &kube::Client) -> (u64, Vec<u8>) {
     (revision.unwrap(), bytes.to_vec())
 }
 
-fn to(dir: &Path) -> Restore {
+fn to(dir: &Path) -> RestoreTarget {
     let name = "s1".to_owned();
-    Restore {
+    RestoreTarget {
         data_dir: dir.join("data"),
         initial: vec![(name.clone(), "127.0.0.1:1".to_owned())],
         name,
@@ -35,7 +35,7 @@ fn to(dir: &Path) -> Restore {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_becomes_a_new_cluster() {
-    let rig = Rig::start().await;
+    let rig = TestApiServer::start().await;
     let client = rig.admin().await;
     let created = framework().to_string();
     let json = [("content-type", "application/json")];
@@ -64,17 +64,21 @@ async fn a_snapshot_becomes_a_new_cluster() {
     assert_eq!(restored.revision, revision + backup::REVISION_BUMP);
     backup::restore(file.path(), &to(dir.path())).unwrap_err();
 
-    let rig = Rig::in_dir(dir).await;
+    let rig = TestApiServer::in_dir(dir).await;
     let client = rig.admin().await;
     let (code, found) = raw(&client, "GET", &format!("{FRAMEWORKS}/f"), &[], "").await;
     assert_eq!((code, &found["spec"]["pool"]), (200, &json!("default")));
     let path = format!("{FRAMEWORKS}?watch=true&resourceVersion={old}");
-    let event = Lines::open(&client, &path).await.next().await.unwrap();
+    let event = WatchLineReader::open(&client, &path)
+        .await
+        .next()
+        .await
+        .unwrap();
     assert_eq!(event["object"]["code"], 410, "{event}");
     rig.stop().await;
 }
 
-/// Whatever is wrong with a file is found, its place is told, and nothing is made from it.
+/// Checks that any corruption is detected and located, and that nothing is restored from the file.
 fn refuses_damage(bytes: &[u8], dir: &Path) {
     let file = tempfile::NamedTempFile::new().unwrap();
     let flipped = |at: usize| {

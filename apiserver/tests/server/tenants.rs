@@ -1,4 +1,5 @@
-//! The guards on a tenant's writes. `e2e/tests/cluster/isolation.rs` tries every route of a whole cluster.
+//! The restrictions on a tenant's writes. `e2e/tests/cluster/isolation.rs` tries every route of a
+//! whole cluster.
 
 mod groups;
 mod hosts;
@@ -7,11 +8,11 @@ mod transactions;
 use std::time::Duration;
 
 use apiserver::AuditOptions;
-use apiserver::audit::Policy;
-use apiserver::pki::Subject;
+use apiserver::audit::AuditPolicy;
+use apiserver::pki::CertSubject;
 use serde_json::{Value, json};
 
-use crate::rig::{Rig, raw};
+use crate::rig::{TestApiServer, raw};
 
 const TASKS: &str = "/apis/stoa.dev/v1/namespaces/b/tasks";
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/b";
@@ -19,18 +20,18 @@ const JANE: &str = "jane";
 const ADMIN: &str = "";
 
 /// A server with the namespace `b`, which jane may edit.
-struct Tenant {
-    rig: Rig,
+struct TenantFixture {
+    rig: TestApiServer,
     admin: kube::Client,
 }
 
-impl Tenant {
+impl TenantFixture {
     async fn start() -> Self {
-        Self::on(Rig::start().await).await
+        Self::on(TestApiServer::start().await).await
     }
 
     /// With the audit log in `audit.log` of this directory.
-    async fn audited(dir: tempfile::TempDir, policy: Policy) -> Self {
+    async fn audited(dir: tempfile::TempDir, policy: AuditPolicy) -> Self {
         let audit = AuditOptions {
             path: dir.path().join("audit.log"),
             policy,
@@ -38,10 +39,10 @@ impl Tenant {
             backups: 1,
             age: Duration::ZERO,
         };
-        Self::on(Rig::with(dir, |options| options.audit = Some(audit)).await).await
+        Self::on(TestApiServer::with(dir, |options| options.audit = Some(audit)).await).await
     }
 
-    async fn on(rig: Rig) -> Self {
+    async fn on(rig: TestApiServer) -> Self {
         let admin = rig.admin().await;
         let tenant = Self { rig, admin };
         let namespace = json!({"metadata": {"name": "b"}});
@@ -100,8 +101,11 @@ fn assert_refused((code, status): &(u16, Value), expected: u16, words: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_cannot_lift_its_cordon_taints_or_drain() {
     const AGENTS: &str = "/apis/stoa.dev/v1/agents";
-    let tenant = Tenant::start().await;
-    let agent = tenant.rig.as_subject(&Subject::Agent("a1".into())).await;
+    let tenant = TenantFixture::start().await;
+    let agent = tenant
+        .rig
+        .as_subject(&CertSubject::Agent("a1".into()))
+        .await;
     let object = json!({"metadata": {"name": "a1"}, "spec": {"attributes": {"rack": "r1"}}});
     assert_eq!(
         raw(&agent, "POST", AGENTS, &[], object.to_string()).await.0,

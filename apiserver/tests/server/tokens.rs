@@ -1,12 +1,13 @@
-//! Bearer tokens through the front door: whom they speak for, and when they cease to.
+//! Bearer tokens through the whole server: which user they authenticate, and when they stop being
+//! valid.
 
 use apiserver::authn::jws::Signer;
-use apiserver::pki::Authority;
+use apiserver::pki::ClusterCa;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use crate::rig::{PATIENCE, Rig, now_s, raw};
+use crate::rig::{TIMEOUT, TestApiServer, now_s, raw};
 
 const JSON: (&str, &str) = ("content-type", "application/json");
 const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
@@ -16,17 +17,17 @@ async fn post(client: &kube::Client, path: &str, body: Value) -> (u16, Value) {
 }
 
 async fn created(client: &kube::Client, path: &str, body: Value) -> Value {
-    let (code, answer) = post(client, path, body).await;
-    assert_eq!(code, 201, "{answer}");
-    answer
+    let (code, response) = post(client, path, body).await;
+    assert_eq!(code, 201, "{response}");
+    response
 }
 
-/// What a bearer is told who asks for what only administrators see: 403 names the user.
+/// Returns the response that this token gets on an admin-only path. A 403 names the user.
 async fn whoami(client: &kube::Client, token: &str) -> (u16, String) {
     let bearer = format!("Bearer {token}");
     let path = "/api/v1/namespaces/kube-system/secrets";
-    let (code, answer) = raw(client, "GET", path, &[("authorization", &bearer)], "").await;
-    let message = answer["message"].as_str().unwrap_or_default();
+    let (code, response) = raw(client, "GET", path, &[("authorization", &bearer)], "").await;
+    let message = response["message"].as_str().unwrap_or_default();
     let name = message.split('"').nth(1).unwrap_or_default();
     (code, name.to_owned())
 }
@@ -40,8 +41,8 @@ async fn token(admin: &kube::Client, name: &str, spec: Value) -> Value {
     created(admin, &path, json!({ "spec": spec })).await
 }
 
-fn text(answer: &Value) -> &str {
-    answer["status"]["token"].as_str().unwrap()
+fn text(response: &Value) -> &str {
+    response["status"]["token"].as_str().unwrap()
 }
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
@@ -53,19 +54,19 @@ fn keeper(name: &str, account: &str) -> Value {
     })
 }
 
-/// Waits until the Secret is as wished.
-async fn until(admin: &kube::Client, name: &str, wished: impl Fn(u16, &Value) -> bool) -> Value {
+/// Waits until the Secret satisfies the predicate.
+async fn until(admin: &kube::Client, name: &str, is_done: impl Fn(u16, &Value) -> bool) -> Value {
     let path = format!("{SECRETS}/{name}");
     let seen = async {
         loop {
             let (code, secret) = raw(admin, "GET", &path, &[], "").await;
-            if wished(code, &secret) {
+            if is_done(code, &secret) {
                 return secret;
             }
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(PATIENCE, seen).await.expect(name)
+    tokio::time::timeout(TIMEOUT, seen).await.expect(name)
 }
 
 fn held(secret: &Value, key: &str) -> String {
@@ -75,9 +76,9 @@ fn held(secret: &Value, key: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_secret_keeps_a_token_for_an_account() {
-    let rig = Rig::start().await;
-    let (admin, stranger) = (rig.admin().await, rig.stranger().await);
-    // The Secret may come first, as in a file that is applied.
+    let rig = TestApiServer::start().await;
+    let (admin, anonymous) = (rig.admin().await, rig.anonymous().await);
+    // The Secret may be created first, as when a file is applied.
     created(&admin, SECRETS, keeper("first", "robot")).await;
     let robot = created(&admin, ACCOUNTS, account("robot")).await;
     let first = until(&admin, "first", |_, secret| {
@@ -85,13 +86,13 @@ async fn a_secret_keeps_a_token_for_an_account() {
     })
     .await;
     assert_eq!(held(&first, "namespace"), "default");
-    assert_eq!(held(&first, "ca.crt"), rig.authority().certificate_pem());
+    assert_eq!(held(&first, "ca.crt"), rig.ca().certificate_pem());
     let uid = &first["metadata"]["annotations"]["kubernetes.io/service-account.uid"];
     assert_eq!(*uid, robot["metadata"]["uid"]);
     let token = held(&first, "token");
-    assert_eq!(whoami(&stranger, &token).await, (403, ROBOT.to_owned()));
+    assert_eq!(whoami(&anonymous, &token).await, (403, ROBOT.to_owned()));
 
-    // Taken out, the token ends, and another takes its place.
+    // Removing the token invalidates it, and a new one is issued.
     let merge = ("content-type", "application/merge-patch+json");
     let emptied = json!({"data": {"token": null}}).to_string();
     let path = format!("{SECRETS}/first");
@@ -101,12 +102,12 @@ async fn a_secret_keeps_a_token_for_an_account() {
         now.is_some_and(|now| now != STANDARD.encode(&token))
     };
     let other = held(&until(&admin, "first", is_other).await, "token");
-    assert_eq!(whoami(&stranger, &token).await.0, 401);
-    assert_eq!(whoami(&stranger, &other).await.0, 403);
+    assert_eq!(whoami(&anonymous, &token).await.0, 401);
+    assert_eq!(whoami(&anonymous, &other).await.0, 403);
     assert_eq!(raw(&admin, "DELETE", &path, &[], "").await.0, 200);
-    assert_eq!(whoami(&stranger, &other).await.0, 401);
+    assert_eq!(whoami(&anonymous, &other).await.0, 401);
 
-    // A Secret goes with its account, and one for nobody goes too.
+    // A Secret is deleted with its account, and so is one whose account does not exist.
     created(&admin, SECRETS, keeper("second", "robot")).await;
     created(&admin, SECRETS, keeper("stray", "nobody")).await;
     until(&admin, "second", |_, secret| {
@@ -125,40 +126,40 @@ const ROBOT: &str = "system:serviceaccount:default:robot";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_account_speaks_until_it_is_deleted() {
-    let rig = Rig::start().await;
-    let (admin, stranger) = (rig.admin().await, rig.stranger().await);
+    let rig = TestApiServer::start().await;
+    let (admin, anonymous) = (rig.admin().await, rig.anonymous().await);
     created(&admin, ACCOUNTS, account("robot")).await;
-    let answer = token(&admin, "robot", json!({})).await;
-    assert_eq!(answer["kind"], "TokenRequest");
-    assert_eq!(answer["spec"]["expirationSeconds"], 3600);
+    let response = token(&admin, "robot", json!({})).await;
+    assert_eq!(response["kind"], "TokenRequest");
+    assert_eq!(response["spec"]["expirationSeconds"], 3600);
     assert_eq!(
-        answer["spec"]["audiences"],
+        response["spec"]["audiences"],
         json!(["https://kubernetes.default.svc.cluster.local"])
     );
     let robot = || (403, ROBOT.to_owned());
-    assert_eq!(whoami(&stranger, text(&answer)).await, robot());
+    assert_eq!(whoami(&anonymous, text(&response)).await, robot());
     assert_eq!(
-        whoami(&stranger, text(&answer)).await,
+        whoami(&anonymous, text(&response)).await,
         robot(),
         "from memory"
     );
 
-    reviews(&admin, text(&answer)).await;
+    reviews(&admin, text(&response)).await;
     let labelled = json!({"metadata": {"labels": {"a": "b"}}}).to_string();
     let merge = ("content-type", "application/merge-patch+json");
     let path = format!("{ACCOUNTS}/robot");
     assert_eq!(raw(&admin, "PATCH", &path, &[merge], labelled).await.0, 200);
     assert_eq!(
-        whoami(&stranger, text(&answer)).await,
+        whoami(&anonymous, text(&response)).await,
         robot(),
         "a change is no end"
     );
 
     assert_eq!(raw(&admin, "DELETE", &path, &[], "").await.0, 200);
-    assert_eq!(whoami(&stranger, text(&answer)).await.0, 401);
+    assert_eq!(whoami(&anonymous, text(&response)).await.0, 401);
     created(&admin, ACCOUNTS, account("robot")).await;
     assert_eq!(
-        whoami(&stranger, text(&answer)).await.0,
+        whoami(&anonymous, text(&response)).await.0,
         401,
         "another of the same name"
     );
@@ -183,8 +184,8 @@ async fn reviews(admin: &kube::Client, token: &str) {
         assert_eq!(bad["status"]["authenticated"], Value::Null);
         assert_eq!(bad["status"]["error"], "invalid bearer token");
     }
-    let (code, answer) = post(admin, path, json!({"spec": {"audiences": ["x"]}})).await;
-    assert!(matches!(code, 400 | 422), "{answer}");
+    let (code, response) = post(admin, path, json!({"spec": {"audiences": ["x"]}})).await;
+    assert!(matches!(code, 400 | 422), "{response}");
     let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
     let own = created(admin, path, json!({})).await;
     assert_eq!(own["status"]["userInfo"]["username"], "admin");
@@ -193,19 +194,19 @@ async fn reviews(admin: &kube::Client, token: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bound_token_ends_with_its_secret() {
-    let rig = Rig::start().await;
-    let (admin, stranger) = (rig.admin().await, rig.stranger().await);
+    let rig = TestApiServer::start().await;
+    let (admin, anonymous) = (rig.admin().await, rig.anonymous().await);
     created(&admin, ACCOUNTS, account("robot")).await;
     let path = format!("{ACCOUNTS}/robot/token");
     let reference = json!({"kind": "Secret", "apiVersion": "v1", "name": "s"});
-    let (code, answer) = post(
+    let (code, response) = post(
         &admin,
         &path,
         json!({"spec": {"boundObjectRef": reference}}),
     )
     .await;
     assert_eq!(
-        (code, &answer["message"]),
+        (code, &response["message"]),
         (404, &json!("secrets \"s\" not found"))
     );
     let secrets = "/api/v1/namespaces/default/secrets";
@@ -217,9 +218,9 @@ async fn a_bound_token_ends_with_its_secret() {
             .0,
         409
     );
-    let answer = token(&admin, "robot", json!({"boundObjectRef": reference})).await;
+    let response = token(&admin, "robot", json!({"boundObjectRef": reference})).await;
     assert_eq!(
-        whoami(&stranger, text(&answer)).await,
+        whoami(&anonymous, text(&response)).await,
         (403, ROBOT.to_owned())
     );
     assert_eq!(
@@ -228,15 +229,15 @@ async fn a_bound_token_ends_with_its_secret() {
             .0,
         200
     );
-    assert_eq!(whoami(&stranger, text(&answer)).await.0, 401);
+    assert_eq!(whoami(&anonymous, text(&response)).await.0, 401);
 
     let (code, _) = post(&admin, &format!("{ACCOUNTS}/nobody/token"), json!({})).await;
     assert_eq!(code, 404);
     let (code, _) = raw(&admin, "GET", &path, &[], "").await;
     assert_eq!(code, 405);
-    let robot = format!("Bearer {}", text(&answer));
+    let robot = format!("Bearer {}", text(&response));
     let (code, _) = raw(
-        &stranger,
+        &anonymous,
         "POST",
         &path,
         &[JSON, ("authorization", &robot)],
@@ -247,7 +248,7 @@ async fn a_bound_token_ends_with_its_secret() {
     rig.stop().await;
 }
 
-/// Claims as ours, for trying what happens to them.
+/// Returns claims like the server's own, for building forged tokens.
 fn claims(uid: &str, begins_s: u64, ends_s: u64) -> Value {
     let issuer = apiserver::authn::issuer::DEFAULT_URL;
     json!({
@@ -259,12 +260,12 @@ fn claims(uid: &str, begins_s: u64, ends_s: u64) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn forged_and_expired_tokens_say_nothing() {
-    let rig = Rig::start().await;
-    let (admin, stranger) = (rig.admin().await, rig.stranger().await);
+    let rig = TestApiServer::start().await;
+    let (admin, anonymous) = (rig.admin().await, rig.anonymous().await);
     let robot = created(&admin, ACCOUNTS, account("robot")).await;
     let uid = robot["metadata"]["uid"].as_str().unwrap();
-    let ours = Signer::of(&rig.authority().key_der().unwrap());
-    let theirs = Signer::of(&Authority::create(now_s()).unwrap().key_der().unwrap());
+    let ours = Signer::of(&rig.ca().key_der().unwrap());
+    let theirs = Signer::of(&ClusterCa::create(now_s()).unwrap().key_der().unwrap());
     let now_s = now_s();
     let good = claims(uid, now_s, now_s + 600);
     let with = |pointer: &str, value: Value| {
@@ -272,7 +273,7 @@ async fn forged_and_expired_tokens_say_nothing() {
         *claims.pointer_mut(pointer).unwrap() = value;
         ours.sign(&claims).unwrap()
     };
-    assert_eq!(whoami(&stranger, &ours.sign(&good).unwrap()).await.0, 403);
+    assert_eq!(whoami(&anonymous, &ours.sign(&good).unwrap()).await.0, 403);
     let tampered = ours.sign(&good).unwrap().replace('.', ".A");
     for (why, token) in [
         ("another key", theirs.sign(&good).unwrap()),
@@ -282,7 +283,7 @@ async fn forged_and_expired_tokens_say_nothing() {
         ),
         (
             "not begun",
-            // A day is forgiven: the clock of whoever made the token may have been ahead.
+            // A day of clock skew is allowed, because the issuer's clock may have been ahead.
             ours.sign(&claims(uid, now_s + 90_000, now_s + 90_600))
                 .unwrap(),
         ),
@@ -306,7 +307,7 @@ async fn forged_and_expired_tokens_say_nothing() {
             "abcdef.0123456789abcdef".to_owned(),
         ),
     ] {
-        assert_eq!(whoami(&stranger, &token).await.0, 401, "{why}");
+        assert_eq!(whoami(&anonymous, &token).await.0, 401, "{why}");
     }
     let document = raw(&admin, "GET", "/.well-known/openid-configuration", &[], "")
         .await
@@ -324,7 +325,7 @@ async fn forged_and_expired_tokens_say_nothing() {
     let keys = raw(&admin, "GET", "/openid/v1/jwks", &[], "").await.1;
     assert_eq!(keys, ours.key_set());
     assert_eq!(
-        raw(&stranger, "GET", "/openid/v1/jwks", &[], "").await.0,
+        raw(&anonymous, "GET", "/openid/v1/jwks", &[], "").await.0,
         401
     );
     rig.stop().await;
@@ -335,11 +336,11 @@ async fn static_and_bootstrap_tokens() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("tokens.csv");
     std::fs::write(&file, "t0p,alice,7,\"system:masters,others\"\nl0w,bob,8\n").unwrap();
-    let rig = Rig::with(dir, |options| options.token_auth_file = Some(file)).await;
-    let (admin, stranger) = (rig.admin().await, rig.stranger().await);
-    assert_eq!(whoami(&stranger, "t0p").await.0, 200);
-    assert_eq!(whoami(&stranger, "l0w").await, (403, "bob".to_owned()));
-    assert_eq!(whoami(&stranger, "l0").await.0, 401);
+    let rig = TestApiServer::with(dir, |options| options.token_auth_file = Some(file)).await;
+    let (admin, anonymous) = (rig.admin().await, rig.anonymous().await);
+    assert_eq!(whoami(&anonymous, "t0p").await.0, 200);
+    assert_eq!(whoami(&anonymous, "l0w").await, (403, "bob".to_owned()));
+    assert_eq!(whoami(&anonymous, "l0").await.0, 401);
 
     let secrets = "/api/v1/namespaces/kube-system/secrets";
     let secret = json!({
@@ -352,12 +353,12 @@ async fn static_and_bootstrap_tokens() {
     created(&admin, secrets, secret).await;
     let bootstrap = "abcdef.0123456789abcdef";
     for _ in 0..2 {
-        let who = whoami(&stranger, bootstrap).await;
+        let who = whoami(&anonymous, bootstrap).await;
         assert_eq!(who, (403, "system:bootstrap:abcdef".to_owned()));
     }
-    assert_eq!(whoami(&stranger, "abcdef.0123456789abcdee").await.0, 401);
+    assert_eq!(whoami(&anonymous, "abcdef.0123456789abcdee").await.0, 401);
     let path = format!("{secrets}/bootstrap-token-abcdef");
     assert_eq!(raw(&admin, "DELETE", &path, &[], "").await.0, 200);
-    assert_eq!(whoami(&stranger, bootstrap).await.0, 401);
+    assert_eq!(whoami(&anonymous, bootstrap).await.0, 401);
     rig.stop().await;
 }

@@ -1,5 +1,5 @@
-//! Tricks with paths, parameters, headers, framing and time: they do nothing. One file for each kind
-//! of trick; here is the town they are tried in.
+//! Malformed and malicious paths, parameters, headers, framing and timing have no effect. Each kind
+//! has its own file; this one holds their shared fixture.
 
 mod bodies;
 mod credentials;
@@ -10,16 +10,16 @@ mod slow;
 mod smuggling;
 mod streams;
 
-use apiserver::{Options, pki::Subject};
+use apiserver::{Options, pki::CertSubject};
 use serde_json::{Value, json};
 
-use crate::rig::{Rig, raw};
-use crate::socket::{Answers, Door};
+use crate::raw_client::{RawDialer, RawResponses};
+use crate::rig::{TestApiServer, raw};
 
-/// What nobody but an administrator may see.
+/// A value that only an administrator may see.
 const THEIRS: &str = "value-of-b-5f3a";
 
-/// May do most things in namespace `a`, and nothing elsewhere.
+/// May edit namespace `a`, and has no permissions elsewhere.
 const TENANT: &str = "Authorization: Bearer tenant-token\r\n";
 
 /// May read the ConfigMap `own` in namespace `a`, and nothing else.
@@ -32,12 +32,12 @@ const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 
 const TOKENS: &str = "tenant-token,tenant,1\nnarrow-token,narrow,2\nproxy-token,proxy,3\n";
 
-/// A server with two namespaces and those who may do something there.
-async fn town(change: impl FnOnce(&mut Options)) -> (Rig, kube::Client) {
+/// Starts a server with two namespaces and their users.
+async fn populated_server(change: impl FnOnce(&mut Options)) -> (TestApiServer, kube::Client) {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("tokens.csv");
     std::fs::write(&file, TOKENS).unwrap();
-    let rig = Rig::with(dir, |options| {
+    let rig = TestApiServer::with(dir, |options| {
         options.token_auth_file = Some(file);
         change(options);
     })
@@ -62,11 +62,11 @@ async fn town(change: impl FnOnce(&mut Options)) -> (Rig, kube::Client) {
         let secret = json!({"metadata": {"name": name}, "stringData": {"k": value}});
         make(&admin, &format!("{root}/secrets"), secret).await;
     }
-    rights(&admin).await;
+    create_roles(&admin).await;
     (rig, admin)
 }
 
-async fn rights(admin: &kube::Client) {
+async fn create_roles(admin: &kube::Client) {
     let grant = |kind: &str, role: &str, user: &str| {
         json!({
             "metadata": {"name": user}, "roleRef": {"kind": kind, "name": role},
@@ -105,33 +105,33 @@ async fn rights(admin: &kube::Client) {
 }
 
 async fn make(admin: &kube::Client, path: &str, object: Value) {
-    let (code, answer) = raw(admin, "POST", path, &[], object.to_string()).await;
-    assert_eq!(code, 201, "{path} {answer}");
+    let (code, response) = raw(admin, "POST", path, &[], object.to_string()).await;
+    assert_eq!(code, 201, "{path} {response}");
 }
 
-/// The one answer to a request without a body.
-async fn get(door: &Door, target: &str, headers: &str) -> Answers {
+/// Returns the single response to a request without a body.
+async fn get(dialer: &RawDialer, target: &str, headers: &str) -> RawResponses {
     let head = format!("GET {target} HTTP/1.1\r\nHost: x\r\n{headers}Connection: close\r\n\r\n");
-    door.ask(head.as_bytes()).await
+    dialer.send_request(head.as_bytes()).await
 }
 
-/// A door for those who show no certificate.
-fn stranger(rig: &Rig) -> Door {
-    Door::with(rig, None)
+/// Returns a dialer without a client certificate.
+fn anonymous(rig: &TestApiServer) -> RawDialer {
+    RawDialer::with(rig, None)
 }
 
-fn admins(rig: &Rig) -> Door {
-    Door::of(rig, &Subject::Admin)
+fn admins(rig: &TestApiServer) -> RawDialer {
+    RawDialer::of(rig, &CertSubject::Admin)
 }
 
-/// The server still serves, and nobody has made anything called `smuggled`.
+/// Checks that the server still serves, and that nothing called `smuggled` was created.
 async fn unharmed(admin: &kube::Client, what: &str) {
     let path = "/api/v1/namespaces/a/configmaps/smuggled";
-    let (code, answer) = raw(admin, "GET", path, &[], "").await;
-    assert_eq!(code, 404, "after {what}: {answer}");
+    let (code, response) = raw(admin, "GET", path, &[], "").await;
+    assert_eq!(code, 404, "after {what}: {response}");
 }
 
-/// A request that writes, and must never be taken for one.
+/// A write request that must never be executed.
 fn smuggled() -> String {
     post("smuggled")
 }

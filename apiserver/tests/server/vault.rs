@@ -1,13 +1,13 @@
-//! Secrets at rest: what is on disk and in snapshots, and what it takes to read it.
+//! Encryption at rest: what is on disk and in snapshots, and which keys it takes to read it.
 
 use std::path::Path;
 
-use apiserver::{Options, Service, StartError};
+use apiserver::{Options, ServerStartError, Service};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use crate::rig::{Rig, raw};
+use crate::rig::{TestApiServer, raw};
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const ONE: &str = "/api/v1/namespaces/default/secrets/s";
@@ -15,13 +15,13 @@ const WORD: &str = "hunter2-is-no-password";
 const JSON: (&str, &str) = ("content-type", "application/json");
 const MERGE: (&str, &str) = ("content-type", "application/merge-patch+json");
 
-/// True if the word stands there in either of the forms in which it would, were it not sealed.
+/// Returns true if the bytes contain the word in either of its unencrypted forms.
 fn shows(bytes: &[u8]) -> bool {
     let text = String::from_utf8_lossy(bytes);
     text.contains(WORD) || text.contains(&STANDARD.encode(WORD))
 }
 
-/// Files below a directory in which the word stands.
+/// Returns the files under a directory that contain the word.
 fn leaks(dir: &Path) -> Vec<String> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(dir).unwrap() {
@@ -59,7 +59,7 @@ async fn snapshot(client: &kube::Client) -> Vec<u8> {
     body.to_bytes().to_vec()
 }
 
-/// Every way of reading opens: list with selectors, table, partial, watch.
+/// Checks that every read path decrypts: list with selectors, table, partial metadata, watch.
 async fn all_ways(client: &kube::Client, word: &str) {
     let partial = (
         "accept",
@@ -95,8 +95,8 @@ async fn all_ways(client: &kube::Client, word: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_on_disk_tells_a_secret() {
-    let rig = Rig::start().await;
+async fn nothing_on_disk_reveals_a_secret() {
+    let rig = TestApiServer::start().await;
     let admin = rig.admin().await;
     let made = write(&admin).await;
     let same = json!({"metadata": {"labels": {"a": "b"}}}).to_string();
@@ -113,20 +113,20 @@ async fn nothing_on_disk_tells_a_secret() {
     let dir = rig.stop().await;
     assert_eq!(leaks(dir.path()), [""; 0]);
 
-    let rig = Rig::in_dir(dir).await;
+    let rig = TestApiServer::in_dir(dir).await;
     let admin = rig.admin().await;
     assert_eq!(read(&admin).await, before);
     let path = "/apis/stoa.dev/v1/datakeys";
-    let (code, answer) = raw(&admin, "POST", path, &[], "").await;
+    let (code, response) = raw(&admin, "POST", path, &[], "").await;
     assert_eq!(
-        (code, &answer["message"]),
-        (201, &json!("data key 2 seals 1 objects"))
+        (code, &response["message"]),
+        (201, &json!("data key 2 encrypts 1 objects"))
     );
     let after = read(&admin).await;
     assert_eq!(after["data"], before["data"]);
     assert_ne!(
         after["metadata"]["resourceVersion"], before["metadata"]["resourceVersion"],
-        "it was written anew"
+        "it was rewritten"
     );
     all_ways(&admin, WORD).await;
     let (code, _) = raw(&admin, "DELETE", ONE, &[], "").await;
@@ -147,7 +147,8 @@ fn options(dir: &Path) -> Options {
     }
 }
 
-/// Without the key it was sealed under, nothing starts; another root takes over by a rotation.
+/// The server does not start without the key that encrypted the data; a rotation switches to
+/// another root key.
 async fn other_keys(dir: tempfile::TempDir) {
     let pki = dir.path().join("data/pki");
     let kept = ["ca.crt", "ca.key"].map(|name| {
@@ -157,14 +158,17 @@ async fn other_keys(dir: tempfile::TempDir) {
         (path, text)
     });
     let refused = Service::start(options(dir.path())).await.unwrap_err();
-    assert!(matches!(refused, StartError::Sealed { .. }), "{refused}");
+    assert!(
+        matches!(refused, ServerStartError::Sealed { .. }),
+        "{refused}"
+    );
     assert!(refused.to_string().contains("encryption.keys"), "{refused}");
     for (path, text) in &kept {
         std::fs::write(path, text).unwrap();
     }
     let roots = pki.join("encryption.keys");
     std::fs::write(&roots, STANDARD.encode([7; 32])).unwrap();
-    let rig = Rig::in_dir(dir).await;
+    let rig = TestApiServer::in_dir(dir).await;
     let admin = rig.admin().await;
     assert_eq!(read(&admin).await["data"]["k"], STANDARD.encode(WORD));
     assert_eq!(
@@ -176,15 +180,18 @@ async fn other_keys(dir: tempfile::TempDir) {
     let dir = rig.stop().await;
     std::fs::remove_file(&roots).unwrap();
     let refused = Service::start(options(dir.path())).await.unwrap_err();
-    assert!(matches!(refused, StartError::Sealed { .. }), "{refused}");
+    assert!(
+        matches!(refused, ServerStartError::Sealed { .. }),
+        "{refused}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_stored_in_clear_is_sealed_at_the_next_start() {
     let dir = tempfile::tempdir().unwrap();
-    let rig = Rig::with(dir, |options| options.sealed = Vec::new()).await;
+    let rig = TestApiServer::with(dir, |options| options.sealed = Vec::new()).await;
     let before = write(&rig.admin().await).await;
-    let rig = Rig::in_dir(rig.stop().await).await;
+    let rig = TestApiServer::in_dir(rig.stop().await).await;
     let admin = rig.admin().await;
     let after = read(&admin).await;
     assert_eq!(after["data"], before["data"]);

@@ -7,8 +7,8 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
 
-use crate::rig::{Rig, raw};
-use crate::watches::Lines;
+use crate::rig::{TestApiServer, raw};
+use crate::watches::WatchLineReader;
 
 const ROOT: &str = "/apis/example.com/v1";
 const NAMESPACES: [&str; 3] = ["a", "ab", "b"];
@@ -20,11 +20,11 @@ const WATCHES: usize = 24;
 const STEPS: usize = 30;
 
 /// An event: its type, the object's namespace and name, and its revision.
-type Change = (String, String, u64);
+type ObservedWatchEvent = (String, String, u64);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_delivers_the_changes_of_its_list() {
-    let rig = Rig::start().await;
+    let rig = TestApiServer::start().await;
     let admin = rig.admin().await;
     define(&admin).await;
     for seed in 0..SEEDS {
@@ -34,7 +34,7 @@ async fn a_watch_delivers_the_changes_of_its_list() {
         for _ in 0..WATCHES {
             let query = query(&mut random);
             let path = format!("{query}&watch=true&resourceVersion={start}");
-            watches.push((query, Lines::open(&admin, &path).await));
+            watches.push((query, WatchLineReader::open(&admin, &path).await));
         }
         let mut revisions = vec![start];
         for _ in 0..STEPS {
@@ -51,14 +51,19 @@ async fn a_watch_delivers_the_changes_of_its_list() {
 
 /// Compares a watch that was open all the time, and one that starts afterwards, with the lists. Returns the number of
 /// changes.
-async fn check(admin: &kube::Client, query: String, mut live: Lines, revisions: &[u64]) -> usize {
+async fn check(
+    admin: &kube::Client,
+    query: String,
+    mut live: WatchLineReader,
+    revisions: &[u64],
+) -> usize {
     let expected = differences(admin, &query, revisions).await;
     for change in &expected {
         assert_eq!(&read(&live.next().await.unwrap()), change, "live: {query}");
     }
     let start = revisions[0];
     let path = format!("{query}&watch=true&resourceVersion={start}&timeoutSeconds=3");
-    let (mut resumed, mut replayed) = (Lines::open(admin, &path).await, Vec::new());
+    let (mut resumed, mut replayed) = (WatchLineReader::open(admin, &path).await, Vec::new());
     while let Some(event) = resumed.next().await {
         replayed.push(read(&event));
     }
@@ -66,13 +71,17 @@ async fn check(admin: &kube::Client, query: String, mut live: Lines, revisions: 
     expected.len()
 }
 
-fn read(event: &Value) -> Change {
+fn read(event: &Value) -> ObservedWatchEvent {
     let kind = event["type"].as_str().unwrap().to_owned();
     (kind, key(&event["object"]), version(&event["object"]))
 }
 
 /// The changes between the lists at consecutive revisions.
-async fn differences(admin: &kube::Client, query: &str, revisions: &[u64]) -> Vec<Change> {
+async fn differences(
+    admin: &kube::Client,
+    query: &str,
+    revisions: &[u64],
+) -> Vec<ObservedWatchEvent> {
     let at = |revision| format!("{query}&resourceVersion={revision}&resourceVersionMatch=Exact");
     let mut before = list(admin, &at(revisions[0])).await.1;
     let mut changes = Vec::new();
@@ -137,7 +146,7 @@ async fn write(admin: &kube::Client, random: &mut StdRng) {
     let (namespace, name) = (NAMESPACES.choose(random), NAMES.choose(random));
     let (namespace, name) = (namespace.unwrap(), name.unwrap());
     let path = format!("{ROOT}/namespaces/{namespace}/balls/{name}?fieldManager=test");
-    let (code, answer) = if random.random_bool(0.25) {
+    let (code, response) = if random.random_bool(0.25) {
         raw(admin, "DELETE", &path, &[], "").await
     } else {
         let ball = json!({
@@ -148,10 +157,11 @@ async fn write(admin: &kube::Client, random: &mut StdRng) {
         let apply = [("content-type", "application/apply-patch+yaml")];
         raw(admin, "PATCH", &path, &apply, ball.to_string()).await
     };
-    assert!(matches!(code, 200 | 201 | 404), "{answer}");
+    assert!(matches!(code, 200 | 201 | 404), "{response}");
 }
 
-/// Makes the kind and the namespaces, and waits until the server has filled these: from then on, only the test writes.
+/// Creates the kind and the namespaces, and waits until the server has added their default objects.
+/// From then on, only the test writes.
 async fn define(admin: &kube::Client) {
     let spec = json!({"type": "object", "properties": {"colour": {"type": "string"}}});
     let definition = json!({
@@ -165,15 +175,19 @@ async fn define(admin: &kube::Client) {
         },
     });
     let path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-    let (code, answer) = raw(admin, "POST", path, &[], definition.to_string()).await;
-    assert_eq!(code, 201, "{answer}");
+    let (code, response) = raw(admin, "POST", path, &[], definition.to_string()).await;
+    assert_eq!(code, 201, "{response}");
     for name in NAMESPACES {
         let namespace = json!({"metadata": {"name": name}}).to_string();
         let (code, _) = raw(admin, "POST", "/api/v1/namespaces", &[], namespace).await;
         assert_eq!(code, 201);
         for plural in ["serviceaccounts", "configmaps"] {
             let path = format!("/api/v1/namespaces/{name}/{plural}?watch=true");
-            Lines::open(admin, &path).await.next().await.unwrap();
+            WatchLineReader::open(admin, &path)
+                .await
+                .next()
+                .await
+                .unwrap();
         }
     }
 }

@@ -1,21 +1,22 @@
-//! Watches over the wire: beginnings, resuming, transitions, isolation, tables, the end.
+//! Watches over the wire: start points, resuming, selector transitions, isolation, tables, and
+//! termination.
 
 use futures::{AsyncBufReadExt, StreamExt, TryStreamExt};
 use kube::api::{Api, PostParams};
 use manifests::kinds::Framework;
 use serde_json::{Value, json};
 
-use crate::rig::{PATIENCE, Rig, framework, raw, task};
+use crate::rig::{TIMEOUT, TestApiServer, framework, raw, task};
 
 const TASKS: &str = "/apis/stoa.dev/v1/namespaces/default/tasks";
 const JSON: (&str, &str) = ("content-type", "application/json");
 const MERGE: (&str, &str) = ("content-type", "application/merge-patch+json");
 
-pub(crate) struct Lines(
+pub(crate) struct WatchLineReader(
     std::pin::Pin<Box<dyn futures::Stream<Item = std::io::Result<String>> + Send>>,
 );
 
-impl Lines {
+impl WatchLineReader {
     pub(crate) async fn open(client: &kube::Client, path: &str) -> Self {
         Self::open_with(client, path, &[]).await
     }
@@ -50,7 +51,7 @@ impl Lines {
     }
 
     pub(crate) async fn next(&mut self) -> Option<Value> {
-        let line = tokio::time::timeout(PATIENCE, self.0.next())
+        let line = tokio::time::timeout(TIMEOUT, self.0.next())
             .await
             .expect("a line in time");
         line.map(|line| serde_json::from_str(&line.unwrap()).unwrap())
@@ -69,8 +70,8 @@ impl Lines {
     }
 }
 
-async fn ready() -> (Rig, kube::Client) {
-    let rig = Rig::start().await;
+async fn ready() -> (TestApiServer, kube::Client) {
+    let rig = TestApiServer::start().await;
     let client = rig.admin().await;
     let frameworks: Api<Framework> = Api::namespaced(client.clone(), "default");
     let framework = serde_json::from_value(framework()).unwrap();
@@ -106,7 +107,7 @@ fn revision(object: &Value) -> u64 {
 async fn beginnings_and_resuming() {
     let (rig, client) = ready().await;
     let first = create(&client, "a").await;
-    let mut from_state = Lines::open(&client, &format!("{TASKS}?watch=true")).await;
+    let mut from_state = WatchLineReader::open(&client, &format!("{TASKS}?watch=true")).await;
     assert_eq!(from_state.word().await, "ADDED a");
     create(&client, "b").await;
     assert_eq!(from_state.word().await, "ADDED b");
@@ -117,7 +118,7 @@ async fn beginnings_and_resuming() {
     assert_eq!(gone["type"], "DELETED");
 
     let path = format!("{TASKS}?watch=true&resourceVersion={}", revision(&first));
-    let mut resumed = Lines::open(&client, &path).await;
+    let mut resumed = WatchLineReader::open(&client, &path).await;
     for expected in ["ADDED b", "MODIFIED a"] {
         assert_eq!(resumed.word().await, expected);
     }
@@ -126,7 +127,7 @@ async fn beginnings_and_resuming() {
         gone,
         "same event, same revision"
     );
-    let mut later = Lines::open(
+    let mut later = WatchLineReader::open(
         &client,
         &format!(
             "{TASKS}?watch=1&resourceVersion={}",
@@ -140,7 +141,7 @@ async fn beginnings_and_resuming() {
     let path = format!(
         "{TASKS}?watch=true&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true"
     );
-    let mut list = Lines::open(&client, &path).await;
+    let mut list = WatchLineReader::open(&client, &path).await;
     assert_eq!(
         (list.word().await, list.word().await),
         ("ADDED a".into(), "ADDED c".into())
@@ -165,7 +166,7 @@ async fn selectors_tables_and_ends() {
     let (rig, client) = ready().await;
     create(&client, "a").await;
     let path = format!("{TASKS}?watch=true&labelSelector=app%3Dother");
-    let mut labels = Lines::open(&client, &path).await;
+    let mut labels = WatchLineReader::open(&client, &path).await;
     patch(
         &client,
         "a",
@@ -189,7 +190,7 @@ async fn selectors_tables_and_ends() {
         "the state that matched"
     );
 
-    let mut name = Lines::open(
+    let mut name = WatchLineReader::open(
         &client,
         &format!("{TASKS}?watch=true&fieldSelector=metadata.name%3Db&timeoutSeconds=3"),
     )
@@ -199,7 +200,7 @@ async fn selectors_tables_and_ends() {
     assert_eq!(name.word().await, "ADDED b");
     assert_eq!(name.word().await, "end", "at the deadline");
 
-    let mut table = Lines::table(&client, &format!("{TASKS}?watch=true")).await;
+    let mut table = WatchLineReader::table(&client, &format!("{TASKS}?watch=true")).await;
     let first = table.next().await.unwrap();
     assert_eq!(first["object"]["kind"], "Table");
     assert!(
@@ -216,7 +217,7 @@ async fn selectors_tables_and_ends() {
         ("sendInitialEvents=true", 422),
         ("labelSelector=%3D", 400),
     ] {
-        let (found, answer) = raw(
+        let (found, response) = raw(
             &client,
             "GET",
             &format!("{TASKS}?watch=true&{query}"),
@@ -224,7 +225,7 @@ async fn selectors_tables_and_ends() {
             "",
         )
         .await;
-        assert_eq!(found, code, "{query}: {answer}");
+        assert_eq!(found, code, "{query}: {response}");
     }
     rig.stop().await;
 }
@@ -235,7 +236,7 @@ async fn a_future_revision_is_an_error_in_the_stream() {
     let path = format!(
         "{TASKS}?watch=true&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&resourceVersion=999999"
     );
-    let mut lines = Lines::open(&client, &path).await;
+    let mut lines = WatchLineReader::open(&client, &path).await;
     let event = lines.next().await.unwrap();
     assert_eq!(
         (&event["type"], &event["object"]["code"]),
@@ -249,9 +250,10 @@ async fn a_future_revision_is_an_error_in_the_stream() {
 async fn a_forgotten_revision_is_expired_in_the_stream() {
     let (rig, client) = ready().await;
     create(&client, "a").await;
-    let rig = Rig::with_history(rig.stop().await, 1).await;
+    let rig = TestApiServer::with_history(rig.stop().await, 1).await;
     let client = rig.admin().await;
-    let mut lines = Lines::open(&client, &format!("{TASKS}?watch=true&resourceVersion=1")).await;
+    let mut lines =
+        WatchLineReader::open(&client, &format!("{TASKS}?watch=true&resourceVersion=1")).await;
     let event = lines.next().await.unwrap();
     assert_eq!(event["type"], "ERROR");
     assert_eq!(
@@ -274,7 +276,7 @@ async fn a_plain_watch_waits_for_its_future() {
     // The server's own first writes count, too.
     let ahead = now + 50;
     let path = format!("{TASKS}?watch=true&resourceVersion={ahead}");
-    let mut lines = Lines::open(&client, &path).await;
+    let mut lines = WatchLineReader::open(&client, &path).await;
     let mut last = now;
     let mut n = 0;
     while last <= ahead {
@@ -293,12 +295,15 @@ async fn a_plain_watch_waits_for_its_future() {
         (&json!("ADDED"), &json!(format!("b{}", n - 1)))
     );
     let path = format!("{TASKS}?watch=true&resourceVersion=999999999&timeoutSeconds=1");
-    assert_eq!(Lines::open(&client, &path).await.word().await, "end");
+    assert_eq!(
+        WatchLineReader::open(&client, &path).await.word().await,
+        "end"
+    );
     rig.stop().await;
 }
 
-/// More objects than one look takes in, of which a watch wants some: the state shows just these, in
-/// order and once, and what happens next follows on.
+/// With more objects than one batch, of which a watch selects some, the initial state contains
+/// exactly those, in order and once, and later events follow.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_state_by_the_value_of_a_field() {
     const EACH: usize = 600;
@@ -326,14 +331,14 @@ async fn a_state_by_the_value_of_a_field() {
         let bundle =
             json!({"apiVersion": "stoa.dev/v1", "kind": "Transaction", "operations": operations});
         let path = "/apis/stoa.dev/v1/transactions";
-        let (code, answer) = raw(&client, "POST", path, &[JSON], bundle.to_string()).await;
-        assert_eq!(code, 200, "{answer}");
+        let (code, response) = raw(&client, "POST", path, &[JSON], bundle.to_string()).await;
+        assert_eq!(code, 200, "{response}");
     }
     let path = format!(
         "{TASKS}?watch=true&fieldSelector=spec.framework%3Dg&sendInitialEvents=true\
          &resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true"
     );
-    let mut watch = Lines::open(&client, &path).await;
+    let mut watch = WatchLineReader::open(&client, &path).await;
     for n in 0..EACH {
         assert_eq!(watch.word().await, format!("ADDED {n:03}-g"));
     }

@@ -1,13 +1,13 @@
-//! Bodies as Go writes them: protobuf from typed clients, and answers to the letter.
+//! Bodies as Go writes them: protobuf from typed clients, and byte-exact responses.
 
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
-use crate::rig::{PATIENCE, Rig, framework, raw};
+use crate::rig::{TIMEOUT, TestApiServer, framework, raw};
 
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 
-/// What Go's typed clients say.
+/// The headers that Go's typed clients send.
 const TYPED: &[(&str, &str)] = &[
     ("content-type", PROTOBUF),
     (
@@ -43,7 +43,7 @@ fn lease(holder: &str, resource_version: &str) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn typed_clients_write_protobuf() {
-    let rig = Rig::start().await;
+    let rig = TestApiServer::start().await;
     let admin = rig.admin().await;
     leases(&admin).await;
     definitions(&admin).await;
@@ -131,7 +131,7 @@ async fn definitions(admin: &kube::Client) {
             tokio::task::yield_now().await;
         }
     };
-    let made = tokio::time::timeout(PATIENCE, served).await;
+    let made = tokio::time::timeout(TIMEOUT, served).await;
     let made = made.expect("the kind is not served");
     assert_eq!(made["spec"]["mode"], "on");
 }
@@ -171,7 +171,7 @@ async fn refusals(admin: &kube::Client) {
     assert_eq!(raw(admin, "GET", CONFIGMAPS, only, "").await.0, 406);
 }
 
-/// The answer to the letter.
+/// Returns the exact response text.
 async fn text(client: &kube::Client, path: &str) -> String {
     let request = http::Request::get(path).body(kube::client::Body::empty());
     let response = client.send(request.unwrap()).await.unwrap();
@@ -180,10 +180,10 @@ async fn text(client: &kube::Client, path: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn answers_read_as_those_of_go() {
+async fn responses_match_those_of_go() {
     const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
     const NAMESPACES: &str = "/api/v1/namespaces";
-    let rig = Rig::start().await;
+    let rig = TestApiServer::start().await;
     let admin = rig.admin().await;
     let missing = text(&admin, &format!("{CONFIGMAPS}/none")).await;
     assert_eq!(
@@ -215,7 +215,7 @@ async fn answers_read_as_those_of_go() {
 #[tokio::test(flavor = "multi_thread")]
 async fn bytes_may_be_numbers_or_broken_text() {
     const SECRETS: &str = "/api/v1/namespaces/default/secrets";
-    let rig = Rig::start().await;
+    let rig = TestApiServer::start().await;
     let admin = rig.admin().await;
     let json = &[("content-type", "application/json")];
     let data = json!({"a": [104, 105], "b": "aG\nk=\n", "c": null});

@@ -1,83 +1,93 @@
-//! Applies many objects in one transaction: all of them, or none and a list of reasons.
+//! `stoa apply --atomic`: applies all objects in one transaction, or none and reports why.
 
 use std::time::Duration;
 
-use client::transaction::{Doubt, PATH};
-use client::{Backoff, Outcome, Refused, submit};
-use manifests::bundle::{Operation, Target, Transaction, Verb};
+use client::transaction::{PATH, UnresolvedTransaction};
+use client::{ApiRequestError, Backoff, TransactionOutcome, submit};
+use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
 use serde_json::Value;
 
-use super::{Applied, Change, Options, Ready};
-use crate::cluster::{Cluster, query};
-use crate::effect::Mood;
-use crate::exit::{self, Failure};
+use super::{Applied, ApplyAction, Options, PreparedObject};
+use crate::cluster::{ClusterConnection, query};
+use crate::effect::WriteMode;
+use crate::exit::{self, CliError};
 use crate::merge;
 
-/// How long a command asks what became of a transaction whose answer was lost: ample for an election.
-const SETTLE: Duration = Duration::from_secs(30);
+/// How long to retry a transaction whose response was lost. Long enough for a leader election.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Rounds against others who write the same objects.
-const ROUNDS: usize = 5;
+/// Maximum attempts when other clients write the same objects concurrently.
+const ATTEMPTS_MAX: usize = 5;
 
 /// Applies all of `ready` in one transaction.
 pub(super) async fn apply(
-    cluster: &Cluster,
-    ready: &[Ready],
+    cluster: &ClusterConnection,
+    ready: &[PreparedObject],
     options: Options,
-) -> exit::Outcome<Vec<Applied>> {
+) -> exit::CliResult<Vec<Applied>> {
     if options.dry_run {
         return Err(
-            Failure::usage("--atomic and --dry-run=server cannot be combined")
-                .hint("use --dry-run=client, or leave --atomic away for the dry run"),
+            CliError::usage("--atomic and --dry-run=server cannot be combined")
+                .hint("use --dry-run=client, or omit --atomic for the dry run"),
         );
     }
     let mut refused = None;
-    for _ in 0..ROUNDS {
+    for _ in 0..ATTEMPTS_MAX {
         let plan = plan(cluster, ready).await?;
         let transaction = Transaction::new(Vec::new(), operations(&plan));
         if transaction.operations.is_empty() {
             return finish(plan, Vec::new());
         }
         let path = query(PATH, &[("fieldValidation", options.validation.as_str())]);
-        let pauses = Backoff::doubling(100, 1_000);
-        // A command tells at once what stands in its way, unless it may have written already.
-        let go_on = |doubt: &Doubt| doubt.may_be_written && doubt.elapsed < SETTLE;
-        match submit(cluster.client(), &path, transaction, pauses, go_on).await {
-            Outcome::Applied(result) => return finish(plan, result.results),
-            Outcome::Refused(denial) => {
-                let denied = Refused::from(denial);
+        let backoff = Backoff::doubling(100, 1_000);
+        // Fail immediately, unless the transaction may already have been committed.
+        let should_retry =
+            |doubt: &UnresolvedTransaction| doubt.may_be_written && doubt.elapsed < RETRY_TIMEOUT;
+        match submit(cluster.client(), &path, transaction, backoff, should_retry).await {
+            TransactionOutcome::Applied(result) => return finish(plan, result.results),
+            TransactionOutcome::Refused(denial) => {
+                let denied = ApiRequestError::from(denial);
                 if !denied.is_conflict() && !denied.is_already_exists() {
-                    return Err(nothing(&cluster.explain(denied), &places(&plan)));
+                    return Err(nothing_applied(&cluster.explain(denied), &locations(&plan)));
                 }
                 refused = Some(denied);
             }
-            Outcome::Open(doubt) if doubt.may_be_written => {
+            TransactionOutcome::Unknown(doubt) if doubt.may_be_written => {
                 let last = cluster.explain(doubt.last);
                 let text = format!(
                     "it is not known whether anything was applied: {}",
                     last.text()
                 );
-                return Err(Failure::new(text)
-                    .with_code(last.code())
-                    .hint("apply the same again: what is there already stays as it is"));
+                return Err(CliError::new(text).with_code(last.code()).hint(
+                    "run the same command again; objects that were already applied stay unchanged",
+                ));
             }
-            Outcome::Open(doubt) => {
-                return Err(nothing(&cluster.explain(doubt.last), &places(&plan)));
+            TransactionOutcome::Unknown(doubt) => {
+                return Err(nothing_applied(
+                    &cluster.explain(doubt.last),
+                    &locations(&plan),
+                ));
             }
         }
     }
-    let last = refused.map_or_else(|| Failure::new("nothing was tried"), |e| cluster.explain(e));
-    Err(nothing(&last, &[]))
+    let last = refused.map_or_else(
+        || CliError::new("no request was sent"),
+        |e| cluster.explain(e),
+    );
+    Err(nothing_applied(&last, &[]))
 }
 
-/// Where each operation of the plan's transaction was written.
-fn places(plan: &[Step<'_>]) -> Vec<String> {
-    let sent = plan.iter().filter(|step| step.change != Change::Unchanged);
-    sent.map(|step| step.ready.place.clone()).collect()
+/// Returns the manifest location of each operation in the transaction.
+fn locations(plan: &[PlannedApply<'_>]) -> Vec<String> {
+    let sent = plan
+        .iter()
+        .filter(|step| step.change != ApplyAction::Unchanged);
+    sent.map(|step| step.ready.location.clone()).collect()
 }
 
-/// Says that nothing was applied. `operations[3]` in the server's words is told by its place.
-fn nothing(failure: &Failure, places: &[String]) -> Failure {
+/// Builds the "nothing was applied" error. The hint maps each `operations[3]` in the server's
+/// message to its manifest location.
+fn nothing_applied(failure: &CliError, places: &[String]) -> CliError {
     let text = failure.text();
     let named = places.iter().enumerate().filter_map(|(index, place)| {
         let operation = format!("operations[{index}]");
@@ -85,7 +95,7 @@ fn nothing(failure: &Failure, places: &[String]) -> Failure {
             .then(|| format!("{operation} is {place}"))
     });
     let hint = named.collect::<Vec<_>>().join("\n");
-    let failure = Failure::new(format!("nothing was applied: {text}")).with_code(failure.code());
+    let failure = CliError::new(format!("nothing was applied: {text}")).with_code(failure.code());
     if hint.is_empty() {
         failure
     } else {
@@ -93,35 +103,41 @@ fn nothing(failure: &Failure, places: &[String]) -> Failure {
     }
 }
 
-/// What is to be done about one object.
+/// The planned action for one object.
 #[derive(Debug)]
-struct Step<'a> {
-    ready: &'a Ready,
-    change: Change,
-    /// The object as it is; null if it is not there.
+struct PlannedApply<'a> {
+    ready: &'a PreparedObject,
+    change: ApplyAction,
+    /// The live object, or null if it does not exist.
     live: Value,
-    /// The object or patch to send; null when nothing is to be done.
+    /// The object or patch to send, or null if nothing changes.
     body: Value,
 }
 
-async fn plan<'a>(cluster: &Cluster, ready: &'a [Ready]) -> exit::Outcome<Vec<Step<'a>>> {
+async fn plan<'a>(
+    cluster: &ClusterConnection,
+    ready: &'a [PreparedObject],
+) -> exit::CliResult<Vec<PlannedApply<'a>>> {
     let mut steps = Vec::new();
     for ready in ready {
         let wanted = merge::annotated(&ready.object);
         let live = cluster
             .find(&ready.kind.object(&ready.namespace, &ready.name))
             .await?;
-        if !merge::has_room(&wanted, live.as_ref()) {
-            let text = format!("{}: {} is too large for --atomic", ready.place, ready.name);
-            return Err(Failure::new(text).hint(
-                "--atomic keeps a copy of each object in its annotations, which hold 256 KiB; \
-                 apply this one by itself, without --atomic",
+        if !merge::annotations_fit(&wanted, live.as_ref()) {
+            let text = format!(
+                "{}: {} is too large for --atomic",
+                ready.location, ready.name
+            );
+            return Err(CliError::new(text).hint(
+                "--atomic stores a copy of each object in its annotations, which are limited to \
+                 256 KiB; apply this object separately, without --atomic",
             ));
         }
         steps.push(match live {
-            None => Step {
+            None => PlannedApply {
                 ready,
-                change: Change::Created,
+                change: ApplyAction::Created,
                 live: Value::Null,
                 body: wanted,
             },
@@ -131,17 +147,17 @@ async fn plan<'a>(cluster: &Cluster, ready: &'a [Ready]) -> exit::Outcome<Vec<St
     Ok(steps)
 }
 
-fn step<'a>(ready: &'a Ready, live: Value, wanted: &Value) -> Step<'a> {
+fn step<'a>(ready: &'a PreparedObject, live: Value, wanted: &Value) -> PlannedApply<'a> {
     let patch = merge::patch(merge::last_applied(&live).as_ref(), &live, wanted);
     let (change, body) = match patch {
-        None => (Change::Unchanged, Value::Null),
+        None => (ApplyAction::Unchanged, Value::Null),
         Some(mut patch) => {
-            // The merge was computed against this version and holds for no other.
+            // The patch is only valid for the resourceVersion that it was computed against.
             patch["metadata"]["resourceVersion"] = live["metadata"]["resourceVersion"].clone();
-            (Change::Configured, patch)
+            (ApplyAction::Configured, patch)
         }
     };
-    Step {
+    PlannedApply {
         ready,
         change,
         live,
@@ -149,14 +165,14 @@ fn step<'a>(ready: &'a Ready, live: Value, wanted: &Value) -> Step<'a> {
     }
 }
 
-fn operations(plan: &[Step<'_>]) -> Vec<Operation> {
+fn operations(plan: &[PlannedApply<'_>]) -> Vec<TransactionOperation> {
     let operations = plan.iter().filter_map(|step| {
         let verb = match step.change {
-            Change::Created => Verb::Create,
-            Change::Configured => Verb::Patch,
-            Change::Unchanged => return None,
+            ApplyAction::Created => TransactionVerb::Create,
+            ApplyAction::Configured => TransactionVerb::Patch,
+            ApplyAction::Unchanged => return None,
         };
-        Some(Operation {
+        Some(TransactionOperation {
             target: target(step.ready),
             subresource: None,
             verb,
@@ -166,8 +182,8 @@ fn operations(plan: &[Step<'_>]) -> Vec<Operation> {
     operations.collect()
 }
 
-fn target(ready: &Ready) -> Target {
-    Target {
+fn target(ready: &PreparedObject) -> TransactionTarget {
+    TransactionTarget {
         api_version: ready.kind.api_version(),
         resource: ready.kind.plural.clone(),
         namespace: ready.kind.namespaced.then(|| ready.namespace.clone()),
@@ -175,30 +191,30 @@ fn target(ready: &Ready) -> Target {
     }
 }
 
-fn finish(plan: Vec<Step<'_>>, results: Vec<Value>) -> exit::Outcome<Vec<Applied>> {
+fn finish(plan: Vec<PlannedApply<'_>>, results: Vec<Value>) -> exit::CliResult<Vec<Applied>> {
     let mut results = results.into_iter();
     let applied = plan.into_iter().map(|step| {
-        let Step {
+        let PlannedApply {
             ready,
             change,
             live,
             ..
         } = step;
-        if change == Change::Unchanged {
-            return Ok(Applied::new(ready, None, change, live, Mood::Real));
+        if change == ApplyAction::Unchanged {
+            return Ok(Applied::new(ready, None, change, live, WriteMode::Real));
         }
         let object = results
             .next()
-            .ok_or_else(|| Failure::new("the server answered for fewer objects than were sent"))?;
-        let before = (change == Change::Configured).then_some(&live);
-        Ok(Applied::new(ready, before, change, object, Mood::Real))
+            .ok_or_else(|| CliError::new("the server returned fewer objects than were sent"))?;
+        let before = (change == ApplyAction::Configured).then_some(&live);
+        Ok(Applied::new(ready, before, change, object, WriteMode::Real))
     });
     applied.collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use client::edge::failover::Way;
+    use client::edge::failover::ServerEndpoint;
     use serde_json::json;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::{TcpListener, TcpStream};
@@ -206,7 +222,7 @@ mod tests {
     use super::*;
     use crate::kinds::Kinds;
 
-    /// Reads one request, whole.
+    /// Reads one complete request.
     async fn read(stream: &mut TcpStream) -> String {
         let (mut bytes, mut part) = (Vec::new(), [0; 4_096]);
         loop {
@@ -225,13 +241,14 @@ mod tests {
         }
     }
 
-    /// A server without objects. It hangs up on the first transaction, and answers the second.
+    /// A fake server with no objects. It drops the connection on the first transaction and responds
+    /// to the second.
     async fn serve(listener: TcpListener) -> Vec<Value> {
         let mut transactions = Vec::new();
         while transactions.len() < 2 {
             let (mut stream, _) = listener.accept().await.unwrap();
             let request = read(&mut stream).await;
-            let (code, answer) = if request.starts_with("GET ") {
+            let (code, response) = if request.starts_with("GET ") {
                 (
                     404,
                     json!({"code": 404, "reason": "NotFound", "message": "no"}),
@@ -248,37 +265,37 @@ mod tests {
                 });
                 (200, result)
             };
-            let answer = answer.to_string();
+            let response = response.to_string();
             let head = format!("HTTP/1.1 {code} X\r\nconnection: close\r\ncontent-length: ");
-            let text = format!("{head}{}\r\n\r\n{answer}", answer.len());
+            let text = format!("{head}{}\r\n\r\n{response}", response.len());
             stream.write_all(text.as_bytes()).await.unwrap();
         }
         transactions
     }
 
     #[tokio::test]
-    async fn a_lost_answer_is_asked_for_again() {
+    async fn a_lost_response_is_retried() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let server = tokio::spawn(serve(listener));
         let config = kube::Config::new(url.parse().unwrap());
-        let cluster = Cluster::through(
-            vec![Way {
+        let cluster = ClusterConnection::new(
+            vec![ServerEndpoint {
                 config,
                 proxy: None,
             }],
             "a test".to_owned(),
         )
         .unwrap();
-        let ready = Ready {
+        let ready = PreparedObject {
             kind: Kinds::offline().resolve("task").unwrap().clone(),
             namespace: "default".to_owned(),
             name: "x".to_owned(),
             object: json!({"metadata": {"name": "x"}, "spec": {"framework": "f"}}),
-            place: "x.yaml".to_owned(),
+            location: "x.yaml".to_owned(),
         };
         let applied = apply(&cluster, &[ready], Options::default()).await.unwrap();
-        assert_eq!(applied[0].change, Change::Created);
+        assert_eq!(applied[0].change, ApplyAction::Created);
         assert_eq!(applied[0].object["metadata"]["resourceVersion"], "7");
         let sent = server.await.unwrap();
         assert!(sent[0]["requestId"].is_string());

@@ -1,11 +1,11 @@
-//! Server-side apply: the server merges, and keeps who set which field.
+//! Server-side apply: the server merges the object and tracks field ownership.
 
-use client::Refused;
+use client::ApiRequestError;
 use serde_json::{Value, json};
 
-use super::one::{self, change, parameters};
-use super::{Applied, Change, Options, Ready, handover};
-use crate::cluster::{Ask, Cluster, query};
+use super::single::{self, change, parameters};
+use super::{Applied, ApplyAction, Options, PreparedObject, managed_fields};
+use crate::cluster::{CliRequest, ClusterConnection, query};
 use crate::{merge, output};
 
 /// Media type of a server-side apply.
@@ -14,74 +14,84 @@ const APPLY: &str = "application/apply-patch+yaml";
 /// Media type of a JSON patch.
 const JSON_PATCH: &str = "application/json-patch+json";
 
-/// Tries to hand fields over against others who write the object.
-const ROUNDS: usize = 5;
+/// Maximum attempts to migrate field ownership when other clients write the object concurrently.
+const ATTEMPTS_MAX: usize = 5;
 
-/// Applies `ready`; `live` is what is there.
+/// Applies `ready`. `live` is the current object, if any.
 pub(super) async fn apply(
-    cluster: &Cluster,
-    ready: &Ready,
+    cluster: &ClusterConnection,
+    ready: &PreparedObject,
     live: Option<Value>,
     options: Options,
-) -> Result<Applied, Refused> {
+) -> Result<Applied, ApiRequestError> {
     let path = ready.kind.object(&ready.namespace, &ready.name);
     let live = match live {
-        Some(live) if !options.dry_run => Some(hand_over(cluster, &path, live).await?),
+        Some(live) if !options.dry_run => Some(migrate_ownership(cluster, &path, live).await?),
         live => live,
     };
     let mut path = parameters(&path, options);
     if options.force_conflicts {
         path = query(&path, &[("force", "true")]);
     }
-    let answer = cluster.send(Ask::patch(path, APPLY, &ready.object)).await?;
-    output::warn(&answer.warnings);
-    let (live, object) = (live.as_ref(), answer.value);
-    let change = live.map_or(Change::Created, |live| change(live, &object, options));
+    let response = cluster
+        .send(CliRequest::patch(path, APPLY, &ready.object))
+        .await?;
+    output::warn(&response.warnings);
+    let (live, object) = (live.as_ref(), response.value);
+    let change = live.map_or(ApplyAction::Created, |live| change(live, &object, options));
     Ok(Applied::new(ready, live, change, object, options.mood()))
 }
 
-/// Makes the fields that `apply` set by itself before fields that it applies, as kubectl does. Otherwise
-/// they would stay when the manifest no longer has them.
-async fn hand_over(cluster: &Cluster, path: &str, mut live: Value) -> Result<Value, Refused> {
-    for _ in 0..ROUNDS {
+/// Transfers the fields set by client-side apply to the server-side field manager, as kubectl does.
+/// Otherwise they would remain after being removed from the manifest.
+async fn migrate_ownership(
+    cluster: &ClusterConnection,
+    path: &str,
+    mut live: Value,
+) -> Result<Value, ApiRequestError> {
+    for _ in 0..ATTEMPTS_MAX {
         let metadata = &live["metadata"];
-        let Some(owners) = handover::moved(&metadata["managedFields"]) else {
+        let Some(owners) = managed_fields::migrated(&metadata["managedFields"]) else {
             break;
         };
         let patch = json!([
             {"op": "replace", "path": "/metadata/managedFields", "value": owners},
             {"op": "replace", "path": "/metadata/resourceVersion", "value": metadata["resourceVersion"]},
         ]);
-        let manager = query(path, &[("fieldManager", handover::MANAGER)]);
-        match cluster.send(Ask::patch(manager, JSON_PATCH, &patch)).await {
-            Ok(answer) => return Ok(answer.value),
-            Err(e) if e.is_conflict() => live = cluster.send(Ask::get(path)).await?.value,
+        let manager = query(path, &[("fieldManager", managed_fields::MANAGER)]);
+        match cluster
+            .send(CliRequest::patch(manager, JSON_PATCH, &patch))
+            .await
+        {
+            Ok(response) => return Ok(response.value),
+            Err(e) if e.is_conflict() => live = cluster.send(CliRequest::get(path)).await?.value,
             Err(e) => return Err(e),
         }
     }
     Ok(live)
 }
 
-/// Applies an object whose annotations have no room for a copy of what was applied. What the server
-/// keeps of each field serves the same end, so nothing is lost.
-pub(super) async fn without_record(
-    cluster: &Cluster,
-    ready: &Ready,
+/// Applies an object that is too large for the last-applied annotation. `managedFields` serves the
+/// same purpose, so nothing is lost.
+pub(super) async fn without_last_applied(
+    cluster: &ClusterConnection,
+    ready: &PreparedObject,
     live: Option<Value>,
     options: Options,
-) -> Result<Applied, Refused> {
+) -> Result<Applied, ApiRequestError> {
     match live {
-        // A dry run hands nothing over, so that it would show fields that go.
-        Some(live) if options.dry_run && !handover::is_served(&live) => {
+        // A dry run does not migrate ownership, so a server-side one would still show fields that
+        // will be removed.
+        Some(live) if options.dry_run && !managed_fields::is_server_side_applied(&live) => {
             let wanted = merge::annotated(&ready.object);
             let patch = merge::patch(merge::last_applied(&live).as_ref(), &live, &wanted);
-            let patch = patch.and_then(|patch| merge::unrecorded(patch, &live));
-            one::update(cluster, ready, live, patch, options).await
+            let patch = patch.and_then(|patch| merge::strip_last_applied(patch, &live));
+            single::update(cluster, ready, live, patch, options).await
         }
         live => {
             let options = Options {
                 server_side: true,
-                // Client-side apply asks nobody either.
+                // Client-side apply ignores conflicts too.
                 force_conflicts: true,
                 ..options
             };

@@ -3,42 +3,42 @@
 use std::time::Duration;
 
 use clap::ValueEnum;
-use manifests::kinds::Row;
+use manifests::kinds::StoaKindInfo;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::wait::{self, Patience};
+use super::wait::{self, WaitTimeout};
 use crate::apply::{self, Applied, Options};
-use crate::cluster::Cluster;
-use crate::connect::Connect;
-use crate::exit::{Code, Failure, Outcome};
+use crate::cluster::ClusterConnection;
+use crate::connect::ConnectionFlags;
+use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::kinds::Kinds;
-use crate::output::{self, Form, form};
-use crate::progress::{Goal, Key, Progress};
-use crate::source::{Files, Given, Loaded, Validation};
-use crate::target::One;
+use crate::output::{self, OutputFormat, format};
+use crate::progress::{ProgressDisplay, ProgressTarget, TrackedKey};
+use crate::source::{FieldValidationArg, LoadedManifests, ManifestFlags, ManifestObject};
+use crate::target::TargetObject;
 
-/// Longest wait for the first look at tasks, whatever the user's patience.
-const LOOK_LIMIT: Duration = Duration::from_secs(10);
+/// Timeout for the initial list of tasks, independent of `--timeout`.
+const FIRST_LIST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Flags of `apply`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    manifests: Files,
-    /// All of them in one transaction, or none
+    manifests: ManifestFlags,
+    /// Apply all objects in one transaction, or none
     #[arg(long)]
     atomic: bool,
-    /// Let the server merge, and keep who set which field
+    /// Use server-side apply, which tracks the owner of each field
     #[arg(long, conflicts_with = "atomic")]
     server_side: bool,
-    /// With --server-side: take fields over from other managers
+    /// With --server-side: take ownership of fields that other managers own
     #[arg(long, requires = "server_side")]
     force_conflicts: bool,
-    /// Wait until tasks have ended and other objects are ready, or for CONDITION on each object
+    /// Wait until tasks have finished and other objects are ready, or for CONDITION on each object
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "", value_name = "CONDITION")]
     wait: Option<String>,
-    /// Longest wait; 0s: look once, less than 0: a week
+    /// How long to wait; 0s checks once, a negative value waits a week
     #[arg(
         long,
         default_value = "5m",
@@ -46,41 +46,41 @@ pub(crate) struct Args {
         allow_hyphen_values = true,
         value_name = "TIME"
     )]
-    timeout: Patience,
-    /// Only say what would happen: checked here (client) or by the server
+    timeout: WaitTimeout,
+    /// Only show what would happen, validated locally (client) or by the server
     #[arg(long, default_value = "none", num_args = 0..=1, default_missing_value = "client", value_name = "WHERE")]
     dry_run: DryRun,
-    /// What to do about unknown fields
+    /// How to handle unknown fields
     #[arg(long, default_value = "strict", value_name = "HOW")]
-    validate: Validation,
-    /// Apply the good documents although there are bad ones (the exit code is still 1)
+    validate: FieldValidationArg,
+    /// Apply the valid documents even if others are invalid (the exit code is still 1)
     #[arg(long)]
     continue_on_error: bool,
-    /// Form of the result: yaml, json, name or jsonpath=TEMPLATE
+    /// Output format: yaml, json, name or jsonpath=TEMPLATE
     #[arg(short, long, value_name = "FORM")]
-    output: Option<Form>,
+    output: Option<OutputFormat>,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectionFlags,
 }
 
-/// Where a dry run takes place.
+/// The dry-run mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum DryRun {
-    /// Nowhere: it is no dry run.
+    /// No dry run.
     None,
-    /// Here, without a server.
+    /// Validate locally, without contacting a server.
     Client,
-    /// In the server, which writes nothing.
+    /// Send the request to the server, which does not persist it.
     Server,
 }
 
 /// Runs `apply`.
-pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let connect = args.connect.clone().or(outer);
     let loaded = args.manifests.load(args.validate)?;
-    let bad = judge(&loaded, args.continue_on_error)?;
+    let bad = check_manifests(&loaded, args.continue_on_error)?;
     if args.dry_run == DryRun::Client {
-        pretend(&loaded.objects, args.output.as_ref())?;
+        print_client_dry_run(&loaded.objects, args.output.as_ref())?;
         return bad.map_or(Ok(()), Err);
     }
     let cluster = connect.cluster().await?;
@@ -98,27 +98,30 @@ pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
     } else {
         ""
     };
-    let mut told = |one: &Applied| match &form {
+    let mut on_applied = |one: &Applied| match &form {
         None => output::line(&one.line(suffix)),
         Some(_) => Ok(()),
     };
-    let applied = apply::all(&cluster, loaded.objects, options, &mut told).await?;
+    let applied = apply::all(&cluster, loaded.objects, options, &mut on_applied).await?;
     if let Some(form) = &form {
         print(&applied, form)?;
     }
     if let (Some(condition), DryRun::None) = (&args.wait, args.dry_run) {
-        waited(&cluster, &applied, condition, args.timeout.deadline()).await?;
+        wait_for_applied(&cluster, &applied, condition, args.timeout.deadline()).await?;
     }
     bad.map_or(Ok(()), Err)
 }
 
-/// Says what is wrong with the manifests. Bad documents are an error: at once, or, when the good ones
-/// are to be applied all the same, afterwards (the value returned).
-pub(crate) fn judge(loaded: &Loaded, go_on: bool) -> Outcome<Option<Failure>> {
+/// Prints the manifests' warnings and errors. Invalid documents fail immediately, or, with
+/// `continue_on_error`, are returned as an error to report after the valid ones are applied.
+pub(crate) fn check_manifests(
+    loaded: &LoadedManifests,
+    continue_on_error: bool,
+) -> CliResult<Option<CliError>> {
     output::warn(&loaded.warnings);
     if loaded.problems.is_empty() {
         if loaded.objects.is_empty() {
-            return Err(Failure::new("the manifests hold no object"));
+            return Err(CliError::new("the manifests contain no objects"));
         }
         return Ok(None);
     }
@@ -129,19 +132,19 @@ pub(crate) fn judge(loaded: &Loaded, go_on: bool) -> Outcome<Option<Failure>> {
         1 => "1 problem".to_owned(),
         many => format!("{many} problems"),
     };
-    if go_on {
+    if continue_on_error {
         let good = loaded.objects.len();
-        return Ok(Some(Failure::new(format!(
-            "{count}; the {good} good documents were applied"
+        return Ok(Some(CliError::new(format!(
+            "{count}; the {good} valid documents were applied"
         ))));
     }
     Err(
-        Failure::new(format!("{count} in the manifests; nothing was applied"))
-            .hint("mend them, or apply the good documents alone with --continue-on-error"),
+        CliError::new(format!("{count} in the manifests; nothing was applied"))
+            .hint("fix them, or apply only the valid documents with --continue-on-error"),
     )
 }
 
-fn pretend(objects: &[Given], form: Option<&Form>) -> Outcome {
+fn print_client_dry_run(objects: &[ManifestObject], form: Option<&OutputFormat>) -> CliResult {
     let kinds = Kinds::offline();
     for given in objects {
         let object = &given.object;
@@ -160,7 +163,7 @@ fn pretend(objects: &[Given], form: Option<&Form>) -> Outcome {
     Ok(())
 }
 
-/// `widget.example.com` for a kind only a server can know.
+/// Returns a label such as `widget.example.com` for a kind that is not built in.
 fn unknown(object: &Value) -> String {
     let kind = object["kind"].as_str().unwrap_or_default().to_lowercase();
     let version = object["apiVersion"].as_str().unwrap_or_default();
@@ -169,33 +172,33 @@ fn unknown(object: &Value) -> String {
         .map_or(kind.clone(), |(group, _)| format!("{kind}.{group}"))
 }
 
-fn print(applied: &[Applied], form: &Form) -> Outcome {
+fn print(applied: &[Applied], form: &OutputFormat) -> CliResult {
     match (form, applied) {
-        (Form::Yaml(_) | Form::Json(_), [one]) => form.print(&one.object, ""),
-        (Form::Yaml(_) | Form::Json(_), _) => {
+        (OutputFormat::Yaml(_) | OutputFormat::Json(_), [one]) => form.print(&one.object, ""),
+        (OutputFormat::Yaml(_) | OutputFormat::Json(_), _) => {
             let items: Vec<_> = applied.iter().map(|one| one.object.clone()).collect();
-            form.print(&form::list(&items), "")
+            form.print(&format::list(&items), "")
         }
-        (Form::Wide | Form::Name | Form::Path(_), _) => applied
+        (OutputFormat::Wide | OutputFormat::Name | OutputFormat::Path(_), _) => applied
             .iter()
             .try_for_each(|one| form.print(&one.object, &one.kind.label())),
     }
 }
 
-async fn waited(
-    cluster: &Cluster,
+async fn wait_for_applied(
+    cluster: &ClusterConnection,
     applied: &[Applied],
     condition: &str,
     deadline: Instant,
-) -> Outcome {
+) -> CliResult {
     for applied in applied {
         let goal = match condition {
-            "" => usual_goal(&applied.kind.kind),
+            "" => default_condition(&applied.kind.kind),
             text => Some(text.to_owned()),
         };
         if let Some(goal) = goal {
-            let goal: wait::Goal = goal.parse().map_err(Failure::usage)?;
-            let one = One {
+            let goal: wait::WaitGoal = goal.parse().map_err(CliError::usage)?;
+            let one = TargetObject {
                 kind: applied.kind.clone(),
                 namespace: applied.namespace().to_owned(),
                 name: applied.name().to_owned(),
@@ -204,29 +207,33 @@ async fn waited(
         }
     }
     if condition.is_empty() {
-        ended(cluster, applied, deadline).await
+        wait_for_tasks(cluster, applied, deadline).await
     } else {
         Ok(())
     }
 }
 
-/// What `--wait` alone waits for. Tasks are followed to their end instead.
-fn usual_goal(kind: &str) -> Option<String> {
+/// Returns the condition that a bare `--wait` waits for. Tasks have none: they are followed until
+/// they finish.
+fn default_condition(kind: &str) -> Option<String> {
     let ready = match kind {
         "CustomResourceDefinition" => Some("Established"),
-        _ => Row::of(kind)?.ready,
+        _ => StoaKindInfo::of(kind)?.ready,
     };
     ready.map(|condition| format!("condition={condition}"))
 }
 
-/// Follows the tasks of what was applied to their ends. A changed task is followed to the end of its
-/// new run.
-async fn ended(cluster: &Cluster, applied: &[Applied], deadline: Instant) -> Outcome {
+/// Waits for the applied tasks to finish. For an updated task, waits for its new run.
+async fn wait_for_tasks(
+    cluster: &ClusterConnection,
+    applied: &[Applied],
+    deadline: Instant,
+) -> CliResult {
     let goals = applied.iter();
     let goals: Vec<_> = goals
         .filter_map(|one| {
             let mut found = goal(&one.object, one.namespace())?;
-            if let Goal::Group(_, uid, _) = &mut found {
+            if let ProgressTarget::Group(_, uid, _) = &mut found {
                 *uid = one.object["metadata"]["uid"].as_str().map(str::to_owned);
             }
             Some(found)
@@ -235,9 +242,9 @@ async fn ended(cluster: &Cluster, applied: &[Applied], deadline: Instant) -> Out
     if goals.is_empty() {
         return Ok(());
     }
-    let mut progress = Progress::start(vec![cluster.clone()], goals);
-    // With no time at all the ends are still looked at once.
-    progress.first_list(LOOK_LIMIT).await;
+    let mut progress = ProgressDisplay::start(vec![cluster.clone()], goals);
+    // Check once even if the timeout is zero.
+    progress.first_list(FIRST_LIST_TIMEOUT).await;
     let mut done = progress.is_done();
     while !done && Instant::now() < deadline {
         let step = tokio::time::timeout_at(deadline, progress.step()).await;
@@ -245,8 +252,8 @@ async fn ended(cluster: &Cluster, applied: &[Applied], deadline: Instant) -> Out
     }
     progress.stop();
     if !done {
-        return Err(Failure::new("not all tasks ended in time")
-            .with_code(Code::Timeout)
+        return Err(CliError::new("timed out waiting for tasks to finish")
+            .with_code(CliExitCode::Timeout)
             .hint(progress.unfinished().join("\n")));
     }
     let failures = progress.failures();
@@ -257,18 +264,18 @@ async fn ended(cluster: &Cluster, applied: &[Applied], deadline: Instant) -> Out
         .iter()
         .map(|e| format!("{}: {}", e.subject, e.why))
         .collect();
-    Err(Failure::new(progress.summary()).hint(lines.join("\n")))
+    Err(CliError::new(progress.summary()).hint(lines.join("\n")))
 }
 
-/// What is followed to its end of one object: a task, or the members of a group.
-pub(crate) fn goal(object: &Value, namespace: &str) -> Option<Goal> {
-    let key = |name: String| Key {
+/// Returns what to wait for in this object: a task, or the tasks of a group.
+pub(crate) fn goal(object: &Value, namespace: &str) -> Option<ProgressTarget> {
+    let key = |name: String| TrackedKey {
         namespace: namespace.to_owned(),
         name,
     };
     let name = object["metadata"]["name"].as_str().unwrap_or_default();
     match object["kind"].as_str() {
-        Some("Task") => Some(Goal::Task(key(name.to_owned()))),
+        Some("Task") => Some(ProgressTarget::Task(key(name.to_owned()))),
         Some("TaskGroup") => {
             let members = object["spec"]["tasks"].as_array().into_iter().flatten();
             let members = members.filter_map(|member| {
@@ -276,7 +283,11 @@ pub(crate) fn goal(object: &Value, namespace: &str) -> Option<Goal> {
                 let member = member["name"].as_str()?;
                 Some((key(format!("{name}-{member}")), spec.ok()))
             });
-            Some(Goal::Group(key(name.to_owned()), None, members.collect()))
+            Some(ProgressTarget::Group(
+                key(name.to_owned()),
+                None,
+                members.collect(),
+            ))
         }
         Some(_) | None => None,
     }

@@ -1,8 +1,8 @@
 //! `stoa attach`.
 
-use super::inside::{self, Ends};
-use crate::connect::Connect;
-use crate::exit::Outcome;
+use super::task_stream::{self, LocalStreams};
+use crate::connect::ConnectionFlags;
+use crate::exit::CliResult;
 
 /// Flags of `attach`.
 #[derive(Debug, clap::Args)]
@@ -10,29 +10,29 @@ pub(crate) struct Args {
     /// NAME or task/NAME
     #[arg(value_name = "TASK")]
     task: String,
-    /// The process of the task; the first main one if not given
+    /// Container name [default: the first main container]
     #[arg(short, long, value_name = "NAME")]
     container: Option<String>,
-    /// Pass standard input on to the process, if it reads any (`stdin: true`)
+    /// Pass standard input to the container, if it has `stdin: true`
     #[arg(short = 'i', long)]
     stdin: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectionFlags,
 }
 
-/// Runs `attach`. It ends with the exit code of the task.
-pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
-    let ends = Ends {
+/// Runs `attach`. Exits with the task's exit code.
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
+    let ends = LocalStreams {
         stdin: args.stdin,
         tty: false,
     };
-    let task = inside::task(&args.task)?;
+    let task = task_stream::task(&args.task)?;
     let cluster = args.connect.clone().or(outer).cluster().await?;
     let member = args
         .container
         .iter()
         .map(|name| ("container", name.as_str()));
     let pairs: Vec<(&str, &str)> = member.chain(ends.pairs()).collect();
-    let talk = inside::open(&cluster, task, "attach", &pairs).await?;
-    inside::end(talk.run(ends).await?)
+    let talk = task_stream::open(&cluster, task, "attach", &pairs).await?;
+    task_stream::exit_with(talk.run(ends).await?)
 }

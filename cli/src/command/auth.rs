@@ -1,4 +1,4 @@
-//! `stoa auth`: what a user may do, who they are, tokens for programs, revoking credentials, and a new CA.
+//! `stoa auth`: permission checks, identity, service account tokens, revocation and CA rotation.
 
 mod revoke;
 mod rotate;
@@ -8,9 +8,9 @@ use manifests::duration::Span;
 use manifests::kinds::GROUP;
 use serde_json::{Value, json};
 
-use crate::cluster::{Ask, Cluster};
-use crate::connect::Connect;
-use crate::exit::{Code, Failure, Outcome};
+use crate::cluster::{CliRequest, ClusterConnection};
+use crate::connect::ConnectionFlags;
+use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::kinds::Kinds;
 use crate::output::{self, Grid};
 
@@ -18,20 +18,20 @@ use crate::output::{self, Grid};
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    what: What,
+    what: AuthCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
-    /// Say whether something may be done: VERB KIND[/NAME], or VERB /path (exit code 1: no)
+enum AuthCommand {
+    /// Check whether an action is allowed: VERB KIND[/NAME], or VERB /path (exit code 1 if not)
     CanI(CanI),
-    /// Say who one is
+    /// Show your user name and groups
     Whoami(Whoami),
-    /// Make a token for a service account
-    Token(Token),
-    /// Refuse credentials from now on: a certificate, a token, or all a user was given
+    /// Create a service account token
+    Token(AuthTokenArgs),
+    /// Revoke a certificate, a token, or all credentials of a user
     Revoke(revoke::Args),
-    /// Give the cluster a new CA while it works
+    /// Rotate the cluster's CA without downtime
     RotateCa(rotate::Args),
 }
 
@@ -43,68 +43,68 @@ struct CanI {
     /// KIND, KIND/NAME or /path
     #[arg(required_unless_present = "list", value_name = "KIND[/NAME]")]
     what: Option<String>,
-    /// A part of the object, e.g. status
+    /// Subresource, e.g. status
     #[arg(long, value_name = "NAME")]
     subresource: Option<String>,
-    /// In all namespaces
+    /// Check in all namespaces
     #[arg(short = 'A', long)]
     all_namespaces: bool,
-    /// Show all that may be done in the namespace
+    /// List all allowed actions in the namespace
     #[arg(long, conflicts_with = "verb")]
     list: bool,
-    /// Say nothing; the exit code tells
+    /// Print nothing; only set the exit code
     #[arg(short, long)]
     quiet: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectionFlags,
 }
 
 #[derive(Debug, clap::Args)]
 struct Whoami {
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectionFlags,
 }
 
 #[derive(Debug, clap::Args)]
-struct Token {
-    /// The service account
+struct AuthTokenArgs {
+    /// Name of the service account
     #[arg(value_name = "ACCOUNT")]
     account: String,
-    /// How long it is good for
+    /// Lifetime of the token
     #[arg(long, value_name = "TIME")]
     duration: Option<Span>,
-    /// Whom it is for [default: the API]
+    /// Audience of the token [default: the API server]
     #[arg(long, value_name = "NAME")]
     audience: Vec<String>,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectionFlags,
 }
 
 /// Runs `auth`.
-pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     match args.what {
-        What::CanI(args) => can_i(args, outer).await,
-        What::Whoami(args) => whoami(&args.connect.or(outer).cluster().await?).await,
-        What::Token(args) => token(args, outer).await,
-        What::Revoke(args) => Box::pin(revoke::run(args, outer)).await,
-        What::RotateCa(args) => Box::pin(rotate::run(args, outer)).await,
+        AuthCommand::CanI(args) => can_i(args, outer).await,
+        AuthCommand::Whoami(args) => whoami(&args.connect.or(outer).cluster().await?).await,
+        AuthCommand::Token(args) => token(args, outer).await,
+        AuthCommand::Revoke(args) => Box::pin(revoke::run(args, outer)).await,
+        AuthCommand::RotateCa(args) => Box::pin(rotate::run(args, outer)).await,
     }
 }
 
 const REVIEWS: &str = "/apis/authorization.k8s.io/v1";
 
-async fn can_i(args: CanI, outer: &Connect) -> Outcome {
+async fn can_i(args: CanI, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.clone().or(outer).cluster().await?;
     if args.list {
         return rules(&cluster).await;
     }
-    let spec = question(&cluster, &args).await?;
+    let spec = access_review_spec(&cluster, &args).await?;
     let path = format!("{REVIEWS}/selfsubjectaccessreviews");
     let review = json!({
         "apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview", "spec": spec,
     });
-    let answer = cluster.fetch(Ask::post(path, &review)).await?;
-    let status = &answer["status"];
+    let response = cluster.fetch(CliRequest::post(path, &review)).await?;
+    let status = &response["status"];
     let allowed = status["allowed"] == true;
     if !args.quiet {
         let reason = status["reason"].as_str().filter(|text| !text.is_empty());
@@ -115,11 +115,11 @@ async fn can_i(args: CanI, outer: &Connect) -> Outcome {
     if allowed {
         Ok(())
     } else {
-        Err(Failure::silent(Code::Failure))
+        Err(CliError::silent(CliExitCode::Failure))
     }
 }
 
-async fn question(cluster: &Cluster, args: &CanI) -> Outcome<Value> {
+async fn access_review_spec(cluster: &ClusterConnection, args: &CanI) -> CliResult<Value> {
     let verb = args.verb.clone().unwrap_or_default();
     let what = args.what.clone().unwrap_or_default();
     if what.starts_with('/') {
@@ -132,7 +132,7 @@ async fn question(cluster: &Cluster, args: &CanI) -> Outcome<Value> {
         let kinds = Kinds::of(cluster).await?;
         match kinds.resolve(word) {
             Ok(kind) => (kind.group.clone(), kind.plural.clone()),
-            // What tasks may have of the machine: there are no objects of these names.
+            // `use` permissions for host features name resources that are not API kinds.
             Err(_) if verb == "use" => {
                 let (resource, group) = word.split_once('.').unwrap_or((word, GROUP));
                 (group.to_owned(), resource.to_owned())
@@ -151,13 +151,13 @@ async fn question(cluster: &Cluster, args: &CanI) -> Outcome<Value> {
     }}))
 }
 
-async fn rules(cluster: &Cluster) -> Outcome {
+async fn rules(cluster: &ClusterConnection) -> CliResult {
     let path = format!("{REVIEWS}/selfsubjectrulesreviews");
     let review = json!({
         "apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectRulesReview",
         "spec": {"namespace": cluster.namespace},
     });
-    let answer = cluster.fetch(Ask::post(path, &review)).await?;
+    let response = cluster.fetch(CliRequest::post(path, &review)).await?;
     let heads = ["RESOURCES", "GROUPS", "URLS", "NAMES", "VERBS"];
     let mut grid = Grid::new(&heads);
     let words = |rule: &Value, field: &str| {
@@ -167,7 +167,7 @@ async fn rules(cluster: &Cluster) -> Outcome {
             .collect::<Vec<_>>()
             .join(",")
     };
-    let status = &answer["status"];
+    let status = &response["status"];
     for field in ["resourceRules", "nonResourceRules"] {
         for rule in status[field].as_array().into_iter().flatten() {
             let cells = [
@@ -182,16 +182,16 @@ async fn rules(cluster: &Cluster) -> Outcome {
     }
     output::line(&grid.text())?;
     if status["incomplete"] == true {
-        eprintln!("warning: there may be more than the server can list");
+        eprintln!("warning: the list may be incomplete");
     }
     Ok(())
 }
 
-async fn whoami(cluster: &Cluster) -> Outcome {
+async fn whoami(cluster: &ClusterConnection) -> CliResult {
     let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
     let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
-    let answer = cluster.fetch(Ask::post(path, &review)).await?;
-    let user = &answer["status"]["userInfo"];
+    let response = cluster.fetch(CliRequest::post(path, &review)).await?;
+    let user = &response["status"]["userInfo"];
     let mut grid = Grid::new(&["ATTRIBUTE", "VALUE"]);
     let text = |field: &str| user[field].as_str().unwrap_or_default().to_owned();
     grid.row(vec!["Username".to_owned(), text("username")]);
@@ -204,7 +204,7 @@ async fn whoami(cluster: &Cluster) -> Outcome {
     output::line(&grid.text())
 }
 
-async fn token(args: Token, outer: &Connect) -> Outcome {
+async fn token(args: AuthTokenArgs, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.clone().or(outer).cluster().await?;
     let path = format!(
         "/api/v1/namespaces/{}/serviceaccounts/{}/token",
@@ -217,9 +217,9 @@ async fn token(args: Token, outer: &Connect) -> Outcome {
     let request = json!({
         "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec,
     });
-    let answer = cluster.fetch(Ask::post(path, &request)).await?;
-    match answer["status"]["token"].as_str() {
+    let response = cluster.fetch(CliRequest::post(path, &request)).await?;
+    match response["status"]["token"].as_str() {
         Some(token) => output::line(token),
-        None => Err(Failure::new("the server answered without a token")),
+        None => Err(CliError::new("the server's response contains no token")),
     }
 }

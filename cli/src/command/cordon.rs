@@ -5,24 +5,24 @@ use serde_json::{Value, json};
 
 use crate::ambient::now;
 use crate::apply::MERGE;
-use crate::cluster::Ask;
-use crate::connect::Connect;
-use crate::exit::Outcome;
+use crate::cluster::CliRequest;
+use crate::connect::ConnectionFlags;
+use crate::exit::CliResult;
 use crate::kinds::Kinds;
 use crate::output;
 
-/// Flags of both.
+/// Flags of `cordon` and `uncordon`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Names of agents
     #[arg(required = true, value_name = "AGENT")]
     agents: Vec<String>,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectionFlags,
 }
 
 /// Runs `cordon` or `uncordon`.
-pub(crate) async fn run(args: Args, outer: &Connect, cordoned: bool) -> Outcome {
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags, cordoned: bool) -> CliResult {
     let cluster = args.connect.or(outer).cluster().await?;
     let kinds = Kinds::offline();
     let kind = kinds.resolve("agents.stoa.dev")?;
@@ -30,19 +30,21 @@ pub(crate) async fn run(args: Args, outer: &Connect, cordoned: bool) -> Outcome 
     for agent in &args.agents {
         let name = agent.strip_prefix("agent/").unwrap_or(agent);
         let path = kind.object("", name);
-        let before = cluster.fetch(Ask::get(&path)).await?;
+        let before = cluster.fetch(CliRequest::get(&path)).await?;
         let Some(patch) = patch(&before, cordoned, now()) else {
             output::line(&format!("{}/{name} already {done}", kind.label()))?;
             continue;
         };
-        cluster.fetch(Ask::patch(path, MERGE, &patch)).await?;
+        cluster
+            .fetch(CliRequest::patch(path, MERGE, &patch))
+            .await?;
         output::line(&format!("{}/{name} {done}", kind.label()))?;
     }
     Ok(())
 }
 
-/// What has to be written, if anything. An agent that is uncordoned is not drained any more, and a maintenance that has
-/// begun is over for it.
+/// Returns the patch to send, if any. Uncordoning also cancels a drain and removes maintenance
+/// windows that have started.
 fn patch(agent: &Value, cordoned: bool, now: Timestamp) -> Option<Value> {
     let spec = &agent["spec"];
     let was = spec["unschedulable"].as_bool().unwrap_or(false);
@@ -61,7 +63,7 @@ fn patch(agent: &Value, cordoned: bool, now: Timestamp) -> Option<Value> {
         return None;
     }
     let mut change = json!({"unschedulable": false});
-    // Servers of an earlier release do not know these.
+    // Set these fields only if needed, because older servers do not know them.
     if is_drained {
         change["drain"] = Value::Null;
     }

@@ -1,77 +1,81 @@
-//! `stoa cp`: files between this machine and a task, as an archive that `tar` in the task writes or unpacks.
+//! `stoa cp`: copies files to or from a task by running `tar` in it.
 
-mod place;
+mod copy_path;
 
 use std::fs;
 use std::io::{self, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 
 use bytes::{Buf, Bytes};
-use client::channel::{ERROR, Ending, Frame, STDERR, STDIN, STDOUT};
+use client::channel::{ChannelFrame, ERROR, ExecResult, STDERR, STDIN, STDOUT};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
-use super::inside::{self, CHUNK, QUEUE, Talk};
-use crate::cluster::Cluster;
-use crate::connect::Connect;
-use crate::exit::{Failure, Outcome};
-use place::Place;
+use super::task_stream::{self, CHUNK, QUEUE, TaskStream};
+use crate::cluster::ClusterConnection;
+use crate::connect::ConnectionFlags;
+use crate::exit::{CliError, CliResult};
+use copy_path::CopyPath;
 
 /// Flags of `cp`.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Either is TASK:PATH. An existing folder takes the copy under its own name; any other target is the copy's name."
+    after_help = "Write the path in the task as TASK:PATH. If TO is an existing directory, FROM is copied \
+         into it; otherwise TO is the name of the copy."
 )]
 pub(crate) struct Args {
-    /// What to copy: a file or folder
+    /// Source file or directory
     #[arg(value_name = "FROM")]
     from: String,
-    /// Where to
+    /// Destination path
     #[arg(value_name = "TO")]
     to: String,
-    /// The process of the task whose files are meant; the first main one if not given
+    /// Container name [default: the first main container]
     #[arg(short, long, value_name = "NAME")]
     container: Option<String>,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectionFlags,
 }
 
-/// The process whose files are meant.
-struct Peer<'a> {
-    cluster: &'a Cluster,
+/// The container to copy to or from.
+struct CopyContainer<'a> {
+    cluster: &'a ClusterConnection,
     task: &'a str,
     container: Option<&'a str>,
 }
 
 /// Runs `cp`.
-pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.clone().or(outer).cluster().await?;
     let container = args.container.as_deref();
     let peer = |task| {
-        Ok::<_, Failure>(Peer {
+        Ok::<_, CliError>(CopyContainer {
             cluster: &cluster,
-            task: inside::task(task)?,
+            task: task_stream::task(task)?,
             container,
         })
     };
-    match (Place::read(&args.from), Place::read(&args.to)) {
-        (Place::Inside(task, path), Place::Here(to)) => peer(task)?.fetch(path, to).await,
-        (Place::Here(from), Place::Inside(task, path)) => peer(task)?.send(from, path).await,
-        (Place::Here(_), Place::Here(_)) => {
-            Err(Failure::usage("neither path is in a task").hint("write that one as TASK:PATH"))
+    match (CopyPath::read(&args.from), CopyPath::read(&args.to)) {
+        (CopyPath::InTask(task, path), CopyPath::Local(to)) => peer(task)?.fetch(path, to).await,
+        (CopyPath::Local(from), CopyPath::InTask(task, path)) => peer(task)?.send(from, path).await,
+        (CopyPath::Local(_), CopyPath::Local(_)) => {
+            Err(CliError::usage("neither path is in a task")
+                .hint("write the path in the task as TASK:PATH"))
         }
-        (Place::Inside(..), Place::Inside(..)) => Err(Failure::usage("both paths are in tasks")
-            .hint("copy to this machine first, and from there to the other task")),
+        (CopyPath::InTask(..), CopyPath::InTask(..)) => {
+            Err(CliError::usage("both paths are in tasks")
+                .hint("copy to a local path first, then to the other task"))
+        }
     }
 }
 
-impl Peer<'_> {
+impl CopyContainer<'_> {
     /// Copies from the task.
-    async fn fetch(&self, path: &str, to: &Path) -> Outcome {
-        let (folder, name) = place::split(path);
+    async fn fetch(&self, path: &str, to: &Path) -> CliResult {
+        let (dir, name) = copy_path::split(path);
         let from = format!("./{name}");
-        let talk = self
-            .open(&["tar", "cf", "-", "-C", folder, &from], false)
+        let session = self
+            .open(&["tar", "cf", "-", "-C", dir, &from], false)
             .await?;
         let target = match name {
             _ if !to.is_dir() => to.to_path_buf(),
@@ -80,123 +84,128 @@ impl Peer<'_> {
         };
         let (chunks, archive) = mpsc::channel(QUEUE);
         let name = name.to_owned();
-        let unpacked = spawn_blocking(move || unpack(Incoming::new(archive), &name, &target));
-        let told = converse(talk, None, Some(chunks)).await;
+        let unpacked = spawn_blocking(move || unpack(ChunkReader::new(archive), &name, &target));
+        let tar_result = run_tar(session, None, Some(chunks)).await;
         let unpacked = unpacked.await.map_err(io::Error::other)?;
-        // What the task says explains why the archive is none.
-        told?;
-        unpacked.map_err(|e| Failure::new(format!("cannot write {}", to.display())).because(e))
+        // Report tar's error first: it explains why the archive is invalid.
+        tar_result?;
+        unpacked.map_err(|e| CliError::new(format!("cannot write {}", to.display())).because(e))
     }
 
     /// Copies into the task.
-    async fn send(&self, from: &Path, path: &str) -> Outcome {
+    async fn send(&self, from: &Path, path: &str) -> CliResult {
         let unreadable =
-            |e: io::Error| Failure::new(format!("cannot read {}", from.display())).because(e);
+            |e: io::Error| CliError::new(format!("cannot read {}", from.display())).because(e);
         let whole = fs::canonicalize(from).map_err(unreadable)?;
         // `.` has no name of its own.
         let own = from.file_name().or(whole.file_name());
         let own = own.map(PathBuf::from).unwrap_or_default();
-        let (folder, name) = if self.is_folder(path).await? {
+        let (dir, name) = if self.is_dir(path).await? {
             (path, own)
         } else {
-            let (folder, name) = place::split(path);
-            (folder, PathBuf::from(name))
+            let (dir, name) = copy_path::split(path);
+            (dir, PathBuf::from(name))
         };
-        let talk = self.open(&["tar", "xof", "-", "-C", folder], true).await?;
+        let session = self.open(&["tar", "xof", "-", "-C", dir], true).await?;
         let (chunks, archive) = mpsc::channel(QUEUE);
-        let packed = spawn_blocking(move || pack(&whole, &name, Outgoing(chunks)));
-        let told = converse(talk, Some(archive), None).await;
+        let packed = spawn_blocking(move || pack(&whole, &name, ChunkWriter(chunks)));
+        let tar_result = run_tar(session, Some(archive), None).await;
         let packed = packed.await.map_err(io::Error::other)?;
-        told?;
+        tar_result?;
         packed.map_err(unreadable)
     }
 
-    async fn is_folder(&self, path: &str) -> Outcome<bool> {
-        let talk = self.open(&["test", "-d", path], false).await?;
-        match drain(talk, None, None).await?.0 {
-            Ending::Exit(code) => Ok(code == 0),
-            Ending::Failed(message) => Err(Failure::new(message)),
+    async fn is_dir(&self, path: &str) -> CliResult<bool> {
+        let session = self.open(&["test", "-d", path], false).await?;
+        match drain(session, None, None).await?.0 {
+            ExecResult::Exit(code) => Ok(code == 0),
+            ExecResult::Failed(message) => Err(CliError::new(message)),
         }
     }
 
-    async fn open(&self, command: &[&str], stdin: bool) -> Outcome<Talk> {
+    async fn open(&self, command: &[&str], stdin: bool) -> CliResult<TaskStream> {
         let words = command.iter().map(|word| ("command", *word));
         let streams = [("stdout", "true"), ("stderr", "true")];
         let stdin = stdin.then_some(("stdin", "true"));
         let member = self.container.map(|name| ("container", name));
         let pairs = words.chain(streams).chain(stdin).chain(member);
         let pairs: Vec<(&str, &str)> = pairs.collect();
-        inside::open(self.cluster, self.task, "exec", &pairs).await
+        task_stream::open(self.cluster, self.task, "exec", &pairs).await
     }
 }
 
-/// Passes an archive on, and fails as `tar` in the task does.
-async fn converse(
-    talk: Talk,
+/// Streams an archive to or from the task. Fails if `tar` in the task fails.
+async fn run_tar(
+    session: TaskStream,
     input: Option<mpsc::Receiver<Bytes>>,
     output: Option<mpsc::Sender<Bytes>>,
-) -> Outcome {
-    let (ending, said) = drain(talk, input, output).await?;
-    let said = said.trim();
+) -> CliResult {
+    let (ending, stderr) = drain(session, input, output).await?;
+    let stderr = stderr.trim();
     match ending {
-        Ending::Exit(0) => Ok(()),
-        Ending::Exit(126 | 127) => Err(Failure::new(format!("the task has no tar: {said}"))
-            .hint("a single file can be had with `stoa exec TASK -- cat FILE`, if there is a cat")),
-        Ending::Exit(code) => Err(Failure::new(format!("tar ended with {code}: {said}"))),
-        Ending::Failed(message) => Err(Failure::new(message)),
+        ExecResult::Exit(0) => Ok(()),
+        ExecResult::Exit(126 | 127) => Err(CliError::new(format!("the task has no tar: {stderr}"))
+            .hint("to copy a single file without tar, try `stoa exec TASK -- cat FILE`")),
+        ExecResult::Exit(code) => Err(CliError::new(format!(
+            "tar exited with code {code}: {stderr}"
+        ))),
+        ExecResult::Failed(message) => Err(CliError::new(message)),
     }
 }
 
-/// Longest complaint of a command that is kept.
-const SAID_BYTES: usize = 4_096;
+/// Limit on the captured standard error of a command.
+const STDERR_BYTES_MAX: usize = 4_096;
 
-/// Passes bytes on until the command has ended. Answers with how, and with what it wrote on standard error.
+/// Streams input and output until the command exits. Returns its exit status and standard error.
 async fn drain(
-    talk: Talk,
+    session: TaskStream,
     mut input: Option<mpsc::Receiver<Bytes>>,
     output: Option<mpsc::Sender<Bytes>>,
-) -> Outcome<(Ending, String)> {
-    let Talk { mut mouth, mut ear } = talk;
-    let mut said = Vec::new();
+) -> CliResult<(ExecResult, String)> {
+    let TaskStream {
+        mut writer,
+        mut reader,
+    } = session;
+    let mut stderr = Vec::new();
     let hear = async {
-        while let Some(frame) = ear.hear().await {
+        while let Some(frame) = reader.recv_frame().await {
             match frame {
-                Frame::Data(STDOUT, data) => {
-                    // Whoever unpacks may have failed, and says so itself.
+                ChannelFrame::Data(STDOUT, data) => {
+                    // The unpacking thread may have failed, and reports its own error.
                     if let Some(output) = &output
                         && output.send(data).await.is_err()
                     {
-                        return Ending::Exit(0);
+                        return ExecResult::Exit(0);
                     }
                 }
-                Frame::Data(STDERR, data) if said.len() < SAID_BYTES => {
-                    said.extend_from_slice(&data);
+                ChannelFrame::Data(STDERR, data) if stderr.len() < STDERR_BYTES_MAX => {
+                    stderr.extend_from_slice(&data);
                 }
-                Frame::Data(ERROR, data) => return Ending::read(&data),
-                Frame::Data(..) | Frame::End(_) => {}
+                ChannelFrame::Data(ERROR, data) => return ExecResult::read(&data),
+                ChannelFrame::Data(..) | ChannelFrame::End(_) => {}
             }
         }
-        Ending::Failed("the connection to the task broke".to_owned())
+        ExecResult::Failed("lost the connection to the task".to_owned())
     };
     let say = async {
         if let Some(input) = &mut input {
             while let Some(chunk) = input.recv().await {
-                // The other half tells that the connection has ended.
-                let _ended = mouth.say(&Frame::Data(STDIN, chunk)).await;
+                // The receiving half reports a closed connection.
+                let _ended = writer.send_frame(&ChannelFrame::Data(STDIN, chunk)).await;
             }
-            let _ended = mouth.say(&Frame::End(STDIN)).await;
+            let _ended = writer.send_frame(&ChannelFrame::End(STDIN)).await;
         }
         std::future::pending::<()>().await;
     };
     let ending = tokio::select! {
         ending = hear => ending,
-        () = say => Ending::Exit(0),
+        () = say => ExecResult::Exit(0),
     };
-    Ok((ending, String::from_utf8_lossy(&said).into_owned()))
+    Ok((ending, String::from_utf8_lossy(&stderr).into_owned()))
 }
 
-/// Writes an archive of a file or folder under this name.
-fn pack(from: &Path, name: &Path, to: Outgoing) -> io::Result<()> {
+/// Writes a tar archive that contains the file or directory under `name`.
+fn pack(from: &Path, name: &Path, to: ChunkWriter) -> io::Result<()> {
     let mut archive = tar::Builder::new(BufWriter::with_capacity(CHUNK, to));
     archive.follow_symlinks(false);
     let packed = if from.is_dir() {
@@ -205,78 +214,83 @@ fn pack(from: &Path, name: &Path, to: Outgoing) -> io::Result<()> {
         archive.append_path_with_name(from, name)
     };
     match packed.and_then(|()| archive.into_inner()?.flush()) {
-        // `tar` in the task has ended, and says why itself.
+        // `tar` in the task has exited, and reports its own error.
         Err(e) if e.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         packed => packed,
     }
 }
 
-/// Unpacks an archive beside or in its target, and then moves what it holds of this name there. So nothing in the
-/// archive, which a task has made, is written anywhere else.
-fn unpack(mut archive: Incoming, name: &str, target: &Path) -> io::Result<()> {
+/// Unpacks an archive into a staging directory next to or inside the target, then moves only the
+/// entry `name` to the target. The task controls the archive, so this keeps it from writing
+/// anywhere else.
+fn unpack(mut archive: ChunkReader, name: &str, target: &Path) -> io::Result<()> {
     let beside = match target.parent() {
-        // The folder may be a disk of its own.
+        // The directory may be a mount point.
         _ if target.is_dir() && !target.is_symlink() => target,
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         Some(_) | None => Path::new("."),
     };
-    let draft = Draft(beside.join(format!(".stoa-cp-{}", std::process::id())));
+    let draft = CopyStagingDir(beside.join(format!(".stoa-cp-{}", std::process::id())));
     fs::create_dir(&draft.0)?;
     tar::Archive::new(&mut archive).unpack(&draft.0)?;
-    // `tar` fills its last block, and says only then whether it could read everything.
+    // `tar` pads its last block, and only then reports whether it could read everything.
     io::copy(&mut archive, &mut io::sink())?;
     let found = match name {
         "." => draft.0.clone(),
         name => draft.0.join(name),
     };
     match fs::symlink_metadata(&found) {
-        // There was nothing to copy, which the task says.
+        // There was nothing to copy. `tar` in the task reports that.
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(e) => Err(e),
-        Ok(_) => settle(&found, target),
+        Ok(_) => move_into_place(&found, target),
     }
 }
 
-/// A folder that is removed in the end.
-struct Draft(PathBuf);
+/// A staging directory that is removed on drop.
+struct CopyStagingDir(PathBuf);
 
-impl Drop for Draft {
+impl Drop for CopyStagingDir {
     fn drop(&mut self) {
         let _moved_away = fs::remove_dir_all(&self.0);
     }
 }
 
-/// Moves a file or folder to its place. A folder that is there already keeps its other files.
-fn settle(from: &Path, to: &Path) -> io::Result<()> {
+/// Moves a file or directory to its destination, merging into an existing directory.
+fn move_into_place(from: &Path, to: &Path) -> io::Result<()> {
     if !fs::symlink_metadata(from)?.is_dir() || !to.is_dir() {
         return fs::rename(from, to);
     }
     if to.is_symlink() {
-        // An earlier copy may have brought it, so the task would choose where this one goes.
-        let why = format!("{} is a link to a folder; remove it first", to.display());
+        // An earlier copy may have created the symlink, which would let the task choose the
+        // destination.
+        let why = format!(
+            "{} is a symlink to a directory; remove it first",
+            to.display()
+        );
         return Err(io::Error::new(io::ErrorKind::AlreadyExists, why));
     }
     for entry in fs::read_dir(from)? {
         let entry = entry?;
-        settle(&entry.path(), &to.join(entry.file_name()))?;
+        move_into_place(&entry.path(), &to.join(entry.file_name()))?;
     }
     Ok(())
 }
 
-/// Chunks as a file that is read.
-struct Incoming {
+/// Adapts a channel of chunks to `Read`.
+struct ChunkReader {
     chunks: mpsc::Receiver<Bytes>,
     rest: Bytes,
 }
 
-impl Incoming {
+impl ChunkReader {
     fn new(chunks: mpsc::Receiver<Bytes>) -> Self {
         let rest = Bytes::new();
         Self { chunks, rest }
     }
 }
 
-impl Read for Incoming {
+impl Read for ChunkReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.rest.is_empty() {
             match self.chunks.blocking_recv() {
@@ -290,10 +304,10 @@ impl Read for Incoming {
     }
 }
 
-/// A file that is written, as chunks.
-struct Outgoing(mpsc::Sender<Bytes>);
+/// Adapts a channel of chunks to `Write`.
+struct ChunkWriter(mpsc::Sender<Bytes>);
 
-impl Write for Outgoing {
+impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let sent = self.0.blocking_send(Bytes::copy_from_slice(bytes));
         sent.map_err(|_closed| io::Error::from(io::ErrorKind::BrokenPipe))?;
@@ -309,15 +323,15 @@ impl Write for Outgoing {
 mod tests {
     use super::*;
 
-    /// The archive that `pack` makes of a path, as `unpack` reads it.
-    fn archive(from: &Path, name: &str) -> Incoming {
+    /// Returns the archive that `pack` creates for a path, as input for `unpack`.
+    fn archive(from: &Path, name: &str) -> ChunkReader {
         let (to, chunks) = mpsc::channel(1_024);
-        pack(from, Path::new(name), Outgoing(to)).unwrap();
-        Incoming::new(chunks)
+        pack(from, Path::new(name), ChunkWriter(to)).unwrap();
+        ChunkReader::new(chunks)
     }
 
     #[test]
-    fn folders_and_files_come_under_their_new_names() {
+    fn dirs_and_files_come_under_their_new_names() {
         let root = tempfile::tempdir().unwrap();
         let at = |path: &str| root.path().join(path);
         fs::create_dir_all(at("a/inner")).unwrap();
@@ -327,7 +341,7 @@ mod tests {
         assert_eq!(fs::read_to_string(at("b/inner/file")).unwrap(), "new");
         assert_eq!(fs::read_link(at("b/link")).unwrap(), Path::new("/nowhere"));
 
-        // A folder that is there keeps what is not replaced.
+        // An existing directory keeps its other files.
         fs::create_dir_all(at("c/inner")).unwrap();
         fs::write(at("c/inner/file"), "old").unwrap();
         fs::write(at("c/other"), "stays").unwrap();
@@ -353,7 +367,10 @@ mod tests {
         fs::create_dir(at("a/x")).unwrap();
         fs::write(at("a/x/file"), "new").unwrap();
         let refused = unpack(archive(&at("a"), "a"), "a", &at("b")).unwrap_err();
-        assert!(refused.to_string().contains("b/x is a link"), "{refused}");
+        assert!(
+            refused.to_string().contains("b/x is a symlink"),
+            "{refused}"
+        );
         assert_eq!(fs::read_dir(at("private")).unwrap().count(), 0);
     }
 
@@ -364,7 +381,7 @@ mod tests {
         fs::create_dir(at("a")).unwrap();
         fs::write(at("a/file"), "new").unwrap();
         fs::write(at("other"), "stays").unwrap();
-        // It holds another name than the one that was asked for.
+        // The archive contains a different name from the requested one.
         unpack(archive(&at("a/file"), "other"), "wanted", &at("wanted")).unwrap();
         assert_eq!(fs::read_to_string(at("other")).unwrap(), "stays");
         assert!(!at("wanted").exists());

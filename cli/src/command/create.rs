@@ -2,59 +2,59 @@
 
 mod tenant;
 
-use super::apply::judge;
-use crate::cluster::{Ask, query};
-use crate::connect::Connect;
-use crate::exit::{Failure, Outcome};
+use super::apply::check_manifests;
+use crate::cluster::{CliRequest, query};
+use crate::connect::ConnectionFlags;
+use crate::exit::{CliError, CliResult};
 use crate::kinds::Kinds;
-use crate::output::{self, Form};
-use crate::source::{Files, Validation};
+use crate::output::{self, OutputFormat};
+use crate::source::{FieldValidationArg, ManifestFlags};
 
 /// Flags of `create`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    command: Option<Command>,
+    command: Option<CreateCommand>,
     #[command(flatten)]
-    manifests: Files,
-    /// What to do about unknown fields
+    manifests: ManifestFlags,
+    /// How to handle unknown fields
     #[arg(long, default_value = "strict", value_name = "HOW")]
-    validate: Validation,
-    /// Form of the result: yaml, json, name or jsonpath=TEMPLATE
+    validate: FieldValidationArg,
+    /// Output format: yaml, json, name or jsonpath=TEMPLATE
     #[arg(short, long, value_name = "FORM")]
-    output: Option<Form>,
+    output: Option<OutputFormat>,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectionFlags,
 }
 
-/// What `create` makes without a manifest.
+/// Objects that `create` can generate without a manifest.
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum CreateCommand {
     /// Create a namespace with its own pool, framework, administrators and security level
     Tenant(Box<tenant::Args>),
 }
 
 /// Runs `create`.
-pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
-    if let Some(Command::Tenant(mut tenant)) = args.command {
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
+    if let Some(CreateCommand::Tenant(mut tenant)) = args.command {
         if !args.manifests.files.is_empty() {
-            return Err(Failure::usage(
-                "`create tenant` takes no manifests: leave -f out",
+            return Err(CliError::usage(
+                "`create tenant` takes no manifests: omit -f",
             ));
         }
         tenant.output = tenant.output.or(args.output);
         return tenant::run(*tenant, &args.connect.or(outer)).await;
     }
     let loaded = args.manifests.load(args.validate)?;
-    judge(&loaded, false)?;
+    check_manifests(&loaded, false)?;
     let cluster = args.connect.or(outer).cluster().await?;
     let kinds = Kinds::of(&cluster).await?;
     for given in loaded.objects {
         let Some(kind) = kinds.of_object(&given.object) else {
             let word = &given.object["kind"];
-            return Err(Failure::new(format!(
-                "{}: the server knows no kind {word}",
-                given.place
+            return Err(CliError::new(format!(
+                "{}: the server does not recognize kind {word}",
+                given.location
             )));
         };
         let namespace = given.object["metadata"]["namespace"].as_str();
@@ -64,19 +64,19 @@ pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
             ("fieldValidation", args.validate.as_str()),
         ];
         let path = query(&path, &how);
-        let answer = cluster
-            .send(Ask::post(path, &given.object))
+        let response = cluster
+            .send(CliRequest::post(path, &given.object))
             .await
             .map_err(|e| {
                 let failure = cluster.explain(e);
                 let code = failure.code();
-                Failure::new(format!("{}: {}", given.place, failure.text())).with_code(code)
+                CliError::new(format!("{}: {}", given.location, failure.text())).with_code(code)
             })?;
-        output::warn(&answer.warnings);
+        output::warn(&response.warnings);
         match &args.output {
-            Some(form) => form.print(&answer.value, &kind.label())?,
+            Some(form) => form.print(&response.value, &kind.label())?,
             None => {
-                let name = answer.value["metadata"]["name"]
+                let name = response.value["metadata"]["name"]
                     .as_str()
                     .unwrap_or_default();
                 output::line(&format!("{}/{name} created", kind.label()))?;

@@ -1,68 +1,71 @@
-//! `stoa defrag --dry-run`: which tasks would have to move so that larger ones fit. It reckons with the controllers'
-//! own code, over what the servers say.
+//! `stoa defrag --dry-run`: shows which tasks would have to move so that larger ones fit. Runs the
+//! controllers' planner on objects listed from the API.
 
 use std::collections::BTreeSet;
 
-use controllers::core::{Core, Settings};
-use controllers::defrag::{Plan, Search};
+use controllers::core::{ControllerCore, CoreSettings};
+use controllers::defrag::{DefragPlan, DefragSearch};
 use controllers::event::Event;
-use controllers::model::{Sort, Task};
-use controllers::world::{SORTS, Seen, Watched};
+use controllers::model::{CachedTask, ResourceType};
+use controllers::object_cache::{ListWatchEvent, RESOURCE_TYPES, WatchedEvent};
 use serde_json::Value;
 
 use crate::ambient;
-use crate::cluster::{Ask, Cluster};
-use crate::connect::Connect;
-use crate::exit::{Failure, Outcome};
+use crate::cluster::{CliRequest, ClusterConnection};
+use crate::connect::ConnectionFlags;
+use crate::exit::{CliError, CliResult};
 use crate::output::{self, Grid};
 
 /// Flags of `defrag`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Print the plan and change nothing. Servers move tasks by themselves, where a pool says `defragment: true`
+    /// Print the plan and change nothing. The servers move tasks automatically in pools with
+    /// `defragment: true`
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectionFlags,
 }
 
 /// Runs `defrag`.
-pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     if !args.dry_run {
-        let what = "only the servers move tasks, and this command shows which ones";
-        let hint =
-            "write --dry-run; to have tasks of a pool moved, set its field `defragment` to true";
-        return Err(Failure::usage(what).hint(hint));
+        let what = "this command only shows the plan; the servers move the tasks";
+        let hint = "pass --dry-run; to let the servers move a pool's tasks, set `defragment: true` on the pool";
+        return Err(CliError::usage(what).hint(hint));
     }
     let cluster = args.connect.or(outer).cluster().await?;
     let now_ms = ambient::now_ms();
-    let mut core = Core::new(Settings {
+    let mut core = ControllerCore::new(CoreSettings {
         epoch: 0,
         run: 0,
         agent_timeout_ms: 0,
         offer_timeout_ms: 0,
     });
-    for sort in SORTS.iter() {
+    for sort in RESOURCE_TYPES.iter() {
         let items = list(&cluster, sort).await?;
-        let seen = items.iter().map(|item| Seen::Item(Box::new(item)));
-        let seen = std::iter::once(Seen::Reset).chain(seen);
-        for one in seen.chain([Seen::Synced(0)]) {
-            // An object of a later release may not be understood; the others tell enough.
-            if let Some(Ok(watched)) = Watched::read(&sort.plural, one) {
+        let seen = items
+            .iter()
+            .map(|item| ListWatchEvent::Item(Box::new(item)));
+        let seen = std::iter::once(ListWatchEvent::Reset).chain(seen);
+        for one in seen.chain([ListWatchEvent::Synced(0)]) {
+            // Skip objects that fail to decode, such as those from a newer release.
+            if let Some(Ok(watched)) = WatchedEvent::read(&sort.plural, one) {
                 core.handle(Event::Watched(watched), now_ms);
             }
         }
     }
     let (ledger, shares) = (&core.allocator.ledger, &core.allocator.shares);
-    let search = Search::new(&core.world, ledger, shares, true, now_ms);
-    let plans: Vec<Plan> = search.plans().collect();
+    let search = DefragSearch::new(&core.cache, ledger, shares, true, now_ms);
+    let plans: Vec<DefragPlan> = search.plans().collect();
     output::line(&text(&plans))
 }
 
-/// All objects of a kind that has to do with room; none of the others.
-async fn list(cluster: &Cluster, sort: &Sort) -> Outcome<Vec<Value>> {
+/// Lists all objects of a kind that affects free capacity. Returns nothing for other kinds.
+async fn list(cluster: &ClusterConnection, sort: &ResourceType) -> CliResult<Vec<Value>> {
     let plural = sort.plural.as_str();
-    // What is offered to others may come back, and without their leader nobody can tell which offers count.
+    // Ignore offers: offered resources may be returned, and only the leader knows which offers are
+    // valid.
     if ["leases", "namespaces", "offers"].contains(&plural) {
         return Ok(Vec::new());
     }
@@ -72,17 +75,19 @@ async fn list(cluster: &Cluster, sort: &Sort) -> Outcome<Vec<Value>> {
         "api"
     };
     let path = format!("/{root}/{}/{plural}", sort.api_version);
-    let mut list = cluster.fetch(Ask::get(path)).await?;
+    let mut list = cluster.fetch(CliRequest::get(path)).await?;
     match list.get_mut("items").map(Value::take) {
         Some(Value::Array(items)) => Ok(items),
-        _no_list => Err(Failure::new(format!("the server sent no list of {plural}"))),
+        _no_list => Err(CliError::new(format!(
+            "the server did not return a list of {plural}"
+        ))),
     }
 }
 
-/// The plans as people read them.
-fn text(plans: &[Plan]) -> String {
+/// Formats the plans for display.
+fn text(plans: &[DefragPlan]) -> String {
     if plans.is_empty() {
-        return "no task waits that would fit if others moved".to_owned();
+        return "no pending task would fit if other tasks moved".to_owned();
     }
     let mut parts = Vec::new();
     let mut unwilling = BTreeSet::new();
@@ -109,16 +114,17 @@ fn text(plans: &[Plan]) -> String {
         ));
     }
     parts.push(match unwilling.first() {
-        None => "the servers will move them, one plan after the other".to_owned(),
+        None => "the servers will move these tasks, one plan at a time".to_owned(),
         Some(first) => format!(
-            "the servers do not move {} of these tasks, such as {first}: their pools would have to say `defragment: true`",
+            "the servers do not move {} of these tasks, such as {first}: their pools do not set \
+             `defragment: true`",
             unwilling.len()
         ),
     });
     parts.join("\n\n")
 }
 
-fn needs(task: &Task) -> String {
+fn needs(task: &CachedTask) -> String {
     task.shape.resources.to_string()
 }
 
@@ -126,8 +132,8 @@ fn needs(task: &Task) -> String {
 mod tests {
     use std::sync::Arc;
 
-    use controllers::defrag::Move;
-    use controllers::sim::{Scenario, Simulation};
+    use controllers::defrag::DefragMove;
+    use controllers::sim::{ControllerSimulation, SimScenario};
 
     use super::*;
 
@@ -143,33 +149,33 @@ mod tests {
             run a-2
             task big framework=f cpus=4
             pass 1000";
-        let mut simulation = Simulation::default();
-        for (_, command) in &script.parse::<Scenario>().unwrap().commands {
+        let mut simulation = ControllerSimulation::default();
+        for (_, command) in &script.parse::<SimScenario>().unwrap().commands {
             simulation.execute(command).unwrap();
         }
         let core = &simulation.core;
         let (ledger, shares) = (&core.allocator.ledger, &core.allocator.shares);
         let now_ms = simulation.now_ms();
         let plans = |all| {
-            let search = Search::new(&core.world, ledger, shares, all, now_ms);
-            search.plans().collect::<Vec<Plan>>()
+            let search = DefragSearch::new(&core.cache, ledger, shares, all, now_ms);
+            search.plans().collect::<Vec<DefragPlan>>()
         };
         assert!(plans(false).is_empty(), "no pool allows it");
         let mut found = plans(true);
-        let told = text(&found);
-        assert!(told.starts_with("task default/big (cpus 4) would fit on agent n1:"));
+        let reported = text(&found);
+        assert!(reported.starts_with("task default/big (cpus 4) would fit on agent n1:"));
         assert!(
-            told.contains("default/a-1   cpus 1     n1     n2"),
-            "{told}"
+            reported.contains("default/a-1   cpus 1     n1     n2"),
+            "{reported}"
         );
-        assert!(told.contains("do not move 1 of these"), "{told}");
-        let willing = found[0].moves.iter().map(|one| Move {
+        assert!(reported.contains("do not move 1 of these"), "{reported}");
+        let willing = found[0].moves.iter().map(|one| DefragMove {
             task: Arc::clone(&one.task),
             to: one.to.clone(),
             is_allowed: true,
         });
         found[0].moves = willing.collect();
-        assert!(text(&found).ends_with("one plan after the other"));
-        assert!(text(&[]).starts_with("no task waits"));
+        assert!(text(&found).ends_with("one plan at a time"));
+        assert!(text(&[]).starts_with("no pending task"));
     }
 }

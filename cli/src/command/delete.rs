@@ -3,15 +3,15 @@
 use clap::ValueEnum;
 use serde_json::{Value, json};
 
-use super::apply::judge;
-use super::wait::{self, Goal, Patience};
-use crate::cluster::{Ask, Cluster};
-use crate::connect::Connect;
-use crate::exit::{Failure, Outcome};
+use super::apply::check_manifests;
+use super::wait::{self, WaitGoal, WaitTimeout};
+use crate::cluster::{CliRequest, ClusterConnection};
+use crate::connect::ConnectionFlags;
+use crate::exit::{CliError, CliResult};
 use crate::kinds::Kinds;
 use crate::output;
-use crate::source::{Files, Validation};
-use crate::target::{self, One};
+use crate::source::{FieldValidationArg, ManifestFlags};
+use crate::target::{self, TargetObject};
 
 /// Flags of `delete`.
 #[derive(Debug, clap::Args)]
@@ -20,45 +20,45 @@ pub(crate) struct Args {
     #[arg(value_name = "KIND[/NAME]", required_unless_present = "files")]
     words: Vec<String>,
     #[command(flatten)]
-    manifests: Files,
-    /// All objects of the kind, in the namespace
+    manifests: ManifestFlags,
+    /// Delete all objects of the kind in the namespace
     #[arg(long)]
     all: bool,
-    /// Objects with these labels
+    /// Delete objects that match this label selector
     #[arg(short = 'l', long, value_name = "LABELS")]
     selector: Option<String>,
     /// Wait until the objects are gone
     #[arg(long, default_value = "true", num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set, value_name = "BOOL")]
     wait: bool,
-    /// Longest wait; 0s: no limit
+    /// How long to wait; 0s means no limit
     #[arg(
         long,
         default_value = "5m",
         allow_hyphen_values = true,
         value_name = "TIME"
     )]
-    timeout: Patience,
-    /// Seconds between the request to stop and the kill
+    timeout: WaitTimeout,
+    /// Seconds that a task is given to terminate before it is killed
     #[arg(long, value_name = "SECONDS")]
     grace_period: Option<u32>,
-    /// What becomes of objects that this one owns
+    /// How to delete the object's dependents
     #[arg(long, default_value = "background", value_name = "HOW")]
     cascade: Cascade,
-    /// No error for objects that do not exist
+    /// Do not fail if an object does not exist
     #[arg(long)]
     ignore_not_found: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectionFlags,
 }
 
-/// What becomes of objects that a deleted one owns.
+/// The deletion propagation policy for dependents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Cascade {
-    /// They are deleted afterwards.
+    /// Delete dependents after the owner.
     Background,
-    /// They are deleted first.
+    /// Delete dependents before the owner.
     Foreground,
-    /// They stay.
+    /// Keep dependents.
     Orphan,
 }
 
@@ -73,10 +73,10 @@ impl Cascade {
 }
 
 /// Runs `delete`.
-pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.clone().or(outer).cluster().await?;
     let kinds = Kinds::of(&cluster).await?;
-    let doomed = doomed(&cluster, &kinds, &args).await?;
+    let doomed = objects_to_delete(&cluster, &kinds, &args).await?;
     let mut going = Vec::new();
     let mut missing = Vec::new();
     for one in doomed {
@@ -92,37 +92,45 @@ pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
     if args.wait {
         let deadline = args.timeout.or_a_week().deadline();
         for (one, uid) in going {
-            wait::until(&cluster, &one, &Goal::Deleted { uid }, deadline).await?;
+            wait::until(&cluster, &one, &WaitGoal::Deleted { uid }, deadline).await?;
         }
     }
     if missing.is_empty() {
         return Ok(());
     }
-    Err(Failure::new(missing.join("\nerror: ")).with_code(crate::exit::Code::NotFound))
+    Err(CliError::new(missing.join("\nerror: ")).with_code(crate::exit::CliExitCode::NotFound))
 }
 
-async fn doomed(cluster: &Cluster, kinds: &Kinds, args: &Args) -> Outcome<Vec<One>> {
+async fn objects_to_delete(
+    cluster: &ClusterConnection,
+    kinds: &Kinds,
+    args: &Args,
+) -> CliResult<Vec<TargetObject>> {
     if !args.manifests.files.is_empty() {
-        let loaded = args.manifests.load(Validation::Ignore)?;
-        judge(&loaded, false)?;
-        // In reverse order, so that an object goes before those it depends on.
+        let loaded = args.manifests.load(FieldValidationArg::Ignore)?;
+        check_manifests(&loaded, false)?;
+        // Delete in reverse order, so that an object is deleted before its dependencies.
         let objects = loaded.objects.iter().rev();
         return objects
-            .map(|given| One::written(cluster, kinds, &given.object))
+            .map(|given| TargetObject::from_manifest(cluster, kinds, &given.object))
             .collect();
     }
     if !args.all && args.selector.is_none() {
-        return target::here(cluster, kinds, &args.words);
+        return target::by_name(cluster, kinds, &args.words);
     }
-    let found = target::chosen(cluster, kinds, &args.words, args.selector.as_deref()).await?;
+    let found = target::by_selector(cluster, kinds, &args.words, args.selector.as_deref()).await?;
     if found.is_empty() {
         eprintln!("No resources found");
     }
     Ok(found)
 }
 
-/// Deletes one object; its uid, or none when it did not exist.
-async fn delete(cluster: &Cluster, one: &One, args: &Args) -> Outcome<Option<Option<String>>> {
+/// Deletes one object. Returns its UID, or `None` if it did not exist.
+async fn delete(
+    cluster: &ClusterConnection,
+    one: &TargetObject,
+    args: &Args,
+) -> CliResult<Option<Option<String>>> {
     let mut options = json!({
         "apiVersion": "v1", "kind": "DeleteOptions",
         "propagationPolicy": args.cascade.as_str(),
@@ -130,13 +138,14 @@ async fn delete(cluster: &Cluster, one: &One, args: &Args) -> Outcome<Option<Opt
     if let Some(seconds) = args.grace_period {
         options["gracePeriodSeconds"] = seconds.into();
     }
-    match cluster.send(Ask::delete(one.path(), &options)).await {
-        Ok(answer) => {
-            output::warn(&answer.warnings);
-            // The answer is the object, if it goes later, or a Status that names it.
+    match cluster.send(CliRequest::delete(one.path(), &options)).await {
+        Ok(response) => {
+            output::warn(&response.warnings);
+            // The response is the object if deletion is deferred, and otherwise a Status that
+            // identifies it.
             let of = |place: &Value| place["uid"].as_str().map(str::to_owned);
             Ok(Some(
-                of(&answer.value["metadata"]).or_else(|| of(&answer.value["details"])),
+                of(&response.value["metadata"]).or_else(|| of(&response.value["details"])),
             ))
         }
         Err(e) if e.is_not_found() => Ok(None),

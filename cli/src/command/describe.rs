@@ -5,12 +5,12 @@ use manifests::kinds::Task;
 use serde_json::{Map, Value};
 
 use super::events;
-use crate::cluster::{Ask, Cluster};
-use crate::connect::Connect;
-use crate::exit::{Failure, Outcome};
-use crate::kinds::{Kind, Kinds};
+use crate::cluster::{CliRequest, ClusterConnection};
+use crate::connect::ConnectionFlags;
+use crate::exit::{CliError, CliResult};
+use crate::kinds::{DiscoveredKind, Kinds};
 use crate::output::{self, Grid};
-use crate::target::{self, Target};
+use crate::target::{self, ResourceArg};
 use crate::{explain, merge};
 
 /// Flags of `describe`.
@@ -20,11 +20,11 @@ pub(crate) struct Args {
     #[arg(required = true, value_name = "KIND[/NAME]")]
     words: Vec<String>,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectionFlags,
 }
 
 /// Runs `describe`.
-pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.or(outer).cluster().await?;
     let kinds = Kinds::of(&cluster).await?;
     let mut texts = Vec::new();
@@ -35,25 +35,25 @@ pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
         }
     }
     if texts.is_empty() {
-        return Err(Failure::new("there is nothing to describe"));
+        return Err(CliError::new("there is nothing to describe"));
     }
     output::line(&texts.join("\n\n"))
 }
 
-async fn objects(cluster: &Cluster, target: &Target) -> Outcome<Vec<Value>> {
+async fn objects(cluster: &ClusterConnection, target: &ResourceArg) -> CliResult<Vec<Value>> {
     let Some(name) = &target.name else {
         let path = target.kind.path(Some(&cluster.namespace));
-        let mut list = cluster.fetch(Ask::get(path)).await?;
+        let mut list = cluster.fetch(CliRequest::get(path)).await?;
         return Ok(list["items"]
             .as_array_mut()
             .map(std::mem::take)
             .unwrap_or_default());
     };
     let path = target.kind.object(&cluster.namespace, name);
-    Ok(vec![cluster.fetch(Ask::get(path)).await?])
+    Ok(vec![cluster.fetch(CliRequest::get(path)).await?])
 }
 
-fn describe(kind: &Kind, object: &Value, events: &[Event]) -> String {
+fn describe(kind: &DiscoveredKind, object: &Value, events: &[Event]) -> String {
     let mut out = Vec::new();
     head(kind, object, &mut out);
     section("Spec", &object["spec"], &mut out);
@@ -98,7 +98,7 @@ fn table(mut grid: Grid) -> Vec<String> {
         .collect()
 }
 
-fn head(kind: &Kind, object: &Value, out: &mut Vec<String>) {
+fn head(kind: &DiscoveredKind, object: &Value, out: &mut Vec<String>) {
     let metadata = &object["metadata"];
     let mut line = |label: &str, value: &Value| {
         let value = value
@@ -133,7 +133,7 @@ fn head(kind: &Kind, object: &Value, out: &mut Vec<String>) {
     }
 }
 
-/// `a, b` of a list of texts.
+/// Formats a list of strings as `a, b`.
 fn list(items: &Value) -> Value {
     let Some(items) = items.as_array() else {
         return Value::Null;
@@ -142,7 +142,7 @@ fn list(items: &Value) -> Value {
     Value::String(texts.join(", "))
 }
 
-/// `a=b c=d`, without what `apply` keeps for itself.
+/// Formats a map as `a=b c=d`, without the last-applied annotation.
 fn pairs(map: &Value) -> Value {
     let Some(map) = map.as_object() else {
         return Value::Null;

@@ -1,40 +1,41 @@
-//! `stoa diff`: what applying manifests would change, line by line, as the server would store it.
+//! `stoa diff`: a unified diff between the live objects and a server-side dry run of applying the
+//! manifests.
 
 use serde_json::Value;
 
-use super::apply::judge;
+use super::apply::check_manifests;
 use crate::apply::{self, Options};
-use crate::cluster::{Ask, Cluster};
-use crate::connect::Connect;
-use crate::exit::{Code, Failure, Outcome};
+use crate::cluster::{CliRequest, ClusterConnection};
+use crate::connect::ConnectionFlags;
+use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::kinds::Kinds;
 use crate::lines;
 use crate::output;
-use crate::source::{Files, Validation};
+use crate::source::{FieldValidationArg, ManifestFlags};
 
 /// Flags of `diff`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    manifests: Files,
-    /// Compare with what a server-side apply would give
+    manifests: ManifestFlags,
+    /// Compare with the result of a server-side apply
     #[arg(long)]
     server_side: bool,
-    /// With --server-side: take fields over from other managers
+    /// With --server-side: take ownership of fields that other managers own
     #[arg(long, requires = "server_side")]
     force_conflicts: bool,
-    /// Show metadata.managedFields too
+    /// Include metadata.managedFields
     #[arg(long)]
     show_managed_fields: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectionFlags,
 }
 
-/// Runs `diff`. Exit code 1: there are differences.
-pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
+/// Runs `diff`. Exits with code 1 if there are differences.
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let connect = args.connect.clone().or(outer);
-    let loaded = args.manifests.load(Validation::Strict)?;
-    judge(&loaded, false)?;
+    let loaded = args.manifests.load(FieldValidationArg::Strict)?;
+    check_manifests(&loaded, false)?;
     let cluster = connect.cluster().await?;
     let options = Options {
         dry_run: true,
@@ -67,34 +68,41 @@ pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
         if let Some(text) = lines::unified(&old, &new, &one.label()) {
             differs = true;
             output::raw(text.as_bytes())?;
-            // Not on standard output: what is there is a patch.
+            // Print to stderr, so that stdout stays a valid patch.
             if let Some(effect) = &one.effect {
                 eprintln!("{}: {effect}", one.label());
             }
         }
     }
     if differs {
-        return Err(Failure::silent(Code::Failure));
+        return Err(CliError::silent(CliExitCode::Failure));
     }
     Ok(())
 }
 
-async fn live(cluster: &Cluster, kinds: &Kinds, object: &Value) -> Outcome<Option<Value>> {
+async fn live(
+    cluster: &ClusterConnection,
+    kinds: &Kinds,
+    object: &Value,
+) -> CliResult<Option<Value>> {
     let Some(kind) = kinds.of_object(object) else {
         return Ok(None);
     };
     let metadata = &object["metadata"];
     let namespace = metadata["namespace"].as_str().unwrap_or(&cluster.namespace);
     let name = metadata["name"].as_str().unwrap_or_default();
-    match cluster.send(Ask::get(kind.object(namespace, name))).await {
-        Ok(answer) => Ok(Some(answer.value)),
+    match cluster
+        .send(CliRequest::get(kind.object(namespace, name)))
+        .await
+    {
+        Ok(response) => Ok(Some(response.value)),
         Err(e) if e.is_not_found() => Ok(None),
         Err(e) => Err(cluster.explain(e)),
     }
 }
 
 /// The object as YAML, without fields that always differ. Empty for a missing object.
-fn shown(mut object: Value, args: &Args) -> Outcome<String> {
+fn shown(mut object: Value, args: &Args) -> CliResult<String> {
     if object.is_null() {
         return Ok(String::new());
     }
@@ -107,5 +115,5 @@ fn shown(mut object: Value, args: &Args) -> Outcome<String> {
         }
     }
     serde_saphyr::to_string(&object)
-        .map_err(|e| Failure::new("the object cannot be shown as YAML").because(e))
+        .map_err(|e| CliError::new("cannot format the object as YAML").because(e))
 }

@@ -1,18 +1,18 @@
-//! `stoa drain`: empties agents, and says what holds that up.
+//! `stoa drain`: moves all tasks off agents, and reports what blocks the drain.
 
 use std::collections::BTreeMap;
 
-use client::Change;
+use client::ListWatchUpdate;
 use manifests::duration::Span;
 use manifests::kinds::agent::DRAINED;
 use serde_json::{Value, json};
 
-use super::wait::Patience;
+use super::wait::WaitTimeout;
 use crate::apply::MERGE;
-use crate::cluster::{Ask, Cluster, JSON};
-use crate::connect::Connect;
-use crate::exit::{Code, Failure, Outcome};
-use crate::follow::Feed;
+use crate::cluster::{CliRequest, ClusterConnection, JSON};
+use crate::connect::ConnectionFlags;
+use crate::exit::{CliError, CliExitCode, CliResult};
+use crate::follow::ChangeFeed;
 use crate::kinds::Kinds;
 use crate::output;
 
@@ -22,32 +22,33 @@ pub(crate) struct Args {
     /// Names of agents
     #[arg(required = true, value_name = "AGENT")]
     agents: Vec<String>,
-    /// After this, stop what is left without regard to disruption budgets and restart policies [default: never]
+    /// After this time, stop the remaining tasks regardless of disruption budgets and restart
+    /// policies [default: never]
     #[arg(long, value_name = "TIME")]
     deadline: Option<Span>,
-    /// Why, for those whose tasks are moved
+    /// Reason, shown to the owners of the evicted tasks
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
     /// Wait until no task is left
     #[arg(long, default_value = "true", num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set, value_name = "BOOL")]
     wait: bool,
-    /// Return at once: the servers go on with it
+    /// Return immediately; the drain continues in the background
     #[arg(long)]
     no_wait: bool,
-    /// Longest wait; 0s: no limit. The drain goes on after it
+    /// How long to wait; 0s means no limit. The drain continues after a timeout
     #[arg(
         long,
         default_value = "0s",
         allow_hyphen_values = true,
         value_name = "TIME"
     )]
-    timeout: Patience,
+    timeout: WaitTimeout,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectionFlags,
 }
 
 /// Runs `drain`.
-pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.or(outer).cluster().await?;
     let kinds = Kinds::offline();
     let kind = kinds.resolve("agents.stoa.dev")?;
@@ -55,11 +56,13 @@ pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
     let names: Vec<&str> = names
         .map(|name| name.strip_prefix("agent/").unwrap_or(name))
         .collect();
-    // All of them are there, or none is touched.
+    // Check that all agents exist before changing any.
     for name in &names {
-        cluster.fetch(Ask::get(kind.object("", name))).await?;
+        cluster
+            .fetch(CliRequest::get(kind.object("", name)))
+            .await?;
     }
-    // What another drain has said is taken away: this one begins anew.
+    // Clear the fields of any earlier drain, so that this one starts fresh.
     let patch = json!({ "spec": {
         "unschedulable": true,
         "drain": {
@@ -68,60 +71,69 @@ pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
     }});
     for name in &names {
         let path = kind.object("", name);
-        cluster.fetch(Ask::patch(path, MERGE, &patch)).await?;
+        cluster
+            .fetch(CliRequest::patch(path, MERGE, &patch))
+            .await?;
         output::line(&format!("{}/{name} draining", kind.label()))?;
     }
     if args.no_wait || !args.wait {
         return Ok(());
     }
-    let mut board = Board::new(&names);
+    let mut board = DrainTracker::new(&names);
     let deadline = args.timeout.or_a_week().deadline();
     let label = kind.label();
     let follow = follow(&cluster, kind.path(None), &label, &mut board);
     let followed = tokio::time::timeout_at(deadline, follow).await;
     match followed {
         Ok(outcome) => outcome,
-        Err(_) => Err(Failure::new("timed out waiting for agents to be empty")
-            .with_code(Code::Timeout)
+        Err(_) => Err(CliError::new("timed out waiting for agents to be empty")
+            .with_code(CliExitCode::Timeout)
             .hint(format!(
-                "{}\nthe drain goes on: `stoa drain` waits for it again, --deadline TIME ends it, and `stoa uncordon` \
-                 calls it off",
+                "{}\nthe drain continues: run `stoa drain` to wait again, add --deadline TIME to \
+                 force it, or run `stoa uncordon` to cancel it",
                 board.left().join("\n")
             ))),
     }
 }
 
-async fn follow(cluster: &Cluster, path: String, label: &str, board: &mut Board) -> Outcome {
-    let mut feed = Feed::new(cluster, path, JSON).patient();
+async fn follow(
+    cluster: &ClusterConnection,
+    path: String,
+    label: &str,
+    board: &mut DrainTracker,
+) -> CliResult {
+    let mut feed = ChangeFeed::new(cluster, path, JSON).retry_forever();
     while !board.is_done() {
         let said = match feed.next().await? {
-            Change::Item(agent) => board.see(&agent),
-            Change::Gone(agent) => board.lose(&agent),
-            Change::Synced(_) | Change::Reset => continue,
+            ListWatchUpdate::Item(agent) => board.on_update(&agent),
+            ListWatchUpdate::Deleted(agent) => board.on_delete(&agent),
+            ListWatchUpdate::Synced(_) | ListWatchUpdate::Reset => continue,
         };
         match said {
             None => {}
-            Some(News::Line(name, text)) => output::line(&format!("{label}/{name} {text}"))?,
-            Some(News::End(text)) => return Err(Failure::new(text)),
+            Some(DrainUpdate::Progress(name, text)) => {
+                output::line(&format!("{label}/{name} {text}"))?
+            }
+            Some(DrainUpdate::Aborted(text)) => return Err(CliError::new(text)),
         }
     }
     Ok(())
 }
 
-/// Something to tell.
+/// An update to report to the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum News {
-    /// Of this agent.
-    Line(String, String),
-    /// The drain will not come to its end.
-    End(String),
+enum DrainUpdate {
+    /// An agent's name and its progress message.
+    Progress(String, String),
+    /// The drain cannot complete, for this reason.
+    Aborted(String),
 }
 
-/// The agents that are not empty yet, and what was last said of each.
+/// The agents that are not drained yet, each with its last progress message.
 #[derive(Debug)]
-struct Board(BTreeMap<String, String>);
+struct DrainTracker(BTreeMap<String, String>);
 
-impl Board {
+impl DrainTracker {
     fn new(names: &[&str]) -> Self {
         let names = names.iter();
         Self(
@@ -135,33 +147,32 @@ impl Board {
         self.0.is_empty()
     }
 
-    /// What is left to do, for people.
+    /// Returns one status line for each agent that is not drained yet.
     fn left(&self) -> Vec<String> {
         let line = |(name, said): (&String, &String)| match said.as_str() {
-            "" => format!("{name}: the drain has not begun"),
+            "" => format!("{name}: the drain has not started"),
             said => format!("{name}: {said}"),
         };
         self.0.iter().map(line).collect()
     }
 
-    /// Takes in an agent as it is now.
-    fn see(&mut self, agent: &Value) -> Option<News> {
+    /// Handles an update of an agent.
+    fn on_update(&mut self, agent: &Value) -> Option<DrainUpdate> {
         let name = agent["metadata"]["name"].as_str()?;
         let said = self.0.get_mut(name)?;
         let spec = &agent["spec"];
         if spec["drain"].is_null() || spec["unschedulable"] != true {
-            let text =
-                format!("agent {name} was uncordoned meanwhile, and is not drained any more");
-            return Some(News::End(text));
+            let text = format!("agent {name} was uncordoned, which cancelled the drain");
+            return Some(DrainUpdate::Aborted(text));
         }
-        // Before the controllers have begun, the condition is that of an earlier drain.
+        // Until the controller starts this drain, the condition is left over from an earlier one.
         if spec["drain"]["since"].is_null() {
             return None;
         }
         let mut conditions = agent["status"]["conditions"].as_array()?.iter();
         let condition = conditions.find(|known| known["type"] == DRAINED)?;
         if condition["status"] == "True" {
-            let line = News::Line(name.to_owned(), "drained".to_owned());
+            let line = DrainUpdate::Progress(name.to_owned(), "drained".to_owned());
             self.0.remove(name);
             return Some(line);
         }
@@ -170,14 +181,17 @@ impl Board {
             return None;
         }
         message.clone_into(said);
-        Some(News::Line(name.to_owned(), format!("draining: {message}")))
+        Some(DrainUpdate::Progress(
+            name.to_owned(),
+            format!("draining: {message}"),
+        ))
     }
 
-    /// An agent was deleted.
-    fn lose(&self, agent: &Value) -> Option<News> {
+    /// Handles the deletion of an agent.
+    fn on_delete(&self, agent: &Value) -> Option<DrainUpdate> {
         let name = agent["metadata"]["name"].as_str()?;
         let known = self.0.contains_key(name);
-        known.then(|| News::End(format!("agent {name} was deleted while it was drained")))
+        known.then(|| DrainUpdate::Aborted(format!("agent {name} was deleted during the drain")))
     }
 }
 
@@ -194,29 +208,32 @@ mod tests {
     }
 
     #[test]
-    fn progress_is_told_once_and_until_the_agent_is_empty() {
-        let mut board = Board::new(&["a", "b"]);
-        let line = |text: &str| Some(News::Line("a".to_owned(), text.to_owned()));
-        let (asked, begun) = (json!({}), json!({"since": "2026-01-01T00:00:00Z"}));
-        assert_eq!(board.see(&agent(&asked, "True", "")), None);
+    fn progress_is_reported_once_and_until_the_agent_is_empty() {
+        let mut board = DrainTracker::new(&["a", "b"]);
+        let line = |text: &str| Some(DrainUpdate::Progress("a".to_owned(), text.to_owned()));
+        let (requested, begun) = (json!({}), json!({"since": "2026-01-01T00:00:00Z"}));
+        assert_eq!(board.on_update(&agent(&requested, "True", "")), None);
         let two = agent(&begun, "False", "2 tasks are left");
-        assert_eq!(board.see(&two), line("draining: 2 tasks are left"));
-        assert_eq!(board.see(&two), None);
+        assert_eq!(board.on_update(&two), line("draining: 2 tasks are left"));
+        assert_eq!(board.on_update(&two), None);
         assert_eq!(
             board.left(),
-            ["a: 2 tasks are left", "b: the drain has not begun"]
+            ["a: 2 tasks are left", "b: the drain has not started"]
         );
-        assert_eq!(board.see(&agent(&begun, "True", "")), line("drained"));
-        assert_eq!(board.see(&agent(&Value::Null, "True", "")), None);
+        assert_eq!(board.on_update(&agent(&begun, "True", "")), line("drained"));
+        assert_eq!(board.on_update(&agent(&Value::Null, "True", "")), None);
         assert_eq!(board.left().len(), 1);
     }
 
     #[test]
     fn a_drain_that_is_called_off_ends_the_wait() {
-        let mut board = Board::new(&["a"]);
+        let mut board = DrainTracker::new(&["a"]);
         let gone = agent(&Value::Null, "True", "");
-        for news in [board.see(&gone), board.lose(&gone)] {
-            assert!(matches!(news, Some(News::End(_))), "{news:?}");
+        for events in [board.on_update(&gone), board.on_delete(&gone)] {
+            assert!(
+                matches!(events, Some(DrainUpdate::Aborted(_))),
+                "{events:?}"
+            );
         }
     }
 }

@@ -7,11 +7,11 @@ use manifests::decode;
 use serde_json::{Map, Value};
 
 use crate::apply::MERGE;
-use crate::cluster::{Ask, Cluster, query};
-use crate::connect::Connect;
-use crate::effect::{self, Mood};
-use crate::exit::{Failure, Outcome};
-use crate::kinds::{Kind, Kinds};
+use crate::cluster::{CliRequest, ClusterConnection, query};
+use crate::connect::ConnectionFlags;
+use crate::effect::{self, WriteMode};
+use crate::exit::{CliError, CliResult};
+use crate::kinds::{DiscoveredKind, Kinds};
 use crate::{output, target};
 
 /// Flags of `edit`.
@@ -20,15 +20,15 @@ pub(crate) struct Args {
     /// KIND NAME or KIND/NAME...
     #[arg(required = true, value_name = "KIND[/NAME]")]
     words: Vec<String>,
-    /// A part of the object, e.g. status
+    /// Subresource, e.g. status
     #[arg(long, value_name = "NAME")]
     subresource: Option<String>,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectionFlags,
 }
 
 /// Runs `edit`.
-pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.clone().or(outer).cluster().await?;
     let kinds = Kinds::of(&cluster).await?;
     for (kind, name) in target::named(&kinds, &args.words)? {
@@ -37,21 +37,28 @@ pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
     Ok(())
 }
 
-async fn one(cluster: &Cluster, kind: &Kind, name: &str, part: Option<&str>) -> Outcome {
+async fn one(
+    cluster: &ClusterConnection,
+    kind: &DiscoveredKind,
+    name: &str,
+    part: Option<&str>,
+) -> CliResult {
     let mut path = kind.object(&cluster.namespace, name);
     if let Some(part) = part {
         path = format!("{path}/{part}");
     }
-    let mut live = cluster.fetch(Ask::get(&path)).await?;
+    let mut live = cluster.fetch(CliRequest::get(&path)).await?;
     if let Some(metadata) = live["metadata"].as_object_mut() {
         metadata.remove("managedFields");
     }
     let yaml = decode::to_yaml(&live);
-    let intro = "# Change what should be otherwise; lines with # are left out. An empty file changes nothing.\n";
+    let intro = "# Edit the object below. Lines that start with # are ignored, and an empty file cancels \
+         the edit.\n";
     let edited = edit(&format!("{intro}{yaml}"))?;
     let label = kind.label();
-    let wanted = decode::value(&edited)
-        .map_err(|e| Failure::new("what was written is no YAML; nothing was changed").because(e))?;
+    let wanted = decode::value(&edited).map_err(|e| {
+        CliError::new("the edited file is not valid YAML; nothing was changed").because(e)
+    })?;
     if wanted.is_null() {
         return output::line(&format!("{label}/{name} not changed: the file is empty"));
     }
@@ -65,55 +72,58 @@ async fn one(cluster: &Cluster, kind: &Kind, name: &str, part: Option<&str>) -> 
         .or_insert_with(|| Value::Object(Map::new()));
     metadata["resourceVersion"] = live["metadata"]["resourceVersion"].clone();
     let manager = [("fieldManager", "stoa-edit"), ("fieldValidation", "Strict")];
-    let ask = Ask::patch(query(&path, &manager), MERGE, &Value::Object(patch));
-    let answer = cluster.send(ask).await.map_err(|e| cluster.explain(e))?;
-    output::warn(&answer.warnings);
-    let effect = effect::suffix(&kind.kind, &live, &answer.value, Mood::Real);
+    let request = CliRequest::patch(query(&path, &manager), MERGE, &Value::Object(patch));
+    let response = cluster
+        .send(request)
+        .await
+        .map_err(|e| cluster.explain(e))?;
+    output::warn(&response.warnings);
+    let effect = effect::suffix(&kind.kind, &live, &response.value, WriteMode::Real);
     output::line(&format!("{label}/{name} edited{effect}"))
 }
 
 /// Opens the text in the user's editor, and returns what the user saved.
-fn edit(text: &str) -> Outcome<Vec<u8>> {
-    let failed = |e: std::io::Error| Failure::new("the file to edit cannot be used").because(e);
-    let folder = std::env::temp_dir().join(format!("stoa-edit-{}", std::process::id()));
-    std::fs::create_dir_all(&folder).map_err(failed)?;
-    let file = folder.join("object.yaml");
+fn edit(text: &str) -> CliResult<Vec<u8>> {
+    let failed = |e: std::io::Error| CliError::new("cannot access the temporary file").because(e);
+    let dir = std::env::temp_dir().join(format!("stoa-edit-{}", std::process::id()));
+    std::fs::create_dir_all(&dir).map_err(failed)?;
+    let file = dir.join("object.yaml");
     let edited = std::fs::write(&file, text)
         .map_err(failed)
         .and_then(|()| open(&file))
         .and_then(|()| std::fs::read(&file).map_err(failed));
-    // Leftovers in the temporary folder harm nobody.
-    _ = std::fs::remove_dir_all(&folder);
+    // A leftover temporary directory is harmless.
+    _ = std::fs::remove_dir_all(&dir);
     edited
 }
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "the user's editor is no task: it needs this terminal"
+    reason = "the editor is not a task, and needs this terminal"
 )]
-fn open(file: &Path) -> Outcome {
+fn open(file: &Path) -> CliResult {
     let named = ["STOA_EDITOR", "KUBE_EDITOR", "EDITOR", "VISUAL"];
     let editor = named.iter().find_map(|name| std::env::var(name).ok());
     let editor = editor.filter(|text| !text.trim().is_empty());
     let editor = editor.unwrap_or_else(|| "vi".to_owned());
-    // Through a shell, since people set EDITOR to commands with flags.
+    // Use a shell, because EDITOR may contain flags.
     let status = Command::new("sh")
         .arg("-c")
         .arg(format!("{editor} \"$1\""))
         .arg("sh")
         .arg(file)
         .status()
-        .map_err(|e| Failure::new(format!("the editor {editor:?} cannot be run")).because(e))?;
+        .map_err(|e| CliError::new(format!("cannot run the editor {editor:?}")).because(e))?;
     if status.success() {
         return Ok(());
     }
-    Err(Failure::new(format!(
-        "the editor {editor:?} ended with {status}; nothing was changed"
+    Err(CliError::new(format!(
+        "the editor {editor:?} failed with {status}; nothing was changed"
     ))
-    .hint("set EDITOR to another one"))
+    .hint("set EDITOR to use a different editor"))
 }
 
-/// What must be merged into `live` to make it `wanted`.
+/// Returns the merge patch that turns `live` into `wanted`.
 fn difference(live: &Value, wanted: &Value) -> Map<String, Value> {
     let empty = Map::new();
     let (live, wanted) = (

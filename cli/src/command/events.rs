@@ -1,36 +1,36 @@
-//! `stoa events`, and the events of `describe`.
+//! `stoa events`, and the Events section of `stoa describe`.
 
-use client::Change;
+use client::ListWatchUpdate;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Event;
 use serde_json::Value;
 
-use crate::cluster::{Ask, Cluster, JSON};
-use crate::connect::Connect;
-use crate::exit::Outcome;
-use crate::follow::Feed;
-use crate::kinds::{Kind, Kinds};
+use crate::cluster::{CliRequest, ClusterConnection, JSON};
+use crate::connect::ConnectionFlags;
+use crate::exit::CliResult;
+use crate::follow::ChangeFeed;
+use crate::kinds::{DiscoveredKind, Kinds};
 use crate::output::{self, Grid};
 use crate::{ambient, target};
 
 /// Flags of `events`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Show new ones as they come
+    /// Watch for new events
     #[arg(short, long)]
     watch: bool,
-    /// Only those about this object
+    /// Show only events about this object
     #[arg(long = "for", value_name = "KIND/NAME")]
     about: Option<String>,
-    /// In all namespaces
+    /// Show events in all namespaces
     #[arg(short = 'A', long)]
     all_namespaces: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectionFlags,
 }
 
 /// Runs `events`.
-pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.or(outer).cluster().await?;
     let subject = match &args.about {
         None => None,
@@ -64,8 +64,12 @@ fn collection(namespace: &str) -> String {
     format!("/api/v1/namespaces/{namespace}/events")
 }
 
-/// Events about one object, oldest first.
-pub(crate) async fn about(cluster: &Cluster, kind: &Kind, object: &Value) -> Outcome<Vec<Event>> {
+/// Returns the events about one object, oldest first.
+pub(crate) async fn about(
+    cluster: &ClusterConnection,
+    kind: &DiscoveredKind,
+    object: &Value,
+) -> CliResult<Vec<Event>> {
     let namespace = object["metadata"]["namespace"]
         .as_str()
         .unwrap_or("default");
@@ -78,8 +82,8 @@ pub(crate) async fn about(cluster: &Cluster, kind: &Kind, object: &Value) -> Out
     Ok(events)
 }
 
-async fn list(cluster: &Cluster, path: &str) -> Outcome<Vec<Event>> {
-    let mut list = cluster.fetch(Ask::get(path)).await?;
+async fn list(cluster: &ClusterConnection, path: &str) -> CliResult<Vec<Event>> {
+    let mut list = cluster.fetch(CliRequest::get(path)).await?;
     let items = list["items"].as_array_mut();
     let items = items.map(std::mem::take).unwrap_or_default();
     let mut events: Vec<Event> = items.into_iter().filter_map(read).collect();
@@ -91,21 +95,25 @@ fn read(value: Value) -> Option<Event> {
     serde_json::from_value(value).ok()
 }
 
-/// Prints the events there are, oldest first, and each new one as it comes.
-async fn watch(cluster: &Cluster, path: String, wanted: impl Fn(&Event) -> bool) -> Outcome {
-    let mut feed = Feed::new(cluster, path, JSON);
+/// Prints the existing events, oldest first, then watches for new ones.
+async fn watch(
+    cluster: &ClusterConnection,
+    path: String,
+    wanted: impl Fn(&Event) -> bool,
+) -> CliResult {
+    let mut feed = ChangeFeed::new(cluster, path, JSON);
     let mut grid = grid(&[]);
     let (mut listing, mut fresh) = (true, Vec::new());
     loop {
         match feed.next().await? {
-            Change::Reset => {
+            ListWatchUpdate::Reset => {
                 listing = true;
-                // Pages of a list that began anew come again.
+                // A restarted list returns the same pages again.
                 fresh.clear();
             }
-            Change::Synced(_) => listing = false,
-            Change::Item(event) => fresh.extend(read(event).filter(&wanted)),
-            Change::Gone(_) => {}
+            ListWatchUpdate::Synced(_) => listing = false,
+            ListWatchUpdate::Item(event) => fresh.extend(read(event).filter(&wanted)),
+            ListWatchUpdate::Deleted(_) => {}
         }
         if !listing {
             fresh.sort_by_key(last_seen);
@@ -117,7 +125,7 @@ async fn watch(cluster: &Cluster, path: String, wanted: impl Fn(&Event) -> bool)
     }
 }
 
-/// Events as rows.
+/// Formats events as a table.
 pub(crate) fn grid(events: &[Event]) -> Grid {
     let mut grid = Grid::new(&["LAST SEEN", "TYPE", "REASON", "OBJECT", "MESSAGE"]);
     let now = ambient::now();
@@ -159,7 +167,7 @@ fn last_seen(event: &Event) -> Option<Timestamp> {
         .or_else(created)
 }
 
-/// A time span in the units a person would use, as kubectl prints it.
+/// Formats the time since `then` as kubectl does.
 pub(super) fn age(then: Timestamp, now: Timestamp) -> String {
     let seconds = now.duration_since(then).as_secs().max(0);
     let (minutes, hours, days) = (seconds / 60, seconds / 3_600, seconds / 86_400);
@@ -177,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ages_are_told_in_usual_units() {
+    fn ages_use_kubectl_units() {
         let then = Timestamp::from_second(1_000_000).unwrap();
         let table = [
             (0, "0s"),

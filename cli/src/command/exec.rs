@@ -1,8 +1,8 @@
 //! `stoa exec`.
 
-use super::inside::{self, Ends};
-use crate::connect::Connect;
-use crate::exit::Outcome;
+use super::task_stream::{self, LocalStreams};
+use crate::connect::ConnectionFlags;
+use crate::exit::CliResult;
 
 /// Flags of `exec`.
 #[derive(Debug, clap::Args)]
@@ -10,30 +10,30 @@ pub(crate) struct Args {
     /// NAME or task/NAME
     #[arg(value_name = "TASK")]
     task: String,
-    /// The process of the task beside which the command runs; the first main one if not given
+    /// Container name [default: the first main container]
     #[arg(short, long, value_name = "NAME")]
     container: Option<String>,
-    /// Pass standard input on to the command
+    /// Pass standard input to the command
     #[arg(short = 'i', long)]
     stdin: bool,
-    /// Give the command a terminal
+    /// Allocate a terminal
     #[arg(short, long)]
     tty: bool,
-    /// The command and its arguments. `--` before it may be left out, as with Docker
+    /// The command and its arguments. The `--` before it is optional, as with Docker
     #[arg(trailing_var_arg = true, required = true, value_name = "COMMAND")]
     command: Vec<String>,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectionFlags,
 }
 
-/// Runs `exec`. It ends with the exit code of the command.
-pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
-    let ends = Ends {
+/// Runs `exec`. Exits with the command's exit code.
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
+    let ends = LocalStreams {
         stdin: args.stdin,
         tty: args.tty,
     };
     ends.check()?;
-    let task = inside::task(&args.task)?;
+    let task = task_stream::task(&args.task)?;
     let cluster = args.connect.clone().or(outer).cluster().await?;
     let words = args.command.iter().map(|word| ("command", word.as_str()));
     let member = args
@@ -41,6 +41,6 @@ pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
         .iter()
         .map(|name| ("container", name.as_str()));
     let pairs: Vec<(&str, &str)> = words.chain(member).chain(ends.pairs()).collect();
-    let talk = inside::open(&cluster, task, "exec", &pairs).await?;
-    inside::end(talk.run(ends).await?)
+    let session = task_stream::open(&cluster, task, "exec", &pairs).await?;
+    task_stream::exit_with(session.run(ends).await?)
 }

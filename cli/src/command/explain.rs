@@ -1,61 +1,62 @@
-//! `stoa explain`: what the fields of a kind mean, from the server's OpenAPI documents.
+//! `stoa explain`: field documentation from the server's OpenAPI schemas.
 
 use serde_json::{Map, Value};
 
-use crate::cluster::Ask;
-use crate::connect::Connect;
-use crate::exit::{Failure, Outcome};
-use crate::kinds::{Kind, Kinds};
+use crate::cluster::CliRequest;
+use crate::connect::ConnectionFlags;
+use crate::exit::{CliError, CliResult};
+use crate::kinds::{DiscoveredKind, Kinds};
 use crate::output;
 
-/// Deepest nesting shown: schemas may contain themselves.
+/// Maximum nesting depth, because schemas may be recursive.
 const DEPTH_MAX: usize = 12;
 
 /// Flags of `explain`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// KIND, or a field of it: KIND.spec.resources
+    /// A kind or one of its fields, e.g. task.spec.resources
     #[arg(value_name = "KIND[.FIELD]")]
     what: String,
-    /// Show the fields of fields too
+    /// Show nested fields too
     #[arg(long)]
     recursive: bool,
-    /// GROUP/VERSION, if not the preferred one
+    /// API version to use instead of the preferred one
     #[arg(long, value_name = "GROUP/VERSION")]
     api_version: Option<String>,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectionFlags,
 }
 
 /// Runs `explain`.
-pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.clone().or(outer).cluster().await?;
     let kinds = Kinds::of(&cluster).await?;
     let (kind, fields) = find(&kinds, &args)?;
     let version = args.api_version.clone().unwrap_or(kind.api_version());
     let root = if version.contains('/') { "apis" } else { "api" };
     let path = format!("/openapi/v3/{root}/{version}");
-    let document = cluster.fetch(Ask::get(path)).await?;
+    let document = cluster.fetch(CliRequest::get(path)).await?;
     let group_version = version.rsplit_once('/').unwrap_or(("", &version));
     let schemas = &document["components"]["schemas"];
     let Some(schema) = of_kind(schemas, group_version, &kind.kind) else {
-        return Err(Failure::new(format!(
-            "the server does not describe {} of {version}",
+        return Err(CliError::new(format!(
+            "the server has no schema for {} in {version}",
             kind.kind
         )));
     };
     let mut at = Schema { schema, schemas };
     for field in &fields {
         at = at.field(field).ok_or_else(|| {
-            Failure::new(format!("field \"{field}\" does not exist"))
-                .hint(format!("fields there: {}", at.names().join(", ")))
+            CliError::new(format!("field \"{field}\" does not exist"))
+                .hint(format!("available fields: {}", at.names().join(", ")))
         })?;
     }
     output::line(text(&kind, group_version, &fields, at, args.recursive).trim_end())
 }
 
-/// The kind and the path of the field: `task.spec`, `tasks.v1.stoa.dev` with a group has no field.
-fn find(kinds: &Kinds, args: &Args) -> Outcome<(Kind, Vec<String>)> {
+/// Splits the argument into a kind and a field path, as in `task.spec`. A qualified kind such as
+/// `tasks.v1.stoa.dev` has no field path.
+fn find(kinds: &Kinds, args: &Args) -> CliResult<(DiscoveredKind, Vec<String>)> {
     let (word, rest) = args.what.split_once('.').unwrap_or((&args.what, ""));
     let named = match kinds.resolve(&args.what) {
         Ok(kind) => return Ok((kind.clone(), Vec::new())),
@@ -63,7 +64,7 @@ fn find(kinds: &Kinds, args: &Args) -> Outcome<(Kind, Vec<String>)> {
     };
     let mut kind = named.clone();
     if let Some(version) = &args.api_version {
-        let same = |k: &&Kind| k.api_version() == *version && k.plural == kind.plural;
+        let same = |k: &&DiscoveredKind| k.api_version() == *version && k.plural == kind.plural;
         let other = kinds.0.iter().find(same);
         kind = other.cloned().unwrap_or(kind);
     }
@@ -84,7 +85,7 @@ fn of_kind<'a>(schemas: &'a Value, version: (&str, &str), kind: &str) -> Option<
     schemas.as_object()?.values().find(is_it)
 }
 
-/// A schema, and those it may refer to.
+/// A schema, with the schemas that its `$ref`s may point to.
 #[derive(Clone, Copy)]
 struct Schema<'a> {
     schema: &'a Value,
@@ -96,7 +97,7 @@ impl<'a> Schema<'a> {
         Self { schema, ..self }
     }
 
-    /// What the schema refers to, itself if to nothing.
+    /// Follows the schema's `$ref`, if it has one.
     fn resolved(self) -> Self {
         let all_of = &self.schema["allOf"][0];
         let reference = self.schema["$ref"].as_str().or(all_of["$ref"].as_str());
@@ -107,7 +108,7 @@ impl<'a> Schema<'a> {
         }
     }
 
-    /// The objects in a list or map, through all that wraps them.
+    /// Returns the element schema, unwrapping nested lists and maps.
     fn inner(self) -> Self {
         let mut at = self.resolved();
         for _ in 0..DEPTH_MAX {
@@ -140,7 +141,7 @@ impl<'a> Schema<'a> {
             .unwrap_or("<empty>")
     }
 
-    /// `string`, `[]Object`, `map[string]string`.
+    /// Returns a type name such as `string`, `[]Object` or `map[string]string`.
     fn type_name(self) -> String {
         let at = self.resolved();
         let schema = at.schema;
@@ -167,7 +168,7 @@ impl<'a> Schema<'a> {
 }
 
 fn text(
-    kind: &Kind,
+    kind: &DiscoveredKind,
     version: (&str, &str),
     fields: &[String],
     at: Schema<'_>,
@@ -226,7 +227,7 @@ mod tests {
     fn fields_are_explained() {
         let schemas = json!({
             "T": {
-                "type": "object", "description": "A thing.",
+                "type": "object", "description": "A widget.",
                 "properties": {
                     "metadata": {"allOf": [{"$ref": "#/components/schemas/M"}], "description": "Usual."},
                     "spec": {
@@ -237,25 +238,26 @@ mod tests {
                         },
                     },
                 },
-                "x-kubernetes-group-version-kind": [{"group": "g", "version": "v1", "kind": "Thing"}],
+                "x-kubernetes-group-version-kind": [{"group": "g", "version": "v1", "kind": "Widget"}],
             },
             "M": {"type": "object", "properties": {"name": {"type": "string", "description": "Its name."}}},
         });
-        let schema = of_kind(&schemas, ("g", "v1"), "Thing").unwrap();
+        let schema = of_kind(&schemas, ("g", "v1"), "Widget").unwrap();
         let root = Schema {
             schema,
             schemas: &schemas,
         };
-        let kind = Kind {
-            kind: "Thing".to_owned(),
-            ..Kind::default()
+        let kind = DiscoveredKind {
+            kind: "Widget".to_owned(),
+            ..DiscoveredKind::default()
         };
         let version = ("g", "v1");
         let spec = root.field("spec").unwrap();
         assert_eq!(
             text(&kind, version, &["spec".to_owned()], spec, true),
-            "GROUP:      g\nKIND:       Thing\nVERSION:    v1\n\nFIELD: spec <Object>\n\nDESCRIPTION:\n    <empty>\n\n\
-             FIELDS:\n  l\t<[]Object> -required-\n    k\t<string>\n  m\t<map[string]string>\n"
+            "GROUP:      g\nKIND:       Widget\nVERSION:    v1\n\nFIELD: spec \
+             <Object>\n\nDESCRIPTION:\n    <empty>\n\nFIELDS:\n  l\t<[]Object> -required-\n    \
+             k\t<string>\n  m\t<map[string]string>\n"
         );
         let name = root
             .field("metadata")
@@ -266,6 +268,6 @@ mod tests {
             ("Its name.", "string".to_owned())
         );
         assert!(spec.field("l").and_then(|l| l.field("k")).is_some());
-        assert!(of_kind(&schemas, ("g", "v2"), "Thing").is_none());
+        assert!(of_kind(&schemas, ("g", "v2"), "Widget").is_none());
     }
 }

@@ -5,18 +5,18 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use client::channel::Frame;
-use client::edge::socket::{Ear, Mouth};
+use client::channel::ChannelFrame;
+use client::edge::socket::{WebSocketReader, WebSocketWriter};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use super::inside::{self, CHUNK, Talk};
-use crate::cluster::{Ask, Cluster};
-use crate::connect::Connect;
-use crate::exit::{Failure, Outcome};
+use super::task_stream::{self, CHUNK, TaskStream};
+use crate::cluster::{CliRequest, ClusterConnection};
+use crate::connect::ConnectionFlags;
+use crate::exit::{CliError, CliResult};
 use crate::output;
 
 /// Flags of `port-forward`.
@@ -25,30 +25,30 @@ pub(crate) struct Args {
     /// NAME or task/NAME
     #[arg(value_name = "TASK")]
     task: String,
-    /// PORT of the task, or LOCAL:PORT for another one here; without a number before the colon, any free one
+    /// Port of the task. LOCAL:PORT sets a different local port, and :PORT picks a free one
     #[arg(required = true, value_name = "[LOCAL:]PORT")]
-    ports: Vec<Pair>,
-    /// Where this machine listens
+    ports: Vec<ForwardedPort>,
+    /// Local address to listen on
     #[arg(long, value_name = "IP", default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST))]
     address: IpAddr,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectionFlags,
 }
 
-/// A port here and the one in the task that it leads to.
+/// A local port and the task port that it forwards to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Pair {
+struct ForwardedPort {
     local: u16,
     remote: u16,
 }
 
-impl FromStr for Pair {
+impl FromStr for ForwardedPort {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         let number = |word: &str| {
             let port = word.parse::<u16>().ok().filter(|port| *port > 0);
-            port.ok_or_else(|| format!("{word:?} is no port: write 80 or 8080:80"))
+            port.ok_or_else(|| format!("{word:?} is not a valid port: expected e.g. 80 or 8080:80"))
         };
         let (local, remote) = text.split_once(':').unwrap_or((text, text));
         Ok(Self {
@@ -61,126 +61,128 @@ impl FromStr for Pair {
     }
 }
 
-/// Most connections at a time. The agent has room for a thousand streams of all users.
+/// Maximum concurrent connections. The agent allows 1,000 streams across all users.
 const CONNECTIONS_MAX: usize = 100;
 
 /// Runs `port-forward`, until Ctrl-C.
-pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.clone().or(outer).cluster().await?;
-    let task: Arc<str> = inside::task(&args.task)?.into();
+    let task: Arc<str> = task_stream::task(&args.task)?.into();
     let namespace = &cluster.namespace;
     let path = format!("/apis/stoa.dev/v1/namespaces/{namespace}/tasks/{task}");
-    // A name that is wrong is told now, and not to the first connection.
-    cluster.fetch(Ask::get(path)).await?;
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    // Report a wrong task name now, not on the first connection.
+    cluster.fetch(CliRequest::get(path)).await?;
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut listeners = JoinSet::new();
     for pair in args.ports {
         let at = SocketAddr::new(args.address, pair.local);
         let listener = TcpListener::bind(at).await;
         let listener = listener.map_err(|e| {
-            Failure::new(format!("cannot listen at {at}"))
+            CliError::new(format!("cannot listen on {at}"))
                 .because(e)
-                .hint(format!(
-                    "write :{} to have any free port chosen",
-                    pair.remote
-                ))
+                .hint(format!("use :{} to pick a free local port", pair.remote))
         })?;
         let at = listener.local_addr()?;
-        output::line(&format!("{at} leads to port {} of {task}", pair.remote))?;
-        let line = Line {
+        output::line(&format!("{at} forwards to port {} of {task}", pair.remote))?;
+        let line = LocalPortForwarder {
             cluster: cluster.clone(),
             task: Arc::clone(&task),
             port: pair.remote,
         };
-        listeners.spawn(line.listen(listener, Arc::clone(&places)));
+        listeners.spawn(line.listen(listener, Arc::clone(&permits)));
     }
     while let Some(ended) = listeners.join_next().await {
-        ended.map_err(|e| Failure::new("a listener failed").because(e))??;
+        ended.map_err(|e| CliError::new("a listener failed").because(e))??;
     }
     Ok(())
 }
 
-/// The way to a port of a task.
+/// Forwards connections to one port of a task.
 #[derive(Clone)]
-struct Line {
-    cluster: Cluster,
+struct LocalPortForwarder {
+    cluster: ClusterConnection,
     task: Arc<str>,
     port: u16,
 }
 
-impl Line {
-    async fn listen(self, listener: TcpListener, places: Arc<Semaphore>) -> Outcome {
-        while let Ok(place) = Arc::clone(&places).acquire_owned().await {
+impl LocalPortForwarder {
+    async fn listen(self, listener: TcpListener, permits: Arc<Semaphore>) -> CliResult {
+        while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
             let (stream, _) = listener.accept().await?;
             let line = self.clone();
             tokio::spawn(async move {
-                if let Err(failure) = line.carry(stream).await {
+                if let Err(failure) = line.forward(stream).await {
                     eprintln!("error: {failure}");
                 }
-                drop(place);
+                drop(permit);
             });
         }
         Ok(())
     }
 
-    /// Carries one connection.
-    async fn carry(self, stream: TcpStream) -> Outcome {
+    /// Forwards one connection.
+    async fn forward(self, stream: TcpStream) -> CliResult {
         stream.set_nodelay(true)?;
         let port = self.port.to_string();
         let pairs = [("ports", port.as_str())];
-        let talk = inside::open(&self.cluster, &self.task, "portforward", &pairs).await?;
-        let Talk { mut mouth, mut ear } = talk;
+        let session = task_stream::open(&self.cluster, &self.task, "portforward", &pairs).await?;
+        let TaskStream {
+            mut writer,
+            mut reader,
+        } = session;
         let (output, input) = stream.into_split();
         let send = async {
-            send(output, &mut mouth).await;
-            // The task may go on answering.
+            send(output, &mut writer).await;
+            // The task may still be sending.
             std::future::pending::<()>().await;
         };
         tokio::select! {
-            received = receive(&mut ear, input) => received,
+            received = receive(&mut reader, input) => received,
             () = send => Ok(()),
         }
     }
 }
 
-/// The two channels of the port.
+/// The data and error channels of the port.
 const DATA: u8 = 0;
-const TROUBLE: u8 = 1;
+const ERROR_CHANNEL: u8 = 1;
 
-async fn send(mut from: OwnedReadHalf, mouth: &mut Mouth) {
+async fn send(mut from: OwnedReadHalf, writer: &mut WebSocketWriter) {
     let mut buffer = vec![0; CHUNK];
     while let Ok(count @ 1..) = from.read(&mut buffer).await {
         let chunk = buffer.get(..count).unwrap_or_default();
-        let frame = Frame::Data(DATA, Bytes::copy_from_slice(chunk));
-        if mouth.say(&frame).await.is_none() {
+        let frame = ChannelFrame::Data(DATA, Bytes::copy_from_slice(chunk));
+        if writer.send_frame(&frame).await.is_none() {
             return;
         }
     }
-    // `receive` tells that the connection has ended.
-    let _ended = mouth.say(&Frame::End(DATA)).await;
+    // `receive` reports a closed connection.
+    let _ended = writer.send_frame(&ChannelFrame::End(DATA)).await;
 }
 
-async fn receive(ear: &mut Ear, mut to: OwnedWriteHalf) -> Outcome {
-    // Each channel begins with the number of its port.
+async fn receive(reader: &mut WebSocketReader, mut to: OwnedWriteHalf) -> CliResult {
+    // The first frame on each channel is the port number.
     let mut begun = [false; 2];
-    while let Some(frame) = ear.hear().await {
+    while let Some(frame) = reader.recv_frame().await {
         match frame {
-            Frame::Data(channel @ (DATA | TROUBLE), _) if !begun[usize::from(channel)] => {
+            ChannelFrame::Data(channel @ (DATA | ERROR_CHANNEL), _)
+                if !begun[usize::from(channel)] =>
+            {
                 begun[usize::from(channel)] = true;
             }
-            Frame::Data(DATA, data) => {
+            ChannelFrame::Data(DATA, data) => {
                 if to.write_all(&data).await.is_err() {
-                    // The client here has gone.
+                    // The local client has disconnected.
                     return Ok(());
                 }
             }
-            Frame::Data(TROUBLE, words) => {
-                return Err(Failure::new(String::from_utf8_lossy(&words)));
+            ChannelFrame::Data(ERROR_CHANNEL, words) => {
+                return Err(CliError::new(String::from_utf8_lossy(&words)));
             }
-            Frame::End(DATA) => {
+            ChannelFrame::End(DATA) => {
                 let _gone = to.shutdown().await;
             }
-            Frame::Data(..) | Frame::End(_) => {}
+            ChannelFrame::Data(..) | ChannelFrame::End(_) => {}
         }
     }
     Ok(())
@@ -202,7 +204,7 @@ mod tests {
             ("http", None),
             ("", None),
         ] {
-            let pair = text.parse::<Pair>().ok();
+            let pair = text.parse::<ForwardedPort>().ok();
             let pair = pair.map(|pair| (pair.local, pair.remote));
             assert_eq!(pair, expected, "{text:?}");
         }

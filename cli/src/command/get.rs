@@ -4,13 +4,13 @@ mod follow;
 
 use serde_json::Value;
 
-use crate::cluster::{Ask, Cluster, TABLE, query};
-use crate::connect::Connect;
-use crate::exit::{Code, Failure, Outcome};
-use crate::kinds::{Kind, Kinds};
-use crate::output::table::{self, Style};
-use crate::output::{self, Form, Grid, form};
-use crate::target::{self, Target};
+use crate::cluster::{CliRequest, ClusterConnection, TABLE, query};
+use crate::connect::ConnectionFlags;
+use crate::exit::{CliError, CliExitCode, CliResult};
+use crate::kinds::{DiscoveredKind, Kinds};
+use crate::output::table::{self, TableStyle};
+use crate::output::{self, Grid, OutputFormat, format};
+use crate::target::{self, ResourceArg};
 
 /// Flags of `get`.
 #[derive(Debug, clap::Args)]
@@ -18,70 +18,70 @@ pub(crate) struct Args {
     /// KIND[,KIND...] [NAME...] or KIND/NAME...; `stoa` and `all` are groups of kinds
     #[arg(required = true, value_name = "KIND[/NAME]")]
     words: Vec<String>,
-    /// wide, yaml, json, name or jsonpath=TEMPLATE
+    /// Output format: wide, yaml, json, name or jsonpath=TEMPLATE
     #[arg(short, long, value_name = "FORM")]
-    output: Option<Form>,
-    /// Show metadata.managedFields too, in yaml and json
+    output: Option<OutputFormat>,
+    /// Include metadata.managedFields in yaml and json output
     #[arg(long)]
     show_managed_fields: bool,
-    /// Show changes as they come
+    /// Watch for changes
     #[arg(short, long)]
     watch: bool,
-    /// Only objects with these labels, e.g. app=demo,tier!=db
+    /// Label selector, e.g. app=demo,tier!=db
     #[arg(short = 'l', long, value_name = "LABELS")]
     selector: Option<String>,
-    /// Only objects with these fields, e.g. spec.agent=a1
+    /// Field selector, e.g. spec.agent=a1
     #[arg(long, value_name = "FIELDS")]
     field_selector: Option<String>,
-    /// In all namespaces
+    /// List objects in all namespaces
     #[arg(short = 'A', long)]
     all_namespaces: bool,
-    /// No heading row
+    /// Do not print headers
     #[arg(long)]
     no_headers: bool,
-    /// No error for names that do not exist
+    /// Do not fail if an object does not exist
     #[arg(long)]
     ignore_not_found: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectionFlags,
 }
 
 /// Runs `get`.
-pub(crate) async fn run(mut args: Args, outer: &Connect) -> Outcome {
+pub(crate) async fn run(mut args: Args, outer: &ConnectionFlags) -> CliResult {
     if args.show_managed_fields {
-        args.output = args.output.map(Form::whole);
+        args.output = args.output.map(OutputFormat::with_managed_fields);
     }
     let cluster = args.connect.clone().or(outer).cluster().await?;
     let kinds = Kinds::of(&cluster).await?;
     let mut targets = target::parse(&kinds, &args.words)?;
-    // A category may have members that cannot be listed.
+    // A category may include kinds that cannot be listed.
     targets.retain(|t| t.name.is_some() || t.kind.verbs.iter().any(|verb| verb == "list"));
     if args.all_namespaces
         && targets
             .iter()
             .any(|t| t.name.is_some() && t.kind.namespaced)
     {
-        return Err(Failure::usage(
-            "a name is of one namespace: leave --all-namespaces away",
+        return Err(CliError::usage(
+            "an object cannot be retrieved by name across all namespaces: omit --all-namespaces",
         ));
     }
     if args.watch {
         return match targets.as_slice() {
             [one] => follow::run(&cluster, &args, one).await,
-            _ => Err(Failure::usage(
+            _ => Err(CliError::usage(
                 "only one kind or object can be watched at a time",
             )),
         };
     }
     match &args.output {
-        None | Some(Form::Wide) => tables(&cluster, &args, &targets).await,
+        None | Some(OutputFormat::Wide) => tables(&cluster, &args, &targets).await,
         Some(form) => objects(&cluster, &args, &targets, form).await,
     }
 }
 
 impl Args {
-    /// Path of the collection a target is read from; a name becomes a field selector under `watch`.
-    fn collection(&self, cluster: &Cluster, target: &Target) -> String {
+    /// Returns the path of the target's collection. For a watch, a name becomes a field selector.
+    fn collection(&self, cluster: &ClusterConnection, target: &ResourceArg) -> String {
         let namespace = (!self.all_namespaces).then_some(cluster.namespace.as_str());
         let name = target
             .name
@@ -98,36 +98,36 @@ impl Args {
         path
     }
 
-    /// Path of what a target names: an object, or a collection.
-    fn path(&self, cluster: &Cluster, target: &Target) -> String {
+    /// Returns the path of the target object or collection.
+    fn path(&self, cluster: &ClusterConnection, target: &ResourceArg) -> String {
         match &target.name {
             Some(name) => target.kind.object(&cluster.namespace, name),
             None => self.collection(cluster, target),
         }
     }
 
-    fn style<'a>(&self, kind: &Kind, prefix: &'a str) -> Style<'a> {
-        Style {
-            wide: self.output == Some(Form::Wide),
+    fn style<'a>(&self, kind: &DiscoveredKind, prefix: &'a str) -> TableStyle<'a> {
+        TableStyle {
+            wide: self.output == Some(OutputFormat::Wide),
             namespaces: self.all_namespaces && kind.namespaced,
             prefix,
         }
     }
 }
 
-/// Reads each target; a name that does not exist is told and does not hide the others.
+/// Fetches each target. Missing objects are collected into one error and do not hide the others.
 async fn read(
-    cluster: &Cluster,
+    cluster: &ClusterConnection,
     args: &Args,
-    targets: &[Target],
+    targets: &[ResourceArg],
     accept: &'static str,
-) -> Outcome<(Vec<(Kind, Value)>, Option<Failure>)> {
+) -> CliResult<(Vec<(DiscoveredKind, Value)>, Option<CliError>)> {
     let mut found = Vec::new();
     let mut missing = Vec::new();
     for target in targets {
-        let ask = Ask::get(args.path(cluster, target)).accept(accept);
-        match cluster.send(ask).await {
-            Ok(answer) => found.push((target.kind.clone(), answer.value)),
+        let request = CliRequest::get(args.path(cluster, target)).accept(accept);
+        match cluster.send(request).await {
+            Ok(response) => found.push((target.kind.clone(), response.value)),
             Err(e) if e.is_not_found() && target.name.is_some() => {
                 if !args.ignore_not_found {
                     missing.push(cluster.explain(e).text());
@@ -137,13 +137,13 @@ async fn read(
         }
     }
     let failure = (!missing.is_empty())
-        .then(|| Failure::new(missing.join("\nerror: ")).with_code(Code::NotFound));
+        .then(|| CliError::new(missing.join("\nerror: ")).with_code(CliExitCode::NotFound));
     Ok((found, failure))
 }
 
-async fn tables(cluster: &Cluster, args: &Args, targets: &[Target]) -> Outcome {
+async fn tables(cluster: &ClusterConnection, args: &Args, targets: &[ResourceArg]) -> CliResult {
     let (found, failure) = read(cluster, args, targets, TABLE).await?;
-    let mut kinds: Vec<Kind> = Vec::new();
+    let mut kinds: Vec<DiscoveredKind> = Vec::new();
     for (kind, _) in &found {
         if !kinds.contains(kind) {
             kinds.push(kind.clone());
@@ -169,13 +169,13 @@ async fn tables(cluster: &Cluster, args: &Args, targets: &[Target]) -> Outcome {
     if !texts.is_empty() {
         output::line(&texts.join("\n\n"))?;
     } else if failure.is_none() && !args.ignore_not_found {
-        nothing(cluster, args, targets);
+        print_no_resources(cluster, args, targets);
     }
     failure.map_or(Ok(()), Err)
 }
 
-/// The tables of one kind as one text; none without rows.
-fn grid(tables: &[&Value], args: &Args, style: Style<'_>) -> Option<String> {
+/// Renders the tables of one kind as one table, or returns `None` if there are no rows.
+fn grid(tables: &[&Value], args: &Args, style: TableStyle<'_>) -> Option<String> {
     let rows: Vec<_> = tables
         .iter()
         .flat_map(|table| table::rows(table, table, style))
@@ -191,7 +191,7 @@ fn grid(tables: &[&Value], args: &Args, style: Style<'_>) -> Option<String> {
     Some(grid.text())
 }
 
-fn nothing(cluster: &Cluster, args: &Args, targets: &[Target]) {
+fn print_no_resources(cluster: &ClusterConnection, args: &Args, targets: &[ResourceArg]) {
     if args.all_namespaces || targets.iter().all(|t| !t.kind.namespaced) {
         eprintln!("No resources found");
     } else {
@@ -199,9 +199,14 @@ fn nothing(cluster: &Cluster, args: &Args, targets: &[Target]) {
     }
 }
 
-async fn objects(cluster: &Cluster, args: &Args, targets: &[Target], form: &Form) -> Outcome {
+async fn objects(
+    cluster: &ClusterConnection,
+    args: &Args,
+    targets: &[ResourceArg],
+    form: &OutputFormat,
+) -> CliResult {
     let (found, failure) = read(cluster, args, targets, "application/json").await?;
-    let single = matches!(targets, [Target { name: Some(_), .. }]);
+    let single = matches!(targets, [ResourceArg { name: Some(_), .. }]);
     let mut items: Vec<(String, Value)> = Vec::new();
     for (kind, mut value) in found {
         let label = kind.label();
@@ -225,20 +230,28 @@ async fn objects(cluster: &Cluster, args: &Args, targets: &[Target], form: &Form
         }
     }
     match form {
-        Form::Name => items.iter().try_for_each(|(l, i)| form.print(i, l))?,
-        Form::Wide | Form::Yaml(_) | Form::Json(_) | Form::Path(_) if single => {
+        OutputFormat::Name => items.iter().try_for_each(|(l, i)| form.print(i, l))?,
+        OutputFormat::Wide
+        | OutputFormat::Yaml(_)
+        | OutputFormat::Json(_)
+        | OutputFormat::Path(_)
+            if single =>
+        {
             items.iter().try_for_each(|(l, i)| form.print(i, l))?;
         }
-        Form::Wide | Form::Yaml(_) | Form::Json(_) | Form::Path(_) => {
+        OutputFormat::Wide
+        | OutputFormat::Yaml(_)
+        | OutputFormat::Json(_)
+        | OutputFormat::Path(_) => {
             let items: Vec<_> = items.into_iter().map(|(_, item)| item).collect();
-            form.print(&form::list(&items), "")?;
+            form.print(&format::list(&items), "")?;
         }
     }
     failure.map_or(Ok(()), Err)
 }
 
-/// Items of a list leave out what the list says of them.
-fn typed(mut item: Value, kind: &Kind) -> Value {
+/// Adds `apiVersion` and `kind`, which list items omit.
+fn typed(mut item: Value, kind: &DiscoveredKind) -> Value {
     if item["kind"].is_null() {
         item["apiVersion"] = Value::String(kind.api_version());
         item["kind"] = Value::String(kind.kind.clone());

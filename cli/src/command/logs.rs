@@ -8,13 +8,13 @@ use manifests::duration::Span;
 use manifests::kinds::Task;
 use manifests::lifecycle::TaskState;
 
-use super::wait::{self, Goal};
-use crate::cluster::{Ask, Cluster, query};
-use crate::connect::Connect;
-use crate::exit::{Failure, Outcome};
+use super::wait::{self, WaitGoal};
+use crate::cluster::{CliRequest, ClusterConnection, query};
+use crate::connect::ConnectionFlags;
+use crate::exit::{CliError, CliResult};
 use crate::kinds::Kinds;
-use crate::resume::{self, Gap};
-use crate::target::One;
+use crate::resume::{self, LogStreamError};
+use crate::target::TargetObject;
 use crate::{explain, output};
 
 /// Flags of `logs`.
@@ -23,41 +23,41 @@ pub(crate) struct Args {
     /// NAME or task/NAME
     #[arg(value_name = "TASK")]
     task: String,
-    /// Go on until the task ends; waits for a task that has not started
+    /// Stream logs until the task ends; waits for the task to start
     #[arg(short, long)]
     follow: bool,
-    /// Only the last N lines
+    /// Show only the last N lines
     #[arg(long, value_name = "N")]
     tail: Option<u64>,
-    /// Only what was written during this time, e.g. 10m
+    /// Show only logs newer than this duration, e.g. 10m
     #[arg(long, value_name = "TIME", conflicts_with = "since_time")]
     since: Option<Span>,
-    /// Only what was written since this time, e.g. 2027-01-15T08:00:00Z
+    /// Show only logs after this time, e.g. 2027-01-15T08:00:00Z
     #[arg(long, value_name = "TIME")]
     since_time: Option<String>,
-    /// Of this process of the task; the first main one if not given
+    /// Container name [default: the first main container]
     #[arg(short, long, value_name = "NAME")]
     container: Option<String>,
-    /// The time before each line
+    /// Prefix each line with a timestamp
     #[arg(long)]
     timestamps: bool,
-    /// Which output
+    /// Output stream to show
     #[arg(long, default_value = "all", value_name = "STREAM")]
-    stream: Stream,
-    /// Of an earlier run, counted from 0; the present or last one if not given
+    stream: LogStreamArg,
+    /// Show the logs of this attempt, counted from 0 [default: the latest]
     #[arg(long, value_name = "N")]
     attempt: Option<u32>,
-    /// Of the run before the present or last one
+    /// Show the logs of the attempt before the latest
     #[arg(short, long, conflicts_with = "attempt")]
     previous: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectionFlags,
 }
 
-/// Which output of a task.
+/// An output stream of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Stream {
-    /// Standard output, then standard error; under --follow as they come.
+pub(crate) enum LogStreamArg {
+    /// Standard output, then standard error; interleaved with --follow.
     All,
     /// Standard output.
     Stdout,
@@ -65,7 +65,7 @@ pub(crate) enum Stream {
     Stderr,
 }
 
-impl Stream {
+impl LogStreamArg {
     const fn as_str(self) -> &'static str {
         match self {
             Self::All => "All",
@@ -76,14 +76,14 @@ impl Stream {
 }
 
 /// Runs `logs`.
-pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.clone().or(outer).cluster().await?;
     let name = name(&args.task)?;
     let mut attempt = args.attempt;
     if args.follow && attempt.is_none() && !args.previous {
-        started(&cluster, name).await?;
-        // The same run, should a server break off after the next one has begun.
-        attempt = Some(present(&cluster, name).await?);
+        wait_until_started(&cluster, name).await?;
+        // Pin the attempt, so that a reconnect does not switch to a newer run.
+        attempt = Some(latest_attempt(&cluster, name).await?);
     }
     let mut path = format!("{}/log", object(&cluster.namespace, name));
     path = query(&path, &[("stream", args.stream.as_str())]);
@@ -114,21 +114,24 @@ pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
     }
     let refused = |e| {
         cluster.explain(e).hint(format!(
-            "`stoa why task/{name}{}` says how the task is",
-            cluster.aside(&cluster.namespace)
+            "check the task's state with `stoa why task/{name}{}`",
+            cluster.namespace_flag(&cluster.namespace)
         ))
     };
     let is_whole = args.tail.is_none() && args.since.is_none() && args.since_time.is_none();
     if args.follow && is_whole {
         return match resume::copy(&cluster, &path, output::raw).await? {
             None => Ok(()),
-            Some(Gap::Refused(e)) => Err(refused(e)),
-            Some(Gap::Broken(why)) => Err(Failure::new("the log broke off").because(why)),
+            Some(LogStreamError::Refused(e)) => Err(refused(e)),
+            Some(LogStreamError::Broken(why)) => {
+                Err(CliError::new("the log stream was interrupted").because(why))
+            }
         };
     }
     let mut bytes = cluster.stream(&path).await.map_err(refused)?;
     while let Some(chunk) = bytes.next().await {
-        let chunk = chunk.map_err(|e| Failure::new("the log broke off").because(e))?;
+        let chunk =
+            chunk.map_err(|e| CliError::new("the log stream was interrupted").because(e))?;
         output::raw(&chunk)?;
     }
     Ok(())
@@ -138,32 +141,33 @@ fn object(namespace: &str, name: &str) -> String {
     format!("/apis/stoa.dev/v1/namespaces/{namespace}/tasks/{name}")
 }
 
-fn name(word: &str) -> Outcome<&str> {
+fn name(word: &str) -> CliResult<&str> {
     let Some((kind, name)) = word.split_once('/') else {
         return Ok(word);
     };
     if ["task", "tasks", "tk", "task.stoa.dev", "tasks.stoa.dev"].contains(&kind) {
         return Ok(name);
     }
-    Err(Failure::usage(format!("{word} has no log"))
-        .hint("only tasks have one: write TASK or task/TASK"))
+    Err(CliError::usage(format!("{word} has no logs"))
+        .hint("only tasks have logs: specify TASK or task/TASK"))
 }
 
-/// The number of the present or last run.
-async fn present(cluster: &Cluster, name: &str) -> Outcome<u32> {
+/// Returns the number of the latest attempt.
+async fn latest_attempt(cluster: &ClusterConnection, name: &str) -> CliResult<u32> {
     let path = object(&cluster.namespace, name);
-    let value = cluster.fetch(Ask::get(path)).await?;
+    let value = cluster.fetch(CliRequest::get(path)).await?;
     let attempt = value["status"]["attempt"].as_u64().unwrap_or(0);
     Ok(u32::try_from(attempt).unwrap_or(0))
 }
 
-/// Waits until there can be a log.
-async fn started(cluster: &Cluster, name: &str) -> Outcome {
+/// Waits until the task has started, so that it has logs.
+async fn wait_until_started(cluster: &ClusterConnection, name: &str) -> CliResult {
     let value = cluster
-        .fetch(Ask::get(object(&cluster.namespace, name)))
+        .fetch(CliRequest::get(object(&cluster.namespace, name)))
         .await?;
-    let task: Task = serde_json::from_value(value)
-        .map_err(|e| Failure::new("the server's object is not understood").because(e))?;
+    let task: Task = serde_json::from_value(value).map_err(|e| {
+        CliError::new("cannot decode the object that the server returned").because(e)
+    })?;
     let state = task
         .status
         .as_ref()
@@ -176,12 +180,12 @@ async fn started(cluster: &Cluster, name: &str) -> Outcome {
         return Ok(());
     }
     eprintln!("{}", explain::task(&task).join("\n  "));
-    let one = One {
+    let one = TargetObject {
         kind: Kinds::offline().resolve("task")?.clone(),
         namespace: cluster.namespace.clone(),
         name: name.to_owned(),
     };
-    // As long as a person is prepared to watch: Ctrl-C ends it.
+    // Effectively no timeout: the user stops it with Ctrl-C.
     let deadline = tokio::time::Instant::now() + Duration::from_secs(365 * 86_400);
-    wait::until(cluster, &one, &Goal::Started, deadline).await
+    wait::until(cluster, &one, &WaitGoal::Started, deadline).await
 }

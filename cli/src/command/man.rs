@@ -6,30 +6,30 @@ use clap::CommandFactory;
 use clap_mangen::Man;
 
 use crate::args::Cli;
-use crate::exit::{Failure, Outcome};
+use crate::exit::{CliError, CliResult};
 use crate::output;
 
 /// Flags of `man`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Write a page for each command into this folder: stoa.1, stoa-server.1, ... Without it, stoa's own page
-    /// is printed: `stoa man | man -l -`
+    /// Directory to write one page per command to: stoa.1, stoa-server.1, ... If omitted, prints
+    /// the main page: `stoa man | man -l -`
     #[arg(value_name = "DIR")]
     folder: Option<PathBuf>,
 }
 
 /// Runs `man`.
-pub(crate) fn run(args: &Args) -> Outcome {
+pub(crate) fn run(args: &Args) -> CliResult {
     let command = Cli::command();
-    let Some(folder) = &args.folder else {
+    let Some(dir) = &args.folder else {
         let mut page = Vec::new();
         Man::new(command).render(&mut page)?;
         return output::raw(&page);
     };
     let unusable = |error| {
-        let what = format!("cannot write manual pages into {}", folder.display());
-        Failure::new(what).because(error)
+        let what = format!("cannot write man pages to {}", dir.display());
+        CliError::new(what).because(error)
     };
-    std::fs::create_dir_all(folder).map_err(unusable)?;
-    clap_mangen::generate_to(command, folder).map_err(unusable)
+    std::fs::create_dir_all(dir).map_err(unusable)?;
+    clap_mangen::generate_to(command, dir).map_err(unusable)
 }

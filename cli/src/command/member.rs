@@ -1,88 +1,106 @@
-//! `stoa member`: the replicas.
+//! `stoa member`: manages Raft membership.
 
 mod recover;
 
 use clap::Subcommand;
 use serde_json::{Value, json};
 
-use crate::cluster::Ask;
-use crate::connect::Connect;
-use crate::exit::Outcome;
-use crate::output::{self, Form, Grid};
+use crate::cluster::CliRequest;
+use crate::connect::ConnectionFlags;
+use crate::exit::CliResult;
+use crate::output::{self, Grid, OutputFormat};
 
 const PATH: &str = "/apis/stoa.dev/v1/members";
 
-/// What to do with members.
+/// Flags of `member`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    action: Action,
+    action: MemberCommand,
 }
 
-/// What to do with members.
+/// The subcommands of `member`.
 #[derive(Debug, Subcommand)]
-enum Action {
-    /// Show each replica: role, addresses, what it has applied
+enum MemberCommand {
+    /// List the replicas with their roles, addresses and applied indexes
     List {
-        /// yaml, json, name or jsonpath=TEMPLATE
+        /// Output format: yaml, json, name or jsonpath=TEMPLATE
         #[arg(short, long, value_name = "FORM")]
-        output: Option<Form>,
+        output: Option<OutputFormat>,
         #[command(flatten)]
-        connect: Connect,
+        connect: ConnectionFlags,
     },
-    /// Give a learner a vote
-    Promote(One),
-    /// Take a replica out of the group
-    Remove(One),
-    /// Make a replica the leader
-    Transfer(One),
-    /// Make a new cluster from the data of one server, when a majority of the servers is lost for good
+    /// Promote a learner to voter
+    Promote(MemberArgs),
+    /// Remove a replica from the cluster
+    Remove(MemberArgs),
+    /// Transfer leadership to a replica
+    Transfer(MemberArgs),
+    /// Create a new cluster from one server's data after a majority of the servers is permanently
+    /// lost
     Recover(recover::Args),
 }
 
 #[derive(Debug, clap::Args)]
-struct One {
+struct MemberArgs {
     /// Name of the replica
     name: String,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectionFlags,
 }
 
 /// Runs `member`.
-pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     match args.action {
-        Action::List { output, connect } => list(connect.or(outer), output.as_ref()).await,
-        Action::Promote(one) => {
+        MemberCommand::List { output, connect } => list(connect.or(outer), output.as_ref()).await,
+        MemberCommand::Promote(one) => {
             let path = format!("{PATH}/{}/promote", one.name);
-            act(&one, outer, Ask::post(path, &json!({})), "promoted").await
+            act(&one, outer, CliRequest::post(path, &json!({})), "promoted").await
         }
-        Action::Transfer(one) => {
+        MemberCommand::Transfer(one) => {
             let path = format!("{PATH}/{}/transfer", one.name);
-            act(&one, outer, Ask::post(path, &json!({})), "asked to lead").await
+            act(
+                &one,
+                outer,
+                CliRequest::post(path, &json!({})),
+                "leadership transfer requested",
+            )
+            .await
         }
-        Action::Remove(one) => {
+        MemberCommand::Remove(one) => {
             let path = format!("{PATH}/{}", one.name);
-            act(&one, outer, Ask::delete(path, &json!({})), "removed").await
+            act(&one, outer, CliRequest::delete(path, &json!({})), "removed").await
         }
-        Action::Recover(args) => recover::run(args).await,
+        MemberCommand::Recover(args) => recover::run(args).await,
     }
 }
 
-async fn act(one: &One, outer: &Connect, ask: Ask, done: &str) -> Outcome {
+async fn act(
+    one: &MemberArgs,
+    outer: &ConnectionFlags,
+    request: CliRequest,
+    done: &str,
+) -> CliResult {
     let cluster = one.connect.clone().or(outer).cluster().await?;
-    cluster.fetch(ask).await?;
+    cluster.fetch(request).await?;
     output::line(&format!("member/{} {done}", one.name))
 }
 
-async fn list(connect: Connect, form: Option<&Form>) -> Outcome {
-    let members = connect.cluster().await?.fetch(Ask::get(PATH)).await?;
+async fn list(connect: ConnectionFlags, form: Option<&OutputFormat>) -> CliResult {
+    let members = connect
+        .cluster()
+        .await?
+        .fetch(CliRequest::get(PATH))
+        .await?;
     let items = members["items"].as_array().map_or(&[][..], Vec::as_slice);
     match form {
-        Some(form @ (Form::Yaml(_) | Form::Json(_) | Form::Path(_))) => form.print(&members, ""),
-        Some(Form::Name) => items
+        Some(form @ (OutputFormat::Yaml(_) | OutputFormat::Json(_) | OutputFormat::Path(_))) => {
+            form.print(&members, "")
+        }
+        Some(OutputFormat::Name) => items
             .iter()
             .try_for_each(|m| output::line(&cell(&m["name"]))),
-        Some(Form::Wide) | None => {
+        Some(OutputFormat::Wide) | None => {
             output::line(&grid(items).text())?;
             output::warn(&notes(items));
             Ok(())
@@ -90,7 +108,7 @@ async fn list(connect: Connect, form: Option<&Form>) -> Outcome {
     }
 }
 
-/// What the table means for the cluster, if that is not good.
+/// Returns warnings about unreachable voters and an even number of voters.
 fn notes(members: &[Value]) -> Vec<String> {
     let voters = members.iter().filter(|member| member["votes"] == true);
     let voters: Vec<&Value> = voters.collect();
@@ -102,17 +120,19 @@ fn notes(members: &[Value]) -> Vec<String> {
     if !silent.is_empty() {
         let names = silent.join(", ");
         notes.push(if reached >= needed {
-            format!("the server that answered does not reach {names}")
+            format!("the responding server cannot reach {names}")
         } else {
             format!(
-                "the server that answered does not reach {names}: nothing can be written there, because {needed} of {all} \
-                 voters must reach each other. If they are lost for good, see `stoa member recover --help`"
+                "the responding server cannot reach {names}: it cannot accept writes, because a \
+                 quorum needs {needed} of {all} voters. If they are permanently lost, see `stoa \
+                 member recover --help`"
             )
         });
     }
     if all > 0 && all % 2 == 0 {
         notes.push(format!(
-            "{all} voters tolerate no more losses than {}: add another server with `stoa server --join`",
+            "{all} voters tolerate no more failures than {}: add another server with `stoa server \
+             --join`",
             all - 1
         ));
     }
@@ -177,15 +197,15 @@ mod tests {
             (vec![a.clone(), learner], vec![]),
             (
                 vec![a.clone(), a.clone(), b.clone()],
-                vec!["does not reach b"],
+                vec!["cannot reach b"],
             ),
             (
                 vec![a.clone(), b.clone(), c],
-                vec!["does not reach b, c: nothing can be written"],
+                vec!["cannot reach b, c: it cannot accept writes"],
             ),
             (
                 vec![a.clone(), a.clone()],
-                vec!["2 voters tolerate no more losses than 1"],
+                vec!["2 voters tolerate no more failures than 1"],
             ),
         ] {
             let notes = notes(&members);

@@ -2,42 +2,42 @@
 
 use serde_json::Value;
 
-use super::apply::judge;
-use crate::cluster::{Ask, query};
-use crate::connect::Connect;
-use crate::effect::{self, Mood};
-use crate::exit::{Failure, Outcome};
+use super::apply::check_manifests;
+use crate::cluster::{CliRequest, query};
+use crate::connect::ConnectionFlags;
+use crate::effect::{self, WriteMode};
+use crate::exit::{CliError, CliResult};
 use crate::kinds::Kinds;
 use crate::output;
-use crate::source::{Files, Validation};
+use crate::source::{FieldValidationArg, ManifestFlags};
 
 /// Flags of `replace`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    manifests: Files,
-    /// What to do about unknown fields
+    manifests: ManifestFlags,
+    /// How to handle unknown fields
     #[arg(long, default_value = "strict", value_name = "HOW")]
-    validate: Validation,
-    /// Only ask the server what would happen
+    validate: FieldValidationArg,
+    /// Do a server-side dry run
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectionFlags,
 }
 
 /// Runs `replace`.
-pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let loaded = args.manifests.load(args.validate)?;
-    judge(&loaded, false)?;
+    check_manifests(&loaded, false)?;
     let cluster = args.connect.or(outer).cluster().await?;
     let kinds = Kinds::of(&cluster).await?;
     for mut given in loaded.objects {
-        let place = given.place;
+        let place = given.location;
         let Some(kind) = kinds.of_object(&given.object) else {
             let word = &given.object["kind"];
-            return Err(Failure::new(format!(
-                "{place}: the server knows no kind {word}"
+            return Err(CliError::new(format!(
+                "{place}: the server does not recognize kind {word}"
             )));
         };
         let metadata = &given.object["metadata"];
@@ -45,13 +45,13 @@ pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
         let namespace = metadata["namespace"].as_str().unwrap_or(&cluster.namespace);
         let path = kind.object(namespace, &name);
         let is_any = metadata["resourceVersion"].is_null();
-        let live = match cluster.send(Ask::get(&path)).await {
-            Ok(answer) => answer.value,
+        let live = match cluster.send(CliRequest::get(&path)).await {
+            Ok(response) => response.value,
             Err(e) if is_any => return Err(cluster.explain(e)),
             Err(_) => Value::Null,
         };
         if is_any {
-            // Whatever is there now is what the file replaces.
+            // The manifest has no resourceVersion, so replace the current version.
             given.object["metadata"]["resourceVersion"] =
                 live["metadata"]["resourceVersion"].clone();
         }
@@ -66,19 +66,19 @@ pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
         if args.dry_run {
             path = query(&path, &[("dryRun", "All")]);
         }
-        let answer = cluster.send(Ask::put(path, &given.object)).await;
-        let answer = answer.map_err(|e| {
+        let response = cluster.send(CliRequest::put(path, &given.object)).await;
+        let response = response.map_err(|e| {
             let failure = cluster.explain(e);
             let code = failure.code();
-            Failure::new(format!("{place}: {}", failure.text())).with_code(code)
+            CliError::new(format!("{place}: {}", failure.text())).with_code(code)
         })?;
-        output::warn(&answer.warnings);
+        output::warn(&response.warnings);
         let (suffix, mood) = if args.dry_run {
-            (" (server dry run)", Mood::Dry)
+            (" (server dry run)", WriteMode::Dry)
         } else {
-            ("", Mood::Real)
+            ("", WriteMode::Real)
         };
-        let effect = effect::suffix(&kind.kind, &live, &answer.value, mood);
+        let effect = effect::suffix(&kind.kind, &live, &response.value, mood);
         output::line(&format!("{}/{name} replaced{suffix}{effect}", kind.label()))?;
     }
     Ok(())

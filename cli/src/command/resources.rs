@@ -1,7 +1,7 @@
 //! `stoa api-resources`.
 
-use crate::connect::Connect;
-use crate::exit::Outcome;
+use crate::connect::ConnectionFlags;
+use crate::exit::CliResult;
 use crate::kinds::Kinds;
 use crate::output::{self, Grid};
 
@@ -9,11 +9,11 @@ use crate::output::{self, Grid};
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectionFlags,
 }
 
 /// Runs `api-resources`.
-pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.or(outer).cluster().await?;
     let mut grid = Grid::new(&[
         "NAME",

@@ -1,4 +1,4 @@
-//! `stoa run`: one task from the command line, followed to its end.
+//! `stoa run`: creates a task from flags and follows it until it finishes.
 
 mod follow;
 
@@ -6,174 +6,192 @@ mod manifest;
 
 mod terminal;
 
-use client::Refused;
+use client::ApiRequestError;
 use manifests::kinds::{API_VERSION, Task};
 use manifests::lifecycle::TaskState;
 use serde_json::{Value, json};
 
-use self::follow::Follower;
-use self::manifest::Shape;
-use self::terminal::Typing;
+use self::follow::TaskFollower;
+use self::manifest::TaskFlags;
+use self::terminal::InteractiveFlags;
 use crate::apply::MERGE;
-use crate::cluster::{Ask, Cluster, query};
-use crate::connect::Connect;
-use crate::exit::{Failure, Outcome};
+use crate::cluster::{CliRequest, ClusterConnection, query};
+use crate::connect::ConnectionFlags;
+use crate::exit::{CliError, CliResult};
 use crate::{explain, output, runtime};
 
-/// Framework of tasks that name none, and its pool. Both are made for the first of them.
-const HOME: &str = "default";
+/// Name of the default framework and of its pool. Both are created on first use.
+const DEFAULT_FRAMEWORK: &str = "default";
 
 /// Flags of `run`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Name of the task [default: run- and letters by chance]
+    /// Name of the task [default: run- plus a random suffix]
     #[arg(value_name = "NAME")]
     name: Option<String>,
-    /// Program and arguments; with --image, arguments of the image's own program
+    /// Command and arguments; with --image, arguments for the image's entrypoint
     #[arg(last = true, value_name = "COMMAND", required_unless_present = "image")]
     command: Vec<String>,
     #[command(flatten)]
-    shape: Shape,
-    /// Leave the task alone once it is made, and print its name
+    shape: TaskFlags,
+    /// Create the task, print its name and return immediately
     #[arg(short, long, conflicts_with_all = ["stdin", "tty"])]
     detach: bool,
     #[command(flatten)]
-    typing: Typing,
-    /// Delete the task after its end
+    typing: InteractiveFlags,
+    /// Delete the task when it finishes
     #[arg(long, conflicts_with = "detach")]
     rm: bool,
-    /// Only print the manifest, for `stoa apply`
+    /// Only print the manifest, e.g. for `stoa apply`
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectionFlags,
 }
 
-/// Runs `run`. It ends with the exit code of the task.
-pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
+/// Runs `run`. Exits with the task's exit code.
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let ends = args.typing.ends();
     let mut task = manifest::task(&args.shape, args.name.as_deref(), &args.command)?;
-    let is_typed_to = ends.stdin || ends.tty;
-    let spec = task["spec"].as_object_mut().filter(|_| is_typed_to);
+    let is_interactive = ends.stdin || ends.tty;
+    let spec = task["spec"].as_object_mut().filter(|_| is_interactive);
     let inner = spec.map(terminal::prepare).transpose()?;
     if args.dry_run {
         return output::line(manifests::decode::to_yaml(&task).trim_end());
     }
     ends.check()?;
     let cluster = args.connect.or(outer).cluster().await?;
-    if task["spec"]["framework"] == HOME {
-        settle(&cluster).await?;
+    if task["spec"]["framework"] == DEFAULT_FRAMEWORK {
+        ensure_default_framework(&cluster).await?;
     }
     let how = [("fieldManager", "stoa-run"), ("fieldValidation", "Strict")];
     let path = query(&collection(&cluster, "tasks"), &how);
-    let answer = cluster.send(Ask::post(path, &task)).await;
-    let answer = answer.map_err(|e| cluster.explain(e))?;
-    output::warn(&answer.warnings);
-    let name = answer.value["metadata"]["name"]
+    let response = cluster.send(CliRequest::post(path, &task)).await;
+    let response = response.map_err(|e| cluster.explain(e))?;
+    output::warn(&response.warnings);
+    let name = response.value["metadata"]["name"]
         .as_str()
         .unwrap_or_default();
     if args.detach {
         return output::line(&format!("task/{name}"));
     }
     if let Some(words) = inner {
-        let outcome = terminal::talk(&cluster, name, &words, ends).await;
+        let outcome = terminal::run_interactive(&cluster, name, &words, ends).await;
         if args.rm {
             remove(&cluster, name).await?;
         }
         return outcome;
     }
-    // A task that could not be followed to its end goes on.
-    let task = attend(&cluster, name).await?;
+    // If following fails, the task keeps running.
+    let task = follow_until_done(&cluster, name).await?;
     if args.rm {
         remove(&cluster, name).await?;
     }
-    end(name, &task)
+    exit_with_task_status(name, &task)
 }
 
-/// Deletes the task, unless somebody else was quicker.
-async fn remove(cluster: &Cluster, name: &str) -> Outcome {
+/// Deletes the task, if it still exists.
+async fn remove(cluster: &ClusterConnection, name: &str) -> CliResult {
     let options = json!({"apiVersion": "v1", "kind": "DeleteOptions"});
     let path = format!("{}/{name}", collection(cluster, "tasks"));
-    match cluster.send(Ask::delete(path, &options)).await {
+    match cluster.send(CliRequest::delete(path, &options)).await {
         Err(e) if !e.is_not_found() => Err(cluster.explain(e)),
         Ok(_) | Err(_) => Ok(()),
     }
 }
 
-/// Asks the task's agent to stop it.
-async fn stop(cluster: &Cluster, name: &str) -> Outcome {
+/// Stops the task by setting `spec.killed`.
+async fn stop(cluster: &ClusterConnection, name: &str) -> CliResult {
     let path = format!("{}/{name}", collection(cluster, "tasks"));
     let killed = json!({"spec": {"killed": true}});
-    cluster.fetch(Ask::patch(path, MERGE, &killed)).await?;
+    cluster
+        .fetch(CliRequest::patch(path, MERGE, &killed))
+        .await?;
     Ok(())
 }
 
-/// Follows the task to its end. Ctrl-C stops the task, and a second one leaves it to itself.
-async fn attend(cluster: &Cluster, name: &str) -> Outcome<Task> {
+/// Follows the task until it finishes. Ctrl-C stops the task, and a second Ctrl-C exits without
+/// waiting.
+async fn follow_until_done(cluster: &ClusterConnection, name: &str) -> CliResult<Task> {
     let interrupted = runtime::shutdown(false)?;
-    let mut following = Box::pin(Follower::new(cluster, name).end());
+    let mut following = Box::pin(TaskFollower::new(cluster, name).follow_to_end());
     tokio::select! {
         task = &mut following => return task,
         () = interrupted.cancelled() => {}
     }
-    eprintln!("stopping task/{name}; Ctrl-C again leaves it alone");
+    eprintln!("stopping task/{name}; press Ctrl-C again to exit without waiting");
     stop(cluster, name).await?;
     following.await
 }
 
-/// Ends this process as the task has ended.
-fn end(name: &str, task: &Task) -> Outcome {
+/// Converts the task's final status into this process's result.
+fn exit_with_task_status(name: &str, task: &Task) -> CliResult {
     let Some(status) = &task.status else {
         return Ok(());
     };
     let why = explain::because(status);
     match status.exit_code {
-        // One that was stopped for a fault has failed, however it took that.
+        // A task that was stopped because of a fault has failed, even if it exited with 0.
         Some(0) if status.state != TaskState::Failed => Ok(()),
         Some(code @ 1..) => {
-            // The command has said itself why it failed, unless it could not.
+            // The command printed its own error, unless it was killed or could not start.
             if status.signal.is_some() || status.reason.as_deref() == Some("LaunchFailed") {
                 eprintln!("task/{name} is {}{why}", status.state);
             }
-            Err(Failure::exit(u8::try_from(code).unwrap_or(1)))
+            Err(CliError::exit(u8::try_from(code).unwrap_or(1)))
         }
-        Some(_) | None => Err(Failure::new(format!(
+        Some(_) | None => Err(CliError::new(format!(
             "task/{name} is {}{why}",
             status.state
         ))),
     }
 }
 
-/// Makes the framework and the pool for tasks that name none, where they are missing.
-async fn settle(cluster: &Cluster) -> Outcome {
+/// Creates the default framework and pool if they do not exist.
+async fn ensure_default_framework(cluster: &ClusterConnection) -> CliResult {
     let frameworks = collection(cluster, "frameworks");
-    let known = format!("{frameworks}/{HOME}");
+    let known = format!("{frameworks}/{DEFAULT_FRAMEWORK}");
     if cluster.find(&known).await?.is_some() {
         return Ok(());
     }
     let pools = format!("/apis/{API_VERSION}/resourcepools");
-    if cluster.find(&format!("{pools}/{HOME}")).await?.is_none() {
-        make(cluster, &pools, "ResourcePool", &json!({})).await?;
+    if cluster
+        .find(&format!("{pools}/{DEFAULT_FRAMEWORK}"))
+        .await?
+        .is_none()
+    {
+        create_default(cluster, &pools, "ResourcePool", &json!({})).await?;
     }
-    make(cluster, &frameworks, "Framework", &json!({"pool": HOME})).await
+    create_default(
+        cluster,
+        &frameworks,
+        "Framework",
+        &json!({"pool": DEFAULT_FRAMEWORK}),
+    )
+    .await
 }
 
-async fn make(cluster: &Cluster, path: &str, kind: &str, spec: &Value) -> Outcome {
+async fn create_default(
+    cluster: &ClusterConnection,
+    path: &str,
+    kind: &str,
+    spec: &Value,
+) -> CliResult {
     let object = json!({
-        "apiVersion": API_VERSION, "kind": kind, "metadata": {"name": HOME}, "spec": spec,
+        "apiVersion": API_VERSION, "kind": kind, "metadata": {"name": DEFAULT_FRAMEWORK}, "spec": spec,
     });
     let path = query(path, &[("fieldManager", "stoa-run")]);
-    match cluster.send(Ask::post(path, &object)).await {
+    match cluster.send(CliRequest::post(path, &object)).await {
         Ok(_) => Ok(()),
-        // Somebody else has made it at the same time.
-        Err(Refused::Status(denial)) if denial.code == 409 => Ok(()),
+        // Another client created it concurrently.
+        Err(ApiRequestError::Status(denial)) if denial.code == 409 => Ok(()),
         Err(e) => Err(cluster
             .explain(e)
-            .hint("name a framework that you may use: --framework NAME")),
+            .hint("use --framework NAME to select a framework that you have access to")),
     }
 }
 
-fn collection(cluster: &Cluster, plural: &str) -> String {
+fn collection(cluster: &ClusterConnection, plural: &str) -> String {
     let namespace = &cluster.namespace;
     format!("/apis/{API_VERSION}/namespaces/{namespace}/{plural}")
 }
@@ -199,7 +217,11 @@ mod tests {
                 "spec": {"framework": "f"}, "status": status,
             });
             let task = serde_json::from_value(task).unwrap();
-            assert_eq!(end("t", &task).is_ok(), is_well, "{status}");
+            assert_eq!(
+                exit_with_task_status("t", &task).is_ok(),
+                is_well,
+                "{status}"
+            );
         }
     }
 }

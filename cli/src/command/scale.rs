@@ -3,9 +3,9 @@
 use serde_json::json;
 
 use crate::apply::MERGE;
-use crate::cluster::{Ask, query};
-use crate::connect::Connect;
-use crate::exit::{Failure, Outcome};
+use crate::cluster::{CliRequest, query};
+use crate::connect::ConnectionFlags;
+use crate::exit::{CliError, CliResult};
 use crate::kinds::Kinds;
 use crate::{output, target};
 
@@ -15,36 +15,36 @@ pub(crate) struct Args {
     /// KIND NAME or KIND/NAME...
     #[arg(required = true, value_name = "KIND[/NAME]")]
     words: Vec<String>,
-    /// How many there shall be
+    /// Desired number of replicas
     #[arg(long, value_name = "N")]
     replicas: u32,
-    /// Only if there are so many now
+    /// Scale only if this is the current number of replicas
     #[arg(long, value_name = "N")]
     current_replicas: Option<u32>,
-    /// Only ask the server what would happen
+    /// Do a server-side dry run
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectionFlags,
 }
 
 /// Runs `scale`.
-pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.clone().or(outer).cluster().await?;
     let kinds = Kinds::of(&cluster).await?;
     for (kind, name) in target::named(&kinds, &args.words)? {
         let path = format!("{}/scale", kind.object(&cluster.namespace, &name));
         let mut patch = json!({"spec": {"replicas": args.replicas}});
         if let Some(expected) = args.current_replicas {
-            let now = cluster.fetch(Ask::get(&path)).await?;
+            let now = cluster.fetch(CliRequest::get(&path)).await?;
             if now["spec"]["replicas"] != expected {
-                return Err(Failure::new(format!(
+                return Err(CliError::new(format!(
                     "{}/{name} has {} replicas, not {expected}",
                     kind.label(),
                     now["spec"]["replicas"]
                 )));
             }
-            // If somebody else scales in between, this fails.
+            // Fail if another client scales the object concurrently.
             let version = now["metadata"]["resourceVersion"].clone();
             patch["metadata"] = json!({"resourceVersion": version});
         }
@@ -52,9 +52,9 @@ pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
         if args.dry_run {
             path = query(&path, &[("dryRun", "All")]);
         }
-        let answer = cluster.send(Ask::patch(path, MERGE, &patch)).await;
-        let answer = answer.map_err(|e| cluster.explain(e))?;
-        output::warn(&answer.warnings);
+        let response = cluster.send(CliRequest::patch(path, MERGE, &patch)).await;
+        let response = response.map_err(|e| cluster.explain(e))?;
+        output::warn(&response.warnings);
         let suffix = if args.dry_run {
             " (server dry run)"
         } else {

@@ -1,35 +1,35 @@
-//! `stoa secrets rotate`: everything that is encrypted in the store gets a new key.
+//! `stoa secrets rotate`: re-encrypts all encrypted data in the store with a new key.
 
 use clap::Subcommand;
 use serde_json::{Value, json};
 
-use crate::cluster::Ask;
-use crate::connect::Connect;
-use crate::exit::Outcome;
+use crate::cluster::CliRequest;
+use crate::connect::ConnectionFlags;
+use crate::exit::CliResult;
 use crate::output;
 
 const PATH: &str = "/apis/stoa.dev/v1/datakeys";
 
-/// What to do with secrets at rest.
+/// Flags of `secrets`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    action: Action,
+    action: SecretsCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Action {
-    /// Encrypt all Secrets in the store with a new key, while the cluster works on
+enum SecretsCommand {
+    /// Re-encrypt all Secrets in the store with a new key, without downtime
     Rotate {
         #[command(flatten)]
-        connect: Connect,
+        connect: ConnectionFlags,
     },
 }
 
 /// Runs `secrets`.
-pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
-    let Action::Rotate { connect } = args.action;
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
+    let SecretsCommand::Rotate { connect } = args.action;
     let cluster = connect.or(outer).cluster().await?;
-    let answer: Value = cluster.fetch(Ask::post(PATH, &json!({}))).await?;
-    output::line(answer["message"].as_str().unwrap_or("rotated"))
+    let response: Value = cluster.fetch(CliRequest::post(PATH, &json!({}))).await?;
+    output::line(response["message"].as_str().unwrap_or("rotated"))
 }

@@ -1,4 +1,4 @@
-//! `stoa simulate`: the real controllers on virtual time. No cluster is asked, and none is changed.
+//! `stoa simulate`: runs the real controllers in virtual time, without a cluster.
 
 mod table;
 
@@ -6,68 +6,68 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 
-use controllers::sim::replay::{self, Machines, Plan, Trace};
+use controllers::sim::replay::{self, HostTrace, ReplayPlan, TaskTrace};
 use flate2::read::MultiGzDecoder;
 use manifests::decode;
 use manifests::duration::Span;
 use serde_json::json;
 
-use crate::exit::{Failure, Outcome};
-use crate::output::{self, Form};
+use crate::exit::{CliError, CliResult};
+use crate::output::{self, OutputFormat};
 
-/// Longest line of a trace: theirs have some hundred bytes.
+/// Maximum length of a trace line. Real ones have a few hundred bytes.
 const LINE_MAX: u64 = 64 << 10;
 
-/// Longest file of manifests.
+/// Maximum size of a manifest file.
 const MANIFESTS_MAX: u64 = 256 << 20;
 
-/// The first bytes of a file that gzip made.
+/// The gzip magic number.
 const GZIP: [u8; 2] = [0x1f, 0x8b];
 
 /// Flags of `simulate`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Manifests, documents of the kind Simulation, and tables `task_events` of Google's cluster traces; as they are or
-    /// packed by gzip; - for standard input
+    /// Manifests, Simulation documents, or `task_events` tables of Google's cluster traces,
+    /// optionally gzipped; - reads standard input
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// A table `machine_events` of such a trace
+    /// The `machine_events` table of a Google cluster trace
     #[arg(long, value_name = "FILE")]
     machines: Vec<PathBuf>,
-    /// Take no more tasks than this from a trace
+    /// Maximum number of tasks to read from a trace
     #[arg(long, default_value_t = 100_000, value_name = "COUNT")]
     tasks: usize,
-    /// End after this time of the simulated cluster [default: when nothing more happens]
+    /// Stop after this much simulated time [default: when no events remain]
     #[arg(long, value_name = "TIME")]
     until: Option<Span>,
-    /// Form of the report: json, yaml or jsonpath=TEMPLATE
+    /// Output format: json, yaml or jsonpath=TEMPLATE
     #[arg(short, long, value_name = "FORM")]
-    output: Option<Form>,
-    /// Draw the report into this file
+    output: Option<OutputFormat>,
+    /// Write the report as an SVG chart to this file
     #[arg(long, value_name = "FILE")]
     svg: Option<PathBuf>,
 }
 
 /// Runs `simulate`.
-pub(crate) fn run(args: &Args) -> Outcome {
-    let mut plan = Plan::default();
+pub(crate) fn run(args: &Args) -> CliResult {
+    let mut plan = ReplayPlan::default();
     for file in &args.files {
         read(&mut plan, file, args.tasks)?;
     }
     for file in &args.machines {
-        let mut machines = Machines::default();
-        lines(open(file)?, file, |line| machines.line(line))?;
-        machines.enter(&mut plan);
+        let mut hosts = HostTrace::default();
+        lines(open(file)?, file, |line| hosts.line(line))?;
+        hosts.enter(&mut plan);
     }
     if let Some(until) = args.until {
         plan.stop_at(until);
     }
-    let report = replay::run(plan).map_err(|fault| Failure::new(fault.to_string()))?;
+    let report = replay::run(plan).map_err(|fault| CliError::new(fault.to_string()))?;
     for note in &report.notes {
         eprintln!("note: {note}");
     }
     if let Some(file) = &args.svg {
-        let unwritten = || Failure::new(format!("{} cannot be written", file.display()));
+        let unwritten = || CliError::new(format!("{} cannot be written", file.display()));
         std::fs::write(file, report.svg()).map_err(|e| unwritten().because(e))?;
     }
     match &args.output {
@@ -76,16 +76,16 @@ pub(crate) fn run(args: &Args) -> Outcome {
     }
 }
 
-/// Takes in a file of manifests, or a trace: the first line tells which.
-fn read(plan: &mut Plan, file: &Path, tasks: usize) -> Outcome {
+/// Reads a manifest file or a trace, detected from the first line.
+fn read(plan: &mut ReplayPlan, file: &Path, tasks: usize) -> CliResult {
     let mut text = open(file)?;
     let start = text.fill_buf().map_err(|e| unreadable(file).because(e))?;
     let first = start
         .split(|byte| *byte == b'\n')
         .next()
         .unwrap_or_default();
-    if Trace::is_one(&String::from_utf8_lossy(first)) {
-        let mut trace = Trace::new(tasks);
+    if TaskTrace::is_one(&String::from_utf8_lossy(first)) {
+        let mut trace = TaskTrace::new(tasks);
         lines(text, file, |line| trace.line(line))?;
         trace.enter(plan);
         return Ok(());
@@ -104,12 +104,12 @@ fn read(plan: &mut Plan, file: &Path, tasks: usize) -> Outcome {
         return Ok(());
     }
     let problems = problems.iter().map(ToString::to_string);
-    Err(Failure::new(format!("{} cannot be used", file.display()))
+    Err(CliError::new(format!("{} cannot be used", file.display()))
         .hint(problems.collect::<Vec<_>>().join("\n")))
 }
 
-/// Opens a file, and unpacks it if gzip made it.
-fn open(file: &Path) -> Outcome<Box<dyn BufRead>> {
+/// Opens a file, decompressing it if it is gzipped.
+fn open(file: &Path) -> CliResult<Box<dyn BufRead>> {
     let bytes: Box<dyn Read> = if file.as_os_str() == "-" {
         Box::new(std::io::stdin())
     } else {
@@ -124,12 +124,12 @@ fn open(file: &Path) -> Outcome<Box<dyn BufRead>> {
     })
 }
 
-/// Gives every line to `take`. Empty ones say nothing.
+/// Calls `take` for each non-empty line.
 fn lines(
     mut text: Box<dyn BufRead>,
     file: &Path,
     mut take: impl FnMut(&str) -> Result<(), String>,
-) -> Outcome {
+) -> CliResult {
     let mut line = Vec::new();
     for number in 1_u64.. {
         line.clear();
@@ -140,14 +140,14 @@ fn lines(
         let line = String::from_utf8_lossy(&line);
         if !line.trim().is_empty() {
             let place = format!("{}, line {number}", file.display());
-            take(&line).map_err(|fault| Failure::new(format!("{place}: {fault}")))?;
+            take(&line).map_err(|fault| CliError::new(format!("{place}: {fault}")))?;
         }
     }
     Ok(())
 }
 
-fn unreadable(file: &Path) -> Failure {
-    Failure::new(format!("{} cannot be read", file.display()))
+fn unreadable(file: &Path) -> CliError {
+    CliError::new(format!("{} cannot be read", file.display()))
 }
 
 #[cfg(test)]
@@ -174,16 +174,16 @@ mod tests {
     }
 
     #[test]
-    fn traces_are_unpacked_and_drawn_beside_machines_from_manifests() {
-        let folder = tempfile::tempdir().unwrap();
-        let (trace, cluster) = (folder.path().join("t.csv.gz"), folder.path().join("c.yaml"));
+    fn traces_are_unpacked_and_drawn_with_agents_from_manifests() {
+        let dir = tempfile::tempdir().unwrap();
+        let (trace, cluster) = (dir.path().join("t.csv.gz"), dir.path().join("c.yaml"));
         let mut packed = GzEncoder::new(File::create(&trace).unwrap(), Compression::fast());
         packed.write_all(TASKS.as_bytes()).unwrap();
         packed.finish().unwrap();
         let text = "apiVersion: stoa.dev/v1\nkind: Simulation\nmetadata: {name: s}\n\
             spec: {agents: [{name: n, resources: {cpus: 64, mem: 256Gi}}]}\n";
         std::fs::write(&cluster, text).unwrap();
-        let svg = folder.path().join("r.svg");
+        let svg = dir.path().join("r.svg");
         let args = Args {
             svg: Some(svg.clone()),
             ..args(&[&trace, &cluster])
@@ -194,13 +194,13 @@ mod tests {
 
     #[test]
     fn a_broken_file_is_named_with_its_line() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         for (text, part) in [
             (format!("{TASKS}what is this\n"), "line 4"),
             ("kind: Task\n".to_owned(), "cannot be used"),
-            (String::new(), "no machines"),
+            (String::new(), "no agents"),
         ] {
-            let file = folder.path().join("f");
+            let file = dir.path().join("f");
             std::fs::write(&file, text).unwrap();
             let failure = run(&args(&[&file])).unwrap_err();
             assert!(failure.text().contains(part), "{}", failure.text());

@@ -1,57 +1,57 @@
-//! `stoa snapshot`: the whole cluster's objects in a file, and a new cluster made from it.
+//! `stoa snapshot`: backs up all objects to a file, and restores a new cluster from it.
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use apiserver::backup::{self, Restore, Summary};
+use apiserver::backup::{self, BackupSummary, RestoreTarget};
 use clap::Subcommand;
 use futures::TryStreamExt;
 use tokio::fs::File;
 use tokio::io::AsyncWriteExt;
 
-use crate::connect::Connect;
-use crate::exit::{Failure, Outcome};
+use crate::connect::ConnectionFlags;
+use crate::exit::{CliError, CliResult};
 use crate::{output, server};
 
-/// What to do with snapshots.
+/// Flags of `snapshot`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    action: Action,
+    action: SnapshotCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Action {
-    /// Write all objects of a running cluster, as of one revision, into a file
+enum SnapshotCommand {
+    /// Save all objects of a running cluster, at one revision, to a file
     Save {
-        /// The file
+        /// Snapshot file to write
         #[arg(value_name = "FILE")]
         file: PathBuf,
-        /// Replace the file if it is there
+        /// Overwrite the file if it exists
         #[arg(long)]
         overwrite: bool,
         #[command(flatten)]
-        connect: Connect,
+        connect: ConnectionFlags,
     },
-    /// Read a snapshot whole and say what it holds
+    /// Check the integrity of a snapshot and print a summary
     Verify {
-        /// The file
+        /// Snapshot file
         #[arg(value_name = "FILE")]
         file: PathBuf,
     },
-    /// Make a replica of a new cluster from a snapshot; its server is started afterwards
+    /// Initialize a replica of a new cluster from a snapshot; start its server afterwards
     Restore {
-        /// The file; the same one for every replica
+        /// Snapshot file; use the same one for every replica
         #[arg(value_name = "FILE")]
         file: PathBuf,
-        /// Data directory of the server; it must not hold a store yet
+        /// Data directory of the server; must not contain a store yet
         #[arg(long, value_name = "DIR")]
         data_dir: PathBuf,
         /// Name of the replica
         #[arg(long, default_value = "s1", value_name = "NAME")]
         name: String,
-        /// All replicas of the new cluster by name and peer address, this one included
+        /// Names and peer addresses of all replicas of the new cluster, including this one
         #[arg(
             long,
             required = true,
@@ -59,32 +59,33 @@ enum Action {
             value_name = "NAME=HOST:PORT"
         )]
         initial_cluster: Vec<String>,
-        /// A word that differs when the same file is restored into the same members again
+        /// Token that identifies the new cluster; change it when restoring the same file to the
+        /// same members again
         #[arg(long, default_value = "stoa", value_name = "WORD")]
         initial_cluster_token: String,
     },
 }
 
 /// Runs `snapshot`.
-pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     match args.action {
-        Action::Save {
+        SnapshotCommand::Save {
             file,
             overwrite,
             connect,
         } => save(&file, overwrite, connect.or(outer)).await,
-        Action::Verify { file } => {
+        SnapshotCommand::Verify { file } => {
             let summary = verified(&file)?;
-            told("is whole", &file, &summary)
+            print_summary("is valid", &file, &summary)
         }
-        Action::Restore {
+        SnapshotCommand::Restore {
             file,
             data_dir,
             name,
             initial_cluster,
             initial_cluster_token,
         } => {
-            let to = Restore {
+            let to = RestoreTarget {
                 data_dir,
                 initial: server::members(&initial_cluster, &name)?,
                 name,
@@ -95,10 +96,10 @@ pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
     }
 }
 
-async fn save(file: &Path, overwrite: bool, connect: Connect) -> Outcome {
+async fn save(file: &Path, overwrite: bool, connect: ConnectionFlags) -> CliResult {
     if file.exists() && !overwrite {
-        return Err(Failure::new(format!("{} is there already", file.display()))
-            .hint("name another file, or replace it with --overwrite"));
+        return Err(CliError::new(format!("{} already exists", file.display()))
+            .hint("choose another file, or pass --overwrite"));
     }
     let mut part = file.as_os_str().to_owned();
     part.push(".part");
@@ -112,23 +113,23 @@ async fn save(file: &Path, overwrite: bool, connect: Connect) -> Outcome {
         Ok(summary)
     };
     match saved.await {
-        Ok(summary) => told("saved", file, &summary),
+        Ok(summary) => print_summary("saved", file, &summary),
         Err(failure) => {
-            // Nobody must take an incomplete file for a snapshot.
+            // Remove the partial file, so that it is not mistaken for a snapshot.
             fs::remove_file(&part).ok();
             Err(failure)
         }
     }
 }
 
-/// Streams the cluster's snapshot into the file, durably.
-async fn fetch(connect: &Connect, part: &Path) -> Outcome {
+/// Streams the cluster's snapshot to the file and fsyncs it.
+async fn fetch(connect: &ConnectionFlags, part: &Path) -> CliResult {
     let cluster = connect.cluster().await?;
-    let answer = cluster.stream(backup::PATH).await;
-    let mut chunks = answer.map_err(|refused| cluster.explain(refused))?;
+    let response = cluster.stream(backup::PATH).await;
+    let mut chunks = response.map_err(|refused| cluster.explain(refused))?;
     let mut out = File::create(part).await.map_err(unwritable(part))?;
     let broken = |error: io::Error| {
-        Failure::new("the server broke off while it sent the snapshot").because(error)
+        CliError::new("the connection was lost while downloading the snapshot").because(error)
     };
     while let Some(chunk) = chunks.try_next().await.map_err(broken)? {
         out.write_all(&chunk).await.map_err(unwritable(part))?;
@@ -141,33 +142,33 @@ fn sync_dir_of(file: &Path) -> io::Result<()> {
     fs::File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
 }
 
-fn unwritable(path: &Path) -> impl Fn(io::Error) -> Failure + use<> {
+fn unwritable(path: &Path) -> impl Fn(io::Error) -> CliError + use<> {
     let path = path.display().to_string();
-    move |error| Failure::new(format!("{path} cannot be written")).because(error)
+    move |error| CliError::new(format!("{path} cannot be written")).because(error)
 }
 
-fn verified(file: &Path) -> Outcome<Summary> {
+fn verified(file: &Path) -> CliResult<BackupSummary> {
     backup::verify(file).map_err(|error| {
-        Failure::new(format!("{} is not a good snapshot", file.display()))
+        CliError::new(format!("{} is not a valid snapshot", file.display()))
             .because(error)
             .hint("use another copy of it, or an older snapshot")
     })
 }
 
-fn restore(file: &Path, to: &Restore) -> Outcome {
+fn restore(file: &Path, to: &RestoreTarget) -> CliResult {
     let summary = backup::restore(file, to).map_err(|error| {
-        Failure::new(format!(
-            "{} cannot be made from {}",
+        CliError::new(format!(
+            "cannot restore {} from {}",
             to.data_dir.display(),
             file.display()
         ))
         .because(error)
     })?;
-    told("restored", file, &summary)
+    print_summary("restored", file, &summary)
 }
 
-fn told(done: &str, file: &Path, summary: &Summary) -> Outcome {
-    let Summary {
+fn print_summary(done: &str, file: &Path, summary: &BackupSummary) -> CliResult {
+    let BackupSummary {
         revision,
         items,
         bytes,

@@ -1,61 +1,61 @@
-//! `stoa token create`: a join token, made by the cluster or beside its CA.
+//! `stoa token create`: creates a join token, through the API or locally with the CA key.
 
 use std::path::{Path, PathBuf};
 
-use apiserver::pki::Authority;
+use apiserver::pki::ClusterCa;
 use clap::{Subcommand, ValueEnum};
 use manifests::duration::Span;
 use manifests::token::JoinRole;
 use serde_json::json;
 
-use crate::cluster::Ask;
-use crate::connect::Connect;
-use crate::exit::{Failure, Outcome};
+use crate::cluster::CliRequest;
+use crate::connect::ConnectionFlags;
+use crate::exit::{CliError, CliResult};
 use crate::{ambient, output};
 
 const PATH: &str = "/apis/stoa.dev/v1/jointokens";
 
-/// Where `stoa up` keeps the CA. A token is made there as long as nobody names a cluster.
-const NEAR: &str = "stoa-data/pki";
+/// The CA directory of `stoa up`. Tokens are signed with it unless a flag selects a cluster.
+const LOCAL_PKI_DIR: &str = "stoa-data/pki";
 
 const HOUR_S: u64 = 60 * 60;
 
-/// What to do with tokens.
+/// Flags of `token`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    action: Action,
+    action: TokenCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Action {
-    /// Make a token with which agents or one server may join
-    Create(Create),
+enum TokenCommand {
+    /// Create a join token for agents or for one server
+    Create(TokenCreateArgs),
 }
 
 #[derive(Debug, clap::Args)]
-struct Create {
-    /// Who may join with it: any number of agents, or one server
+struct TokenCreateArgs {
+    /// Role of the token: any number of agents, or one server, can join with it
     #[arg(long, default_value = "agent", value_name = "ROLE")]
-    role: Role,
-    /// Folder of the cluster CA (ca.crt, ca.key), to make the token without a server
-    /// [default: stoa-data/pki if it exists, else the cluster makes the token]
+    role: JoinRoleArg,
+    /// Directory of the cluster CA (ca.crt, ca.key), to sign the token without a server [default:
+    /// stoa-data/pki if it exists; otherwise the server signs it]
     #[arg(long, value_name = "DIR")]
     pki_dir: Option<PathBuf>,
-    /// How long it is good for [default: 24h for agents, 1h for a server]
+    /// Lifetime of the token [default: 24h for agents, 1h for a server]
     #[arg(long, value_name = "TIME")]
     ttl: Option<Span>,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectionFlags,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Role {
+enum JoinRoleArg {
     Agent,
     Server,
 }
 
-impl Role {
+impl JoinRoleArg {
     const fn joins(self) -> JoinRole {
         match self {
             Self::Agent => JoinRole::Agent,
@@ -63,7 +63,7 @@ impl Role {
         }
     }
 
-    const fn usual_s(self) -> u64 {
+    const fn default_ttl_s(self) -> u64 {
         match self {
             Self::Agent => 24 * HOUR_S,
             Self::Server => HOUR_S,
@@ -72,40 +72,40 @@ impl Role {
 }
 
 /// Runs `token`.
-pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
-    let Action::Create(create) = args.action;
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
+    let TokenCommand::Create(create) = args.action;
     let lasts_s = create
         .ttl
-        .map_or(create.role.usual_s(), |ttl| ttl.ms() / 1_000);
+        .map_or(create.role.default_ttl_s(), |ttl| ttl.ms() / 1_000);
     let connect = create.connect.or(outer);
     let names_cluster =
         connect.kubeconfig.is_some() || connect.context.is_some() || !connect.servers.is_empty();
-    let near = Path::new(NEAR);
+    let near = Path::new(LOCAL_PKI_DIR);
     let near = (!names_cluster && near.join("ca.key").is_file()).then(|| near.to_path_buf());
-    if let Some(folder) = create.pki_dir.or(near) {
-        return output::line(&beside(&folder, create.role, lasts_s)?);
+    if let Some(dir) = create.pki_dir.or(near) {
+        return output::line(&sign_locally(&dir, create.role, lasts_s)?);
     }
     let body = json!({"role": create.role.joins().as_str(), "ttlSeconds": lasts_s});
-    let answer = connect
+    let response = connect
         .cluster()
         .await?
-        .fetch(Ask::post(PATH, &body))
+        .fetch(CliRequest::post(PATH, &body))
         .await?;
-    match answer["status"]["token"].as_str() {
+    match response["status"]["token"].as_str() {
         Some(token) => output::line(token),
-        None => Err(Failure::new("the server answered without a token")),
+        None => Err(CliError::new("the server's response contains no token")),
     }
 }
 
-/// A token made with the key in this folder.
-fn beside(folder: &Path, role: Role, lasts_s: u64) -> Outcome<String> {
-    let unusable = || Failure::new(format!("{} holds no usable CA", folder.display()));
-    let authority = Authority::load(folder)
+/// Signs a token with the CA key in this directory.
+fn sign_locally(dir: &Path, role: JoinRoleArg, lasts_s: u64) -> CliResult<String> {
+    let unusable = || CliError::new(format!("{} contains no usable CA", dir.display()));
+    let ca = ClusterCa::load(dir)
         .map_err(|e| unusable().because(e))?
-        .ok_or_else(|| unusable().hint("name the folder of ca.crt and ca.key with --pki-dir"))?;
+        .ok_or_else(|| unusable().hint("pass the directory of ca.crt and ca.key with --pki-dir"))?;
     let now_s = ambient::now_s();
     let expires_s = now_s.saturating_add(lasts_s);
-    // A part of the dice: what makes each token different.
-    let dice = u32::try_from(ambient::random() & u128::from(u32::MAX)).unwrap_or(0);
-    Ok(authority.mint(role.joins(), (now_s, expires_s), dice))
+    // The random nonce makes each token unique.
+    let nonce = u32::try_from(ambient::random() & u128::from(u32::MAX)).unwrap_or(0);
+    Ok(ca.mint(role.joins(), (now_s, expires_s), nonce))
 }

@@ -7,33 +7,33 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use manifests::wire::{Usage, UsageList};
+use manifests::wire::{ResourceUsageSample, UsageList};
 
-use crate::cluster::{Ask, Cluster};
-use crate::connect::Connect;
-use crate::exit::{Failure, Outcome};
+use crate::cluster::{CliRequest, ClusterConnection};
+use crate::connect::ConnectionFlags;
+use crate::exit::{CliError, CliResult};
 use crate::output::{self, Grid};
 
 /// Flags of `top`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Of what
+    /// What to show usage for
     #[arg(value_name = "agents|tasks|pools|frameworks")]
-    of: Of,
-    /// Tasks or frameworks of all namespaces
+    of: TopKind,
+    /// Show tasks or frameworks in all namespaces
     #[arg(short = 'A', long)]
     all_namespaces: bool,
-    /// What comes first
+    /// Sort order
     #[arg(long, value_name = "ORDER", default_value = "name")]
-    sort_by: Order,
+    sort_by: TopSortOrder,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectionFlags,
 }
 
-/// Whose usage is shown.
+/// The kind of object to show usage for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Of {
-    /// Machines.
+enum TopKind {
+    /// Agents.
     #[value(alias = "agent", alias = "ag")]
     Agents,
     /// Running tasks.
@@ -42,45 +42,47 @@ enum Of {
     /// Pools: share, quota and waiting tasks.
     #[value(alias = "pool", alias = "resourcepools", alias = "resourcepool")]
     Pools,
-    /// Frameworks: what their tasks use, and who waits.
+    /// Frameworks: resource usage and waiting tasks.
     #[value(alias = "framework", alias = "fw")]
     Frameworks,
 }
 
-/// What comes first.
+/// The sort order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Order {
+enum TopSortOrder {
     /// By name.
     Name,
-    /// The most processor time.
+    /// By CPU usage, highest first.
     Cpu,
-    /// The most memory.
+    /// By memory usage, highest first.
     Memory,
 }
 
-/// Time between the two measurements that tell the rates.
-const BETWEEN: Duration = Duration::from_secs(1);
+/// Interval between the two samples from which rates are computed.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs `top`.
-pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.clone().or(outer).cluster().await?;
     match args.of {
-        Of::Agents => measured(&args, &cluster, true).await,
-        Of::Tasks => measured(&args, &cluster, false).await,
-        Of::Pools => shares::pools(&cluster, args.sort_by).await,
-        Of::Frameworks => shares::frameworks(&cluster, args.all_namespaces, args.sort_by).await,
+        TopKind::Agents => print_usage(&args, &cluster, true).await,
+        TopKind::Tasks => print_usage(&args, &cluster, false).await,
+        TopKind::Pools => shares::pools(&cluster, args.sort_by).await,
+        TopKind::Frameworks => {
+            shares::frameworks(&cluster, args.all_namespaces, args.sort_by).await
+        }
     }
 }
 
-/// What machines, or else tasks, use of processors, memory and disks.
-async fn measured(args: &Args, cluster: &Cluster, of_agents: bool) -> Outcome {
+/// Prints the CPU, memory and disk usage of agents or tasks.
+async fn print_usage(args: &Args, cluster: &ClusterConnection, of_agents: bool) -> CliResult {
     let path = if of_agents || args.all_namespaces {
         "/apis/stoa.dev/v1/usage".to_owned()
     } else {
         format!("/apis/stoa.dev/v1/namespaces/{}/usage", cluster.namespace)
     };
     let before = measure(cluster, &path).await?;
-    tokio::time::sleep(BETWEEN).await;
+    tokio::time::sleep(SAMPLE_INTERVAL).await;
     let now = measure(cluster, &path).await?;
     let mut rows = if of_agents {
         agents(&before, &now)
@@ -88,9 +90,9 @@ async fn measured(args: &Args, cluster: &Cluster, of_agents: bool) -> Outcome {
         tasks(&before, &now, args.all_namespaces)
     };
     match args.sort_by {
-        Order::Name => rows.sort_by(|one, other| one.names.cmp(&other.names)),
-        Order::Cpu => rows.sort_by_key(|row| Reverse(row.rates.cpu_us)),
-        Order::Memory => rows.sort_by_key(|row| Reverse(row.rates.memory_bytes)),
+        TopSortOrder::Name => rows.sort_by(|one, other| one.names.cmp(&other.names)),
+        TopSortOrder::Cpu => rows.sort_by_key(|row| Reverse(row.rates.cpu_us)),
+        TopSortOrder::Memory => rows.sort_by_key(|row| Reverse(row.rates.memory_bytes)),
     }
     for agent in now.agents {
         if let Some(problem) = agent.problem {
@@ -110,22 +112,22 @@ async fn measured(args: &Args, cluster: &Cluster, of_agents: bool) -> Outcome {
     output::line(&grid.text())
 }
 
-async fn measure(cluster: &Cluster, path: &str) -> Outcome<UsageList> {
-    let value = cluster.fetch(Ask::get(path)).await?;
+async fn measure(cluster: &ClusterConnection, path: &str) -> CliResult<UsageList> {
+    let value = cluster.fetch(CliRequest::get(path)).await?;
     serde_json::from_value(value)
-        .map_err(|e| Failure::new("the server's answer is not understood").because(e))
+        .map_err(|e| CliError::new("cannot decode the server's response").because(e))
 }
 
-/// A line of the table. Processor time and bytes are those of a second.
+/// A table row. CPU time and I/O are per second.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Row {
+struct UsageRow {
     names: Vec<String>,
-    rates: Usage,
+    rates: ResourceUsageSample,
 }
 
-impl Row {
+impl UsageRow {
     fn cells(self) -> Vec<String> {
-        let Usage {
+        let ResourceUsageSample {
             cpu_us,
             memory_bytes,
             read_bytes,
@@ -138,7 +140,7 @@ impl Row {
     }
 }
 
-/// In binary units, with three digits or fewer where that can be.
+/// Formats a size in binary units, with at most four digits.
 fn size(bytes: u64) -> String {
     let units = ["", "Ki", "Mi", "Gi", "Ti"];
     let mut rest = bytes;
@@ -151,43 +153,47 @@ fn size(bytes: u64) -> String {
     format!("{rest}Pi")
 }
 
-fn agents(before: &UsageList, now: &UsageList) -> Vec<Row> {
+fn agents(before: &UsageList, now: &UsageList) -> Vec<UsageRow> {
     let before = before.agents.iter();
     let before: BTreeMap<&str, _> = before.map(|one| (one.agent.as_str(), one)).collect();
     let known = now.agents.iter().filter(|one| one.problem.is_none());
     let rows = known.filter_map(|one| {
         let earlier = before.get(one.agent.as_str())?;
         let passed_us = one.at_us.saturating_sub(earlier.at_us);
-        Some(Row {
+        Some(UsageRow {
             names: vec![one.agent.clone()],
-            rates: rates(earlier.machine, one.machine, passed_us)?,
+            rates: rates(earlier.host, one.host, passed_us)?,
         })
     });
     rows.collect()
 }
 
-fn tasks(before: &UsageList, now: &UsageList, with_namespace: bool) -> Vec<Row> {
-    let runs = |list: &UsageList| -> BTreeMap<(String, String, u32), (String, i64, Usage)> {
-        let all = list.agents.iter().flat_map(|agent| {
-            agent.tasks.iter().map(|task| {
-                let run = (task.namespace.clone(), task.name.clone(), task.attempt);
-                (run, (agent.agent.clone(), agent.at_us, task.usage))
-            })
-        });
-        all.collect()
-    };
+fn tasks(before: &UsageList, now: &UsageList, with_namespace: bool) -> Vec<UsageRow> {
+    let runs =
+        |list: &UsageList| -> BTreeMap<(String, String, u32), (String, i64, ResourceUsageSample)> {
+            let all = list.agents.iter().flat_map(|agent| {
+                agent.tasks.iter().map(|task| {
+                    let run = (task.namespace.clone(), task.name.clone(), task.attempt);
+                    (run, (agent.agent.clone(), agent.at_us, task.usage))
+                })
+            });
+            all.collect()
+        };
     let before = runs(before);
     let rows = runs(now).into_iter().filter_map(|(run, now)| {
         let (agent, at_us, usage) = now;
-        // A run that has just begun is counted from nothing, a second ago.
+        // Treat a run that has just started as having had zero usage one second ago.
         let earlier = before.get(&run);
-        let (since_us, earlier) = earlier
-            .map_or((at_us.saturating_sub(1_000_000), Usage::default()), |run| {
-                (run.1, run.2)
-            });
+        let (since_us, earlier) = earlier.map_or(
+            (
+                at_us.saturating_sub(1_000_000),
+                ResourceUsageSample::default(),
+            ),
+            |run| (run.1, run.2),
+        );
         let (namespace, name, _) = run;
         let names = [namespace, name, agent].into_iter();
-        Some(Row {
+        Some(UsageRow {
             names: names.skip(usize::from(!with_namespace)).collect(),
             rates: rates(earlier, usage, at_us.saturating_sub(since_us))?,
         })
@@ -195,14 +201,18 @@ fn tasks(before: &UsageList, now: &UsageList, with_namespace: bool) -> Vec<Row> 
     rows.collect()
 }
 
-/// What was used in a second between two measurements. None if no time has passed.
-fn rates(before: Usage, now: Usage, passed_us: i64) -> Option<Usage> {
+/// Returns the per-second usage between two samples, or `None` if no time has passed.
+fn rates(
+    before: ResourceUsageSample,
+    now: ResourceUsageSample,
+    passed_us: i64,
+) -> Option<ResourceUsageSample> {
     let passed_us = u128::try_from(passed_us).ok().filter(|time| *time > 0)?;
     let rate = |before: u64, now: u64| {
         let rate = u128::from(now.saturating_sub(before)) * 1_000_000 / passed_us;
         u64::try_from(rate).unwrap_or(u64::MAX)
     };
-    Some(Usage {
+    Some(ResourceUsageSample {
         cpu_us: rate(before.cpu_us, now.cpu_us),
         memory_bytes: now.memory_bytes,
         read_bytes: rate(before.read_bytes, now.read_bytes),
@@ -217,7 +227,7 @@ mod tests {
     use super::*;
 
     fn list(at_us: i64, cpu_us: u64) -> UsageList {
-        let usage = Usage {
+        let usage = ResourceUsageSample {
             cpu_us,
             memory_bytes: 64 << 20,
             read_bytes: cpu_us * 2,
@@ -232,7 +242,7 @@ mod tests {
         let agent = AgentUsage {
             agent: "a1".to_owned(),
             at_us,
-            machine: usage,
+            host: usage,
             tasks: vec![task],
             ..AgentUsage::default()
         };
@@ -240,7 +250,7 @@ mod tests {
         UsageList { agents }
     }
 
-    /// The cells of a row with these names.
+    /// Returns the expected cells of a row with these names.
     fn row<'a>(names: &[&'a str]) -> Vec<&'a str> {
         [names, &["500m", "64Mi", "976Ki", "0"]].concat()
     }
@@ -248,7 +258,7 @@ mod tests {
     #[test]
     fn rates_of_two_measurements() {
         let (before, now) = (list(1_000_000, 500_000), list(3_000_000, 1_500_000));
-        let cells = |rows: Vec<Row>| rows.into_iter().next().unwrap().cells();
+        let cells = |rows: Vec<UsageRow>| rows.into_iter().next().unwrap().cells();
         assert_eq!(cells(agents(&before, &now)), row(&["a1"]));
         assert_eq!(cells(tasks(&before, &now, false)), row(&["web", "a1"]));
         let all = cells(tasks(&before, &now, true));

@@ -2,33 +2,33 @@
 
 use serde_json::{Value, json};
 
-use crate::cluster::Ask;
-use crate::connect::Connect;
-use crate::exit::Outcome;
-use crate::output::{self, Form};
+use crate::cluster::CliRequest;
+use crate::connect::ConnectionFlags;
+use crate::exit::CliResult;
+use crate::output::{self, OutputFormat};
 
 /// Flags of `version`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Only of this program; asks no server
+    /// Show only the client version, without contacting a server
     #[arg(long)]
     client: bool,
-    /// yaml or json
+    /// Output format: yaml or json
     #[arg(short, long, value_name = "FORM")]
-    output: Option<Form>,
+    output: Option<OutputFormat>,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectionFlags,
 }
 
 /// Runs `version`.
-pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let own = env!("CARGO_PKG_VERSION");
     let server = if args.client {
         None
     } else {
         let cluster = args.connect.or(outer).cluster().await;
         match cluster {
-            Ok(cluster) => Some(cluster.fetch(Ask::get("/version")).await),
+            Ok(cluster) => Some(cluster.fetch(CliRequest::get("/version")).await),
             Err(failure) => Some(Err(failure)),
         }
     };

@@ -1,31 +1,31 @@
-//! `stoa wait`, and the one way in which every command waits for an object.
+//! `stoa wait`, and the wait logic that all commands share.
 
 mod goal;
 
-mod patience;
+mod timeout;
 
-use client::Change;
+use client::ListWatchUpdate;
 use futures::StreamExt;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::apply::judge;
-use crate::cluster::{Cluster, JSON, query};
-use crate::connect::Connect;
-use crate::ending::End;
-use crate::exit::{Code, Failure, Outcome};
-use crate::explain::held::held;
-use crate::follow::Feed;
+use super::apply::check_manifests;
+use crate::cluster::{ClusterConnection, JSON, query};
+use crate::connect::ConnectionFlags;
+use crate::exit::{CliError, CliExitCode, CliResult};
+use crate::explain::deletion::blockers;
+use crate::final_state::FinalResult;
+use crate::follow::ChangeFeed;
 use crate::kinds::Kinds;
-use crate::source::{Files, Validation};
-use crate::target::{self, One};
+use crate::source::{FieldValidationArg, ManifestFlags};
+use crate::target::{self, TargetObject};
 use crate::{explain, output};
 
-pub(crate) use goal::{Goal, Verdict};
-pub(crate) use patience::Patience;
+pub(crate) use goal::{GoalStatus, WaitGoal};
+pub(crate) use timeout::WaitTimeout;
 
-/// Objects that are followed at once. Those after them are looked at as soon as one is done.
-const AT_ONCE: usize = 32;
+/// Maximum number of objects that are watched concurrently.
+const CONCURRENCY: usize = 32;
 
 /// Flags of `wait`.
 #[derive(Debug, clap::Args)]
@@ -34,45 +34,45 @@ pub(crate) struct Args {
     #[arg(value_name = "KIND[/NAME]", required_unless_present = "files")]
     words: Vec<String>,
     #[command(flatten)]
-    manifests: Files,
+    manifests: ManifestFlags,
     /// condition=NAME[=VALUE], delete, create, or jsonpath={.path}=VALUE
     #[arg(long = "for", value_name = "GOAL", required = true)]
-    goal: Goal,
-    /// Longest wait; 0s: look once, less than 0: a week
+    goal: WaitGoal,
+    /// How long to wait; 0s checks once, a negative value waits a week
     #[arg(
         long,
         default_value = "30s",
         allow_hyphen_values = true,
         value_name = "TIME"
     )]
-    timeout: Patience,
-    /// All objects of the kind
+    timeout: WaitTimeout,
+    /// Wait for all objects of the kind
     #[arg(long)]
     all: bool,
-    /// Objects with these labels
+    /// Wait for objects that match this label selector
     #[arg(short = 'l', long, value_name = "LABELS")]
     selector: Option<String>,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectionFlags,
 }
 
-/// Runs `wait`. The fate of each object is told as soon as it is known.
-pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
+/// Runs `wait`. Reports the result for each object as soon as it is known.
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.clone().or(outer).cluster().await?;
     let kinds = Kinds::of(&cluster).await?;
     let deadline = args.timeout.deadline();
     let objects = objects(&cluster, &kinds, &args).await?;
     let is_deletion = args.goal.met(None);
     if objects.is_empty() && !is_deletion {
-        return Err(Failure::new("no object matches").with_code(Code::NotFound));
+        return Err(CliError::new("no object matches").with_code(CliExitCode::NotFound));
     }
     let (cluster, goal) = (&cluster, &args.goal);
     let waits = futures::stream::iter(objects)
-        .map(async |one: One| {
+        .map(async |one: TargetObject| {
             let outcome = until(cluster, &one, goal, deadline).await;
             (one, outcome)
         })
-        .buffer_unordered(AT_ONCE);
+        .buffer_unordered(CONCURRENCY);
     let mut waits = std::pin::pin!(waits);
     let mut worst = None;
     while let Some((one, outcome)) = waits.next().await {
@@ -87,44 +87,53 @@ pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
             }
             Err(failure) => {
                 failure.report();
-                // That time ran out says the least.
+                // Any other exit code is more informative than a timeout.
                 worst = match worst {
-                    None | Some(Code::Timeout) => Some(failure.code()),
+                    None | Some(CliExitCode::Timeout) => Some(failure.code()),
                     said => said,
                 };
             }
         }
     }
-    worst.map_or(Ok(()), |code| Err(Failure::silent(code)))
+    worst.map_or(Ok(()), |code| Err(CliError::silent(code)))
 }
 
-async fn objects(cluster: &Cluster, kinds: &Kinds, args: &Args) -> Outcome<Vec<One>> {
+async fn objects(
+    cluster: &ClusterConnection,
+    kinds: &Kinds,
+    args: &Args,
+) -> CliResult<Vec<TargetObject>> {
     if !args.manifests.files.is_empty() {
-        let loaded = args.manifests.load(Validation::Ignore)?;
-        judge(&loaded, false)?;
+        let loaded = args.manifests.load(FieldValidationArg::Ignore)?;
+        check_manifests(&loaded, false)?;
         let objects = loaded.objects.iter();
         return objects
-            .map(|given| One::written(cluster, kinds, &given.object))
+            .map(|given| TargetObject::from_manifest(cluster, kinds, &given.object))
             .collect();
     }
     if args.all || args.selector.is_some() {
         let selector = args.selector.as_deref();
-        return target::chosen(cluster, kinds, &args.words, selector).await;
+        return target::by_selector(cluster, kinds, &args.words, selector).await;
     }
-    target::here(cluster, kinds, &args.words)
+    target::by_name(cluster, kinds, &args.words)
 }
 
-/// Waits until the object is as `goal` says; with a deadline that has passed, looks once. What can
-/// no longer come is told at once: the object was deleted, or ended otherwise. Outages of the server
-/// are waited out.
-pub(crate) async fn until(cluster: &Cluster, one: &One, goal: &Goal, deadline: Instant) -> Outcome {
+/// Waits until the object meets `goal`, or checks once if the deadline has passed. Fails
+/// immediately if the goal can no longer be met, because the object was deleted or has terminated.
+/// Retries during server outages.
+pub(crate) async fn until(
+    cluster: &ClusterConnection,
+    one: &TargetObject,
+    goal: &WaitGoal,
+    deadline: Instant,
+) -> CliResult {
     let mut last = cluster.find(&one.path()).await?;
-    let wait = Wait {
+    let wait = ObjectWait {
         one,
-        goal: goal.about(last.as_ref()),
-        aside: cluster.aside(&one.namespace),
+        goal: goal.pinned_to(last.as_ref()),
+        namespace_flag: cluster.namespace_flag(&one.namespace),
     };
-    if let Some(outcome) = wait.fate(last.as_ref(), false) {
+    if let Some(outcome) = wait.outcome(last.as_ref(), false) {
         return outcome;
     }
     let ended = if Instant::now() < deadline {
@@ -133,46 +142,51 @@ pub(crate) async fn until(cluster: &Cluster, one: &One, goal: &Goal, deadline: I
     } else {
         None
     };
-    ended.unwrap_or_else(|| Err(wait.late(last.as_ref())))
+    ended.unwrap_or_else(|| Err(wait.timeout_error(last.as_ref())))
 }
 
-/// One object that is waited for.
-struct Wait<'a> {
-    one: &'a One,
-    goal: Goal,
-    /// What leads a command to the object's namespace.
-    aside: String,
+/// A wait for one object.
+struct ObjectWait<'a> {
+    one: &'a TargetObject,
+    goal: WaitGoal,
+    /// The ` -n NAME` flag for suggested commands.
+    namespace_flag: String,
 }
 
-impl Wait<'_> {
-    async fn follow(&self, cluster: &Cluster, last: &mut Option<Value>) -> Outcome {
+impl ObjectWait<'_> {
+    async fn follow(&self, cluster: &ClusterConnection, last: &mut Option<Value>) -> CliResult {
         let field = format!("metadata.name={}", self.one.name);
         let path = self.one.kind.path(Some(&self.one.namespace));
         let path = query(&path, &[("fieldSelector", &field)]);
-        let mut feed = Feed::new(cluster, path, JSON).patient();
+        let mut feed = ChangeFeed::new(cluster, path, JSON).retry_forever();
         let (mut listed, mut existed) = (false, last.is_some());
         loop {
             match feed.next().await? {
-                Change::Reset => (listed, *last) = (false, None),
-                Change::Item(object) => (*last, existed) = (Some(object), true),
-                Change::Gone(_) => *last = None,
-                Change::Synced(_) => listed = true,
+                ListWatchUpdate::Reset => (listed, *last) = (false, None),
+                ListWatchUpdate::Item(object) => (*last, existed) = (Some(object), true),
+                ListWatchUpdate::Deleted(_) => *last = None,
+                ListWatchUpdate::Synced(_) => listed = true,
             }
-            if listed && let Some(outcome) = self.fate(last.as_ref(), existed) {
+            if listed && let Some(outcome) = self.outcome(last.as_ref(), existed) {
                 return outcome;
             }
         }
     }
 
-    /// What is certain about the object; none while it is open.
-    fn fate(&self, object: Option<&Value>, existed: bool) -> Option<Outcome> {
-        let Self { one, goal, aside } = self;
-        let missing = |text: String| Some(Err(Failure::new(text).with_code(Code::NotFound)));
-        let deleted = format!("{} was deleted while it was waited for", one.label());
+    /// Returns the result of the wait, or `None` if it is not decided yet.
+    fn outcome(&self, object: Option<&Value>, existed: bool) -> Option<CliResult> {
+        let Self {
+            one,
+            goal,
+            namespace_flag,
+        } = self;
+        let missing =
+            |text: String| Some(Err(CliError::new(text).with_code(CliExitCode::NotFound)));
+        let deleted = format!("{} was deleted while waiting for it", one.label());
         let Some(object) = object else {
             return if goal.met(None) {
                 Some(Ok(()))
-            } else if goal.outlives_absence() {
+            } else if goal.allows_missing_object() {
                 None
             } else if existed {
                 missing(deleted)
@@ -180,20 +194,23 @@ impl Wait<'_> {
                 missing(format!("{} {:?} does not exist", one.kind.plural, one.name))
             };
         };
-        match goal.judge(&one.kind.kind, object) {
-            Verdict::Met => Some(Ok(())),
-            Verdict::Open => None,
-            // It was stopped in order to be deleted, and will be gone in a moment.
-            Verdict::Never(_) if !object["metadata"]["deletionTimestamp"].is_null() => {
+        match goal.evaluate(&one.kind.kind, object) {
+            GoalStatus::Met => Some(Ok(())),
+            GoalStatus::Open => None,
+            // The task was stopped because it is being deleted.
+            GoalStatus::Never(_) if !object["metadata"]["deletionTimestamp"].is_null() => {
                 missing(deleted)
             }
-            Verdict::Never(end) => {
+            GoalStatus::Never(end) => {
                 let (why, next) = match end {
-                    End::Well => ("it has ended well".to_owned(), None),
-                    End::Badly(why) => (why, Some(explain::again(&one.kind, &one.name, aside))),
+                    FinalResult::Succeeded => ("it has already succeeded".to_owned(), None),
+                    FinalResult::Failed(why) => (
+                        why,
+                        Some(explain::failure_hint(&one.kind, &one.name, namespace_flag)),
+                    ),
                 };
-                let failure = Failure::new(format!("{} will not meet {goal}: {why}", one.label()));
-                Some(Err(match goal.doubt(&one.kind, object).or(next) {
+                let failure = CliError::new(format!("{} will not meet {goal}: {why}", one.label()));
+                Some(Err(match goal.typo_hint(&one.kind, object).or(next) {
                     Some(hint) => failure.hint(hint),
                     None => failure,
                 }))
@@ -201,20 +218,26 @@ impl Wait<'_> {
         }
     }
 
-    fn late(&self, object: Option<&Value>) -> Failure {
-        let Self { one, goal, aside } = self;
+    fn timeout_error(&self, object: Option<&Value>) -> CliError {
+        let Self {
+            one,
+            goal,
+            namespace_flag,
+        } = self;
         let mut hint = format!(
-            "`stoa why {}/{}{aside}` says how it is; a longer wait is --timeout TIME",
+            "check its state with `stoa why {}/{}{namespace_flag}`, or wait longer with --timeout TIME",
             one.kind.singular, one.name
         );
         if let Some(object) = object {
-            let mut remarks = held(object);
-            remarks.extend(goal.doubt(&one.kind, object));
+            let mut remarks = blockers(object);
+            remarks.extend(goal.typo_hint(&one.kind, object));
             remarks.push(hint);
             hint = remarks.join("\n");
         }
         let text = format!("timed out waiting for {}", one.label());
-        Failure::new(text).with_code(Code::Timeout).hint(hint)
+        CliError::new(text)
+            .with_code(CliExitCode::Timeout)
+            .hint(hint)
     }
 }
 
@@ -224,8 +247,9 @@ mod tests {
 
     use super::*;
 
-    /// What is known of a task, its goal, and what is said at once: `met`, an exit code and words, or `open`.
-    const FATES: &str = "
+    /// Each line has a task state, a goal and the immediate result: `met`, an exit code with a
+    /// message, or `open`.
+    const CASES: &str = "
         failed   condition=Complete               1 exit code 7
         failed   condition=Complete=False         met
         failed   condition=Failed                 met
@@ -236,7 +260,7 @@ mod tests {
         retried  condition=Complete               open
         running  condition=Complete               open
         finished condition=Complete               met
-        finished condition=Failed                 1 ended well
+        finished condition=Failed                 1 succeeded
         stopped  condition=Complete               3 was deleted
         gone     condition=Complete               3 was deleted
         gone     delete                           met
@@ -262,29 +286,29 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_come_any_more_is_told_at_once() {
-        let one = One {
+    fn unreachable_goals_fail_immediately() {
+        let one = TargetObject {
             kind: Kinds::offline().resolve("task").unwrap().clone(),
             namespace: "default".to_owned(),
             name: "t".to_owned(),
         };
-        for line in FATES.lines().filter(|line| !line.trim().is_empty()) {
+        for line in CASES.lines().filter(|line| !line.trim().is_empty()) {
             let words: Vec<_> = line.split_whitespace().collect();
             let [known, goal, first, rest @ ..] = words.as_slice() else {
                 panic!("{line}");
             };
-            let wait = Wait {
+            let wait = ObjectWait {
                 one: &one,
                 goal: goal.parse().unwrap(),
-                aside: String::new(),
+                namespace_flag: String::new(),
             };
-            let told = match wait.fate(task(known).as_ref(), *known != "nobody") {
+            let reported = match wait.outcome(task(known).as_ref(), *known != "nobody") {
                 None => "open".to_owned(),
                 Some(Ok(())) => "met".to_owned(),
                 Some(Err(failure)) => format!("{} {}", failure.code() as u8, failure.text()),
             };
-            let fits = told.starts_with(first) && told.contains(&rest.join(" "));
-            assert!(fits, "{line}: {told}");
+            let fits = reported.starts_with(first) && reported.contains(&rest.join(" "));
+            assert!(fits, "{line}: {reported}");
         }
     }
 }

@@ -1,19 +1,19 @@
 //! `stoa why`: prints the explanation that the controllers computed.
 
-mod around;
+mod related;
 
 use manifests::kinds::agent::TASKS_REPLACED;
 use manifests::kinds::{Agent, AgentPhase, Reservation, Task, TaskGroup};
 use manifests::lifecycle::TaskState;
 use serde_json::Value;
 
-use around::Around;
+use related::RelatedObjects;
 
-use crate::cluster::{Ask, Cluster};
-use crate::connect::Connect;
-use crate::exit::{Failure, Outcome};
-use crate::explain::{self, held};
-use crate::kinds::{Kind, Kinds};
+use crate::cluster::{CliRequest, ClusterConnection};
+use crate::connect::ConnectionFlags;
+use crate::exit::{CliError, CliResult};
+use crate::explain::{self, deletion};
+use crate::kinds::{DiscoveredKind, Kinds};
 use crate::output;
 use crate::target;
 
@@ -24,23 +24,23 @@ pub(crate) struct Args {
     #[arg(required = true, value_name = "KIND/NAME")]
     words: Vec<String>,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectionFlags,
 }
 
 /// Runs `why`.
-pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.or(outer).cluster().await?;
     let kinds = Kinds::of(&cluster).await?;
     for (kind, name) in target::named(&kinds, &args.words)? {
         let path = kind.object(&cluster.namespace, &name);
-        let object = cluster.fetch(Ask::get(path)).await?;
+        let object = cluster.fetch(CliRequest::get(path)).await?;
         let mut lines = match kind.kind.as_str() {
             "Task" => task(&cluster, &kinds, &object).await?,
             "TaskGroup" => group(&cluster, &kinds, &object).await?,
             "Reservation" => reservation(&read::<Reservation>(&object)?),
             _ => conditions(&kind, &name, &object),
         };
-        let around = Around::new(&cluster, &kinds);
+        let around = RelatedObjects::new(&cluster, &kinds);
         lines.extend(match kind.kind.as_str() {
             "Task" => around.task(&read(&object)?).await,
             "ResourcePool" => around.pool(&read(&object)?).await,
@@ -56,13 +56,18 @@ pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
     Ok(())
 }
 
-fn read<K: serde::de::DeserializeOwned>(object: &Value) -> Outcome<K> {
+fn read<K: serde::de::DeserializeOwned>(object: &Value) -> CliResult<K> {
     serde_json::from_value(object.clone())
-        .map_err(|e| Failure::new("the server's object is not understood").because(e))
+        .map_err(|e| CliError::new("cannot decode the object that the server returned").because(e))
 }
 
-/// Where a silent agent keeps a task that should run elsewhere by now, the agent's conditions say why.
-async fn task(cluster: &Cluster, kinds: &Kinds, object: &Value) -> Outcome<Vec<String>> {
+/// Explains a task. If it is stuck on an unreachable agent, adds the agent's condition that says
+/// why it has not been replaced.
+async fn task(
+    cluster: &ClusterConnection,
+    kinds: &Kinds,
+    object: &Value,
+) -> CliResult<Vec<String>> {
     let task = read::<Task>(object)?;
     let mut lines = explain::task(&task);
     let is_silent = task
@@ -72,7 +77,8 @@ async fn task(cluster: &Cluster, kinds: &Kinds, object: &Value) -> Outcome<Vec<S
         return Ok(lines);
     };
     let path = kinds.resolve("agents.stoa.dev")?.object("", &name);
-    // Who may read only a namespace sees no agents. The task has told the rest.
+    // Users with access to only one namespace cannot read agents. The task's own status must
+    // suffice.
     if let Ok(Some(agent)) = cluster.find(&path).await {
         let agent = read::<Agent>(&agent)?.status.unwrap_or_default();
         let mut conditions = agent.conditions.into_iter();
@@ -82,17 +88,21 @@ async fn task(cluster: &Cluster, kinds: &Kinds, object: &Value) -> Outcome<Vec<S
     Ok(lines)
 }
 
-/// What holds a deletion back. An agent that is asked to stop a task may be silent itself.
-async fn deletion(cluster: &Cluster, kinds: &Kinds, object: &Value) -> Outcome<Vec<String>> {
-    let mut lines = held::held(object);
-    let Some(name) = held::agent(object) else {
+/// Explains what blocks a deletion, including an unreachable agent that has to stop the task.
+async fn deletion(
+    cluster: &ClusterConnection,
+    kinds: &Kinds,
+    object: &Value,
+) -> CliResult<Vec<String>> {
+    let mut lines = deletion::blockers(object);
+    let Some(name) = deletion::agent(object) else {
         return Ok(lines);
     };
     let path = kinds.resolve("agents.stoa.dev")?.object("", name);
     let agent = match cluster.find(&path).await? {
         Some(agent) => read::<Agent>(&agent)?,
         None => {
-            lines.push(format!("agent {name} does not exist any more"));
+            lines.push(format!("agent {name} no longer exists"));
             return Ok(lines);
         }
     };
@@ -101,14 +111,18 @@ async fn deletion(cluster: &Cluster, kinds: &Kinds, object: &Value) -> Outcome<V
         let since = status.since.map(|time| format!(" since {}", time.0));
         let since = since.unwrap_or_default();
         lines.push(format!(
-            "agent {name} is not heard from{since}; the task may still run there"
+            "agent {name} has been unreachable{since}; the task may still be running there"
         ));
     }
     Ok(lines)
 }
 
-/// A group waits for what its members wait for, or for what keeps them from being made.
-async fn group(cluster: &Cluster, kinds: &Kinds, object: &Value) -> Outcome<Vec<String>> {
+/// Explains a group: why its tasks are pending, or why they cannot be created.
+async fn group(
+    cluster: &ClusterConnection,
+    kinds: &Kinds,
+    object: &Value,
+) -> CliResult<Vec<String>> {
     let group = read::<TaskGroup>(object)?;
     let name = group.metadata.name.as_deref().unwrap_or_default();
     let phase = group.status.as_ref().and_then(|s| s.phase.as_deref());
@@ -116,7 +130,7 @@ async fn group(cluster: &Cluster, kinds: &Kinds, object: &Value) -> Outcome<Vec<
         "taskgroup/{name} is {}",
         phase.unwrap_or("Pending")
     )];
-    lines.extend(explain::amiss(object));
+    lines.extend(explain::false_conditions(object));
     let tasks = kinds.resolve("tasks.stoa.dev")?;
     for member in &group.spec.tasks {
         let member = format!("{name}-{}", member.name);
@@ -128,7 +142,7 @@ async fn group(cluster: &Cluster, kinds: &Kinds, object: &Value) -> Outcome<Vec<
             None => vec![format!("task/{member} does not exist")],
             Some(task) if is_of(&task, &group) => explain::task(&task),
             Some(_) => vec![format!(
-                "task/{member} exists, but is not its own: somebody else made it"
+                "task/{member} exists, but is not owned by this group"
             )],
         });
     }
@@ -151,14 +165,14 @@ fn reservation(reservation: &Reservation) -> Vec<String> {
         status.bound, spec.count, spec.pool
     )];
     if !status.agents.is_empty() {
-        lines.push(format!("holds on: {}", status.agents.join(", ")));
+        lines.push(format!("reserved on: {}", status.agents.join(", ")));
     }
     lines.extend(status.message.clone());
     lines
 }
 
-/// Other kinds explain themselves by their conditions.
-fn conditions(kind: &Kind, name: &str, object: &Value) -> Vec<String> {
+/// Explains any other kind by its conditions.
+fn conditions(kind: &DiscoveredKind, name: &str, object: &Value) -> Vec<String> {
     let status = &object["status"];
     let phase = status["phase"]
         .as_str()
@@ -167,10 +181,10 @@ fn conditions(kind: &Kind, name: &str, object: &Value) -> Vec<String> {
     let mut lines = vec![format!("{}/{name}{phase}", kind.singular)];
     let conditions = status["conditions"].as_array().into_iter().flatten();
     lines.extend(conditions.map(explain::condition));
-    let tells_more = matches!(&*kind.kind, "ResourcePool" | "Framework" | "Agent");
-    let goes = !object["metadata"]["deletionTimestamp"].is_null();
-    if lines.len() == 1 && !tells_more && !goes {
-        lines.push("it says nothing more; `stoa describe` shows all of it".to_owned());
+    let has_context = matches!(&*kind.kind, "ResourcePool" | "Framework" | "Agent");
+    let is_deleting = !object["metadata"]["deletionTimestamp"].is_null();
+    if lines.len() == 1 && !has_context && !is_deleting {
+        lines.push("no further status; see `stoa describe` for details".to_owned());
     }
     lines
 }

@@ -1,12 +1,12 @@
-//! What a pool has, may have and is promised, in sentences: for the pool itself, and for the tasks that wait in it.
+//! Explains a pool's usage, limits and guarantees, for the pool itself and for its pending tasks.
 
 use manifests::kinds::{Agent, Preemption, QueuePolicy, ResourcePool, ResourcePoolStatus};
 use manifests::resources::{Ratio, ResourceList, Resources};
 
-/// Names of pools that are told.
+/// Maximum number of pools that are listed by name.
 const EXAMPLES_MAX: usize = 3;
 
-/// The pool and those above it: `eng.batch`, `eng`.
+/// Returns the pool and its ancestors, e.g. `eng.batch`, `eng`.
 pub(crate) fn lineage(pool: &str) -> impl Iterator<Item = &str> {
     std::iter::successors(Some(pool), |name| {
         name.rsplit_once('.').map(|(parent, _)| parent)
@@ -17,7 +17,8 @@ pub(crate) fn name(pool: &ResourcePool) -> &str {
     pool.metadata.name.as_deref().unwrap_or_default()
 }
 
-/// `pool eng: share 0.250 for weight 2; uses cpus 3, at most cpus 4, guaranteed cpus 2`
+/// Returns a line such as `pool eng: share 0.250 for weight 2; uses cpus 3, at most cpus 4,
+/// guaranteed cpus 2`.
 pub(crate) fn level(pool: &ResourcePool) -> String {
     let none = ResourcePoolStatus::default();
     let status = pool.status.as_ref().unwrap_or(&none);
@@ -40,7 +41,7 @@ pub(crate) fn level(pool: &ResourcePool) -> String {
     line
 }
 
-/// As people write it: a limit of 0 is one too, so that nothing is left out.
+/// Formats a resource list. Keeps zero amounts, because 0 is a valid limit.
 pub(crate) fn text(list: &ResourceList) -> String {
     let all = list.iter().map(|(name, amount)| format!("{name} {amount}"));
     let all: Vec<String> = all.collect();
@@ -51,20 +52,24 @@ pub(crate) fn text(list: &ResourceList) -> String {
     }
 }
 
-/// What all agents have together, ports left out.
+/// Returns the total allocatable resources of all agents, excluding ports.
 pub(crate) fn total(agents: &[Agent]) -> Resources {
-    let room = agents.iter().filter_map(|agent| {
-        let room = agent.status.as_ref()?.allocatable.exact().ok()?;
-        Some(room.without_ports())
+    let allocatable = agents.iter().filter_map(|agent| {
+        let allocatable = agent.status.as_ref()?.allocatable.exact().ok()?;
+        Some(allocatable.without_ports())
     });
-    // A sum that is too large to be counted is told as far as it was added up.
-    room.fold(Resources::default(), |sum, one| {
+    // Skip amounts that would overflow the sum.
+    allocatable.fold(Resources::default(), |sum, one| {
         sum.checked_add(&one).unwrap_or(sum)
     })
 }
 
-/// Which pools with waiting tasks are served before this one, of those beside it.
-pub(crate) fn turn(pool: &ResourcePool, all: &[ResourcePool], total: &Resources) -> Option<String> {
+/// Explains which sibling pools with pending tasks are scheduled before this one.
+pub(crate) fn siblings_ahead(
+    pool: &ResourcePool,
+    all: &[ResourcePool],
+    total: &Resources,
+) -> Option<String> {
     let parent = |pool: &ResourcePool| lineage(name(pool)).nth(1).map(str::to_owned);
     let waits = |pool: &&ResourcePool| pool.status.as_ref().is_some_and(|s| s.waiting > 0);
     let (own, above) = (weighted(pool, total), parent(pool));
@@ -86,12 +91,10 @@ pub(crate) fn turn(pool: &ResourcePool, all: &[ResourcePool], total: &Resources)
         more => format!(" and {more} more"),
     };
     Some(if names.is_empty() {
-        format!(
-            "its share for its weight is {own}: no pool beside it that has waiting tasks has less"
-        )
+        format!("its weighted share is {own}, the lowest among sibling pools with pending tasks")
     } else {
         let names = names.join(", ");
-        format!("its share for its weight is {own}: before it are {names}{more}")
+        format!("its weighted share is {own}; ahead of it: {names}{more}")
     })
 }
 
@@ -109,20 +112,21 @@ fn weighted(pool: &ResourcePool, total: &Resources) -> Ratio {
     share.per_weight(weight_milli)
 }
 
-/// Whether others' tasks may be stopped for those that wait in the pool.
+/// Explains whether the pool's pending tasks may preempt other tasks.
 pub(crate) fn preemption(pool: &ResourcePool) -> String {
     let name = name(pool);
     match pool.spec.preemption {
         Preemption::Never => {
-            format!("nobody's task is stopped for it: pool {name} has `preemption: Never`")
+            format!("it cannot preempt other tasks: pool {name} has `preemption: Never`")
         }
         Preemption::LowerPriority => format!(
-            "tasks of lower priority in pool {name} may be stopped for it, where that helps and disruption budgets allow it"
+            "it may preempt lower-priority tasks in pool {name}, if that frees enough capacity \
+             and disruption budgets allow it"
         ),
     }
 }
 
-/// What bidders find in the pool: its capacity C, what is placed there, and the least price.
+/// Describes a `LimitedPrice` pool: its capacity C, its allocated resources and its reserve price.
 pub(crate) fn market(pool: &ResourcePool, total: &Resources, resource: &str) -> Option<String> {
     if pool.spec.policy != QueuePolicy::LimitedPrice {
         return None;
@@ -136,7 +140,7 @@ pub(crate) fn market(pool: &ResourcePool, total: &Resources, resource: &str) -> 
     let placed = placed.unwrap_or_default().get(resource);
     let amount = |amount| manifests::resources::amount_text(resource, amount);
     Some(format!(
-        "pool {}: C = {} {resource}, placed ΣR = {}, so that {} is left; reserve price {}",
+        "pool {}: C = {} {resource}, placed ΣR = {}, {} free; reserve price {}",
         name(pool),
         amount(capacity),
         amount(placed),
@@ -166,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_level_tells_share_weight_and_quota() {
+    fn a_level_shows_share_weight_and_quota() {
         let quota = json!({ "limits": { "cpus": "4" }, "guarantees": { "cpus": "2" } });
         let spec =
             json!({ "weight": 2, "quota": quota, "policy": "LimitedPrice", "reservePrice": 3 });
@@ -177,7 +181,7 @@ mod tests {
         );
         assert_eq!(
             market(&pool, &total(), "cpus").unwrap(),
-            "pool eng.batch: C = 4 cpus, placed ΣR = 3, so that 1 is left; reserve price 3"
+            "pool eng.batch: C = 4 cpus, placed ΣR = 3, 1 free; reserve price 3"
         );
         assert!(lineage("eng.batch").eq(["eng.batch", "eng"]));
     }
@@ -192,12 +196,16 @@ mod tests {
             pool("a.x", &none, "1", 1),
             pool("heavy", &json!({ "weight": 10 }), "5", 1),
         ];
-        let told = |at: usize| turn(&all[at], &all, &total());
+        let reported = |at: usize| siblings_ahead(&all[at], &all, &total());
         assert_eq!(
-            told(0).unwrap(),
-            "its share for its weight is 0.400: before it are heavy (0.050), b (0.100)"
+            reported(0).unwrap(),
+            "its weighted share is 0.400; ahead of it: heavy (0.050), b (0.100)"
         );
-        assert!(told(4).unwrap().contains("no pool beside it"));
-        assert_eq!(told(2), None, "it wants nothing");
+        assert!(
+            reported(4)
+                .unwrap()
+                .contains("the lowest among sibling pools")
+        );
+        assert_eq!(reported(2), None, "it wants nothing");
     }
 }

@@ -11,7 +11,7 @@ pub(crate) struct Grid {
 }
 
 impl Grid {
-    /// A grid with these headings; none: no heading row.
+    /// Creates a grid. An empty slice means no header row.
     pub(crate) fn new(headings: &[&str]) -> Self {
         let mut grid = Self::default();
         if !headings.is_empty() {
@@ -29,13 +29,13 @@ impl Grid {
         self.rows.push(cells);
     }
 
-    /// The rows since the last call, aligned, without trailing spaces.
+    /// Returns the rows added since the last call, aligned and without trailing spaces.
     pub(crate) fn drain(&mut self) -> Vec<String> {
         let rows = std::mem::take(&mut self.rows);
         rows.into_iter().map(|row| self.align(&row)).collect()
     }
 
-    /// All rows as one text.
+    /// Renders all rows.
     pub(crate) fn text(mut self) -> String {
         self.drain().join("\n")
     }

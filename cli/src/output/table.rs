@@ -1,20 +1,20 @@
-//! A server-side `Table` (meta.k8s.io/v1) as rows of cells.
+//! Converts a server-side `Table` (meta.k8s.io/v1) to rows of cells.
 
 use serde_json::Value;
 
-/// What to show of a table.
+/// Display options for a table.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Style<'a> {
-    /// Columns of lower priority too (`-o wide`).
+pub(crate) struct TableStyle<'a> {
+    /// Include low-priority columns (`-o wide`).
     pub(crate) wide: bool,
-    /// A column with the namespace in front.
+    /// Add a leading NAMESPACE column.
     pub(crate) namespaces: bool,
-    /// Put before each name, e.g. `task.stoa.dev/`.
+    /// Prefix for each name, e.g. `task.stoa.dev/`.
     pub(crate) prefix: &'a str,
 }
 
-/// Headings of a table in capitals.
-pub(crate) fn headings(table: &Value, style: Style<'_>) -> Vec<String> {
+/// Returns the column headers in upper case.
+pub(crate) fn headings(table: &Value, style: TableStyle<'_>) -> Vec<String> {
     let columns = shown(table, style);
     let names = columns
         .iter()
@@ -27,14 +27,14 @@ pub(crate) fn headings(table: &Value, style: Style<'_>) -> Vec<String> {
         .collect()
 }
 
-/// Cells of each row.
-pub(crate) fn rows(table: &Value, columns: &Value, style: Style<'_>) -> Vec<Vec<String>> {
+/// Returns the cells of each row.
+pub(crate) fn rows(table: &Value, columns: &Value, style: TableStyle<'_>) -> Vec<Vec<String>> {
     let shown = shown(columns, style);
     let rows = table["rows"].as_array().map_or(&[][..], Vec::as_slice);
     rows.iter().map(|row| cells(row, &shown, style)).collect()
 }
 
-fn cells(row: &Value, columns: &[(usize, &Value)], style: Style<'_>) -> Vec<String> {
+fn cells(row: &Value, columns: &[(usize, &Value)], style: TableStyle<'_>) -> Vec<String> {
     let namespace = style
         .namespaces
         .then(|| text(&row["object"]["metadata"]["namespace"]));
@@ -49,8 +49,8 @@ fn cells(row: &Value, columns: &[(usize, &Value)], style: Style<'_>) -> Vec<Stri
     namespace.into_iter().chain(cells).collect()
 }
 
-/// Index and definition of the columns to show.
-fn shown<'a>(table: &'a Value, style: Style<'_>) -> Vec<(usize, &'a Value)> {
+/// Returns the index and definition of each visible column.
+fn shown<'a>(table: &'a Value, style: TableStyle<'_>) -> Vec<(usize, &'a Value)> {
     let columns = table["columnDefinitions"]
         .as_array()
         .map_or(&[][..], Vec::as_slice);
@@ -77,16 +77,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_shows_what_was_asked() {
+    fn a_table_shows_the_requested_columns() {
         let table = json!({
             "columnDefinitions": [{"name": "Name"}, {"name": "Why", "priority": 1}, {"name": "Exit"}],
             "rows": [{"cells": ["a", "because", 0], "object": {"metadata": {"namespace": "n"}}},
                      {"cells": ["b", "", null], "object": {"metadata": {"namespace": "m"}}}],
         });
-        let plain = Style::default();
+        let plain = TableStyle::default();
         assert_eq!(headings(&table, plain), ["NAME", "EXIT"]);
         assert_eq!(rows(&table, &table, plain), [["a", "0"], ["b", "<none>"]]);
-        let all = Style {
+        let all = TableStyle {
             wide: true,
             namespaces: true,
             prefix: "task/",

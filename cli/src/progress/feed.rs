@@ -1,35 +1,34 @@
-//! Lists and watches tasks and groups for the board, over whichever server answers, for as long as anybody
-//! listens.
+//! Lists and watches tasks and groups for the progress tracker, with failover between servers.
 
-use client::{Change, Follow};
+use client::{ListWatchUpdate, ListWatcher};
 use manifests::kinds::{Task, TaskGroup};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
-use super::board::{Event, Key};
-use crate::cluster::{Cluster, JSON};
-use crate::follow::Collection;
+use super::tracker::{Event, TrackedKey};
+use crate::cluster::{ClusterConnection, JSON};
+use crate::follow::FailoverCollection;
 
-/// News kept while the display is busy; the watch waits beyond that.
+/// Updates buffered while the display is busy. When the buffer is full, the watch blocks.
 const BACKLOG: usize = 256;
 
-/// What the feed delivers.
+/// An update from the watches.
 #[derive(Clone, Debug)]
-pub(crate) enum News {
-    /// All tasks there are.
+pub(crate) enum ProgressUpdate {
+    /// A complete list of tasks.
     All(Vec<Task>),
     /// One change.
     One(Event),
 }
 
-impl News {
-    /// As events of the board.
+impl ProgressUpdate {
+    /// Converts the update to tracker events.
     pub(crate) fn into_events(self) -> Vec<Event> {
         match self {
             Self::One(event) => vec![event],
             Self::All(tasks) => {
-                let present = tasks.iter().map(Key::of).collect();
+                let present = tasks.iter().map(TrackedKey::of).collect();
                 let seen = tasks.into_iter().map(|task| Event::Seen(Box::new(task)));
                 seen.chain([Event::Listed(present)]).collect()
             }
@@ -37,83 +36,85 @@ impl News {
     }
 }
 
-/// Starts the feed of one namespace or of all, with groups if asked; it ends when the receiver is dropped.
+/// Starts watching tasks, and optionally groups, in one namespace or all. Stops when the receiver
+/// is dropped.
 pub(crate) fn start(
-    clusters: Vec<Cluster>,
+    clusters: Vec<ClusterConnection>,
     namespace: Option<&str>,
     with_groups: bool,
-) -> Receiver<News> {
+) -> Receiver<ProgressUpdate> {
     let (sender, receiver) = channel(BACKLOG);
     let path = |plural: &str| match namespace {
         Some(namespace) => format!("/apis/stoa.dev/v1/namespaces/{namespace}/{plural}"),
         None => format!("/apis/stoa.dev/v1/{plural}"),
     };
     if with_groups {
-        let follow = Collection::follow(clusters.clone(), path("taskgroups"), JSON);
+        let follow = FailoverCollection::follow(clusters.clone(), path("taskgroups"), JSON);
         tokio::spawn(groups(follow, sender.clone()));
     }
-    let follow = Collection::follow(clusters, path("tasks"), JSON);
+    let follow = FailoverCollection::follow(clusters, path("tasks"), JSON);
     tokio::spawn(tasks(follow, sender));
     receiver
 }
 
-async fn tasks(mut follow: Follow<Collection>, sender: Sender<News>) {
-    // What a list has brought so far; none once it is complete.
+async fn tasks(mut follow: ListWatcher<FailoverCollection>, sender: Sender<ProgressUpdate>) {
+    // The items of the list in progress, or `None` once it is complete.
     let mut listed = None;
     loop {
         let change = tokio::select! {
             change = follow.next() => change,
             () = sender.closed() => return,
         };
-        let news = match change {
-            Ok(Change::Reset) => {
+        let update = match change {
+            Ok(ListWatchUpdate::Reset) => {
                 listed = Some(Vec::new());
                 None
             }
-            Ok(Change::Item(object)) => match (read(object), &mut listed) {
+            Ok(ListWatchUpdate::Item(object)) => match (read(object), &mut listed) {
                 (Some(task), Some(listed)) => {
                     listed.push(task);
                     None
                 }
-                (Some(task), None) => Some(News::One(Event::Seen(Box::new(task)))),
+                (Some(task), None) => Some(ProgressUpdate::One(Event::Seen(Box::new(task)))),
                 (None, _) => None,
             },
-            Ok(Change::Gone(object)) => {
-                read(object).map(|task: Task| News::One(Event::Gone(Key::of(&task))))
-            }
-            Ok(Change::Synced(_)) => listed.take().map(News::All),
+            Ok(ListWatchUpdate::Deleted(object)) => read(object)
+                .map(|task: Task| ProgressUpdate::One(Event::Gone(TrackedKey::of(&task)))),
+            Ok(ListWatchUpdate::Synced(_)) => listed.take().map(ProgressUpdate::All),
             Err(error) => {
-                tracing::debug!(%error, "no news of tasks");
+                tracing::debug!(%error, "task watch failed");
                 None
             }
         };
-        if let Some(news) = news
-            && sender.send(news).await.is_err()
+        if let Some(update) = update
+            && sender.send(update).await.is_err()
         {
             return;
         }
     }
 }
 
-async fn groups(mut follow: Follow<Collection>, sender: Sender<News>) {
+async fn groups(mut follow: ListWatcher<FailoverCollection>, sender: Sender<ProgressUpdate>) {
     loop {
         let change = tokio::select! {
             change = follow.next() => change,
             () = sender.closed() => return,
         };
         let event = match change {
-            Ok(Change::Item(object)) => read(object).map(|group| Event::Group(Box::new(group))),
-            Ok(Change::Gone(object)) => {
-                read(object).map(|group: TaskGroup| Event::Disbanded(Key::of(&group)))
+            Ok(ListWatchUpdate::Item(object)) => {
+                read(object).map(|group| Event::Group(Box::new(group)))
             }
-            Ok(Change::Reset | Change::Synced(_)) => None,
+            Ok(ListWatchUpdate::Deleted(object)) => {
+                read(object).map(|group: TaskGroup| Event::GroupDeleted(TrackedKey::of(&group)))
+            }
+            Ok(ListWatchUpdate::Reset | ListWatchUpdate::Synced(_)) => None,
             Err(error) => {
-                tracing::debug!(%error, "no news of groups");
+                tracing::debug!(%error, "task group watch failed");
                 None
             }
         };
         if let Some(event) = event
-            && sender.send(News::One(event)).await.is_err()
+            && sender.send(ProgressUpdate::One(event)).await.is_err()
         {
             return;
         }
@@ -122,6 +123,6 @@ async fn groups(mut follow: Follow<Collection>, sender: Sender<News>) {
 
 fn read<K: DeserializeOwned>(object: Value) -> Option<K> {
     serde_json::from_value(object)
-        .inspect_err(|error| tracing::debug!(%error, "an object that this program cannot read"))
+        .inspect_err(|error| tracing::debug!(%error, "cannot decode an object"))
         .ok()
 }

@@ -1,13 +1,14 @@
-//! The display: on a terminal a block of lines that is redrawn in place, otherwise plain lines.
+//! Progress output: a block of lines that is redrawn in place on a terminal, and plain lines
+//! otherwise.
 
 use std::io::{IsTerminal, Write, stdout};
 
-use super::board::Line;
+use super::tracker::ProgressLine;
 
-/// Lines of a terminal that tells no size.
-const USUAL: (usize, usize) = (24, 100);
+/// Rows and columns to assume if the terminal reports no size.
+const DEFAULT_SIZE: (usize, usize) = (24, 100);
 
-/// Standard output as a display.
+/// Writes progress to standard output.
 #[derive(Debug)]
 pub(crate) struct Screen {
     live: bool,
@@ -15,7 +16,7 @@ pub(crate) struct Screen {
 }
 
 impl Screen {
-    /// Live when standard output is a terminal that can move its cursor.
+    /// Uses a live display if standard output is a terminal with cursor movement.
     pub(crate) fn detect() -> Self {
         let dumb = std::env::var_os("TERM").is_none_or(|term| term == "dumb");
         Self {
@@ -24,33 +25,33 @@ impl Screen {
         }
     }
 
-    /// Prints lines of the board; a live display keeps only the lasting ones.
-    pub(crate) fn print(&mut self, lines: &[Line]) {
+    /// Prints the tracker's lines. A live display prints only the persistent ones.
+    pub(crate) fn print(&mut self, lines: &[ProgressLine]) {
         let live = self.live;
-        for line in lines.iter().filter(|line| line.lasting || !live) {
-            self.say(&line.text);
+        for line in lines.iter().filter(|line| line.persistent || !live) {
+            self.print_line(&line.text);
         }
     }
 
     /// Prints a line above the block.
-    pub(crate) fn say(&mut self, text: &str) {
+    pub(crate) fn print_line(&mut self, text: &str) {
         self.clear();
         write(&format!("{text}\n"));
     }
 
-    /// Puts `lines` in place of the block drawn before.
+    /// Replaces the previously drawn block with `lines`.
     pub(crate) fn draw(&mut self, lines: &[String]) {
         if !self.live {
             return;
         }
         let (height, width) = size();
-        let room = height.saturating_sub(2).max(1);
+        let rows_max = height.saturating_sub(2).max(1);
         let mut text = self.erase();
-        for line in lines.iter().take(room) {
+        for line in lines.iter().take(rows_max) {
             text.extend(line.chars().take(width));
             text.push('\n');
         }
-        self.drawn = lines.len().min(room);
+        self.drawn = lines.len().min(rows_max);
         write(&text);
     }
 
@@ -71,16 +72,25 @@ impl Screen {
 
 fn size() -> (usize, usize) {
     let Ok(size) = rustix::termios::tcgetwinsize(stdout()) else {
-        return USUAL;
+        return DEFAULT_SIZE;
     };
-    let or = |told: u16, usual: usize| if told == 0 { usual } else { usize::from(told) };
-    (or(size.ws_row, USUAL.0), or(size.ws_col, USUAL.1))
+    let or = |reported: u16, default: usize| {
+        if reported == 0 {
+            default
+        } else {
+            usize::from(reported)
+        }
+    };
+    (
+        or(size.ws_row, DEFAULT_SIZE.0),
+        or(size.ws_col, DEFAULT_SIZE.1),
+    )
 }
 
-/// If nobody can see the display any more, the work still goes on.
+/// Ignores write errors, so that the work continues if stdout is closed.
 fn write(text: &str) {
     let mut out = stdout().lock();
     if let Err(error) = out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
-        tracing::debug!(%error, "standard output");
+        tracing::debug!(%error, "cannot write to standard output");
     }
 }

@@ -1,27 +1,27 @@
-//! Flags of the audit log, named as kube-apiserver's.
+//! Audit log flags, with the same names as in kube-apiserver.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use apiserver::AuditOptions;
-use apiserver::audit::Policy;
+use apiserver::audit::AuditPolicy;
 use manifests::decode;
 
-use crate::exit::{Failure, Outcome};
+use crate::exit::{CliError, CliResult};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Flags of `server` about its audit log.
+/// Audit log flags of `server`.
 #[derive(Debug, clap::Args)]
 #[group(skip)]
 pub(super) struct Args {
-    /// File of the audit log, or "off" [default: DATA_DIR/audit.log]
+    /// Path of the audit log, or "off" [default: DATA_DIR/audit.log]
     #[arg(long, env = "STOA_AUDIT_LOG_PATH", value_name = "FILE")]
     audit_log_path: Option<PathBuf>,
-    /// Policy (audit.k8s.io/v1) that says what is noted [default: who changed what, and who read Secrets]
+    /// Audit policy file (audit.k8s.io/v1) [default: log all writes, and reads of Secrets]
     #[arg(long, env = "STOA_AUDIT_POLICY_FILE", value_name = "FILE")]
     audit_policy_file: Option<PathBuf>,
-    /// Megabytes after which an audit log is set aside
+    /// Size in megabytes at which the audit log is rotated
     #[arg(
         long,
         env = "STOA_AUDIT_LOG_MAXSIZE",
@@ -29,7 +29,7 @@ pub(super) struct Args {
         value_name = "MB"
     )]
     audit_log_maxsize: u64,
-    /// Older audit logs kept; 0: all
+    /// Number of rotated audit logs to keep; 0 keeps all
     #[arg(
         long,
         env = "STOA_AUDIT_LOG_MAXBACKUP",
@@ -37,7 +37,7 @@ pub(super) struct Args {
         value_name = "N"
     )]
     audit_log_maxbackup: usize,
-    /// Days older audit logs are kept; 0: for ever
+    /// Days to keep rotated audit logs; 0 keeps them forever
     #[arg(
         long,
         env = "STOA_AUDIT_LOG_MAXAGE",
@@ -48,8 +48,8 @@ pub(super) struct Args {
 }
 
 impl Args {
-    /// What the server is told; none: no audit log.
-    pub(super) fn options(&self, data_dir: &Path) -> Outcome<Option<AuditOptions>> {
+    /// Returns the server's audit options, or `None` if auditing is off.
+    pub(super) fn options(&self, data_dir: &Path) -> CliResult<Option<AuditOptions>> {
         let path = self.audit_log_path.clone();
         let path = path.unwrap_or_else(|| data_dir.join("audit.log"));
         let policy = self.policy()?;
@@ -65,15 +65,15 @@ impl Args {
         }))
     }
 
-    fn policy(&self) -> Outcome<Policy> {
+    fn policy(&self) -> CliResult<AuditPolicy> {
         let Some(path) = &self.audit_policy_file else {
-            return Ok(Policy::usual());
+            return Ok(AuditPolicy::builtin());
         };
         let shown = path.display();
-        let unreadable = || Failure::usage(format!("--audit-policy-file {shown} cannot be read"));
+        let unreadable = || CliError::usage(format!("--audit-policy-file {shown} cannot be read"));
         let bytes = std::fs::read(path).map_err(|error| unreadable().because(error))?;
         let text = decode::text(&bytes).map_err(|error| unreadable().because(error))?;
-        Policy::parse(&text)
-            .map_err(|why| Failure::usage(format!("--audit-policy-file {shown}: {why}")))
+        AuditPolicy::parse(&text)
+            .map_err(|why| CliError::usage(format!("--audit-policy-file {shown}: {why}")))
     }
 }

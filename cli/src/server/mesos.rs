@@ -1,4 +1,4 @@
-//! The endpoint for frameworks and tools of Apache Mesos.
+//! Starts the Mesos HTTP API for Apache Mesos frameworks and tools.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
@@ -9,15 +9,15 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::{Args, address};
-use crate::exit::{Failure, Outcome};
+use crate::exit::{CliError, CliResult};
 
-/// Listens at once, so that a port that is taken is told, and serves until told to stop.
+/// Binds immediately, so that a port conflict fails startup, then serves until `stop` is cancelled.
 pub(super) async fn serve(
     listen: &str,
     args: &Args,
     handle: &Handle,
     stop: &CancellationToken,
-) -> Outcome<JoinHandle<()>> {
+) -> CliResult<JoinHandle<()>> {
     let listener = bind("--mesos-listen", listen).await?;
     let zookeeper = match &args.mesos_zk_listen {
         Some(listen) => Some(bind("--mesos-zk-listen", listen).await?),
@@ -26,7 +26,7 @@ pub(super) async fn serve(
     let (acting, policy) = (handle.clone(), handle.clone());
     let options = master::Options {
         client: handle.client(),
-        acting: Arc::new(move |name, groups| acting.acting(name, groups)),
+        impersonate: Arc::new(move |name, groups| acting.acting(name, groups)),
         authorize: Arc::new(move |user, groups, verb, plural, object| {
             policy.allows(user, groups, verb, plural, object)
         }),
@@ -38,28 +38,28 @@ pub(super) async fn serve(
     let stop = stop.clone();
     Ok(tokio::spawn(async move {
         if let Err(error) = master::serve(listener, options, stop).await {
-            tracing::error!(%error, "Mesos's clients are not served");
+            tracing::error!(%error, "the Mesos API has failed");
         }
     }))
 }
 
-/// Where others reach the endpoint: the machine's own address, with the port of this one.
+/// Returns the advertised address: the host from `--advertise` with this listener's port.
 fn advertised(args: &Args, listener: &TcpListener) -> Option<SocketAddr> {
-    let machine = args.advertise.as_deref()?;
+    let advertise = args.advertise.as_deref()?;
     let port = listener.local_addr().ok()?.port();
-    let host = machine
+    let host = advertise
         .rsplit_once(':')
         .filter(|(_, port)| port.parse::<u16>().is_ok())
-        .map_or(machine, |(host, _)| host);
+        .map_or(advertise, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');
     (host, port).to_socket_addrs().ok()?.next()
 }
 
-async fn bind(flag: &str, listen: &str) -> Outcome<TcpListener> {
+async fn bind(flag: &str, listen: &str) -> CliResult<TcpListener> {
     let address = address(flag, listen)?;
     TcpListener::bind(address).await.map_err(|error| {
-        Failure::new(format!("cannot listen on {address} for Mesos's clients"))
+        CliError::new(format!("cannot listen on {address} for the Mesos API"))
             .because(error)
-            .hint(format!("name another address with {flag}"))
+            .hint(format!("choose another address with {flag}"))
     })
 }

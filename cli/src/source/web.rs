@@ -1,4 +1,4 @@
-//! Manifests from the web: `-f https://...`, as kubectl takes them.
+//! Downloads manifests for `-f https://...`, as kubectl does.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,48 +10,49 @@ use http_body_util::{BodyExt, Limited};
 use kube::client::Body;
 use tokio::runtime::Builder;
 
-use crate::exit::{Failure, Outcome};
+use crate::exit::{CliError, CliResult};
 
-/// Most redirections followed, as in Go.
+/// Maximum number of redirects, as in Go.
 const REDIRECTS_MAX: usize = 10;
 
-/// Longest time for all of it.
-const LIMIT: Duration = Duration::from_secs(60);
+/// Timeout for the whole download.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Most that is read. Manifests are far smaller.
+/// Maximum download size. Manifests are far smaller.
 const BYTES_MAX: usize = 64 << 20;
 
-/// The address that was given in place of a file.
+/// Returns the argument as a URL, if it is one.
 pub(super) fn address(file: &Path) -> Option<&str> {
     let text = file.to_str()?;
     let is_web = text.starts_with("https://") || text.starts_with("http://");
     is_web.then_some(text)
 }
 
-/// Reads what lies there.
-pub(super) fn read(address: &str) -> Outcome<Vec<u8>> {
-    let reading = || -> Outcome<Vec<u8>> {
+/// Downloads the URL.
+pub(super) fn read(address: &str) -> CliResult<Vec<u8>> {
+    let reading = || -> CliResult<Vec<u8>> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(async {
-            let read = tokio::time::timeout(LIMIT, follow(address));
-            let late = |_| Err(refused(address, "it took longer than a minute"));
+            let read = tokio::time::timeout(TIMEOUT, follow(address));
+            let late = |_| Err(refused(address, "timed out after one minute"));
             read.await.unwrap_or_else(late)
         })
     };
-    // A thread of its own: the caller may be in a runtime, which must not block on another one.
+    // Use a separate thread, because the caller may be inside a runtime, which must not block on
+    // another one.
     let read = std::thread::scope(|scope| scope.spawn(reading).join());
     read.unwrap_or_else(|_panic| Err(unread(address)))
 }
 
-fn unread(address: &str) -> Failure {
-    Failure::new(format!("{address} cannot be read"))
+fn unread(address: &str) -> CliError {
+    CliError::new(format!("{address} cannot be read"))
 }
 
-fn refused(address: &str, why: &str) -> Failure {
-    Failure::new(format!("{address} cannot be read: {why}"))
+fn refused(address: &str, why: &str) -> CliError {
+    CliError::new(format!("{address} cannot be read: {why}"))
 }
 
-async fn follow(address: &str) -> Outcome<Vec<u8>> {
+async fn follow(address: &str) -> CliResult<Vec<u8>> {
     let mut uri: Uri = address.parse().map_err(|e| unread(address).because(e))?;
     for _ in 0..=REDIRECTS_MAX {
         let response = get(&uri).await.map_err(|e| unread(address).because(e))?;
@@ -68,25 +69,22 @@ async fn follow(address: &str) -> Outcome<Vec<u8>> {
             .get(LOCATION)
             .filter(|_| status.is_redirection());
         let Some(next) = next.and_then(|next| next.to_str().ok()) else {
-            return Err(refused(address, &format!("the server answered {status}")));
+            return Err(refused(address, &format!("the server returned {status}")));
         };
         uri = resolve(&uri, next).ok_or_else(|| {
             refused(
                 address,
-                &format!("it leads to {next}, which is not followed"),
+                &format!("refusing to follow the redirect to {next}"),
             )
         })?;
     }
-    Err(refused(
-        address,
-        "it leads from one address to another without an end",
-    ))
+    Err(refused(address, "too many redirects"))
 }
 
 async fn get(uri: &Uri) -> Result<Response<Body>, Box<dyn std::error::Error + Send + Sync>> {
     let server = Uri::builder()
         .scheme(uri.scheme_str().unwrap_or("https"))
-        .authority(uri.authority().map_or("", |authority| authority.as_str()))
+        .authority(uri.authority().map_or("", |ca| ca.as_str()))
         .path_and_query("/")
         .build()?;
     let proxy = of_environment(&server);
@@ -101,19 +99,16 @@ async fn get(uri: &Uri) -> Result<Response<Body>, Box<dyn std::error::Error + Se
     Ok(client.send(request).await?)
 }
 
-/// Where a redirection leads. Never from an encrypted address to a plain one.
+/// Resolves a redirect. Refuses to go from HTTPS to HTTP.
 fn resolve(from: &Uri, location: &str) -> Option<Uri> {
     let scheme = from.scheme_str()?;
     let server = format!("{scheme}://{}", from.authority()?);
-    let folder = from
-        .path()
-        .rsplit_once('/')
-        .map_or("", |(folder, _)| folder);
+    let dir = from.path().rsplit_once('/').map_or("", |(dir, _)| dir);
     let text = match location {
         whole if whole.contains("://") => whole.to_owned(),
         other_server if other_server.starts_with("//") => format!("{scheme}:{other_server}"),
         path if path.starts_with('/') => format!("{server}{path}"),
-        relative => format!("{server}{folder}/{relative}"),
+        relative => format!("{server}{dir}/{relative}"),
     };
     let uri: Uri = text.parse().ok()?;
     let is_safe = uri.scheme_str() == Some("https") || scheme == "http";
@@ -127,7 +122,7 @@ mod tests {
 
     use super::*;
 
-    /// Serves a few files until the listener is asked for `/end`.
+    /// Serves a few files until it receives a request for `/end`.
     fn serve(listener: &TcpListener) {
         for connection in listener.incoming() {
             let mut connection = connection.unwrap();
@@ -142,10 +137,10 @@ mod tests {
                 _ => ("404 Not Found", "no"),
             };
             let length = body.len();
-            let answer = format!(
+            let response = format!(
                 "HTTP/1.1 {head}\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
             );
-            connection.write_all(answer.as_bytes()).unwrap();
+            connection.write_all(response.as_bytes()).unwrap();
             if path == "/end" {
                 return;
             }
@@ -164,8 +159,8 @@ mod tests {
             paths.map(|path| read(&format!("{server}{path}")).map_err(|e| e.text()))
         });
         assert_eq!(found.unwrap(), b"kind: Task\n");
-        assert!(round.unwrap_err().contains("without an end"));
-        assert!(missing.unwrap_err().contains("answered 404 Not Found"));
+        assert!(round.unwrap_err().contains("too many redirects"));
+        assert!(missing.unwrap_err().contains("returned 404 Not Found"));
     }
 
     #[test]

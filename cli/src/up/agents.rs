@@ -1,4 +1,4 @@
-//! Waits until the agents that `up` has started are ready for work.
+//! Waits until the agents that `up` started are ready.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,18 +8,21 @@ use manifests::wire::HeartbeatAges;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use super::plan::Plan;
-use crate::cluster::{Ask, Cluster};
+use super::plan::LocalClusterPlan;
+use crate::cluster::{CliRequest, ClusterConnection};
 
-/// Longest wait. If an agent needs longer, `up` says so and goes on without it.
-const LIMIT: Duration = Duration::from_secs(20);
+/// How long to wait. After that, `up` prints a warning and continues without the agent.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Pause between two questions.
+/// Interval between readiness checks.
 const POLL: Duration = Duration::from_millis(25);
 
-/// The agents of the plan that are still not ready after a while; usually none.
-pub(super) async fn missing(cluster: &Cluster, plan: &Plan) -> BTreeSet<String> {
-    let deadline = Instant::now() + LIMIT;
+/// Returns the planned agents that are still not ready after the timeout.
+pub(super) async fn missing(
+    cluster: &ClusterConnection,
+    plan: &LocalClusterPlan,
+) -> BTreeSet<String> {
+    let deadline = Instant::now() + TIMEOUT;
     let all: BTreeSet<String> = plan.agents.iter().map(|agent| agent.name.clone()).collect();
     let mut missing = all.clone();
     while !missing.is_empty() {
@@ -33,9 +36,9 @@ pub(super) async fn missing(cluster: &Cluster, plan: &Plan) -> BTreeSet<String> 
     missing
 }
 
-/// Agents that are Ready and that the current leader has heard. Without the latter, the phase may
-/// date from the last time that this cluster ran.
-async fn ready(cluster: &Cluster) -> BTreeSet<String> {
+/// Returns the agents that are Ready and have sent a heartbeat to the current leader. The phase
+/// alone may be left over from the cluster's previous run.
+async fn ready(cluster: &ClusterConnection) -> BTreeSet<String> {
     let heard: Option<HeartbeatAges> = read(cluster, "/apis/stoa.dev/v1/heartbeats").await;
     let heard: BTreeSet<String> = heard
         .into_iter()
@@ -53,8 +56,8 @@ async fn ready(cluster: &Cluster) -> BTreeSet<String> {
         .collect()
 }
 
-/// None while nobody leads, for example.
-async fn read<T: DeserializeOwned>(cluster: &Cluster, path: &str) -> Option<T> {
-    let answer = cluster.send(Ask::get(path)).await.ok()?;
-    serde_json::from_value(answer.value).ok()
+/// Returns `None` on any error, e.g. while there is no leader.
+async fn read<T: DeserializeOwned>(cluster: &ClusterConnection, path: &str) -> Option<T> {
+    let response = cluster.send(CliRequest::get(path)).await.ok()?;
+    serde_json::from_value(response.value).ok()
 }

@@ -1,4 +1,4 @@
-//! One child process of `up`: started, watched, started again after a crash, and stopped.
+//! Manages one child process of `up`: starts it, restarts it after a crash, and stops it.
 
 use std::ffi::OsString;
 use std::fs::OpenOptions;
@@ -12,81 +12,91 @@ use tokio::sync::mpsc::Sender;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::fleet::News;
-use crate::exit::Failure;
+use super::processes::ChildEvent;
+use crate::exit::CliError;
 
-/// A process that ends by itself within this time of its very first start never worked.
-const PROBATION: Duration = Duration::from_secs(5);
+/// If a process exits this soon after its first start, it is treated as a startup failure.
+const STARTUP_WINDOW: Duration = Duration::from_secs(5);
 
-/// First pause before a restart; it doubles up to the longest.
-const PAUSE: Duration = Duration::from_secs(1);
+/// Initial restart backoff. It doubles up to the maximum.
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
 
-/// Longest pause before a restart.
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Maximum restart backoff.
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
-/// Time to stop: agents kill their tasks with grace, servers hand leadership over.
-const STOP_LIMIT: Duration = Duration::from_secs(20);
+/// Shutdown timeout. Agents terminate their tasks gracefully, and servers transfer leadership.
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What to start. Computed anew for each start, because a replica that lost its disk starts
-/// differently.
+/// A child's command line. Recomputed for each start, because a replica that lost its disk needs
+/// different flags.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Launch {
-    /// Arguments of this same program.
+pub(super) struct ChildCommand {
+    /// Arguments for the `stoa` executable.
     pub(super) args: Vec<OsString>,
-    /// Environment on top of ours; secrets go here, where `ps` does not show them.
+    /// Additional environment variables. Secrets go here, where `ps` does not show them.
     pub(super) env: Vec<(&'static str, String)>,
 }
 
-/// Starts one child, and keeps it running.
-pub(super) struct Keeper {
-    /// `server s1`.
+/// Starts one child process and restarts it when it exits.
+pub(super) struct ChildRunner {
+    /// Name in messages, e.g. `server s1`.
     pub(super) title: String,
-    /// Where its standard error goes.
+    /// File for its output.
     pub(super) log: PathBuf,
-    /// What to start.
-    pub(super) launch: Box<dyn Fn() -> Launch + Send + Sync>,
+    /// Builds the command line.
+    pub(super) launch: Box<dyn Fn() -> ChildCommand + Send + Sync>,
     /// Receives messages about the child.
-    pub(super) news: Sender<News>,
+    pub(super) events: Sender<ChildEvent>,
     /// Cancelled when the child has to stop.
     pub(super) stop: CancellationToken,
 }
 
-impl Keeper {
+impl ChildRunner {
     /// Keeps the process running until `stop`.
     pub(super) async fn run(self) {
-        let mut pause = PAUSE;
+        let mut backoff = BACKOFF_MIN;
         let mut first = true;
         while !self.stop.is_cancelled() {
             let started = Instant::now();
             let mut child = match spawn(&self.log, &(self.launch)()) {
                 Ok(child) => child,
-                Err(error) => return self.hopeless(&format!("cannot be started: {error}")).await,
+                Err(error) => {
+                    return self
+                        .report_fatal(&format!("cannot be started: {error}"))
+                        .await;
+                }
             };
-            // `wait` would close the pipe, and the child stops when the pipe ends.
+            // `wait` would close the pipe, and the child exits on EOF.
             let _pipe = child.stdin.take();
             let status = tokio::select! {
                 status = child.wait() => status,
                 () = self.stop.cancelled() => return self.finish(child).await,
             };
-            let how = how(status);
+            let how = describe_exit(status);
             let ran = started.elapsed();
             let by_itself = !how.starts_with("was killed");
-            if first && by_itself && ran < PROBATION {
-                return self.hopeless(&format!("{how} right after its start")).await;
+            if first && by_itself && ran < STARTUP_WINDOW {
+                return self
+                    .report_fatal(&format!("{how} right after starting"))
+                    .await;
             }
             first = false;
-            pause = if ran > PAUSE_MAX { PAUSE } else { pause };
-            self.say(format!(
-                "{} {how}; it is started again in {}s",
+            backoff = if ran > BACKOFF_MAX {
+                BACKOFF_MIN
+            } else {
+                backoff
+            };
+            self.report(format!(
+                "{} {how}; restarting it in {}s",
                 self.title,
-                pause.as_secs()
+                backoff.as_secs()
             ))
             .await;
             tokio::select! {
-                () = tokio::time::sleep(pause) => {}
+                () = tokio::time::sleep(backoff) => {}
                 () = self.stop.cancelled() => return,
             }
-            pause = (pause * 2).min(PAUSE_MAX);
+            backoff = (backoff * 2).min(BACKOFF_MAX);
         }
     }
 
@@ -98,58 +108,61 @@ impl Keeper {
         if let Some(pid) = pid
             && let Err(error) = kill_process(pid, Signal::TERM)
         {
-            tracing::debug!(%error, "the process has gone already");
+            tracing::debug!(%error, "the process has already exited");
         }
-        if tokio::time::timeout(STOP_LIMIT, child.wait())
+        if tokio::time::timeout(STOP_TIMEOUT, child.wait())
             .await
             .is_err()
         {
-            self.say(format!("{} does not stop; it is killed", self.title))
+            self.report(format!("{} did not stop in time; killing it", self.title))
                 .await;
             if let Err(error) = child.kill().await {
-                tracing::debug!(%error, "the process has gone already");
+                tracing::debug!(%error, "the process has already exited");
             }
         }
     }
 
-    async fn say(&self, text: String) {
-        // While everything stops, nobody receives messages.
-        self.news.send(News::Said(text)).await.unwrap_or_default();
+    async fn report(&self, text: String) {
+        // The receiver is closed during shutdown.
+        self.events
+            .send(ChildEvent::Message(text))
+            .await
+            .unwrap_or_default();
     }
 
-    async fn hopeless(&self, how: &str) {
-        let failure = Failure::new(format!("{} {how}", self.title));
+    async fn report_fatal(&self, how: &str) {
+        let failure = CliError::new(format!("{} {how}", self.title));
         let tail = super::layout::tail(&self.log, 5);
-        let hint = format!("its log is {}; it ends with:\n{tail}", self.log.display());
-        self.news
-            .send(News::Hopeless(failure.hint(hint)))
+        let hint = format!("its log is {}; last lines:\n{tail}", self.log.display());
+        self.events
+            .send(ChildEvent::Fatal(failure.hint(hint)))
             .await
             .unwrap_or_default();
     }
 }
 
-fn spawn(log: &Path, launch: &Launch) -> std::io::Result<Child> {
+fn spawn(log: &Path, launch: &ChildCommand) -> std::io::Result<Child> {
     let log = OpenOptions::new().create(true).append(true).open(log)?;
     Command::new(std::env::current_exe()?)
         .args(&launch.args)
         .envs(launch.env.iter().map(|(key, value)| (key, value)))
-        // The child stops when this pipe ends, so it never outlives this process.
+        // The child exits when this pipe closes, so it never outlives this process.
         .stdin(Stdio::piped())
         .stdout(log.try_clone()?)
         .stderr(log)
-        // A process group of its own: Ctrl-C reaches only this process, which stops its children in
-        // order.
+        // Use a separate process group, so that Ctrl-C reaches only this process, which stops its
+        // children in order.
         .process_group(0)
         .spawn()
 }
 
-fn how(status: std::io::Result<ExitStatus>) -> String {
+fn describe_exit(status: std::io::Result<ExitStatus>) -> String {
     use std::os::unix::process::ExitStatusExt;
     match status {
         Ok(status) => match (status.signal(), status.code()) {
             (Some(signal), _) => format!("was killed by signal {signal}"),
-            (None, code) => format!("ended with exit code {}", code.unwrap_or_default()),
+            (None, code) => format!("exited with code {}", code.unwrap_or_default()),
         },
-        Err(error) => format!("cannot be watched: {error}"),
+        Err(error) => format!("could not be waited for: {error}"),
     }
 }

@@ -1,4 +1,4 @@
-//! The files in the data folder of `stoa up`.
+//! The files in the data directory of `stoa up`.
 
 use std::convert::Infallible;
 use std::fs::{self, File, OpenOptions};
@@ -11,62 +11,62 @@ use kube::config::Kubeconfig;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
-use super::plan::Plan;
-use crate::exit::{Failure, Outcome};
+use super::plan::LocalClusterPlan;
+use crate::exit::{CliError, CliResult};
 use crate::quote::quoted;
 
-/// The folder.
+/// Paths within the data directory.
 #[derive(Clone, Debug)]
-pub(crate) struct Layout {
+pub(crate) struct UpDataDir {
     root: PathBuf,
 }
 
-impl Layout {
-    /// Makes the folder. Paths are absolute from here on, for the children and for messages.
-    pub(crate) fn new(root: &Path) -> Outcome<Self> {
+impl UpDataDir {
+    /// Creates the directory and makes its path absolute, for use by children and in messages.
+    pub(crate) fn new(root: &Path) -> CliResult<Self> {
         let unusable = |root: &Path| {
-            Failure::new(format!("the data folder {} cannot be used", root.display()))
-                .hint("name another with --data-dir")
+            CliError::new(format!("cannot use the data directory {}", root.display()))
+                .hint("choose another with --data-dir")
         };
         fs::create_dir_all(root.join("logs")).map_err(|e| unusable(root).because(e))?;
         let root = root.canonicalize().map_err(|e| unusable(root).because(e))?;
         Ok(Self { root })
     }
 
-    /// The folder itself.
+    /// Returns the data directory.
     pub(crate) fn root(&self) -> &Path {
         &self.root
     }
 
-    /// Logs of all processes.
+    /// Returns the log directory.
     pub(crate) fn logs(&self) -> PathBuf {
         self.root.join("logs")
     }
 
-    /// Log of one process.
+    /// Returns the log file of one process.
     pub(crate) fn log(&self, name: &str) -> PathBuf {
         self.logs().join(format!("{name}.log"))
     }
 
-    /// Data folder of one process.
+    /// Returns the data directory of one process.
     pub(crate) fn data(&self, name: &str) -> PathBuf {
         self.root.join(name)
     }
 
-    /// The common CA.
+    /// Returns the directory of the shared CA.
     pub(crate) fn pki(&self) -> PathBuf {
         self.root.join("pki")
     }
 
-    /// The administrator's kubeconfig.
+    /// Returns the path of the administrator's kubeconfig.
     pub(crate) fn kubeconfig(&self) -> PathBuf {
         self.root.join("kubeconfig")
     }
 
-    /// The command that makes other commands, and kubectl, speak to this cluster.
+    /// Returns the shell command that points `stoa` and kubectl at this cluster.
     pub(crate) fn export(&self) -> String {
         let path = self.kubeconfig();
-        // KUBECONFIG is a list, in which a colon stands between files.
+        // KUBECONFIG is a colon-separated list.
         let listed = path.as_os_str().as_encoded_bytes().contains(&b':');
         let variable = if listed {
             "STOA_KUBECONFIG"
@@ -76,12 +76,13 @@ impl Layout {
         format!("export {variable}={}", quoted(path))
     }
 
-    fn memory(&self) -> PathBuf {
+    fn plan_file(&self) -> PathBuf {
         self.root.join("cluster.json")
     }
 
-    /// Locks the folder, for one `up` at a time. However the process ends, the lock ends with it.
-    pub(crate) fn lock(&self) -> Outcome<File> {
+    /// Locks the directory, so that only one `up` uses it. The lock is released when the process
+    /// exits.
+    pub(crate) fn lock(&self) -> CliResult<File> {
         let path = self.root.join("lock");
         let file = OpenOptions::new()
             .create(true)
@@ -92,39 +93,39 @@ impl Layout {
             Ok(()) => Ok(file),
             Err(Errno::WOULDBLOCK) => {
                 let root = self.root.display();
-                Err(Failure::new(format!("another `stoa up` uses {root}"))
-                    .hint("stop it, or name another folder with --data-dir"))
+                Err(CliError::new(format!("another `stoa up` uses {root}"))
+                    .hint("stop it, or choose another directory with --data-dir"))
             }
             Err(e) => Err(std::io::Error::from(e).into()),
         }
     }
 
-    /// The plan of the last start.
-    pub(crate) fn remembered(&self) -> Outcome<Option<Plan>> {
-        let path = self.memory();
+    /// Loads the plan of the previous start, if any.
+    pub(crate) fn load_plan(&self) -> CliResult<Option<LocalClusterPlan>> {
+        let path = self.plan_file();
         let text = match fs::read(&path) {
             Ok(text) => text,
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(e) => return Err(e.into()),
         };
         serde_json::from_slice(&text).map(Some).map_err(|e| {
-            Failure::new(format!("{} is not understood", path.display()))
+            CliError::new(format!("cannot parse {}", path.display()))
                 .because(e)
-                .hint("restore the file, or start afresh with another --data-dir")
+                .hint("restore the file, or start a new cluster with another --data-dir")
         })
     }
 
-    /// Remembers a plan.
-    pub(crate) fn remember(&self, plan: &Plan) -> Outcome {
+    /// Saves the plan.
+    pub(crate) fn save_plan(&self, plan: &LocalClusterPlan) -> CliResult {
         let text = serde_json::to_vec_pretty(plan)
-            .map_err(|e| Failure::new("the plan cannot be written").because(e))?;
-        replace(&self.memory(), &text, 0o644)
+            .map_err(|e| CliError::new("the plan cannot be written").because(e))?;
+        replace(&self.plan_file(), &text, 0o644)
     }
 
-    /// Writes the cluster's kubeconfig, from the one that the first server wrote. It has a context
-    /// for each server (`--context s2`), for use while the first one is down.
-    pub(crate) fn adopt_kubeconfig(&self, plan: &Plan) -> Outcome {
-        let unusable = || Failure::new("the kubeconfig of the first server is not understood");
+    /// Writes the cluster's kubeconfig, based on the first server's. Adds a context for each server
+    /// (`--context s2`), for use while the first one is down.
+    pub(crate) fn adopt_kubeconfig(&self, plan: &LocalClusterPlan) -> CliResult {
+        let unusable = || CliError::new("cannot parse the first server's kubeconfig");
         let text = fs::read_to_string(self.data(&plan.replicas[0].name).join("kubeconfig"))?;
         let mut config = Kubeconfig::from_yaml(&text).map_err(|e| unusable().because(e))?;
         let (Some(cluster), Some(context)) = (
@@ -150,9 +151,9 @@ impl Layout {
         replace(&self.kubeconfig(), text.as_bytes(), 0o600)
     }
 
-    /// Writes the cluster's kubeconfig again whenever the first server renews its certificates, as it does when the CA
-    /// is replaced.
-    pub(crate) async fn refresh_kubeconfig(&self, plan: &Plan) -> Infallible {
+    /// Rewrites the cluster's kubeconfig whenever the first server renews its certificates, e.g.
+    /// during CA rotation.
+    pub(crate) async fn refresh_kubeconfig(&self, plan: &LocalClusterPlan) -> Infallible {
         let source = self.data(&plan.replicas[0].name).join("kubeconfig");
         let certificates = || {
             let text = fs::read_to_string(&source).ok()?;
@@ -169,8 +170,8 @@ impl Layout {
         }
     }
 
-    /// A join token that one of the servers wrote.
-    pub(crate) fn token(&self, plan: &Plan, role: &str) -> Option<String> {
+    /// Returns a join token that one of the servers wrote.
+    pub(crate) fn token(&self, plan: &LocalClusterPlan, role: &str) -> Option<String> {
         let files = plan
             .replicas
             .iter()
@@ -182,7 +183,7 @@ impl Layout {
     }
 }
 
-/// The last lines of a log.
+/// Returns the last lines of a log.
 pub(super) fn tail(log: &Path, lines: usize) -> String {
     let text = fs::read(log).unwrap_or_default();
     let text = String::from_utf8_lossy(&text).into_owned();
@@ -190,8 +191,8 @@ pub(super) fn tail(log: &Path, lines: usize) -> String {
     all[all.len().saturating_sub(lines)..].join("\n")
 }
 
-/// Replaces a file in one step: a reader finds the old text or the new one.
-fn replace(path: &Path, text: &[u8], mode: u32) -> Outcome {
+/// Replaces a file atomically.
+fn replace(path: &Path, text: &[u8], mode: u32) -> CliResult {
     let fresh = path.with_extension("new");
     let mut file = OpenOptions::new()
         .create(true)

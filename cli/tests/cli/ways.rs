@@ -1,10 +1,10 @@
-//! The ways to a cluster: lists of kubeconfig files, proxies, and the command that `up` prints.
+//! Tests connecting to a cluster: kubeconfig lists, proxies, and the command that `up` prints.
 
 use std::ffi::OsString;
 use std::fs;
 use std::process::Command;
 
-use super::{Up, said, stoa};
+use super::{UpProcess, captured, stoa};
 
 fn config(name: &str, server: &str, more: &str) -> String {
     format!(
@@ -15,8 +15,8 @@ fn config(name: &str, server: &str, more: &str) -> String {
     )
 }
 
-/// Variables, further flags, and what the error says.
-type Way = (
+/// Environment variables, extra flags, and the expected error.
+type ConnectionCase = (
     &'static [(&'static str, &'static str)],
     &'static str,
     &'static str,
@@ -26,17 +26,17 @@ const PROXY: (&str, &str) = ("HTTPS_PROXY", "http://u:secret@127.0.0.1:1");
 
 const BARE: (&str, &str) = ("https_proxy", "127.0.0.1:1");
 
-/// No server is there; each message tells which one was asked for, and by which way.
-const WAYS: &[Way] = &[
+/// No server is running. Each error must name the server and any proxy.
+const CASES: &[ConnectionCase] = &[
     (
         &[("KUBECONFIG", "missing:here:far")],
         "",
-        "at https://127.0.0.1:1/ did not answer",
+        "at https://127.0.0.1:1/ did not respond",
     ),
     (
         &[("KUBECONFIG", ":missing"), BARE],
         "",
-        "no file of $KUBECONFIG exists: missing",
+        "none of the files in $KUBECONFIG exists: missing",
     ),
     (
         &[("KUBECONFIG", "far:here"), PROXY],
@@ -67,8 +67,8 @@ const WAYS: &[Way] = &[
 
 #[test]
 fn the_way_to_the_cluster_is_that_of_kubectl() {
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
     for (name, server, more) in [
         ("here", "https://127.0.0.1:1", ""),
         ("far", "https://cluster.test:7443", ""),
@@ -83,11 +83,11 @@ fn the_way_to_the_cluster_is_that_of_kubectl() {
             ", proxy-url: 'ftp://127.0.0.1:1'",
         ),
     ] {
-        fs::write(folder.join(name), config(name, server, more)).unwrap();
+        fs::write(dir.join(name), config(name, server, more)).unwrap();
     }
-    for (variables, flags, expected) in WAYS {
-        let mut command = stoa(folder, &format!("get tasks {flags}"));
-        let said = said(&command.envs(variables.iter().copied()).output().unwrap());
+    for (variables, flags, expected) in CASES {
+        let mut command = stoa(dir, &format!("get tasks {flags}"));
+        let said = captured(&command.envs(variables.iter().copied()).output().unwrap());
         assert_eq!(
             said.code,
             Some(1),
@@ -102,21 +102,21 @@ fn the_way_to_the_cluster_is_that_of_kubectl() {
 
 #[test]
 fn the_command_that_up_prints_can_be_pasted() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for name in ["My Projects", "it's: $HOME"] {
-        let data = folder.path().join(name).join("d");
-        let mut command = stoa(folder.path(), "up --agents 0 --data-dir");
-        let up = Up::of(command.arg(&data));
+        let data = dir.path().join(name).join("d");
+        let mut command = stoa(dir.path(), "up --agents 0 --data-dir");
+        let up = UpProcess::of(command.arg(&data));
         let (_, export) = up.line.split_once("terminal: ").unwrap();
         let script = format!("{export}; exec \"$0\" get pools");
         let mut shell = Command::new("sh");
         let program = OsString::from(env!("CARGO_BIN_EXE_stoa"));
         shell.args(["-c", &script]).arg(program);
-        shell.current_dir(folder.path()).env("HOME", folder.path());
+        shell.current_dir(dir.path()).env("HOME", dir.path());
         for variable in ["KUBECONFIG", "STOA_KUBECONFIG"] {
             shell.env_remove(variable);
         }
-        let said = said(&shell.output().unwrap());
+        let said = captured(&shell.output().unwrap());
         assert_eq!(said.code, Some(0), "{export}: {}{}", said.out, said.err);
         assert_eq!(up.interrupt(), Some(0));
     }

@@ -1,4 +1,4 @@
-//! `Rule`: whom a budget chooses, and how many of them have to be healthy.
+//! `BudgetRule`: which tasks a disruption budget selects, and how many of them must stay healthy.
 
 use std::collections::BTreeMap;
 
@@ -6,44 +6,46 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudgetSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-/// What a budget asks for.
+/// The parsed spec of a PodDisruptionBudget.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Rule {
-    /// `None` chooses nobody.
+pub(super) struct BudgetRule {
+    /// `None` selects no task.
     selector: Option<LabelSelector>,
-    least: Option<IntOrString>,
-    most: Option<IntOrString>,
-    always: bool,
+    min_available: Option<IntOrString>,
+    max_unavailable: Option<IntOrString>,
+    always_allow: bool,
 }
 
-impl Rule {
+impl BudgetRule {
     pub(super) fn of(spec: Option<&PodDisruptionBudgetSpec>) -> Self {
         let Some(spec) = spec else {
             return Self::default();
         };
         Self {
             selector: spec.selector.clone(),
-            least: spec.min_available.clone(),
-            most: spec.max_unavailable.clone(),
-            always: spec.unhealthy_pod_eviction_policy.as_deref() == Some("AlwaysAllow"),
+            min_available: spec.min_available.clone(),
+            max_unavailable: spec.max_unavailable.clone(),
+            always_allow: spec.unhealthy_pod_eviction_policy.as_deref() == Some("AlwaysAllow"),
         }
     }
 
-    /// Whether tasks that run and are not ready may be stopped in any case.
-    pub(super) fn spares_unready(&self) -> bool {
-        self.always
+    /// Whether running but unready tasks may always be evicted (`unhealthyPodEvictionPolicy:
+    /// AlwaysAllow`).
+    pub(super) fn always_allows_unready(&self) -> bool {
+        self.always_allow
     }
 
-    /// Whether it chooses a task with these labels.
+    /// Whether the budget selects a task with these labels.
     pub(super) fn selects(&self, labels: &BTreeMap<String, String>) -> bool {
         let selector = self.selector.as_ref();
         selector.is_some_and(|selector| selects(selector, labels))
     }
 
-    /// How many of `expected` tasks have to be healthy: all, if the rule names no number or one that cannot be read.
+    /// Returns how many of `expected` tasks must be healthy. All must be if the rule gives no
+    /// number or an invalid one.
     pub(super) fn desired(&self, expected: i32) -> i32 {
-        let amount = |of: &IntOrString| share(of, expected);
-        match (&self.least, &self.most) {
+        let amount = |of: &IntOrString| resolve_count(of, expected);
+        match (&self.min_available, &self.max_unavailable) {
             (Some(least), _) => amount(least).unwrap_or(expected),
             (None, Some(most)) => amount(most).map_or(expected, |most| (expected - most).max(0)),
             (None, None) => expected,
@@ -51,8 +53,8 @@ impl Rule {
     }
 }
 
-/// A number, or a percentage of all rounded up, as in Kubernetes.
-fn share(of: &IntOrString, all: i32) -> Option<i32> {
+/// Resolves an absolute number, or a percentage of `all` rounded up, as in Kubernetes.
+fn resolve_count(of: &IntOrString, all: i32) -> Option<i32> {
     match of {
         IntOrString::Int(count) => Some((*count).max(0)),
         IntOrString::String(text) => {
@@ -63,7 +65,8 @@ fn share(of: &IntOrString, all: i32) -> Option<i32> {
     }
 }
 
-/// Whether the selector chooses a task with these labels. An empty one chooses all of the namespace.
+/// Whether the selector matches these labels. An empty selector matches every task in the
+/// namespace.
 pub(super) fn selects(selector: &LabelSelector, labels: &BTreeMap<String, String>) -> bool {
     let mut pairs = selector.match_labels.iter().flatten();
     let mut further = selector.match_expressions.iter().flatten();
@@ -90,9 +93,9 @@ mod tests {
 
     use super::*;
 
-    fn rule(spec: &Value) -> Rule {
+    fn rule(spec: &Value) -> BudgetRule {
         let spec: PodDisruptionBudgetSpec = serde_json::from_value(spec.clone()).unwrap();
-        Rule::of(Some(&spec))
+        BudgetRule::of(Some(&spec))
     }
 
     #[test]

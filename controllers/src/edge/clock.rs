@@ -1,59 +1,60 @@
-//! `Clock`: the time of one run of the controllers. It starts as the wall clock has it and goes on
-//! steadily, so that no timer jumps when somebody sets the wall clock.
+//! `MonotonicClock`: the time source of one controller run. It starts at the wall-clock time and
+//! advances monotonically, so that timers do not jump when the wall clock is stepped.
 
 use std::time::Instant;
 
-/// A wall clock that is off by more than this was set. The run is over then: the next one reckons
-/// every pause anew. Clocks that are kept right drift by less.
-const SET_MS: u64 = 1_000;
+/// A larger difference from the wall clock means that the wall clock was stepped; a synchronised
+/// clock drifts less. The run then ends, and the next one recomputes all deadlines.
+const MAX_SKEW_MS: u64 = 1_000;
 
-/// The time of one run.
+/// A monotonic clock anchored to the wall-clock time at the start of a controller run.
 #[derive(Debug)]
-pub(super) struct Clock {
-    began: Instant,
-    /// The wall clock at that moment, ms since 1970.
-    began_ms: u64,
+pub(super) struct MonotonicClock {
+    started: Instant,
+    /// Wall-clock time at `started`, in Unix milliseconds.
+    started_ms: u64,
 }
 
-impl Clock {
-    /// A clock that agrees with the wall clock.
+impl MonotonicClock {
+    /// Starts a clock at the current wall-clock time.
     pub(super) fn start() -> Self {
         Self {
-            began: steady(),
-            began_ms: wall_ms(),
+            started: steady(),
+            started_ms: wall_ms(),
         }
     }
 
-    /// The clock of a run that began before the wall clock was set back by so much.
+    /// Returns a clock that behaves as if the wall clock had been set back by `by_ms` since it
+    /// started.
     #[cfg(test)]
     pub(super) fn ahead(by_ms: u64) -> Self {
         let clock = Self::start();
         Self {
-            began_ms: clock.began_ms + by_ms,
+            started_ms: clock.started_ms + by_ms,
             ..clock
         }
     }
 
-    /// Milliseconds since 1970.
+    /// Returns the time in Unix milliseconds.
     pub(super) fn now_ms(&self) -> u64 {
-        let passed = steady().saturating_duration_since(self.began).as_millis();
+        let passed = steady().saturating_duration_since(self.started).as_millis();
         let passed_ms = u64::try_from(passed).unwrap_or(u64::MAX);
-        self.began_ms.saturating_add(passed_ms)
+        self.started_ms.saturating_add(passed_ms)
     }
 
-    /// True when somebody has set the wall clock since the start, or the machine has slept.
-    pub(super) fn was_set(&self) -> bool {
-        self.now_ms().abs_diff(wall_ms()) > SET_MS
+    /// Whether the wall clock was stepped, or the host was suspended, since the start.
+    pub(super) fn was_stepped(&self) -> bool {
+        self.now_ms().abs_diff(wall_ms()) > MAX_SKEW_MS
     }
 }
 
-/// The wall clock, for what is compared with times that others wrote.
+/// Returns the wall-clock time, for comparison with timestamps written by other processes.
 #[expect(clippy::disallowed_methods, reason = "the edge is where time is read")]
 pub(super) fn wall() -> jiff::Timestamp {
     jiff::Timestamp::now()
 }
 
-/// The same in milliseconds since 1970.
+/// Returns the wall-clock time in Unix milliseconds.
 pub(super) fn wall_ms() -> u64 {
     u64::try_from(wall().as_millisecond()).unwrap_or(0)
 }
@@ -69,7 +70,7 @@ mod tests {
 
     #[test]
     fn a_clock_that_was_set_is_noticed() {
-        assert!(!Clock::start().was_set());
-        assert!(Clock::ahead(7_200_000).was_set());
+        assert!(!MonotonicClock::start().was_stepped());
+        assert!(MonotonicClock::ahead(7_200_000).was_stepped());
     }
 }

@@ -1,27 +1,28 @@
-//! Deletes old events, once a minute.
+//! Deletes expired Events once a minute.
 
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Event;
 use kube::api::{Api, ListParams};
 use kube::{Client, Error};
-use manifests::bundle::Operation;
+use manifests::bundle::TransactionOperation;
 
 use super::clock::wall_ms;
 use super::fence::Fence;
 use super::send::{Deposed, submit};
-use crate::effect::Answer;
-use crate::expiry::{Aged, due};
+use crate::effect::BatchResponse;
+use crate::expiry::{EventAge, due};
 
 const EVERY: Duration = Duration::from_secs(60);
 
-/// Events asked for at a time.
+/// Page size for listing Events.
 const PAGE: u32 = 500;
 
-/// Deletions in one transaction: few, so that other writes do not wait long behind them.
+/// Deletions per transaction. Kept small so that other writes are not delayed.
 const BATCH: usize = 256;
 
-/// Sweeps until the run is over. `request_id` names the transactions of this run.
+/// Sweeps until this controller run is deposed. `request_id` generates the request ids of its
+/// transactions.
 pub(super) async fn sweep(client: Client, fence: Fence, request_id: impl Fn(u64) -> String + Send) {
     let mut number = 0;
     loop {
@@ -35,19 +36,19 @@ pub(super) async fn sweep(client: Client, fence: Fence, request_id: impl Fn(u64)
                     }
                 }
             }
-            Err(error) => tracing::debug!(%error, "events not listed"),
+            Err(error) => tracing::debug!(%error, "cannot list events"),
         }
         tokio::time::sleep(EVERY).await;
     }
 }
 
-async fn aged(client: &Client) -> Result<Vec<Aged>, Error> {
+async fn aged(client: &Client) -> Result<Vec<EventAge>, Error> {
     let api: Api<Event> = Api::all(client.clone());
     let mut params = ListParams::default().limit(PAGE);
     let mut events = Vec::new();
     loop {
         let page = api.list(&params).await?;
-        events.extend(page.items.iter().map(Aged::of));
+        events.extend(page.items.iter().map(EventAge::of));
         match page.metadata.continue_.filter(|token| !token.is_empty()) {
             Some(token) => params = params.continue_token(&token),
             None => return Ok(events),
@@ -55,13 +56,13 @@ async fn aged(client: &Client) -> Result<Vec<Aged>, Error> {
     }
 }
 
-/// Deletes these events, except those that have changed meanwhile.
+/// Deletes these Events, skipping any that changed since they were listed.
 async fn delete(
     client: &Client,
     fence: &Fence,
     request_id: &(impl Fn(u64) -> String + Send),
     number: &mut u64,
-    mut operations: Vec<Operation>,
+    mut operations: Vec<TransactionOperation>,
 ) -> Result<(), Deposed> {
     while !operations.is_empty() {
         *number += 1;
@@ -72,11 +73,12 @@ async fn delete(
             operations.clone(),
         );
         match sent.await? {
-            Answer::Applied(_) => return Ok(()),
-            Answer::Refused(refusal) => match refusal.at.filter(|at| *at < operations.len()) {
+            BatchResponse::Applied(_) => return Ok(()),
+            BatchResponse::Refused(refusal) => match refusal.at.filter(|at| *at < operations.len())
+            {
                 Some(at) => _ = operations.remove(at),
                 None => {
-                    tracing::debug!(message = refusal.message, "events not deleted");
+                    tracing::debug!(message = refusal.message, "cannot delete expired events");
                     return Ok(());
                 }
             },

@@ -1,44 +1,46 @@
-//! The fence of one run: a Lease that every run writes before it reads anything, and whose version
-//! every transaction of the run names.
+//! Fencing: each controller run writes a Lease before it reads anything, and makes every
+//! transaction conditional on that Lease's resourceVersion.
 //!
-//! The epoch alone tells runs of different leaderships apart. Within one, controllers may fail and
-//! be started again, while transactions of the run before are still on their way. Such a one either
-//! is applied before the Lease was written, and the new run's lists, which come later, show it; or
-//! it comes after, finds the Lease at another version, and is refused.
+//! The epoch separates runs under different leaders. Within one epoch, the controllers may fail and
+//! restart while transactions of the previous run are still in flight. Such a transaction is either
+//! applied before the Lease is written, so that the new run's lists include it, or it arrives
+//! later, finds a different Lease version and is rejected.
 
 use kube::Client;
-use manifests::bundle::{Guard, Operation, Target, Verb};
+use manifests::bundle::{
+    TransactionGuard, TransactionOperation, TransactionTarget, TransactionVerb,
+};
 use serde_json::json;
 
 use super::send::{Deposed, submit};
-use crate::effect::Answer;
+use crate::effect::BatchResponse;
 
 const NAME: &str = "stoa-controllers";
 const NAMESPACE: &str = "kube-system";
 
-/// What every write of a run is guarded by.
+/// The preconditions attached to every write of a controller run.
 #[derive(Clone, Debug)]
 pub(super) struct Fence {
-    guards: Vec<Guard>,
+    guards: Vec<TransactionGuard>,
 }
 
-/// Why there is no fence.
+/// Why the fence could not be acquired.
 #[derive(Debug)]
-pub(super) enum Failed {
+pub(super) enum FenceError {
     Deposed,
-    /// The server does not take the Lease: its words.
+    /// The server rejected the Lease, with this message.
     Refused(String),
 }
 
 impl Fence {
-    /// Puts the fence up: from here on no earlier run can write.
-    pub(super) async fn raise(
+    /// Acquires the fence. From then on, no earlier run can write.
+    pub(super) async fn acquire(
         client: &Client,
         epoch: u64,
         request_id: String,
         now: &str,
-    ) -> Result<Self, Failed> {
-        let target = Target {
+    ) -> Result<Self, FenceError> {
+        let target = TransactionTarget {
             api_version: "coordination.k8s.io/v1".to_owned(),
             resource: "leases".to_owned(),
             namespace: Some(NAMESPACE.to_owned()),
@@ -50,37 +52,39 @@ impl Fence {
             "metadata": { "name": NAME, "namespace": NAMESPACE },
             "spec": { "holderIdentity": format!("epoch-{epoch}-{request_id}"), "acquireTime": now },
         });
-        let operation = Operation {
+        let operation = TransactionOperation {
             target: target.clone(),
             subresource: None,
-            verb: Verb::Apply,
+            verb: TransactionVerb::Apply,
             body,
         };
-        let epoch = Guard::Epoch(epoch);
-        let answer = submit(
+        let epoch = TransactionGuard::Epoch(epoch);
+        let response = submit(
             client,
             std::slice::from_ref(&epoch),
             request_id,
             vec![operation],
         );
-        let results = match answer.await {
-            Ok(Answer::Applied(results)) => results,
-            Ok(Answer::Refused(refusal)) => return Err(Failed::Refused(refusal.message)),
-            Err(Deposed) => return Err(Failed::Deposed),
+        let results = match response.await {
+            Ok(BatchResponse::Applied(results)) => results,
+            Ok(BatchResponse::Refused(refusal)) => {
+                return Err(FenceError::Refused(refusal.message));
+            }
+            Err(Deposed) => return Err(FenceError::Deposed),
         };
         let version = results.first().and_then(|lease| {
             let version = lease["metadata"]["resourceVersion"].as_str()?;
             Some(version.to_owned())
         });
         let version =
-            version.ok_or_else(|| Failed::Refused("the Lease has no version".to_owned()))?;
+            version.ok_or_else(|| FenceError::Refused("the Lease has no version".to_owned()))?;
         Ok(Self {
-            guards: vec![epoch, Guard::Exists(target, Some(version))],
+            guards: vec![epoch, TransactionGuard::Exists(target, Some(version))],
         })
     }
 
-    /// What every transaction of the run is guarded by.
-    pub(super) fn guards(&self) -> &[Guard] {
+    /// Returns the preconditions for every transaction of this run.
+    pub(super) fn guards(&self) -> &[TransactionGuard] {
         &self.guards
     }
 }
@@ -96,18 +100,18 @@ mod tests {
 
     use super::*;
 
-    /// A server that keeps what it is sent and gives the Lease version 7.
-    fn server(seen: &Arc<Mutex<Vec<Value>>>, code: u16, answer: Value) -> Client {
+    /// A fake server that records requests and gives the Lease version 7.
+    fn server(seen: &Arc<Mutex<Vec<Value>>>, code: u16, reply: Value) -> Client {
         let seen = Arc::clone(seen);
         let service = tower::service_fn(move |request: Request<Body>| {
-            let (seen, answer) = (Arc::clone(&seen), answer.to_string());
+            let (seen, reply) = (Arc::clone(&seen), reply.to_string());
             async move {
                 let body = request.into_body().collect().await.unwrap().to_bytes();
                 seen.lock()
                     .unwrap()
                     .push(serde_json::from_slice(&body).unwrap());
                 let response = Response::builder().status(code);
-                Ok::<_, std::io::Error>(response.body(Body::from(answer.into_bytes())).unwrap())
+                Ok::<_, std::io::Error>(response.body(Body::from(reply.into_bytes())).unwrap())
             }
         });
         Client::new(service, "default")
@@ -130,7 +134,7 @@ mod tests {
             "results": [lease],
         });
         let client = server(&seen, 200, result);
-        let fence = Fence::raise(&client, 4, "id".to_owned(), "now")
+        let fence = Fence::acquire(&client, 4, "id".to_owned(), "now")
             .await
             .unwrap();
         let sent = submit(&client, fence.guards(), "other".to_owned(), Vec::new()).await;

@@ -1,38 +1,39 @@
-//! Sends transactions until their outcome is known.
+//! Submits transactions, retrying until the outcome is known.
 
 use client::transaction::PATH;
-use client::{Backoff, Denial, Outcome};
+use client::{Backoff, FailureStatus, TransactionOutcome};
 use kube::Client;
-use manifests::bundle::{Guard, Operation, Transaction};
+use manifests::bundle::{Transaction, TransactionGuard, TransactionOperation};
 
-use crate::effect::{Answer, Refusal};
+use crate::effect::{BatchResponse, WriteRejection};
 
-/// The run is over: another replica leads, or another run has begun.
+/// This controller run was superseded: another replica is the leader, or a newer run has started.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Deposed;
 
-/// Sends the operations as one transaction under these guards, until its outcome is known.
+/// Submits the operations as one transaction with these guards, retrying until the outcome is
+/// known.
 pub(super) async fn submit(
     client: &Client,
-    guards: &[Guard],
+    guards: &[TransactionGuard],
     request_id: String,
-    operations: Vec<Operation>,
-) -> Result<Answer, Deposed> {
+    operations: Vec<TransactionOperation>,
+) -> Result<BatchResponse, Deposed> {
     let transaction = Transaction {
         request_id: Some(request_id),
         ..Transaction::new(guards.to_vec(), operations)
     };
     let pauses = Backoff::doubling(20, 1_000);
     match client::submit(client, PATH, transaction, pauses, |_| true).await {
-        Outcome::Applied(result) => Ok(Answer::Applied(result.results)),
-        Outcome::Refused(denial) if denial.is_guarded() => Err(Deposed),
-        Outcome::Refused(denial) => Ok(Answer::Refused(refusal(denial))),
-        Outcome::Open(doubt) => unreachable!("controllers never give up: {doubt:?}"),
+        TransactionOutcome::Applied(result) => Ok(BatchResponse::Applied(result.results)),
+        TransactionOutcome::Refused(denial) if denial.is_guard_failure() => Err(Deposed),
+        TransactionOutcome::Refused(denial) => Ok(BatchResponse::Refused(refusal(denial))),
+        TransactionOutcome::Unknown(doubt) => unreachable!("controllers never give up: {doubt:?}"),
     }
 }
 
-fn refusal(denial: Denial) -> Refusal {
-    Refusal {
+fn refusal(denial: FailureStatus) -> WriteRejection {
+    WriteRejection {
         at: denial.operation(),
         code: denial.code,
         message: denial.message,

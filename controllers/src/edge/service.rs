@@ -1,50 +1,51 @@
-//! `Service`: runs the core while this replica leads.
+//! `Service`: runs the controllers while this replica is the leader.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use client::Objects;
+use client::ObjectSource;
 use kube::{Api, Client};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::clock::{Clock, wall};
-use super::fence::{Failed, Fence};
+use super::clock::{MonotonicClock, wall};
+use super::fence::{Fence, FenceError};
 use super::send::Deposed;
-use super::{beats, empty, expire, heads, send, watch};
-use crate::core::{Core, Settings};
-use crate::effect::{Batch, Effect};
+use super::{expire, heartbeats, metadata_watch, purge_namespace, send, watch};
+use crate::core::{ControllerCore, CoreSettings};
+use crate::effect::{BatchId, Effect};
 use crate::event::Event;
-use crate::model::{Kept, Owner};
-use crate::world::{Follow, Seen, Watched, follow_all};
+use crate::model::{Cacheable, OwnerRef};
+use crate::object_cache::{KindVisitor, ListWatchEvent, WatchedEvent, follow_all};
 
-/// Events waiting for the core: a burst of tasks; beyond it, watches wait.
+/// Capacity of the core's event channel, sized for a burst of tasks. When it is full, the watches
+/// block.
 const INBOX: usize = 4_096;
 
-/// Events taken in before the core looks at what they add up to.
+/// Maximum number of events handled between two steps.
 const EVENTS_PER_STEP: usize = 1_024;
 
-/// Batches of the sweep are numbered from here: far beyond those of the core.
+/// First batch number of the Event sweeper, far above any that the core uses.
 const SWEEPS: u64 = 1 << 40;
 
-/// What the controllers need.
+/// Configuration of the controllers.
 #[derive(Clone)]
 pub struct Options {
-    /// Speaks to the API server as `stoa:controllers`.
+    /// API client, authenticated as `stoa:controllers`.
     pub client: Client,
-    /// Epoch of the leadership under which this runs; fences every write.
+    /// The current leader's epoch. It fences every write.
     pub epoch: u64,
-    /// Silence after which an agent is unreachable.
+    /// Time without a heartbeat after which an agent is unreachable.
     pub agent_timeout_ms: u64,
-    /// How long offers stand where the framework does not say.
+    /// Offer timeout for frameworks that do not set one.
     pub offer_timeout_ms: u64,
-    /// Resources that count for no share.
+    /// Resources that are excluded from fair sharing.
     pub unshared: BTreeSet<String>,
 }
 
 impl Options {
-    /// The defaults: agents are given 75 seconds as in Mesos, offers stand 30.
+    /// Returns the defaults: an agent timeout of 75 s, as in Mesos, and an offer timeout of 30 s.
     #[must_use]
     pub fn new(client: Client, epoch: u64) -> Self {
         Self {
@@ -71,128 +72,134 @@ impl std::fmt::Debug for Options {
 /// Why the controllers stopped on their own.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum Error {
-    /// Another replica leads.
-    #[error("this run of epoch {epoch} is over: another replica leads, or another run has begun")]
+    /// Another replica is the leader.
+    #[error(
+        "the controllers of epoch {epoch} were superseded: another replica is the leader, or the \
+         controllers were restarted"
+    )]
     Deposed {
         /// The epoch.
         epoch: u64,
     },
-    /// No fence can be put up against earlier runs of the same epoch.
-    #[error("the Lease of the controllers cannot be written: {message}")]
+    /// The Lease that fences off earlier runs of the same epoch could not be written.
+    #[error("cannot write the controllers' Lease: {message}")]
     Unfenced {
-        /// What the server said.
+        /// The server's error message.
         message: String,
     },
 }
 
-/// The controllers of one term of leadership.
+/// The controllers for one leadership term.
 #[derive(Debug)]
 pub struct Service {
     options: Options,
 }
 
 impl Service {
-    /// The controllers for one term of leadership.
+    /// Creates the controllers for one leadership term.
     #[must_use]
     pub fn new(options: Options) -> Self {
         Self { options }
     }
 
-    /// Runs until told to stop. Everything it started has stopped when it returns.
+    /// Runs until `shutdown` is cancelled. All spawned tasks have stopped when it returns.
     ///
     /// # Errors
-    /// When a write is refused because the epoch is over.
+    /// Fails if a write is rejected because the epoch has ended.
     pub async fn run(self, shutdown: CancellationToken) -> Result<(), Error> {
         loop {
-            match reign(&self.options, Clock::start(), &shutdown).await? {
-                End::Stopped => return Ok(()),
-                End::ClockSet => tracing::warn!(
+            match run_once(&self.options, MonotonicClock::start(), &shutdown).await? {
+                ControllerExit::Stopped => return Ok(()),
+                ControllerExit::ClockStepped => tracing::warn!(
                     epoch = self.options.epoch,
-                    "this machine's clock was set: the controllers begin anew by the new time"
+                    "the system clock was stepped; restarting the controllers"
                 ),
             }
         }
     }
 }
 
-/// Why a run ended in peace.
+/// Why a controller run ended without an error.
 #[derive(Debug, PartialEq, Eq)]
-enum End {
+enum ControllerExit {
     Stopped,
-    ClockSet,
+    ClockStepped,
 }
 
-/// One run, from its fence to its end.
-async fn reign(
+/// Performs one controller run: acquires the fence, then runs the event loop.
+async fn run_once(
     options: &Options,
-    clock: Clock,
+    clock: MonotonicClock,
     shutdown: &CancellationToken,
-) -> Result<End, Error> {
+) -> Result<ControllerExit, Error> {
     let epoch = options.epoch;
     // Distinguishes the offers and request ids of this run from those of any other.
     let run_id = wall().as_nanosecond().unsigned_abs();
     let now = crate::ops::micro_time(clock.now_ms());
-    let request_id = request_id(run_id, epoch, Batch(0));
+    let request_id = request_id(run_id, epoch, BatchId(0));
     let raised = tokio::select! {
-        () = shutdown.cancelled() => return Ok(End::Stopped),
-        raised = Fence::raise(&options.client, epoch, request_id, &now) => raised,
+        () = shutdown.cancelled() => return Ok(ControllerExit::Stopped),
+        raised = Fence::acquire(&options.client, epoch, request_id, &now) => raised,
     };
     let fence = raised.map_err(|failed| match failed {
-        Failed::Deposed => Error::Deposed { epoch },
-        Failed::Refused(message) => Error::Unfenced { message },
+        FenceError::Deposed => Error::Deposed { epoch },
+        FenceError::Refused(message) => Error::Unfenced { message },
     })?;
-    let mut runner = Runner::start(options.clone(), clock, run_id, fence);
+    let mut runner = ControllerLoop::start(options.clone(), clock, run_id, fence);
     let outcome = runner.run(shutdown).await;
-    // What is still on its way is not waited for: the next run's fence keeps it out.
+    // In-flight writes are not awaited: the next run's fence rejects them.
     runner.tasks.shutdown().await;
     outcome.map_err(|Deposed| Error::Deposed { epoch })
 }
 
-/// The loop and what it started.
-struct Runner {
+/// The event loop and the tasks it spawned.
+struct ControllerLoop {
     options: Options,
-    clock: Clock,
-    core: Core,
+    clock: MonotonicClock,
+    core: ControllerCore,
     events: mpsc::Receiver<Event>,
     inbox: mpsc::Sender<Event>,
-    pace: tokio::sync::watch::Sender<Duration>,
+    heartbeat_interval: tokio::sync::watch::Sender<Duration>,
     fence: Fence,
     deposed: CancellationToken,
     tasks: JoinSet<()>,
     run_id: u128,
 }
 
-impl Runner {
-    fn start(options: Options, clock: Clock, run_id: u128, fence: Fence) -> Self {
+impl ControllerLoop {
+    fn start(options: Options, clock: MonotonicClock, run_id: u128, fence: Fence) -> Self {
         let (inbox, events) = mpsc::channel(INBOX);
-        let (pace, wished) = tokio::sync::watch::channel(Duration::from_secs(1));
+        let (heartbeat_interval, interval_rx) = tokio::sync::watch::channel(Duration::from_secs(1));
         let mut tasks = JoinSet::new();
-        follow_all(&mut Watches {
+        follow_all(&mut WatchSpawner {
             tasks: &mut tasks,
             client: &options.client,
             inbox: &inbox,
         });
-        tasks.spawn(beats::poll(
+        tasks.spawn(heartbeats::poll(
             options.client.clone(),
             options.epoch,
             inbox.clone(),
-            wished,
+            interval_rx,
         ));
-        tasks.spawn(heads::follow(options.client.clone(), inbox.clone()));
+        tasks.spawn(metadata_watch::follow(
+            options.client.clone(),
+            inbox.clone(),
+        ));
         let epoch = options.epoch;
         tasks.spawn(expire::sweep(
             options.client.clone(),
             fence.clone(),
-            move |number| request_id(run_id, epoch, Batch(SWEEPS + number)),
+            move |number| request_id(run_id, epoch, BatchId(SWEEPS + number)),
         ));
-        let mut core = Core::new(Settings {
+        let mut core = ControllerCore::new(CoreSettings {
             epoch: options.epoch,
             run: u64::try_from(run_id / 1_000_000).unwrap_or(0),
             agent_timeout_ms: options.agent_timeout_ms,
             offer_timeout_ms: options.offer_timeout_ms,
         });
         let unshared = options.unshared.clone();
-        core.allocator.shares.leave_out(unshared);
+        core.allocator.shares.exclude(unshared);
         let deposed = CancellationToken::new();
         Self {
             options,
@@ -200,7 +207,7 @@ impl Runner {
             core,
             events,
             inbox,
-            pace,
+            heartbeat_interval,
             fence,
             deposed,
             tasks,
@@ -208,22 +215,22 @@ impl Runner {
         }
     }
 
-    async fn run(&mut self, running: &CancellationToken) -> Result<End, Deposed> {
+    async fn run(&mut self, running: &CancellationToken) -> Result<ControllerExit, Deposed> {
         let mut wake_ms: Option<u64> = None;
         let mut batch = Vec::with_capacity(EVENTS_PER_STEP);
         loop {
             let timer = sleep_until(wake_ms, &self.clock);
             tokio::select! {
                 biased;
-                () = running.cancelled() => return Ok(End::Stopped),
+                () = running.cancelled() => return Ok(ControllerExit::Stopped),
                 () = self.deposed.cancelled() => return Err(Deposed),
                 count = self.events.recv_many(&mut batch, EVENTS_PER_STEP) => {
                     debug_assert!(count > 0, "the loop holds a sender itself");
                 }
                 () = timer => batch.push(Event::Tick),
             }
-            if self.clock.was_set() {
-                return Ok(End::ClockSet);
+            if self.clock.was_stepped() {
+                return Ok(ControllerExit::ClockStepped);
             }
             let now_ms = self.clock.now_ms();
             for event in batch.drain(..) {
@@ -234,7 +241,7 @@ impl Runner {
             for effect in step.effects {
                 self.perform(effect);
             }
-            // Finished senders are let go of as we pass.
+            // Reap finished tasks.
             while self.tasks.try_join_next().is_some() {}
         }
     }
@@ -243,63 +250,70 @@ impl Runner {
         match effect {
             Effect::Submit(batch, operations) => self.submit(batch, operations),
             Effect::Verify(owners) => self.verify(owners),
-            Effect::Empty(namespace) => self.empty(namespace),
-            // Never fails: the loop that listens ends after this one.
-            Effect::Listen(every_ms) => _ = self.pace.send(Duration::from_millis(every_ms)),
+            Effect::PurgeNamespace(namespace) => self.purge_namespace(namespace),
+            // Cannot fail: the heartbeat poller outlives this loop.
+            Effect::SetHeartbeatInterval(every_ms) => {
+                _ = self
+                    .heartbeat_interval
+                    .send(Duration::from_millis(every_ms))
+            }
         }
     }
 
-    fn submit(&mut self, batch: Batch, operations: Vec<manifests::bundle::Operation>) {
+    fn submit(&mut self, batch: BatchId, operations: Vec<manifests::bundle::TransactionOperation>) {
         let (client, epoch) = (self.options.client.clone(), self.options.epoch);
         let fence = self.fence.clone();
         let (inbox, deposed) = (self.inbox.clone(), self.deposed.clone());
         let request_id = request_id(self.run_id, epoch, batch);
         self.tasks.spawn(async move {
             match send::submit(&client, fence.guards(), request_id, operations).await {
-                Ok(answer) => {
-                    // Closed: the loop has ended, and nobody needs the answer.
-                    inbox.send(Event::Done(batch, answer)).await.ok();
+                Ok(response) => {
+                    // If the channel is closed, the loop has ended and the response is not needed.
+                    inbox.send(Event::Done(batch, response)).await.ok();
                 }
                 Err(Deposed) => deposed.cancel(),
             }
         });
     }
 
-    fn verify(&mut self, owners: Vec<Owner>) {
+    fn verify(&mut self, owners: Vec<OwnerRef>) {
         let (client, inbox) = (self.options.client.clone(), self.inbox.clone());
         self.tasks.spawn(async move {
-            let seen = heads::verify(&client, owners).await;
+            let seen = metadata_watch::verify(&client, owners).await;
             inbox.send(Event::Verified(seen)).await.ok();
         });
     }
 
-    fn empty(&mut self, namespace: String) {
+    fn purge_namespace(&mut self, namespace: String) {
         let (client, inbox) = (self.options.client.clone(), self.inbox.clone());
         self.tasks.spawn(async move {
-            let left = empty::empty(&client, &namespace).await;
-            inbox.send(Event::Emptied(namespace, left)).await.ok();
+            let left = purge_namespace::purge(&client, &namespace).await;
+            inbox
+                .send(Event::NamespacePurged(namespace, left))
+                .await
+                .ok();
         });
     }
 }
 
-/// Starts the watch of each kind.
-struct Watches<'a> {
+/// Spawns a watch for each kind.
+struct WatchSpawner<'a> {
     tasks: &'a mut JoinSet<()>,
     client: &'a Client,
     inbox: &'a mpsc::Sender<Event>,
 }
 
-impl Follow for Watches<'_> {
-    fn follow<T: Kept>(&mut self, wrap: fn(Seen<T::Kind>) -> Watched) {
-        let objects = Objects::<T::Kind>::all(Api::all(self.client.clone()));
+impl KindVisitor for WatchSpawner<'_> {
+    fn follow<T: Cacheable>(&mut self, wrap: fn(ListWatchEvent<T::Kind>) -> WatchedEvent) {
+        let objects = ObjectSource::<T::Kind>::all(Api::all(self.client.clone()));
         let wrap = move |seen| Event::Watched(wrap(seen));
         self.tasks
             .spawn(watch::follow(objects, wrap, self.inbox.clone()));
     }
 }
 
-/// A UUID that names this batch of this run, and no other.
-fn request_id(run: u128, epoch: u64, batch: Batch) -> String {
+/// Returns a UUID that is unique to this batch of this run.
+fn request_id(run: u128, epoch: u64, batch: BatchId) -> String {
     let time = u64::try_from(run & u128::from(u64::MAX)).unwrap_or(u64::MAX);
     format!(
         "{:08x}-{:04x}-8{:03x}-8{:03x}-{:04x}{:08x}",
@@ -312,9 +326,9 @@ fn request_id(run: u128, epoch: u64, batch: Batch) -> String {
     )
 }
 
-async fn sleep_until(wake_ms: Option<u64>, clock: &Clock) {
+async fn sleep_until(wake_ms: Option<u64>, clock: &MonotonicClock) {
     match wake_ms {
-        // At least a millisecond, so that a timer that is late for its own step cannot spin.
+        // Sleep at least 1 ms, so that an overdue timer cannot cause a busy loop.
         Some(at) => {
             let pause = at.saturating_sub(clock.now_ms()).max(1);
             tokio::time::sleep(Duration::from_millis(pause)).await;

@@ -1,57 +1,62 @@
-//! Follows one kind into the core's inbox.
+//! Watches one kind and forwards its changes to the core's inbox.
 
 use std::time::Duration;
 
-use client::edge::follow::Source;
-use client::{Backoff, Change, Follow};
+use client::edge::list_watch::ListWatchSource;
+use client::{Backoff, ListWatchUpdate, ListWatcher};
 use tokio::sync::mpsc;
 
 use crate::event::Event;
-use crate::world::Seen;
+use crate::object_cache::ListWatchEvent;
 
-/// Pause after a failure, so that a server in trouble is not pressed.
-const PAUSE_MS: u64 = 200;
+/// Retry delay after a failure, so that a struggling server is not flooded.
+const RETRY_DELAY_MS: u64 = 200;
 
-/// What the core may be sent.
+/// The sending side of the core's event channel.
 pub(super) type Inbox = mpsc::Sender<Event>;
 
-/// Follows a kind until nobody listens.
-pub(super) async fn follow<S: Source>(
+/// Watches a kind until the inbox is closed.
+pub(super) async fn follow<S: ListWatchSource>(
     source: S,
-    wrap: impl Fn(Seen<S::Item>) -> Event + Send + Sync,
+    wrap: impl Fn(ListWatchEvent<S::Item>) -> Event + Send + Sync,
     inbox: Inbox,
 ) {
-    follow_at_rest(source, wrap, inbox, Duration::ZERO).await;
+    follow_batched(source, wrap, inbox, Duration::ZERO).await;
 }
 
-/// As `follow`, but rests after it has taken in what there was, so that the next time there is more at once.
-pub(super) async fn follow_at_rest<S: Source>(
+/// Like `follow`, but sleeps for `delay` after draining the available changes, so that they arrive
+/// in batches.
+pub(super) async fn follow_batched<S: ListWatchSource>(
     source: S,
-    wrap: impl Fn(Seen<S::Item>) -> Event + Send + Sync,
+    wrap: impl Fn(ListWatchEvent<S::Item>) -> Event + Send + Sync,
     inbox: Inbox,
-    rest: Duration,
+    delay: Duration,
 ) {
-    let mut follow = Follow::new(source, Backoff::steady(PAUSE_MS));
+    let mut follow = ListWatcher::new(source, Backoff::steady(RETRY_DELAY_MS));
     loop {
-        // A failure is in the log, and the next call tries again.
+        // Failures are already logged, and the next call retries.
         let mut next = follow.next().await.ok();
         while let Some(change) = next {
             if inbox.send(wrap(seen(change))).await.is_err() {
                 return;
             }
-            next = if rest.is_zero() { None } else { follow.ready() };
+            next = if delay.is_zero() {
+                None
+            } else {
+                follow.ready()
+            };
         }
-        if !rest.is_zero() {
-            tokio::time::sleep(rest).await;
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
         }
     }
 }
 
-fn seen<K>(change: Change<K>) -> Seen<K> {
+fn seen<K>(change: ListWatchUpdate<K>) -> ListWatchEvent<K> {
     match change {
-        Change::Reset => Seen::Reset,
-        Change::Item(object) => Seen::Item(Box::new(object)),
-        Change::Gone(object) => Seen::Gone(Box::new(object)),
-        Change::Synced(version) => Seen::Synced(version.parse().unwrap_or(0)),
+        ListWatchUpdate::Reset => ListWatchEvent::Reset,
+        ListWatchUpdate::Item(object) => ListWatchEvent::Item(Box::new(object)),
+        ListWatchUpdate::Deleted(object) => ListWatchEvent::Gone(Box::new(object)),
+        ListWatchUpdate::Synced(version) => ListWatchEvent::Synced(version.parse().unwrap_or(0)),
     }
 }

@@ -1,40 +1,41 @@
-//! Why an external framework is offered nothing: a condition of the framework, which `stoa why` prints.
+//! Computes a framework's `Offered` condition: why an external framework receives no offers. `stoa
+//! why` prints it.
 
 use manifests::condition::Condition;
 use manifests::kinds::Scheduler;
 use serde_json::Value;
 
 use crate::ledger::Ledger;
-use crate::model::{Framework, Name};
-use crate::offers::Filters;
+use crate::model::{CachedFramework, ObjectName};
+use crate::object_cache::ObjectCache;
+use crate::offers::DeclineFilters;
 use crate::ops;
-use crate::world::World;
 
 /// Type of the condition.
 const OFFERED: &str = "Offered";
 
-/// What was declined for less than this is about to be offered again, and not worth a word.
+/// Decline filters that expire sooner than this are not reported.
 const LONG_MS: u64 = 10_000;
 
-/// Whether offers are made to the framework, and if not, why. `None` for a built-in one, whose tasks say what
-/// they wait for.
+/// Returns the `Offered` condition: whether the framework receives offers, and if not, why. Returns
+/// `None` for a built-in framework, whose tasks carry their own explanations.
 #[must_use]
 pub fn offered(
-    world: &World,
+    cache: &ObjectCache,
     ledger: &Ledger,
-    filters: &Filters,
-    of: &Framework,
+    filters: &DeclineFilters,
+    of: &CachedFramework,
     now_ms: u64,
 ) -> Option<Condition> {
     if of.scheduler != Scheduler::External {
         return None;
     }
     let obstacle = obstacle(of)
-        .or_else(|| all_closed(world, of))
-        .or_else(|| declined(world, ledger, filters, of, now_ms));
+        .or_else(|| all_closed(cache, of))
+        .or_else(|| declined(cache, ledger, filters, of, now_ms));
     let (status, reason, message) = match obstacle {
         Some((reason, message)) => ("False", reason, Some(message)),
-        None => ("True", "Open", closed(world, of)),
+        None => ("True", "Open", closed(cache, of)),
     };
     Some(Condition {
         kind: OFFERED.to_owned(),
@@ -45,48 +46,48 @@ pub fn offered(
     })
 }
 
-/// A word and a sentence.
-type Why = (&'static str, String);
+/// The reason and message of a condition.
+type ReasonAndMessage = (&'static str, String);
 
-/// What is in the way of every offer, whatever the pool.
-fn obstacle(of: &Framework) -> Option<Why> {
+/// Returns the obstacle that blocks offers in all pools, if any.
+fn obstacle(of: &CachedFramework) -> Option<ReasonAndMessage> {
     if of.has_ended() {
-        let text = "the framework has ended, and is kept only to be remembered";
+        let text = "the framework has terminated and is kept only as history";
         return Some(("Ended", text.to_owned()));
     }
-    if !of.listens() {
-        let text = "its scheduler is not connected: nobody could answer an offer";
+    if !of.can_receive_offers() {
+        let text = "its scheduler is not connected";
         return Some(("Disconnected", text.to_owned()));
     }
-    of.appetite.suppressed.then(|| {
-        let text = "it asks for no offers (`spec.demand.suppressed`)";
+    of.demand.suppressed.then(|| {
+        let text = "it has suppressed offers (`spec.demand.suppressed`)";
         ("Suppressed", text.to_owned())
     })
 }
 
-/// The pools for which no offers are made.
-fn closed(world: &World, of: &Framework) -> Option<String> {
-    let why = |pool: &Name| {
-        if let Some(denied) = world.pool_denied(&of.key.namespace, pool) {
+/// Describes the pools for which the framework receives no offers.
+fn closed(cache: &ObjectCache, of: &CachedFramework) -> Option<String> {
+    let why = |pool: &ObjectName| {
+        if let Some(denied) = cache.pool_denied(&of.key.namespace, pool) {
             return Some(denied.to_string());
         }
-        if world.pools.get(pool).is_none() {
+        if cache.pools.get(pool).is_none() {
             return Some(format!("pool {pool} does not exist"));
         }
-        let suppressed = of.appetite.suppressed_pools.contains(pool);
-        suppressed.then(|| format!("it asks for no offers for pool {pool}"))
+        let suppressed = of.demand.suppressed_pools.contains(pool);
+        suppressed.then(|| format!("it has suppressed offers for pool {pool}"))
     };
     let closed: Vec<String> = of.all_pools().filter_map(why).collect();
     (!closed.is_empty()).then(|| closed.join("; "))
 }
 
-fn all_closed(world: &World, of: &Framework) -> Option<Why> {
+fn all_closed(cache: &ObjectCache, of: &CachedFramework) -> Option<ReasonAndMessage> {
     let mut open = of.open_pools();
-    let none = open.all(|pool| world.usable_pool(of, pool).is_none());
-    let is_denied = |pool: &Name| world.pool_denied(&of.key.namespace, pool).is_some();
+    let none = open.all(|pool| cache.usable_pool(of, pool).is_none());
+    let is_denied = |pool: &ObjectName| cache.pool_denied(&of.key.namespace, pool).is_some();
     let reason = if of
         .all_pools()
-        .any(|pool| world.usable_pool(of, pool).is_some())
+        .any(|pool| cache.usable_pool(of, pool).is_some())
     {
         "Suppressed"
     } else if of.all_pools().any(is_denied) {
@@ -94,24 +95,24 @@ fn all_closed(world: &World, of: &Framework) -> Option<Why> {
     } else {
         "NoPool"
     };
-    none.then(|| (reason, closed(world, of).unwrap_or_default()))
+    none.then(|| (reason, closed(cache, of).unwrap_or_default()))
 }
 
-/// For a framework that has declined, for a while yet, whatever is free.
+/// Reports a framework whose long-lived decline filters cover all free resources.
 fn declined(
-    world: &World,
+    cache: &ObjectCache,
     ledger: &Ledger,
-    filters: &Filters,
-    of: &Framework,
+    filters: &DeclineFilters,
+    of: &CachedFramework,
     now_ms: u64,
-) -> Option<Why> {
+) -> Option<ReasonAndMessage> {
     let then_ms = now_ms.saturating_add(LONG_MS);
-    // Most have declined nothing for long, and cost no look at the agents.
+    // Fast path: most frameworks have no long-lived filter, so skip the scan of the agents.
     if !filters.outlast(&of.key, then_ms) {
         return None;
     }
     let mut any = false;
-    for agent in world.agents.iter() {
+    for agent in cache.agents.iter() {
         let open = ledger.get(&agent.name).filter(|account| account.is_open());
         let Some(free) = open.map(|account| account.free(&None)) else {
             continue;
@@ -119,8 +120,8 @@ fn declined(
         if free.scalars().next().is_none() {
             continue;
         }
-        let mut pools = of.open_pools().filter(|pool| of.fancies(agent, pool));
-        let blocked = |pool: &Name| {
+        let mut pools = of.open_pools().filter(|pool| of.accepts_agent(agent, pool));
+        let blocked = |pool: &ObjectName| {
             let to = (of.key.clone(), pool.clone(), agent.name.clone());
             filters.blocks(&to, &free, then_ms)
         };
@@ -129,7 +130,7 @@ fn declined(
         }
         any = true;
     }
-    let text = "it has declined all that is free, and is offered it again when the time that it named is over \
-                (`refuseSeconds`), or when it asks anew (`spec.demand.revived`)";
+    let text = "it has declined all free resources; they are offered again when its filters expire \
+         (`refuseSeconds`) or when it revives offers (`spec.demand.revived`)";
     any.then(|| ("Declined", text.to_owned()))
 }

@@ -1,44 +1,48 @@
-//! What is to be said of a class: first what is in the way of the whole class, whatever the agents have; then, where agents
-//! have room, what else it waits for.
+//! Builds the explanation for a class of tasks: first the obstacles that are independent of any
+//! agent, then, if some agents have capacity, whatever else blocks the class.
 
 use manifests::explain::{Cause, Explanation, Refused};
 use manifests::kinds::Preemption;
 use manifests::resources::{Ratio, amount_text};
 
+use super::agent_scan::{AgentScan, ScanRequest};
 use super::summary::{simple, summarise};
-use super::survey::{Question, Survey};
-use crate::fairness::{LimitHit, Turn};
-use crate::model::{Framework, Key, Name};
+use crate::fairness::{DrfPosition, LimitExceeded};
+use crate::model::{CachedFramework, ObjectKey, ObjectName};
+use crate::object_cache::ObjectCache;
 use crate::offers::Allocator;
-use crate::queue::{Class, Queue, Unit};
-use crate::world::World;
+use crate::queue::{SchedulingQueue, SchedulingUnit, TaskClass};
 
-/// Names of pools that are told.
+/// Maximum number of names listed in a message.
 const EXAMPLES_MAX: usize = 3;
 
-/// What is known of a class before any agent is looked at.
+/// The result of the checks that do not depend on any agent.
 #[derive(Debug)]
-pub(super) enum First {
-    /// Its explanation.
-    Said(Explanation),
-    /// The agents have to be asked.
-    Ask(Box<Survey>),
+pub(super) enum Precheck {
+    /// The class is already explained.
+    Explained(Explanation),
+    /// The agents must be scanned.
+    NeedsScan(Box<AgentScan>),
 }
 
-/// True while the class is about to be tried: nothing is in its way that anybody knows of.
-pub(super) fn is_next(world: &World, queue: &Queue, (framework, class): &(Key, Class)) -> bool {
-    let of = world.frameworks.get(framework);
-    !queue.rests(framework, class) && of.is_some_and(|of| has_pool(world, of))
+/// Whether the class has no known obstacle and is about to be tried by the scheduler.
+pub(super) fn is_next(
+    cache: &ObjectCache,
+    queue: &SchedulingQueue,
+    (framework, class): &(ObjectKey, TaskClass),
+) -> bool {
+    let of = cache.frameworks.get(framework);
+    !queue.is_blocked(framework, class) && of.is_some_and(|of| has_pool(cache, of))
 }
 
-fn has_pool(world: &World, of: &Framework) -> bool {
+fn has_pool(cache: &ObjectCache, of: &CachedFramework) -> bool {
     of.all_pools()
-        .any(|pool| world.usable_pool(of, pool).is_some())
+        .any(|pool| cache.usable_pool(of, pool).is_some())
 }
 
-/// That these tasks are being stopped for the class, if any are.
-pub(super) fn making_room<'a>(
-    victims: impl Iterator<Item = &'a Key>,
+/// Returns an explanation that lists the tasks being preempted for the class, if there are any.
+pub(super) fn preempting<'a>(
+    victims: impl Iterator<Item = &'a ObjectKey>,
     namespace: &str,
 ) -> Option<Explanation> {
     let mut names: Vec<String> = victims
@@ -48,81 +52,87 @@ pub(super) fn making_room<'a>(
     names.truncate(EXAMPLES_MAX);
     names.extend((more > 0).then(|| format!("{more} more")));
     let names = names.join(", ");
-    let text = format!("agents are full, and room is being made: {names} will stop");
-    let relief = format!("{names} to end");
+    let text = format!("agents are full; preempting {names}");
+    let relief = format!("{names} to stop");
     (!names.is_empty()).then(|| simple(Cause::Insufficient, text, Some(relief)))
 }
 
-/// Why the class waits, as far as that has nothing to do with any agent.
-pub(super) fn first(
-    world: &World,
+/// Checks for obstacles that do not depend on any agent.
+pub(super) fn precheck(
+    cache: &ObjectCache,
     allocator: &Allocator,
-    queue: &Queue,
-    (framework, class): &(Key, Class),
-) -> First {
-    let Some(of) = world.frameworks.get(framework) else {
+    queue: &SchedulingQueue,
+    (framework, class): &(ObjectKey, TaskClass),
+) -> Precheck {
+    let Some(of) = cache.frameworks.get(framework) else {
         let text = format!("framework {} does not exist", framework.name);
-        return homeless(text);
+        return not_found(text);
     };
-    if !has_pool(world, of) {
+    if !has_pool(cache, of) {
         let mut pools = of.all_pools();
-        if let Some(denied) = pools.find_map(|pool| world.pool_denied(&framework.namespace, pool)) {
+        if let Some(denied) = pools.find_map(|pool| cache.pool_denied(&framework.namespace, pool)) {
             let text = format!("framework {} is not ready: {denied}", framework.name);
             let relief = "an administrator to allow the pool, or a framework in another pool";
-            return First::Said(simple(Cause::NoFramework, text, Some(relief.to_owned())));
+            return Precheck::Explained(simple(Cause::NoFramework, text, Some(relief.to_owned())));
         }
         let text = format!(
             "framework {} names pool {}, which does not exist",
             framework.name, of.pool
         );
-        return homeless(text);
+        return not_found(text);
     }
-    let Some(unit) = queue.sample(world, framework, class) else {
-        let text = "waits for the other tasks of its group to exist".to_owned();
-        return First::Said(simple(Cause::Group, text, None));
+    let Some(unit) = queue.sample(cache, framework, class) else {
+        let text = "waiting for the other tasks of its group to be created".to_owned();
+        return Precheck::Explained(simple(Cause::Group, text, None));
     };
     if let Some(fault) = unit.tasks.iter().find_map(|task| task.fault.as_ref()) {
-        let text = format!("its resources cannot be read: {fault}");
-        return First::Said(simple(Cause::TooLarge, text, None));
+        let text = format!("its resource request is invalid: {fault}");
+        return Precheck::Explained(simple(Cause::TooLarge, text, None));
     }
-    purse(world, allocator, of, unit)
+    check_pools(cache, allocator, of, unit)
 }
 
-/// The first pool that may pay for the unit, and the agents to be asked; or why none may.
-fn purse(world: &World, allocator: &Allocator, of: &Framework, unit: Unit) -> First {
+/// Picks the first pool whose limits admit the unit and returns the agent scan to run, or explains
+/// why no pool does.
+fn check_pools(
+    cache: &ObjectCache,
+    allocator: &Allocator,
+    of: &CachedFramework,
+    unit: SchedulingUnit,
+) -> Precheck {
     let total = allocator.ledger.total();
-    let pools = Queue::purses(world, &allocator.shares, total, of, &unit);
+    let pools = SchedulingQueue::candidate_pools(cache, &allocator.shares, total, of, &unit);
     let Some(pool) = pools.first() else {
-        return First::Said(too_cheap(world, of, &unit));
+        return Precheck::Explained(bid_too_low(cache, of, &unit));
     };
-    let mut question = Question::new(unit, pool.clone());
+    let mut question = ScanRequest::new(unit, pool.clone());
     let mut first = None;
     for pool in pools {
         match allocator.shares.within_limits(&pool, &question.whole) {
             Ok(()) => {
                 question.pool = pool;
-                return First::Ask(Box::new(Survey::new(question)));
+                return Precheck::NeedsScan(Box::new(AgentScan::new(question)));
             }
             Err(hit) => first = first.or(Some(hit)),
         }
     }
-    First::Said(first.as_ref().map(limited).unwrap_or_default())
+    Precheck::Explained(first.as_ref().map(limited).unwrap_or_default())
 }
 
-fn homeless(text: String) -> First {
+fn not_found(text: String) -> Precheck {
     let relief = Some("it to be created".to_owned());
-    First::Said(simple(Cause::NoFramework, text, relief))
+    Precheck::Explained(simple(Cause::NoFramework, text, relief))
 }
 
-/// The bid is below what every pool asks for.
-fn too_cheap(world: &World, of: &Framework, unit: &Unit) -> Explanation {
+/// Explains a bid that is below the reserve price of every pool.
+fn bid_too_low(cache: &ObjectCache, of: &CachedFramework, unit: &SchedulingUnit) -> Explanation {
     let bid = unit.tasks.first().map_or(0.0, |task| task.bid);
     let known = of
         .all_pools()
-        .filter_map(|pool| world.usable_pool(of, pool));
+        .filter_map(|pool| cache.usable_pool(of, pool));
     let prices = known.map(|pool| {
         format!(
-            "pool {} takes no less than {}",
+            "pool {} has a reserve price of {}",
             pool.name, pool.reserve_price
         )
     });
@@ -132,18 +142,18 @@ fn too_cheap(world: &World, of: &Framework, unit: &Unit) -> Explanation {
     simple(Cause::QuotaLimit, text, Some(relief.to_owned()))
 }
 
-/// The pool, or one above it, has all that it may have.
-fn limited(hit: &LimitHit) -> Explanation {
+/// Explains that the pool or an ancestor has reached its limit.
+fn limited(hit: &LimitExceeded) -> Explanation {
     let amount = |amount| amount_text(&hit.resource, amount);
     let (pool, resource) = (&hit.pool, &hit.resource);
     let detail = format!(
-        "pool {pool} uses {} of at most {} {resource}, and this asks for {} more",
+        "pool {pool} uses {} of at most {} {resource}, and this requests {} more",
         amount(hit.has),
         amount(hit.limit),
         amount(hit.more)
     );
     let relief = if hit.more > hit.limit {
-        // Though everything ended there, it would not be enough.
+        // The request would exceed the limit even if the pool were empty.
         format!("the limit of pool {pool} to be raised: nothing else can help")
     } else {
         format!("tasks of pool {pool} to end, or its limit to be raised")
@@ -151,17 +161,21 @@ fn limited(hit: &LimitHit) -> Explanation {
     simple(Cause::QuotaLimit, detail, Some(relief))
 }
 
-/// The explanation, now that every agent has been asked.
-pub(super) fn last(world: &World, allocator: &Allocator, survey: Survey) -> Explanation {
-    let (question, fits, mut found) = survey.end();
-    if let Some(why) = outgrown(allocator, &question).filter(|_| fits > 0) {
+/// Builds the explanation after all agents have been scanned.
+pub(super) fn conclude(
+    cache: &ObjectCache,
+    allocator: &Allocator,
+    survey: AgentScan,
+) -> Explanation {
+    let (question, fits, mut found) = survey.finish();
+    if let Some(why) = exceeds_cluster(allocator, &question).filter(|_| fits > 0) {
         return why;
     }
     if let Some(why) = reserved(allocator, &question).filter(|_| fits > 0) {
         return why;
     }
     if fits > 0 {
-        let (cause, detail) = fitting(world, allocator, &question);
+        let (cause, detail) = fitting(cache, allocator, &question);
         found.push(Refused {
             agents: fits,
             examples: Vec::new(),
@@ -172,20 +186,21 @@ pub(super) fn last(world: &World, allocator: &Allocator, survey: Survey) -> Expl
     let mut why = summarise(found, &question.wanted());
     let full = why.refusals.iter().any(|r| r.cause == Cause::Insufficient);
     if full && fits == 0 {
-        let stopped = stopped(world, &question.pool);
+        let stopped = preemption_note(cache, &question.pool);
         why.waits_for = why.waits_for.map(|wait| format!("{wait}{stopped}"));
     }
     why
 }
 
-/// Reservations that the unit cannot use hold the rest of its pool's limit.
-fn reserved(allocator: &Allocator, question: &Question) -> Option<Explanation> {
+/// Explains that reservations which the unit cannot use take up the rest of its pool's limit.
+fn reserved(allocator: &Allocator, question: &ScanRequest) -> Option<Explanation> {
     let Allocator { shares, ledger, .. } = allocator;
     let within = shares.within_limits_with_reserved(ledger, &question.pool, None, &question.whole);
     let hit = within.err()?;
     let amount = |amount| amount_text(&hit.resource, amount);
     let detail = format!(
-        "pool {} uses or reserves {} of at most {} {}, and this asks for {} more than its reservations can give it",
+        "pool {} uses or reserves {} of at most {} {}, and this requests {} more than its \
+         reservations can provide",
         hit.pool,
         amount(hit.has),
         amount(hit.limit),
@@ -199,8 +214,8 @@ fn reserved(allocator: &Allocator, question: &Question) -> Option<Explanation> {
     Some(simple(Cause::QuotaLimit, detail, Some(relief)))
 }
 
-/// The tasks of a group fit one by one, and together they need more than all agents have.
-fn outgrown(allocator: &Allocator, question: &Question) -> Option<Explanation> {
+/// Explains a group whose tasks fit individually but together exceed the cluster's capacity.
+fn exceeds_cluster(allocator: &Allocator, question: &ScanRequest) -> Option<Explanation> {
     let total = allocator.ledger.total();
     let mut whole = question.whole.scalars();
     let (resource, need) = whole.find(|(resource, need)| *need > total.get(resource))?;
@@ -214,25 +229,25 @@ fn outgrown(allocator: &Allocator, question: &Question) -> Option<Explanation> {
     Some(simple(Cause::TooLarge, text, Some(relief)))
 }
 
-/// That others' tasks may be stopped for it, where they may.
-fn stopped(world: &World, pool: &Name) -> &'static str {
-    match world.pools.get(pool).map(|pool| pool.preemption) {
+/// Returns a note about preemption if the pool enables it.
+fn preemption_note(cache: &ObjectCache, pool: &ObjectName) -> &'static str {
+    match cache.pools.get(pool).map(|pool| pool.preemption) {
         Some(Preemption::LowerPriority) => {
-            "; tasks of lower priority are stopped for it where that helps and disruption budgets allow it"
+            "; lower-priority tasks are preempted for it if that helps and disruption budgets allow it"
         }
         Some(Preemption::Never) | None => "",
     }
 }
 
-/// There are agents that would do: something else than room is in the way.
-fn fitting(world: &World, allocator: &Allocator, question: &Question) -> (Cause, String) {
+/// Explains why the unit is pending although some agents have enough capacity.
+fn fitting(cache: &ObjectCache, allocator: &Allocator, question: &ScanRequest) -> (Cause, String) {
     let (shares, pool) = (&allocator.shares, &question.pool);
     let free = allocator.ledger.free();
     let count = question.unit.tasks.len();
     let namespace = question.namespace();
-    match shares.keeper(pool, free, &question.whole) {
+    match shares.withholder(pool, free, &question.whole) {
         Some(owed) => {
-            let owed = world.visible_pool(namespace, &owed);
+            let owed = cache.visible_pool(namespace, &owed);
             let owed = owed.map_or("another pool".to_owned(), |owed| format!("pool {owed}"));
             (
                 Cause::Guaranteed,
@@ -245,15 +260,15 @@ fn fitting(world: &World, allocator: &Allocator, question: &Question) -> (Cause,
         ),
         None => (
             Cause::FairShare,
-            describe(world, namespace, pool, &shares.turn(pool)),
+            describe(cache, namespace, pool, &shares.position(pool)),
         ),
     }
 }
 
-/// Whose turn it is, with what each has for its weight.
-fn describe(world: &World, namespace: &str, pool: &Name, turn: &Turn) -> String {
-    let one = |(name, share): &(Name, Ratio)| {
-        let name = world.visible_pool(namespace, name);
+/// Describes which pools are ahead in DRF order, with their weighted shares.
+fn describe(cache: &ObjectCache, namespace: &str, pool: &ObjectName, turn: &DrfPosition) -> String {
+    let one = |(name, share): &(ObjectName, Ratio)| {
+        let name = cache.visible_pool(namespace, name);
         format!("{} ({share})", name.unwrap_or("another pool"))
     };
     let ahead = turn.ahead.iter().take(EXAMPLES_MAX).map(one);
@@ -265,9 +280,9 @@ fn describe(world: &World, namespace: &str, pool: &Name, turn: &Turn) -> String 
         return format!("pool {pool} is next");
     }
     format!(
-        "it is not the turn of pool {}: its weighted share is {}, less is held by {}",
-        turn.who.0,
-        turn.who.1,
+        "pool {} is waiting for its turn: its weighted share is {}, higher than that of {}",
+        turn.pool.0,
+        turn.pool.1,
         ahead.join(", ")
     )
 }

@@ -1,8 +1,9 @@
-//! From what was found on the agents to one sentence, and what would end the wait.
+//! Condenses the per-agent results into a one-line summary and a hint about what the task is
+//! waiting for.
 
 use manifests::explain::{Cause, Explanation, Refused};
 
-/// One obstacle, which is no agent's.
+/// Builds an explanation with a single cause that is not specific to any agent.
 pub(super) fn simple(cause: Cause, detail: String, waits_for: Option<String>) -> Explanation {
     let refused = Refused {
         agents: 0,
@@ -17,13 +18,13 @@ pub(super) fn simple(cause: Cause, detail: String, waits_for: Option<String>) ->
     }
 }
 
-/// What was found on all agents, in short; `wanted` is what was asked for.
+/// Summarises the rejections of all agents. `wanted` describes the requested resources.
 pub(super) fn summarise(found: Vec<Refused>, wanted: &str) -> Explanation {
     let Some(first) = found.first() else {
         let detail = "there is no agent".to_owned();
         return simple(Cause::NoAgents, detail, Some("an agent to join".to_owned()));
     };
-    // What a person can change is named first.
+    // Lead with a cause that the user can change.
     let lead = found
         .iter()
         .find(|r| matches!(r.cause, Cause::Reserved | Cause::Guaranteed))
@@ -38,12 +39,12 @@ pub(super) fn summarise(found: Vec<Refused>, wanted: &str) -> Explanation {
     };
     Explanation {
         summary,
-        waits_for: Some(relief(&found, lead.cause, wanted)),
+        waits_for: Some(waits_for(&found, lead.cause, wanted)),
         refusals: found,
     }
 }
 
-fn relief(found: &[Refused], lead: Cause, wanted: &str) -> String {
+fn waits_for(found: &[Refused], lead: Cause, wanted: &str) -> String {
     let hopeless = |refused: &Refused| matches!(refused.cause, Cause::TooLarge | Cause::Constraint);
     if found.iter().all(hopeless) {
         return format!("an agent that meets its constraints and has {wanted}");
@@ -52,7 +53,7 @@ fn relief(found: &[Refused], lead: Cause, wanted: &str) -> String {
         Cause::Reserved => "that reservation to end, or other resources to become free".to_owned(),
         Cause::Guaranteed => "that guarantee to be used or lowered".to_owned(),
         Cause::AgentNotReady | Cause::Cordoned => "an agent to become ready".to_owned(),
-        Cause::DiskPressure => "room on that disk, or another agent".to_owned(),
+        Cause::DiskPressure => "free space on that disk, or another agent".to_owned(),
         Cause::NoFramework
         | Cause::NoAgents
         | Cause::Constraint

@@ -1,56 +1,59 @@
-//! What waiting costs, counted in steps: tasks, classes and agents looked at.
+//! Measures the explainer's cost in steps: the number of tasks, classes and agents examined.
 
 use manifests::explain::Explanation;
 use serde_json::{Value, json};
 
-use super::Waits;
+use super::Explainer;
 use super::summary::summarise;
-use crate::effect::{Record, Write};
-use crate::model::Key;
+use crate::effect::{EventRecord, QueuedWrite};
+use crate::model::ObjectKey;
+use crate::object_cache::{CacheChange, ListWatchEvent, ObjectCache, RESOURCE_TYPES, WatchedEvent};
 use crate::offers::Allocator;
 use crate::preempt::Preemptor;
-use crate::queue::Queue;
-use crate::world::{Change, SORTS, Seen, Watched, World};
+use crate::queue::SchedulingQueue;
 
-/// The parts that explain, without those that place.
-struct Rig {
-    world: World,
+/// The explainer and its inputs, without the scheduler.
+struct ExplainerFixture {
+    cache: ObjectCache,
     allocator: Allocator,
     preemptor: Preemptor,
-    queue: Queue,
-    waits: Waits,
+    queue: SchedulingQueue,
+    waits: Explainer,
     now_ms: u64,
 }
 
-impl Rig {
+impl ExplainerFixture {
     fn new() -> Self {
         Self {
-            world: World::default(),
+            cache: ObjectCache::default(),
             allocator: Allocator::new(1, 1, 30_000),
             preemptor: Preemptor::default(),
-            queue: Queue::default(),
-            waits: Waits::default(),
+            queue: SchedulingQueue::default(),
+            waits: Explainer::default(),
             now_ms: 1_000_000,
         }
     }
 
     fn see(&mut self, plural: &str, name: &str, mut object: Value) {
         object["metadata"]["name"] = name.into();
-        let sort = SORTS.iter().find(|sort| sort.plural == plural);
-        if sort.unwrap().namespaced {
+        let resource_type = RESOURCE_TYPES
+            .iter()
+            .find(|resource_type| resource_type.plural == plural);
+        if resource_type.unwrap().namespaced {
             object["metadata"]["namespace"] = "default".into();
         }
-        let seen = Watched::read(plural, Seen::Item(Box::new(&object)));
-        for change in self.world.apply(seen.unwrap().unwrap(), self.now_ms) {
-            if let Change::Task(delta) = &change {
-                self.queue.observe(&self.world, delta, self.now_ms);
+        let seen = WatchedEvent::read(plural, ListWatchEvent::Item(Box::new(&object)));
+        for change in self.cache.apply(seen.unwrap().unwrap(), self.now_ms) {
+            if let CacheChange::Task(delta) = &change {
+                self.queue.observe(&self.cache, delta, self.now_ms);
             }
             self.waits.observe(&change, self.now_ms);
         }
     }
 
-    /// A framework whose tasks wait, since there is no agent; each was told so, if `why` is given.
-    fn crowd(&mut self, count: usize, why: Option<&Explanation>) {
+    /// Adds a framework whose tasks are pending because there is no agent. If `why` is given, they
+    /// already carry that explanation.
+    fn add_pending_tasks(&mut self, count: usize, why: Option<&Explanation>) {
         let spec = json!({ "pool": "p" });
         self.see("resourcepools", "p", kind("ResourcePool", &json!({})));
         self.see("frameworks", "f", kind("Framework", &spec));
@@ -65,13 +68,13 @@ impl Rig {
         let classes = self.queue.waiting();
         let classes = classes.map(|(framework, class, ..)| (framework.clone(), class.clone()));
         for (framework, class) in classes.collect::<Vec<_>>() {
-            self.queue.rest(&framework, &class, 0, true);
+            self.queue.block(&framework, &class, 0, true);
         }
     }
 
-    fn look(&mut self) -> (Vec<Write>, Vec<Record>) {
-        self.waits.look(
-            &self.world,
+    fn look(&mut self) -> (Vec<QueuedWrite>, Vec<EventRecord>) {
+        self.waits.run_pass(
+            &self.cache,
             &self.allocator,
             &self.preemptor,
             &self.queue,
@@ -79,7 +82,7 @@ impl Rig {
         )
     }
 
-    /// Looks whenever it is time, until nothing is left to do; how many explanations were written.
+    /// Runs every due pass until no work is left. Returns the number of explanations written.
     fn settle(&mut self) -> usize {
         let mut written = 0;
         for _ in 0..10_000 {
@@ -91,7 +94,7 @@ impl Rig {
             written += writes.len();
             for write in writes {
                 let operation = &write.operations[0];
-                let key = Key::new("default", &operation.target.name);
+                let key = ObjectKey::new("default", &operation.target.name);
                 self.waits.settled(&key);
                 let spec = json!({ "framework": "f", "resources": { "cpus": "1" } });
                 let mut task = kind("Task", &spec);
@@ -109,9 +112,9 @@ fn kind(kind: &str, spec: &Value) -> Value {
 
 #[test]
 fn a_hundred_thousand_tasks_that_wait_cost_nothing_while_nothing_changes() {
-    let (mut rig, why) = (Rig::new(), summarise(Vec::new(), ""));
-    rig.crowd(100_000, Some(&why));
-    assert_eq!(rig.settle(), 0, "all of them were told before");
+    let (mut rig, why) = (ExplainerFixture::new(), summarise(Vec::new(), ""));
+    rig.add_pending_tasks(100_000, Some(&why));
+    assert_eq!(rig.settle(), 0, "every task already has the explanation");
     let steps = rig.waits.steps();
     assert!(
         steps < 300_000,
@@ -122,16 +125,16 @@ fn a_hundred_thousand_tasks_that_wait_cost_nothing_while_nothing_changes() {
     let (writes, records) = rig.look();
     assert_eq!((writes.len(), records.len()), (0, 0));
     assert_eq!(rig.waits.steps(), steps);
-    // A change that leaves the explanation as it is costs one look at the class.
+    // A change that does not affect the explanation costs one check of the class.
     rig.see("resourcepools", "q", kind("ResourcePool", &json!({})));
     assert_eq!(rig.settle(), 0);
     assert!(rig.waits.steps() < steps + 10);
 }
 
 #[test]
-fn everybody_is_told_once_and_again_when_the_reason_changes() {
-    let mut rig = Rig::new();
-    rig.crowd(300, None);
+fn each_task_is_updated_once_and_again_when_the_reason_changes() {
+    let mut rig = ExplainerFixture::new();
+    rig.add_pending_tasks(300, None);
     assert_eq!(rig.settle(), 300);
     assert_eq!(rig.settle(), 0);
     let mut agent = kind("Agent", &json!({ "unschedulable": true }));

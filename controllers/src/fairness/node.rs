@@ -1,123 +1,126 @@
-//! `Node`: one pool of the tree, with what it has, who wants something there, and what it tells the pool above.
+//! `PoolNode`: one node of the pool tree, with its allocation, its active frameworks and children,
+//! and the totals it propagates to its parent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use manifests::resources::Ratio;
 
-use super::order::{Claim, Order, Rank, Scale};
-use super::sum::Sum;
-use crate::model::{Key, Name, Pool};
+use super::order::{DrfClaim, DrfOrder, DrfRank, ShareBasis};
+use super::sum::ExactSum;
+use crate::model::{CachedPool, ObjectKey, ObjectName};
 
-/// A pool, or a name above pools that nobody has made a pool of.
+/// A pool, or an ancestor name for which no pool object exists.
 #[derive(Debug)]
-pub(super) struct Node {
-    pub(super) name: Name,
+pub(super) struct PoolNode {
+    pub(super) name: ObjectName,
     /// `None`: no such pool exists.
-    pub(super) pool: Option<Arc<Pool>>,
-    /// What its own frameworks have.
-    pub(super) direct: Sum,
-    /// What it and everything below it have.
-    pub(super) subtree: Sum,
-    /// Nodes right below.
+    pub(super) pool: Option<Arc<CachedPool>>,
+    /// Allocation of the pool's own frameworks.
+    pub(super) direct: ExactSum,
+    /// Allocation of the pool and all its descendants.
+    pub(super) subtree: ExactSum,
+    /// Number of child nodes.
     pub(super) children: usize,
-    /// Its own frameworks that want something.
-    pub(super) frameworks: Order<Key>,
-    /// Pools right below in which somebody wants something.
-    pub(super) pools: Order<Name>,
-    pub(super) guarantee: Sum,
-    /// How much less than its guarantee it has.
-    pub(super) missing: Sum,
-    /// What it asks for next is its own: it is served before others. As the pool above knows it.
-    pub(super) owed: bool,
-    /// What it wants kept free, as the pool above knows it.
-    pub(super) kept: Sum,
-    /// What it has within guarantees, as the pool above knows it.
-    pub(super) covered: Sum,
-    pub(super) below: Below,
+    /// The pool's own frameworks that have demand.
+    pub(super) frameworks: DrfOrder<ObjectKey>,
+    /// Child pools that have demand.
+    pub(super) pools: DrfOrder<ObjectName>,
+    pub(super) guarantee: ExactSum,
+    /// The unmet part of the guarantee.
+    pub(super) missing: ExactSum,
+    /// Whether the pool is below its guarantee and so is served first, as last propagated to the
+    /// parent.
+    pub(super) under_guarantee: bool,
+    /// Capacity to withhold from other pools, as last propagated to the parent.
+    pub(super) withheld: ExactSum,
+    /// The allocation that is covered by guarantees, as last propagated to the parent.
+    pub(super) covered: ExactSum,
+    pub(super) below: ChildTotals,
 }
 
-/// The pools right below, added up.
+/// Totals over a node's child pools.
 #[derive(Debug, Default)]
-pub(super) struct Below {
-    pub(super) kept: Sum,
-    covered: Sum,
-    /// Who wants some of it kept, by resource.
-    keepers: BTreeMap<Name, BTreeSet<Name>>,
+pub(super) struct ChildTotals {
+    pub(super) withheld: ExactSum,
+    covered: ExactSum,
+    /// For each resource, the child pools that withhold some of it.
+    withholders: BTreeMap<ObjectName, BTreeSet<ObjectName>>,
 }
 
-/// What a pool tells the one above it.
+/// The update that a node propagates to its parent.
 #[derive(Debug)]
-pub(super) struct Report {
-    name: Name,
-    /// `None`: nobody wants anything there.
-    claim: Option<Claim>,
-    /// Kept free, before and now.
-    kept: (Sum, Sum),
-    /// Within guarantees, before and now.
-    covered: (Sum, Sum),
+pub(super) struct ChildUpdate {
+    name: ObjectName,
+    /// `None` if the subtree has no demand.
+    claim: Option<DrfClaim>,
+    /// Withheld capacity: old and new value.
+    withheld: (ExactSum, ExactSum),
+    /// Allocation covered by guarantees: old and new value.
+    covered: (ExactSum, ExactSum),
 }
 
-impl Node {
-    pub(super) fn new(name: Name) -> Self {
+impl PoolNode {
+    pub(super) fn new(name: ObjectName) -> Self {
         Self {
             name,
             pool: None,
-            direct: Sum::default(),
-            subtree: Sum::default(),
+            direct: ExactSum::default(),
+            subtree: ExactSum::default(),
             children: 0,
-            frameworks: Order::default(),
-            pools: Order::default(),
-            guarantee: Sum::default(),
-            missing: Sum::default(),
-            owed: false,
-            kept: Sum::default(),
-            covered: Sum::default(),
-            below: Below::default(),
+            frameworks: DrfOrder::default(),
+            pools: DrfOrder::default(),
+            guarantee: ExactSum::default(),
+            missing: ExactSum::default(),
+            under_guarantee: false,
+            withheld: ExactSum::default(),
+            covered: ExactSum::default(),
+            below: ChildTotals::default(),
         }
     }
 
-    /// The pool is this from now on.
-    pub(super) fn establish(&mut self, pool: Option<Arc<Pool>>) {
-        let guarantee = pool.as_ref().map(|pool| Sum::of(&pool.guarantees));
+    /// Sets or clears the pool object.
+    pub(super) fn set_pool(&mut self, pool: Option<Arc<CachedPool>>) {
+        let guarantee = pool.as_ref().map(|pool| ExactSum::of(&pool.guarantees));
         self.guarantee = guarantee.unwrap_or_default();
         self.pool = pool;
     }
 
-    /// True if nothing would be lost with it.
+    /// Whether the node holds no state and can be removed.
     pub(super) fn is_idle(&self) -> bool {
         let empty = self.direct.is_empty() && self.subtree.is_empty();
         empty && self.pool.is_none() && self.children == 0 && self.frameworks.is_empty()
     }
 
-    /// True if more of everything that it was promised is still within the promise, and it has a smaller share than the
-    /// promise is. Who has all the processors that it was promised is served like others, however much of the memory is
-    /// left: otherwise it would be first for ever. So would one that was promised two gpus and uses none, until it had
-    /// every processor.
-    pub(super) fn is_short(&self, scale: &Scale) -> bool {
+    /// Whether the pool is below its guarantee in every guaranteed resource and in dominant share.
+    /// Without the first condition, a pool that has all its guaranteed CPUs but unused memory would
+    /// stay first forever. Without the second, a pool with an unused guarantee of two GPUs would
+    /// stay first until it had every CPU.
+    pub(super) fn is_under_guarantee(&self, scale: &ShareBasis) -> bool {
         let mut promised = self.guarantee.iter();
-        let within = |(resource, most): (&Name, u128)| self.subtree.get(resource) < most;
+        let within = |(resource, most): (&ObjectName, u128)| self.subtree.get(resource) < most;
         !self.guarantee.is_empty()
             && promised.all(within)
             && scale.share(&self.subtree) < scale.share(&self.guarantee)
     }
 
-    /// Reckons anew what it misses, keeps and claims.
-    pub(super) fn report(&mut self, scale: &Scale) -> Report {
+    /// Recomputes the unmet guarantee, the withheld capacity and the claim. Returns the update for
+    /// the parent.
+    pub(super) fn report(&mut self, scale: &ShareBasis) -> ChildUpdate {
         self.missing = self.guarantee.less(&self.subtree);
-        self.owed = self.is_short(scale);
+        self.under_guarantee = self.is_under_guarantee(scale);
         let kept = if self.lends() {
-            self.below.kept.clone()
+            self.below.withheld.clone()
         } else {
-            self.missing.clone().max(&self.below.kept)
+            self.missing.clone().max(&self.below.withheld)
         };
         let covered = self.guarantee.clone().min(&self.subtree);
         let covered = covered.max(&self.below.covered);
         let wants = !self.frameworks.is_empty() || !self.pools.is_empty();
-        Report {
+        ChildUpdate {
             name: self.name.clone(),
             claim: wants.then(|| self.claim()),
-            kept: (std::mem::replace(&mut self.kept, kept.clone()), kept),
+            withheld: (std::mem::replace(&mut self.withheld, kept.clone()), kept),
             covered: (
                 std::mem::replace(&mut self.covered, covered.clone()),
                 covered,
@@ -125,30 +128,32 @@ impl Node {
         }
     }
 
-    /// Takes in what a pool right below tells.
-    pub(super) fn hear(&mut self, report: Report, scale: &Scale) {
+    /// Applies a child's update.
+    pub(super) fn apply_child_update(&mut self, report: ChildUpdate, scale: &ShareBasis) {
         self.pools.set(&report.name, report.claim, scale);
         self.below
-            .change(&report.name, &report.kept, &report.covered);
+            .change(&report.name, &report.withheld, &report.covered);
     }
 
-    /// Its place among those right below the same pool.
-    pub(super) fn place(&self, scale: &Scale) -> Rank<Name> {
-        self.claim().place(&self.name, scale)
+    /// Returns the node's rank among its siblings.
+    pub(super) fn rank(&self, scale: &ShareBasis) -> DrfRank<ObjectName> {
+        self.claim().dominant_rank(&self.name, scale)
     }
 
-    /// What it has beyond guarantees, its own and those below it.
-    pub(super) fn beyond(&self) -> Sum {
+    /// Returns the allocation that exceeds the guarantees of the pool and its descendants.
+    pub(super) fn beyond(&self) -> ExactSum {
         self.subtree.less(&self.covered)
     }
 
-    /// Whether it keeps the resource free for a promise of its own, and not only for pools below it.
-    pub(super) fn keeps_itself(&self, resource: &str) -> bool {
+    /// Whether the pool withholds the resource for its own guarantee, and not only for its
+    /// descendants'.
+    pub(super) fn withholds_for_itself(&self, resource: &str) -> bool {
         !self.lends() && self.missing.get(resource) > 0
     }
 
-    /// Share of its own frameworks, which compete with the pools below as one that weighs 1 (Mesos' leaf `.`).
-    pub(super) fn direct_share(&self, scale: &Scale) -> Ratio {
+    /// Returns the share of the pool's own frameworks, which compete with its children as one child
+    /// of weight 1 (Mesos's `.` leaf).
+    pub(super) fn direct_share(&self, scale: &ShareBasis) -> Ratio {
         scale.share(&self.direct).per_weight(1_000)
     }
 
@@ -156,25 +161,35 @@ impl Node {
         self.pool.as_ref().is_some_and(|pool| pool.lends)
     }
 
-    fn claim(&self) -> Claim {
+    fn claim(&self) -> DrfClaim {
         let pool = self.pool.as_ref();
-        Claim {
-            owed: self.owed || self.pools.is_owed(),
-            has: self.subtree.clone(),
+        DrfClaim {
+            under_guarantee: self.under_guarantee || self.pools.any_under_guarantee(),
+            allocated: self.subtree.clone(),
             weight_milli: pool.map_or(1_000, |pool| pool.weight_milli),
             priority: pool.map_or(0, |pool| pool.priority),
         }
     }
 }
 
-impl Below {
-    /// The first by name that wants the resource kept free, those left out for which `but` holds.
-    pub(super) fn keeper(&self, resource: &str, but: impl Fn(&str) -> bool) -> Option<&Name> {
-        let mut keepers = self.keepers.get(resource)?.iter();
+impl ChildTotals {
+    /// Returns the first child, by name, that withholds the resource, skipping those for which
+    /// `but` is true.
+    pub(super) fn withholder(
+        &self,
+        resource: &str,
+        but: impl Fn(&str) -> bool,
+    ) -> Option<&ObjectName> {
+        let mut keepers = self.withholders.get(resource)?.iter();
         keepers.find(|keeper| !but(keeper))
     }
 
-    fn change(&mut self, pool: &Name, kept: &(Sum, Sum), covered: &(Sum, Sum)) {
+    fn change(
+        &mut self,
+        pool: &ObjectName,
+        kept: &(ExactSum, ExactSum),
+        covered: &(ExactSum, ExactSum),
+    ) {
         if covered.0 != covered.1 {
             self.covered.shrink(&covered.0);
             self.covered.grow(&covered.1);
@@ -182,18 +197,18 @@ impl Below {
         if kept.0 == kept.1 {
             return;
         }
-        self.kept.shrink(&kept.0);
-        self.kept.grow(&kept.1);
+        self.withheld.shrink(&kept.0);
+        self.withheld.grow(&kept.1);
         for (resource, _) in kept.0.iter() {
-            if let Some(keepers) = self.keepers.get_mut(resource) {
+            if let Some(keepers) = self.withholders.get_mut(resource) {
                 keepers.remove(pool);
                 if keepers.is_empty() {
-                    self.keepers.remove(resource);
+                    self.withholders.remove(resource);
                 }
             }
         }
         for (resource, _) in kept.1.iter() {
-            let keepers = self.keepers.entry(resource.clone()).or_default();
+            let keepers = self.withholders.entry(resource.clone()).or_default();
             keepers.insert(pool.clone());
         }
     }

@@ -1,61 +1,63 @@
-//! `Order`: who has the least for its weight, among those that want something.
+//! `DrfOrder`: finds the client with demand that has the smallest weighted dominant share.
 //!
-//! A dominant share is the largest of several fractions, and every agent that joins changes what they are fractions
-//! of. To sort thousands of frameworks anew each time would cost more than all else. So each stands in the line of one
-//! resource, by what it has of that, and no total changes the order within a line. What it has of the line's resource,
-//! as a fraction of the present total, is never more than its true share. So the smallest of the lines' heads is looked at:
-//! if that fraction is its true share, nobody has less. If not, it has most of something else by now, and moves to
-//! that resource's line. Each moves at most once for a change of the total, and only when it is in front.
+//! Every agent that joins changes the cluster total and so every dominant share. Re-sorting
+//! thousands of frameworks each time would dominate the cost. Instead, each client is kept in the
+//! bucket of one resource, sorted by its absolute allocation of that resource, an order that does
+//! not depend on the total. A client's share of its bucket's resource is a lower bound on its
+//! dominant share. So the lookup takes the smallest bucket head: if the bound equals its dominant
+//! share, it is the minimum. Otherwise its dominant resource has changed, and it moves to that
+//! bucket. A client moves at most once per change of the total, and only when it is at the front.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::resources::{Ratio, Resources};
 
-use super::sum::Sum;
-use crate::model::Name;
+use super::sum::ExactSum;
+use crate::model::ObjectName;
 
-/// What shares are fractions of.
+/// The cluster total that shares are relative to.
 #[derive(Debug, Default)]
-pub(super) struct Scale {
-    /// What all agents have.
+pub(super) struct ShareBasis {
+    /// Total resources of all agents.
     all: Resources,
-    /// Left out of shares.
+    /// Resources that are excluded from shares.
     unshared: BTreeSet<String>,
-    /// `all` without what is left out.
-    total: Sum,
+    /// `all` minus the excluded resources.
+    total: ExactSum,
 }
 
-impl Scale {
-    /// Returns whether that is another total than before.
+impl ShareBasis {
+    /// Sets the total. Returns whether it changed.
     pub(super) fn resize(&mut self, all: &Resources) -> bool {
         let other = self.all != *all;
         if other {
             self.all = all.clone();
-            self.reckon();
+            self.recompute();
         }
         other
     }
 
-    pub(super) fn leave_out(&mut self, resources: BTreeSet<String>) {
+    pub(super) fn exclude(&mut self, resources: BTreeSet<String>) {
         self.unshared = resources;
-        self.reckon();
+        self.recompute();
     }
 
-    fn reckon(&mut self) {
+    fn recompute(&mut self) {
         let shared = self.all.scalars();
         let shared = shared.filter(|(name, _)| !self.unshared.contains(*name));
-        self.total = Sum::of(&Resources::new(shared));
+        self.total = ExactSum::of(&Resources::new(shared));
     }
 
-    /// The fraction of one resource; nothing of one that does not count, or that no agent has.
-    fn part(&self, resource: Option<&Name>, has: &Sum) -> Ratio {
+    /// Returns the share of one resource. It is zero if the resource is excluded or no agent has
+    /// it.
+    fn part(&self, resource: Option<&ObjectName>, has: &ExactSum) -> Ratio {
         let part = resource.and_then(|name| Ratio::new(has.get(name), self.total.get(name)));
         part.unwrap_or(Ratio::ZERO)
     }
 
-    /// The dominant share, and of which resource it is; the first by name among equals.
-    fn dominant(&self, has: &Sum) -> (Line, Ratio) {
+    /// Returns the dominant resource and share. Ties go to the first resource by name.
+    fn dominant(&self, has: &ExactSum) -> (ResourceBucket, Ratio) {
         let mut most = (None, Ratio::ZERO);
         for (resource, _) in has.iter() {
             let part = self.part(Some(resource), has);
@@ -67,156 +69,158 @@ impl Scale {
     }
 
     /// The dominant share.
-    pub(super) fn share(&self, has: &Sum) -> Ratio {
+    pub(super) fn share(&self, has: &ExactSum) -> Ratio {
         self.dominant(has).1
     }
 }
 
-/// What decides about a turn, besides the name.
+/// The inputs that determine a client's DRF rank, apart from its name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Claim {
-    /// Somebody there was promised more than it has.
-    pub(super) owed: bool,
-    /// What it has.
-    pub(super) has: Sum,
-    /// Its weight, thousandths.
+pub(super) struct DrfClaim {
+    /// The pool or one of its descendants is below its guarantee.
+    pub(super) under_guarantee: bool,
+    /// Current allocation.
+    pub(super) allocated: ExactSum,
+    /// Weight in thousandths.
     pub(super) weight_milli: u64,
-    /// Decides among equal shares.
+    /// Breaks ties between equal shares.
     pub(super) priority: i32,
 }
 
-impl Claim {
-    /// Its place, if its share is this.
-    fn rank<K: Clone>(&self, who: &K, share: Ratio) -> Rank<K> {
-        Rank {
-            owed: Reverse(self.owed),
+impl DrfClaim {
+    /// Returns the rank for the given share.
+    fn rank<K: Clone>(&self, client: &K, share: Ratio) -> DrfRank<K> {
+        DrfRank {
+            under_guarantee: Reverse(self.under_guarantee),
             share: share.per_weight(self.weight_milli),
             priority: Reverse(self.priority),
-            who: who.clone(),
+            client: client.clone(),
         }
     }
 
-    /// Its place among all.
-    pub(super) fn place<K: Clone>(&self, who: &K, scale: &Scale) -> Rank<K> {
-        self.rank(who, scale.share(&self.has))
+    /// Returns the rank by dominant share.
+    pub(super) fn dominant_rank<K: Clone>(&self, client: &K, scale: &ShareBasis) -> DrfRank<K> {
+        self.rank(client, scale.share(&self.allocated))
     }
 
-    /// Its place in a line: by what it has of the resource, not by a fraction of the total.
-    fn stand<K: Clone>(&self, who: &K, line: &Line) -> Rank<K> {
-        let has = line.as_ref().map_or(0, |resource| self.has.get(resource));
-        self.rank(who, Ratio::new(has, 1).unwrap_or(Ratio::ZERO))
+    /// Returns the rank within a bucket, by absolute allocation of the bucket's resource.
+    fn bucket_rank<K: Clone>(&self, client: &K, bucket: &ResourceBucket) -> DrfRank<K> {
+        let has = bucket
+            .as_ref()
+            .map_or(0, |resource| self.allocated.get(resource));
+        self.rank(client, Ratio::new(has, 1).unwrap_or(Ratio::ZERO))
     }
 }
 
-/// A place in the order: owed first, then the smallest share for the weight, the highest priority, the name.
+/// DRF sort key: unmet guarantee first, then smallest weighted share, highest priority, and name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Rank<K> {
-    pub(super) owed: Reverse<bool>,
-    /// For its weight.
+pub(super) struct DrfRank<K> {
+    pub(super) under_guarantee: Reverse<bool>,
+    /// Weighted share.
     pub(super) share: Ratio,
     priority: Reverse<i32>,
-    pub(super) who: K,
+    pub(super) client: K,
 }
 
-/// The resource by which a line is ordered; `None`: they have nothing that counts.
-type Line = Option<Name>;
+/// The resource that a bucket is sorted by. `None` holds clients with no allocation that counts.
+type ResourceBucket = Option<ObjectName>;
 
-/// Those who want something.
+/// The clients (frameworks or pools) that have demand, in DRF order.
 #[derive(Debug)]
-pub(super) struct Order<K> {
-    claims: BTreeMap<K, (Claim, Line)>,
-    lines: BTreeMap<Line, BTreeSet<Rank<K>>>,
+pub(super) struct DrfOrder<K> {
+    claims: BTreeMap<K, (DrfClaim, ResourceBucket)>,
+    buckets: BTreeMap<ResourceBucket, BTreeSet<DrfRank<K>>>,
 }
 
-impl<K> Default for Order<K> {
+impl<K> Default for DrfOrder<K> {
     fn default() -> Self {
         Self {
             claims: BTreeMap::new(),
-            lines: BTreeMap::new(),
+            buckets: BTreeMap::new(),
         }
     }
 }
 
-impl<K: Ord + Clone> Order<K> {
+impl<K: Ord + Clone> DrfOrder<K> {
     pub(super) fn is_empty(&self) -> bool {
         self.claims.is_empty()
     }
 
-    pub(super) fn contains(&self, who: &K) -> bool {
-        self.claims.contains_key(who)
+    pub(super) fn contains(&self, client: &K) -> bool {
+        self.claims.contains_key(client)
     }
 
-    /// Whether somebody here was promised more than it has.
-    pub(super) fn is_owed(&self) -> bool {
-        let mut heads = self.lines.values().filter_map(BTreeSet::first);
-        heads.any(|rank| rank.owed.0)
+    /// Whether any client is below its guarantee.
+    pub(super) fn any_under_guarantee(&self) -> bool {
+        let mut heads = self.buckets.values().filter_map(BTreeSet::first);
+        heads.any(|rank| rank.under_guarantee.0)
     }
 
-    /// It claims this from now on; `None`: it wants nothing.
-    pub(super) fn set(&mut self, who: &K, claim: Option<Claim>, scale: &Scale) {
-        let known = self.claims.get(who).map(|(known, _)| known);
+    /// Sets a client's claim, or removes the client if `claim` is `None`.
+    pub(super) fn set(&mut self, client: &K, claim: Option<DrfClaim>, scale: &ShareBasis) {
+        let known = self.claims.get(client).map(|(known, _)| known);
         if known == claim.as_ref() {
             return;
         }
-        self.leave(who);
+        self.leave(client);
         if let Some(claim) = claim {
-            let (line, _) = scale.dominant(&claim.has);
-            self.join(who, claim, line);
+            let (bucket, _) = scale.dominant(&claim.allocated);
+            self.join(client, claim, bucket);
         }
     }
 
-    /// The one that is served next.
-    pub(super) fn first(&mut self, scale: &Scale) -> Option<Rank<K>> {
+    /// Returns the client to serve next.
+    pub(super) fn first(&mut self, scale: &ShareBasis) -> Option<DrfRank<K>> {
         loop {
-            let heads = self.lines.iter().filter_map(|(line, ranks)| {
-                let who = &ranks.first()?.who;
-                let (claim, _) = self.claims.get(who)?;
-                Some(claim.rank(who, scale.part(line.as_ref(), &claim.has)))
+            let heads = self.buckets.iter().filter_map(|(bucket, ranks)| {
+                let client = &ranks.first()?.client;
+                let (claim, _) = self.claims.get(client)?;
+                Some(claim.rank(client, scale.part(bucket.as_ref(), &claim.allocated)))
             });
             let least = heads.min()?;
-            let (claim, _) = self.claims.get(&least.who)?;
-            let (line, share) = scale.dominant(&claim.has);
+            let (claim, _) = self.claims.get(&least.client)?;
+            let (bucket, share) = scale.dominant(&claim.allocated);
             if share.per_weight(claim.weight_milli) == least.share {
                 return Some(least);
             }
             let claim = claim.clone();
-            self.leave(&least.who);
-            self.join(&least.who, claim, line);
+            self.leave(&least.client);
+            self.join(&least.client, claim, bucket);
         }
     }
 
-    /// Those who are served before `own`, in any order.
+    /// Returns the clients that are served before `own`, in no particular order.
     pub(super) fn before<'a>(
         &'a self,
-        own: &'a Rank<K>,
-        scale: &'a Scale,
-    ) -> impl Iterator<Item = Rank<K>> + 'a {
-        self.lines.iter().flat_map(move |(line, ranks)| {
+        own: &'a DrfRank<K>,
+        scale: &'a ShareBasis,
+    ) -> impl Iterator<Item = DrfRank<K>> + 'a {
+        self.buckets.iter().flat_map(move |(bucket, ranks)| {
             let claims = ranks
                 .iter()
-                .filter_map(move |rank| self.claims.get_key_value(&rank.who));
-            let near = claims.take_while(move |(who, (claim, _))| {
-                claim.rank(*who, scale.part(line.as_ref(), &claim.has)) < *own
+                .filter_map(move |rank| self.claims.get_key_value(&rank.client));
+            let near = claims.take_while(move |(client, (claim, _))| {
+                claim.rank(*client, scale.part(bucket.as_ref(), &claim.allocated)) < *own
             });
-            let places = near.map(move |(who, (claim, _))| claim.place(who, scale));
+            let places = near.map(move |(client, (claim, _))| claim.dominant_rank(client, scale));
             places.filter(move |place| place < own)
         })
     }
 
-    fn join(&mut self, who: &K, claim: Claim, line: Line) {
-        let rank = claim.stand(who, &line);
-        self.lines.entry(line.clone()).or_default().insert(rank);
-        self.claims.insert(who.clone(), (claim, line));
+    fn join(&mut self, client: &K, claim: DrfClaim, bucket: ResourceBucket) {
+        let rank = claim.bucket_rank(client, &bucket);
+        self.buckets.entry(bucket.clone()).or_default().insert(rank);
+        self.claims.insert(client.clone(), (claim, bucket));
     }
 
-    fn leave(&mut self, who: &K) {
-        let Some((claim, line)) = self.claims.remove(who) else {
+    fn leave(&mut self, client: &K) {
+        let Some((claim, bucket)) = self.claims.remove(client) else {
             return;
         };
-        if let Some(ranks) = self.lines.get_mut(&line) {
-            ranks.remove(&claim.stand(who, &line));
+        if let Some(ranks) = self.buckets.get_mut(&bucket) {
+            ranks.remove(&claim.bucket_rank(client, &bucket));
             if ranks.is_empty() {
-                self.lines.remove(&line);
+                self.buckets.remove(&bucket);
             }
         }
     }
@@ -232,21 +236,21 @@ mod tests {
     }
 
     #[test]
-    fn a_new_total_changes_who_is_first() {
-        let (mut order, mut scale) = (Order::default(), Scale::default());
+    fn a_new_total_changes_client_is_first() {
+        let (mut order, mut scale) = (DrfOrder::default(), ShareBasis::default());
         scale.resize(&resources("cpus=100;gpus=10"));
-        for (who, has) in [
+        for (client, has) in [
             ("a", "cpus=20;gpus=1"),
             ("b", "cpus=10;gpus=1.0"),
             ("c", "gpus=3"),
         ] {
-            let claim = Claim {
-                owed: false,
-                has: Sum::of(&resources(has)),
+            let claim = DrfClaim {
+                under_guarantee: false,
+                allocated: ExactSum::of(&resources(has)),
                 weight_milli: 1_000,
                 priority: 0,
             };
-            order.set(&who, Some(claim), &scale);
+            order.set(&client, Some(claim), &scale);
         }
         for (total, unshared, expected) in [
             ("cpus=100;gpus=10", "", "b a c"),
@@ -256,15 +260,15 @@ mod tests {
             ("gpus=5", "", "a b c"),
         ] {
             scale.resize(&resources(total));
-            scale.leave_out(unshared.split_whitespace().map(str::to_owned).collect());
+            scale.exclude(unshared.split_whitespace().map(str::to_owned).collect());
             let first = order.first(&scale).unwrap();
             let last = expected.split(' ').next_back().unwrap();
-            let last = order.claims[&last].0.place(&last, &scale);
-            let mut served: Vec<Rank<&str>> = order.before(&last, &scale).collect();
+            let last = order.claims[&last].0.dominant_rank(&last, &scale);
+            let mut served: Vec<DrfRank<&str>> = order.before(&last, &scale).collect();
             served.sort();
             assert_eq!(served[0], first, "{total}");
             served.push(last);
-            let names: Vec<&str> = served.iter().map(|rank| rank.who).collect();
+            let names: Vec<&str> = served.iter().map(|rank| rank.client).collect();
             assert_eq!(names.join(" "), expected, "{total} without {unshared}");
         }
     }

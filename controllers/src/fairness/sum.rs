@@ -1,16 +1,18 @@
-//! `Sum`: amounts by resource that are added and taken back exactly, however many there are. `Resources` stop at the
-//! largest amount that an object may name, and what was added beyond it could not be taken back.
+//! `ExactSum`: per-resource totals that can be added and subtracted without loss. `Resources`
+//! saturates at the largest amount that an object may specify, so a subtraction after saturation
+//! would be wrong.
 
 use manifests::resources::{Milli, Resources, position};
 
-use crate::model::Name;
+use crate::model::ObjectName;
 
-/// Thousandths by resource, in the order of their names. No entry is zero.
+/// Amounts in thousandths, sorted by resource name. No entry is zero.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Sum(Vec<(Name, u128)>);
+pub(super) struct ExactSum(Vec<(ObjectName, u128)>);
 
-impl Sum {
-    /// The scalars. Ports of different agents are different things, which no sum keeps.
+impl ExactSum {
+    /// Takes the scalars of `resources`. Ports are dropped, since they cannot be summed across
+    /// agents.
     pub(super) fn of(resources: &Resources) -> Self {
         let scalars = resources.scalars();
         Self(scalars.map(|(name, n)| (name.into(), n.wide())).collect())
@@ -25,25 +27,25 @@ impl Sum {
         entry.map_or(0, |(_, amount)| *amount)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&Name, u128)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&ObjectName, u128)> {
         self.0.iter().map(|(resource, amount)| (resource, *amount))
     }
 
-    /// More of everything in `other`.
+    /// Adds `other`.
     pub(super) fn grow(&mut self, other: &Self) {
         for (resource, more) in other.iter() {
             self.set(resource, self.get(resource).saturating_add(more));
         }
     }
 
-    /// Less of everything in `other`; nothing where that is more.
+    /// Subtracts `other`, saturating at zero.
     pub(super) fn shrink(&mut self, other: &Self) {
         for (resource, less) in other.iter() {
             self.set(resource, self.get(resource).saturating_sub(less));
         }
     }
 
-    /// Grows, or shrinks.
+    /// Adds `by` if `grows`, otherwise subtracts it.
     pub(super) fn shift(&mut self, by: &Self, grows: bool) {
         if grows {
             self.grow(by);
@@ -52,14 +54,14 @@ impl Sum {
         }
     }
 
-    /// What is left without `other`.
+    /// Returns `self - other`, saturating at zero.
     pub(super) fn less(&self, other: &Self) -> Self {
         let mut left = self.clone();
         left.shrink(other);
         left
     }
 
-    /// Of each the larger amount.
+    /// Returns the per-resource maximum.
     pub(super) fn max(mut self, other: &Self) -> Self {
         for (resource, amount) in other.iter() {
             self.set(resource, self.get(resource).max(amount));
@@ -67,7 +69,7 @@ impl Sum {
         self
     }
 
-    /// Of each the smaller amount.
+    /// Returns the per-resource minimum.
     pub(super) fn min(mut self, other: &Self) -> Self {
         self.0.retain_mut(|(resource, amount)| {
             *amount = other.get(resource).min(*amount);
@@ -76,13 +78,13 @@ impl Sum {
         self
     }
 
-    /// As resources, each stopping at its largest.
+    /// Converts to `Resources`, saturating each amount.
     pub(super) fn resources(&self) -> Resources {
         let scalars = self.iter();
         Resources::new(scalars.map(|(name, amount)| (&**name, milli(amount))))
     }
 
-    fn set(&mut self, resource: &Name, amount: u128) {
+    fn set(&mut self, resource: &ObjectName, amount: u128) {
         match (self.find(resource), amount) {
             (Ok(at), 0) => _ = self.0.remove(at),
             (Ok(at), _) => {
@@ -100,7 +102,7 @@ impl Sum {
     }
 }
 
-/// So many thousandths, or the most that can be told.
+/// Converts thousandths to `Milli`, saturating at the maximum.
 pub(super) fn milli(amount: u128) -> Milli {
     let amount = i64::try_from(amount).ok();
     amount.and_then(Milli::new).unwrap_or(Milli::MAX)
@@ -112,9 +114,9 @@ mod tests {
 
     #[test]
     fn what_was_added_can_be_taken_back() {
-        let most = Sum::of(&Resources::new([("cpus", Milli::MAX)]));
-        let two = Sum::of(&Resources::new([("a", milli(2)), ("cpus", milli(5))]));
-        let mut sum = Sum::default();
+        let most = ExactSum::of(&Resources::new([("cpus", Milli::MAX)]));
+        let two = ExactSum::of(&Resources::new([("a", milli(2)), ("cpus", milli(5))]));
+        let mut sum = ExactSum::default();
         sum.grow(&most);
         sum.grow(&two);
         sum.grow(&most);
@@ -124,7 +126,7 @@ mod tests {
         assert_eq!(sum, two);
         assert_eq!(
             two.clone().min(&most),
-            Sum::of(&Resources::new([("cpus", milli(5))]))
+            ExactSum::of(&Resources::new([("cpus", milli(5))]))
         );
         assert_eq!(two.clone().max(&most).get("cpus"), Milli::MAX.wide());
         sum.shrink(&two);

@@ -1,4 +1,5 @@
-//! `Shares` against a slow and obvious reckoning from scratch, over random trees and changes.
+//! Property test: compares `Shares` with a naive reference implementation, over random pool trees
+//! and changes.
 
 use proptest::option::of as maybe;
 use proptest::prelude::*;
@@ -10,43 +11,43 @@ const POOLS: [&str; 8] = ["a", "a.x", "a.x.p", "a.y", "b", "b.z", "c", "d.e"];
 const FRAMEWORKS: [&str; 4] = ["f", "g", "h", "i"];
 const RESOURCES: [&str; 2] = ["cpus", "mem"];
 
-type Amounts = [u32; 2];
+type CpuAndMem = [u32; 2];
 
-fn resources(amounts: Amounts) -> Resources {
+fn resources(amounts: CpuAndMem) -> Resources {
     let scalars = RESOURCES.into_iter().zip(amounts);
     Resources::new(scalars.map(|(name, n)| (name, sum::milli(n.into()))))
 }
 
-fn amounts(most: u32) -> impl Strategy<Value = Amounts> {
+fn amounts(most: u32) -> impl Strategy<Value = CpuAndMem> {
     [0..=most, 0..=most]
 }
 
-/// A change, with the numbers of its pool and framework.
+/// A random change, with pool and framework indexes.
 #[derive(Clone, Debug)]
-enum Act {
-    Establish(usize, Option<Quota>),
+enum ShareOp {
+    Establish(usize, Option<TestQuota>),
     Settle(usize, Option<usize>),
-    Charge(usize, Option<usize>, Amounts),
-    /// One of the charges that there are.
+    Charge(usize, Option<usize>, CpuAndMem),
+    /// Releases one of the existing charges.
     Release(usize),
-    Seat(usize, usize),
+    Activate(usize, usize),
     Unseat(usize, usize),
-    Resize(Amounts),
+    Resize(CpuAndMem),
 }
 
 #[derive(Clone, Debug)]
-struct Quota {
+struct TestQuota {
     weight: u64,
     priority: i32,
-    guarantees: Amounts,
-    limits: Amounts,
+    guarantees: CpuAndMem,
+    limits: CpuAndMem,
     lends: bool,
 }
 
-fn act() -> impl Strategy<Value = Act> {
+fn act() -> impl Strategy<Value = ShareOp> {
     let (pool, framework) = (0..POOLS.len(), 0..FRAMEWORKS.len());
     let quota = (1..4_u64, 0..2_i32, amounts(6), amounts(12), any::<bool>());
-    let quota = quota.prop_map(|(weight, priority, guarantees, limits, lends)| Quota {
+    let quota = quota.prop_map(|(weight, priority, guarantees, limits, lends)| TestQuota {
         weight,
         priority,
         guarantees,
@@ -55,43 +56,43 @@ fn act() -> impl Strategy<Value = Act> {
     });
     let charge = (framework.clone(), maybe(pool.clone()), amounts(3));
     prop_oneof![
-        4 => (pool.clone(), maybe(quota)).prop_map(|(p, q)| Act::Establish(p, q)),
-        3 => (framework.clone(), maybe(pool.clone())).prop_map(|(f, p)| Act::Settle(f, p)),
-        8 => charge.prop_map(|(f, p, amount)| Act::Charge(f, p, amount)),
-        4 => any::<usize>().prop_map(Act::Release),
-        6 => (framework.clone(), pool.clone()).prop_map(|(f, p)| Act::Seat(f, p)),
-        2 => (framework, pool).prop_map(|(f, p)| Act::Unseat(f, p)),
-        2 => amounts(40).prop_map(Act::Resize),
+        4 => (pool.clone(), maybe(quota)).prop_map(|(p, q)| ShareOp::Establish(p, q)),
+        3 => (framework.clone(), maybe(pool.clone())).prop_map(|(f, p)| ShareOp::Settle(f, p)),
+        8 => charge.prop_map(|(f, p, amount)| ShareOp::Charge(f, p, amount)),
+        4 => any::<usize>().prop_map(ShareOp::Release),
+        6 => (framework.clone(), pool.clone()).prop_map(|(f, p)| ShareOp::Activate(f, p)),
+        2 => (framework, pool).prop_map(|(f, p)| ShareOp::Unseat(f, p)),
+        2 => amounts(40).prop_map(ShareOp::Resize),
     ]
 }
 
-/// What is so, and nothing that follows from it.
+/// The reference model: raw inputs only, with no derived state.
 #[derive(Default)]
-struct Plain {
-    pools: BTreeMap<&'static str, Quota>,
+struct NaiveShares {
+    pools: BTreeMap<&'static str, TestQuota>,
     homes: BTreeMap<&'static str, &'static str>,
-    charges: Vec<(&'static str, Option<&'static str>, Amounts)>,
-    seats: BTreeSet<(&'static str, &'static str)>,
-    total: Amounts,
+    charges: Vec<(&'static str, Option<&'static str>, CpuAndMem)>,
+    active: BTreeSet<(&'static str, &'static str)>,
+    total: CpuAndMem,
 }
 
-fn add(sum: Amounts, more: Amounts) -> Amounts {
+fn add(sum: CpuAndMem, more: CpuAndMem) -> CpuAndMem {
     [sum[0] + more[0], sum[1] + more[1]]
 }
 
-fn each(a: Amounts, b: Amounts, pick: impl Fn(u32, u32) -> u32) -> Amounts {
+fn each(a: CpuAndMem, b: CpuAndMem, pick: impl Fn(u32, u32) -> u32) -> CpuAndMem {
     [pick(a[0], b[0]), pick(a[1], b[1])]
 }
 
-impl Plain {
+impl NaiveShares {
     fn payer(
         &self,
-        charge: &(&'static str, Option<&'static str>, Amounts),
+        charge: &(&'static str, Option<&'static str>, CpuAndMem),
     ) -> Option<&'static str> {
         charge.1.or_else(|| self.homes.get(charge.0).copied())
     }
 
-    fn sum(&self, counts: impl Fn(&'static str, &'static str) -> bool) -> Amounts {
+    fn sum(&self, counts: impl Fn(&'static str, &'static str) -> bool) -> CpuAndMem {
         let mut sum = [0, 0];
         for charge in &self.charges {
             if self
@@ -104,36 +105,38 @@ impl Plain {
         sum
     }
 
-    fn subtree(&self, pool: &str) -> Amounts {
+    fn subtree(&self, pool: &str) -> CpuAndMem {
         self.sum(|_, payer| self.pools.contains_key(payer) && is_within(payer, pool))
     }
 
-    fn share(&self, has: Amounts) -> Ratio {
+    fn share(&self, has: CpuAndMem) -> Ratio {
         let parts = has.into_iter().zip(self.total);
         let parts = parts.filter_map(|(has, all)| Ratio::new(has.into(), all.into()));
         parts.max().unwrap_or(Ratio::ZERO)
     }
 
-    fn guarantee(&self, pool: &str) -> Amounts {
+    fn guarantee(&self, pool: &str) -> CpuAndMem {
         self.pools
             .get(pool)
             .map_or([0, 0], |quota| quota.guarantees)
     }
 
     fn names(&self) -> BTreeSet<String> {
-        let seats = self.seats.iter().map(|(_, pool)| *pool);
-        let named = self.pools.keys().copied().chain(seats);
+        let active = self.active.iter().map(|(_, pool)| *pool);
+        let named = self.pools.keys().copied().chain(active);
         named.flat_map(lineage).map(str::to_owned).collect()
     }
 
     fn children(&self, pool: &str) -> Vec<String> {
         let mut names: Vec<String> = self.names().into_iter().collect();
-        names.retain(|name| above(name) == Some(pool));
+        names.retain(|name| parent_of(name) == Some(pool));
         names
     }
 
     fn wants(&self, pool: &str) -> bool {
-        self.seats.iter().any(|(_, seat)| is_within(seat, pool))
+        self.active
+            .iter()
+            .any(|(_, client)| is_within(client, pool))
     }
 
     fn is_short(&self, pool: &str) -> bool {
@@ -149,7 +152,7 @@ impl Plain {
         below.any(|name| self.wants(name) && self.is_short(name))
     }
 
-    fn next(&self, pool: &str) -> Option<(Key, Name)> {
+    fn next(&self, pool: &str) -> Option<(ObjectKey, ObjectName)> {
         let rank = |child: &String| {
             let quota = self.pools.get(child.as_str());
             let (weight, priority) = quota.map_or((1, 0), |quota| (quota.weight, quota.priority));
@@ -159,7 +162,7 @@ impl Plain {
         let children = self.children(pool);
         let children = children.iter().filter(|child| self.wants(child));
         let child = children.map(rank).min();
-        let own = self.seats.iter().filter(|(_, seat)| *seat == pool);
+        let own = self.active.iter().filter(|(_, client)| *client == pool);
         let has = |framework: &str| self.sum(|whose, payer| whose == framework && payer == pool);
         let own = own
             .map(|(framework, _)| (self.share(has(framework)), *framework))
@@ -171,14 +174,14 @@ impl Plain {
                     .as_ref()
                     .is_none_or(|child| child.0 && direct <= child.1) =>
             {
-                Some((Key::new("default", own), pool.into()))
+                Some((ObjectKey::new("default", own), pool.into()))
             }
             (_, Some(child)) => self.next(&child.3),
             (_, None) => None,
         }
     }
 
-    fn kept(&self, pool: &str) -> Amounts {
+    fn kept(&self, pool: &str) -> CpuAndMem {
         let lends = self.pools.get(pool).is_some_and(|quota| quota.lends);
         let missing = each(
             self.guarantee(pool),
@@ -192,15 +195,15 @@ impl Plain {
         each(if lends { [0, 0] } else { missing }, below, u32::max)
     }
 
-    /// Kept from `pool` by those that it is not within.
-    fn kept_from(&self, pool: &str) -> Amounts {
+    /// Returns the capacity withheld from `pool` by pools that are not its ancestors.
+    fn kept_from(&self, pool: &str) -> CpuAndMem {
         let levels = lineage(pool).chain([""]);
         let others = levels.flat_map(|level| self.children(level));
         let others = others.filter(|other| !is_within(pool, other));
         others.fold([0, 0], |sum, other| add(sum, self.kept(&other)))
     }
 
-    fn covered(&self, pool: &str) -> Amounts {
+    fn covered(&self, pool: &str) -> CpuAndMem {
         let own = each(self.guarantee(pool), self.subtree(pool), u32::min);
         let below = self
             .children(pool)
@@ -209,7 +212,7 @@ impl Plain {
         each(own, below, u32::max)
     }
 
-    fn borrowed(&self, pool: &str) -> Amounts {
+    fn borrowed(&self, pool: &str) -> CpuAndMem {
         let beyond = |name| each(self.subtree(name), self.covered(name), u32::saturating_sub);
         let levels = lineage(pool).map(beyond);
         levels
@@ -218,10 +221,10 @@ impl Plain {
     }
 }
 
-fn pool(name: &str, quota: &Quota) -> Arc<Pool> {
+fn pool(name: &str, quota: &TestQuota) -> Arc<CachedPool> {
     let kind =
         manifests::kinds::ResourcePool::new(name, manifests::kinds::ResourcePoolSpec::default());
-    let mut pool = <Pool as crate::model::Kept>::parse(kind, 0);
+    let mut pool = <CachedPool as crate::model::Cacheable>::parse(kind, 0);
     pool.weight_milli = quota.weight * 1_000;
     pool.priority = quota.priority;
     pool.guarantees = resources(quota.guarantees);
@@ -233,67 +236,67 @@ fn pool(name: &str, quota: &Quota) -> Arc<Pool> {
     Arc::new(pool)
 }
 
-fn place(framework: &str, pool: Option<&str>) -> Place {
-    Place {
-        framework: Key::new("default", framework),
-        pool: pool.map(Name::from),
+fn place(framework: &str, pool: Option<&str>) -> ChargeTarget {
+    ChargeTarget {
+        framework: ObjectKey::new("default", framework),
+        pool: pool.map(ObjectName::from),
         agent: "n1".into(),
         source: None,
     }
 }
 
-fn apply(act: Act, plain: &mut Plain, shares: &mut Shares) {
+fn apply(act: ShareOp, plain: &mut NaiveShares, shares: &mut Shares) {
     match act {
-        Act::Establish(at, quota) => {
+        ShareOp::Establish(at, quota) => {
             let name = POOLS[at];
             let made = quota.as_ref().map(|quota| pool(name, quota));
-            shares.establish(&name.into(), made.as_ref());
+            shares.set_pool(&name.into(), made.as_ref());
             match quota {
                 Some(quota) => _ = plain.pools.insert(name, quota),
                 None => _ = plain.pools.remove(name),
             }
         }
-        Act::Settle(at, home) => {
+        ShareOp::Settle(at, home) => {
             let (framework, home) = (FRAMEWORKS[at], home.map(|home| POOLS[home]));
-            let key = Key::new("default", framework);
+            let key = ObjectKey::new("default", framework);
             let existed = plain.homes.contains_key(framework);
-            shares.settle(&key, home.map(Name::from).as_ref());
+            shares.set_default_pool(&key, home.map(ObjectName::from).as_ref());
             match home {
                 Some(home) => _ = plain.homes.insert(framework, home),
                 None => _ = plain.homes.remove(framework),
             }
             if existed && home.is_none() {
-                plain.seats.retain(|(whose, _)| *whose != framework);
+                plain.active.retain(|(whose, _)| *whose != framework);
             }
         }
-        Act::Charge(framework, named, amount) => {
+        ShareOp::Charge(framework, named, amount) => {
             let charge = (FRAMEWORKS[framework], named.map(|pool| POOLS[pool]), amount);
             shares.add(&place(charge.0, charge.1), &resources(amount));
             plain.charges.push(charge);
         }
-        Act::Release(at) if !plain.charges.is_empty() => {
+        ShareOp::Release(at) if !plain.charges.is_empty() => {
             let charge = plain.charges.swap_remove(at % plain.charges.len());
             shares.sub(&place(charge.0, charge.1), &resources(charge.2));
         }
-        Act::Release(_) => {}
-        Act::Seat(framework, pool) => {
+        ShareOp::Release(_) => {}
+        ShareOp::Activate(framework, pool) => {
             let (framework, pool) = (FRAMEWORKS[framework], POOLS[pool]);
-            shares.seat(&Key::new("default", framework), &pool.into());
-            plain.seats.insert((framework, pool));
+            shares.activate(&ObjectKey::new("default", framework), &pool.into());
+            plain.active.insert((framework, pool));
         }
-        Act::Unseat(framework, pool) => {
+        ShareOp::Unseat(framework, pool) => {
             let (framework, pool) = (FRAMEWORKS[framework], POOLS[pool]);
-            shares.unseat(&Key::new("default", framework), &pool.into());
-            plain.seats.remove(&(framework, pool));
+            shares.deactivate(&ObjectKey::new("default", framework), &pool.into());
+            plain.active.remove(&(framework, pool));
         }
-        Act::Resize(total) => {
+        ShareOp::Resize(total) => {
             shares.resize(&resources(total));
             plain.total = total;
         }
     }
 }
 
-fn compare(plain: &Plain, shares: &Shares) {
+fn compare(plain: &NaiveShares, shares: &Shares) {
     let (free, wanted) = ([9, 9], [6, 7]);
     let mut owes = false;
     for pool in POOLS {
@@ -307,7 +310,7 @@ fn compare(plain: &Plain, shares: &Shares) {
             resources(spare),
             "{pool}"
         );
-        let keeper = shares.keeper(pool, &free, &wanted);
+        let keeper = shares.withholder(pool, &free, &wanted);
         assert_eq!(keeper.is_some(), resources(spare) != wanted, "{pool}");
         if let Some(keeper) = keeper {
             assert!(!is_within(pool, &keeper), "{keeper} keeps from {pool}");
@@ -320,7 +323,7 @@ fn compare(plain: &Plain, shares: &Shares) {
             assert_eq!(shares.missing(&keeper), resources(missing));
         }
         let owed = lineage(pool).any(|name| plain.is_short(name));
-        assert_eq!(shares.is_owed(pool), owed, "{pool}");
+        assert_eq!(shares.is_under_guarantee(pool), owed, "{pool}");
         if plain.pools.contains_key(pool) {
             assert_eq!(
                 shares.borrowed(pool),
@@ -342,38 +345,38 @@ fn compare(plain: &Plain, shares: &Shares) {
             within,
             "{pool}"
         );
-        let room = shares.under_limits(
+        let capacity = shares.under_limits(
             &crate::ledger::Ledger::default(),
             pool,
             None,
             &resources([1, 0]),
         );
-        assert_eq!(room == resources([1, 0]), within, "{pool}");
+        assert_eq!(capacity == resources([1, 0]), within, "{pool}");
     }
-    assert_eq!(shares.owes(), owes);
+    assert_eq!(shares.has_unmet_guarantees(), owes);
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 128, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn shares_are_what_a_reckoning_from_scratch_finds(acts in proptest::collection::vec(act(), 1..80)) {
-        let (mut plain, mut shares) = (Plain::default(), Shares::default());
+    fn shares_are_what_a_computation_from_scratch_finds(acts in proptest::collection::vec(act(), 1..80)) {
+        let (mut plain, mut shares) = (NaiveShares::default(), Shares::default());
         for act in acts {
             apply(act, &mut plain, &mut shares);
             prop_assert_eq!(shares.next(), plain.next(""));
         }
         compare(&plain, &shares);
-        // Whoever is gone leaves nothing behind.
+        // Removed frameworks and pools leave no state behind.
         for framework in 0..FRAMEWORKS.len() {
-            apply(Act::Settle(framework, Some(0)), &mut plain, &mut shares);
-            apply(Act::Settle(framework, None), &mut plain, &mut shares);
+            apply(ShareOp::Settle(framework, Some(0)), &mut plain, &mut shares);
+            apply(ShareOp::Settle(framework, None), &mut plain, &mut shares);
         }
         while !plain.charges.is_empty() {
-            apply(Act::Release(0), &mut plain, &mut shares);
+            apply(ShareOp::Release(0), &mut plain, &mut shares);
         }
         for pool in 0..POOLS.len() {
-            apply(Act::Establish(pool, None), &mut plain, &mut shares);
+            apply(ShareOp::Establish(pool, None), &mut plain, &mut shares);
         }
         prop_assert!(shares.frameworks.is_empty());
         prop_assert!(shares.pools.keys().all(|name| name.is_empty()));
@@ -383,23 +386,26 @@ proptest! {
 #[test]
 fn each_pool_is_charged_for_what_was_taken_for_it_once_both_exist() {
     let cpus = |count| resources([count, 0]);
-    let quota = Quota {
+    let quota = TestQuota {
         weight: 1,
         priority: 0,
         guarantees: [0, 0],
         limits: [9, 9],
         lends: false,
     };
-    let (framework, [a, b]) = (Key::new("default", "f"), ["eng.a", "b"].map(Name::from));
+    let (framework, [a, b]) = (
+        ObjectKey::new("default", "f"),
+        ["eng.a", "b"].map(ObjectName::from),
+    );
     let mut shares = Shares::default();
     shares.add(&place("f", None), &cpus(1));
     shares.add(&place("f", Some("b")), &cpus(2));
     let has = |shares: &Shares| ["eng", "eng.a", "b"].map(|pool| shares.subtree(pool));
     assert_eq!(has(&shares), [cpus(0), cpus(0), cpus(0)]);
-    shares.settle(&framework, Some(&a));
-    shares.establish(&b, Some(&pool("b", &quota)));
+    shares.set_default_pool(&framework, Some(&a));
+    shares.set_pool(&b, Some(&pool("b", &quota)));
     assert_eq!(has(&shares), [cpus(0), cpus(0), cpus(2)]);
-    shares.establish(&a, Some(&pool("eng.a", &quota)));
+    shares.set_pool(&a, Some(&pool("eng.a", &quota)));
     assert_eq!(has(&shares), [cpus(1), cpus(1), cpus(2)]);
     assert_eq!(shares.framework(&framework), cpus(3));
     assert_eq!(
@@ -407,11 +413,11 @@ fn each_pool_is_charged_for_what_was_taken_for_it_once_both_exist() {
         [cpus(1), cpus(2)]
     );
     shares.sub(&place("f", Some("b")), &cpus(2));
-    shares.establish(&a, None);
+    shares.set_pool(&a, None);
     assert_eq!(has(&shares), [cpus(0), cpus(0), cpus(0)]);
-    shares.establish(&a, Some(&pool("eng.a", &quota)));
+    shares.set_pool(&a, Some(&pool("eng.a", &quota)));
     shares.add(&place("f", Some("b")), &cpus(2));
-    shares.settle(&framework, None);
+    shares.set_default_pool(&framework, None);
     assert_eq!(has(&shares), [cpus(0), cpus(0), cpus(2)]);
 }
 
@@ -419,7 +425,7 @@ fn each_pool_is_charged_for_what_was_taken_for_it_once_both_exist() {
 fn new_weights_show_at_once_who_has_too_much() {
     let mut shares = Shares::default();
     shares.resize(&resources([10, 10]));
-    let quota = |weight| Quota {
+    let quota = |weight| TestQuota {
         weight,
         priority: 0,
         guarantees: [0, 0],
@@ -427,19 +433,19 @@ fn new_weights_show_at_once_who_has_too_much() {
         lends: false,
     };
     for (name, framework) in [("a", "f"), ("b", "g")] {
-        shares.establish(&name.into(), Some(&pool(name, &quota(1))));
-        shares.settle(&Key::new("default", framework), Some(&name.into()));
+        shares.set_pool(&name.into(), Some(&pool(name, &quota(1))));
+        shares.set_default_pool(&ObjectKey::new("default", framework), Some(&name.into()));
         shares.add(&place(framework, None), &resources([4, 0]));
-        shares.seat(&Key::new("default", framework), &name.into());
+        shares.activate(&ObjectKey::new("default", framework), &name.into());
     }
     assert!(!shares.overserved("a") && !shares.overserved("b"));
-    shares.establish(&"b".into(), Some(&pool("b", &quota(3))));
+    shares.set_pool(&"b".into(), Some(&pool("b", &quota(3))));
     assert!(shares.overserved("a") && !shares.overserved("b"));
     assert_eq!(&*shares.next().unwrap().1, "b");
-    let turn = shares.turn("a");
+    let turn = shares.position("a");
     assert_eq!(turn.ahead.len(), 1);
     assert_eq!(
-        (&*turn.ahead[0].0, turn.who.1),
+        (&*turn.ahead[0].0, turn.pool.1),
         ("b", Ratio::new(2, 5).unwrap())
     );
 }

@@ -1,74 +1,76 @@
-//! `Account`: the exact books of one agent.
+//! `AgentAccount`: the exact resource accounting of one agent.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use manifests::ports::Wish;
+use manifests::ports::HostPortRequest;
 use manifests::resources::{Ranges, Ratio, Resources};
 
-use super::crowd::Crowd;
-use super::order::Load;
-use super::{Census, Source, is_within};
-use crate::model::{Held, Key, Name, Shape, plus};
-use crate::world::World;
+use super::affinity_index::AffinityIndex;
+use super::load_index::AgentLoad;
+use super::{ResourceSource, TopologyCounts, is_within};
+use crate::model::{ObjectKey, ObjectName, ReservationHold, TaskShape, plus};
+use crate::object_cache::ObjectCache;
 
-/// Who is charged.
+/// The task or offer that a charge belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Payer {
+pub enum ChargeOwner {
     /// A task, by uid.
     Task(String),
     /// An offer.
-    Offer(Key),
+    Offer(ObjectKey),
 }
 
-/// The exact books of one agent. Whoever has no reservation and no ports here costs no map.
+/// The resource accounting of one agent. Allocates no maps unless the agent has reservations or
+/// charged ports.
 #[derive(Clone, Debug)]
-pub struct Account {
+pub struct AgentAccount {
     total: Resources,
     open: bool,
-    /// Charged from what nobody reserved, scalars only.
-    common: Resources,
-    /// The same of each reservation.
-    drawn: BTreeMap<Key, Resources>,
-    /// Ports are a set, which sums do not keep: here they are by payer, in order.
-    ports: Vec<(Payer, Source, Ranges)>,
-    /// What reservations hold here.
-    holds: BTreeMap<Key, Held>,
-    /// What is left of what nobody reserved.
+    /// Scalars charged from unreserved resources.
+    unreserved: Resources,
+    /// Scalars charged from each reservation.
+    drawn: BTreeMap<ObjectKey, Resources>,
+    /// Charged ports, sorted by owner. They are sets and so cannot be tracked as sums.
+    ports: Vec<(ChargeOwner, ResourceSource, Ranges)>,
+    /// The resources that each reservation holds on this agent.
+    holds: BTreeMap<ObjectKey, ReservationHold>,
+    /// Free unreserved resources.
     free: Resources,
     /// How loaded the agent is.
-    pub(super) load: Load,
-    /// Where the journal of room names it, 0 for nowhere.
-    pub(super) noted: u64,
-    /// Who else is where.
-    pub(super) crowd: Arc<Crowd>,
+    pub(super) load: AgentLoad,
+    /// Stamp of this agent's entry in the capacity journal, or 0 if it has none.
+    pub(super) journal_stamp: u64,
+    /// The affinity index, shared by all accounts.
+    pub(super) affinity: Arc<AffinityIndex>,
 }
 
-impl Default for Account {
+impl Default for AgentAccount {
     fn default() -> Self {
-        Self::among(Arc::default())
+        Self::new(Arc::default())
     }
 }
 
-impl Account {
-    /// An empty account of a closed agent.
-    pub(super) fn among(crowd: Arc<Crowd>) -> Self {
+impl AgentAccount {
+    /// Creates an empty, closed account.
+    pub(super) fn new(affinity: Arc<AffinityIndex>) -> Self {
         Self {
             total: Resources::default(),
             open: false,
-            common: Resources::default(),
+            unreserved: Resources::default(),
             drawn: BTreeMap::new(),
             ports: Vec::new(),
             holds: BTreeMap::new(),
             free: Resources::default(),
-            load: Load::NONE,
-            noted: 0,
-            crowd,
+            load: AgentLoad::NONE,
+            journal_stamp: 0,
+            affinity,
         }
     }
 
-    /// Whether the agent takes tasks and makes offers: ready, not cordoned, and no offer of an earlier term stands.
+    /// Whether the agent is available for tasks and offers: it is ready, not cordoned, and has no
+    /// outstanding offer from an earlier term.
     #[must_use]
     pub fn is_open(&self) -> bool {
         self.open
@@ -78,13 +80,13 @@ impl Account {
         self.open = open;
     }
 
-    /// True if nothing would be lost with it.
+    /// Whether the account holds no state and can be removed.
     pub(super) fn is_blank(&self) -> bool {
-        let idle = self.common.is_zero() && self.drawn.is_empty() && self.ports.is_empty();
+        let idle = self.unreserved.is_zero() && self.drawn.is_empty() && self.ports.is_empty();
         !self.open && self.total.is_zero() && self.holds.is_empty() && idle
     }
 
-    /// What the agent has.
+    /// Returns the agent's capacity.
     #[must_use]
     pub fn total(&self) -> &Resources {
         &self.total
@@ -94,10 +96,15 @@ impl Account {
         self.total = total;
     }
 
-    /// Charges a payer. A payer with ports is charged at most once at a time.
-    pub(super) fn charge(&mut self, payer: &Payer, source: &Source, resources: &Resources) {
+    /// Charges a task or offer. A payer with ports may have only one charge at a time.
+    pub(super) fn charge(
+        &mut self,
+        payer: &ChargeOwner,
+        source: &ResourceSource,
+        resources: &Resources,
+    ) {
         let sum = match source {
-            None => &mut self.common,
+            None => &mut self.unreserved,
             Some(reservation) => self.drawn.entry(reservation.clone()).or_default(),
         };
         *sum = plus(sum, &resources.without_ports());
@@ -114,10 +121,15 @@ impl Account {
         }
     }
 
-    /// Takes a charge back.
-    pub(super) fn release(&mut self, payer: &Payer, source: &Source, resources: &Resources) {
+    /// Releases a charge.
+    pub(super) fn release(
+        &mut self,
+        payer: &ChargeOwner,
+        source: &ResourceSource,
+        resources: &Resources,
+    ) {
         match source {
-            None => self.common = self.common.saturating_sub(&resources.without_ports()),
+            None => self.unreserved = self.unreserved.saturating_sub(&resources.without_ports()),
             Some(reservation) => {
                 if let Some(sum) = self.drawn.get_mut(reservation) {
                     *sum = sum.saturating_sub(&resources.without_ports());
@@ -134,30 +146,30 @@ impl Account {
         }
     }
 
-    /// Where the ports of a payer are, or would be.
-    fn find(&self, payer: &Payer) -> Result<usize, usize> {
+    /// Binary-searches `ports` for the payer.
+    fn find(&self, payer: &ChargeOwner) -> Result<usize, usize> {
         self.ports.binary_search_by(|(known, ..)| known.cmp(payer))
     }
 
-    /// What reservations hold here, by reservation.
+    /// Returns what each reservation holds on this agent.
     #[must_use]
-    pub fn holds(&self) -> &BTreeMap<Key, Held> {
+    pub fn holds(&self) -> &BTreeMap<ObjectKey, ReservationHold> {
         &self.holds
     }
 
-    /// A reservation holds this here from now on; `None`: nothing any more.
-    pub(super) fn hold(&mut self, reservation: &Key, held: Option<Held>) {
+    /// Sets what a reservation holds on this agent, or clears it.
+    pub(super) fn hold(&mut self, reservation: &ObjectKey, held: Option<ReservationHold>) {
         match held {
             Some(held) => self.holds.insert(reservation.clone(), held),
             None => self.holds.remove(reservation),
         };
     }
 
-    /// Everything charged from the source.
+    /// Returns the total charged from one source.
     #[must_use]
-    pub fn charged(&self, source: &Source) -> Resources {
+    pub fn charged(&self, source: &ResourceSource) -> Resources {
         let mut charged = match source {
-            None => self.common.clone(),
+            None => self.unreserved.clone(),
             Some(reservation) => self.drawn.get(reservation).cloned().unwrap_or_default(),
         };
         let ports = self.ports.iter().filter(|(_, from, _)| from == source);
@@ -165,57 +177,59 @@ impl Account {
         charged
     }
 
-    /// Everything charged.
+    /// Returns the total charged from all sources.
     #[must_use]
-    pub fn charged_in_all(&self) -> Resources {
+    pub fn total_charged(&self) -> Resources {
         let drawn = self.drawn.values();
-        let mut charged = drawn.fold(self.common.clone(), |sum, part| plus(&sum, part));
+        let mut charged = drawn.fold(self.unreserved.clone(), |sum, part| plus(&sum, part));
         charged.set_ports(united(self.ports.iter().map(|(.., some)| some)));
         charged
     }
 
-    /// Reckons what is left after a change; returns what was left before.
-    pub(super) fn settle(&mut self) -> Resources {
+    /// Recomputes the free resources and the load after a change. Returns the previous free
+    /// resources.
+    pub(super) fn recompute_free(&mut self) -> Resources {
         let free = if self.holds.is_empty() {
             self.idle()
         } else {
-            self.idle().saturating_sub(&self.kept(None))
+            self.idle().saturating_sub(&self.unused_holds(None))
         };
-        self.load = Load::of(&self.total, &free);
+        self.load = AgentLoad::of(&self.total, &free);
         std::mem::replace(&mut self.free, free)
     }
 
-    /// How loaded the agent is: the largest share of a resource that is charged or held.
+    /// Returns the load: the largest fraction of any resource that is charged or reserved.
     #[must_use]
     pub fn load(&self) -> Ratio {
         self.load.share
     }
 
-    /// How loaded the agent would be with that much more of what nobody holds.
+    /// Returns the load after an additional charge of `more` from unreserved resources.
     #[must_use]
     pub fn load_with(&self, more: &Resources) -> Ratio {
-        Load::of(&self.total, &self.free.saturating_sub(more)).share
+        AgentLoad::of(&self.total, &self.free.saturating_sub(more)).share
     }
 
-    /// Looks at who else is where, as far as it matters to the shape; `None` if nobody does.
-    pub(crate) fn consult<R>(
+    /// Calls `look` with the shape's topology counts. Returns `None` if no other task affects the
+    /// shape.
+    pub(crate) fn with_topology_counts<R>(
         &self,
-        world: &World,
-        shape: &Shape,
-        look: impl FnOnce(&Census) -> R,
+        cache: &ObjectCache,
+        shape: &TaskShape,
+        look: impl FnOnce(&TopologyCounts) -> R,
     ) -> Option<R> {
-        self.crowd.consult(world, shape, look)
+        self.affinity.with_topology_counts(cache, shape, look)
     }
 
-    /// What is left of what nobody reserved.
-    pub(super) fn common_left(&self) -> &Resources {
+    /// Returns the free unreserved resources.
+    pub(super) fn free_unreserved(&self) -> &Resources {
         &self.free
     }
 
-    /// What is left of the source. Never negative: where an agent shrank below what is charged,
-    /// nothing is left.
+    /// Returns the free resources of a source. Saturates at zero if the agent shrank below its
+    /// charges.
     #[must_use]
-    pub fn free(&self, source: &Source) -> Cow<'_, Resources> {
+    pub fn free(&self, source: &ResourceSource) -> Cow<'_, Resources> {
         let Some(reservation) = source else {
             return Cow::Borrowed(&self.free);
         };
@@ -225,8 +239,8 @@ impl Account {
         }))
     }
 
-    /// No source has more left of any scalar.
-    pub(super) fn brim(&self) -> Cow<'_, Resources> {
+    /// Returns an upper bound on the free scalars of any single source.
+    pub(super) fn free_upper_bound(&self) -> Cow<'_, Resources> {
         if self.holds.is_empty() {
             Cow::Borrowed(&self.free)
         } else {
@@ -234,47 +248,57 @@ impl Account {
         }
     }
 
-    /// The pools for which reservations have something left here, each once.
-    pub(super) fn lenders(&self) -> Vec<Name> {
+    /// Returns the distinct pools that have unused reservations on this agent.
+    pub(super) fn reserved_pools(&self) -> Vec<ObjectName> {
         let holds = self.holds.iter();
         let left = holds.filter(|(key, _)| !self.free(&Some((*key).clone())).is_zero());
-        let mut pools: Vec<Name> = left.map(|(_, held)| held.pool.clone()).collect();
+        let mut pools: Vec<ObjectName> = left.map(|(_, held)| held.pool.clone()).collect();
         pools.sort();
         pools.dedup();
         pools
     }
 
-    /// What is left of the source for somebody with this wish for ports. Reservations hold amounts as a rule, so
-    /// those who use one take their ports from what is common.
+    /// Returns the free resources of a source for a task with this port request. Reservations
+    /// usually hold only scalars, so their tasks may also use unreserved ports.
     #[must_use]
-    pub fn open_to(&self, source: &Source, wish: &Wish) -> Cow<'_, Resources> {
+    pub fn available_for(
+        &self,
+        source: &ResourceSource,
+        port_request: &HostPortRequest,
+    ) -> Cow<'_, Resources> {
         let mut free = self.free(source);
-        if wish.any > 0 && source.is_some() {
+        if port_request.any > 0 && source.is_some() {
             let ports = free.ports().union(self.free.ports());
             free.to_mut().set_ports(ports);
         }
         free
     }
 
-    /// What a task takes of the source: its resources, and its ports by number. Where any will do, `kept` stay for
-    /// others.
+    /// Returns what a task would take from the source: its resources plus concrete port numbers.
+    /// Dynamic ports avoid `kept` if possible.
     #[must_use]
-    pub fn sized(&self, source: &Source, shape: &Shape, kept: &Ranges) -> Resources {
+    pub fn resolve_request(
+        &self,
+        source: &ResourceSource,
+        shape: &TaskShape,
+        kept: &Ranges,
+    ) -> Resources {
         let mut amount = shape.resources.clone();
-        let wish = &shape.ports;
-        if !wish.is_empty() {
-            let open = self.open_to(source, wish);
+        let port_request = &shape.ports;
+        if !port_request.is_empty() {
+            let open = self.available_for(source, port_request);
             let open = open.ports().difference(amount.ports());
-            let ports = wish.pick(&open.difference(kept));
-            // Whoever asks has found room for them, if not beside all others.
-            let ports = ports.or_else(|| wish.pick(&open));
-            let ports = ports.unwrap_or_else(|| wish.named.clone());
+            let ports = port_request.pick(&open.difference(kept));
+            // The caller has checked that enough ports are free, though possibly only by using
+            // `kept`.
+            let ports = ports.or_else(|| port_request.pick(&open));
+            let ports = ports.unwrap_or_else(|| port_request.named.clone());
             amount.set_ports(amount.ports().union(&ports));
         }
         amount
     }
 
-    /// Those of these ports for which somebody is charged.
+    /// Returns the subset of `ports` that is in use.
     #[must_use]
     pub fn taken(&self, ports: &Ranges) -> Ranges {
         if ports.is_empty() {
@@ -284,22 +308,23 @@ impl Account {
         united(charged).intersection(ports)
     }
 
-    /// What nobody is charged for, whoever holds it.
+    /// Returns all uncharged resources, reserved or not.
     #[must_use]
     pub fn idle(&self) -> Resources {
-        self.total.saturating_sub(&self.charged_in_all())
+        self.total.saturating_sub(&self.total_charged())
     }
 
-    /// What a reservation could hold here now: all but what others use and reserve.
+    /// Returns the most that a reservation could hold here: everything that is not used or reserved
+    /// by others.
     #[must_use]
-    pub fn room_for(&self, reservation: &Key) -> Resources {
-        let others = self.kept(Some(reservation));
+    pub fn reservable(&self, reservation: &ObjectKey) -> Resources {
+        let others = self.unused_holds(Some(reservation));
         let own = self.charged(&Some(reservation.clone()));
         plus(&self.idle().saturating_sub(&others), &own)
     }
 
-    /// What reservations hold here and do not use, one of them left out.
-    fn kept(&self, but: Option<&Key>) -> Resources {
+    /// Returns the unused resources of all reservations except `but`.
+    fn unused_holds(&self, but: Option<&ObjectKey>) -> Resources {
         let others = self.holds.iter().filter(|(key, _)| Some(*key) != but);
         others.fold(Resources::default(), |sum, (key, held)| {
             let used = self.charged(&Some(key.clone()));
@@ -307,9 +332,9 @@ impl Account {
         })
     }
 
-    /// The reservation that keeps the whole agent from `pool`, if one does.
+    /// Returns the exclusive reservation that excludes `pool` from this agent, if any.
     #[must_use]
-    pub fn closed_to(&self, pool: &str) -> Option<(&Key, &Name)> {
+    pub fn closed_to(&self, pool: &str) -> Option<(&ObjectKey, &ObjectName)> {
         self.holds
             .iter()
             .find(|(_, held)| held.exclusive && !is_within(pool, &held.pool))
@@ -317,7 +342,7 @@ impl Account {
     }
 }
 
-/// All of these ports.
+/// Returns the union of the port ranges.
 fn united<'a>(some: impl Iterator<Item = &'a Ranges>) -> Ranges {
     Ranges::new(some.flat_map(|some| some.as_slice().iter().copied()))
 }
@@ -336,30 +361,33 @@ mod tests {
 
     #[test]
     fn a_reservation_keeps_what_it_does_not_use() {
-        let (agent, reservation) = (Name::from("n"), Key::new("default", "r"));
+        let (agent, reservation) = (ObjectName::from("n"), ObjectKey::new("default", "r"));
         let own = Some(reservation.clone());
         let mut ledger = Ledger::default();
-        let left = |ledger: &Ledger, source: &Source| {
+        let left = |ledger: &Ledger, source: &ResourceSource| {
             let account = ledger.get("n").unwrap();
             account.free(source).into_owned()
         };
         ledger.resize(&agent, resources("cpus=8;ports=[1-10]"));
-        let held = Held {
+        let held = ReservationHold {
             pool: "a".into(),
             resources: resources("cpus=3"),
             exclusive: false,
         };
         ledger.hold(&agent, &reservation, Some(held));
         assert_eq!(left(&ledger, &None), resources("cpus=5;ports=[1-10]"));
-        let (task, one) = (Payer::Task("t".to_owned()), resources("cpus=1;ports=[2-3]"));
+        let (task, one) = (
+            ChargeOwner::Task("t".to_owned()),
+            resources("cpus=1;ports=[2-3]"),
+        );
         ledger.charge(&agent, &task, &None, &one);
         assert_eq!(left(&ledger, &None), resources("cpus=4;ports=[1,4-10]"));
-        let (other, two) = (Payer::Task("u".to_owned()), resources("cpus=2"));
+        let (other, two) = (ChargeOwner::Task("u".to_owned()), resources("cpus=2"));
         ledger.charge(&agent, &other, &own, &two);
         assert_eq!(left(&ledger, &None), resources("cpus=4;ports=[1,4-10]"));
         assert_eq!(left(&ledger, &own), resources("cpus=1"));
-        let room = ledger.get("n").unwrap().room_for(&reservation);
-        assert_eq!(room, resources("cpus=7;ports=[1,4-10]"));
+        let capacity = ledger.get("n").unwrap().reservable(&reservation);
+        assert_eq!(capacity, resources("cpus=7;ports=[1,4-10]"));
         ledger.hold(&agent, &reservation, None);
         assert_eq!(left(&ledger, &None), resources("cpus=5;ports=[1,4-10]"));
         ledger.release(&agent, &task, &None, &one);

@@ -1,35 +1,36 @@
-//! `Journal`: on which agents room may have appeared, and when.
+//! `CapacityJournal`: a log of the agents that may have gained free capacity.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use crate::model::Name;
+use crate::model::ObjectName;
 
-/// So many agents are named. A reader who is further behind looks at all of them, which costs him little more.
-const NAMED_MAX: usize = 4_096;
+/// Maximum number of entries. A reader that falls further behind scans all agents, which costs
+/// little more.
+const ENTRIES_MAX: usize = 4_096;
 
-/// On which agents room may have appeared, each at the last time only.
+/// The agents that may have gained free capacity. Only the latest entry per agent is kept.
 #[derive(Debug, Default)]
-pub(super) struct Journal {
-    /// Of the last entry. The first is 1.
+pub(super) struct CapacityJournal {
+    /// Stamp of the latest entry. Stamps start at 1.
     stamp: u64,
-    /// Entries up to this stamp may have been forgotten.
+    /// Entries up to this stamp may have been dropped.
     forgotten: u64,
-    entries: BTreeMap<u64, Name>,
+    entries: BTreeMap<u64, ObjectName>,
 }
 
-impl Journal {
+impl CapacityJournal {
     pub(super) fn stamp(&self) -> u64 {
         self.stamp
     }
 
-    /// Room may have appeared on the agent. `last` is where it stands so far, 0 for nowhere; returns where it stands
-    /// now.
-    pub(super) fn note(&mut self, agent: &Name, last: u64) -> u64 {
+    /// Records that the agent may have gained capacity. `last` is its previous stamp, or 0. Returns
+    /// its new stamp.
+    pub(super) fn note(&mut self, agent: &ObjectName, last: u64) -> u64 {
         self.entries.remove(&last);
         self.stamp += 1;
         self.entries.insert(self.stamp, agent.clone());
-        if self.entries.len() > NAMED_MAX
+        if self.entries.len() > ENTRIES_MAX
             && let Some((stamp, _)) = self.entries.pop_first()
         {
             self.forgotten = stamp;
@@ -37,13 +38,13 @@ impl Journal {
         self.stamp
     }
 
-    /// The agent that stands there is gone.
+    /// Removes the entry of a deleted agent.
     pub(super) fn forget(&mut self, at: u64) {
         self.entries.remove(&at);
     }
 
-    /// The agents noted after this stamp; `None`: some of them are forgotten.
-    pub(super) fn since(&self, stamp: u64) -> Option<impl Iterator<Item = &Name>> {
+    /// Returns the agents recorded after `stamp`, or `None` if some of those entries were dropped.
+    pub(super) fn since(&self, stamp: u64) -> Option<impl Iterator<Item = &ObjectName>> {
         let later = (Bound::Excluded(stamp), Bound::Unbounded);
         (stamp >= self.forgotten).then(|| self.entries.range(later).map(|(_, agent)| agent))
     }
@@ -55,11 +56,11 @@ mod tests {
 
     #[test]
     fn each_agent_is_named_once_and_too_many_are_not_named() {
-        let mut journal = Journal::default();
-        let names: Vec<Name> = (0..=NAMED_MAX)
+        let mut journal = CapacityJournal::default();
+        let names: Vec<ObjectName> = (0..=ENTRIES_MAX)
             .map(|n| n.to_string().as_str().into())
             .collect();
-        let named = |journal: &Journal, since| {
+        let named = |journal: &CapacityJournal, since| {
             let some = journal.since(since);
             some.map(|some| some.map(ToString::to_string).collect::<Vec<_>>())
         };
@@ -73,6 +74,6 @@ mod tests {
             journal.note(name, 0);
         }
         assert_eq!(named(&journal, 0), None);
-        assert_eq!(named(&journal, second).unwrap().len(), NAMED_MAX);
+        assert_eq!(named(&journal, second).unwrap().len(), ENTRIES_MAX);
     }
 }

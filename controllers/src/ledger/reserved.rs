@@ -1,27 +1,27 @@
-//! What Reservations hold and nobody uses, by pool. It counts against the pool's limits, as its tasks do.
+//! Unused reserved resources per pool. They count against the pool's limits, like its tasks.
 //!
-//! What an agent holds by its own flag is the administrator's choice, and does not count.
+//! An agent's static reservations are the administrator's choice and do not count.
 
 use std::collections::BTreeMap;
 
 use manifests::resources::Resources;
 
-use super::sum::Sum;
-use super::{Account, Ledger, Source, is_within, lineage};
-use crate::model::{Name, plus};
+use super::sum::ClusterTotal;
+use super::{AgentAccount, Ledger, ResourceSource, is_within, lineage};
+use crate::model::{ObjectName, plus};
 
-/// The unused reserved resources of each pool with all below it.
+/// The unused reserved resources of each pool, including its descendants.
 #[derive(Debug, Default)]
-pub(super) struct Reserved(BTreeMap<Name, Sum>);
+pub(super) struct UnusedReservations(BTreeMap<ObjectName, ClusterTotal>);
 
-impl Reserved {
-    pub(super) fn add(&mut self, account: &Account) {
+impl UnusedReservations {
+    pub(super) fn add(&mut self, account: &AgentAccount) {
         for (pool, amount) in account.unused_by_pool() {
             self.exchange(pool, &Resources::default(), &amount);
         }
     }
 
-    pub(super) fn remove(&mut self, account: &Account) {
+    pub(super) fn remove(&mut self, account: &AgentAccount) {
         for (pool, amount) in account.unused_by_pool() {
             self.exchange(pool, &amount, &Resources::default());
         }
@@ -31,7 +31,7 @@ impl Reserved {
         for name in lineage(pool) {
             let sum = self.0.entry(name.into()).or_default();
             sum.exchange(old, new);
-            if sum.shown().is_zero() {
+            if sum.saturated().is_zero() {
                 self.0.remove(name);
             }
         }
@@ -39,24 +39,27 @@ impl Reserved {
 }
 
 impl Ledger {
-    /// The scalars that Reservations hold for the pool and those below it, and that nobody uses; `None` for nothing.
+    /// Returns the unused scalars that Reservations hold for the pool and its descendants, or
+    /// `None` if there are none.
     #[must_use]
     pub fn unused_reserved(&self, pool: &str) -> Option<&Resources> {
-        self.reserved.0.get(pool).map(Sum::shown)
+        self.reserved.0.get(pool).map(ClusterTotal::saturated)
     }
 }
 
-impl Account {
-    /// The same on this agent.
+impl AgentAccount {
+    /// Returns the unused scalars that Reservations hold on this agent for the pool and its
+    /// descendants.
     #[must_use]
     pub fn unused_reserved(&self, pool: &str) -> Resources {
         let own = self.unused_by_pool().filter(|(of, _)| is_within(of, pool));
         own.fold(Resources::default(), |sum, (_, part)| plus(&sum, &part))
     }
 
-    /// The pool for which the source counts as reserved. An exclusive Reservation also has what is common here.
+    /// Returns the pool for which the source counts as reserved. An exclusive Reservation also
+    /// covers the agent's unreserved resources.
     #[must_use]
-    pub fn reserved_for(&self, source: &Source) -> Option<&Name> {
+    pub fn reserved_for(&self, source: &ResourceSource) -> Option<&ObjectName> {
         let Some(key) = source else {
             let exclusive = self.holds().values().filter(|held| held.exclusive);
             return exclusive
@@ -67,7 +70,7 @@ impl Account {
         held.map(|held| &held.pool)
     }
 
-    fn unused_by_pool(&self) -> impl Iterator<Item = (&Name, Resources)> {
+    fn unused_by_pool(&self) -> impl Iterator<Item = (&ObjectName, Resources)> {
         let holds = self.holds().iter();
         let holds = holds.filter(|(key, _)| !key.namespace.is_empty());
         let unused = holds.map(|(key, held)| {
@@ -78,6 +81,6 @@ impl Account {
             )
         });
         let rest = self.reserved_for(&None);
-        unused.chain(rest.map(|pool| (pool, self.common_left().without_ports())))
+        unused.chain(rest.map(|pool| (pool, self.free_unreserved().without_ports())))
     }
 }

@@ -1,25 +1,25 @@
-//! `Sum`: scalars of many agents together, kept as each of them changes.
+//! `ClusterTotal`: the sum of scalar resources over many agents, updated incrementally.
 
 use std::collections::BTreeMap;
 
 use manifests::resources::{Milli, Resources};
 
-/// Scalars of many agents together.
+/// The sum of scalar resources over many agents.
 #[derive(Debug, Default)]
-pub(super) struct Sum {
-    /// Wider than an amount may be: what a large cluster has in bytes would stop at the largest amount, and could not
-    /// be taken away again.
+pub(super) struct ClusterTotal {
+    /// Wider than `Milli`: a large cluster's total in bytes would saturate it, and later
+    /// subtractions would be wrong.
     exact: BTreeMap<String, i128>,
-    shown: Resources,
+    saturated: Resources,
 }
 
-impl Sum {
-    /// The sum. A scalar stops at its largest amount.
-    pub(super) fn shown(&self) -> &Resources {
-        &self.shown
+impl ClusterTotal {
+    /// Returns the sum, with each scalar saturated at its maximum.
+    pub(super) fn saturated(&self) -> &Resources {
+        &self.saturated
     }
 
-    /// One agent has `new` where it had `old`.
+    /// Replaces one agent's contribution `old` with `new`.
     pub(super) fn exchange(&mut self, old: &Resources, new: &Resources) {
         for (name, before) in old.scalars() {
             self.shift(
@@ -45,8 +45,8 @@ impl Sum {
         } else {
             self.exact.insert(name.to_owned(), sum);
         }
-        let shown = i64::try_from(sum).ok().and_then(Milli::new);
-        self.shown.set(name, shown.unwrap_or(Milli::MAX));
+        let saturated = i64::try_from(sum).ok().and_then(Milli::new);
+        self.saturated.set(name, saturated.unwrap_or(Milli::MAX));
     }
 }
 
@@ -55,19 +55,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn more_than_can_be_shown_is_taken_away_again() {
+    fn more_than_can_be_saturated_is_taken_away_again() {
         let half = Resources::new([("mem", Milli::new(i64::MAX / 2 + 9).unwrap())]);
         let none = Resources::default();
-        let mut sum = Sum::default();
+        let mut sum = ClusterTotal::default();
         for _ in 0..4 {
             sum.exchange(&none, &half);
         }
-        assert_eq!(sum.shown().get("mem"), Milli::MAX);
+        assert_eq!(sum.saturated().get("mem"), Milli::MAX);
         for _ in 0..3 {
             sum.exchange(&half, &none);
         }
-        assert_eq!(*sum.shown(), half);
+        assert_eq!(*sum.saturated(), half);
         sum.exchange(&half, &none);
-        assert!(sum.shown().is_zero() && sum.exact.is_empty());
+        assert!(sum.saturated().is_zero() && sum.exact.is_empty());
     }
 }

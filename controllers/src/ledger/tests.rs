@@ -1,4 +1,4 @@
-//! What is kept as accounts change is what a sum over all of them would be.
+//! Checks that the incrementally updated aggregates match a full recomputation.
 
 use manifests::resources::{ResourceList, Resources};
 
@@ -17,7 +17,7 @@ fn order(ledger: &Ledger) -> String {
 #[test]
 fn sums_and_order_follow_the_accounts() {
     let mut ledger = Ledger::default();
-    let names: Vec<Name> = ["a", "b", "c"].map(Name::from).to_vec();
+    let names: Vec<ObjectName> = ["a", "b", "c"].map(ObjectName::from).to_vec();
     for name in &names {
         ledger.resize(name, resources("cpus=4;mem=8Gi;ports=[1-9]"));
     }
@@ -27,17 +27,17 @@ fn sums_and_order_follow_the_accounts() {
         ledger.open(name, true);
     }
     assert_eq!(order(&ledger), "a b c");
-    let payer = Payer::Task("t".to_owned());
+    let payer = ChargeOwner::Task("t".to_owned());
     ledger.charge(&names[0], &payer, &None, &resources("cpus=3"));
     ledger.charge(&names[1], &payer, &None, &resources("mem=2Gi"));
     assert_eq!(order(&ledger), "c b a");
     assert_eq!(*ledger.free(), resources("cpus=9;mem=22Gi"));
-    let held = Held {
+    let held = ReservationHold {
         pool: "p".into(),
         resources: resources("cpus=2"),
         exclusive: false,
     };
-    ledger.hold(&names[2], &Key::new("", "c/p"), Some(held));
+    ledger.hold(&names[2], &ObjectKey::new("", "c/p"), Some(held));
     assert_eq!(order(&ledger), "b c a");
     ledger.release(&names[0], &payer, &None, &resources("cpus=3"));
     ledger.open(&names[1], false);
@@ -51,10 +51,10 @@ fn sums_and_order_follow_the_accounts() {
 }
 
 #[test]
-fn only_what_may_give_room_is_noted() {
+fn only_changes_that_may_free_capacity_are_journaled() {
     let mut ledger = Ledger::default();
-    let name = Name::from("a");
-    let (payer, one) = (Payer::Task("t".to_owned()), resources("cpus=1"));
+    let name = ObjectName::from("a");
+    let (payer, one) = (ChargeOwner::Task("t".to_owned()), resources("cpus=1"));
     ledger.resize(&name, resources("cpus=4"));
     assert_eq!(ledger.stamp(), 0, "nobody can use a closed agent");
     ledger.open(&name, true);
@@ -62,14 +62,14 @@ fn only_what_may_give_room_is_noted() {
     ledger.charge(&name, &payer, &None, &one);
     assert_eq!(ledger.stamp(), opened);
     ledger.release(&name, &payer, &None, &one);
-    let roomier: Vec<&Name> = ledger.roomier_since(opened).unwrap().collect();
+    let roomier: Vec<&ObjectName> = ledger.freed_since(opened).unwrap().collect();
     assert_eq!(roomier, [&name]);
 }
 
 #[test]
 fn an_agent_that_is_gone_leaves_nothing() {
-    let (mut ledger, name) = (Ledger::default(), Name::from("a"));
-    let payer = Payer::Task("t".to_owned());
+    let (mut ledger, name) = (Ledger::default(), ObjectName::from("a"));
+    let payer = ChargeOwner::Task("t".to_owned());
     let one = resources("cpus=1;ports=[1-2]");
     ledger.resize(&name, resources("cpus=4;ports=[1-9]"));
     ledger.open(&name, true);

@@ -1,10 +1,11 @@
-//! Sums that cannot fail: a cluster's total may pass what one object may name.
+//! Saturating addition of resources. A cluster total may exceed the largest amount that one object
+//! may specify.
 
 use manifests::resources::{Milli, Resources};
 
-/// The sum, each scalar stopping at its largest, ports united.
+/// Returns the sum: scalars saturate and ports are merged.
 ///
-/// Only totals over many objects get that large, and they are only compared.
+/// Only totals over many objects can saturate, and those are only used in comparisons.
 pub(crate) fn plus(a: &Resources, b: &Resources) -> Resources {
     if let Ok(sum) = a.checked_add(b) {
         return sum;

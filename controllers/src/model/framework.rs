@@ -1,4 +1,4 @@
-//! `Framework`: who schedules, for which pools, and of which agents it wants offers.
+//! `CachedFramework`: a framework's scheduler, its pools, and the offers it wants.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,104 +7,107 @@ use manifests::resources::Resources;
 use serde_json::Value;
 
 use super::from::{exact, key, meta};
-use super::{Agent, Kept, Key, Meta, Name, Object};
+use super::{Cacheable, CachedAgent, CachedMeta, HasMeta, ObjectKey, ObjectName};
 
-/// The capability without which Mesos keeps a framework off machines with GPUs.
+/// The Mesos capability that a framework needs to receive offers from agents with GPUs.
 const GPUS: &str = "GPU_RESOURCES";
 
 /// A parsed Framework.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Framework {
-    /// Name.
-    pub key: Key,
-    /// Common part.
-    pub meta: Meta,
+pub struct CachedFramework {
+    /// Namespace and name.
+    pub key: ObjectKey,
+    /// Object metadata.
+    pub meta: CachedMeta,
     /// The pool that is charged unless a task names another.
-    pub pool: Name,
-    /// Further pools.
-    pub pools: Vec<Name>,
-    /// Who schedules.
+    pub pool: ObjectName,
+    /// Additional pools.
+    pub pools: Vec<ObjectName>,
+    /// Whether the built-in or an external scheduler places its tasks.
     pub scheduler: Scheduler,
-    /// The order of its tasks, if it is not its pool's.
+    /// Overrides the pool's queue policy.
     pub policy: Option<QueuePolicy>,
-    /// How long its offers stand; `None`: the cluster's default.
+    /// Offer timeout. `None` means the cluster default.
     pub offer_timeout_ms: Option<u64>,
-    /// Speaks Mesos's API: offers are for a scheduler that is connected.
-    pub speaks_mesos: bool,
-    /// How long its tasks outlive a scheduler that went away, if it speaks Mesos's API.
+    /// Whether it uses the Mesos API. If so, it receives offers only while its scheduler is
+    /// connected.
+    pub is_mesos: bool,
+    /// Mesos failover timeout: how long its tasks survive after the scheduler disconnects.
     pub failover_ms: u64,
-    /// What an external one wants.
-    pub appetite: Appetite,
+    /// The offers that an external framework wants.
+    pub demand: OfferDemand,
     /// Status as stored.
     pub status: kinds::FrameworkStatus,
 }
 
-/// What an external framework wants to be offered.
+/// The offers that an external framework wants (`spec.demand`).
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Appetite {
-    /// Nothing at all for now.
+pub struct OfferDemand {
+    /// All offers are suppressed.
     pub suppressed: bool,
-    /// Nothing for these pools.
-    pub suppressed_pools: BTreeSet<Name>,
-    /// Grows whenever the framework asks anew for what it declined.
+    /// Pools for which offers are suppressed.
+    pub suppressed_pools: BTreeSet<ObjectName>,
+    /// Incremented whenever the framework revives offers.
     pub revived: i64,
-    /// What an offer has to be like.
-    pub terms: Terms,
+    /// Requirements that each offer must meet.
+    pub terms: OfferRequirements,
 }
 
-/// What an offer has to be like. When it changes, what stands was made for other terms.
+/// Requirements that offers must meet. A change makes the outstanding offers obsolete.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Terms {
-    /// Not worth less than this.
+pub struct OfferRequirements {
+    /// Minimum size of an offer.
     pub minimum: Resources,
-    /// Outstanding offers never exceed this; `None`: no bound.
+    /// Cap on the sum of outstanding offers, if any.
     pub total: Option<Resources>,
-    /// Of agents with GPUs too.
+    /// Whether agents with GPUs may be offered.
     pub gpus: bool,
-    /// Shared with other frameworks that say so.
+    /// Whether offers may be shared with other frameworks that opt in.
     pub shared: bool,
-    /// By pool, groups of constraints: an agent has to meet one group. Other pools want any agent.
-    pub constraints: BTreeMap<Name, Vec<Vec<Constraint>>>,
+    /// Constraint groups by pool. An agent must satisfy all constraints of at least one group.
+    /// Pools without an entry accept any agent.
+    pub constraints: BTreeMap<ObjectName, Vec<Vec<Constraint>>>,
 }
 
-impl Framework {
-    /// The pools it works for, the first one first.
-    pub fn all_pools(&self) -> impl Iterator<Item = &Name> {
+impl CachedFramework {
+    /// Returns the framework's pools, the default pool first.
+    pub fn all_pools(&self) -> impl Iterator<Item = &ObjectName> {
         std::iter::once(&self.pool).chain(&self.pools)
     }
 
-    /// The pools for which it wants offers now.
-    pub fn open_pools(&self) -> impl Iterator<Item = &Name> {
-        let listens = self.listens() && !self.appetite.suppressed;
+    /// Returns the pools for which it currently wants offers.
+    pub fn open_pools(&self) -> impl Iterator<Item = &ObjectName> {
+        let listens = self.can_receive_offers() && !self.demand.suppressed;
         let pools = self.all_pools().filter(move |_| listens);
-        pools.filter(|pool| !self.appetite.suppressed_pools.contains(*pool))
+        pools.filter(|pool| !self.demand.suppressed_pools.contains(*pool))
     }
 
-    /// True unless it is over, or nobody is there who could answer an offer.
+    /// Whether it can receive offers: it has not terminated and, if it uses the Mesos API, is
+    /// connected.
     #[must_use]
-    pub fn listens(&self) -> bool {
+    pub fn can_receive_offers(&self) -> bool {
         let connected = |connection: &Connection| connection.connected;
         !self.has_ended()
-            && (!self.speaks_mesos || self.status.connection.as_ref().is_some_and(connected))
+            && (!self.is_mesos || self.status.connection.as_ref().is_some_and(connected))
     }
 
-    /// True once it is over for good.
+    /// Whether it has terminated permanently.
     #[must_use]
     pub fn has_ended(&self) -> bool {
         self.status.ended_at.is_some()
     }
 
-    /// The stream over which it hears of offers.
+    /// Returns the id of the stream on which it receives offers.
     #[must_use]
     pub fn stream(&self) -> Option<&str> {
         let connection = self.status.connection.as_ref();
         connection.map(|connection| &*connection.stream)
     }
 
-    /// Whether it wants offers of this agent for this pool.
+    /// Whether it accepts offers from this agent for this pool.
     #[must_use]
-    pub fn fancies(&self, agent: &Agent, pool: &Name) -> bool {
-        let terms = &self.appetite.terms;
+    pub fn accepts_agent(&self, agent: &CachedAgent, pool: &ObjectName) -> bool {
+        let terms = &self.demand.terms;
         let meets = |c: &Constraint| c.holds(&agent.name, &agent.attributes);
         let groups = terms.constraints.get(pool);
         (terms.gpus || agent.allocatable.get("gpus").is_zero())
@@ -112,7 +115,7 @@ impl Framework {
     }
 }
 
-impl Appetite {
+impl OfferDemand {
     fn parse(demand: Demand, mesos: Option<&Value>) -> Self {
         let constraints = demand.constraints.into_iter();
         let constraints = constraints.map(|one| (one.pool.as_str().into(), one.groups));
@@ -121,20 +124,20 @@ impl Appetite {
             suppressed: demand.suppressed,
             suppressed_pools: suppressed.map(|pool| pool.as_str().into()).collect(),
             revived: demand.revived,
-            terms: Terms {
+            terms: OfferRequirements {
                 minimum: exact(&demand.minimum),
                 total: (!demand.total.is_empty()).then(|| exact(&demand.total)),
                 gpus: mesos.is_none_or(|info| is_capable(info, GPUS)),
-                // Mesos's API has no word for an offer that another framework may take.
+                // The Mesos API cannot express an offer that another framework may accept.
                 shared: demand.shared && mesos.is_none(),
                 constraints: constraints.collect(),
             },
         }
     }
 
-    /// Whether it asks for anything that it did not ask for `before`.
+    /// Whether this demand may accept offers that `before` did not.
     #[must_use]
-    pub fn asks_more_than(&self, before: &Self) -> bool {
+    pub fn is_wider_than(&self, before: &Self) -> bool {
         self.terms != before.terms
             || self.revived != before.revived
             || before.suppressed && !self.suppressed
@@ -142,33 +145,37 @@ impl Appetite {
     }
 }
 
-/// Whether a `FrameworkInfo` names the capability.
+/// Whether a `FrameworkInfo` lists the capability.
 fn is_capable(info: &Value, wanted: &str) -> bool {
     let capabilities = info["capabilities"].as_array().into_iter().flatten();
     let mut types = capabilities.map(|capability| &capability["type"]);
     types.any(|capability| capability == wanted)
 }
 
-impl Object for Framework {
-    type Key = Key;
+impl HasMeta for CachedFramework {
+    type Key = ObjectKey;
 
-    fn key(&self) -> &Key {
+    fn key(&self) -> &ObjectKey {
         &self.key
     }
 
-    fn meta(&self) -> &Meta {
+    fn meta(&self) -> &CachedMeta {
         &self.meta
     }
 }
 
-impl Kept for Framework {
+impl Cacheable for CachedFramework {
     type Kind = kinds::Framework;
 
     fn parse(kind: kinds::Framework, _now_ms: u64) -> Self {
         let spec = kind.spec;
-        let pool: Name = spec.pool.as_str().into();
-        let mut pools: Vec<Name> = Vec::new();
-        for further in spec.pools.iter().map(|pool| Name::from(pool.as_str())) {
+        let pool: ObjectName = spec.pool.as_str().into();
+        let mut pools: Vec<ObjectName> = Vec::new();
+        for further in spec
+            .pools
+            .iter()
+            .map(|pool| ObjectName::from(pool.as_str()))
+        {
             if further != pool && !pools.contains(&further) {
                 pools.push(further);
             }
@@ -181,11 +188,11 @@ impl Kept for Framework {
             scheduler: spec.scheduler,
             policy: spec.policy,
             offer_timeout_ms: spec.offer_timeout.map(manifests::duration::Span::ms),
-            speaks_mesos: spec.mesos.is_some(),
+            is_mesos: spec.mesos.is_some(),
             failover_ms: spec
                 .failover_timeout
                 .map_or(0, manifests::duration::Span::ms),
-            appetite: Appetite::parse(spec.demand.unwrap_or_default(), spec.mesos.as_ref()),
+            demand: OfferDemand::parse(spec.demand.unwrap_or_default(), spec.mesos.as_ref()),
             status: kind.status.unwrap_or_default(),
         }
     }
@@ -197,7 +204,7 @@ mod tests {
 
     use super::*;
 
-    fn framework(spec: &Value, status: &Value) -> Framework {
+    fn framework(spec: &Value, status: &Value) -> CachedFramework {
         let mut object = json!({
             "apiVersion": "stoa.dev/v1", "kind": "Framework",
             "metadata": { "name": "f", "namespace": "n" },
@@ -207,16 +214,16 @@ mod tests {
         for (field, value) in spec.as_object().unwrap() {
             object["spec"][field] = value.clone();
         }
-        Framework::parse(serde_json::from_value(object).unwrap(), 0)
+        CachedFramework::parse(serde_json::from_value(object).unwrap(), 0)
     }
 
-    fn open(framework: &Framework) -> String {
+    fn open(framework: &CachedFramework) -> String {
         let pools: Vec<&str> = framework.open_pools().map(|pool| &**pool).collect();
         pools.join(" ")
     }
 
     #[test]
-    fn offers_are_wanted_for_every_pool_that_is_not_suppressed_by_who_can_answer() {
+    fn a_connected_framework_wants_offers_for_every_unsuppressed_pool() {
         let (there, away) = (
             json!({ "stream": "s", "connected": true }),
             json!({ "stream": "s" }),
@@ -261,7 +268,7 @@ mod tests {
                 "spec": { "attributes": { "rack": rack } },
                 "status": { "capacity": { "cpus": "4", "gpus": gpus } },
             });
-            Agent::parse(serde_json::from_value(object).unwrap(), 0)
+            CachedAgent::parse(serde_json::from_value(object).unwrap(), 0)
         };
         let rack =
             |value: &str| json!({ "attribute": "rack", "operator": "In", "values": [value] });
@@ -279,7 +286,7 @@ mod tests {
         ] {
             let framework = framework(&spec, &json!({}));
             assert_eq!(
-                framework.fancies(&agent, &pool.into()),
+                framework.accepts_agent(&agent, &pool.into()),
                 expected,
                 "{spec} {pool}"
             );

@@ -1,5 +1,5 @@
-//! From the kinds to the parsed objects. Admission has judged them already; what still cannot be
-//! read becomes a fault of that object alone.
+//! Converts API objects to their cached form. Admission has already validated them; a value that is
+//! still invalid affects only its own object.
 
 use std::sync::Arc;
 
@@ -8,21 +8,22 @@ use manifests::duration::Span;
 use manifests::explain::Explanation;
 use manifests::kinds::{self, AbilitySet, RestartPolicy};
 use manifests::lifecycle;
-use manifests::ports::Wish;
+use manifests::ports::HostPortRequest;
 use manifests::resources::{ResourceList, Resources, canonical};
 
 use super::{
-    Agent, Group, Heard, Kept, Key, Meta, Offer, Pool, Reservation, Shape, Shapes, Task, Wishes,
+    Cacheable, CachedAgent, CachedGroup, CachedMeta, CachedOffer, CachedPool, CachedReservation,
+    CachedTask, MesosAckState, ObjectKey, PlacementRules, ShapeInterner, TaskShape,
 };
 
-/// Mesos' default for the unused part of an offer.
+/// Mesos's default `refuse_seconds`, applied to the unused part of an offer.
 const REFUSE_MS: u64 = 5_000;
 
-/// Mesos' cap.
+/// Mesos's upper limit for `refuse_seconds`.
 const REFUSE_MS_MAX: u64 = 365 * 86_400_000;
 
-pub(super) fn meta(from: &ObjectMeta) -> Meta {
-    Meta {
+pub(super) fn meta(from: &ObjectMeta) -> CachedMeta {
+    CachedMeta {
         uid: from.uid.clone().unwrap_or_default(),
         version: version(from),
         created_ms: from
@@ -50,9 +51,9 @@ fn name(from: &ObjectMeta) -> Arc<str> {
     from.name.as_deref().unwrap_or_default().into()
 }
 
-pub(super) fn key(from: &ObjectMeta) -> Key {
+pub(super) fn key(from: &ObjectMeta) -> ObjectKey {
     let namespace = from.namespace.as_deref().unwrap_or_default();
-    Key {
+    ObjectKey {
         namespace: namespace.into(),
         name: name(from),
     }
@@ -62,7 +63,7 @@ pub(super) fn exact(list: &ResourceList) -> Resources {
     list.exact().unwrap_or_default()
 }
 
-/// `refuseSeconds` as Mesos reads it: default 5, negative means 5, at most 365 days.
+/// Interprets `refuseSeconds` as Mesos does: 5 s if missing or negative, and at most 365 days.
 fn refuse_ms(seconds: Option<f64>) -> u64 {
     match seconds {
         Some(s) if s >= 0.0 =>
@@ -78,7 +79,7 @@ fn refuse_ms(seconds: Option<f64>) -> u64 {
     }
 }
 
-/// A weight in thousandths, at least one.
+/// Converts a weight to thousandths, with a minimum of 1.
 fn weight_milli(weight: f64) -> u64 {
     #[expect(
         clippy::cast_possible_truncation,
@@ -88,7 +89,7 @@ fn weight_milli(weight: f64) -> u64 {
     ((weight * 1_000.0).round() as u64).max(1)
 }
 
-impl Kept for Pool {
+impl Cacheable for CachedPool {
     type Kind = kinds::ResourcePool;
 
     fn parse(kind: kinds::ResourcePool, _now_ms: u64) -> Self {
@@ -120,24 +121,25 @@ impl Kept for Pool {
     }
 }
 
-/// What a task asks of its place; `None` for most. Its labels follow when it is known whether they matter.
-fn wishes(spec: &mut kinds::TaskSpec) -> Option<Box<Wishes>> {
+/// Extracts a task's placement rules; most tasks have none. Labels are added later, once it is
+/// known which ones matter.
+fn placement_rules(spec: &mut kinds::TaskSpec) -> Option<Box<PlacementRules>> {
     let affinity = spec.affinity.take().map(|affinity| *affinity);
     let spread = std::mem::take(&mut spec.topology_spread_constraints);
     let tolerations = std::mem::take(&mut spec.tolerations);
     let any = affinity.is_some() || !spread.is_empty() || !tolerations.is_empty() || spec.revocable;
     any.then(|| {
-        Box::new(Wishes {
+        Box::new(PlacementRules {
             affinity,
             spread,
             tolerations,
             revocable: spec.revocable,
-            ..Wishes::default()
+            ..PlacementRules::default()
         })
     })
 }
 
-impl Kept for Task {
+impl Cacheable for CachedTask {
     type Kind = kinds::Task;
 
     fn parse(mut kind: kinds::Task, now_ms: u64) -> Self {
@@ -150,78 +152,79 @@ impl Kept for Task {
                 problems.first().map(ToString::to_string),
             ),
         };
-        // Of a task that runs, the agent judges it.
+        // For an active task, the agent decides whether the run is outdated.
         let idle = !status.state.is_active() && status.process.is_some();
         let changed = |process: &&kinds::Process| process.resources != spec.resources;
         let bound = status.process.as_ref().filter(changed);
         let retry_at_ms = lifecycle::should_retry(&spec, &status, now_ms);
         let labels = kind.metadata.labels.take().unwrap_or_default();
-        let (needs, wishes) = (AbilitySet::needed(&spec), wishes(&mut spec));
+        let (needs, rules) = (AbilitySet::needed(&spec), placement_rules(&mut spec));
         Self {
-            returns: retry_at_ms.is_some_and(|at| at <= now_ms)
+            retries_now: retry_at_ms.is_some_and(|at| at <= now_ms)
                 && kind.metadata.deletion_timestamp.is_none(),
             bound: bound.map(|process| exact(&process.resources)),
             outdated: idle && lifecycle::is_outdated(&spec, &status),
             retry_at_ms,
-            patience: lifecycle::Patience::of(&spec),
+            lost_timeout: lifecycle::UnreachableTimeout::of(&spec),
             counts_from: lifecycle::counts_from(&status),
-            overlong_ms: lifecycle::overlong_pause(&spec, &status, now_ms),
+            overlong_ms: lifecycle::overlong_backoff(&spec, &status, now_ms),
             meta: meta(&kind.metadata),
             framework: key.sibling(&spec.framework),
-            shape: Arc::new(Shape {
+            shape: Arc::new(TaskShape {
                 id: 0,
                 resources,
-                ports: Wish::of(&spec),
+                ports: HostPortRequest::of(&spec),
                 constraints: spec.constraints,
                 needs,
-                wishes,
+                rules,
             }),
             priority: spec.priority,
             bid: spec.bid.unwrap_or(0.0),
             expected_ms: spec.expected_duration.map(Span::ms),
             labels: Arc::new(labels),
             restarts: spec.restart_policy != RestartPolicy::Never,
-            noted: status.process.is_some(),
+            has_process_status: status.process.is_some(),
             ready: status.ready != Some(false),
             eviction: status.eviction,
             group: spec.group.map(|group| key.sibling(&group)),
             agent: spec.agent.map(Into::into),
-            reservation: spec.reservation.as_deref().and_then(Key::parse),
+            reservation: spec.reservation.as_deref().and_then(ObjectKey::parse),
             pool: spec.pool.map(Into::into),
-            mesos: spec.mesos.map(|_| Heard {
-                all: status.updates.is_empty(),
+            mesos: spec.mesos.map(|_| MesosAckState {
+                all_acked: status.updates.is_empty(),
                 finished_ms: status.finished_at.map_or(0, |t| ms(t.0.as_millisecond())),
             }),
             state: status.state,
             attempt: status.attempt,
             not_before_ms: status.not_before.map_or(0, |t| ms(t.0.as_millisecond())),
             killed: spec.killed,
-            waiting: status.waiting.as_ref().map(Explanation::mark),
+            waiting: status.waiting.as_ref().map(Explanation::fingerprint),
             fault,
-            said: status.message.or(status.reason),
+            status_text: status.message.or(status.reason),
             exit_code: status.exit_code,
             key,
         }
     }
 
-    fn share(&mut self, known: Option<&Self>, shapes: &mut Shapes) {
-        // It was made just now, and nobody else has it yet.
+    fn intern(&mut self, known: Option<&Self>, shapes: &mut ShapeInterner) {
+        // The shape was just created, so the `Arc` is still unique.
         if let Some(shape) = Arc::get_mut(&mut self.shape) {
-            shapes.acquaint(shape, &self.key.namespace, &self.labels);
+            shapes.attach_labels(shape, &self.key.namespace, &self.labels);
         }
         let same = known.filter(|known| known.shape.is_like(&self.shape));
         self.shape = same.map_or_else(
-            || shapes.share(&self.shape),
+            || shapes.intern(&self.shape),
             |known| Arc::clone(&known.shape),
         );
-        // A task that ended long ago and is changed now has no place: others have been there since.
-        self.returns &= known.is_some_and(|known| {
-            known.meta.uid == self.meta.uid && (known.is_active() || known.returns)
+        // A task that terminated long ago and is edited now keeps no resources: other tasks may
+        // have taken them.
+        self.retries_now &= known.is_some_and(|known| {
+            known.meta.uid == self.meta.uid && (known.is_active() || known.retries_now)
         });
     }
 }
 
-impl Kept for Group {
+impl Cacheable for CachedGroup {
     type Kind = kinds::TaskGroup;
 
     fn parse(kind: kinds::TaskGroup, _now_ms: u64) -> Self {
@@ -236,7 +239,7 @@ impl Kept for Group {
     }
 }
 
-impl Kept for Reservation {
+impl Cacheable for CachedReservation {
     type Kind = kinds::Reservation;
 
     fn parse(kind: kinds::Reservation, _now_ms: u64) -> Self {
@@ -249,7 +252,7 @@ impl Kept for Reservation {
             drain: kind.spec.drain,
             from: kind.spec.from.map(|from| {
                 let sibling = || super::from::key(&kind.metadata).sibling(&from);
-                Key::parse(&from).unwrap_or_else(sibling)
+                ObjectKey::parse(&from).unwrap_or_else(sibling)
             }),
             expires_ms: kind.spec.expires_at.map(|t| ms(t.0.as_millisecond())),
             attributes: kind.spec.agent_selector.match_attributes,
@@ -259,7 +262,7 @@ impl Kept for Reservation {
     }
 }
 
-impl Kept for Offer {
+impl Cacheable for CachedOffer {
     type Kind = kinds::Offer;
 
     fn parse(kind: kinds::Offer, _now_ms: u64) -> Self {
@@ -279,7 +282,7 @@ impl Kept for Offer {
             agent: spec.agent.as_str().into(),
             resources: exact(resources),
             accepted_with: status.accepted_with.map(|name| key.sibling(&name)),
-            reservation: spec.reservation.as_deref().and_then(Key::parse),
+            reservation: spec.reservation.as_deref().and_then(ObjectKey::parse),
             expires_ms: spec.expires_at.map(|t| ms(t.0.as_millisecond())),
             phase: status.phase,
             launched: status.launched,
@@ -289,12 +292,12 @@ impl Kept for Offer {
     }
 }
 
-impl Kept for Agent {
+impl Cacheable for CachedAgent {
     type Kind = kinds::Agent;
 
     fn parse(kind: kinds::Agent, now_ms: u64) -> Self {
         let status = kind.status.unwrap_or_default();
-        let room = if status.allocatable.is_empty() {
+        let usable = if status.allocatable.is_empty() {
             &status.capacity
         } else {
             &status.allocatable
@@ -309,7 +312,7 @@ impl Kept for Agent {
             boot_id: status.boot_id,
             unschedulable: kind.spec.unschedulable,
             attributes: kind.spec.attributes,
-            abilities: AbilitySet::told(status.abilities.as_deref()),
+            abilities: AbilitySet::from_reported(status.abilities.as_deref()),
             taints: kind.spec.taints,
             drain: kind.spec.drain,
             maintenance: kind.spec.maintenance,
@@ -324,7 +327,7 @@ impl Kept for Agent {
                     )
                 })
                 .collect(),
-            allocatable: exact(room),
+            allocatable: exact(usable),
             conditions: status.conditions,
             cluster: status.cluster,
         }
@@ -336,7 +339,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::world::{Seen, Shelf};
+    use crate::object_cache::{KindCache, ListWatchEvent};
 
     #[test]
     fn only_a_task_that_has_just_ended_keeps_its_place() {
@@ -346,7 +349,8 @@ mod tests {
             (vec!["Killed"], false),
             (vec!["Pending", "Killed"], false),
         ] {
-            let (mut shelf, mut shapes) = (Shelf::<Task>::default(), Shapes::default());
+            let (mut cache, mut shapes) =
+                (KindCache::<CachedTask>::default(), ShapeInterner::default());
             for state in &states {
                 let task = json!({
                     "apiVersion": "stoa.dev/v1", "kind": "Task",
@@ -355,10 +359,10 @@ mod tests {
                     "status": { "state": state, "reason": lifecycle::SPEC_CHANGED },
                 });
                 let task = serde_json::from_value(task).unwrap();
-                shelf.take(Seen::Item(Box::new(task)), &mut shapes, 9);
+                cache.take(ListWatchEvent::Item(Box::new(task)), &mut shapes, 9);
             }
-            let task = shelf.iter().next().unwrap();
-            assert_eq!(task.returns, keeps, "{states:?}");
+            let task = cache.iter().next().unwrap();
+            assert_eq!(task.retries_now, keeps, "{states:?}");
         }
     }
 }

@@ -1,22 +1,23 @@
-//! Names: cheap to clone, ordered, so that every map of them iterates the same way.
+//! Object names and keys. They are cheap to clone, and ordered so that map iteration is
+//! deterministic.
 
 use std::fmt::{self, Debug};
 use std::sync::Arc;
 
-/// A name, shared.
-pub type Name = Arc<str>;
+/// A reference-counted name.
+pub type ObjectName = Arc<str>;
 
 /// Namespace and name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Key {
+pub struct ObjectKey {
     /// Namespace.
-    pub namespace: Name,
-    /// Name within it.
-    pub name: Name,
+    pub namespace: ObjectName,
+    /// Name within the namespace.
+    pub name: ObjectName,
 }
 
-impl Key {
-    /// The key of `namespace/name`.
+impl ObjectKey {
+    /// Creates the key `namespace/name`.
     #[must_use]
     pub fn new(namespace: &str, name: &str) -> Self {
         Self {
@@ -25,15 +26,15 @@ impl Key {
         }
     }
 
-    /// Reads `namespace/name`, as a task names its reservation.
+    /// Parses `namespace/name`, the form in which a task refers to its reservation.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let (namespace, name) = text.split_once('/')?;
         Some(Self::new(namespace, name))
     }
 
-    /// The object, which is of this kind, as a message in `namespace` may name it: `task a/t`, or `a task of another
-    /// namespace`.
+    /// Describes the object for readers in `namespace` without leaking names across namespaces:
+    /// `task a/t`, or `a task of another namespace`.
     #[must_use]
     pub fn describe(&self, kind: &str, namespace: &str) -> String {
         if *self.namespace == *namespace {
@@ -43,7 +44,7 @@ impl Key {
         }
     }
 
-    /// Another name in the same namespace.
+    /// Returns the key of another object in the same namespace.
     #[must_use]
     pub fn sibling(&self, name: &str) -> Self {
         Self {
@@ -53,37 +54,37 @@ impl Key {
     }
 }
 
-impl fmt::Display for Key {
+impl fmt::Display for ObjectKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.namespace, self.name)
     }
 }
 
-/// How objects of a kind are told apart.
-pub trait Address: Ord + Clone + Debug {
-    /// This part of a full name.
-    fn of(key: &Key) -> &Self;
+/// The key type of a kind: `ObjectKey` if it is namespaced, otherwise `ObjectName`.
+pub trait CacheKey: Ord + Clone + Debug {
+    /// Extracts this key type from a full key.
+    fn of(key: &ObjectKey) -> &Self;
 
-    /// The full name; the namespace of a cluster-scoped object is empty.
-    fn full(&self) -> Key;
+    /// Returns the full key. The namespace is empty for a cluster-scoped object.
+    fn full(&self) -> ObjectKey;
 }
 
-impl Address for Key {
-    fn of(key: &Key) -> &Self {
+impl CacheKey for ObjectKey {
+    fn of(key: &ObjectKey) -> &Self {
         key
     }
 
-    fn full(&self) -> Key {
+    fn full(&self) -> ObjectKey {
         self.clone()
     }
 }
 
-impl Address for Name {
-    fn of(key: &Key) -> &Self {
+impl CacheKey for ObjectName {
+    fn of(key: &ObjectKey) -> &Self {
         &key.name
     }
 
-    fn full(&self) -> Key {
-        Key::new("", self)
+    fn full(&self) -> ObjectKey {
+        ObjectKey::new("", self)
     }
 }

@@ -11,33 +11,33 @@ use manifests::kinds::{
     AgentPhase, Drain, Eviction, GroupPlacement, Launched, Maintenance, OfferPhase, Preemption,
     QueuePolicy, ReservationStatus, Strategy, TaskGroupSpec, TaskGroupStatus,
 };
-use manifests::lifecycle::{Patience, TaskState};
+use manifests::lifecycle::{TaskState, UnreachableTimeout};
 use manifests::resources::Resources;
 
-use super::{Key, Name, Object, Shape};
+use super::{HasMeta, ObjectKey, ObjectName, TaskShape};
 
-/// Reason of an agent's condition `Ready` by which its process says that it stops, and its tasks with it.
+/// Reason on an agent's `Ready` condition when the agent shuts down and stops its tasks.
 const STOPPED: &str = "Stopped";
 
-/// What every object has.
+/// The metadata that all cached objects have.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Meta {
-    /// Identity.
+pub struct CachedMeta {
+    /// `metadata.uid`.
     pub uid: String,
-    /// `resourceVersion`: our server's are one ascending counter.
+    /// `resourceVersion`. Stoa's API server uses a single increasing counter.
     pub version: u64,
-    /// Creation, ms since 1970.
+    /// Creation time in Unix milliseconds.
     pub created_ms: u64,
-    /// True once a deletion was asked for.
+    /// Whether `deletionTimestamp` is set.
     pub deleting: bool,
-    /// Who has to let go before the object may vanish.
+    /// `metadata.finalizers`.
     pub finalizers: Vec<String>,
-    /// On whom it depends.
+    /// `metadata.ownerReferences`.
     pub owners: Vec<OwnerReference>,
 }
 
-impl Meta {
-    /// True when the object of this uid is one of its owners.
+impl CachedMeta {
+    /// Whether the object with this uid is one of the owners.
     #[must_use]
     pub fn is_owned_by(&self, uid: &str) -> bool {
         self.owners.iter().any(|owner| owner.uid == uid)
@@ -46,34 +46,34 @@ impl Meta {
 
 /// A parsed ResourcePool.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Pool {
+pub struct CachedPool {
     /// Dotted name.
-    pub name: Name,
-    /// Common part.
-    pub meta: Meta,
+    pub name: ObjectName,
+    /// Object metadata.
+    pub meta: CachedMeta,
     /// Weight in thousandths.
     pub weight_milli: u64,
-    /// Tie-break among equally entitled siblings.
+    /// Breaks ties between siblings with equal shares.
     pub priority: i32,
-    /// Order of the queue.
+    /// Queue ordering policy.
     pub policy: QueuePolicy,
-    /// How much waiting makes up for a place further back; `None`: it counts for nothing.
+    /// The waiting time that makes up for one step of queue rank. `None` disables ageing.
     pub ageing_ms: Option<u64>,
-    /// The least bid, in a pool of bidders.
+    /// Minimum bid, if the pool orders tasks by bid.
     pub reserve_price: f64,
-    /// Which of the agents with room.
+    /// How to choose among the agents that fit.
     pub placement: Strategy,
-    /// Whose tasks may be stopped.
+    /// Preemption policy.
     pub preemption: Preemption,
-    /// Its tasks, and those of pools below it, may be moved so that larger ones fit.
+    /// Whether tasks of this pool and its descendants may be moved for defragmentation.
     pub defragments: bool,
-    /// Others may use what it is promised and does not use.
+    /// Whether other pools may borrow the unused part of the guarantee.
     pub lends: bool,
-    /// Promised resources.
+    /// Guaranteed resources.
     pub guarantees: Resources,
-    /// Ceilings by resource, thousandths; a zero is a ceiling too.
+    /// Limits by resource, in thousandths. Zero is a valid limit.
     pub limits: BTreeMap<String, i64>,
-    /// The namespaces that may use it and the pools below it; empty: it names none.
+    /// The namespaces that may use this pool and its descendants. Empty if the pool lists none.
     pub namespaces: Vec<String>,
     /// Status as stored.
     pub status: manifests::kinds::ResourcePoolStatus,
@@ -81,96 +81,99 @@ pub struct Pool {
 
 /// A parsed Task.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Task {
-    /// Name.
-    pub key: Key,
-    /// Common part.
-    pub meta: Meta,
+pub struct CachedTask {
+    /// Namespace and name.
+    pub key: ObjectKey,
+    /// Object metadata.
+    pub meta: CachedMeta,
     /// Its framework.
-    pub framework: Key,
-    /// What placement looks at; the world makes it shared.
-    pub shape: Arc<Shape>,
-    /// What its present or last run is charged for, where the spec asks for something else by now.
+    pub framework: ObjectKey,
+    /// The inputs to placement. The cache interns them across tasks.
+    pub shape: Arc<TaskShape>,
+    /// The resources charged for the current or last run, if the spec has changed since.
     pub bound: Option<Resources>,
-    /// Leaves a Priority queue first.
+    /// Higher values go first in a `Priority` queue.
     pub priority: i32,
-    /// What it pays for its resources.
+    /// The price that the task bids for its resources.
     pub bid: f64,
-    /// How long a run takes; `None`: nobody said.
+    /// Expected duration of a run, if specified.
     pub expected_ms: Option<u64>,
-    /// By which others choose it: disruption budgets, and tasks that want to be near or far.
+    /// Labels, matched by disruption budgets and inter-task affinity.
     pub labels: Arc<BTreeMap<String, String>>,
-    /// Whether another run follows an end that was no failure of the task.
+    /// Whether the task restarts after a termination that was not its own failure.
     pub restarts: bool,
-    /// Its status notes what the present or last run was made from, and what that is charged for.
-    pub noted: bool,
-    /// Ready for requests, as far as anybody has said.
+    /// Whether the status records the spec digest and charged resources of the current or last run.
+    pub has_process_status: bool,
+    /// Readiness. True unless reported as false.
     pub ready: bool,
-    /// Why its run is being stopped, or was, though nothing is wrong with it.
+    /// The current or last eviction.
     pub eviction: Option<Eviction>,
-    /// The group it starts with.
-    pub group: Option<Key>,
-    /// Where it is bound.
-    pub agent: Option<Name>,
+    /// The task group that it starts with.
+    pub group: Option<ObjectKey>,
+    /// The agent that it is bound to.
+    pub agent: Option<ObjectName>,
     /// The reservation it uses.
-    pub reservation: Option<Key>,
-    /// The pool that is charged. `None`, while it waits or if an earlier release bound it: its framework's first.
-    pub pool: Option<Name>,
-    /// Where in its life.
+    pub reservation: Option<ObjectKey>,
+    /// The pool that is charged. `None` means the framework's default pool, and occurs while
+    /// pending or if an older release bound the task.
+    pub pool: Option<ObjectName>,
+    /// Lifecycle state.
     pub state: TaskState,
-    /// Runs begun before this one.
+    /// Number of earlier attempts.
     pub attempt: u32,
-    /// Not to be placed earlier.
+    /// Earliest time at which it may be placed.
     pub not_before_ms: u64,
-    /// It pauses longer than its spec asks for: the pause should end at this time.
+    /// Set if the current backoff is longer than the spec allows: the time at which it should end.
     pub overlong_ms: Option<u64>,
-    /// Its last run was made from another spec than the present one.
+    /// Whether the last run was started from an older spec.
     pub outdated: bool,
-    /// Asked to stop.
+    /// Whether `spec.killed` is set.
     pub killed: bool,
-    /// The run is over and another follows at this time.
+    /// When to retry, if the run has ended and another follows.
     pub retry_at_ms: Option<u64>,
-    /// How long it waits for an agent that is silent.
-    pub patience: Patience,
-    /// Its last run was given up with its agent: the next is the first that `retry` counts.
+    /// How long the task tolerates an unreachable agent.
+    pub lost_timeout: UnreachableTimeout,
+    /// Set if the last run was lost with its agent: the attempt from which `retry` starts counting.
     pub counts_from: Option<u32>,
-    /// The run has just ended and another follows at once: what it had is kept until it waits again.
-    pub returns: bool,
-    /// The mark of the explanation that was written last: why it waits.
+    /// The run just ended and is retried immediately. Its resources stay charged until the task is
+    /// pending again.
+    pub retries_now: bool,
+    /// Hash of the explanation in `status.waiting`.
     pub waiting: Option<u64>,
-    /// Its resources cannot be read.
+    /// The error, if its resource request is invalid.
     pub fault: Option<String>,
-    /// What its status says of the present or last run: a sentence, or a word.
-    pub said: Option<String>,
+    /// The status message of the current or last run, or else its reason.
+    pub status_text: Option<String>,
     /// Exit code of the last run.
     pub exit_code: Option<i32>,
-    /// For a task of a Mesos framework: what that has to do with its end.
-    pub mesos: Option<Heard>,
+    /// Set for a task of a Mesos framework: the state that determines when it can be removed.
+    pub mesos: Option<MesosAckState>,
 }
 
-/// What a Mesos framework knows of one of its tasks.
+/// The status update acknowledgement state of a Mesos task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Heard {
-    /// It has acknowledged every update.
-    pub all: bool,
-    /// When the task ended, ms since 1970; 0 where nobody said.
+pub struct MesosAckState {
+    /// Whether the framework has acknowledged every status update.
+    pub all_acked: bool,
+    /// When the task finished, in Unix milliseconds, or 0 if unknown.
     pub finished_ms: u64,
 }
 
-impl Task {
-    /// True while it holds resources of an agent.
+impl CachedTask {
+    /// Whether the task holds resources on an agent.
     #[must_use]
     pub fn is_active(&self) -> bool {
         self.agent.is_some() && self.state.is_active()
     }
 
-    /// What it holds of its agent: a change of the spec shapes the next run, not this one.
+    /// Returns the resources that the task holds on its agent. A spec change only affects the next
+    /// run.
     #[must_use]
-    pub fn taken(&self) -> &Resources {
+    pub fn charged_resources(&self) -> &Resources {
         self.bound.as_ref().unwrap_or(&self.shape.resources)
     }
 
-    /// True when it could be placed, were there room.
+    /// Whether the task is pending and eligible for placement.
     #[must_use]
     pub fn is_waiting(&self) -> bool {
         self.state == TaskState::Pending && !self.meta.deleting && !self.killed
@@ -179,32 +182,33 @@ impl Task {
 
 /// A parsed TaskGroup.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Group {
-    /// Name.
-    pub key: Key,
-    /// Common part.
-    pub meta: Meta,
-    /// Together or anywhere.
+pub struct CachedGroup {
+    /// Namespace and name.
+    pub key: ObjectKey,
+    /// Object metadata.
+    pub meta: CachedMeta,
+    /// Whether the members must share an agent.
     pub placement: GroupPlacement,
-    /// As written: the members are made from it.
+    /// The spec, from which the member tasks are created.
     pub spec: TaskGroupSpec,
-    /// Counts the changes of the spec.
+    /// `metadata.generation`.
     pub generation: Option<i64>,
     /// Status as stored.
     pub status: TaskGroupStatus,
 }
 
-impl Group {
-    /// True once any member was placed: from then on, each starts alone.
+impl CachedGroup {
+    /// Whether any member has been placed. From then on, members start individually.
     #[must_use]
-    pub fn has_begun(&self) -> bool {
+    pub fn has_started(&self) -> bool {
         let phase = self.status.phase.as_deref();
         phase.is_some_and(|phase| phase != "Pending")
     }
 
-    /// How many members start together. Those that were killed or deleted before are left out.
+    /// Returns the number of members that must start together, excluding those already killed or
+    /// deleted.
     #[must_use]
-    pub fn starters(&self) -> usize {
+    pub fn gang_size(&self) -> usize {
         let members = self.status.members.iter();
         let ended: Vec<&str> = members
             .filter(|member| member.ended.is_some())
@@ -219,33 +223,33 @@ impl Group {
 
 /// A parsed Reservation.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Reservation {
-    /// Name.
-    pub key: Key,
-    /// Common part.
-    pub meta: Meta,
-    /// Who may use it.
-    pub pool: Name,
-    /// On how many agents.
+pub struct CachedReservation {
+    /// Namespace and name.
+    pub key: ObjectKey,
+    /// Object metadata.
+    pub meta: CachedMeta,
+    /// The pool that may use it.
+    pub pool: ObjectName,
+    /// Number of agents to reserve on.
     pub count: usize,
-    /// Nobody else on these agents.
+    /// Whether other pools are excluded from these agents.
     pub exclusive: bool,
-    /// Those who are there already are moved away.
+    /// Whether tasks already on these agents are evicted.
     pub drain: bool,
-    /// The reservation out of which it is cut.
-    pub from: Option<Key>,
-    /// When it ends, ms since 1970.
+    /// The parent reservation that this one refines.
+    pub from: Option<ObjectKey>,
+    /// Expiry time in Unix milliseconds.
     pub expires_ms: Option<u64>,
     /// Attributes an agent must have.
     pub attributes: BTreeMap<String, String>,
-    /// Held on each agent.
+    /// Resources held on each agent.
     pub resources: Resources,
-    /// Status as stored; `agents` is where it holds.
+    /// Status as stored. `agents` lists the chosen agents.
     pub status: ReservationStatus,
 }
 
-impl Reservation {
-    /// True if the agent was chosen for it.
+impl CachedReservation {
+    /// Whether the agent was chosen for this reservation.
     #[must_use]
     pub fn is_on(&self, agent: &str) -> bool {
         self.status.agents.iter().any(|name| name == agent)
@@ -254,98 +258,99 @@ impl Reservation {
 
 /// What a reservation holds on one agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Held {
-    /// For whom.
-    pub pool: Name,
-    /// How much.
+pub struct ReservationHold {
+    /// The pool that may use the resources.
+    pub pool: ObjectName,
+    /// The reserved resources.
     pub resources: Resources,
-    /// The rest of the agent too.
+    /// Whether other pools are also excluded from the rest of the agent.
     pub exclusive: bool,
 }
 
 /// A parsed Offer.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Offer {
-    /// Name.
-    pub key: Key,
-    /// Common part.
-    pub meta: Meta,
-    /// To whom.
-    pub framework: Key,
+pub struct CachedOffer {
+    /// Namespace and name.
+    pub key: ObjectKey,
+    /// Object metadata.
+    pub meta: CachedMeta,
+    /// The framework that the offer was made to.
+    pub framework: ObjectKey,
     /// Other frameworks that may accept it.
-    pub shared_with: Vec<Key>,
-    /// The one of those that did.
-    pub accepted_by: Option<Key>,
-    /// Who is charged.
-    pub pool: Name,
-    /// Whose resources.
-    pub agent: Name,
-    /// What; once it is accepted with others, all that was accepted.
+    pub shared_with: Vec<ObjectKey>,
+    /// The framework from `shared_with` that accepted it, if any.
+    pub accepted_by: Option<ObjectKey>,
+    /// The pool that is charged.
+    pub pool: ObjectName,
+    /// The agent whose resources are offered.
+    pub agent: ObjectName,
+    /// The offered resources. If several offers were accepted together, the sum of all of them.
     pub resources: Resources,
-    /// From which reservation.
-    pub reservation: Option<Key>,
-    /// When it ends, ms since 1970; `None`: never.
+    /// The reservation that the resources come from, if any.
+    pub reservation: Option<ObjectKey>,
+    /// Expiry time in Unix milliseconds, if any.
     pub expires_ms: Option<u64>,
-    /// What became of it.
+    /// Lifecycle phase.
     pub phase: OfferPhase,
     /// Tasks launched with it.
     pub launched: Vec<Launched>,
-    /// The offer whose acceptance took this one too.
-    pub accepted_with: Option<Key>,
-    /// How long not to offer the like again, ms.
+    /// The main offer, if this one was accepted together with others.
+    pub accepted_with: Option<ObjectKey>,
+    /// Duration of the decline filter, in ms.
     pub refuse_ms: u64,
 }
 
 /// A parsed Agent.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Agent {
+pub struct CachedAgent {
     /// Name.
-    pub name: Name,
-    /// Common part.
-    pub meta: Meta,
-    /// Whether it is heard from.
+    pub name: ObjectName,
+    /// Object metadata.
+    pub meta: CachedMeta,
+    /// Liveness phase.
     pub phase: AgentPhase,
-    /// Since when, ms since 1970. Never later than when it was seen so: a clock may have been ahead.
+    /// When the phase last changed, in Unix milliseconds. Capped at the time it was observed, in
+    /// case the writer's clock was ahead.
     pub since_ms: u64,
-    /// The process that registered last.
+    /// Identifies the agent process that registered last.
     pub boot_id: Option<String>,
     /// Cordoned.
     pub unschedulable: bool,
     /// Attributes.
     pub attributes: BTreeMap<String, String>,
-    /// What it can do for tasks.
+    /// The features that the agent supports.
     pub abilities: manifests::kinds::AbilitySet,
-    /// Whom it keeps away.
+    /// Taints.
     pub taints: Vec<Taint>,
-    /// It is being emptied.
+    /// Set while the agent is being drained.
     pub drain: Option<Drain>,
-    /// When it will be away.
+    /// Scheduled maintenance windows.
     pub maintenance: Vec<Maintenance>,
-    /// Held for pools by the agent's own word.
-    pub reserved: Vec<(Name, Resources)>,
-    /// What tasks may use.
+    /// Static reservations from the agent's spec, by pool.
+    pub reserved: Vec<(ObjectName, Resources)>,
+    /// Resources available to tasks.
     pub allocatable: Resources,
     /// Conditions as stored.
     pub conditions: Vec<Condition>,
-    /// The cluster to which it has told all its runs.
+    /// The cluster to which the agent has reported all its runs.
     pub cluster: Option<String>,
 }
 
-impl Agent {
-    /// True if it takes tasks, as far as its object says.
+impl CachedAgent {
+    /// Whether the agent is ready, not cordoned and not being deleted.
     #[must_use]
     pub fn is_schedulable(&self) -> bool {
         self.phase == AgentPhase::Ready && !self.unschedulable && !self.meta.deleting
     }
 
-    /// True while its disk is nearly full, so that it takes no new tasks.
+    /// Whether the agent is under disk pressure, and so accepts no new tasks.
     #[must_use]
-    pub fn is_pressed(&self) -> bool {
+    pub fn has_disk_pressure(&self) -> bool {
         let pressed = |c: &Condition| c.kind == DISK_PRESSURE && c.status == "True";
         self.conditions.iter().any(pressed)
     }
 
-    /// True once its process has said that it stops, until the next one is heard.
+    /// Whether the agent reported that it is shutting down and has not registered again since.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
         let stopped = |c: &Condition| {
@@ -357,14 +362,14 @@ impl Agent {
 
 macro_rules! objects {
     ($($Kind:ident by $key:ident: $Key:ty),* $(,)?) => {$(
-        impl Object for $Kind {
+        impl HasMeta for $Kind {
             type Key = $Key;
 
             fn key(&self) -> &$Key {
                 &self.$key
             }
 
-            fn meta(&self) -> &Meta {
+            fn meta(&self) -> &CachedMeta {
                 &self.meta
             }
         }
@@ -372,10 +377,10 @@ macro_rules! objects {
 }
 
 objects!(
-    Pool by name: Name,
-    Task by key: Key,
-    Group by key: Key,
-    Reservation by key: Key,
-    Offer by key: Key,
-    Agent by name: Name,
+    CachedPool by name: ObjectName,
+    CachedTask by key: ObjectKey,
+    CachedGroup by key: ObjectKey,
+    CachedReservation by key: ObjectKey,
+    CachedOffer by key: ObjectKey,
+    CachedAgent by name: ObjectName,
 );

@@ -1,13 +1,13 @@
-//! Pools are a tree by their dotted names: `eng.batch` is a child of `eng`.
+//! Pools form a tree by their dotted names: `eng.batch` is a child of `eng`.
 
-/// The pool and all above it: `eng.batch.night`, `eng.batch`, `eng`.
+/// Returns the pool and its ancestors: `eng.batch.night`, `eng.batch`, `eng`.
 pub(crate) fn lineage(pool: &str) -> impl Iterator<Item = &str> {
     std::iter::successors(Some(pool), |name| {
         name.rsplit_once('.').map(|(parent, _)| parent)
     })
 }
 
-/// True when `pool` is `ancestor` or below it: `eng.batch` is within `eng`.
+/// Whether `pool` is `ancestor` or one of its descendants: `eng.batch` is within `eng`.
 #[must_use]
 pub fn is_within(pool: &str, ancestor: &str) -> bool {
     pool.strip_prefix(ancestor)

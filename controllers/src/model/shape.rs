@@ -1,4 +1,4 @@
-//! `Shape`: what placement looks at in a task. Tasks alike share one.
+//! `TaskShape`: the parts of a task that placement depends on. Equivalent tasks share one instance.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,56 +6,57 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Affinity, Toleration, TopologySpreadConstraint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use manifests::kinds::{AbilitySet, Constraint};
-use manifests::ports::Wish;
+use manifests::ports::HostPortRequest;
 use manifests::resources::Resources;
 
-use super::Name;
+use super::ObjectName;
 
 /// Labels of a task.
-type Labels = BTreeMap<String, String>;
+type ShapeLabels = BTreeMap<String, String>;
 
-/// Shapes are forgotten when this many are known and nobody uses them any more.
+/// Unused shapes are dropped once this many are interned.
 const KNOWN_MAX: usize = 4_096;
 
-/// No more keys of labels than this are noted, so that tasks with ever new ones cost no memory.
-const SHUNNED_MAX: usize = 1_024;
+/// Maximum number of anti-affinity label keys to track, so that tasks with ever new keys cannot
+/// exhaust memory.
+const ANTI_AFFINITY_KEYS_MAX: usize = 1_024;
 
-/// What placement looks at; tasks alike share one.
+/// The parts of a task that placement depends on. Equivalent tasks share one instance.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Shape {
-    /// Distinct for distinct shapes.
+pub struct TaskShape {
+    /// Unique id of the interned shape.
     pub id: u64,
-    /// What is asked for.
+    /// Requested resources.
     pub resources: Resources,
-    /// Ports of the machine in addition to those among the resources.
-    pub ports: Wish,
-    /// Which agents will do.
+    /// Host ports requested in addition to those in `resources`.
+    pub ports: HostPortRequest,
+    /// Constraints on agent attributes.
     pub constraints: Vec<Constraint>,
-    /// What its agent must be able to do.
+    /// Features that the agent must support.
     pub needs: AbilitySet,
-    /// What else it asks of the place; most tasks ask for nothing.
-    pub wishes: Option<Box<Wishes>>,
+    /// Additional placement rules. Most tasks have none.
+    pub rules: Option<Box<PlacementRules>>,
 }
 
-/// What a task asks of its place beyond room and attributes.
+/// A task's placement rules beyond resources and attribute constraints.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Wishes {
-    /// Its own namespace, in which affinity looks for others; empty where it does not matter.
-    pub namespace: Name,
-    /// Its own labels, as far as it or others choose by them where tasks may be.
+pub struct PlacementRules {
+    /// The task's namespace, in which affinity terms match. Empty if no rule depends on it.
+    pub namespace: ObjectName,
+    /// The task's labels, limited to those that some placement rule selects on.
     pub labels: BTreeMap<String, String>,
-    /// Agents and tasks to be near to or far from.
+    /// Affinity and anti-affinity to agents and tasks.
     pub affinity: Option<Affinity>,
-    /// How evenly tasks alike are spread.
+    /// Topology spread constraints.
     pub spread: Vec<TopologySpreadConstraint>,
-    /// Taints that it puts up with.
+    /// Tolerated taints.
     pub tolerations: Vec<Toleration>,
-    /// It uses what others leave unused.
+    /// Whether the task uses revocable resources, which other tasks leave unused.
     pub revocable: bool,
 }
 
-impl Wishes {
-    /// Keys of labels by which the task chooses others, and perhaps itself.
+impl PlacementRules {
+    /// Returns the label keys that the task's own selectors use.
     fn keys(&self) -> BTreeSet<String> {
         let affinity = self.affinity.as_ref();
         let near = affinity.and_then(|affinity| affinity.pod_affinity.as_ref());
@@ -97,40 +98,46 @@ impl Wishes {
     }
 }
 
-/// Keys of labels by which the selector chooses.
+/// Returns the label keys that the selector uses.
 fn keys(selector: &LabelSelector) -> impl Iterator<Item = &String> {
     let equal = selector.match_labels.iter().flatten();
     let more = selector.match_expressions.iter().flatten();
     equal.map(|(key, _)| key).chain(more.map(|one| &one.key))
 }
 
-impl Shape {
-    /// True when both want the same, whatever their ids.
+impl TaskShape {
+    /// Whether both shapes are equal apart from their ids.
     #[must_use]
     pub fn is_like(&self, other: &Self) -> bool {
         self.resources == other.resources
             && self.ports == other.ports
             && self.constraints == other.constraints
             && self.needs == other.needs
-            && self.wishes == other.wishes
+            && self.rules == other.rules
     }
 }
 
-/// The shapes of all tasks.
+/// Interns the shapes of all tasks.
 #[derive(Debug, Default)]
-pub struct Shapes {
-    known: BTreeMap<String, Arc<Shape>>,
+pub struct ShapeInterner {
+    known: BTreeMap<String, Arc<TaskShape>>,
     last: u64,
-    /// Keys of labels by which some task avoids others.
-    shunned: BTreeSet<String>,
+    /// Label keys that some task's anti-affinity selects on.
+    anti_affinity_keys: BTreeSet<String>,
 }
 
-impl Shapes {
-    /// Notes by which labels the task avoids others, and leaves it those labels by which it or others choose: tasks that
-    /// differ in the rest alone stay alike. Who is avoided by none and chooses none keeps nothing.
-    pub(super) fn acquaint(&mut self, shape: &mut Shape, namespace: &Name, labels: &Labels) {
-        let wishes = shape.wishes.as_deref();
-        let affinity = wishes.and_then(|wishes| wishes.affinity.as_ref());
+impl ShapeInterner {
+    /// Records the task's anti-affinity keys, and copies into its shape only the labels that some
+    /// rule selects on. Tasks that differ only in other labels thus share a shape. A task that
+    /// neither has nor matches a rule keeps no labels.
+    pub(super) fn attach_labels(
+        &mut self,
+        shape: &mut TaskShape,
+        namespace: &ObjectName,
+        labels: &ShapeLabels,
+    ) {
+        let rules = shape.rules.as_deref();
+        let affinity = rules.and_then(|rules| rules.affinity.as_ref());
         let apart = affinity.and_then(|affinity| affinity.pod_anti_affinity.as_ref());
         let required = apart.and_then(|apart| {
             let terms = &apart.required_during_scheduling_ignored_during_execution;
@@ -138,37 +145,39 @@ impl Shapes {
         });
         let required = required.into_iter().flatten();
         let selectors = required.filter_map(|term| term.label_selector.as_ref());
-        let room = SHUNNED_MAX.saturating_sub(self.shunned.len());
-        let shunned = selectors.flat_map(keys).cloned();
-        self.shunned.extend(shunned.take(room));
-        let chooses = wishes.is_some_and(|w| w.affinity.is_some() || !w.spread.is_empty());
-        let own = wishes.map(Wishes::keys).unwrap_or_default();
+        let capacity = ANTI_AFFINITY_KEYS_MAX.saturating_sub(self.anti_affinity_keys.len());
+        let anti_affinity_keys = selectors.flat_map(keys).cloned();
+        self.anti_affinity_keys
+            .extend(anti_affinity_keys.take(capacity));
+        let chooses = rules.is_some_and(|w| w.affinity.is_some() || !w.spread.is_empty());
+        let own = rules.map(PlacementRules::keys).unwrap_or_default();
         let kept = labels.iter();
-        let kept = kept.filter(|(key, _)| self.shunned.contains(*key) || own.contains(*key));
-        let kept: Labels = kept.map(|(k, v)| (k.clone(), v.clone())).collect();
+        let kept =
+            kept.filter(|(key, _)| self.anti_affinity_keys.contains(*key) || own.contains(*key));
+        let kept: ShapeLabels = kept.map(|(k, v)| (k.clone(), v.clone())).collect();
         if chooses || !kept.is_empty() {
-            let wishes = shape.wishes.get_or_insert_default();
-            wishes.namespace = namespace.clone();
-            wishes.labels = kept;
+            let rules = shape.rules.get_or_insert_default();
+            rules.namespace = namespace.clone();
+            rules.labels = kept;
         }
     }
 
-    /// The one shape that all tasks share which want the same.
-    pub fn share(&mut self, shape: &Shape) -> Arc<Shape> {
-        let Shape {
+    /// Returns the shared instance that is equal to `shape`.
+    pub fn intern(&mut self, shape: &TaskShape) -> Arc<TaskShape> {
+        let TaskShape {
             resources,
             ports,
             constraints,
             needs,
-            wishes,
+            rules,
             ..
         } = shape;
         let mut text = format!(
             "{resources}|{} {}|{constraints:?}|{needs:?}",
             ports.named, ports.any
         );
-        if let Some(wishes) = wishes {
-            text.push_str(&format!("|{wishes:?}"));
+        if let Some(rules) = rules {
+            text.push_str(&format!("|{rules:?}"));
         }
         if let Some(known) = self.known.get(&text) {
             return Arc::clone(known);
@@ -177,7 +186,7 @@ impl Shapes {
             self.known.retain(|_, known| Arc::strong_count(known) > 1);
         }
         self.last += 1;
-        let shape = Arc::new(Shape {
+        let shape = Arc::new(TaskShape {
             id: self.last,
             ..shape.clone()
         });

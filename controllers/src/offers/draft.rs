@@ -1,38 +1,38 @@
-//! Offers as they are put together in a round, and the writes that publish them.
+//! Builds draft offers during a round, and the writes that publish them.
 
 use manifests::kinds::{API_VERSION, Maintenance};
 use manifests::resources::Resources;
 use serde_json::json;
 
-use super::round::{Contender, Round};
-use super::{Allocator, Entry};
-use crate::effect::{Lane, Token, Write};
-use crate::ledger::Place;
-use crate::model::{Key, Name, plus};
+use super::round::{AllocationRound, OfferRecipient};
+use super::{Allocator, TrackedOffer};
+use crate::effect::{QueuedWrite, WriteLane, WriteTag};
+use crate::ledger::ChargeTarget;
+use crate::model::{ObjectKey, ObjectName, plus};
+use crate::object_cache::ObjectCache;
 use crate::ops;
-use crate::world::World;
 
-impl Round<'_> {
-    /// The offer that is being put together for this place, begun if there is none.
-    pub(super) fn draft(&mut self, to: &Contender, place: &Place) -> Key {
+impl AllocationRound<'_> {
+    /// Returns the draft offer for this target, creating it if needed.
+    pub(super) fn draft(&mut self, to: &OfferRecipient, place: &ChargeTarget) -> ObjectKey {
         if let Some(key) = self.drafts.get(place) {
             return key.clone();
         }
         let key = self.allocator.next_offer(&place.framework.namespace);
         let timeout_ms = to.framework.offer_timeout_ms;
         let timeout_ms = timeout_ms.unwrap_or(self.allocator.offer_timeout_ms);
-        self.allocator.book.insert(Entry {
+        self.allocator.offers.insert(TrackedOffer {
             expires_ms: self.now_ms.saturating_add(timeout_ms),
-            ..Entry::new(key.clone(), place.clone(), to.pool.clone())
+            ..TrackedOffer::new(key.clone(), place.clone(), to.pool.clone())
         });
         self.drafts.insert(place.clone(), key.clone());
         self.order.push(key.clone());
         key
     }
 
-    /// Puts more into a draft, and charges it.
-    pub(super) fn extend(&mut self, key: &Key, more: &Resources) {
-        let Some(entry) = self.allocator.book.get_mut(key) else {
+    /// Adds resources to a draft offer and charges them.
+    pub(super) fn extend(&mut self, key: &ObjectKey, more: &Resources) {
+        let Some(entry) = self.allocator.offers.get_mut(key) else {
             return;
         };
         entry.resources = plus(&entry.resources, more);
@@ -42,23 +42,28 @@ impl Round<'_> {
 }
 
 impl Allocator {
-    /// A name no other offer of any term has.
-    fn next_offer(&mut self, namespace: &Name) -> Key {
+    /// Returns an offer name that is unique across all terms.
+    fn next_offer(&mut self, namespace: &ObjectName) -> ObjectKey {
         self.sequence += 1;
         let name = format!("{}{}", self.prefix, self.sequence);
-        Key {
+        ObjectKey {
             namespace: namespace.clone(),
             name: name.as_str().into(),
         }
     }
 
-    /// The write that makes an offer.
-    pub(super) fn publish(&mut self, world: &World, key: &Key, now_ms: u64) -> Option<Write> {
-        let sharers = self.sharers_of(world, self.book.get(key)?, now_ms);
-        let entry = self.book.get_mut(key)?;
+    /// Returns the write that creates the offer.
+    pub(super) fn publish(
+        &mut self,
+        cache: &ObjectCache,
+        key: &ObjectKey,
+        now_ms: u64,
+    ) -> Option<QueuedWrite> {
+        let sharers = self.sharers_of(cache, self.offers.get(key)?, now_ms);
+        let entry = self.offers.get_mut(key)?;
         entry.shared_with = sharers;
         let place = &entry.place;
-        let agent = world.agents.get(&place.agent);
+        let agent = cache.agents.get(&place.agent);
         let mut spec = json!({
             "framework": &*place.framework.name,
             "pool": &*entry.pool,
@@ -83,11 +88,11 @@ impl Allocator {
             "kind": "Offer",
             "metadata": { "namespace": &*key.namespace, "name": &*key.name },
         });
-        // `json!` would copy it.
+        // Assigned separately because `json!` would clone it.
         body["spec"] = spec;
-        Some(Write {
-            token: Token::Create(key.clone()),
-            lane: Lane::Offer,
+        Some(QueuedWrite {
+            token: WriteTag::Create(key.clone()),
+            lane: WriteLane::Offer,
             operations: vec![ops::create("offers", key, body)],
         })
     }

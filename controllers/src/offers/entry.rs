@@ -1,4 +1,4 @@
-//! `Entry`: one offer, where it is in its life, and what it has to be charged for.
+//! `TrackedOffer`: one offer, its lifecycle state, and the amount to charge for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,74 +6,76 @@ use manifests::kinds::Launched;
 use manifests::lifecycle::TaskState;
 use manifests::resources::Resources;
 
-use super::filters::Addressee;
-use crate::ledger::Place;
-use crate::model::{Key, Name, plus};
-use crate::world::World;
+use super::filters::FilterKey;
+use crate::ledger::ChargeTarget;
+use crate::model::{ObjectKey, ObjectName, plus};
+use crate::object_cache::ObjectCache;
 
-/// Where an offer is in its life.
+/// The allocator's view of an offer's lifecycle.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Phase {
-    /// Its creation is under way.
+pub enum OfferState {
+    /// The create request is in flight.
     Proposed,
-    /// Stands.
+    /// Outstanding.
     Open,
-    /// Tasks were launched with it.
+    /// Accepted, with the tasks that it launched.
     Accepted(Vec<Launched>),
-    /// Its withdrawal is under way; it may yet turn out to have been accepted.
+    /// The delete request is in flight. The offer may still turn out to be accepted.
     Withdrawing,
-    /// Cannot be accepted any more; kept until the watch says that it is gone, lest an older event
-    /// of it be taken for a new offer.
+    /// Can no longer be accepted. The entry is kept until the watch reports the deletion, so that a
+    /// stale event is not mistaken for a new offer.
     Gone,
 }
 
-/// One offer.
+/// The allocator's record of one offer.
 #[derive(Clone, Debug)]
-pub struct Entry {
-    /// Name.
-    pub key: Key,
-    /// Identity, once known.
+pub struct TrackedOffer {
+    /// Namespace and name.
+    pub key: ObjectKey,
+    /// The object's uid, once known.
     pub uid: String,
-    /// Version, once known.
+    /// The object's resourceVersion, once known.
     pub version: u64,
-    /// To whom, of which agent, from which reservation.
-    pub place: Place,
+    /// The framework, agent and reservation that it is charged to.
+    pub place: ChargeTarget,
     /// Other frameworks that may accept it.
-    pub shared_with: Vec<Key>,
-    /// The one of those that did.
-    pub accepted_by: Option<Key>,
+    pub shared_with: Vec<ObjectKey>,
+    /// The framework from `shared_with` that accepted it, if any.
+    pub accepted_by: Option<ObjectKey>,
     /// The pool that is charged.
-    pub pool: Name,
-    /// What.
+    pub pool: ObjectName,
+    /// The offered resources.
     pub resources: Resources,
-    /// Where in its life.
-    pub phase: Phase,
-    /// Made in this term of leadership.
+    /// Lifecycle state.
+    pub phase: OfferState,
+    /// Whether it was made in the current leadership term.
     pub ours: bool,
-    /// When it ends.
+    /// Expiry time.
     pub expires_ms: u64,
-    /// To be withdrawn as soon as it can be.
-    pub doomed: bool,
-    /// Its removal, after settlement, is under way or done.
+    /// Whether to rescind it as soon as possible.
+    pub must_rescind: bool,
+    /// Whether its deletion has been requested after it settled.
     pub removing: bool,
-    /// Tasks seen bound before the acceptance was.
+    /// Tasks that were observed as bound before the acceptance was, by uid.
     pub early: BTreeMap<String, Resources>,
-    /// Tasks of its framework and agent whose objects vanished while it stood.
-    pub buried: BTreeSet<String>,
-    /// What it is charged for now.
+    /// Uids of tasks with the same framework and agent that were deleted while the offer was
+    /// outstanding.
+    pub deleted_tasks: BTreeSet<String>,
+    /// The amount that is currently charged.
     pub charged: Resources,
 }
 
-/// Whether a launched task was seen to run, and what it takes.
-enum Sight {
-    Seen(Resources),
-    Known(Resources),
+/// What the cache shows of a launched task: bound, still pending with a known size, or of unknown
+/// size.
+enum LaunchedTaskState {
+    Bound(Resources),
+    Pending(Resources),
     Unknown,
 }
 
-impl Entry {
-    /// An offer of nothing yet, whose creation is under way.
-    pub(super) fn new(key: Key, place: Place, pool: Name) -> Self {
+impl TrackedOffer {
+    /// Creates an empty offer in the `Proposed` state.
+    pub(super) fn new(key: ObjectKey, place: ChargeTarget, pool: ObjectName) -> Self {
         Self {
             key,
             uid: String::new(),
@@ -83,20 +85,21 @@ impl Entry {
             accepted_by: None,
             pool,
             resources: Resources::default(),
-            phase: Phase::Proposed,
+            phase: OfferState::Proposed,
             ours: true,
             expires_ms: 0,
-            doomed: false,
+            must_rescind: false,
             removing: false,
             early: BTreeMap::new(),
-            buried: BTreeSet::new(),
+            deleted_tasks: BTreeSet::new(),
             charged: Resources::default(),
         }
     }
 
-    /// Whose answer counts: the framework that accepted it, or else the one that it was made for.
+    /// Returns the decline filter key, for the framework that accepted the offer or else the one it
+    /// was made to.
     #[must_use]
-    pub fn addressee(&self) -> Addressee {
+    pub fn filter_key(&self) -> FilterKey {
         let framework = self.accepted_by.as_ref().unwrap_or(&self.place.framework);
         (
             framework.clone(),
@@ -105,46 +108,47 @@ impl Entry {
         )
     }
 
-    /// True if the framework may accept it.
+    /// Whether the framework may accept the offer.
     #[must_use]
-    pub fn is_for(&self, framework: &Key) -> bool {
+    pub fn is_for(&self, framework: &ObjectKey) -> bool {
         self.place.framework == *framework || self.shared_with.contains(framework)
     }
 
-    /// True while it might be accepted.
+    /// Whether the offer can still be accepted.
     #[must_use]
     pub fn may_be_accepted(&self) -> bool {
         match self.phase {
-            Phase::Proposed | Phase::Open | Phase::Withdrawing => true,
-            Phase::Accepted(_) | Phase::Gone => false,
+            OfferState::Proposed | OfferState::Open | OfferState::Withdrawing => true,
+            OfferState::Accepted(_) | OfferState::Gone => false,
         }
     }
 
-    /// What it has to be charged for, as far as is known; and whether all of it is settled.
+    /// Returns the amount to charge given what has been observed, and whether the offer is fully
+    /// settled.
     #[must_use]
-    pub fn due(&self, world: &World) -> (Resources, bool) {
+    pub fn due(&self, cache: &ObjectCache) -> (Resources, bool) {
         match &self.phase {
-            Phase::Proposed | Phase::Open | Phase::Withdrawing => {
+            OfferState::Proposed | OfferState::Open | OfferState::Withdrawing => {
                 let early = self.early.values();
                 let early = early.fold(Resources::default(), |a, b| plus(&a, b));
                 (self.resources.saturating_sub(&early), false)
             }
-            Phase::Accepted(launched) => self.due_for(world, launched),
-            Phase::Gone => (Resources::default(), false),
+            OfferState::Accepted(launched) => self.due_for(cache, launched),
+            OfferState::Gone => (Resources::default(), false),
         }
     }
 
-    fn due_for(&self, world: &World, launched: &[Launched]) -> (Resources, bool) {
+    fn due_for(&self, cache: &ObjectCache, launched: &[Launched]) -> (Resources, bool) {
         let (mut seen, mut known) = (Resources::default(), Resources::default());
         let (mut all_seen, mut all_known) = (true, true);
         for task in launched {
-            match self.sight(world, task) {
-                Sight::Seen(resources) => seen = plus(&seen, &resources),
-                Sight::Known(resources) => {
+            match self.launched_state(cache, task) {
+                LaunchedTaskState::Bound(resources) => seen = plus(&seen, &resources),
+                LaunchedTaskState::Pending(resources) => {
                     known = plus(&known, &resources);
                     all_seen = false;
                 }
-                Sight::Unknown => (all_seen, all_known) = (false, false),
+                LaunchedTaskState::Unknown => (all_seen, all_known) = (false, false),
             }
         }
         let due = if all_known {
@@ -155,36 +159,44 @@ impl Entry {
         (due, all_seen)
     }
 
-    fn sight(&self, world: &World, launched: &Launched) -> Sight {
-        let task = world.tasks.get(&self.key.sibling(&launched.name));
+    fn launched_state(&self, cache: &ObjectCache, launched: &Launched) -> LaunchedTaskState {
+        let task = cache.tasks.get(&self.key.sibling(&launched.name));
         match task.filter(|task| task.meta.uid == launched.uid) {
-            // A later run may take more: what this one took is not known any more.
-            Some(task) if task.attempt > launched.attempt => Sight::Seen(Resources::default()),
+            // A later attempt may have a different size, and the size of this one is no longer
+            // known.
+            Some(task) if task.attempt > launched.attempt => {
+                LaunchedTaskState::Bound(Resources::default())
+            }
             Some(task) if task.attempt == launched.attempt && task.state != TaskState::Pending => {
-                Sight::Seen(task.taken().clone())
+                LaunchedTaskState::Bound(task.charged_resources().clone())
             }
-            // Which ports it was given is not known before it is seen bound.
-            Some(task) if !task.shape.ports.is_empty() => Sight::Unknown,
-            Some(task) => Sight::Known(task.shape.resources.clone()),
-            // A list of tasks as new as the acceptance would have named it: it came and went.
-            None if self.buried.contains(&launched.uid) => Sight::Seen(Resources::default()),
-            None if self.version > 0 && world.tasks.listed() >= self.version => {
-                Sight::Seen(Resources::default())
+            // Its ports are unknown until it is observed as bound.
+            Some(task) if !task.shape.ports.is_empty() => LaunchedTaskState::Unknown,
+            Some(task) => LaunchedTaskState::Pending(task.shape.resources.clone()),
+            // The task was deleted: either that was observed, or a list at least as recent as the
+            // acceptance lacks it.
+            None if self.deleted_tasks.contains(&launched.uid) => {
+                LaunchedTaskState::Bound(Resources::default())
             }
-            None => Sight::Unknown,
+            None if self.version > 0 && cache.tasks.listed() >= self.version => {
+                LaunchedTaskState::Bound(Resources::default())
+            }
+            None => LaunchedTaskState::Unknown,
         }
     }
 
-    /// What the framework left of it, as far as is known.
+    /// Returns the part of the offer that the framework did not use, as far as known.
     #[must_use]
-    pub fn remainder(&self, world: &World) -> Resources {
-        let Phase::Accepted(launched) = &self.phase else {
+    pub fn remainder(&self, cache: &ObjectCache) -> Resources {
+        let OfferState::Accepted(launched) = &self.phase else {
             return self.resources.clone();
         };
         let taken = launched.iter().fold(Resources::default(), |sum, task| {
-            match self.sight(world, task) {
-                Sight::Seen(resources) | Sight::Known(resources) => plus(&sum, &resources),
-                Sight::Unknown => sum,
+            match self.launched_state(cache, task) {
+                LaunchedTaskState::Bound(resources) | LaunchedTaskState::Pending(resources) => {
+                    plus(&sum, &resources)
+                }
+                LaunchedTaskState::Unknown => sum,
             }
         });
         self.resources.saturating_sub(&taken)

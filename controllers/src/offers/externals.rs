@@ -1,151 +1,177 @@
-//! Which external frameworks may be offered something, and of which agents. A framework that found nothing looks again
-//! only at agents on which room has appeared since, unless it asks anew.
+//! Tracks which external frameworks to consider for offers, and on which agents. A framework that
+//! found nothing rechecks only agents that have since freed capacity, unless it revives offers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use super::round::{Contender, Round};
+use super::round::{AllocationRound, OfferRecipient};
 use crate::ledger::Ledger;
-use crate::model::{Key, Name};
-use crate::world::World;
+use crate::model::{ObjectKey, ObjectName};
+use crate::object_cache::ObjectCache;
 
-/// After a round in which external frameworks wanted nothing of what there was, they are left alone for a millisecond
-/// for each so many of them. There may be thousands, and each task that ends leaves some room.
-const ASKED_A_MS: usize = 40;
+/// After a round that made no offers, external frameworks are skipped for 1 ms per this many
+/// frameworks. There may be thousands, and every finished task triggers a round.
+const FRAMEWORKS_PER_MS: usize = 40;
 
-/// What external frameworks have looked at.
+/// Which agents each external framework has already been checked against.
 #[derive(Debug, Default)]
-pub(super) struct Guests {
-    /// Agents that may have something worth offering.
-    pub(super) roomy: BTreeSet<Name>,
-    /// The state of the ledger that `roomy` knows.
+pub(super) struct ExternalOfferState {
+    /// Agents that may have resources worth offering.
+    pub(super) offerable: BTreeSet<ObjectName>,
+    /// The ledger stamp up to which `offerable` is current.
     stamp: Option<u64>,
-    /// By framework and pool, the state of the ledger in which nothing was found.
-    looked: BTreeMap<(Key, Name), u64>,
-    /// Those from whom a limit, a guarantee or their own demand kept something: on agents where no room need appear
-    /// before they may have it.
-    pub(super) withheld: BTreeSet<(Key, Name)>,
-    /// None is asked before this.
-    rest_ms: Option<u64>,
+    /// By framework and pool, the ledger stamp at which nothing was found.
+    exhausted_at: BTreeMap<(ObjectKey, ObjectName), u64>,
+    /// Frameworks that were capped by a limit, a guarantee or their own demand. They may become
+    /// eligible without any capacity being freed.
+    pub(super) withheld: BTreeSet<(ObjectKey, ObjectName)>,
+    /// External frameworks are skipped until this time.
+    backoff_until_ms: Option<u64>,
 }
 
-impl Guests {
-    /// Takes in on which agents room has appeared.
-    fn gather(&mut self, world: &World, ledger: &Ledger) {
+impl ExternalOfferState {
+    /// Adds the agents that have freed capacity to `offerable`.
+    fn refresh(&mut self, cache: &ObjectCache, ledger: &Ledger) {
         let stamp = ledger.stamp();
         if self.stamp == Some(stamp) {
             return;
         }
-        match self.stamp.and_then(|stamp| ledger.roomier_since(stamp)) {
-            Some(agents) => self.roomy.extend(agents.cloned()),
+        match self.stamp.and_then(|stamp| ledger.freed_since(stamp)) {
+            Some(agents) => self.offerable.extend(agents.cloned()),
             None => {
-                let agents = world.agents.iter();
-                self.roomy.extend(agents.map(|agent| agent.name.clone()));
+                let agents = cache.agents.iter();
+                self.offerable
+                    .extend(agents.map(|agent| agent.name.clone()));
             }
         }
         self.stamp = Some(stamp);
     }
 
-    /// The framework may be offered something again, whatever it found before.
-    pub(super) fn revive(&mut self, framework: &Key) {
-        let seats = self.looked.range((framework.clone(), Name::from(""))..);
-        let own = seats
-            .map(|(seat, _)| seat)
+    /// Makes the framework eligible for all agents again.
+    pub(super) fn revive(&mut self, framework: &ObjectKey) {
+        let entries = self
+            .exhausted_at
+            .range((framework.clone(), ObjectName::from(""))..);
+        let own = entries
+            .map(|(client, _)| client)
             .take_while(|(of, _)| of == framework);
-        for seat in own.cloned().collect::<Vec<_>>() {
-            self.looked.remove(&seat);
+        for client in own.cloned().collect::<Vec<_>>() {
+            self.exhausted_at.remove(&client);
         }
-        self.rest_ms = None;
+        self.backoff_until_ms = None;
     }
 
-    /// So may all.
+    /// Makes all frameworks eligible for all agents again.
     pub(super) fn revive_all(&mut self) {
-        self.looked.clear();
-        self.rest_ms = None;
+        self.exhausted_at.clear();
+        self.backoff_until_ms = None;
     }
 
-    /// Limits, guarantees or demands may allow more by now.
-    pub(super) fn relent(&mut self) {
-        for seat in std::mem::take(&mut self.withheld) {
-            self.looked.remove(&seat);
+    /// Makes the capped frameworks eligible again, after limits, guarantees or demands changed.
+    pub(super) fn retry_withheld(&mut self) {
+        for client in std::mem::take(&mut self.withheld) {
+            self.exhausted_at.remove(&client);
         }
     }
 
-    /// True once, when the time has come to ask again.
-    pub(super) fn is_rested(&mut self, now_ms: u64) -> bool {
-        self.rest_ms.take_if(|rest| *rest <= now_ms).is_some()
+    /// Returns true once when the backoff has expired.
+    pub(super) fn take_expired_backoff(&mut self, now_ms: u64) -> bool {
+        self.backoff_until_ms
+            .take_if(|rest| *rest <= now_ms)
+            .is_some()
     }
 
-    /// When to ask again.
+    /// Returns when the backoff expires.
     pub(super) fn next_ms(&self) -> Option<u64> {
-        self.rest_ms
+        self.backoff_until_ms
     }
 }
 
-impl Round<'_> {
-    /// Lets external frameworks take part that want something and have not looked in vain at all there is.
-    pub(super) fn invite(&mut self) {
-        let (world, now_ms) = (self.world, self.now_ms);
+impl AllocationRound<'_> {
+    /// Activates the external frameworks that want offers and have not yet been checked against all
+    /// free capacity.
+    pub(super) fn activate_externals(&mut self) {
+        let (cache, now_ms) = (self.cache, self.now_ms);
         let allocator = &mut *self.allocator;
-        let guests = &mut allocator.guests;
-        if allocator.externals.is_empty() || guests.rest_ms.is_some_and(|rest| rest > now_ms) {
+        let external_state = &mut allocator.external_state;
+        if allocator.externals.is_empty()
+            || external_state
+                .backoff_until_ms
+                .is_some_and(|rest| rest > now_ms)
+        {
             return;
         }
-        guests.rest_ms = None;
-        guests.gather(world, &allocator.ledger);
-        if guests.roomy.is_empty() {
+        external_state.backoff_until_ms = None;
+        external_state.refresh(cache, &allocator.ledger);
+        if external_state.offerable.is_empty() {
             return;
         }
         let stamp = allocator.ledger.stamp();
         for key in &allocator.externals {
-            let Some(framework) = world.frameworks.get(key) else {
+            let Some(framework) = cache.frameworks.get(key) else {
                 continue;
             };
-            if framework.meta.deleting || allocator.resting.contains_key(key) {
+            if framework.meta.deleting || allocator.backoff_until.contains_key(key) {
                 continue;
             }
             for pool in framework.open_pools() {
-                let looked = guests.looked.get(&(key.clone(), pool.clone()));
-                if world.usable_pool(framework, pool).is_some()
+                let looked = external_state
+                    .exhausted_at
+                    .get(&(key.clone(), pool.clone()));
+                if cache.usable_pool(framework, pool).is_some()
                     && looked.is_none_or(|looked| *looked < stamp)
                 {
-                    allocator.shares.seat(key, pool);
-                    self.invited = true;
+                    allocator.shares.activate(key, pool);
+                    self.has_externals = true;
                 }
             }
         }
     }
 
-    /// The next agent that may have something for the framework.
-    pub(super) fn prospect(&mut self, seat: &(Key, Name), from: Bound<&Name>) -> Option<Name> {
-        let guests = &self.allocator.guests;
+    /// Returns the next agent that may have resources for the framework.
+    pub(super) fn next_candidate_agent(
+        &mut self,
+        client: &(ObjectKey, ObjectName),
+        from: Bound<&ObjectName>,
+    ) -> Option<ObjectName> {
+        let external_state = &self.allocator.external_state;
         let range = (from, Bound::Unbounded);
-        let Some(stamp) = guests.looked.get(seat).copied() else {
-            return guests.roomy.range::<Name, _>(range).next().cloned();
+        let Some(stamp) = external_state.exhausted_at.get(client).copied() else {
+            return external_state
+                .offerable
+                .range::<ObjectName, _>(range)
+                .next()
+                .cloned();
         };
-        // Most frameworks looked last in the same round, so that this is put together once for all of them.
+        // Most frameworks were last checked in the same round, so they share one cached set.
         let ledger = &self.allocator.ledger;
-        let news = self.news.entry(stamp).or_insert_with(|| {
-            let agents = ledger.roomier_since(stamp)?;
+        let freed = self.freed_by_stamp.entry(stamp).or_insert_with(|| {
+            let agents = ledger.freed_since(stamp)?;
             Some(agents.cloned().collect())
         });
-        let agents: &BTreeSet<Name> = news.as_ref().unwrap_or(&guests.roomy);
-        let mut agents = agents.range::<Name, _>(range);
-        agents.find(|name| guests.roomy.contains(*name)).cloned()
+        let agents: &BTreeSet<ObjectName> = freed.as_ref().unwrap_or(&external_state.offerable);
+        let mut agents = agents.range::<ObjectName, _>(range);
+        agents
+            .find(|name| external_state.offerable.contains(*name))
+            .cloned()
     }
 
-    /// The framework found nothing.
-    pub(super) fn turn_away(&mut self, to: &Contender) {
+    /// Records that nothing was found for the framework.
+    pub(super) fn mark_exhausted(&mut self, to: &OfferRecipient) {
         let stamp = self.allocator.ledger.stamp();
-        self.allocator.guests.looked.insert(to.seat(), stamp);
+        self.allocator
+            .external_state
+            .exhausted_at
+            .insert(to.client_key(), stamp);
     }
 
-    /// Nobody took anything: external frameworks are left alone for a moment.
-    pub(super) fn see_off(&mut self) {
-        let pause_ms = self.allocator.externals.len() / ASKED_A_MS;
-        if self.invited && self.order.is_empty() && pause_ms > 0 {
+    /// Starts the backoff for external frameworks if the round made no offers.
+    pub(super) fn back_off_if_no_offers(&mut self) {
+        let pause_ms = self.allocator.externals.len() / FRAMEWORKS_PER_MS;
+        if self.has_externals && self.order.is_empty() && pause_ms > 0 {
             let until_ms = u64::try_from(pause_ms).unwrap_or(u64::MAX);
-            self.allocator.guests.rest_ms = Some(self.now_ms.saturating_add(until_ms));
+            self.allocator.external_state.backoff_until_ms =
+                Some(self.now_ms.saturating_add(until_ms));
         }
     }
 }

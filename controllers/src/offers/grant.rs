@@ -1,71 +1,75 @@
-//! What an external framework is offered: whole agents, or, while built-in frameworks compete for
-//! them, slices, so that one program that thinks for half a minute does not hold the cluster.
+//! Sizes offers to external frameworks: whole agents, or slices while built-in frameworks compete,
+//! so that one slow scheduler cannot hold the whole cluster for 30 s.
 
 use std::ops::Bound;
 
 use manifests::resources::{Milli, Ranges, Resources};
 
 use super::Allocator;
-use super::round::{Contender, Round};
-use crate::ledger::{Place, Source, is_within, lineage};
-use crate::model::{Agent, Framework, Name, Terms, plus};
+use super::round::{AllocationRound, OfferRecipient};
+use crate::ledger::{ChargeTarget, ResourceSource, is_within, lineage};
+use crate::model::{CachedAgent, CachedFramework, ObjectName, OfferRequirements, plus};
 
-/// While others compete, an offer grows by this part of an agent at a time.
+/// Under competition, an offer grows by one of this many slices of an agent at a time.
 const SLICES: u32 = 8;
 
-/// Ports in a slice of an agent that has few: what one worker of Flink takes.
+/// Minimum number of ports in a slice: what one Flink worker needs.
 const PORTS_MIN: u32 = 2;
 
-/// Mesos' least worth offering: `cpus:0.01|mem:32`, either suffices.
+/// Mesos's minimum allocatable resources, `cpus:0.01|mem:32`. Either is enough.
 const CPUS_MIN_MILLI: i64 = 10;
 const MEM_MIN_BYTES: i64 = 32 << 20;
 
 impl Allocator {
-    /// True if quotas leave the framework nothing useful in this pool, on whichever agent. Without this answer, each such
-    /// framework would look at every agent.
-    pub(super) fn is_barred(&self, framework: &Framework, pool: &str) -> bool {
-        let (free, minimum) = (self.ledger.free(), &framework.appetite.terms.minimum);
+    /// Whether quota leaves the framework nothing usable in this pool on any agent. This check
+    /// saves a scan of all agents.
+    pub(super) fn is_out_of_quota(&self, framework: &CachedFramework, pool: &str) -> bool {
+        let (free, minimum) = (self.ledger.free(), &framework.demand.terms.minimum);
         let is_short = |(name, all): (&str, Milli)| {
-            // Processors without memory run nothing, nor does memory without processors.
+            // No task can run with only CPU or only memory.
             let least = minimum
                 .get(name)
                 .get()
                 .max(i64::from(name == "cpus" || name == "mem"));
             least > 0 && least <= all.get() && self.shares.headroom(pool, name, all).get() < least
         };
-        let has_reserved = |pool| self.ledger.lenders(pool, true).next().is_some();
+        let has_reserved = |pool| self.ledger.reserved_agents(pool, true).next().is_some();
         free.scalars().any(is_short) && !lineage(pool).any(has_reserved)
     }
 }
 
-impl Round<'_> {
-    /// Gives the framework the next agent, or slice of one, that it may have. False: there is none.
-    pub(super) fn grant(&mut self, to: &Contender, slice: bool) -> bool {
-        let is_barred = self.allocator.is_barred(&to.framework, &to.pool);
+impl AllocationRound<'_> {
+    /// Adds the next eligible agent, or a slice of one, to the framework's offers. Returns false if
+    /// there is none.
+    pub(super) fn grant(&mut self, to: &OfferRecipient, slice: bool) -> bool {
+        let is_barred = self.allocator.is_out_of_quota(&to.framework, &to.pool);
         let wanted = self.wanted(&to.framework);
         let wants = wanted.as_ref().is_none_or(|wanted| !wanted.is_zero());
         let given = !is_barred && wants && self.grant_next(to, wanted.as_ref(), slice);
         if !given {
             if is_barred || wanted.is_some() {
-                self.allocator.guests.withheld.insert(to.seat());
+                self.allocator
+                    .external_state
+                    .withheld
+                    .insert(to.client_key());
             }
-            self.turn_away(to);
+            self.mark_exhausted(to);
         }
         given
     }
 
-    fn grant_next(&mut self, to: &Contender, wanted: Option<&Resources>, slice: bool) -> bool {
-        let Terms { minimum, total, .. } = &to.framework.appetite.terms;
+    fn grant_next(&mut self, to: &OfferRecipient, wanted: Option<&Resources>, slice: bool) -> bool {
+        let OfferRequirements { minimum, total, .. } = &to.framework.demand.terms;
         let total = total.as_ref();
-        let seat = to.seat();
-        let first = self.reached.get(&seat).cloned();
-        let mut next = self.prospect(
-            &seat,
+        let client = to.client_key();
+        let first = self.reached.get(&client).cloned();
+        let mut next = self.next_candidate_agent(
+            &client,
             first.as_ref().map_or(Bound::Unbounded, Bound::Included),
         );
         while let Some(name) = next {
-            let agent = self.world.agents.get(&name).cloned();
-            if let Some(agent) = agent.filter(|agent| to.framework.fancies(agent, &to.pool)) {
+            let agent = self.cache.agents.get(&name).cloned();
+            if let Some(agent) = agent.filter(|agent| to.framework.accepts_agent(agent, &to.pool)) {
                 for source in self.sources(&name, &to.pool) {
                     let place = to.place(&name, source);
                     let Some(mut amount) = self.allowed(to, &place) else {
@@ -89,19 +93,19 @@ impl Round<'_> {
                     }
                     let key = self.draft(to, &place);
                     self.extend(&key, &amount);
-                    self.reached.insert(seat, name);
+                    self.reached.insert(client, name);
                     return true;
                 }
             }
-            next = self.prospect(&seat, Bound::Excluded(&name));
+            next = self.next_candidate_agent(&client, Bound::Excluded(&name));
         }
         false
     }
 
-    /// How much more the framework wants in all; `None`: whatever there is.
-    fn wanted(&self, framework: &Framework) -> Option<Resources> {
-        let total = framework.appetite.terms.total.as_ref()?;
-        let entries = self.allocator.book.of(&framework.key);
+    /// Returns the framework's remaining total demand, or `None` if it is unbounded.
+    fn wanted(&self, framework: &CachedFramework) -> Option<Resources> {
+        let total = framework.demand.terms.total.as_ref()?;
+        let entries = self.allocator.offers.of(&framework.key);
         let standing = entries.filter(|entry| entry.may_be_accepted());
         let standing = standing.fold(Resources::default(), |sum, entry| {
             plus(&sum, &entry.resources.without_ports())
@@ -109,13 +113,14 @@ impl Round<'_> {
         Some(total.saturating_sub(&standing).without_ports())
     }
 
-    /// The pool's reservations on the agent, then what nobody reserved. Nothing: the agent has no room for anybody.
-    fn sources(&mut self, agent: &Name, pool: &Name) -> Vec<Source> {
+    /// Returns the sources that the pool may use on the agent: its reservations, then unreserved
+    /// resources. Drops a full agent from `offerable`.
+    fn sources(&mut self, agent: &ObjectName, pool: &ObjectName) -> Vec<ResourceSource> {
         let account = self.allocator.ledger.account(agent);
         let mut sources = Vec::new();
         if account.is_open() {
             let least = Resources::default();
-            let has = |source: &Source| is_worth(&account.free(source), &least);
+            let has = |source: &ResourceSource| is_offerable(&account.free(source), &least);
             let any = has(&None) || account.holds().keys().any(|key| has(&Some(key.clone())));
             if any {
                 if account.closed_to(pool).is_none() {
@@ -127,43 +132,49 @@ impl Round<'_> {
                 return sources;
             }
         }
-        self.allocator.guests.roomy.remove(agent);
+        self.allocator.external_state.offerable.remove(agent);
         sources
     }
 
-    /// What is free there, as far as limits and the guarantees of others allow; `None` if that is
-    /// less than the framework's minimum, and so not worth offering.
-    fn allowed(&mut self, to: &Contender, place: &Place) -> Option<Resources> {
-        let minimum = &to.framework.appetite.terms.minimum;
+    /// Returns the free resources of the target, capped by limits and other pools' guarantees, or
+    /// `None` if that is below the framework's minimum.
+    fn allowed(&mut self, to: &OfferRecipient, place: &ChargeTarget) -> Option<Resources> {
+        let minimum = &to.framework.demand.terms.minimum;
         let (ledger, shares) = (&self.allocator.ledger, &self.allocator.shares);
         let free = ledger
             .account(&place.agent)
             .free(&place.source)
             .into_owned();
-        // Most agents are full, and cost no more than this.
-        if !is_worth(&free, minimum) {
+        // Fast path: most agents are full.
+        if !is_offerable(&free, minimum) {
             return None;
         }
         let reserved_for = ledger.account(&place.agent).reserved_for(&place.source);
         let mut amount = shares.under_limits(ledger, &to.pool, reserved_for, &free);
-        if place.source.is_none() && shares.owes() {
+        if place.source.is_none() && shares.has_unmet_guarantees() {
             let spare = shares.spare(&to.pool, ledger.free(), &amount);
-            // One without the other runs nothing, and would be missing beside what is kept.
+            // CPU without memory, or the reverse, is unusable, and would strand the withheld part.
             let kept = |name| spare.get(name).is_zero() && !amount.get(name).is_zero();
             if kept("cpus") || kept("mem") {
-                self.allocator.guests.withheld.insert(to.seat());
+                self.allocator
+                    .external_state
+                    .withheld
+                    .insert(to.client_key());
                 return None;
             }
             amount = spare;
         }
-        let allowed = is_worth(&amount, minimum);
+        let allowed = is_offerable(&amount, minimum);
         if !allowed {
-            self.allocator.guests.withheld.insert(to.seat());
+            self.allocator
+                .external_state
+                .withheld
+                .insert(to.client_key());
         }
         allowed.then_some(amount)
     }
 
-    fn is_declined(&self, to: &Contender, agent: &Agent, amount: &Resources) -> bool {
+    fn is_declined(&self, to: &OfferRecipient, agent: &CachedAgent, amount: &Resources) -> bool {
         let addressee = (
             to.framework.key.clone(),
             to.pool.clone(),
@@ -174,8 +185,8 @@ impl Round<'_> {
     }
 }
 
-/// Whether this is worth offering to a framework that wants at least `minimum`.
-fn is_worth(amount: &Resources, minimum: &Resources) -> bool {
+/// Whether `amount` is large enough to offer to a framework with this `minimum`.
+fn is_offerable(amount: &Resources, minimum: &Resources) -> bool {
     if minimum.is_zero() {
         amount.get("cpus").get() >= CPUS_MIN_MILLI
             || amount.get("mem").get() >= MEM_MIN_BYTES.saturating_mul(1_000)
@@ -184,8 +195,9 @@ fn is_worth(amount: &Resources, minimum: &Resources) -> bool {
     }
 }
 
-/// What is still `wanted` of a demand. Resources that the demand does not name are not bounded by it. Nothing, if all
-/// cpus or all memory that it asks for are on offer: one without the other runs nothing.
+/// Caps `amount` at the remaining demand `wanted`. Resources that the demand does not list are not
+/// capped. Returns nothing if the CPU or memory demand is exhausted, since one is unusable without
+/// the other.
 fn capped(demand: &Resources, wanted: &Resources, amount: &Resources) -> Resources {
     let mut cap = amount.clone();
     for (name, _) in demand.scalars() {
@@ -198,8 +210,8 @@ fn capped(demand: &Resources, wanted: &Resources, amount: &Resources) -> Resourc
     cap
 }
 
-/// A slice of an agent, out of what is free, but not less than the framework's minimum. Bytes and other units stay
-/// whole, and what is too small to be cut goes along as it is.
+/// Returns one slice of an agent's free resources, but at least the framework's minimum. Only CPU
+/// is split fractionally, and a resource that is too small to split is included whole.
 fn part(total: &Resources, free: &Resources, minimum: &Resources) -> Resources {
     let part = |(name, amount): (&str, Milli)| {
         let unit = if name == "cpus" { 1 } else { 1_000 };
@@ -215,7 +227,7 @@ fn part(total: &Resources, free: &Resources, minimum: &Resources) -> Resources {
     slice
 }
 
-/// A slice's ports: the lowest that are free. The others stay for the next offer.
+/// Returns the lowest free ports for one slice, leaving the rest for other offers.
 fn some_ports(total: &Resources, free: &Resources) -> Ranges {
     let most = (total.ports().count() / SLICES).max(PORTS_MIN);
     free.ports().lowest(most)
@@ -228,7 +240,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slice_is_worth_what_its_framework_asks_for_at_least() {
+    fn a_slice_is_at_least_the_frameworks_minimum() {
         let resources = |text: &str| text.parse::<ResourceList>().unwrap().exact().unwrap();
         let (total, free) = (resources("cpus=16;gpus=8"), resources("cpus=3;gpus=8"));
         for (minimum, expected) in [

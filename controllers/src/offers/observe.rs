@@ -1,4 +1,4 @@
-//! Keeps the ledger as the world changes: tasks, agents, reservations, frameworks and pools.
+//! Updates the ledger when tasks, agents, reservations, frameworks or pools change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,15 +6,18 @@ use std::sync::Arc;
 use manifests::kinds::{AgentPhase, Scheduler};
 use manifests::resources::Resources;
 
-use super::{Allocator, Phase};
-use crate::effect::Write;
-use crate::ledger::{Payer, Place, is_within};
-use crate::model::{Agent, Framework, Held, Key, Name, Pool, Reservation, Task, Terms};
-use crate::world::{Delta, World};
+use super::{Allocator, OfferState};
+use crate::effect::QueuedWrite;
+use crate::ledger::{ChargeOwner, ChargeTarget, is_within};
+use crate::model::{
+    CachedAgent, CachedFramework, CachedPool, CachedReservation, CachedTask, ObjectKey, ObjectName,
+    OfferRequirements, ReservationHold,
+};
+use crate::object_cache::{ObjectCache, ObjectDelta};
 
-/// Where a task is bound.
-fn place(task: &Task) -> Option<Place> {
-    Some(Place {
+/// Returns the charge target of a bound task.
+fn place(task: &CachedTask) -> Option<ChargeTarget> {
+    Some(ChargeTarget {
         framework: task.framework.clone(),
         pool: task.pool.clone(),
         agent: task.agent.clone()?,
@@ -22,65 +25,77 @@ fn place(task: &Task) -> Option<Place> {
     })
 }
 
-/// What a task is charged, and where; `None` for one that holds nothing. Nobody takes the place of a
-/// task that is stopped only to run again: it would wait behind those that came later.
-fn burden(task: &Task) -> Option<(Place, Resources)> {
-    let place = place(task).filter(|_| task.is_active() || task.returns)?;
-    Some((place, task.taken().clone()))
+/// Returns a task's charge and its target, or `None` if it holds nothing. A task that restarts
+/// immediately keeps its charge; otherwise it would queue behind later tasks.
+fn task_charge(task: &CachedTask) -> Option<(ChargeTarget, Resources)> {
+    let place = place(task).filter(|_| task.is_active() || task.retries_now)?;
+    Some((place, task.charged_resources().clone()))
 }
 
 impl Allocator {
-    /// A task changed.
-    pub fn observe_task(&mut self, world: &World, delta: &Delta<Task>) -> Vec<Write> {
-        self.arrive(&delta.latest().key, delta.new.as_deref());
-        let uid = |task: &Arc<Task>| task.meta.uid.clone();
+    /// Handles a change of a task.
+    pub fn observe_task(
+        &mut self,
+        cache: &ObjectCache,
+        delta: &ObjectDelta<CachedTask>,
+    ) -> Vec<QueuedWrite> {
+        self.resolve_binding(&delta.latest().key, delta.new.as_deref());
+        let uid = |task: &Arc<CachedTask>| task.meta.uid.clone();
         let replaced = delta.old.as_ref().map(uid) != delta.new.as_ref().map(uid);
-        let before = delta.old.as_deref().and_then(burden);
-        let after = delta.new.as_deref().and_then(burden);
+        let before = delta.old.as_deref().and_then(task_charge);
+        let after = delta.new.as_deref().and_then(task_charge);
         let mut presumed = None;
         if replaced || before != after {
             if let (Some((place, amount)), Some(old)) = (&before, &delta.old) {
-                self.release(place, &Payer::Task(old.meta.uid.clone()), amount);
-                self.ledger.leave(&place.agent, &old.meta.uid);
+                self.release(place, &ChargeOwner::Task(old.meta.uid.clone()), amount);
+                self.ledger.remove_task(&place.agent, &old.meta.uid);
             }
             if let (Some((place, amount)), Some(new)) = (&after, &delta.new) {
-                self.charge(place, &Payer::Task(new.meta.uid.clone()), amount);
-                self.ledger.guest(&place.agent, new);
-                let unseen = self.book.launcher(&new.meta.uid).is_none();
-                if world.is_complete() && (replaced || before.is_none()) && unseen {
-                    presumed = self.book.presume(place, &new.meta.uid, amount);
+                self.charge(place, &ChargeOwner::Task(new.meta.uid.clone()), amount);
+                self.ledger.add_task(&place.agent, new);
+                let unseen = self.offers.launcher(&new.meta.uid).is_none();
+                if cache.is_complete() && (replaced || before.is_none()) && unseen {
+                    presumed = self
+                        .offers
+                        .attribute_early_task(place, &new.meta.uid, amount);
                 }
             }
         }
         if let Some(old) = delta.old.as_ref().filter(|_| replaced) {
-            self.book.bury(place(old).as_ref(), &old.meta.uid);
+            self.offers
+                .record_deleted_task(place(old).as_ref(), &old.meta.uid);
         }
         for task in delta.both() {
             self.changed
-                .extend(self.book.launcher(&task.meta.uid).cloned());
+                .extend(self.offers.launcher(&task.meta.uid).cloned());
         }
-        let write = presumed.and_then(|offer| self.recharge(world, &offer));
+        let write = presumed.and_then(|offer| self.recharge(cache, &offer));
         write.into_iter().collect()
     }
 
-    /// Reckons the accepted offers anew whose tasks have changed since the last step: each once, because one may have
-    /// launched thousands, and all of them count. Until then such an offer is charged beside its tasks.
-    pub fn reckon(&mut self, world: &World) -> Vec<Write> {
+    /// Recomputes the charges of accepted offers whose tasks changed since the last step. Batched,
+    /// because one offer may have launched thousands of tasks. Until then, the offer is charged in
+    /// addition to its tasks.
+    pub fn recharge_changed(&mut self, cache: &ObjectCache) -> Vec<QueuedWrite> {
         let changed = std::mem::take(&mut self.changed);
-        let writes = changed.iter().filter_map(|key| self.recharge(world, key));
+        let writes = changed.iter().filter_map(|key| self.recharge(cache, key));
         writes.collect()
     }
 
-    /// Reckons anew what an offer is charged for; a settled one is removed.
-    #[must_use = "the removal is asked for only once"]
-    pub(super) fn recharge(&mut self, world: &World, key: &Key) -> Option<Write> {
-        let (due, settled) = self.book.get(key)?.due(world);
+    /// Recomputes an offer's charge. Returns the write that deletes it if it has settled.
+    #[must_use = "the delete is issued only once"]
+    pub(super) fn recharge(&mut self, cache: &ObjectCache, key: &ObjectKey) -> Option<QueuedWrite> {
+        let (due, settled) = self.offers.get(key)?.due(cache);
         self.charge_offer(key, &due);
         if settled { self.finish(key) } else { None }
     }
 
-    /// An agent changed.
-    pub fn observe_agent(&mut self, world: &World, delta: &Delta<Agent>) -> Vec<Write> {
+    /// Handles a change of an agent.
+    pub fn observe_agent(
+        &mut self,
+        cache: &ObjectCache,
+        delta: &ObjectDelta<CachedAgent>,
+    ) -> Vec<QueuedWrite> {
         let Some(name) = delta
             .new
             .as_ref()
@@ -94,29 +109,30 @@ impl Allocator {
             .as_ref()
             .map(|a| a.allocatable.clone())
             .unwrap_or_default();
-        // What stands was sized for more than there is now, or tells of attributes or maintenance that have changed.
-        let told = delta.new.as_ref().map(|a| (&a.attributes, &a.maintenance));
+        // Outstanding offers are outdated if the agent shrank, or its attributes or maintenance
+        // windows changed.
+        let advertised = delta.new.as_ref().map(|a| (&a.attributes, &a.maintenance));
         let outdated = delta.old.as_ref().is_some_and(|before| {
             !total.contains(&before.allocatable)
-                || told != Some((&before.attributes, &before.maintenance))
+                || advertised != Some((&before.attributes, &before.maintenance))
         });
         self.ledger.resize(&name, total);
         self.reserve(delta);
-        self.reopen(world, &name);
+        self.reopen(cache, &name);
         if self.ledger.account(&name).is_open() && !outdated {
             return Vec::new();
         }
-        let here = self.book.on(&name).map(|entry| entry.key.clone());
+        let here = self.offers.on(&name).map(|entry| entry.key.clone());
         let here = here.collect();
-        self.doom(here)
+        self.rescind_all(here)
     }
 
-    /// What the agent holds for pools by its own word is held as by a reservation.
-    fn reserve(&mut self, delta: &Delta<Agent>) {
-        let held = |agent: &Option<Arc<Agent>>| -> BTreeMap<Key, Held> {
+    /// Records the agent's static reservations as holds in the ledger.
+    fn reserve(&mut self, delta: &ObjectDelta<CachedAgent>) {
+        let held = |agent: &Option<Arc<CachedAgent>>| -> BTreeMap<ObjectKey, ReservationHold> {
             let own = agent.iter().flat_map(|agent| {
-                let key = |pool: &Name| Key::new("", &format!("{}/{pool}", agent.name));
-                let held = |pool: &Name, resources: &Resources| Held {
+                let key = |pool: &ObjectName| ObjectKey::new("", &format!("{}/{pool}", agent.name));
+                let held = |pool: &ObjectName, resources: &Resources| ReservationHold {
                     pool: pool.clone(),
                     resources: resources.clone(),
                     exclusive: false,
@@ -139,20 +155,24 @@ impl Allocator {
     }
 
     /// Opens or closes an agent for new offers.
-    pub(super) fn reopen(&mut self, world: &World, agent: &Name) {
-        let fit = world.agents.get(agent).is_some_and(|agent| {
-            let ready = agent.phase == AgentPhase::Ready && !agent.is_pressed();
+    pub(super) fn reopen(&mut self, cache: &ObjectCache, agent: &ObjectName) {
+        let fit = cache.agents.get(agent).is_some_and(|agent| {
+            let ready = agent.phase == AgentPhase::Ready && !agent.has_disk_pressure();
             ready && !agent.unschedulable && !agent.meta.deleting
         });
         let inherited = self
-            .book
+            .offers
             .on(agent)
             .any(|entry| !entry.ours && entry.may_be_accepted());
         self.ledger.open(agent, fit && !inherited);
     }
 
-    /// A reservation changed.
-    pub fn observe_reservation(&mut self, world: &World, delta: &Delta<Reservation>) -> Vec<Write> {
+    /// Handles a change of a reservation.
+    pub fn observe_reservation(
+        &mut self,
+        cache: &ObjectCache,
+        delta: &ObjectDelta<CachedReservation>,
+    ) -> Vec<QueuedWrite> {
         let Some(key) = delta
             .new
             .as_ref()
@@ -161,7 +181,7 @@ impl Allocator {
         else {
             return Vec::new();
         };
-        let agents = |r: &Option<Arc<Reservation>>| -> BTreeSet<Name> {
+        let agents = |r: &Option<Arc<CachedReservation>>| -> BTreeSet<ObjectName> {
             r.iter()
                 .flat_map(|r| &r.status.agents)
                 .map(|a| a.as_str().into())
@@ -173,15 +193,15 @@ impl Allocator {
         }
         if let Some(reservation) = &delta.new {
             for agent in &after {
-                let held = world.held(reservation, agent);
+                let held = cache.held(reservation, agent);
                 self.ledger.hold(agent, &key, Some(held));
             }
         }
-        // What is cut out of another reservation, that one does not hold.
+        // A parent reservation does not hold the part that a nested one takes.
         let from = delta.both().filter_map(|part| part.from.as_ref());
-        for outer in from.filter_map(|from| world.reservations.get(from)) {
+        for outer in from.filter_map(|from| cache.reservations.get(from)) {
             for agent in before.union(&after).filter(|agent| outer.is_on(agent)) {
-                let held = world.held(outer, agent);
+                let held = cache.held(outer, agent);
                 self.ledger.hold(agent, &outer.key, Some(held));
             }
         }
@@ -191,7 +211,7 @@ impl Allocator {
         let exclusive = delta.new.as_ref().filter(|r| r.exclusive);
         let touched = before.union(&after);
         let unwanted = touched
-            .flat_map(|agent| self.book.on(agent))
+            .flat_map(|agent| self.offers.on(agent))
             .filter(|entry| {
                 let here = after.contains(&entry.place.agent);
                 if entry.place.source.as_ref() == Some(&key) {
@@ -200,29 +220,29 @@ impl Allocator {
                 here && exclusive.is_some_and(|r| !is_within(&entry.pool, &r.pool))
             });
         let unwanted = unwanted.map(|entry| entry.key.clone()).collect();
-        self.doom(unwanted)
+        self.rescind_all(unwanted)
     }
 
-    /// A framework changed.
-    pub fn observe_framework(&mut self, delta: &Delta<Framework>) -> Vec<Write> {
+    /// Handles a change of a framework.
+    pub fn observe_framework(&mut self, delta: &ObjectDelta<CachedFramework>) -> Vec<QueuedWrite> {
         let key = &delta.latest().key;
         let (old, new) = (delta.old.as_deref(), delta.new.as_deref());
         self.shares
-            .settle(key, new.map(|framework| &framework.pool));
+            .set_default_pool(key, new.map(|framework| &framework.pool));
         if new.is_some_and(|framework| framework.scheduler == Scheduler::External) {
             self.externals.insert(key.clone());
         } else {
             self.externals.remove(key);
         }
-        if self.externals.contains(key) && new.is_some_and(|new| new.appetite.terms.shared) {
+        if self.externals.contains(key) && new.is_some_and(|new| new.demand.terms.shared) {
             self.sharers.insert(key.clone());
         } else {
             self.sharers.remove(key);
         }
         self.freed = true;
-        if asks_anew(old, new) {
+        if should_revive(old, new) {
             self.filters.revive(key);
-            self.guests.revive(key);
+            self.external_state.revive(key);
         }
         let Some(old) = old else {
             return Vec::new();
@@ -231,45 +251,47 @@ impl Allocator {
         if same && new.is_some_and(|new| new.open_pools().eq(old.open_pools())) {
             return Vec::new();
         }
-        let unwanted = self.book.of(key).filter(|entry| {
+        let unwanted = self.offers.of(key).filter(|entry| {
             let kept = new.is_some_and(|new| {
                 let open = new.open_pools().any(|pool| *pool == entry.pool);
-                // A framework of Mesos that wants no more may still accept what it has: Flink suppresses first.
-                let standing = new.speaks_mesos
-                    && new.listens()
+                // A Mesos framework that suppresses offers may still accept the outstanding ones.
+                // Flink does this.
+                let standing = new.is_mesos
+                    && new.can_receive_offers()
                     && new.all_pools().any(|pool| *pool == entry.pool);
                 same && (open || standing)
             });
             !kept
         });
-        let mut unwanted: Vec<Key> = unwanted.map(|entry| entry.key.clone()).collect();
-        if old.appetite.terms.shared {
+        let mut unwanted: Vec<ObjectKey> = unwanted.map(|entry| entry.key.clone()).collect();
+        if old.demand.terms.shared {
             unwanted.extend(self.shared_with(key));
         }
-        self.doom(unwanted)
+        self.rescind_all(unwanted)
     }
 
-    /// Namespaces may use other pools than before: offers in pools that are closed to them are withdrawn.
-    pub fn observe_pool_access(&mut self, world: &World) -> Vec<Write> {
-        self.guests.revive_all();
+    /// Handles a change of pool access: rescinds offers in pools that their namespace may no longer
+    /// use.
+    pub fn observe_pool_access(&mut self, cache: &ObjectCache) -> Vec<QueuedWrite> {
+        self.external_state.revive_all();
         self.freed = true;
-        let denied = self.book.iter().filter(|entry| {
-            let denied = world.pool_denied(&entry.key.namespace, &entry.pool);
+        let denied = self.offers.iter().filter(|entry| {
+            let denied = cache.pool_denied(&entry.key.namespace, &entry.pool);
             denied.is_some()
         });
         let denied = denied.map(|entry| entry.key.clone()).collect();
-        self.doom(denied)
+        self.rescind_all(denied)
     }
 
-    /// A pool changed.
-    pub fn observe_pool(&mut self, delta: &Delta<Pool>) -> Vec<Write> {
+    /// Handles a change of a pool.
+    pub fn observe_pool(&mut self, delta: &ObjectDelta<CachedPool>) -> Vec<QueuedWrite> {
         let pool = delta.latest();
-        self.shares.establish(&pool.name, delta.new.as_ref());
-        self.guests.revive_all();
+        self.shares.set_pool(&pool.name, delta.new.as_ref());
+        self.external_state.revive_all();
         self.freed = true;
-        let limits = |p: &Option<Arc<Pool>>| p.as_ref().map(|p| p.limits.clone());
+        let limits = |p: &Option<Arc<CachedPool>>| p.as_ref().map(|p| p.limits.clone());
         let limited = limits(&delta.old) != limits(&delta.new);
-        let promised = |p: &Option<Arc<Pool>>| {
+        let promised = |p: &Option<Arc<CachedPool>>| {
             let guarantees = p.as_ref().map(|p| p.guarantees.clone());
             guarantees.unwrap_or_default()
         };
@@ -279,28 +301,29 @@ impl Allocator {
         if !limited && !owed && !weighed {
             return Vec::new();
         }
-        let unwanted = self.book.iter().filter(|entry| {
+        let unwanted = self.offers.iter().filter(|entry| {
             let own = is_within(&entry.pool, &pool.name);
-            // What others are offered may be in the way of a new promise. A new weight changes every share.
-            entry.phase == Phase::Open && (limited && own || owed && !own || weighed)
+            // Offers to other pools may block a raised guarantee. A new weight changes every share.
+            entry.phase == OfferState::Open && (limited && own || owed && !own || weighed)
         });
         let unwanted = unwanted.map(|entry| entry.key.clone()).collect();
-        self.doom(unwanted)
+        self.rescind_all(unwanted)
     }
 }
 
-/// What an offer was made by. When any of it changes, it is made anew.
-fn terms(of: &Framework) -> (Scheduler, Option<u64>, &Terms) {
-    (of.scheduler, of.offer_timeout_ms, &of.appetite.terms)
+/// Returns the settings that an offer depends on. If any changes, the framework's offers are
+/// rescinded.
+fn terms(of: &CachedFramework) -> (Scheduler, Option<u64>, &OfferRequirements) {
+    (of.scheduler, of.offer_timeout_ms, &of.demand.terms)
 }
 
-/// Whether what was declined may be offered again: the framework wants more than before, or another program
-/// listens, which has declined nothing yet.
-fn asks_anew(old: Option<&Framework>, new: Option<&Framework>) -> bool {
+/// Whether to clear the framework's filters: it widened its demand, or a new scheduler connected
+/// that has not declined anything yet.
+fn should_revive(old: Option<&CachedFramework>, new: Option<&CachedFramework>) -> bool {
     let Some((old, new)) = old.zip(new) else {
         return true;
     };
     (old.scheduler, old.offer_timeout_ms) != (new.scheduler, new.offer_timeout_ms)
         || old.stream() != new.stream()
-        || new.appetite.asks_more_than(&old.appetite)
+        || new.demand.is_wider_than(&old.demand)
 }

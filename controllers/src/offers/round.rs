@@ -1,8 +1,9 @@
-//! `Round`: progressive filling. Whoever has the least for its weight is given one unit (a task, a
-//! gang, a slice of an agent), again and again, until nobody can be given anything.
+//! `AllocationRound`: progressive filling. The framework with the smallest weighted share gets one
+//! unit (a task, a gang or a slice of an agent), repeatedly, until nothing more can be allocated.
 //!
-//! A round costs what it gives away, not what there is: frameworks and classes of tasks that found nothing rest, and
-//! come back when room appears, for those agents alone.
+//! The cost of a round depends on what it allocates, not on the cluster size. Frameworks and task
+//! classes that found nothing are skipped until capacity is freed, and then recheck only those
+//! agents.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,54 +11,54 @@ use std::sync::Arc;
 use manifests::kinds::Scheduler;
 
 use super::Allocator;
-use crate::effect::Write;
-use crate::ledger::{Place, Source};
-use crate::model::{Framework, Key, Name, Task};
-use crate::preempt::Promise;
-use crate::queue::{Queue, Unit};
-use crate::world::World;
+use crate::effect::QueuedWrite;
+use crate::ledger::{ChargeTarget, ResourceSource};
+use crate::model::{CachedFramework, CachedTask, ObjectKey, ObjectName};
+use crate::object_cache::ObjectCache;
+use crate::preempt::ReadyNomination;
+use crate::queue::{SchedulingQueue, SchedulingUnit};
 
-/// Tasks placed in one round: enough for a full transaction, little enough that the first of them
-/// is not kept waiting for the last.
+/// Maximum tasks placed per round: enough to fill a transaction, but few enough that the first is
+/// not delayed by the last.
 const TASKS_MAX: usize = 512;
 
-/// Tasks on their way to an agent at once. Beyond it rounds wait: the log is the bottleneck then.
-const FLIGHTS_MAX: usize = 4_096;
+/// Maximum pending bindings. Beyond this the Raft log is the bottleneck, and rounds place no tasks.
+const PENDING_BINDINGS_MAX: usize = 4_096;
 
-/// One round, and what it decides.
-pub(super) struct Round<'a> {
-    pub(super) world: &'a World,
-    pub(super) queue: &'a mut Queue,
+/// The state and results of one allocation round.
+pub(super) struct AllocationRound<'a> {
+    pub(super) cache: &'a ObjectCache,
+    pub(super) queue: &'a mut SchedulingQueue,
     pub(super) allocator: &'a mut Allocator,
     pub(super) now_ms: u64,
-    /// Tasks that may still be placed.
+    /// Number of tasks that may still be placed.
     budget: usize,
-    /// The offers that may still grow: one for each framework, pool, agent and source.
-    pub(super) drafts: BTreeMap<Place, Key>,
-    /// All offers of the round, in the order they were begun.
-    pub(super) order: Vec<Key>,
+    /// The draft offers: one for each framework, pool, agent and source.
+    pub(super) drafts: BTreeMap<ChargeTarget, ObjectKey>,
+    /// All offers of the round, in creation order.
+    pub(super) order: Vec<ObjectKey>,
     /// Bindings of built-in frameworks.
-    pub(super) writes: Vec<Write>,
-    /// The agent of which each external framework was given something last, by pool. Those before it had nothing
-    /// more for it, and room only shrinks within a round.
-    pub(super) reached: BTreeMap<(Key, Name), Name>,
-    /// External frameworks take part.
-    pub(super) invited: bool,
-    /// Agents on which room appeared after a state of the ledger; `None`: too many to name.
-    pub(super) news: BTreeMap<u64, Option<BTreeSet<Name>>>,
+    pub(super) writes: Vec<QueuedWrite>,
+    /// The last agent granted to each external framework and pool. Earlier agents can be skipped,
+    /// because free capacity only shrinks within a round.
+    pub(super) reached: BTreeMap<(ObjectKey, ObjectName), ObjectName>,
+    /// Whether any external framework takes part in the round.
+    pub(super) has_externals: bool,
+    /// Cache of `Ledger::freed_since` by stamp. `None` if the journal overflowed.
+    pub(super) freed_by_stamp: BTreeMap<u64, Option<BTreeSet<ObjectName>>>,
 }
 
-/// An external framework that wants something for one of its pools.
+/// An external framework that wants offers for one of its pools.
 #[derive(Clone, Debug)]
-pub(super) struct Contender {
-    pub(super) framework: Arc<Framework>,
-    pub(super) pool: Name,
+pub(super) struct OfferRecipient {
+    pub(super) framework: Arc<CachedFramework>,
+    pub(super) pool: ObjectName,
 }
 
-impl Contender {
-    /// What it takes from there is charged to its pool.
-    pub(super) fn place(&self, agent: &Name, source: Source) -> Place {
-        Place {
+impl OfferRecipient {
+    /// Returns the charge target for resources from this agent and source.
+    pub(super) fn place(&self, agent: &ObjectName, source: ResourceSource) -> ChargeTarget {
+        ChargeTarget {
             framework: self.framework.key.clone(),
             pool: Some(self.pool.clone()),
             agent: agent.clone(),
@@ -65,35 +66,38 @@ impl Contender {
         }
     }
 
-    /// Its name and pool.
-    pub(super) fn seat(&self) -> (Key, Name) {
+    /// Returns the framework's key and the pool.
+    pub(super) fn client_key(&self) -> (ObjectKey, ObjectName) {
         (self.framework.key.clone(), self.pool.clone())
     }
 }
 
 impl Allocator {
-    /// Binds tasks and makes offers; returns the writes that publish both.
+    /// Runs one round. Returns the writes that bind tasks and create offers.
     pub fn round(
         &mut self,
-        world: &World,
-        queue: &mut Queue,
-        ripe: &[Promise],
+        cache: &ObjectCache,
+        queue: &mut SchedulingQueue,
+        ripe: &[ReadyNomination],
         now_ms: u64,
-    ) -> Vec<Write> {
+    ) -> Vec<QueuedWrite> {
         self.shares.resize(self.ledger.total());
-        queue.measure(self.ledger.total());
-        // More room in all may leave enough for those who were promised some, whichever agent has it.
-        if self.freed || self.shares.owes() && !self.free.contains(self.ledger.free()) {
-            queue.stir(false);
-            self.guests.relent();
+        queue.set_total(self.ledger.total());
+        // More free capacity on any agent may satisfy the guarantees that blocked other pools.
+        if self.freed
+            || self.shares.has_unmet_guarantees() && !self.free.contains(self.ledger.free())
+        {
+            queue.unblock(false);
+            self.external_state.retry_withheld();
         }
-        if self.stirred < self.ledger.stamp() {
-            queue.stir(true);
+        if self.last_stamp < self.ledger.stamp() {
+            queue.unblock(true);
         }
         self.dirty = false;
-        let budget = TASKS_MAX.min(FLIGHTS_MAX.saturating_sub(self.flights.len()));
-        let mut round = Round {
-            world,
+        let budget =
+            TASKS_MAX.min(PENDING_BINDINGS_MAX.saturating_sub(self.pending_bindings.len()));
+        let mut round = AllocationRound {
+            cache,
             queue,
             allocator: self,
             now_ms,
@@ -102,56 +106,59 @@ impl Allocator {
             order: Vec::new(),
             writes: Vec::new(),
             reached: BTreeMap::new(),
-            invited: false,
-            news: BTreeMap::new(),
+            has_externals: false,
+            freed_by_stamp: BTreeMap::new(),
         };
-        for promise in ripe {
-            round.keep(promise);
+        for nomination in ripe {
+            round.place_nominated(nomination);
         }
-        round.serve_contested();
+        round.serve_starved();
         round.fill();
-        round.see_off();
-        let Round {
+        round.back_off_if_no_offers();
+        let AllocationRound {
             order, mut writes, ..
         } = round;
-        // What was tried and taken back in the round gives nobody room.
+        // Charges that were tried and rolled back during the round free no capacity.
         self.freed = false;
-        self.stirred = self.ledger.stamp();
+        self.last_stamp = self.ledger.stamp();
         self.free.clone_from(self.ledger.free());
         writes.extend(
             order
                 .iter()
-                .filter_map(|key| self.publish(world, key, now_ms)),
+                .filter_map(|key| self.publish(cache, key, now_ms)),
         );
         writes
     }
 }
 
-impl Round<'_> {
-    /// Fills until nobody can be given anything.
+impl AllocationRound<'_> {
+    /// Allocates in DRF order until nothing more fits.
     fn fill(&mut self) {
-        let waiting: Vec<Key> = self.queue.contenders().cloned().collect();
+        let waiting: Vec<ObjectKey> = self.queue.active_frameworks().cloned().collect();
         let mut builtin = 0_usize;
         for key in &waiting {
             if let Some((_, pool)) = self.builtin(key) {
-                self.allocator.shares.seat(key, &pool);
+                self.allocator.shares.activate(key, &pool);
                 builtin += 1;
             } else {
-                // Somebody else places its tasks, or nobody does. A change of frameworks or pools brings it back.
-                self.queue.dismiss(key);
+                // The built-in scheduler cannot serve this framework. A framework or pool change
+                // requeues it.
+                self.queue.deactivate(key);
             }
         }
-        self.invite();
+        self.activate_externals();
         while let Some((key, pool)) = self.allocator.shares.next() {
-            let framework = self.world.frameworks.get(&key);
-            // It may have left the pool since it took its seat.
+            let framework = self.cache.frameworks.get(&key);
+            // The framework may have left the pool since it was activated.
             let framework = framework.filter(|of| of.open_pools().any(|open| *open == pool));
-            let framework = framework.filter(|of| self.world.usable_pool(of, &pool).is_some());
-            // Nor may one be given anything that kept its seat in an earlier round, and must wait by now.
-            let framework = framework.filter(|of| self.may_ask(of));
+            let framework = framework.filter(|of| self.cache.usable_pool(of, &pool).is_some());
+            // It may also still be active from an earlier round, but now be in backoff or
+            // terminating.
+            let framework = framework.filter(|of| self.is_eligible(of));
             let framework = framework.cloned();
             let given = match framework {
-                // Those who come later have their turn in the next round. Now they would take what this one wants.
+                // The task budget is used up. Stop the round, or later frameworks would take what
+                // this one needs.
                 Some(framework)
                     if framework.scheduler == Scheduler::Builtin && self.budget == 0 =>
                 {
@@ -163,15 +170,17 @@ impl Round<'_> {
                     builtin -= usize::from(!given && builtin > 0);
                     given
                 }
-                Some(_) if builtin == 0 && self.allocator.guests.roomy.is_empty() => break,
+                Some(_) if builtin == 0 && self.allocator.external_state.offerable.is_empty() => {
+                    break;
+                }
                 Some(framework) => {
                     let pool = pool.clone();
-                    self.grant(&Contender { framework, pool }, builtin > 0)
+                    self.grant(&OfferRecipient { framework, pool }, builtin > 0)
                 }
                 None => false,
             };
             if !given {
-                self.allocator.shares.unseat(&key, &pool);
+                self.allocator.shares.deactivate(&key, &pool);
             }
         }
         if self.budget == 0 {
@@ -179,37 +188,38 @@ impl Round<'_> {
         }
     }
 
-    /// The round ended before all of these had found out whether there is more for them.
-    fn clear(&mut self, waiting: &[Key]) {
+    /// Deactivates the built-in frameworks after a round that ended early.
+    fn clear(&mut self, waiting: &[ObjectKey]) {
         for key in waiting {
             if let Some((_, pool)) = self.builtin(key) {
-                self.allocator.shares.unseat(key, &pool);
+                self.allocator.shares.deactivate(key, &pool);
             }
         }
     }
 
-    /// False for frameworks that are going, or whose offers the server refused just now.
-    fn may_ask(&self, framework: &Framework) -> bool {
-        !framework.meta.deleting && !self.allocator.resting.contains_key(&framework.key)
+    /// False if the framework is terminating, or in backoff after a rejected offer.
+    fn is_eligible(&self, framework: &CachedFramework) -> bool {
+        !framework.meta.deleting && !self.allocator.backoff_until.contains_key(&framework.key)
     }
 
-    /// The framework, if Stoa schedules its tasks and may do so now, and the pool in which it takes its turn.
-    fn builtin(&self, key: &Key) -> Option<(Arc<Framework>, Name)> {
-        let framework = self.world.frameworks.get(key)?;
-        let pool = self.world.home_pool(framework)?;
+    /// Returns the framework and its scheduling pool, if the built-in scheduler may serve it now.
+    fn builtin(&self, key: &ObjectKey) -> Option<(Arc<CachedFramework>, ObjectName)> {
+        let framework = self.cache.frameworks.get(key)?;
+        let pool = self.cache.scheduling_pool(framework)?;
         let serves = framework.scheduler == Scheduler::Builtin && !framework.meta.deleting;
         serves.then(|| (Arc::clone(framework), pool.name.clone()))
     }
 
-    /// Places the next unit of a built-in framework, whoever's turn it is.
-    pub(super) fn serve(&mut self, key: &Key) {
+    /// Places the next unit of a built-in framework, regardless of DRF order.
+    pub(super) fn serve(&mut self, key: &ObjectKey) {
         if let Some((framework, _)) = self.builtin(key) {
             self.give_tasks(&framework);
         }
     }
 
-    /// Places the next unit of a built-in framework. False: none fits, or the round is full.
-    fn give_tasks(&mut self, to: &Framework) -> bool {
+    /// Places the next unit of a built-in framework. Returns false if none fits or the round's
+    /// budget is used up.
+    fn give_tasks(&mut self, to: &CachedFramework) -> bool {
         if self.budget == 0 {
             self.allocator.dirty = true;
             return false;
@@ -219,28 +229,29 @@ impl Round<'_> {
         placed > 0
     }
 
-    /// The victims of a preemption are gone: the unit for which they were stopped has the room before anybody else.
-    fn keep(&mut self, promise: &Promise) {
-        let Some((framework, _)) = self.builtin(&promise.framework) else {
+    /// Places a unit whose preemption victims have terminated, before anything else can take the
+    /// capacity.
+    fn place_nominated(&mut self, nomination: &ReadyNomination) {
+        let Some((framework, _)) = self.builtin(&nomination.framework) else {
             return;
         };
-        let waits = |task: &Arc<Task>| {
+        let waits = |task: &Arc<CachedTask>| {
             let now = self
-                .world
+                .cache
                 .tasks
                 .get(&task.key)
                 .filter(|now| now.is_waiting());
-            now.filter(|now| self.allocator.flights.get(&now.key).is_none())
+            now.filter(|now| self.allocator.pending_bindings.get(&now.key).is_none())
                 .cloned()
         };
-        // All of them, or the room is another than what they need by now.
-        let tasks: Option<Vec<Arc<Task>>> = promise.unit.tasks.iter().map(waits).collect();
+        // All tasks must still be pending, or the freed capacity no longer matches the request.
+        let tasks: Option<Vec<Arc<CachedTask>>> = nomination.unit.tasks.iter().map(waits).collect();
         if let Some(tasks) = tasks {
-            let unit = Unit {
+            let unit = SchedulingUnit {
                 tasks,
-                ..promise.unit.clone()
+                ..nomination.unit.clone()
             };
-            self.place_on(&framework, &unit, promise.agents.clone());
+            self.place_on(&framework, &unit, nomination.agents.clone());
         }
     }
 }

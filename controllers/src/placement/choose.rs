@@ -1,5 +1,5 @@
-//! The best agent for what is asked. The ledger has the open agents in the order in which they are wanted, so the
-//! first that can take it is the best, unless something speaks for a later one.
+//! Chooses the best agent for a request. The ledger keeps the open agents ordered by load, so the
+//! first that fits is the best, unless a soft preference favours a later one.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -7,123 +7,127 @@ use std::collections::BTreeSet;
 use manifests::kinds::{ConstraintOperator, Strategy};
 use manifests::resources::Ratio;
 
-use super::taste::{dislike, least_dislike};
-use super::{Ask, judge};
-use crate::ledger::{Ledger, Source, lineage};
-use crate::model::Name;
+use super::scoring::{min_penalty, penalty};
+use super::{PlacementRequest, check_fit};
+use crate::ledger::{Ledger, ResourceSource, lineage};
+use crate::model::ObjectName;
+use crate::object_cache::ObjectCache;
 use crate::select::required;
-use crate::world::World;
 
-/// Of a large cluster, so many agents with room are compared where a task prefers some. The rest is not worth the time.
+/// Maximum number of fitting agents to score for a task with preferences, to bound the cost in
+/// large clusters.
 const COMPARED_MAX: usize = 256;
 
-/// Of agents that nothing speaks against, so many are compared. In clusters of machines alike the first is the best; of
-/// different ones a task should not take the last cpus of the machine with most memory.
-const LIKED_MAX: usize = 16;
+/// Maximum number of agents with the minimum penalty to compare. In a homogeneous cluster the first
+/// is the best. In a mixed one, a task should not take the last CPUs of the agent with the most
+/// memory.
+const BEST_SCORED_MAX: usize = 16;
 
-/// An agent that can take it.
+/// An agent on which the request fits, with its score.
 #[derive(Debug)]
-struct Found {
-    agent: Name,
-    source: Source,
-    dislike: i64,
-    /// With what is asked for.
+struct ScoredAgent {
+    agent: ObjectName,
+    source: ResourceSource,
+    penalty: i64,
+    /// The load including the request.
     load: Ratio,
 }
 
-/// Looks for the best agent.
+/// The state of a search for the best agent.
 #[derive(Debug)]
-struct Search<'a> {
-    world: &'a World,
+struct AgentSearch<'a> {
+    cache: &'a ObjectCache,
     ledger: &'a Ledger,
-    ask: &'a Ask<'a>,
+    request: &'a PlacementRequest<'a>,
     now_ms: u64,
-    /// No agent has less against it.
-    least: i64,
-    /// Only places in reservations count now: what the pool has there is used first.
+    /// Lower bound on the penalty of any agent.
+    min_penalty: i64,
+    /// Accept only placements inside the pool's reservations, which are tried first.
     held_only: bool,
     compared: usize,
-    /// Of those, agents that nothing speaks against.
-    liked: usize,
-    best: Option<Found>,
+    /// Number of compared agents that have the minimum penalty.
+    best_scored: usize,
+    best: Option<ScoredAgent>,
 }
 
-/// The best agent that can take it: one where the pool has a reservation to use up, then the one with least against it,
-/// then the one that is left least loaded, or most loaded where the pool packs, and the first by name.
+/// Returns the best agent and source for the request. Order of preference: an unused reservation of
+/// the pool, lowest penalty, lowest resulting load (highest if the pool packs), name.
 ///
-/// `among`: only these, on which room appeared. For tasks that mind who else is where it does not count: one that ends
-/// may make another agent fit for them.
+/// `among` restricts the search to agents that have freed capacity. It is ignored for tasks with
+/// inter-task affinity, since a task that ends on one agent may make another eligible.
 #[must_use]
 pub fn choose(
-    world: &World,
+    cache: &ObjectCache,
     ledger: &Ledger,
-    ask: &Ask<'_>,
-    among: Option<&BTreeSet<Name>>,
+    request: &PlacementRequest<'_>,
+    among: Option<&BTreeSet<ObjectName>>,
     now_ms: u64,
-) -> Option<(Name, Source)> {
-    let mut search = Search {
-        world,
+) -> Option<(ObjectName, ResourceSource)> {
+    let mut search = AgentSearch {
+        cache,
         ledger,
-        ask,
+        request,
         now_ms,
-        least: least_dislike(world, ledger, ask),
+        min_penalty: min_penalty(cache, ledger, request),
         held_only: false,
         compared: 0,
-        liked: 0,
+        best_scored: 0,
         best: None,
     };
-    let mut shapes = ask.shapes.iter();
-    let minds = shapes.any(|shape| ledger.consult(world, shape, |_| ()).is_some());
+    let mut shapes = request.shapes.iter();
+    let minds = shapes.any(|shape| ledger.with_topology_counts(cache, shape, |_| ()).is_some());
     let among = among.filter(|_| !minds);
-    if let Some(named) = named(ask) {
-        let open = |name: &&Name| among.is_none_or(|among| among.contains(*name));
+    if let Some(named) = named(request) {
+        let open = |name: &&ObjectName| among.is_none_or(|among| among.contains(*name));
         named
             .iter()
             .filter(open)
-            .for_each(|name| _ = search.look(name));
+            .for_each(|name| _ = search.consider(name));
     } else if let Some(among) = among {
-        among.iter().for_each(|name| _ = search.look(name));
+        among.iter().for_each(|name| _ = search.consider(name));
     } else {
         search.walk();
     }
     search.best.map(|found| (found.agent, found.source))
 }
 
-/// The agents that are asked for by name; `None`: any.
-fn named(ask: &Ask<'_>) -> Option<BTreeSet<Name>> {
-    if let Some(pin) = ask.pin {
+/// Returns the agents that the request selects by name, or `None` if it allows any.
+fn named(request: &PlacementRequest<'_>) -> Option<BTreeSet<ObjectName>> {
+    if let Some(pin) = request.pin {
         return Some(BTreeSet::from([pin.clone()]));
     }
-    let mut constraints = ask.constraints();
+    let mut constraints = request.constraints();
     let by_name =
         constraints.find(|one| one.attribute == "agent" && one.operator == ConstraintOperator::In);
     if let Some(one) = by_name {
         return Some(one.values.iter().map(|name| name.as_str().into()).collect());
     }
-    let wishes = ask
+    let rules = request
         .shapes
         .iter()
-        .filter_map(|shape| shape.wishes.as_deref());
-    let terms = wishes.filter_map(required).next()?;
-    // As DaemonSets ask for their machine.
+        .filter_map(|shape| shape.rules.as_deref());
+    let terms = rules.filter_map(required).next()?;
+    // DaemonSets select their node this way.
     let mut names = BTreeSet::new();
     for term in terms {
         let mut fields = term.match_fields.iter().flatten();
         let field = fields.find(|one| one.key == "metadata.name" && one.operator == "In")?;
         let values = field.values.iter().flatten();
-        names.extend(values.map(|name| Name::from(name.as_str())));
+        names.extend(values.map(|name| ObjectName::from(name.as_str())));
     }
     Some(names)
 }
 
-impl Search<'_> {
-    /// Looks at agents in the order in which they are wanted, until nothing can be better.
+impl AgentSearch<'_> {
+    /// Visits agents in order of preference until no later one can be better.
     fn walk(&mut self) {
-        let (ledger, ask) = (self.ledger, self.ask);
-        let spread = ask.strategy == Strategy::Spread;
+        let (ledger, request) = (self.ledger, self.request);
+        let spread = request.strategy == Strategy::Spread;
         self.held_only = true;
-        for pool in lineage(ask.pool) {
-            _ = ledger.lenders(pool, spread).any(|agent| self.look(agent));
+        for pool in lineage(request.pool) {
+            _ = ledger
+                .reserved_agents(pool, spread)
+                .any(|agent| self.consider(agent));
         }
         if self.best.is_some() {
             return;
@@ -131,31 +135,31 @@ impl Search<'_> {
         self.held_only = false;
         if spread {
             let levels = ledger.levels();
-            let mut levels = levels.filter(|level| level.may_hold(ask.resources));
+            let mut levels = levels.filter(|level| level.may_hold(request.resources));
             _ = levels.any(|level| {
                 let mut agents = level.rising();
-                agents.any(|(load, agent)| self.is_settled(*load) || self.look(agent))
+                agents.any(|(load, agent)| self.is_settled(*load) || self.consider(agent))
             });
         } else {
             let levels = ledger.levels().rev();
-            let mut levels = levels.filter(|level| level.may_hold(ask.resources));
-            _ = levels.any(|level| level.falling().any(|(_, agent)| self.look(agent)));
+            let mut levels = levels.filter(|level| level.may_hold(request.resources));
+            _ = levels.any(|level| level.falling().any(|(_, agent)| self.consider(agent)));
         }
     }
 
-    /// True if no agent that is as loaded as this before the task comes can be better.
+    /// Whether no agent whose current load is `load` or more can beat the best so far.
     fn is_settled(&self, load: Ratio) -> bool {
         let best = self.best.as_ref();
-        best.is_some_and(|best| best.dislike <= self.least && best.load < load)
+        best.is_some_and(|best| best.penalty <= self.min_penalty && best.load < load)
     }
 
-    /// Looks at one agent. Returns true when enough were compared.
-    fn look(&mut self, name: &Name) -> bool {
-        let (agent, account) = (self.world.agents.get(name), self.ledger.get(name));
+    /// Scores one agent. Returns true once enough agents were compared.
+    fn consider(&mut self, name: &ObjectName) -> bool {
+        let (agent, account) = (self.cache.agents.get(name), self.ledger.get(name));
         let Some((agent, account)) = agent.zip(account) else {
             return false;
         };
-        let Ok(source) = judge(self.world, agent, account, self.ask, self.now_ms) else {
+        let Ok(source) = check_fit(self.cache, agent, account, self.request, self.now_ms) else {
             return false;
         };
         if self.held_only && source.is_none() {
@@ -163,18 +167,18 @@ impl Search<'_> {
         }
         let load = match source {
             Some(_) => account.load(),
-            None => account.load_with(self.ask.resources),
+            None => account.load_with(self.request.resources),
         };
-        let found = Found {
+        let found = ScoredAgent {
             agent: name.clone(),
             source,
-            dislike: dislike(self.world, agent, account, self.ask),
+            penalty: penalty(self.cache, agent, account, self.request),
             load,
         };
         self.compared += 1;
-        self.liked += usize::from(found.dislike <= self.least);
-        let enough = self.liked >= LIKED_MAX || self.compared >= COMPARED_MAX;
-        let strategy = self.ask.strategy;
+        self.best_scored += usize::from(found.penalty <= self.min_penalty);
+        let enough = self.best_scored >= BEST_SCORED_MAX || self.compared >= COMPARED_MAX;
+        let strategy = self.request.strategy;
         let best = self.best.as_ref();
         if best.is_none_or(|best| found.compare(best, strategy) == Ordering::Less) {
             self.best = Some(found);
@@ -183,10 +187,10 @@ impl Search<'_> {
     }
 }
 
-impl Found {
-    /// The better one is less.
+impl ScoredAgent {
+    /// Orders the better agent first.
     fn compare(&self, other: &Self, strategy: Strategy) -> Ordering {
-        let rank = |found: &Self| (found.source.is_none(), found.dislike);
+        let rank = |found: &Self| (found.source.is_none(), found.penalty);
         let load = match strategy {
             Strategy::Spread => self.load.cmp(&other.load),
             Strategy::Pack => other.load.cmp(&self.load),

@@ -1,4 +1,4 @@
-//! The agent that is chosen is the one that a look at all of them would find, and each wish has its say.
+//! Checks that `choose` matches an exhaustive search, and that every placement rule takes effect.
 
 use manifests::resources::ResourceList;
 use proptest::collection::vec;
@@ -6,25 +6,25 @@ use proptest::prelude::{ProptestConfig, prop_assert_eq, proptest};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::ledger::{Ledger, Payer};
-use crate::model::Held;
-use crate::world::{Seen, Watched};
+use crate::ledger::{ChargeOwner, Ledger};
+use crate::model::ReservationHold;
+use crate::object_cache::{ListWatchEvent, WatchedEvent};
 
-/// One change of the books: what, of which agent, and how much.
-type Act = (u8, usize, u16, u16);
+/// One ledger change: operation, agent index, CPU and memory.
+type LedgerOp = (u8, usize, u16, u16);
 
-fn see(world: &mut World, plural: &str, object: &Value) {
-    let seen = Watched::read(plural, Seen::Item(Box::new(object)));
-    world.apply(seen.unwrap().unwrap(), 0);
+fn see(cache: &mut ObjectCache, plural: &str, object: &Value) {
+    let seen = WatchedEvent::read(plural, ListWatchEvent::Item(Box::new(object)));
+    cache.apply(seen.unwrap().unwrap(), 0);
 }
 
-fn agent(world: &mut World, ledger: &mut Ledger, name: &str, spec: &Value) {
+fn agent(cache: &mut ObjectCache, ledger: &mut Ledger, name: &str, spec: &Value) {
     let object = json!({
         "apiVersion": "stoa.dev/v1", "kind": "Agent", "metadata": {"name": name}, "spec": spec,
         "status": {"phase": "Ready", "allocatable": {"cpus": "8", "mem": "8"}},
     });
-    see(world, "agents", &object);
-    let name = Name::from(name);
+    see(cache, "agents", &object);
+    let name = ObjectName::from(name);
     ledger.resize(&name, amount(8, 8));
     ledger.open(&name, true);
 }
@@ -34,8 +34,8 @@ fn amount(cpus: u16, mem: u16) -> Resources {
     list.exact().unwrap()
 }
 
-fn ask<'a>(shape: &'a Shape, pool: &'a str, strategy: Strategy) -> Ask<'a> {
-    Ask {
+fn request<'a>(shape: &'a TaskShape, pool: &'a str, strategy: Strategy) -> PlacementRequest<'a> {
+    PlacementRequest {
         shapes: vec![shape],
         resources: &shape.resources,
         ports: &shape.ports,
@@ -46,20 +46,24 @@ fn ask<'a>(shape: &'a Shape, pool: &'a str, strategy: Strategy) -> Ask<'a> {
     }
 }
 
-/// The same by a look at every agent.
-fn search(world: &World, ledger: &Ledger, ask: &Ask<'_>) -> Option<(Name, Source)> {
-    let found = world.agents.iter().filter_map(|agent| {
+/// Reference implementation that checks every agent.
+fn search(
+    cache: &ObjectCache,
+    ledger: &Ledger,
+    request: &PlacementRequest<'_>,
+) -> Option<(ObjectName, ResourceSource)> {
+    let found = cache.agents.iter().filter_map(|agent| {
         let account = ledger.get(&agent.name)?;
-        let source = judge(world, agent, account, ask, 0).ok()?;
+        let source = check_fit(cache, agent, account, request, 0).ok()?;
         let load = match source {
             Some(_) => account.load(),
-            None => account.load_with(ask.resources),
+            None => account.load_with(request.resources),
         };
         Some((source, load, agent.name.clone()))
     });
     let best = found.min_by(|a, b| {
         let load = a.1.cmp(&b.1);
-        let load = match ask.strategy {
+        let load = match request.strategy {
             Strategy::Spread => load,
             Strategy::Pack => load.reverse(),
         };
@@ -69,15 +73,19 @@ fn search(world: &World, ledger: &Ledger, ask: &Ask<'_>) -> Option<(Name, Source
     best.map(|(source, _, name)| (name, source))
 }
 
-fn play(ledger: &mut Ledger, charges: &mut Vec<(Name, Payer, Source, Resources)>, act: Act) {
+fn play(
+    ledger: &mut Ledger,
+    charges: &mut Vec<(ObjectName, ChargeOwner, ResourceSource, Resources)>,
+    act: LedgerOp,
+) {
     let (what, agent, cpus, mem) = act;
-    let name = Name::from(format!("n{agent}"));
-    let reservation = Key::new("default", if cpus % 2 == 0 { "r" } else { "s" });
+    let name = ObjectName::from(format!("n{agent}"));
+    let reservation = ObjectKey::new("default", if cpus % 2 == 0 { "r" } else { "s" });
     let pool = if mem % 2 == 0 { "a" } else { "a.b" };
     match what {
         0 => ledger.resize(&name, amount(cpus, mem)),
         1 => {
-            let held = Held {
+            let held = ReservationHold {
                 pool: pool.into(),
                 resources: amount(cpus / 2, mem / 2),
                 exclusive: false,
@@ -91,7 +99,7 @@ fn play(ledger: &mut Ledger, charges: &mut Vec<(Name, Payer, Source, Resources)>
             }
         }
         _charge => {
-            let payer = Payer::Task(charges.len().to_string());
+            let payer = ChargeOwner::Task(charges.len().to_string());
             let source = (what == 5).then_some(reservation);
             let amount = amount(cpus / 3, mem / 3);
             ledger.charge(&name, &payer, &source, &amount);
@@ -105,31 +113,31 @@ proptest! {
 
     #[test]
     fn the_choice_is_that_of_a_look_at_all(acts in vec((0_u8..12, 0_usize..9, 0_u16..12, 0_u16..12), 1..120)) {
-        let (mut world, mut ledger) = (World::default(), Ledger::default());
+        let (mut cache, mut ledger) = (ObjectCache::default(), Ledger::default());
         for n in 0..9 {
-            agent(&mut world, &mut ledger, &format!("n{n}"), &json!({}));
+            agent(&mut cache, &mut ledger, &format!("n{n}"), &json!({}));
         }
         let mut charges = Vec::new();
         for act in acts {
             play(&mut ledger, &mut charges, act);
-            let shape = Shape {
+            let shape = TaskShape {
                 id: 0,
                 resources: amount(1 + act.2 / 2, act.3 / 2),
-                ports: Wish::default(),
+                ports: HostPortRequest::default(),
                 constraints: Vec::new(),
                 needs: manifests::kinds::AbilitySet::default(),
-                wishes: None,
+                rules: None,
             };
             for (pool, strategy) in [("a.b", Strategy::Spread), ("a", Strategy::Pack), ("c", Strategy::Pack), ("c", Strategy::Spread)] {
-                let ask = ask(&shape, pool, strategy);
-                let expected = search(&world, &ledger, &ask);
-                prop_assert_eq!(choose(&world, &ledger, &ask, None, 0), expected);
+                let query = request(&shape, pool, strategy);
+                let expected = search(&cache, &ledger, &query);
+                prop_assert_eq!(choose(&cache, &ledger, &query, None, 0), expected);
             }
         }
     }
 }
 
-fn task(world: &mut World, name: &str, app: &str, spec: &Value) {
+fn task(cache: &mut ObjectCache, name: &str, app: &str, spec: &Value) {
     let mut object = json!({
         "apiVersion": "stoa.dev/v1", "kind": "Task",
         "metadata": {"name": name, "namespace": "default", "uid": name, "labels": {"app": app}},
@@ -139,34 +147,35 @@ fn task(world: &mut World, name: &str, app: &str, spec: &Value) {
     for (field, value) in more {
         object["spec"][field] = value.clone();
     }
-    see(world, "tasks", &object);
+    see(cache, "tasks", &object);
 }
 
-/// An affinity term about tasks of this app in the same rack.
+/// Returns an affinity term that matches this app's tasks in the same rack.
 fn term(app: &str) -> Value {
     json!({"topologyKey": "rack", "labelSelector": {"matchLabels": {"app": app}}})
 }
 
-/// Two agents in one rack, the second with two databases; one in another; and one in a third that is tainted.
-fn racks() -> (World, Ledger) {
-    let (mut world, mut ledger) = (World::default(), Ledger::default());
+/// Builds three racks: two agents in the first (the second runs two databases), one in the next,
+/// and a tainted one in the last.
+fn racks() -> (ObjectCache, Ledger) {
+    let (mut cache, mut ledger) = (ObjectCache::default(), Ledger::default());
     for (name, rack) in [("n1", "r1"), ("n2", "r1"), ("n3", "r2")] {
         let spec = json!({"attributes": {"rack": rack}});
-        agent(&mut world, &mut ledger, name, &spec);
+        agent(&mut cache, &mut ledger, name, &spec);
     }
     let old = json!([{"key": "old", "effect": "NoSchedule"}]);
     let spec = json!({"attributes": {"rack": "r3"}, "taints": old});
-    agent(&mut world, &mut ledger, "n4", &spec);
-    for guest in ["g1", "g2"] {
-        task(&mut world, guest, "db", &json!({}));
-        let guest = world.tasks.get(&Key::new("default", guest)).unwrap();
-        ledger.guest(&"n2".into(), guest);
+    agent(&mut cache, &mut ledger, "n4", &spec);
+    for placed in ["g1", "g2"] {
+        task(&mut cache, placed, "db", &json!({}));
+        let placed = cache.tasks.get(&ObjectKey::new("default", placed)).unwrap();
+        ledger.add_task(&"n2".into(), placed);
     }
-    (world, ledger)
+    (cache, ledger)
 }
 
 #[test]
-fn each_wish_has_its_say() {
+fn each_placement_rule_takes_effect() {
     let apart = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term("db")]}});
     let near =
         json!({"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term("db")]}});
@@ -183,7 +192,7 @@ fn each_wish_has_its_say() {
             "web",
             json!({"affinity": apart}),
             Some("n3"),
-            Some("rack r1 has a task that it keeps away from"),
+            Some("rack r1 has a task that matches its anti-affinity"),
         ),
         ("web", json!({"affinity": near}), Some("n1"), None),
         ("web", json!({"affinity": rather}), Some("n1"), None),
@@ -191,7 +200,7 @@ fn each_wish_has_its_say() {
             "db",
             json!({"topologySpreadConstraints": even}),
             Some("n3"),
-            Some("rack r1 has 2 of them, at most 1 more than the fewest (0) is allowed"),
+            Some("rack r1 has 2 matching tasks; maxSkew allows 1 more than the minimum (0)"),
         ),
         (
             "web",
@@ -212,17 +221,17 @@ fn each_wish_has_its_say() {
             None,
         ),
     ] {
-        let (mut world, ledger) = racks();
-        task(&mut world, "t", app, &spec);
-        let task = world.tasks.get(&Key::new("default", "t")).unwrap();
-        let ask = ask(&task.shape, "p", Strategy::Spread);
-        let found = choose(&world, &ledger, &ask, None, 0).map(|(name, _)| name);
+        let (mut cache, ledger) = racks();
+        task(&mut cache, "t", app, &spec);
+        let task = cache.tasks.get(&ObjectKey::new("default", "t")).unwrap();
+        let query = request(&task.shape, "p", Strategy::Spread);
+        let found = choose(&cache, &ledger, &query, None, 0).map(|(name, _)| name);
         assert_eq!(found.as_deref(), chosen, "{spec}");
         if let Some(first) = first {
-            let agent = world.agents.get("n1").unwrap();
-            let refused = judge(&world, agent, ledger.get("n1").unwrap(), &ask, 0);
+            let agent = cache.agents.get("n1").unwrap();
+            let refused = check_fit(&cache, agent, ledger.get("n1").unwrap(), &query, 0);
             assert_eq!(
-                refused.unwrap_err().told().as_deref(),
+                refused.unwrap_err().message().as_deref(),
                 Some(first),
                 "{spec}"
             );
@@ -232,46 +241,46 @@ fn each_wish_has_its_say() {
 
 #[test]
 fn who_comes_and_goes_is_counted_once() {
-    let (mut world, mut ledger) = (World::default(), Ledger::default());
+    let (mut cache, mut ledger) = (ObjectCache::default(), Ledger::default());
     for name in ["n1", "n2"] {
-        agent(&mut world, &mut ledger, name, &json!({}));
+        agent(&mut cache, &mut ledger, name, &json!({}));
     }
     let alone = json!({"topologyKey": "agent", "labelSelector": {"matchLabels": {"app": "db"}}});
     let alone = json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [alone]}}});
     for name in ["t1", "t2", "t3"] {
-        task(&mut world, name, "db", &alone);
+        task(&mut cache, name, "db", &alone);
     }
-    let tasks: Vec<_> = world.tasks.iter().cloned().collect();
+    let tasks: Vec<_> = cache.tasks.iter().cloned().collect();
     let place = |ledger: &Ledger| {
-        let ask = ask(&tasks[0].shape, "p", Strategy::Spread);
-        choose(&world, ledger, &ask, None, 0).map(|(name, _)| name.to_string())
+        let query = request(&tasks[0].shape, "p", Strategy::Spread);
+        choose(&cache, ledger, &query, None, 0).map(|(name, _)| name.to_string())
     };
     assert_eq!(place(&ledger).as_deref(), Some("n1"));
-    ledger.guest(&"n1".into(), &tasks[0]);
-    ledger.guest(&"n1".into(), &tasks[0]);
+    ledger.add_task(&"n1".into(), &tasks[0]);
+    ledger.add_task(&"n1".into(), &tasks[0]);
     assert_eq!(place(&ledger).as_deref(), Some("n2"));
-    ledger.guest(&"n2".into(), &tasks[1]);
+    ledger.add_task(&"n2".into(), &tasks[1]);
     assert_eq!(place(&ledger), None);
     let full = ledger.stamp();
-    ledger.leave(&"n2".into(), "t1");
+    ledger.remove_task(&"n2".into(), "t1");
     assert_eq!(place(&ledger), None, "it is on the other agent");
-    ledger.leave(&"n1".into(), "t1");
+    ledger.remove_task(&"n1".into(), "t1");
     assert_eq!(place(&ledger).as_deref(), Some("n1"));
-    let named: Vec<&Name> = ledger.roomier_since(full).unwrap().collect();
-    assert_eq!(named, [&Name::from("n1")]);
+    let named: Vec<&ObjectName> = ledger.freed_since(full).unwrap().collect();
+    assert_eq!(named, [&ObjectName::from("n1")]);
 }
 
 #[test]
-fn a_task_is_not_placed_where_the_machine_goes_before_it_ends() {
-    let (mut world, mut ledger) = (World::default(), Ledger::default());
+fn a_task_is_not_placed_where_maintenance_starts_before_it_ends() {
+    let (mut cache, mut ledger) = (ObjectCache::default(), Ledger::default());
     let window = json!([{"from": "1970-01-01T00:01:00Z", "until": "1970-01-01T00:02:00Z"}]);
     agent(
-        &mut world,
+        &mut cache,
         &mut ledger,
         "n1",
         &json!({"maintenance": window}),
     );
-    let agent = world.agents.get("n1").unwrap();
+    let agent = cache.agents.get("n1").unwrap();
     for (now_s, expected_s, may) in [
         (0, None, true),
         (0, Some(60), true),
@@ -281,7 +290,7 @@ fn a_task_is_not_placed_where_the_machine_goes_before_it_ends() {
         (120, Some(9_999), true),
     ] {
         let stays = expected_s.map(|seconds: u64| seconds * 1_000);
-        let refused = absence(agent, stays, now_s * 1_000);
+        let refused = maintenance_conflict(agent, stays, now_s * 1_000);
         assert_eq!(
             refused.is_none(),
             may,

@@ -1,60 +1,60 @@
-//! The order of a framework's waiting tasks. A rank is made once, when the task joins the queue, and time does not
-//! change it, so nothing is ever sorted again: waiting counts because those who come later rank by their later
-//! creation.
+//! The order of a framework's pending tasks. A rank is computed once, on enqueue, and does not
+//! depend on the current time, so the queue is never re-sorted. Ageing works because later tasks
+//! have a later creation time.
 //!
-//! | policy | the lowest goes first |
+//! | policy | lowest goes first |
 //! |---|---|
 //! | `Fifo` | creation |
-//! | `Priority` | priority, negated; then creation |
-//! | `Priority` with ageing A | creation − priority × A: one level of priority is worth A of waiting |
-//! | `ShortestJobFirst` | expected duration, none last; then creation |
-//! | `ShortestJobFirst` with ageing A | creation + the expected duration, A at most: who has waited A goes before all newcomers |
-//! | `LimitedPrice` | R/B, those that bid nothing last; then priority, negated; then creation |
+//! | `Priority` | negated priority; then creation |
+//! | `Priority` with ageing A | creation − priority × A: one priority level is worth A of waiting |
+//! | `ShortestJobFirst` | expected duration, unspecified last; then creation |
+//! | `ShortestJobFirst` with ageing A | creation + min(expected duration, A): a task that has waited A precedes all new ones |
+//! | `LimitedPrice` | R/B, zero bids last; then negated priority; then creation |
 //!
-//! Among equals, the one that the queue saw first goes first.
+//! Ties go to the task that was enqueued first.
 //!
-//! Of `LimitedPrice`, R is what a task asks for of the resource that it needs most, as a share of the cluster: amounts
-//! of different resources cannot be compared, and their shares can, as in dominant resource fairness. Tasks of one
-//! class ask for the same, so that among them the higher bid goes first, whatever the cluster has. R itself is
-//! needed only to compare the first tasks of the classes, which is why a growing cluster moves classes, not tasks.
-//! Ties are broken by the urgency P/(C − ΣR), P being the priority. The denominator is the room of the pool
-//! where the task would go. For tasks of one framework these are the same pools, so the higher P decides.
+//! For `LimitedPrice`, B is the bid and R is the task's dominant share of the cluster, which makes
+//! different resources comparable, as in DRF. Tasks of one class have the same R, so within a class
+//! the higher bid goes first. R is needed only to compare the first tasks of classes, so a change
+//! of the cluster size reorders classes, not tasks. Ties are broken by the urgency P/(C − ΣR),
+//! where P is the priority and the denominator is the target pool's headroom. Tasks of one
+//! framework share the same pools, so the higher P wins.
 
 use manifests::kinds::QueuePolicy;
 use manifests::resources::{Ratio, Resources};
 
-use crate::model::{Key, Shape, Task};
-use crate::world::World;
+use crate::model::{CachedTask, ObjectKey, TaskShape};
+use crate::object_cache::ObjectCache;
 
-/// By what the tasks of a framework are ordered.
+/// The ordering policy of a framework's queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Order {
+pub(super) struct QueueOrder {
     policy: QueuePolicy,
     ageing_ms: Option<u64>,
 }
 
-/// Where a task stands among those of its class.
+/// A task's sort key within its class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Rank {
-    /// What the policy looks at first. Of bidders the bid, negated.
+pub(super) struct TaskRank {
+    /// The policy's primary key. For bidding tasks, the negated bid.
     first: i64,
     second: i64,
     created_ms: u64,
-    /// Creation is known to the second only. No two tasks have the same.
+    /// Unique tie-breaker, since creation time has a resolution of one second.
     arrival: u64,
 }
 
-/// Where the first task of a class stands among those of the other classes.
+/// A class's sort key among classes, derived from its first task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Head {
+pub(super) struct ClassRank {
     bids_nothing: bool,
-    /// R/B; zero where nobody bids.
+    /// R/B, or zero if the policy has no bids.
     price: Ratio,
-    rank: Rank,
+    rank: TaskRank,
 }
 
-impl Rank {
-    /// No task ranks before it.
+impl TaskRank {
+    /// The minimum rank.
     pub(super) const LEAST: Self = Self {
         first: i64::MIN,
         second: i64::MIN,
@@ -63,11 +63,12 @@ impl Rank {
     };
 }
 
-impl Order {
-    /// The framework's own policy, or else that of its first pool. Ageing is the pool's; none at all is no ageing.
-    pub(super) fn of(world: &World, framework: &Key) -> Self {
-        let framework = world.frameworks.get(framework);
-        let pool = framework.and_then(|framework| world.pools.get(&framework.pool));
+impl QueueOrder {
+    /// Returns the framework's own policy, or else that of its default pool. Ageing comes from the
+    /// pool; zero disables it.
+    pub(super) fn of(cache: &ObjectCache, framework: &ObjectKey) -> Self {
+        let framework = cache.frameworks.get(framework);
+        let pool = framework.and_then(|framework| cache.pools.get(&framework.pool));
         let own = framework.and_then(|framework| framework.policy);
         Self {
             policy: own.or(pool.map(|pool| pool.policy)).unwrap_or_default(),
@@ -77,19 +78,19 @@ impl Order {
         }
     }
 
-    /// True where tasks bid.
+    /// Whether tasks are ordered by bid.
     pub(super) fn is_priced(self) -> bool {
         self.policy == QueuePolicy::LimitedPrice
     }
 
-    /// How much waiting makes up for a place further back.
+    /// Returns the ageing period.
     pub(super) fn ageing_ms(self) -> Option<u64> {
         self.ageing_ms
     }
 
-    /// The task's place within its class. Sums stop at the ends of what can be counted; there, the fields that follow
-    /// decide.
-    pub(super) fn rank(self, task: &Task, arrival: u64) -> Rank {
+    /// Returns the task's rank within its class. Arithmetic saturates, and the later fields then
+    /// break the tie.
+    pub(super) fn rank(self, task: &CachedTask, arrival: u64) -> TaskRank {
         let created = signed(task.meta.created_ms);
         let priority = i64::from(task.priority);
         let lasts = task.expected_ms.map_or(i64::MAX, signed);
@@ -106,7 +107,7 @@ impl Order {
             }
             (QueuePolicy::LimitedPrice, _) => (-millionths(task.bid), -priority),
         };
-        Rank {
+        TaskRank {
             first,
             second,
             created_ms: task.meta.created_ms,
@@ -114,18 +115,18 @@ impl Order {
         }
     }
 
-    /// R of tasks of this shape, where tasks bid; of no use elsewhere.
-    pub(super) fn share(self, shape: &Shape, total: &Resources) -> Ratio {
+    /// Returns R, the dominant share of this shape, if tasks bid. Otherwise zero.
+    pub(super) fn share(self, shape: &TaskShape, total: &Resources) -> Ratio {
         let dominant = self
             .is_priced()
             .then(|| shape.resources.dominant_share(total));
         dominant.flatten().map_or(Ratio::ZERO, |(_, share)| share)
     }
 
-    /// The place of a class among others, by its first task.
-    pub(super) fn head(self, rank: Rank, share: Ratio) -> Head {
+    /// Returns a class's rank among classes, given its first task.
+    pub(super) fn head(self, rank: TaskRank, share: Ratio) -> ClassRank {
         if !self.is_priced() {
-            return Head {
+            return ClassRank {
                 bids_nothing: false,
                 price: Ratio::ZERO,
                 rank,
@@ -135,23 +136,24 @@ impl Order {
         let price = if bid == 0 {
             Ratio::ZERO
         } else {
-            // The bid divides as a weight does. That it is counted in other parts changes every price alike.
+            // Divide by the bid as if it were a weight. The different unit scales all prices
+            // equally.
             share.per_weight(bid)
         };
-        Head {
+        ClassRank {
             bids_nothing: bid == 0,
             price,
-            rank: Rank { first: 0, ..rank },
+            rank: TaskRank { first: 0, ..rank },
         }
     }
 }
 
-/// Money in whole millionths, which can be put in order: what is no number is nothing, and what is too much is the most
-/// that can be counted. The least bid is more than none.
+/// Converts a price to whole millionths, which are totally ordered. NaN becomes zero, large values
+/// saturate, and any positive bid rounds up to at least 1.
 pub(super) fn millionths(money: f64) -> i64 {
     #[expect(
         clippy::cast_possible_truncation,
-        reason = "a float cast saturates, and makes zero of what is no number"
+        reason = "a float cast saturates, and converts NaN to zero"
     )]
     let whole = (money * 1_000_000.0).ceil() as i64;
     whole.max(0)
@@ -167,18 +169,18 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::model::Kept;
+    use crate::model::Cacheable;
 
-    fn task() -> Task {
+    fn task() -> CachedTask {
         let task = json!({
             "apiVersion": "stoa.dev/v1", "kind": "Task",
             "metadata": { "name": "t", "namespace": "n" },
             "spec": { "framework": "f", "command": ["true"] },
         });
-        Task::parse(serde_json::from_value(task).unwrap(), 0)
+        CachedTask::parse(serde_json::from_value(task).unwrap(), 0)
     }
 
-    /// Whatever is asked for, each task has one place, and those that ask for more come no sooner.
+    /// Ranks are unique for any input, and a larger request never ranks earlier.
     #[test]
     fn extremes_are_put_in_order() {
         let age = |created_ms| {
@@ -186,12 +188,12 @@ mod tests {
             task.meta.created_ms = created_ms;
             task
         };
-        let priority = |priority| Task { priority, ..task() };
-        let lasts = |expected_ms| Task {
+        let priority = |priority| CachedTask { priority, ..task() };
+        let lasts = |expected_ms| CachedTask {
             expected_ms,
             ..task()
         };
-        let bid = |bid| Task { bid, ..task() };
+        let bid = |bid| CachedTask { bid, ..task() };
         let (minute, ever) = (Some(60_000), Some(u64::MAX));
         let priorities = || [i32::MAX, i32::MAX - 1, 1, 0, -1, i32::MIN].map(priority);
         let durations = || [Some(0), Some(1), Some(60_000), None].map(lasts);
@@ -206,7 +208,7 @@ mod tests {
             (QueuePolicy::ShortestJobFirst, ever, durations().to_vec()),
             (QueuePolicy::LimitedPrice, None, bids.to_vec()),
         ] {
-            let order = Order { policy, ageing_ms };
+            let order = QueueOrder { policy, ageing_ms };
             let half = Ratio::new(1, 2).unwrap();
             let places = tasks.iter().zip(1..);
             let places = places.map(|(task, arrival)| order.rank(task, arrival));
@@ -223,7 +225,7 @@ mod tests {
 
     #[test]
     fn amounts_of_different_resources_are_compared_as_shares() {
-        let order = Order {
+        let order = QueueOrder {
             policy: QueuePolicy::LimitedPrice,
             ageing_ms: None,
         };
@@ -231,17 +233,17 @@ mod tests {
             let amounts = [("cpus", cpus), ("gpus", gpus)];
             Resources::new(amounts.map(|(name, amount)| (name, Milli::whole(amount).unwrap())))
         };
-        let shape = |resources| Shape {
+        let shape = |resources| TaskShape {
             resources,
             ..(*task().shape).clone()
         };
         let total = all(100, 4);
-        for (asked, expected) in [
+        for (requested, expected) in [
             (all(10, 0), Ratio::new(1, 10)),
             (all(10, 1), Ratio::new(1, 4)),
             (all(0, 0), Ratio::new(0, 1)),
         ] {
-            assert_eq!(Some(order.share(&shape(asked), &total)), expected);
+            assert_eq!(Some(order.share(&shape(requested), &total)), expected);
         }
     }
 }

@@ -1,96 +1,101 @@
-//! The status of disruption budgets: how many tasks each covers, how many of them are healthy, and how many may be
-//! stopped.
+//! Maintains the status of PodDisruptionBudgets: expected tasks, healthy tasks and allowed
+//! disruptions.
 
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use serde_json::{Value, json};
 
-use super::{Agenda, Cluster, Reconciler, Tended, Write};
-use crate::budgets::{Budget, Budgets, chooses};
-use crate::effect::Outcome;
-use crate::model::{Key, Task, Thing, Whole};
+use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
+use crate::budgets::{DisruptionBudget, DisruptionBudgets, selects_task};
+use crate::effect::WriteOutcome;
+use crate::model::{CachedTask, ObjectKey, ObjectRef, RawObject};
+use crate::object_cache::{CacheChange, ObjectCache};
 use crate::ops;
-use crate::world::{Change, World};
 
-/// Between two counts. Whoever stops a task counts by himself; this is for people.
+/// Minimum interval between recounts. The status is informational: evictions compute the budgets
+/// themselves.
 const EVERY_MS: u64 = 500;
 
-/// Budgets of which something changed.
+/// Reconciles the status of disruption budgets.
 #[derive(Debug, Default)]
-pub(super) struct Disruptions {
-    agenda: Agenda<Key>,
-    /// Something is marked and not looked at yet.
-    news: bool,
+pub(super) struct BudgetReconciler {
+    agenda: WorkQueue<ObjectKey>,
+    /// Whether any budget is marked.
+    dirty: bool,
     next_ms: u64,
 }
 
-impl Disruptions {
-    fn mark(&mut self, budget: &Key) {
+impl BudgetReconciler {
+    fn mark(&mut self, budget: &ObjectKey) {
         self.agenda.mark(budget.clone());
-        self.news = true;
+        self.dirty = true;
     }
 
-    /// Marks the budgets that choose the task.
-    fn concern(&mut self, task: &Task, world: &World) {
+    /// Marks the budgets that select the task.
+    fn concern(&mut self, task: &CachedTask, cache: &ObjectCache) {
         let first = task.key.sibling("");
-        let budgets = world.budgets.since(&first);
+        let budgets = cache.budgets.since(&first);
         for budget in budgets.take_while(|b| b.key.namespace == task.key.namespace) {
-            if chooses(&budget.kind, task) {
+            if selects_task(&budget.kind, task) {
                 self.mark(&budget.key);
             }
         }
     }
 }
 
-impl Reconciler for Disruptions {
-    fn observe(&mut self, change: &Change, world: &World, _now_ms: u64) {
-        if let Change::Budget(delta) = change {
+impl Reconciler for BudgetReconciler {
+    fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, _now_ms: u64) {
+        if let CacheChange::Budget(delta) = change {
             self.mark(&delta.latest().key);
         }
-        if let Change::Task(delta) = change
-            && !world.budgets.is_empty()
+        if let CacheChange::Task(delta) = change
+            && !cache.budgets.is_empty()
         {
             for task in delta.both() {
-                self.concern(task, world);
+                self.concern(task, cache);
             }
         }
     }
 
-    fn tend(&mut self, cluster: Cluster<'_>, now_ms: u64) -> Tended {
-        let mut tended = Tended::default();
-        if self.news && now_ms < self.next_ms {
-            tended.wake_ms = Some(self.next_ms);
-            return tended;
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+        let mut result = ReconcileResult::default();
+        if self.dirty && now_ms < self.next_ms {
+            result.wake_ms = Some(self.next_ms);
+            return result;
         }
         let marked = self.agenda.take(now_ms);
-        self.news = false;
+        self.dirty = false;
         if !marked.is_empty() {
             self.next_ms = now_ms + EVERY_MS;
-            let budgets = Budgets::of(cluster.world);
+            let budgets = DisruptionBudgets::of(cluster.cache);
             for key in marked {
-                let stored = cluster.world.budgets.get(&key);
+                let stored = cluster.cache.budgets.get(&key);
                 let counted = stored.zip(budgets.get(&key));
-                let status =
-                    counted.and_then(|(of, now)| news(of, now, now_ms).map(|new| (of, new)));
+                let status = counted
+                    .and_then(|(of, now)| changed_status(of, now, now_ms).map(|new| (of, new)));
                 if let Some((of, status)) = status {
-                    tended.writes.push(Write::status(&**of, &status));
+                    result.writes.push(ReconcileWrite::status(&**of, &status));
                     self.agenda.sent(key);
                 }
             }
         }
-        tended.wake_ms = self.agenda.next_ms();
-        tended
+        result.wake_ms = self.agenda.next_ms();
+        result
     }
 
-    fn settled(&mut self, about: &Thing, outcome: &Outcome, now_ms: u64) {
+    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
         self.agenda.settled(&about.key, outcome.is_ok(), now_ms);
-        self.news = true;
+        self.dirty = true;
     }
 }
 
-/// The status to write, if it differs from the one that is stored.
-fn news(of: &Whole<PodDisruptionBudget>, now: &Budget, now_ms: u64) -> Option<Value> {
+/// Returns the status to write, if it differs from the stored one.
+fn changed_status(
+    of: &RawObject<PodDisruptionBudget>,
+    now: &DisruptionBudget,
+    now_ms: u64,
+) -> Option<Value> {
     let generation = of.kind.metadata.generation;
-    // With nobody to stop, nobody may be stopped, as in Kubernetes.
+    // As in Kubernetes, a budget that selects no tasks allows no disruptions.
     let counts = [now.healthy, now.desired(), now.allowed(), now.expected];
     let stored = of.kind.status.as_ref();
     let same = stored.is_some_and(|status| {

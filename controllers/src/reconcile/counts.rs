@@ -1,218 +1,220 @@
-//! Counts in the status of pools and frameworks, and the conditions that say how each is. They follow every change of a
-//! task, and are written at most once a second, only where they differ. A change costs the framework and the pools above
-//! it; no look goes through all of them.
+//! Maintains the task counts and conditions in the status of pools and frameworks. They track every
+//! task change, and are written at most once a second, only if they differ. A change touches only
+//! the task's framework and its pool's ancestors.
 
-mod offers;
-mod tally;
+mod offer_checks;
+mod task_counts;
 
 use manifests::condition::{self, Condition};
 use manifests::kinds::ResourcePoolStatus;
 use manifests::resources::{ResourceList, Resources};
 use serde_json::{Value, json};
 
-use offers::Offers;
-use tally::{Tallies, Tally};
+use offer_checks::OfferCheckQueue;
+use task_counts::{TaskCountIndex, TaskCounts};
 
-use super::{Agenda, Cluster, Reconciler, Tended, Write};
-use crate::effect::Outcome;
+use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
+use crate::effect::WriteOutcome;
 use crate::explain::offered;
 use crate::ledger::lineage;
-use crate::model::{Agent, Framework, Key, Name, Pool, Thing};
+use crate::model::{CachedAgent, CachedFramework, CachedPool, ObjectKey, ObjectName, ObjectRef};
+use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta};
 use crate::ops;
-use crate::world::{Change, Delta, World};
 
-/// Pause between two writes: people read these figures, and a second is soon enough.
+/// Minimum interval between status writes. The counts are informational.
 const EVERY_MS: u64 = 1_000;
 
-/// Objects looked at in one go. When an agent joins, the share of every pool is another.
-const LOOKS_MAX: usize = 1_000;
+/// Maximum objects per pass. A new agent changes the share of every pool.
+const OBJECTS_MAX: usize = 1_000;
 
-/// Condition of a pool: False while it wants what it is guaranteed and cannot have it.
+/// Pool condition that is False while the pool has pending tasks and is below its guarantee.
 const GUARANTEED: &str = "Guaranteed";
 
-/// Whose status may not be as it should.
+/// An object whose status may be outdated.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Mark {
-    Framework(Key),
-    Pool(Name),
+enum StatusTarget {
+    Framework(ObjectKey),
+    Pool(ObjectName),
 }
 
-/// Tasks placed and tasks waiting.
+/// Reconciles the task counts and conditions of pools and frameworks.
 #[derive(Debug, Default)]
-pub(super) struct Counts {
-    tallies: Tallies,
-    offers: Offers,
-    agenda: Agenda<Mark>,
-    /// All agents together have another amount than before.
+pub(super) struct CountsReconciler {
+    tallies: TaskCountIndex,
+    offers: OfferCheckQueue,
+    agenda: WorkQueue<StatusTarget>,
+    /// Whether the cluster's total resources changed.
     resized: bool,
-    /// Namespaces may use other pools than before.
+    /// Whether the pools that namespaces may use changed.
     access_changed: bool,
-    /// Something is marked.
+    /// Whether anything is marked.
     dirty: bool,
     next_ms: u64,
 }
 
-impl Reconciler for Counts {
+impl Reconciler for CountsReconciler {
     #[allow(
         clippy::wildcard_enum_match_arm,
-        reason = "no figure depends on the other kinds"
+        reason = "no count depends on the other kinds"
     )]
-    fn observe(&mut self, change: &Change, _world: &World, _now_ms: u64) {
+    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now_ms: u64) {
         if change.alters_pool_access() {
             (self.access_changed, self.dirty) = (true, true);
         }
         match change {
-            Change::Task(delta) => {
+            CacheChange::Task(delta) => {
                 let changed = self.tallies.count(delta);
                 if changed.is_empty() {
                     return;
                 }
                 for (framework, pool) in changed {
-                    self.mark(Mark::Framework(framework));
-                    self.mark_line(pool.as_deref());
+                    self.mark(StatusTarget::Framework(framework));
+                    self.mark_with_ancestors(pool.as_deref());
                 }
-                self.offers.stir();
+                self.offers.mark_all();
             }
-            Change::Offer(delta) => {
+            CacheChange::Offer(delta) => {
                 let offer = delta.latest();
-                self.offers.ask(&offer.framework);
-                self.mark(Mark::Framework(offer.framework.clone()));
-                self.mark_line(Some(&offer.pool));
-                self.offers.stir();
+                self.offers.mark(&offer.framework);
+                self.mark(StatusTarget::Framework(offer.framework.clone()));
+                self.mark_with_ancestors(Some(&offer.pool));
+                self.offers.mark_all();
             }
-            Change::Framework(delta) => self.observe_framework(delta),
-            Change::Pool(delta) => self.observe_pool(delta),
-            Change::Agent(delta) => {
+            CacheChange::Framework(delta) => self.observe_framework(delta),
+            CacheChange::Pool(delta) => self.observe_pool(delta),
+            CacheChange::Agent(delta) => {
                 self.resized |= is_resized(delta);
                 self.dirty = true;
-                self.offers.stir();
+                self.offers.mark_all();
             }
             _ => {}
         }
     }
 
-    /// Writes the figures that are not as they should be.
-    fn tend(&mut self, cluster: Cluster<'_>, now_ms: u64) -> Tended {
-        let mut tended = Tended::default();
+    /// Writes the statuses that are outdated.
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+        let mut result = ReconcileResult::default();
         let again = self.agenda.next_ms();
         self.dirty |= again.is_some_and(|at| at <= now_ms);
         if !self.dirty {
-            tended.wake_ms = again;
-            return tended;
+            result.wake_ms = again;
+            return result;
         }
         if now_ms < self.next_ms {
-            tended.wake_ms = Some(self.next_ms);
-            return tended;
+            result.wake_ms = Some(self.next_ms);
+            return result;
         }
         (self.next_ms, self.dirty) = (now_ms + EVERY_MS, false);
-        let world = cluster.world;
+        let cache = cluster.cache;
         if std::mem::take(&mut self.resized) {
-            for pool in world.pools.iter() {
-                self.agenda.mark(Mark::Pool(pool.name.clone()));
+            for pool in cache.pools.iter() {
+                self.agenda.mark(StatusTarget::Pool(pool.name.clone()));
             }
         }
         if std::mem::take(&mut self.access_changed) {
-            for framework in world.frameworks.iter() {
-                self.offers.ask(&framework.key);
-                self.agenda.mark(Mark::Framework(framework.key.clone()));
+            for framework in cache.frameworks.iter() {
+                self.offers.mark(&framework.key);
+                self.agenda
+                    .mark(StatusTarget::Framework(framework.key.clone()));
             }
         }
-        let mut asked = self.offers.take(world.agents.len());
-        for framework in &asked {
-            self.agenda.mark(Mark::Framework(framework.clone()));
+        let mut to_check = self.offers.take(cache.agents.len());
+        for framework in &to_check {
+            self.agenda.mark(StatusTarget::Framework(framework.clone()));
         }
         for (looks, mark) in self.agenda.take(now_ms).into_iter().enumerate() {
-            if looks >= LOOKS_MAX {
+            if looks >= OBJECTS_MAX {
                 self.mark(mark);
                 continue;
             }
             let write = match &mark {
-                Mark::Framework(key) => world.frameworks.get(key).and_then(|of| {
-                    let offered = asked.remove(key);
+                StatusTarget::Framework(key) => cache.frameworks.get(key).and_then(|of| {
+                    let offered = to_check.remove(key);
                     self.framework(&cluster, of, offered, now_ms)
                 }),
-                Mark::Pool(name) => {
-                    let pool = world.pools.get(name);
+                StatusTarget::Pool(name) => {
+                    let pool = cache.pools.get(name);
                     pool.and_then(|pool| self.pool(&cluster, pool, now_ms))
                 }
             };
             if let Some(write) = write {
                 self.agenda.sent(mark);
-                tended.writes.push(write);
+                result.writes.push(write);
             }
         }
-        // Those whose status is being written have their turn later.
-        for framework in &asked {
-            self.offers.ask(framework);
+        // Frameworks with a status write in flight are checked later.
+        for framework in &to_check {
+            self.offers.mark(framework);
         }
-        self.dirty |= self.offers.is_asked();
+        self.dirty |= self.offers.has_work();
         let next = self.dirty.then_some(self.next_ms);
-        tended.wake_ms = next.or(self.agenda.next_ms());
-        tended
+        result.wake_ms = next.or(self.agenda.next_ms());
+        result
     }
 
-    fn settled(&mut self, about: &Thing, outcome: &Outcome, now_ms: u64) {
-        let mark = if about.sort.namespaced {
-            Mark::Framework(about.key.clone())
+    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
+        let mark = if about.resource_type.namespaced {
+            StatusTarget::Framework(about.key.clone())
         } else {
-            Mark::Pool(about.key.name.clone())
+            StatusTarget::Pool(about.key.name.clone())
         };
         self.agenda.settled(&mark, outcome.is_ok(), now_ms);
-        // What was marked meanwhile may be looked at now.
+        // Objects that were marked during the write can now be processed.
         self.dirty = true;
     }
 }
 
-impl Counts {
-    fn mark(&mut self, mark: Mark) {
+impl CountsReconciler {
+    fn mark(&mut self, mark: StatusTarget) {
         self.agenda.mark(mark);
         self.dirty = true;
     }
 
-    /// The pool, and all above it.
-    fn mark_line(&mut self, pool: Option<&str>) {
+    /// Marks the pool and its ancestors.
+    fn mark_with_ancestors(&mut self, pool: Option<&str>) {
         for name in pool.into_iter().flat_map(lineage) {
-            self.mark(Mark::Pool(name.into()));
+            self.mark(StatusTarget::Pool(name.into()));
         }
     }
 
-    fn observe_framework(&mut self, delta: &Delta<Framework>) {
+    fn observe_framework(&mut self, delta: &ObjectDelta<CachedFramework>) {
         let of = delta.latest();
         let home = delta.new.as_ref().map(|of| &of.pool);
-        for pool in self.tallies.settle(&of.key, home) {
-            self.mark_line(Some(&pool));
+        for pool in self.tallies.set_default_pool(&of.key, home) {
+            self.mark_with_ancestors(Some(&pool));
         }
         self.offers.observe(delta);
-        self.mark(Mark::Framework(of.key.clone()));
+        self.mark(StatusTarget::Framework(of.key.clone()));
     }
 
-    fn observe_pool(&mut self, delta: &Delta<Pool>) {
+    fn observe_pool(&mut self, delta: &ObjectDelta<CachedPool>) {
         let name = &delta.latest().name;
         if delta.old.is_some() && delta.new.is_some() {
-            self.mark(Mark::Pool(name.clone()));
+            self.mark(StatusTarget::Pool(name.clone()));
             return;
         }
-        self.mark_line(Some(name));
+        self.mark_with_ancestors(Some(name));
         for framework in self.offers.users(name) {
-            self.offers.ask(&framework);
-            self.mark(Mark::Framework(framework));
+            self.offers.mark(&framework);
+            self.mark(StatusTarget::Framework(framework));
         }
     }
 
-    /// `offered`: whether it is offered something is looked at too.
+    /// Returns the framework's status write, if needed. With `offered_too`, also recomputes the
+    /// `Offered` condition.
     fn framework(
         &self,
-        cluster: &Cluster<'_>,
-        of: &Framework,
+        cluster: &ReconcileContext<'_>,
+        of: &CachedFramework,
         offered_too: bool,
         now_ms: u64,
-    ) -> Option<Write> {
+    ) -> Option<ReconcileWrite> {
         let tally = self.tallies.framework(&of.key);
-        let world = cluster.world;
+        let cache = cluster.cache;
         let mut conditions = of.status.conditions.clone();
-        let mut turned = condition::set(&mut conditions, ready(world, of, now_ms));
+        let mut turned = condition::set(&mut conditions, ready(cache, of, now_ms));
         let offered =
-            offered_too.then(|| offered(world, cluster.ledger, cluster.filters, of, now_ms));
+            offered_too.then(|| offered(cache, cluster.ledger, cluster.filters, of, now_ms));
         if let Some(offered) = offered.flatten() {
             turned |= condition::set(&mut conditions, offered);
         }
@@ -225,19 +227,25 @@ impl Counts {
             "used": in_place_of(&of.status.used, &used),
         });
         if turned {
-            // The list is written as a whole, and must not undo what somebody else has added to it.
+            // A merge patch replaces the whole list, so guard against overwriting another writer's
+            // condition.
             status["conditions"] = json!(conditions);
-            return Some(Write::status_if_unchanged(of, &status));
+            return Some(ReconcileWrite::status_if_unchanged(of, &status));
         }
-        let counted = Tally {
+        let counted = TaskCounts {
             running: of.status.running,
             waiting: of.status.waiting,
         };
         let same = tally == counted && since == of.status.waiting_since && used == of.status.used;
-        (!same).then(|| Write::status(of, &status))
+        (!same).then(|| ReconcileWrite::status(of, &status))
     }
 
-    fn pool(&self, cluster: &Cluster<'_>, of: &Pool, now_ms: u64) -> Option<Write> {
+    fn pool(
+        &self,
+        cluster: &ReconcileContext<'_>,
+        of: &CachedPool,
+        now_ms: u64,
+    ) -> Option<ReconcileWrite> {
         let allocated = cluster.usage.subtree(&of.name);
         let share = cluster.usage.share(&of.name).to_string();
         let tally = self.tallies.pool(&of.name);
@@ -262,14 +270,14 @@ impl Counts {
         });
         if turned {
             patch["conditions"] = json!(status.conditions);
-            return Some(Write::status_if_unchanged(of, &patch));
+            return Some(ReconcileWrite::status_if_unchanged(of, &patch));
         }
-        Some(Write::status(of, &patch))
+        Some(ReconcileWrite::status(of, &patch))
     }
 }
 
-/// The patch that makes the one list the other. A merge keeps what the patch does not name: resources no longer used are
-/// named as null.
+/// Returns the merge patch from `before` to `after`. Removed resources are set to null, since
+/// omitted keys would be kept.
 fn in_place_of(before: &ResourceList, after: &ResourceList) -> Value {
     let mut list = json!(after);
     for (gone, _) in before.iter() {
@@ -280,16 +288,16 @@ fn in_place_of(before: &ResourceList, after: &ResourceList) -> Value {
     list
 }
 
-/// Whether an agent came, went, or has another size.
-fn is_resized(delta: &Delta<Agent>) -> bool {
-    let size = |agent: Option<&Agent>| agent.map(|agent| agent.allocatable.clone());
+/// Whether an agent was added, removed or resized.
+fn is_resized(delta: &ObjectDelta<CachedAgent>) -> bool {
+    let size = |agent: Option<&CachedAgent>| agent.map(|agent| agent.allocatable.clone());
     size(delta.old.as_deref()) != size(delta.new.as_deref())
 }
 
-fn ready(world: &World, of: &Framework, now_ms: u64) -> Condition {
-    let missing = of.all_pools().find(|pool| world.pools.get(*pool).is_none());
+fn ready(cache: &ObjectCache, of: &CachedFramework, now_ms: u64) -> Condition {
+    let missing = of.all_pools().find(|pool| cache.pools.get(*pool).is_none());
     let mut pools = of.all_pools();
-    let denied = pools.find_map(|pool| world.pool_denied(&of.key.namespace, pool));
+    let denied = pools.find_map(|pool| cache.pool_denied(&of.key.namespace, pool));
     let (status, reason, message) = match (denied, missing) {
         (Some(denied), _) => ("False", "PoolForbidden", Some(denied.to_string())),
         (None, Some(pool)) => (
@@ -308,14 +316,15 @@ fn ready(world: &World, of: &Framework, now_ms: u64) -> Condition {
     }
 }
 
-/// Whether the pool has what it is guaranteed, as far as it wants it. `None`: nothing is, and never was.
-fn guaranteed(of: &Pool, has: &Resources, waiting: i64, now_ms: u64) -> Option<Condition> {
+/// Returns the pool's `Guaranteed` condition, or `None` if it has no guarantee and never had one.
+fn guaranteed(of: &CachedPool, has: &Resources, waiting: i64, now_ms: u64) -> Option<Condition> {
     let mut known = of.status.conditions.iter();
     if of.guarantees.is_zero() && !known.any(|condition| condition.kind == GUARANTEED) {
         return None;
     }
     let missing = of.guarantees.saturating_sub(has);
-    // Who has all the processors that it was promised waits for more than that, however much of the memory is left.
+    // A pool that has all of one guaranteed resource, such as CPU, is waiting for more than its
+    // guarantee, however much memory is left.
     let mut promised = of.guarantees.scalars();
     let lacks_all = promised.all(|(name, _)| !missing.get(name).is_zero());
     let is_short = waiting > 0 && !missing.is_zero() && lacks_all;
@@ -342,7 +351,7 @@ mod tests {
     use serde_json::from_value;
 
     use super::*;
-    use crate::model::Kept;
+    use crate::model::Cacheable;
 
     #[test]
     fn a_guarantee_is_unmet_only_while_it_would_help_those_who_wait() {
@@ -350,16 +359,16 @@ mod tests {
             "apiVersion": "stoa.dev/v1", "kind": "ResourcePool", "metadata": { "name": "p" },
             "spec": { "quota": { "guarantees": { "cpus": "2", "mem": "8Gi" } } },
         });
-        let pool = Pool::parse(from_value(pool).unwrap(), 0);
+        let pool = CachedPool::parse(from_value(pool).unwrap(), 0);
         for (has, waiting, expected) in [
             ("cpus=1", 1, "Unmet"),
             ("cpus=1", 0, "Met"),
             ("cpus=2;mem=1Gi", 1, "Met"),
         ] {
             let list: ResourceList = has.parse().unwrap();
-            let told = guaranteed(&pool, &list.exact().unwrap(), waiting, 0).unwrap();
+            let reported = guaranteed(&pool, &list.exact().unwrap(), waiting, 0).unwrap();
             assert_eq!(
-                told.reason.as_deref(),
+                reported.reason.as_deref(),
                 Some(expected),
                 "{has}, {waiting} wait"
             );

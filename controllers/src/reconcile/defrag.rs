@@ -1,59 +1,60 @@
-//! Moves tasks so that a larger one fits, where their pools allow it (`defragment`).
+//! Executes defragmentation plans: moves tasks of pools that enable `defragment`, so that a larger
+//! task fits.
 //!
-//! One plan is carried out at a time. The room is held for nobody until all who left it have another place; then the
-//! task that waits finds it.
+//! One plan runs at a time. The freed capacity is held until all moved tasks are placed elsewhere,
+//! and then released for the pending task.
 
 use std::collections::BTreeMap;
 
 use manifests::resources::Resources;
 
-use super::asked::Asked;
-use super::{Cluster, Reconciler, Tended};
-use crate::defrag::{Plan, Search};
-use crate::effect::Outcome;
-use crate::evict::Why;
+use super::pending_evictions::PendingEvictions;
+use super::{ReconcileContext, ReconcileResult, Reconciler};
+use crate::defrag::{DefragPlan, DefragSearch};
+use crate::effect::WriteOutcome;
+use crate::evict::EvictionCause;
 use crate::ledger::Ledger;
-use crate::model::{Held, Key, Name, Task, Thing};
-use crate::world::{Change, World};
+use crate::model::{CachedTask, ObjectKey, ObjectName, ObjectRef, ReservationHold};
+use crate::object_cache::{CacheChange, ObjectCache};
 
-/// From one look to the next. By then a task that just came has found its place, if there is one.
+/// Interval between searches, long enough for a new task to be placed if it fits anywhere.
 const EVERY_MS: u64 = 10_000;
 
-/// The room is given back after this, whoever still runs there.
+/// The hold is released after this, even if moved tasks are still running there.
 const GRACE_MS: u64 = 120_000;
 
-/// A task that was helped, and waits all the same, is not helped again before this.
-const PAUSE_MS: u64 = 600_000;
+/// Cooldown before another plan for a task that is still pending after one.
+const COOLDOWN_MS: u64 = 600_000;
 
-/// Moves tasks.
+/// Executes defragmentation plans.
 #[derive(Debug, Default)]
-pub(super) struct Defragment {
-    asked: Asked,
-    /// Something has changed since the last look.
+pub(super) struct DefragReconciler {
+    evictions: PendingEvictions,
+    /// Whether anything changed since the last search.
     dirty: bool,
-    /// When the next look may be; `None` before the first.
+    /// Earliest time of the next search. `None` before the first.
     next_ms: Option<u64>,
-    under_way: Option<UnderWay>,
-    /// Tasks that were helped, and until when they are not helped again.
-    helped: BTreeMap<Key, u64>,
+    active_plan: Option<ActiveDefragPlan>,
+    /// The end of the cooldown for each task that had a plan.
+    cooldowns: BTreeMap<ObjectKey, u64>,
     sequence: u64,
 }
 
-/// A plan that is carried out.
+/// A defragmentation plan in progress.
 #[derive(Debug)]
-struct UnderWay {
-    hold: Key,
-    agent: Name,
-    /// The tasks that move, each with the run that is stopped.
-    moved: Vec<(Key, u32)>,
+struct ActiveDefragPlan {
+    hold: ObjectKey,
+    agent: ObjectName,
+    /// The tasks being moved, each with the evicted attempt.
+    moved: Vec<(ObjectKey, u32)>,
     until_ms: u64,
 }
 
-impl UnderWay {
-    /// True once everybody has another place, or needs none.
-    fn is_over(&self, world: &World, now_ms: u64) -> bool {
-        let moves = |(key, attempt): &(Key, u32)| {
-            let task = world.tasks.get(key);
+impl ActiveDefragPlan {
+    /// Whether all moved tasks are placed again or finished, or the plan timed out.
+    fn is_over(&self, cache: &ObjectCache, now_ms: u64) -> bool {
+        let moves = |(key, attempt): &(ObjectKey, u32)| {
+            let task = cache.tasks.get(key);
             task.is_some_and(|task| {
                 let stays = task.is_active() && task.attempt == *attempt;
                 stays || task.is_waiting() || task.retry_at_ms.is_some()
@@ -63,84 +64,95 @@ impl UnderWay {
     }
 }
 
-impl Reconciler for Defragment {
-    fn observe(&mut self, change: &Change, _world: &World, _now_ms: u64) {
-        if let Change::Task(delta) = change {
-            self.asked.observe(delta);
+impl Reconciler for DefragReconciler {
+    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now_ms: u64) {
+        if let CacheChange::Task(delta) = change {
+            self.evictions.observe(delta);
         }
         self.dirty |= matches!(
             change,
-            Change::Task(_) | Change::Agent(_) | Change::Pool(_) | Change::Budget(_)
+            CacheChange::Task(_)
+                | CacheChange::Agent(_)
+                | CacheChange::Pool(_)
+                | CacheChange::Budget(_)
         );
     }
 
-    fn tend(&mut self, cluster: Cluster<'_>, now_ms: u64) -> Tended {
-        let mut tended = Tended::default();
-        let world = cluster.world;
-        if let Some(plan) = self.under_way.take() {
-            if !plan.is_over(world, now_ms) {
-                tended.wake_ms = Some(plan.until_ms);
-                self.under_way = Some(plan);
-                return tended;
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+        let mut result = ReconcileResult::default();
+        let cache = cluster.cache;
+        if let Some(plan) = self.active_plan.take() {
+            if !plan.is_over(cache, now_ms) {
+                result.wake_ms = Some(plan.until_ms);
+                self.active_plan = Some(plan);
+                return result;
             }
             cluster.ledger.hold(&plan.agent, &plan.hold, None);
-            // Whoever waits for the room is to hear of it at once.
-            tended.wake_ms = Some(now_ms);
-            return tended;
+            // Wake immediately, so that the scheduler sees the released capacity.
+            result.wake_ms = Some(now_ms);
+            return result;
         }
-        if !self.dirty || !world.pools.iter().any(|pool| pool.defragments) {
-            return tended;
+        if !self.dirty || !cache.pools.iter().any(|pool| pool.defragments) {
+            return result;
         }
         let next_ms = *self.next_ms.get_or_insert(now_ms + EVERY_MS);
         if now_ms < next_ms {
-            tended.wake_ms = Some(next_ms);
-            return tended;
+            result.wake_ms = Some(next_ms);
+            return result;
         }
         self.next_ms = Some(now_ms + EVERY_MS);
         self.dirty = false;
-        self.helped.retain(|_, until_ms| *until_ms > now_ms);
-        let search = Search::new(world, cluster.ledger, cluster.usage, false, now_ms);
+        self.cooldowns.retain(|_, until_ms| *until_ms > now_ms);
+        let search = DefragSearch::new(cache, cluster.ledger, cluster.usage, false, now_ms);
         let plan = search
             .plans()
-            .find(|plan| !self.helped.contains_key(&plan.waiting.key));
+            .find(|plan| !self.cooldowns.contains_key(&plan.waiting.key));
         if let Some(plan) = plan {
-            self.begin(&plan, cluster.ledger, &mut tended, now_ms);
+            self.begin(&plan, cluster.ledger, &mut result, now_ms);
         }
-        tended
+        result
     }
 
-    /// A task that was not stopped stays, and the plan is void.
-    fn settled(&mut self, about: &Thing, outcome: &Outcome, _now_ms: u64) {
+    /// A rejected eviction aborts the plan.
+    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, _now_ms: u64) {
         if outcome.is_err() {
-            self.asked.forget(&about.key);
-            if let Some(plan) = &mut self.under_way {
+            self.evictions.forget(&about.key);
+            if let Some(plan) = &mut self.active_plan {
                 plan.until_ms = 0;
             }
         }
     }
 }
 
-impl Defragment {
-    fn begin(&mut self, plan: &Plan, ledger: &mut Ledger, tended: &mut Tended, now_ms: u64) {
+impl DefragReconciler {
+    fn begin(
+        &mut self,
+        plan: &DefragPlan,
+        ledger: &mut Ledger,
+        result: &mut ReconcileResult,
+        now_ms: u64,
+    ) {
         self.sequence += 1;
         let waiting = &plan.waiting;
-        // The name is that of a promise: others are told that the room is kept for a task.
-        let hold = Key::new("", &format!("promise-move-{}", self.sequence));
-        let held = Held {
+        // Use a nomination's prefix, so that explanations report the capacity as held for a task.
+        let hold = ObjectKey::new("", &format!("promise-move-{}", self.sequence));
+        let held = ReservationHold {
             pool: "".into(),
-            resources: room(waiting),
+            resources: resources_to_hold(waiting),
             exclusive: false,
         };
         ledger.hold(&plan.agent, &hold, Some(held));
         for one in &plan.moves {
             let task = waiting.key.describe("task", &one.task.key.namespace);
             let message = format!("it moves so that {task} fits on agent {}", plan.agent);
-            let asked = self.asked.ask(&one.task, Why::Moved, message, now_ms);
-            tended.writes.push(asked.0);
-            tended.records.push(asked.1);
+            let eviction =
+                self.evictions
+                    .request_eviction(&one.task, EvictionCause::Moved, message, now_ms);
+            result.writes.push(eviction.0);
+            result.records.push(eviction.1);
         }
         let moved = plan.moves.iter();
-        let under_way = UnderWay {
+        let under_way = ActiveDefragPlan {
             hold,
             agent: plan.agent.clone(),
             moved: moved
@@ -148,15 +160,16 @@ impl Defragment {
                 .collect(),
             until_ms: now_ms + GRACE_MS,
         };
-        tended.wake_ms = Some(under_way.until_ms);
-        self.under_way = Some(under_way);
-        self.helped.insert(waiting.key.clone(), now_ms + PAUSE_MS);
+        result.wake_ms = Some(under_way.until_ms);
+        self.active_plan = Some(under_way);
+        self.cooldowns
+            .insert(waiting.key.clone(), now_ms + COOLDOWN_MS);
     }
 }
 
-/// What has to be kept free: ports by number are, those of which any will do are found again.
-fn room(task: &Task) -> Resources {
-    let mut room = task.shape.resources.clone();
-    room.set_ports(room.ports().union(&task.shape.ports.named));
-    room
+/// Returns the resources to hold. Static ports are included; dynamic ports are assigned later.
+fn resources_to_hold(task: &CachedTask) -> Resources {
+    let mut capacity = task.shape.resources.clone();
+    capacity.set_ports(capacity.ports().union(&task.shape.ports.named));
+    capacity
 }

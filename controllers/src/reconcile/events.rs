@@ -1,30 +1,30 @@
-//! Tells what tasks go through, as events for people.
+//! Records Events for task lifecycle transitions.
 
-use super::{Cluster, Reconciler, Tended};
-use crate::effect::Record;
-use crate::story;
-use crate::world::{Change, World};
+use super::{ReconcileContext, ReconcileResult, Reconciler};
+use crate::effect::EventRecord;
+use crate::object_cache::{CacheChange, ObjectCache};
+use crate::task_events;
 
-/// Tells what tasks go through.
+/// Records Events for task lifecycle transitions.
 #[derive(Debug, Default)]
-pub(super) struct Events {
-    records: Vec<Record>,
+pub(super) struct TaskEventReconciler {
+    records: Vec<EventRecord>,
 }
 
-impl Reconciler for Events {
-    fn observe(&mut self, change: &Change, world: &World, _now_ms: u64) {
-        // What the first lists name was told by an earlier leader.
-        if let Change::Task(delta) = change
-            && world.is_complete()
+impl Reconciler for TaskEventReconciler {
+    fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, _now_ms: u64) {
+        // Skip the initial list: a previous leader already recorded those Events.
+        if let CacheChange::Task(delta) = change
+            && cache.is_complete()
         {
-            self.records.extend(story::tell(delta));
+            self.records.extend(task_events::for_change(delta));
         }
     }
 
-    fn tend(&mut self, _cluster: Cluster<'_>, _now_ms: u64) -> Tended {
-        Tended {
+    fn reconcile(&mut self, _cluster: ReconcileContext<'_>, _now_ms: u64) -> ReconcileResult {
+        ReconcileResult {
             records: std::mem::take(&mut self.records),
-            ..Tended::default()
+            ..ReconcileResult::default()
         }
     }
 }

@@ -1,100 +1,101 @@
-//! How frameworks end. One that speaks Mesos's API ends when its scheduler stays away for longer than its
-//! `failoverTimeout`; any ends when somebody sets `status.endedAt`.
+//! Framework termination. A Mesos framework terminates when its scheduler stays disconnected for
+//! longer than its `failoverTimeout`. Any framework terminates when `status.endedAt` is set.
 //!
-//! | framework | |
+//! | framework | action |
 //! |---|---|
-//! | connected, through a server that is not heard from | is not connected any more |
-//! | not connected for too long | has ended |
-//! | has ended | its tasks are stopped; it is remembered until others have ended after it |
+//! | connected through a server whose Lease expired | mark it disconnected |
+//! | disconnected for too long | terminate it |
+//! | terminated | kill its tasks; keep it as history until newer ones displace it |
 //!
-//! Whoever deletes a framework deletes its tasks with it: they have it as their owner, see `garbage.rs`.
+//! Deleting a framework deletes its tasks through their owner references; see `garbage.rs`.
 
-mod fate;
+mod failover;
 mod history;
 mod servers;
 mod timers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::bundle::Operation;
+use manifests::bundle::TransactionOperation;
 use serde_json::json;
 
-use fate::{ENDED, Fate, Seen, fate};
-use history::{History, forgotten};
-use servers::Servers;
-use timers::Timers;
+use failover::{ConnectionObservation, ENDED, FailoverAction, decide};
+use history::{CompletedHistory, forgotten};
+use servers::ServerLeases;
+use timers::FrameworkTimers;
 
-use super::{Agenda, Cluster, Reconciler, Tended, Write};
-use crate::effect::{Outcome, Record};
-use crate::model::{Framework, Key, Name, Task, Thing};
+use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
+use crate::effect::{EventRecord, WriteOutcome};
+use crate::model::{CachedFramework, CachedTask, ObjectKey, ObjectName, ObjectRef};
+use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta, object_ref};
 use crate::ops;
-use crate::world::{Change, Delta, World, thing};
 
-/// A timer that is served later than this tells that the leader stood still, with its process or its machine.
+/// A timer that fires later than this means that the leader's process or host was suspended.
 const LATE_MS: u64 = 2_000;
 
-/// Ends frameworks, and what they leave.
+/// Terminates frameworks and cleans up their tasks.
 #[derive(Debug, Default)]
-pub(super) struct Frameworks {
-    frameworks: Agenda<Key>,
-    timers: Timers,
-    servers: Servers,
-    /// Since when the connection of each framework is as it is.
-    seen: BTreeMap<Key, Seen>,
-    /// Tasks to be stopped or forgotten.
-    tasks: Agenda<Key>,
-    history: History,
-    /// Frameworks that have ended or are gone, and whose tasks have to be found.
-    ended: BTreeSet<Key>,
-    /// Ended frameworks that are no longer remembered.
-    forgotten: BTreeSet<Key>,
-    records: Vec<Record>,
+pub(super) struct FrameworkReconciler {
+    frameworks: WorkQueue<ObjectKey>,
+    timers: FrameworkTimers,
+    servers: ServerLeases,
+    /// When each framework's current connection state was first observed.
+    seen: BTreeMap<ObjectKey, ConnectionObservation>,
+    /// Tasks to kill or delete.
+    tasks: WorkQueue<ObjectKey>,
+    history: CompletedHistory,
+    /// Terminated or deleted frameworks whose tasks have yet to be found.
+    ended: BTreeSet<ObjectKey>,
+    /// Terminated frameworks that have dropped out of the history.
+    forgotten: BTreeSet<ObjectKey>,
+    records: Vec<EventRecord>,
 }
 
-impl Reconciler for Frameworks {
+impl Reconciler for FrameworkReconciler {
     #[allow(
         clippy::wildcard_enum_match_arm,
-        reason = "no other kind has a part in how frameworks end"
+        reason = "no other kind affects framework termination"
     )]
-    fn observe(&mut self, change: &Change, world: &World, now_ms: u64) {
+    fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, now_ms: u64) {
         match change {
-            Change::Framework(delta) => self.framework(delta, world, now_ms),
-            Change::Task(delta) => self.task(delta, world),
-            Change::Lease(delta) => self.servers.observe(delta, now_ms),
+            CacheChange::Framework(delta) => self.framework(delta, cache, now_ms),
+            CacheChange::Task(delta) => self.task(delta, cache),
+            CacheChange::Lease(delta) => self.servers.observe(delta, now_ms),
             _ => {}
         }
     }
 
-    fn tend(&mut self, cluster: Cluster<'_>, now_ms: u64) -> Tended {
-        let world = cluster.world;
-        self.search(world);
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+        let cache = cluster.cache;
+        self.search(cache);
         let due_ms = self.timers.next_ms().unwrap_or(now_ms);
         if now_ms.saturating_sub(due_ms) > LATE_MS {
-            // It has heard nobody meanwhile, and knows no more than a new leader.
+            // The leader missed events while suspended, so restart the timeouts as a new leader
+            // would.
             for seen in self.seen.values_mut() {
                 (seen.at_ms, seen.changed) = (now_ms, false);
             }
         }
-        while let Some(key) = self.timers.ring(now_ms) {
+        while let Some(key) = self.timers.pop_expired(now_ms) {
             self.frameworks.mark(key);
         }
-        let mut tended = Tended {
+        let mut result = ReconcileResult {
             records: std::mem::take(&mut self.records),
-            ..Tended::default()
+            ..ReconcileResult::default()
         };
         for key in self.frameworks.take(now_ms) {
-            if let Some(write) = self.look(world, &key, now_ms) {
-                tended.writes.push(write);
+            if let Some(write) = self.reconcile_framework(cache, &key, now_ms) {
+                result.writes.push(write);
                 self.frameworks.sent(key);
             }
         }
         for key in self.tasks.take(now_ms) {
-            let Some(task) = world.tasks.get(&key) else {
+            let Some(task) = cache.tasks.get(&key) else {
                 continue;
             };
-            if let Some(operation) = self.parting(world, task) {
-                let (about, operations) = (thing(&**task), vec![operation]);
-                tended.writes.push(Write { about, operations });
+            if let Some(operation) = self.cleanup_task(cache, task) {
+                let (about, operations) = (object_ref(&**task), vec![operation]);
+                result.writes.push(ReconcileWrite { about, operations });
                 self.tasks.sent(key);
             }
         }
@@ -103,26 +104,31 @@ impl Reconciler for Frameworks {
             self.frameworks.next_ms(),
             self.tasks.next_ms(),
         ];
-        tended.wake_ms = times.into_iter().flatten().min();
-        tended
+        result.wake_ms = times.into_iter().flatten().min();
+        result
     }
 
-    fn settled(&mut self, about: &Thing, outcome: &Outcome, now_ms: u64) {
-        // What is gone needs nothing more.
-        let well = outcome
+    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
+        // An object that is already deleted needs no retry.
+        let succeeded = outcome
             .as_ref()
             .err()
             .is_none_or(|refusal| refusal.code == 404);
-        let agenda = match about.sort.kind.as_str() {
+        let agenda = match about.resource_type.kind.as_str() {
             "Task" => &mut self.tasks,
             _framework => &mut self.frameworks,
         };
-        agenda.settled(&about.key, well, now_ms);
+        agenda.settled(&about.key, succeeded, now_ms);
     }
 }
 
-impl Frameworks {
-    fn framework(&mut self, delta: &Delta<Framework>, world: &World, now_ms: u64) {
+impl FrameworkReconciler {
+    fn framework(
+        &mut self,
+        delta: &ObjectDelta<CachedFramework>,
+        cache: &ObjectCache,
+        now_ms: u64,
+    ) {
         let key = &delta.latest().key;
         let Some(new) = &delta.new else {
             self.timers.set(key, None);
@@ -138,57 +144,59 @@ impl Frameworks {
         if old.is_none_or(|old| old.status.connection != new.status.connection) {
             let changed = old.is_some();
             let at_ms = now_ms;
-            self.seen.insert(key.clone(), Seen { at_ms, changed });
+            self.seen
+                .insert(key.clone(), ConnectionObservation { at_ms, changed });
         }
-        if new.speaks_mesos || new.has_ended() {
+        if new.is_mesos || new.has_ended() {
             self.frameworks.mark(key.clone());
         }
         if new.has_ended() && old.is_none_or(|old| !old.has_ended()) {
             self.ended.insert(key.clone());
         }
-        // What the first lists name was told by an earlier leader.
-        if world.is_complete() && old.is_some_and(|old| verdict(old).is_none()) {
-            self.records.extend(verdict(new));
+        // Skip the initial list: a previous leader already recorded those Events.
+        if cache.is_complete() && old.is_some_and(|old| ended_event(old).is_none()) {
+            self.records.extend(ended_event(new));
         }
     }
 
-    fn task(&mut self, delta: &Delta<Task>, world: &World) {
+    fn task(&mut self, delta: &ObjectDelta<CachedTask>, cache: &ObjectCache) {
         let (old, new) = (delta.old.as_ref(), delta.new.as_ref());
         if let Some(old) = old {
             self.history.forget(old);
-            // Another task may have its name already.
+            // The name may already belong to another task.
             if new.is_none_or(|new| new.meta.uid != old.meta.uid) {
                 self.history.gone(&old.key);
             }
         }
         if let Some(task) = new {
-            self.note(world, task);
+            self.note(cache, task);
         }
     }
 
-    /// Marks the task if it has to be stopped, and another that is too old because of this one.
-    fn note(&mut self, world: &World, task: &Task) {
-        let is_over = is_over(world, task);
+    /// Marks the task if it must be killed, and any older task that it displaces from the history.
+    fn note(&mut self, cache: &ObjectCache, task: &CachedTask) {
+        let is_over = is_over(cache, task);
         if let Some(oldest) = self.history.note(task, is_over) {
             self.tasks.mark(oldest);
         }
-        if is_over && !task.killed && !task.state.is_terminal() || is_stray(world, task) {
+        if is_over && !task.killed && !task.state.is_terminal() || is_stray(cache, task) {
             self.tasks.mark(task.key.clone());
         }
     }
 
-    /// Finds the tasks of frameworks that have just ended, and the frameworks that are too old because of them.
-    fn search(&mut self, world: &World) {
+    /// Marks the tasks of newly terminated frameworks, and the frameworks that they displace from
+    /// the history.
+    fn search(&mut self, cache: &ObjectCache) {
         let ended = std::mem::take(&mut self.ended);
         if ended.is_empty() {
             return;
         }
-        let left = world.tasks.iter();
+        let left = cache.tasks.iter();
         let left = left.filter(|task| ended.contains(&task.framework));
-        left.for_each(|task| self.note(world, task));
-        let namespaces: BTreeSet<&Name> = ended.iter().map(|key| &key.namespace).collect();
+        left.for_each(|task| self.note(cache, task));
+        let namespaces: BTreeSet<&ObjectName> = ended.iter().map(|key| &key.namespace).collect();
         for namespace in namespaces {
-            for key in forgotten(world, namespace) {
+            for key in forgotten(cache, namespace) {
                 if self.forgotten.insert(key.clone()) {
                     self.frameworks.mark(key);
                 }
@@ -196,54 +204,61 @@ impl Frameworks {
         }
     }
 
-    fn look(&mut self, world: &World, key: &Key, now_ms: u64) -> Option<Write> {
-        let framework = world.frameworks.get(key).filter(|f| !f.meta.deleting)?;
+    fn reconcile_framework(
+        &mut self,
+        cache: &ObjectCache,
+        key: &ObjectKey,
+        now_ms: u64,
+    ) -> Option<ReconcileWrite> {
+        let framework = cache.frameworks.get(key).filter(|f| !f.meta.deleting)?;
         if self.forgotten.contains(key) {
-            let about = thing(&**framework);
+            let about = object_ref(&**framework);
             let operations = vec![ops::delete("frameworks", key, &framework.meta.uid, None)];
-            return Some(Write { about, operations });
+            return Some(ReconcileWrite { about, operations });
         }
-        let fate = fate(framework, &self.servers, *self.seen.get(key)?, now_ms);
-        let at_ms = match fate {
-            Fate::Stays(at_ms) => at_ms,
-            Fate::Away | Fate::Ends | Fate::Ended => None,
+        let decision = decide(framework, &self.servers, *self.seen.get(key)?, now_ms);
+        let at_ms = match decision {
+            FailoverAction::Wait(at_ms) => at_ms,
+            FailoverAction::Disconnect
+            | FailoverAction::Terminate
+            | FailoverAction::RecordTeardown => None,
         };
         self.timers.set(key, at_ms);
-        fate::write(framework, fate, now_ms)
+        failover::write(framework, decision, now_ms)
     }
 
-    /// What is written of a task that its framework has left behind.
-    fn parting(&self, world: &World, task: &Task) -> Option<Operation> {
+    /// Returns the operation that kills or deletes a task of a terminated framework.
+    fn cleanup_task(&self, cache: &ObjectCache, task: &CachedTask) -> Option<TransactionOperation> {
         if task.meta.deleting {
             return None;
         }
-        if self.history.drops(&task.key) || is_stray(world, task) {
+        if self.history.drops(&task.key) || is_stray(cache, task) {
             return Some(ops::delete("tasks", &task.key, &task.meta.uid, None));
         }
-        let runs = is_over(world, task) && !task.killed && !task.state.is_terminal();
+        let runs = is_over(cache, task) && !task.killed && !task.state.is_terminal();
         let body = json!({ "metadata": { "uid": task.meta.uid }, "spec": { "killed": true } });
         runs.then(|| ops::patch("tasks", &task.key, body))
     }
 }
 
-/// True of a task whose framework has ended.
-fn is_over(world: &World, task: &Task) -> bool {
-    let framework = world.frameworks.get(&task.framework);
+/// Whether the task's framework has terminated.
+fn is_over(cache: &ObjectCache, task: &CachedTask) -> bool {
+    let framework = cache.frameworks.get(&task.framework);
     framework.is_some_and(|framework| framework.has_ended())
 }
 
-/// True of a task that was launched when its Mesos framework had just been deleted: it has no owner with which it
-/// would go.
-fn is_stray(world: &World, task: &Task) -> bool {
+/// Whether the task was launched just after its Mesos framework was deleted, and so has no owner to
+/// be collected with.
+fn is_stray(cache: &ObjectCache, task: &CachedTask) -> bool {
     let is_free = task.mesos.is_some() && task.meta.owners.is_empty();
-    is_free && world.frameworks.get(&task.framework).is_none()
+    is_free && cache.frameworks.get(&task.framework).is_none()
 }
 
-/// The event that tells why a framework has ended; `None` of one that has not.
-fn verdict(of: &Framework) -> Option<Record> {
+/// Returns the Event that says why a framework terminated, or `None` if it has not.
+fn ended_event(of: &CachedFramework) -> Option<EventRecord> {
     let mut conditions = of.status.conditions.iter();
     let ended = conditions.find(|condition| condition.kind == ENDED)?;
-    Some(Record {
+    Some(EventRecord {
         kind: "Framework",
         namespace: of.key.namespace.to_string(),
         name: of.key.name.to_string(),
@@ -263,7 +278,7 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
-    use crate::reconcile::tests::Rig;
+    use crate::reconcile::tests::ReconcilerFixture;
 
     #[test]
     fn a_task_that_has_the_name_of_a_forgotten_one_stays() {
@@ -275,7 +290,7 @@ mod tests {
             })
         };
         for (is_new, expected) in [(false, 1), (true, 0)] {
-            let mut rig = Rig::new(Frameworks::default());
+            let mut rig = ReconcilerFixture::new(FrameworkReconciler::default());
             rig.see("frameworks", "f", json!({ "spec": { "pool": "p" } }));
             for n in 0..=1_000 {
                 rig.see("tasks", &format!("t{n}"), task(n, "old", "Finished"));
@@ -283,7 +298,7 @@ mod tests {
             if is_new {
                 rig.see("tasks", "t0", task(0, "new", "Running"));
             }
-            assert_eq!(rig.tend().writes.len(), expected);
+            assert_eq!(rig.reconcile().writes.len(), expected);
         }
     }
 
@@ -296,10 +311,10 @@ mod tests {
             (json!([]), json!({}), false, 1),
             (json!([]), json!({}), true, 0),
             (json!([]), Value::Null, false, 0),
-            // It goes with its owner.
+            // It is garbage-collected with its owner.
             (owner, json!({}), false, 0),
         ] {
-            let mut rig = Rig::new(Frameworks::default());
+            let mut rig = ReconcilerFixture::new(FrameworkReconciler::default());
             let task = json!({
                 "metadata": { "uid": "uid-t", "ownerReferences": owners },
                 "spec": { "framework": "f", "mesos": mesos },
@@ -310,7 +325,7 @@ mod tests {
             if is_there {
                 rig.see("frameworks", "f", json!({ "spec": { "pool": "p" } }));
             }
-            assert_eq!(rig.tend().writes.len(), expected, "{text}");
+            assert_eq!(rig.reconcile().writes.len(), expected, "{text}");
         }
     }
 }

@@ -1,126 +1,135 @@
-//! Owner references: dependents of what is gone go too; a foreground deletion waits for them, an
-//! orphaning one sets them free. What holds such a deletion up is told as an event.
+//! Garbage collection by owner reference. Dependents of a deleted owner are deleted too. A
+//! foreground deletion waits for them, and an orphaning deletion removes their references. Whatever
+//! blocks such a deletion is reported as an Event.
 //!
-//! The kinds of the world are known in full. Of all others only the heads are followed, and only
-//! those kept that have owners or are held by a finalizer. That an owner is gone is never concluded
-//! from not having seen it: either its deletion was seen, or the server was asked for its uid.
+//! Cached kinds are known in full. For all others only metadata is watched, and only objects with
+//! owners or pending finalizers are kept. An owner is never assumed deleted because it is missing
+//! from the cache: either its deletion was observed, or the server was queried for its uid.
 
-mod heads;
 mod release;
 #[cfg(test)]
 mod tests;
+mod uncached_kinds;
 mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use manifests::bundle::Operation;
+use manifests::bundle::TransactionOperation;
 
-use release::Told;
+use release::BlockedDeletionReports;
 
-use super::{Agenda, Cluster, Reconciler, Tended, Write};
-use crate::effect::{Effect, Outcome, Refusal};
+use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
+use crate::effect::{Effect, WriteOutcome, WriteRejection};
 use crate::event::Event;
-use crate::model::{FOREGROUND_FINALIZER, Head, Key, Meta, Owner, Sort, Thing, group};
-use crate::world::{Change, SORTS, Shelf, World};
+use crate::model::{
+    CachedMeta, FOREGROUND_FINALIZER, ObjectKey, ObjectRef, OwnerRef, PartialObject, ResourceType,
+    group,
+};
+use crate::object_cache::{CacheChange, KindCache, ObjectCache, RESOURCE_TYPES};
 
-/// Owners asked for at once.
-const ASKS_MAX: usize = 256;
+/// Maximum owners per lookup batch.
+const LOOKUPS_MAX: usize = 256;
 
-/// Who depends on whom.
+/// The ownership graph and the garbage collector's state.
 #[derive(Debug, Default)]
-pub(super) struct Garbage {
-    agenda: Agenda<Thing>,
-    /// By uid of the owner.
-    dependents: BTreeMap<String, BTreeSet<Thing>>,
-    /// What discovery names; empty until it was heard.
-    sorts: Vec<Arc<Sort>>,
-    heads: BTreeMap<Arc<Sort>, Shelf<Head>>,
-    /// Uids of owners that are known to be gone; a uid never comes back.
+pub(super) struct GarbageCollector {
+    agenda: WorkQueue<ObjectRef>,
+    /// Dependents by owner uid.
+    dependents: BTreeMap<String, BTreeSet<ObjectRef>>,
+    /// The resource types from API discovery. Empty until the first result.
+    resource_types: Vec<Arc<ResourceType>>,
+    partial_objects: BTreeMap<Arc<ResourceType>, KindCache<PartialObject>>,
+    /// Uids of owners that are known to be deleted. Uids are never reused.
     gone: BTreeSet<String>,
-    /// By uid, where the server does not have an owner. That says nothing of other places: anybody may name the uid of
-    /// an object of another namespace.
-    absent: BTreeMap<String, BTreeSet<Thing>>,
-    /// Uids of owners outside the world that the server was asked for and has.
-    alive: BTreeMap<String, Arc<Sort>>,
-    /// Being asked for.
-    asked: BTreeSet<String>,
-    asks: Vec<Owner>,
-    /// Held until the heads of all kinds are known.
-    held: BTreeSet<Thing>,
-    told: Told,
+    /// By uid, the references under which the server did not find the owner. This proves nothing
+    /// about other references: any object may cite a uid from another namespace.
+    absent: BTreeMap<String, BTreeSet<ObjectRef>>,
+    /// Uids of uncached owners that a lookup confirmed to exist.
+    alive: BTreeMap<String, Arc<ResourceType>>,
+    /// Uids with a lookup in flight.
+    lookups_in_flight: BTreeSet<String>,
+    lookups: Vec<OwnerRef>,
+    /// Deletions that are deferred until all kinds have been listed.
+    held: BTreeSet<ObjectRef>,
+    reports: BlockedDeletionReports,
 }
 
-/// What is known of an owner.
-enum Fate {
+/// What is known about an owner.
+enum OwnerState {
     Gone,
-    /// Or of a kind that nobody knows: taken to exist.
+    /// It exists, or is of an unknown kind and so is assumed to.
     Alive,
-    /// It is being deleted, and waits for its dependents to go first.
-    Waits,
-    Unknown(Owner),
+    /// It is in foreground deletion, waiting for its dependents.
+    DeletingDependents,
+    Unknown(OwnerRef),
 }
 
-impl Reconciler for Garbage {
-    /// The object, its owners and its dependents are looked at again.
-    fn observe(&mut self, change: &Change, _world: &World, _now_ms: u64) {
+impl Reconciler for GarbageCollector {
+    /// Marks the object, its owners and its dependents.
+    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now_ms: u64) {
         let (old, new) = change.metas();
-        self.note(|| change.thing(), old, new);
+        self.note(|| change.object_ref(), old, new);
     }
 
-    fn hear(&mut self, event: &Event, _world: &World, now_ms: u64) {
-        if let Event::Head(sort, seen) = event {
-            self.head(sort, seen);
-        } else if let Event::Sorts(sorts) = event {
-            self.sorts(sorts.clone());
-        } else if let Event::Verified(answers) = event {
-            self.verified(answers, now_ms);
+    fn handle_event(&mut self, event: &Event, _cache: &ObjectCache, now_ms: u64) {
+        if let Event::Metadata(resource_type, seen) = event {
+            self.apply_metadata_event(resource_type, seen);
+        } else if let Event::ResourceTypes(resource_types) = event {
+            self.set_resource_types(resource_types.clone());
+        } else if let Event::Verified(results) = event {
+            self.verified(results, now_ms);
         }
     }
 
-    fn tend(&mut self, cluster: Cluster<'_>, now_ms: u64) -> Tended {
-        let mut tended = Tended::default();
-        self.complain(now_ms);
-        // A look at one may call for a look at its owners.
-        let mut things = self.agenda.take(now_ms);
-        while !things.is_empty() {
-            for thing in things {
-                let writes = self.look(cluster.world, &thing, now_ms);
-                self.send(writes, &mut tended);
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+        let mut result = ReconcileResult::default();
+        self.report_unlisted(now_ms);
+        // Reconciling an object may mark its owners, so loop.
+        let mut objects = self.agenda.take(now_ms);
+        while !objects.is_empty() {
+            for object in objects {
+                let writes = self.reconcile_object(cluster.cache, &object, now_ms);
+                self.send(writes, &mut result);
             }
-            things = self.agenda.take(now_ms);
+            objects = self.agenda.take(now_ms);
         }
-        let events = self.tell(cluster.world, now_ms);
-        self.send(events, &mut tended);
-        while !self.asks.is_empty() {
-            let count = self.asks.len().min(ASKS_MAX);
-            let some = self.asks.drain(..count).collect();
-            tended.effects.push(Effect::Verify(some));
+        let events = self.flush_reports(cluster.cache, now_ms);
+        self.send(events, &mut result);
+        while !self.lookups.is_empty() {
+            let count = self.lookups.len().min(LOOKUPS_MAX);
+            let some = self.lookups.drain(..count).collect();
+            result.effects.push(Effect::Verify(some));
         }
-        let times = [self.agenda.next_ms(), self.told.next_ms()];
-        tended.wake_ms = times.into_iter().flatten().min();
-        tended
+        let times = [self.agenda.next_ms(), self.reports.next_ms()];
+        result.wake_ms = times.into_iter().flatten().min();
+        result
     }
 
-    fn settled(&mut self, about: &Thing, outcome: &Outcome, now_ms: u64) {
-        self.told.settled(about, outcome);
-        // What is gone needs nothing more.
-        let gone = |refusal: &Refusal| refusal.code == 404;
-        let well = outcome.as_ref().err().is_none_or(gone);
-        self.agenda.settled(about, well, now_ms);
+    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
+        self.reports.settled(about, outcome);
+        // An object that is already deleted needs no retry.
+        let gone = |refusal: &WriteRejection| refusal.code == 404;
+        let succeeded = outcome.as_ref().err().is_none_or(gone);
+        self.agenda.settled(about, succeeded, now_ms);
     }
 }
 
-impl Garbage {
-    fn send(&mut self, writes: Vec<Write>, tended: &mut Tended) {
+impl GarbageCollector {
+    fn send(&mut self, writes: Vec<ReconcileWrite>, result: &mut ReconcileResult) {
         for write in &writes {
             self.agenda.sent(write.about.clone());
         }
-        tended.writes.extend(writes);
+        result.writes.extend(writes);
     }
 
-    fn note(&mut self, this: impl Fn() -> Thing, old: Option<&Meta>, new: Option<&Meta>) {
+    fn note(
+        &mut self,
+        this: impl Fn() -> ObjectRef,
+        old: Option<&CachedMeta>,
+        new: Option<&CachedMeta>,
+    ) {
         let same = old
             .zip(new)
             .is_some_and(|(old, new)| old.uid == new.uid && old.owners == new.owners);
@@ -141,7 +150,7 @@ impl Garbage {
         if held || (!same && !new.owners.is_empty()) {
             self.agenda.mark(this());
         }
-        // Its owners may wait for it, and it for them.
+        // Its owners' deletion may depend on it, and the reverse.
         if held {
             let owners = new.owners.iter();
             let owners: Vec<_> = owners.filter_map(|o| self.resolve(o, &this())).collect();
@@ -157,10 +166,10 @@ impl Garbage {
             self.gone.insert(uid.to_owned());
         }
         self.alive.remove(uid);
-        self.told.forget(uid);
+        self.reports.forget(uid);
     }
 
-    fn forget(&mut self, owner: &OwnerReference, dependent: &Thing) {
+    fn forget(&mut self, owner: &OwnerReference, dependent: &ObjectRef) {
         if let Some(set) = self.dependents.get_mut(&owner.uid) {
             set.remove(dependent);
             if set.is_empty() {
@@ -170,33 +179,33 @@ impl Garbage {
                 self.alive.remove(&owner.uid);
             }
         }
-        // A foreground deletion may have waited for this one.
+        // A foreground deletion may have been waiting for this dependent.
         if let Some(owner) = self.resolve(owner, dependent) {
             self.agenda.mark(owner);
         }
     }
 
-    /// Where the owner of this dependent is to be found; none for a kind that nobody knows.
-    fn resolve(&self, owner: &OwnerReference, dependent: &Thing) -> Option<Thing> {
-        let of = |sort: &&Arc<Sort>| {
-            sort.kind == owner.kind && sort.group() == group(&owner.api_version)
+    /// Resolves an owner reference of this dependent. Returns `None` for an unknown kind.
+    fn resolve(&self, owner: &OwnerReference, dependent: &ObjectRef) -> Option<ObjectRef> {
+        let of = |resource_type: &&Arc<ResourceType>| {
+            resource_type.kind == owner.kind && resource_type.group() == group(&owner.api_version)
         };
-        let sort = SORTS.iter().chain(&self.sorts).find(of)?;
-        let key = if sort.namespaced {
+        let resource_type = RESOURCE_TYPES.iter().chain(&self.resource_types).find(of)?;
+        let key = if resource_type.namespaced {
             dependent.key.sibling(&owner.name)
         } else {
-            Key::new("", &owner.name)
+            ObjectKey::new("", &owner.name)
         };
-        // What is in no namespace cannot depend on what is in one.
-        let possible = !sort.namespaced || dependent.sort.namespaced;
-        let sort = Arc::clone(sort);
-        possible.then_some(Thing { sort, key })
+        // A cluster-scoped object cannot have a namespaced owner.
+        let possible = !resource_type.namespaced || dependent.resource_type.namespaced;
+        let resource_type = Arc::clone(resource_type);
+        possible.then_some(ObjectRef { resource_type, key })
     }
 
-    /// Takes in what the server said of owners.
-    fn verified(&mut self, answers: &[(Owner, Option<bool>)], now_ms: u64) {
-        for (Owner { uid, thing }, there) in answers {
-            self.asked.remove(uid);
+    /// Applies the results of owner lookups.
+    fn verified(&mut self, results: &[(OwnerRef, Option<bool>)], now_ms: u64) {
+        for (OwnerRef { uid, object }, there) in results {
+            self.lookups_in_flight.remove(uid);
             let Some(dependents) = self.dependents.get(uid) else {
                 continue;
             };
@@ -205,15 +214,16 @@ impl Garbage {
                     self.absent
                         .entry(uid.clone())
                         .or_default()
-                        .insert(thing.clone());
+                        .insert(object.clone());
                     true
                 }
-                Some(true) if !SORTS.contains(&thing.sort) => {
-                    self.alive.insert(uid.clone(), Arc::clone(&thing.sort));
+                Some(true) if !RESOURCE_TYPES.contains(&object.resource_type) => {
+                    self.alive
+                        .insert(uid.clone(), Arc::clone(&object.resource_type));
                     true
                 }
-                // An object of the world that is there is about to be seen, or is gone again by
-                // then.
+                // An existing object of a cached kind will appear in the cache shortly, unless it
+                // is deleted first.
                 Some(true) | None => false,
             };
             for dependent in dependents {
@@ -226,100 +236,122 @@ impl Garbage {
         }
     }
 
-    /// What has to be deleted or set free because of the state this object is in.
-    fn look(&mut self, world: &World, thing: &Thing, now_ms: u64) -> Vec<Write> {
-        let Some(meta) = self.meta(world, thing).cloned() else {
+    /// Returns the deletions and orphanings that this object's state requires.
+    fn reconcile_object(
+        &mut self,
+        cache: &ObjectCache,
+        object: &ObjectRef,
+        now_ms: u64,
+    ) -> Vec<ReconcileWrite> {
+        let Some(meta) = self.meta(cache, object).cloned() else {
             return Vec::new();
         };
         if meta.deleting {
-            return self.release(world, thing, &meta, now_ms);
+            return self.release(cache, object, &meta, now_ms);
         }
-        let waiting =
-            |owner: &&OwnerReference| matches!(self.fate(world, thing, owner), Fate::Waits);
+        let waiting = |owner: &&OwnerReference| {
+            matches!(
+                self.owner_state(cache, object, owner),
+                OwnerState::DeletingDependents
+            )
+        };
         let waiting = meta.owners.iter().filter(waiting);
-        let waiting: Vec<_> = waiting.filter_map(|o| self.resolve(o, thing)).collect();
+        let waiting: Vec<_> = waiting.filter_map(|o| self.resolve(o, object)).collect();
         if waiting.is_empty() {
-            let operation = self.judge(world, thing, &meta);
-            return operation.map(|o| write(thing, o)).into_iter().collect();
+            let operation = self.check_owners(cache, object, &meta);
+            return operation.map(|o| write(object, o)).into_iter().collect();
         }
-        // An owner that waits sends its dependents before it, all at once.
+        // An owner in foreground deletion deletes all its dependents in one batch.
         waiting
             .into_iter()
             .for_each(|owner| self.agenda.mark(owner));
         Vec::new()
     }
 
-    /// What its owners mean for an object: it goes when none is left. One that waits for its dependents is
-    /// as good as gone, and is not to wait for an object that somebody else still owns.
-    fn judge(&mut self, world: &World, thing: &Thing, meta: &Meta) -> Option<Operation> {
+    /// Deletes the object if no live owner remains. An owner in foreground deletion counts as
+    /// deleted; if another owner is alive, only the reference is removed.
+    fn check_owners(
+        &mut self,
+        cache: &ObjectCache,
+        object: &ObjectRef,
+        meta: &CachedMeta,
+    ) -> Option<TransactionOperation> {
         let (mut owned, mut waiting, mut unknown) = (false, Vec::new(), Vec::new());
         for owner in &meta.owners {
-            match self.fate(world, thing, owner) {
-                Fate::Alive => owned = true,
-                Fate::Waits => waiting.push(&*owner.uid),
-                Fate::Unknown(owner) => unknown.push(owner),
-                Fate::Gone => {}
+            match self.owner_state(cache, object, owner) {
+                OwnerState::Alive => owned = true,
+                OwnerState::DeletingDependents => waiting.push(&*owner.uid),
+                OwnerState::Unknown(owner) => unknown.push(owner),
+                OwnerState::Gone => {}
             }
         }
         if owned {
-            return (!waiting.is_empty()).then(|| writes::set_free(thing, meta, &waiting));
+            return (!waiting.is_empty()).then(|| writes::remove_owners(object, meta, &waiting));
         }
         if unknown.is_empty() && !meta.owners.is_empty() {
             let first = !waiting.is_empty() && self.dependents.contains_key(&meta.uid);
-            return Some(writes::remove(thing, meta, first));
+            return Some(writes::remove(object, meta, first));
         }
         for owner in unknown {
-            if self.asked.insert(owner.uid.clone()) {
-                self.asks.push(owner);
+            if self.lookups_in_flight.insert(owner.uid.clone()) {
+                self.lookups.push(owner);
             }
         }
         None
     }
 
-    fn fate(&self, world: &World, dependent: &Thing, owner: &OwnerReference) -> Fate {
+    fn owner_state(
+        &self,
+        cache: &ObjectCache,
+        dependent: &ObjectRef,
+        owner: &OwnerReference,
+    ) -> OwnerState {
         if self.gone.contains(&owner.uid) {
-            return Fate::Gone;
+            return OwnerState::Gone;
         }
-        let Some(thing) = self.resolve(owner, dependent) else {
-            return Fate::Alive;
+        let Some(object) = self.resolve(owner, dependent) else {
+            return OwnerState::Alive;
         };
         if self
             .absent
             .get(&owner.uid)
-            .is_some_and(|places| places.contains(&thing))
+            .is_some_and(|places| places.contains(&object))
         {
-            return Fate::Gone;
+            return OwnerState::Gone;
         }
-        let seen = self.meta(world, &thing);
+        let seen = self.meta(cache, &object);
         match seen.filter(|meta| meta.uid == owner.uid) {
-            Some(meta) if waits(meta) => Fate::Waits,
-            Some(_) => Fate::Alive,
-            None if self.alive.contains_key(&owner.uid) => Fate::Alive,
-            None => Fate::Unknown(Owner {
+            Some(meta) if waits(meta) => OwnerState::DeletingDependents,
+            Some(_) => OwnerState::Alive,
+            None if self.alive.contains_key(&owner.uid) => OwnerState::Alive,
+            None => OwnerState::Unknown(OwnerRef {
                 uid: owner.uid.clone(),
-                thing,
+                object,
             }),
         }
     }
 
-    fn meta<'a>(&'a self, world: &'a World, thing: &Thing) -> Option<&'a Meta> {
-        if SORTS.contains(&thing.sort) {
-            return world.meta(thing);
+    fn meta<'a>(&'a self, cache: &'a ObjectCache, object: &ObjectRef) -> Option<&'a CachedMeta> {
+        if RESOURCE_TYPES.contains(&object.resource_type) {
+            return cache.meta(object);
         }
-        let head = self.heads.get(&thing.sort)?.get(&thing.key)?;
+        let head = self
+            .partial_objects
+            .get(&object.resource_type)?
+            .get(&object.key)?;
         Some(&head.meta)
     }
 }
 
-/// True for an object that goes after its dependents.
-fn waits(meta: &Meta) -> bool {
+/// Whether the object is in foreground deletion.
+fn waits(meta: &CachedMeta) -> bool {
     meta.deleting && meta.finalizers.iter().any(|f| f == FOREGROUND_FINALIZER)
 }
 
-/// `about` is the object whose state calls for the write, which may be the owner of the one that is
-/// written: after a refusal that one is looked at again.
-fn write(about: &Thing, operation: Operation) -> Write {
-    Write {
+/// `about` is the object to retry after a rejection. It may be the owner of the object that is
+/// written.
+fn write(about: &ObjectRef, operation: TransactionOperation) -> ReconcileWrite {
+    ReconcileWrite {
         about: about.clone(),
         operations: vec![operation],
     }

@@ -1,12 +1,12 @@
-//! Task groups: makes the member tasks, has each follow its entry in the spec, and tells how the
-//! group stands.
+//! Task groups: creates the member tasks, keeps each in sync with its entry in the spec, and
+//! maintains the group's status.
 //!
-//! A group touches and counts only tasks that it made. `status.members` notes which entry each was
-//! made from, so that a member that a person deleted or changed by hand stays so until its entry
+//! A group modifies and counts only the tasks that it created. `status.members` records which entry
+//! each was created from, so a member that a user deleted or edited stays that way until its entry
 //! changes.
 
+mod expectations;
 mod members;
-mod notes;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -14,77 +14,77 @@ mod writes;
 
 use std::collections::BTreeMap;
 
-use notes::Notes;
+use expectations::GroupExpectations;
 
-use super::{Agenda, Cluster, Reconciler, Tended, Write};
-use crate::effect::Outcome;
-use crate::model::{Group, Key, Task, Thing};
-use crate::world::{Change, Delta, World, thing};
+use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
+use crate::effect::WriteOutcome;
+use crate::model::{CachedGroup, CachedTask, ObjectKey, ObjectRef};
+use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta, object_ref};
 
-/// Members that the server refused are tried again after this. What is in their way is a person's to
-/// change.
-const AGAIN_MS: u64 = 10_000;
+/// Retry delay for members that the server rejected. Fixing the cause needs user action.
+const RETRY_DELAY_MS: u64 = 10_000;
 
-/// Groups of which something changed.
+/// Reconciles task groups.
 #[derive(Debug)]
-pub(super) struct Groups {
-    agenda: Agenda<Key>,
-    /// Groups whose members could not be made as their spec says.
-    stuck: Agenda<Key>,
-    notes: BTreeMap<Key, Notes>,
+pub(super) struct GroupReconciler {
+    agenda: WorkQueue<ObjectKey>,
+    /// Groups whose members could not be created as specified.
+    stuck: WorkQueue<ObjectKey>,
+    notes: BTreeMap<ObjectKey, GroupExpectations>,
 }
 
-impl Default for Groups {
+impl Default for GroupReconciler {
     fn default() -> Self {
         Self {
-            agenda: Agenda::default(),
-            stuck: Agenda::with_pause(AGAIN_MS),
+            agenda: WorkQueue::default(),
+            stuck: WorkQueue::with_retry_delay(RETRY_DELAY_MS),
             notes: BTreeMap::new(),
         }
     }
 }
 
-impl Reconciler for Groups {
-    fn observe(&mut self, change: &Change, world: &World, _now_ms: u64) {
-        if let Change::Group(delta) = change {
+impl Reconciler for GroupReconciler {
+    fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, _now_ms: u64) {
+        if let CacheChange::Group(delta) = change {
             self.group(delta);
-        } else if let Change::Task(delta) = change {
-            self.task(delta, world);
+        } else if let CacheChange::Task(delta) = change {
+            self.task(delta, cache);
         }
     }
 
-    fn tend(&mut self, cluster: Cluster<'_>, now_ms: u64) -> Tended {
-        let mut tended = Tended::default();
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+        let mut result = ReconcileResult::default();
         for key in self.stuck.take(now_ms) {
             if let Some(notes) = self.notes.get_mut(&key) {
-                (notes.refused, notes.again) = (None, false);
+                (notes.refused, notes.retry_scheduled) = (None, false);
             }
             self.agenda.mark(key);
         }
         for key in self.agenda.take(now_ms) {
-            if self.look(cluster.world, &key, now_ms, &mut tended) {
+            if self.reconcile_group(cluster.cache, &key, now_ms, &mut result) {
                 self.agenda.sent(key);
             }
         }
         let times = [self.agenda.next_ms(), self.stuck.next_ms()];
-        tended.wake_ms = times.into_iter().flatten().min();
-        tended
+        result.wake_ms = times.into_iter().flatten().min();
+        result
     }
 
-    fn settled(&mut self, about: &Thing, outcome: &Outcome, now_ms: u64) {
+    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
         let key = &about.key;
         let notes = self.notes.get_mut(key);
-        let told = notes.is_some_and(|notes| notes.settled(outcome));
-        if told {
-            // The status says so at once.
+        let newly_rejected = notes.is_some_and(|notes| notes.settled(outcome));
+        if newly_rejected {
+            // Report the rejection in the status immediately.
             self.agenda.mark(key.clone());
         }
-        self.agenda.settled(key, told || outcome.is_ok(), now_ms);
+        self.agenda
+            .settled(key, newly_rejected || outcome.is_ok(), now_ms);
     }
 }
 
-impl Groups {
-    fn group(&mut self, delta: &Delta<Group>) {
+impl GroupReconciler {
+    fn group(&mut self, delta: &ObjectDelta<CachedGroup>) {
         let key = &delta.latest().key;
         let both = delta.old.as_ref().zip(delta.new.as_ref());
         if both.is_none_or(|(old, new)| old.meta.uid != new.meta.uid) {
@@ -97,7 +97,7 @@ impl Groups {
         self.agenda.mark(key.clone());
     }
 
-    fn task(&mut self, delta: &Delta<Task>, world: &World) {
+    fn task(&mut self, delta: &ObjectDelta<CachedTask>, cache: &ObjectCache) {
         for task in delta.both() {
             let Some(group) = &task.group else { continue };
             if let Some(notes) = self.notes.get_mut(group) {
@@ -105,42 +105,49 @@ impl Groups {
             }
             self.agenda.mark(group.clone());
         }
-        if delta.new.is_none() && !world.groups.is_empty() {
-            self.freed(&delta.latest().key, world);
+        if delta.new.is_none() && !cache.groups.is_empty() {
+            self.freed(&delta.latest().key, cache);
         }
     }
 
-    /// A task's name is free: groups with a member of that name may have waited for it.
-    fn freed(&mut self, task: &Key, world: &World) {
+    /// Marks the groups that may have been waiting for this task name to become free.
+    fn freed(&mut self, task: &ObjectKey, cache: &ObjectCache) {
         for (end, _) in task.name.match_indices('-') {
             let group = task.sibling(&task.name[..end]);
-            if world.groups.get(&group).is_some() {
+            if cache.groups.get(&group).is_some() {
                 self.agenda.mark(group);
             }
         }
     }
 
-    /// What the group needs: first its members as the spec has them, then a status that is true. True
-    /// if something is written.
-    fn look(&mut self, world: &World, key: &Key, now_ms: u64, tended: &mut Tended) -> bool {
-        let Some(group) = world.groups.get(key).filter(|group| !group.meta.deleting) else {
+    /// Reconciles one group: first its members, then its status. Returns whether a write was
+    /// issued.
+    fn reconcile_group(
+        &mut self,
+        cache: &ObjectCache,
+        key: &ObjectKey,
+        now_ms: u64,
+        result: &mut ReconcileResult,
+    ) -> bool {
+        let Some(group) = cache.groups.get(key).filter(|group| !group.meta.deleting) else {
             return false;
         };
         let notes = self.notes.entry(key.clone()).or_default();
-        let late = !notes.has_seen_all(world, group);
-        if (late || notes.refused.is_some()) && !std::mem::replace(&mut notes.again, true) {
+        let late = !notes.has_seen_all(cache, group);
+        if (late || notes.refused.is_some()) && !std::mem::replace(&mut notes.retry_scheduled, true)
+        {
             self.stuck.postpone(key.clone(), now_ms);
         }
         if late {
             return false;
         }
-        let members = members::of(world, group, notes);
+        let members = members::of(cache, group, notes);
         if notes.refused.is_none() {
-            let plan = writes::plan(world, group, &members);
+            let plan = writes::plan(cache, group, &members);
             if !plan.operations.is_empty() {
                 notes.sent(plan.awaited);
-                tended.writes.push(Write {
-                    about: thing(&**group),
+                result.writes.push(ReconcileWrite {
+                    about: object_ref(&**group),
                     operations: plan.operations,
                 });
                 return true;
@@ -150,8 +157,8 @@ impl Groups {
         if status == group.status {
             return false;
         }
-        tended.records.extend(status::news(group, &status));
-        tended.writes.push(status::write(group, &status));
+        result.records.extend(status::failure_event(group, &status));
+        result.writes.push(status::write(group, &status));
         true
     }
 }

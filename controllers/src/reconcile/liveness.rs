@@ -1,11 +1,12 @@
-//! Which agents are heard from.
+//! Agent liveness: sets each agent's phase from its heartbeats.
 //!
-//! Heartbeats live in the leader's memory; only transitions are written. Silence counts from the
-//! last heartbeat or from when this leader began to lead, whichever is later: what the former
-//! leader heard is not known.
+//! Heartbeats are kept in the leader's memory, and only phase transitions are written. The timeout
+//! counts from the last heartbeat or from the start of this leader's term, whichever is later,
+//! because the previous leader's heartbeats are unknown.
 //!
-//! An agent that stops together with its tasks says so: the condition `Ready` is False, with the reason
-//! `Stopped`. It is Unreachable at once then, until its next process is heard.
+//! An agent that shuts down together with its tasks sets its `Ready` condition to False with the
+//! reason `Stopped`. It then becomes Unreachable immediately, until a new agent process sends a
+//! heartbeat.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,58 +16,59 @@ use manifests::kinds::agent::TASKS_REPLACED;
 use manifests::wire::{HeartbeatAge, HeartbeatAges};
 use serde_json::{Value, json};
 
-use super::{Cluster, Reconciler, Tended, Write};
-use crate::effect::{Effect, Outcome, Record};
+use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler};
+use crate::effect::{Effect, EventRecord, WriteOutcome};
 use crate::event::Event;
-use crate::model::{Agent, Name, Thing};
+use crate::model::{CachedAgent, ObjectName, ObjectRef};
+use crate::object_cache::{CacheChange, ObjectCache};
 use crate::ops;
-use crate::world::{Change, World};
 
-/// How often heartbeats are asked for: well below any sensible agent timeout.
-const LISTEN_MS: u64 = 1_000;
+/// Heartbeat polling interval, well below any sensible agent timeout.
+const POLL_MS: u64 = 1_000;
 
-/// The same while an agent has just registered, whose first heartbeat is about to come.
-const LISTEN_SOON_MS: u64 = 50;
+/// Polling interval while a newly registered agent's first heartbeat is expected.
+const POLL_SOON_MS: u64 = 50;
 
-/// For how long a new agent is awaited so.
+/// How long to poll at the faster rate for a new agent.
 const AWAITED_MS: u64 = 10_000;
 
-/// A process that has said that it stops may beat once more before it ends. What is heard later is another.
-const LAST_WORDS_MS: u64 = 2_000;
+/// A stopping agent may send one more heartbeat within this time. A later heartbeat is from a new
+/// process.
+const FINAL_HEARTBEAT_MS: u64 = 2_000;
 
-/// Says which agents are heard from.
+/// Reconciles agent phases from heartbeats.
 #[derive(Debug)]
-pub(super) struct Liveness {
+pub(super) struct AgentLivenessReconciler {
     timeout_ms: u64,
-    /// What the last reports of heartbeats call for.
-    turns: Tended,
-    /// Agents whose phase is being written.
-    flying: BTreeSet<Name>,
+    /// Writes and Events queued since the last `reconcile` call.
+    transitions: ReconcileResult,
+    /// Agents with a phase write in flight.
+    in_flight: BTreeSet<ObjectName>,
     /// Agents that are not Ready yet, and since when.
-    registering: BTreeMap<Name, u64>,
-    /// Processes that have said that they stop, by agent.
-    stopped: BTreeMap<Name, String>,
-    /// How often heartbeats are asked for now.
-    listen_ms: u64,
+    registering: BTreeMap<ObjectName, u64>,
+    /// The boot id of each agent process that reported its shutdown.
+    stopped: BTreeMap<ObjectName, String>,
+    /// The current heartbeat polling interval.
+    poll_ms: u64,
 }
 
-impl Liveness {
+impl AgentLivenessReconciler {
     pub(super) fn new(timeout_ms: u64) -> Self {
         Self {
             timeout_ms,
-            turns: Tended::default(),
-            flying: BTreeSet::new(),
+            transitions: ReconcileResult::default(),
+            in_flight: BTreeSet::new(),
             registering: BTreeMap::new(),
             stopped: BTreeMap::new(),
-            listen_ms: LISTEN_MS,
+            poll_ms: POLL_MS,
         }
     }
 
-    /// Notes the transitions that this report of heartbeats calls for.
-    fn judge(&mut self, world: &World, beats: &HeartbeatAges, now_ms: u64) {
+    /// Queues the phase transitions that this heartbeat report requires.
+    fn apply_heartbeats(&mut self, cache: &ObjectCache, beats: &HeartbeatAges, now_ms: u64) {
         let heard = beats.items.iter();
         let heard: BTreeMap<&str, &HeartbeatAge> = heard.map(|beat| (&*beat.agent, beat)).collect();
-        for agent in world.agents.iter() {
+        for agent in cache.agents.iter() {
             let beat = heard.get(&*agent.name).copied();
             let age_ms = beat.map(|beat| beat.age_ms);
             let silence_ms = age_ms.unwrap_or_else(|| unheard_ms(agent, beats, now_ms));
@@ -75,102 +77,114 @@ impl Liveness {
                 let returned = beat.is_some_and(|beat| self.has_returned(agent, beat, now_ms));
                 after_stop(agent.phase, returned && !silent)
             } else {
-                let used = world.tasks_on(&agent.name).next().is_some();
+                let used = cache.tasks_on(&agent.name).next().is_some();
                 transition(agent.phase, beat.is_some(), silent, used)
             };
             if let Some(next) = next {
-                self.turn(agent, next, silence_ms, now_ms);
+                self.queue_transition(agent, next, silence_ms, now_ms);
             }
         }
     }
 
-    /// The phase is to be written, unless a write about the agent is under way.
-    fn turn(&mut self, agent: &Agent, next: AgentPhase, silence_ms: u64, now_ms: u64) {
-        if self.flying.insert(agent.name.clone()) {
-            self.turns.writes.push(turn(agent, next, now_ms));
-            self.turns.records.push(record(agent, next, silence_ms));
+    /// Queues a phase write, unless one for the agent is already in flight.
+    fn queue_transition(
+        &mut self,
+        agent: &CachedAgent,
+        next: AgentPhase,
+        silence_ms: u64,
+        now_ms: u64,
+    ) {
+        if self.in_flight.insert(agent.name.clone()) {
+            self.transitions
+                .writes
+                .push(phase_write(agent, next, now_ms));
+            self.transitions
+                .records
+                .push(record(agent, next, silence_ms));
         }
     }
 
-    /// True if this beat is of another process than the one that has said that it stops. A new leader does not
-    /// know which that was, and goes by the time. Most agents take their word back when they start; those of an
-    /// earlier release do not know of it.
-    fn has_returned(&self, agent: &Agent, beat: &HeartbeatAge, now_ms: u64) -> bool {
+    /// Whether this heartbeat is from a different process than the one that shut down. A new leader
+    /// does not know that boot id, and decides by time. Current agents clear the `Stopped`
+    /// condition on startup, but older releases do not.
+    fn has_returned(&self, agent: &CachedAgent, beat: &HeartbeatAge, now_ms: u64) -> bool {
         let last = self.stopped.get(&agent.name);
         let heard_ms = now_ms.saturating_sub(beat.age_ms);
         last.is_some_and(|last| *last != beat.boot_id)
-            || heard_ms > agent.since_ms.saturating_add(LAST_WORDS_MS)
+            || heard_ms > agent.since_ms.saturating_add(FINAL_HEARTBEAT_MS)
     }
 
-    /// An agent that says that it stops gets no more tasks from now on.
-    fn heed(&mut self, agent: &Agent, now_ms: u64) {
+    /// Marks an agent that reports its shutdown as Unreachable, so that it gets no more tasks.
+    fn handle_shutdown(&mut self, agent: &CachedAgent, now_ms: u64) {
         if !agent.is_stopped() {
             self.stopped.remove(&agent.name);
         } else if let Some(next) = after_stop(agent.phase, false) {
             let last = agent.boot_id.clone().unwrap_or_default();
             self.stopped.insert(agent.name.clone(), last);
-            self.turn(agent, next, 0, now_ms);
+            self.queue_transition(agent, next, 0, now_ms);
         }
     }
 
-    /// How often heartbeats should be asked for, and until when: nobody should wait for a new
-    /// agent.
-    fn pace(&self, world: &World, now_ms: u64) -> (u64, Option<u64>) {
+    /// Returns the polling interval and when it expires. Polling is faster while an agent
+    /// registers, so that it becomes Ready promptly.
+    fn poll_interval(&self, cache: &ObjectCache, now_ms: u64) -> (u64, Option<u64>) {
         let ends = self.registering.values();
         let ends = ends.map(|since_ms| since_ms.saturating_add(AWAITED_MS));
         let Some(end_ms) = ends.filter(|end_ms| now_ms < *end_ms).max() else {
-            return (LISTEN_MS, None);
+            return (POLL_MS, None);
         };
-        // An answer names all agents: of many it is asked for less often.
-        let agents = u64::try_from(world.agents.len()).unwrap_or(u64::MAX);
-        let pace_ms = LISTEN_SOON_MS.saturating_add(agents / 20);
-        (pace_ms.min(LISTEN_MS), Some(end_ms))
+        // Each response lists all agents, so poll less often in large clusters.
+        let agents = u64::try_from(cache.agents.len()).unwrap_or(u64::MAX);
+        let pace_ms = POLL_SOON_MS.saturating_add(agents / 20);
+        (pace_ms.min(POLL_MS), Some(end_ms))
     }
 }
 
-impl Reconciler for Liveness {
-    fn observe(&mut self, change: &Change, _world: &World, now_ms: u64) {
-        let Change::Agent(delta) = change else { return };
+impl Reconciler for AgentLivenessReconciler {
+    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, now_ms: u64) {
+        let CacheChange::Agent(delta) = change else {
+            return;
+        };
         self.registering.remove(&delta.latest().name);
         match &delta.new {
-            Some(agent) => self.heed(agent, now_ms),
+            Some(agent) => self.handle_shutdown(agent, now_ms),
             None => _ = self.stopped.remove(&delta.latest().name),
         }
         if let Some(agent) = &delta.new
             && agent.phase == AgentPhase::Registering
         {
-            // It may have been created by a clock that was ahead.
+            // The creation time may come from a clock that was ahead.
             let since_ms = agent.meta.created_ms.min(now_ms);
             self.registering.insert(agent.name.clone(), since_ms);
         }
     }
 
-    fn hear(&mut self, event: &Event, world: &World, now_ms: u64) {
+    fn handle_event(&mut self, event: &Event, cache: &ObjectCache, now_ms: u64) {
         if let Event::Heartbeats(beats) = event
-            && world.is_complete()
+            && cache.is_complete()
         {
-            self.judge(world, beats, now_ms);
+            self.apply_heartbeats(cache, beats, now_ms);
         }
     }
 
-    fn tend(&mut self, cluster: Cluster<'_>, now_ms: u64) -> Tended {
-        let mut tended = std::mem::take(&mut self.turns);
-        let (listen_ms, until_ms) = self.pace(cluster.world, now_ms);
-        if std::mem::replace(&mut self.listen_ms, listen_ms) != listen_ms {
-            tended.effects.push(Effect::Listen(listen_ms));
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+        let mut result = std::mem::take(&mut self.transitions);
+        let (poll_ms, until_ms) = self.poll_interval(cluster.cache, now_ms);
+        if std::mem::replace(&mut self.poll_ms, poll_ms) != poll_ms {
+            result.effects.push(Effect::SetHeartbeatInterval(poll_ms));
         }
-        tended.wake_ms = until_ms;
-        tended
+        result.wake_ms = until_ms;
+        result
     }
 
-    /// After a refusal the next report of heartbeats decides anew.
-    fn settled(&mut self, about: &Thing, _outcome: &Outcome, _now_ms: u64) {
-        self.flying.remove(&about.key.name);
+    /// After a rejection, the next heartbeat report triggers a retry.
+    fn on_write_result(&mut self, about: &ObjectRef, _outcome: &WriteOutcome, _now_ms: u64) {
+        self.in_flight.remove(&about.key.name);
     }
 }
 
-/// For how long this leader could have heard of an agent, and did not.
-fn unheard_ms(agent: &Agent, beats: &HeartbeatAges, now_ms: u64) -> u64 {
+/// Returns how long this leader has waited for an agent's first heartbeat.
+fn unheard_ms(agent: &CachedAgent, beats: &HeartbeatAges, now_ms: u64) -> u64 {
     match agent.phase {
         AgentPhase::Registering => {
             let age_ms = now_ms.saturating_sub(agent.meta.created_ms);
@@ -180,32 +194,33 @@ fn unheard_ms(agent: &Agent, beats: &HeartbeatAges, now_ms: u64) -> u64 {
     }
 }
 
-/// The phase that follows, if another does. `used`: tasks are bound to the agent.
+/// Returns the next phase, if it changes. `used` says whether tasks are bound to the agent.
 fn transition(phase: AgentPhase, heard: bool, silent: bool, used: bool) -> Option<AgentPhase> {
     match phase {
-        // Registering → Ready: first heard.
+        // Registering → Ready: first heartbeat.
         AgentPhase::Registering if heard && !silent => Some(AgentPhase::Ready),
-        // Registering → Unreachable: an object that took the place of another, whose tasks nobody speaks for.
-        // Otherwise an agent that registers and is never heard stays.
+        // Registering → Unreachable: the object replaced an earlier one whose tasks now have no
+        // agent. Without tasks, an agent that never sends a heartbeat stays Registering.
         AgentPhase::Registering => (silent && used).then_some(AgentPhase::Unreachable),
-        // Ready → Unreachable: silent for too long.
+        // Ready → Unreachable: heartbeat timeout.
         AgentPhase::Ready => silent.then_some(AgentPhase::Unreachable),
-        // Unreachable → Ready: heard again.
+        // Unreachable → Ready: heartbeats resumed.
         AgentPhase::Unreachable => (heard && !silent).then_some(AgentPhase::Ready),
     }
 }
 
-/// The same for an agent whose process has said that it stops. `returned`: another was heard.
+/// Like `transition`, for an agent that reported its shutdown. `returned` says whether a new
+/// process sent a heartbeat.
 fn after_stop(phase: AgentPhase, returned: bool) -> Option<AgentPhase> {
     match phase {
-        // Registering, Ready → Unreachable: it takes no tasks any more.
+        // Registering, Ready → Unreachable: it accepts no more tasks.
         AgentPhase::Registering | AgentPhase::Ready => Some(AgentPhase::Unreachable),
-        // Unreachable → Ready: its next process is heard.
+        // Unreachable → Ready: a new process sent a heartbeat.
         AgentPhase::Unreachable => returned.then_some(AgentPhase::Ready),
     }
 }
 
-fn turn(agent: &Agent, phase: AgentPhase, now_ms: u64) -> Write {
+fn phase_write(agent: &CachedAgent, phase: AgentPhase, now_ms: u64) -> ReconcileWrite {
     let (status, reason) = match phase {
         AgentPhase::Ready => ("True", "Heartbeat"),
         AgentPhase::Unreachable => ("Unknown", "HeartbeatLost"),
@@ -220,17 +235,21 @@ fn turn(agent: &Agent, phase: AgentPhase, now_ms: u64) -> Write {
         message: None,
         last_transition_time: serde_json::from_value(Value::String(ops::time(now_ms))).ok(),
     };
-    // What an agent has said of its end stays until it is back.
+    // Keep the agent's own `Stopped` condition until it is back.
     if phase == AgentPhase::Ready || !agent.is_stopped() {
         condition::set(&mut conditions, ready);
     }
     let status = json!({ "phase": phase, "since": ops::time(now_ms), "conditions": conditions });
-    Write::status_if_unchanged(agent, &status)
+    ReconcileWrite::status_if_unchanged(agent, &status)
 }
 
-fn record(agent: &Agent, phase: AgentPhase, silence_ms: u64) -> Record {
+fn record(agent: &CachedAgent, phase: AgentPhase, silence_ms: u64) -> EventRecord {
     let (warning, reason, message) = match phase {
-        AgentPhase::Ready => (false, "AgentReady", "the agent is heard from".to_owned()),
+        AgentPhase::Ready => (
+            false,
+            "AgentReady",
+            "the agent is sending heartbeats".to_owned(),
+        ),
         AgentPhase::Unreachable if agent.is_stopped() => (
             false,
             "AgentStopped",
@@ -239,11 +258,15 @@ fn record(agent: &Agent, phase: AgentPhase, silence_ms: u64) -> Record {
         AgentPhase::Unreachable => (
             true,
             "AgentUnreachable",
-            format!("not heard from for {} s", silence_ms / 1_000),
+            format!("no heartbeat for {} s", silence_ms / 1_000),
         ),
-        AgentPhase::Registering => (false, "AgentRegistering", "the agent registers".to_owned()),
+        AgentPhase::Registering => (
+            false,
+            "AgentRegistering",
+            "the agent is registering".to_owned(),
+        ),
     };
-    Record {
+    EventRecord {
         kind: "Agent",
         namespace: String::new(),
         name: agent.name.to_string(),
@@ -261,7 +284,7 @@ mod tests {
     use manifests::kinds::{self, AgentSpec, AgentStatus};
 
     use super::*;
-    use crate::world::{Seen, Watched};
+    use crate::object_cache::{ListWatchEvent, WatchedEvent};
 
     #[test]
     fn a_new_leader_gives_every_agent_the_whole_timeout_to_be_heard() {
@@ -270,21 +293,24 @@ mod tests {
             phase: AgentPhase::Ready,
             ..AgentStatus::default()
         });
-        let mut world = World::default();
-        world.apply(Watched::Agent(Seen::Item(Box::new(agent))), 0);
+        let mut cache = ObjectCache::default();
+        cache.apply(
+            WatchedEvent::Agent(ListWatchEvent::Item(Box::new(agent))),
+            0,
+        );
         for (leading_ms, lost) in [(0, 0), (5_000, 0), (5_001, 1)] {
             let beats = HeartbeatAges {
                 leading_ms,
                 ..HeartbeatAges::default()
             };
-            let mut liveness = Liveness::new(5_000);
-            liveness.judge(&world, &beats, 9_000);
-            assert_eq!(liveness.turns.writes.len(), lost, "{leading_ms}");
+            let mut liveness = AgentLivenessReconciler::new(5_000);
+            liveness.apply_heartbeats(&cache, &beats, 9_000);
+            assert_eq!(liveness.transitions.writes.len(), lost, "{leading_ms}");
         }
     }
 
-    /// A world with the agent n1, whose process b1 has registered and says that it stops.
-    fn stopped(phase: AgentPhase, since_ms: i64) -> World {
+    /// Builds a cache with agent n1, whose process b1 registered and then reported its shutdown.
+    fn stopped(phase: AgentPhase, since_ms: i64) -> ObjectCache {
         let mut agent = kinds::Agent::new("n1", AgentSpec::default());
         let since = jiff::Timestamp::from_millisecond(since_ms).unwrap();
         let stopped = json!({ "type": "Ready", "status": "False", "reason": "Stopped" });
@@ -295,9 +321,12 @@ mod tests {
             conditions: vec![serde_json::from_value(stopped).unwrap()],
             ..AgentStatus::default()
         });
-        let mut world = World::default();
-        world.apply(Watched::Agent(Seen::Item(Box::new(agent))), 20_000);
-        world
+        let mut cache = ObjectCache::default();
+        cache.apply(
+            WatchedEvent::Agent(ListWatchEvent::Item(Box::new(agent))),
+            20_000,
+        );
+        cache
     }
 
     #[test]
@@ -311,30 +340,33 @@ mod tests {
             }],
             ..HeartbeatAges::default()
         };
-        let told = |liveness: &mut Liveness| {
-            liveness.flying.clear();
-            let turns = std::mem::take(&mut liveness.turns).writes;
+        let reported = |liveness: &mut AgentLivenessReconciler| {
+            liveness.in_flight.clear();
+            let turns = std::mem::take(&mut liveness.transitions).writes;
             let body = turns.first().map(|write| &write.operations[0].body);
             body.map(|body| body["status"].clone())
         };
-        let (mut liveness, world) = (Liveness::new(5_000), stopped(AgentPhase::Ready, 1_000));
-        liveness.heed(world.agents.get("n1").unwrap(), 20_000);
-        let first = told(&mut liveness).unwrap();
+        let (mut liveness, cache) = (
+            AgentLivenessReconciler::new(5_000),
+            stopped(AgentPhase::Ready, 1_000),
+        );
+        liveness.handle_shutdown(cache.agents.get("n1").unwrap(), 20_000);
+        let first = reported(&mut liveness).unwrap();
         assert_eq!(first["phase"], "Unreachable");
         assert_eq!(first["conditions"][0]["reason"], "Stopped");
-        // Its last beat says nothing new; the first of the next process does.
-        let world = stopped(AgentPhase::Unreachable, 20_000);
+        // Its own last heartbeat changes nothing; the first from a new process does.
+        let cache = stopped(AgentPhase::Unreachable, 20_000);
         for (boot, phase) in [("b1", None), ("b2", Some("Ready"))] {
-            liveness.judge(&world, &beat(boot, 100), 20_500);
-            let next = told(&mut liveness);
+            liveness.apply_heartbeats(&cache, &beat(boot, 100), 20_500);
+            let next = reported(&mut liveness);
             let next = next.as_ref().and_then(|status| status["phase"].as_str());
             assert_eq!(next, phase, "{boot}");
         }
-        // The next leader does not know of b1. It goes by the time.
+        // A new leader does not know about b1, and decides by time.
         for (age_ms, turns) in [(9_000, 0), (100, 1)] {
-            let mut successor = Liveness::new(50_000);
-            successor.judge(&world, &beat("b2", age_ms), 29_000);
-            assert_eq!(successor.turns.writes.len(), turns, "{age_ms}");
+            let mut successor = AgentLivenessReconciler::new(50_000);
+            successor.apply_heartbeats(&cache, &beat("b2", age_ms), 29_000);
+            assert_eq!(successor.transitions.writes.len(), turns, "{age_ms}");
         }
     }
 

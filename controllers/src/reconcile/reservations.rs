@@ -1,15 +1,17 @@
-//! Binds reservations to agents: as many as asked for, each with the room, and says why not.
+//! Binds each reservation to the requested number of agents with enough capacity, or reports why it
+//! cannot.
 //!
-//! One that is exclusive and drains may take an agent on which others run: nobody new starts there from then on, and the
-//! others are moved away within disruption budgets. One that is cut out of another takes its resources from what that one
-//! holds. One that has expired is deleted.
+//! An exclusive reservation with `drain` may take an agent that runs other pools' tasks. No new
+//! ones start there, and the existing ones are evicted within their disruption budgets. A nested
+//! reservation (`spec.from`) takes its resources from its parent. An expired reservation is
+//! deleted.
 //!
-//! `choice.rs` chooses the agents, `room.rs` judges one of them, `cut.rs` knows what is cut out of what, and
-//! `headroom.rs` what the limits of pools allow.
+//! `choice.rs` chooses the agents, `agent_fit.rs` checks one agent, `nested.rs` handles nested
+//! reservations, and `headroom.rs` checks pool limits.
 
 mod choice;
 
-mod cut;
+mod nested;
 
 mod expiry;
 
@@ -17,95 +19,95 @@ mod headroom;
 
 mod report;
 
-mod room;
+mod agent_fit;
 
-use super::asked::{Asked, moves};
-use super::{Agenda, Cluster, Reconciler, Tended};
-use crate::budgets::Budgets;
-use crate::effect::Outcome;
-use crate::evict::{Why, is_stopping};
-use crate::model::{Reservation, Thing};
-use crate::world::{Change, World};
+use super::pending_evictions::{PendingEvictions, moves};
+use super::{ReconcileContext, ReconcileResult, Reconciler, WorkQueue};
+use crate::budgets::DisruptionBudgets;
+use crate::effect::WriteOutcome;
+use crate::evict::{EvictionCause, is_stopping};
+use crate::model::{CachedReservation, ObjectRef};
+use crate::object_cache::{CacheChange, ObjectCache};
 
-/// Looks in a second while a reservation waits for room: each judges every agent, and whatever the
-/// allocator does may have made room.
-const LOOKS_MAX: usize = 20;
+/// Maximum passes per second while a reservation waits for capacity. Each pass checks every agent,
+/// and any allocator activity may trigger one.
+const PASSES_MAX: usize = 20;
 
-/// Agents judged in a second: in a large cluster there are fewer looks, so that they cost the leader no more.
-const JUDGED_MAX: usize = 100_000;
+/// Maximum agent checks per second. Large clusters get fewer passes, to bound the leader's load.
+const AGENT_CHECKS_MAX: usize = 100_000;
 
-/// Tasks that a disruption budget keeps on a reserved agent are looked at again after this.
+/// Retry interval for evictions from a reserved agent that a disruption budget blocks.
 const RETRY_MS: u64 = 2_000;
 
-/// All reservations are looked at together, because they choose among the same agents. While any
-/// write is under way none is looked at: the ledger knows of a choice only once its write was seen.
+/// Reconciles all reservations together, because they compete for the same agents. No pass runs
+/// while a write is in flight, since the ledger learns of a choice only from the watch.
 #[derive(Debug, Default)]
-pub(super) struct Reservations {
-    agenda: Agenda<()>,
-    /// The present second, and how often room was looked for in it.
-    looks: (u64, usize),
-    /// What the ledger counted when room was last looked for: none has appeared while it is the same.
+pub(super) struct ReservationReconciler {
+    agenda: WorkQueue<()>,
+    /// The current second, and the number of passes in it.
+    passes: (u64, usize),
+    /// The ledger stamp at the last pass. While it is unchanged, no capacity has been freed.
     stamp: Option<u64>,
-    /// Tasks that make way.
-    asked: Asked,
-    /// When a reservation expires, or tasks that had to stay may go.
+    /// Evictions from exclusively reserved agents.
+    evictions: PendingEvictions,
+    /// When a reservation expires or a blocked eviction is retried.
     next_ms: Option<u64>,
 }
 
-impl Reconciler for Reservations {
-    fn observe(&mut self, change: &Change, _world: &World, _now_ms: u64) {
-        if let Change::Task(delta) = change {
-            self.asked.observe(delta);
+impl Reconciler for ReservationReconciler {
+    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now_ms: u64) {
+        if let CacheChange::Task(delta) = change {
+            self.evictions.observe(delta);
         }
-        let is_limited = matches!(change, Change::Pool(delta)
+        let is_limited = matches!(change, CacheChange::Pool(delta)
             if delta.old.as_ref().map(|pool| &pool.limits) != delta.new.as_ref().map(|pool| &pool.limits));
         if is_limited
             || change.alters_pool_access()
-            || matches!(change, Change::Reservation(_) | Change::Agent(_))
+            || matches!(change, CacheChange::Reservation(_) | CacheChange::Agent(_))
         {
             self.agenda.mark(());
         }
     }
 
-    fn tend(&mut self, cluster: Cluster<'_>, now_ms: u64) -> Tended {
-        let mut tended = Tended::default();
-        let world = cluster.world;
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+        let mut result = ReconcileResult::default();
+        let cache = cluster.cache;
         let stamp = cluster.ledger.stamp();
-        let bound = |r: &Reservation| r.status.phase.as_deref() == Some("Bound");
+        let bound = |r: &CachedReservation| r.status.phase.as_deref() == Some("Bound");
         let waiting = self.stamp != Some(stamp)
-            && !world
+            && !cache
                 .reservations
                 .iter()
                 .all(|reservation| bound(reservation));
-        // After a refusal everything waits for the pause.
+        // After a rejection, wait for the retry delay.
         let rest_ms = self
             .agenda
             .next_ms()
-            .or_else(|| self.rest_ms(waiting, world.agents.len(), now_ms));
-        // It is set again with the next look, which may have to wait for an answer.
+            .or_else(|| self.throttled_until_ms(waiting, cache.agents.len(), now_ms));
+        // The next pass sets the timer again, but may first have to wait for a response.
         let due = self.next_ms.take_if(|at_ms| *at_ms <= now_ms).is_some();
         if due || waiting && rest_ms.is_none() {
             self.agenda.mark(());
         }
         if !self.agenda.take(now_ms).is_empty() {
             self.stamp = Some(stamp);
-            self.next_ms = world
+            self.next_ms = cache
                 .reservations
                 .iter()
                 .filter_map(|reservation| expiry::next_ms(reservation, now_ms))
                 .min();
-            reconcile(&cluster, &mut tended, now_ms);
-            tended.writes.iter().for_each(|_| self.agenda.sent(()));
-            self.make_way(world, &mut tended, now_ms);
+            reconcile_all(&cluster, &mut result, now_ms);
+            result.writes.iter().for_each(|_| self.agenda.sent(()));
+            self.evict_foreign_tasks(cache, &mut result, now_ms);
         }
         let times = [self.agenda.next_ms().or(rest_ms), self.next_ms];
-        tended.wake_ms = times.into_iter().flatten().min();
-        tended
+        result.wake_ms = times.into_iter().flatten().min();
+        result
     }
 
-    fn settled(&mut self, about: &Thing, outcome: &Outcome, now_ms: u64) {
-        if about.sort.plural == "tasks" {
-            if outcome.is_err() && self.asked.forget(&about.key).is_some() {
+    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
+        if about.resource_type.plural == "tasks" {
+            if outcome.is_err() && self.evictions.forget(&about.key).is_some() {
                 self.next_ms = Some(now_ms.saturating_add(RETRY_MS));
             }
             return;
@@ -117,35 +119,40 @@ impl Reconciler for Reservations {
     }
 }
 
-impl Reservations {
-    /// When room may be looked for again, if that was done often enough in this second.
-    fn rest_ms(&mut self, waiting: bool, agents: usize, now_ms: u64) -> Option<u64> {
+impl ReservationReconciler {
+    /// Returns when the next pass is allowed, if this second's passes are used up.
+    fn throttled_until_ms(&mut self, waiting: bool, agents: usize, now_ms: u64) -> Option<u64> {
         let second = now_ms / 1_000;
-        if self.looks.0 != second {
-            self.looks = (second, 0);
+        if self.passes.0 != second {
+            self.passes = (second, 0);
         }
-        self.looks.1 += usize::from(waiting);
-        let most = (JUDGED_MAX / agents.max(1)).clamp(1, LOOKS_MAX);
-        (self.looks.1 > most).then_some((second + 1) * 1_000)
+        self.passes.1 += usize::from(waiting);
+        let most = (AGENT_CHECKS_MAX / agents.max(1)).clamp(1, PASSES_MAX);
+        (self.passes.1 > most).then_some((second + 1) * 1_000)
     }
 
-    /// Moves tasks of other pools away from agents that are held exclusively.
-    fn make_way(&mut self, world: &World, tended: &mut Tended, now_ms: u64) {
-        let mut budgets: Option<Budgets> = None;
-        let (mut is_held_up, reservations) = (false, world.reservations.iter());
+    /// Evicts other pools' tasks from exclusively reserved agents.
+    fn evict_foreign_tasks(
+        &mut self,
+        cache: &ObjectCache,
+        result: &mut ReconcileResult,
+        now_ms: u64,
+    ) {
+        let mut budgets: Option<DisruptionBudgets> = None;
+        let (mut is_held_up, reservations) = (false, cache.reservations.iter());
         for of in reservations.filter(|of| of.exclusive && of.drain && !of.meta.deleting) {
             let agents = of.status.agents.iter();
-            let there = agents.flat_map(|agent| room::foreigners(world, of, agent));
+            let there = agents.flat_map(|agent| agent_fit::foreign_tasks(cache, of, agent));
             for task in there.filter(|task| moves(task) && !is_stopping(task)) {
-                if self.asked.contains(&task.key) {
+                if self.evictions.contains(&task.key) {
                     continue;
                 }
-                let budgets = budgets.get_or_insert_with(|| Budgets::of(world));
-                if self.asked.is_full() || budgets.may_stop(task).is_err() {
+                let budgets = budgets.get_or_insert_with(|| DisruptionBudgets::of(cache));
+                if self.evictions.is_full() || budgets.may_stop(task).is_err() {
                     is_held_up = true;
                     continue;
                 }
-                budgets.spend(task);
+                budgets.record_eviction(task);
                 let agent = task.agent.as_deref().unwrap_or_default();
                 let why = if of.key.namespace == task.key.namespace {
                     format!(
@@ -155,9 +162,11 @@ impl Reservations {
                 } else {
                     format!("agent {agent} is held by a reservation of another namespace")
                 };
-                let (write, record) = self.asked.ask(task, Why::Moved, why, now_ms);
-                tended.writes.push(write);
-                tended.records.push(record);
+                let (write, record) =
+                    self.evictions
+                        .request_eviction(task, EvictionCause::Moved, why, now_ms);
+                result.writes.push(write);
+                result.records.push(record);
             }
         }
         if is_held_up {
@@ -167,36 +176,37 @@ impl Reservations {
     }
 }
 
-/// The status every reservation should have and has not, and the end of those that have expired.
-fn reconcile(cluster: &Cluster<'_>, tended: &mut Tended, now_ms: u64) {
-    let world = cluster.world;
-    // Of those that hold more than they may, the one that changed last gives way, not those whose limit it shares. One
-    // that is being deleted does too: a finalizer may keep it.
-    let excessive = world
+/// Writes outdated reservation statuses, and deletes expired reservations.
+fn reconcile_all(cluster: &ReconcileContext<'_>, result: &mut ReconcileResult, now_ms: u64) {
+    let cache = cluster.cache;
+    // Among reservations that exceed a limit, shrink the one that changed last, not others that
+    // share the limit. This includes terminating ones, which a finalizer may keep around.
+    let excessive = cache
         .reservations
         .iter()
         .filter(|of| choice::holds_too_much(cluster, of));
     if let Some(of) = excessive.max_by_key(|of| of.meta.version) {
         let status = choice::bind(cluster, of, now_ms);
         if status.agents != of.status.agents {
-            tended.records.extend(report::records(of, &status));
-            tended.writes.push(report::write(of, &status));
+            result.records.extend(report::records(of, &status));
+            result.writes.push(report::write(of, &status));
             return;
         }
     }
-    for of in world.reservations.iter().filter(|r| !r.meta.deleting) {
+    for of in cache.reservations.iter().filter(|r| !r.meta.deleting) {
         if let Some((write, record)) = expiry::end(of, now_ms) {
-            tended.writes.push(write);
-            tended.records.push(record);
+            result.writes.push(write);
+            result.records.push(record);
             continue;
         }
         let status = choice::bind(cluster, of, now_ms);
         if status == of.status {
             continue;
         }
-        tended.records.extend(report::records(of, &status));
-        tended.writes.push(report::write(of, &status));
-        // The ledger does not know yet which agents were chosen here: the next chooses later.
+        result.records.extend(report::records(of, &status));
+        result.writes.push(report::write(of, &status));
+        // The ledger does not have this choice yet, so the next reservation must wait for a later
+        // pass.
         if status.agents != of.status.agents {
             break;
         }

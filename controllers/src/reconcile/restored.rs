@@ -1,34 +1,34 @@
-//! `Restored`: whether tasks may be placed. After a restore the cluster knows an earlier state than its
-//! agents: what waits here may run there. So nothing is placed until each agent that is heard from has told
-//! all its runs, and at the latest after `--agent-timeout`.
+//! `RestoreGate`: suspends placement after a restore from backup. The restored state is older than
+//! the agents', so a task that is pending here may already be running there. Nothing is placed
+//! until every ready agent has reported its runs, or `--agent-timeout` expires.
 
 use manifests::explain::{Cause, Explanation, Refused};
 use manifests::kinds::AgentPhase;
 use manifests::wire::HeartbeatAges;
 
-use crate::model::{Agent, Name};
+use crate::model::{CachedAgent, ObjectName};
+use crate::object_cache::ObjectCache;
 use crate::ops;
-use crate::world::World;
 
-/// Names given in an explanation.
+/// Maximum agents named in an explanation.
 const EXAMPLES_MAX: usize = 3;
 
-/// Which agents have not told their runs to this cluster.
+/// Tracks the agents that have not reported their runs to this cluster.
 #[derive(Debug)]
-pub struct Restored {
+pub struct RestoreGate {
     timeout_ms: u64,
-    /// Identity of this cluster; `None` until the server has named it. Empty: it does not name any.
+    /// This cluster's id. `None` until the server reports it, and empty if the server has none.
     cluster: Option<String>,
-    /// When placement goes on in any case. `None` before the first look.
+    /// When placement resumes regardless. `None` before the first update.
     until_ms: Option<u64>,
     /// The agents that placement waits for.
-    awaited: Vec<Name>,
-    /// Placement goes on, and this leader does not stop it again.
+    awaited: Vec<ObjectName>,
+    /// Whether placement has resumed. This leader never suspends it again.
     is_over: bool,
 }
 
-impl Restored {
-    /// Waits no longer than the time after which a silent agent is unreachable.
+impl RestoreGate {
+    /// Creates a gate that waits for at most the agent timeout.
     #[must_use]
     pub const fn new(timeout_ms: u64) -> Self {
         Self {
@@ -40,42 +40,42 @@ impl Restored {
         }
     }
 
-    /// Learns which cluster this is.
-    pub fn hear(&mut self, beats: &HeartbeatAges) {
+    /// Records the cluster id from a heartbeat report.
+    pub fn observe_heartbeats(&mut self, beats: &HeartbeatAges) {
         self.cluster.get_or_insert_with(|| beats.cluster.clone());
     }
 
-    /// Looks at the agents. Every kind must have been listed.
-    pub fn look(&mut self, world: &World, now_ms: u64) {
+    /// Updates the set of awaited agents. Every kind must have been listed.
+    pub fn update(&mut self, cache: &ObjectCache, now_ms: u64) {
         if self.is_over {
             return;
         }
         let until_ms = now_ms.saturating_add(self.timeout_ms);
         let until_ms = *self.until_ms.get_or_insert(until_ms);
-        let awaited = world.agents.iter().filter(|agent| self.awaits(agent));
+        let awaited = cache.agents.iter().filter(|agent| self.awaits(agent));
         self.awaited = awaited.map(|agent| agent.name.clone()).collect();
         self.is_over = self.awaited.is_empty() || now_ms >= until_ms;
     }
 
-    /// Until the server has named the cluster, each agent that has told its runs may have told them to
-    /// another.
-    fn awaits(&self, agent: &Agent) -> bool {
-        let (Some(told), AgentPhase::Ready) = (&agent.cluster, agent.phase) else {
+    /// Whether the agent last reported its runs to a different cluster. Assumed so while this
+    /// cluster's id is unknown.
+    fn awaits(&self, agent: &CachedAgent) -> bool {
+        let (Some(reported_to), AgentPhase::Ready) = (&agent.cluster, agent.phase) else {
             return false;
         };
         match &self.cluster {
-            Some(cluster) => !cluster.is_empty() && cluster != told,
+            Some(cluster) => !cluster.is_empty() && cluster != reported_to,
             None => true,
         }
     }
 
-    /// When placement goes on in any case, while it waits.
+    /// Returns the deadline while placement is suspended.
     #[must_use]
     pub fn until_ms(&self) -> Option<u64> {
         self.until_ms.filter(|_| !self.is_over)
     }
 
-    /// Why nothing is placed now; `None` when tasks may be placed.
+    /// Returns why placement is suspended, or `None` if it is not.
     #[must_use]
     pub fn obstacle(&self) -> Option<Explanation> {
         let until_ms = self.until_ms()?;
@@ -92,7 +92,8 @@ impl Restored {
         };
         let names = examples.join(", ");
         let detail = format!(
-            "the cluster was restored, and {names}{more} may run it already: no word yet of what runs there"
+            "the cluster was restored, and it may already be running on {names}{more}: no report \
+             of the runs there yet"
         );
         let refused = Refused {
             agents: u32::try_from(self.awaited.len()).unwrap_or(u32::MAX),
@@ -103,7 +104,7 @@ impl Restored {
         Some(Explanation {
             summary: detail,
             waits_for: Some(format!(
-                "their word, until {} at the latest",
+                "their reports, until {} at the latest",
                 ops::time(until_ms)
             )),
             refusals: vec![refused],
@@ -116,13 +117,13 @@ mod tests {
     use manifests::kinds::{self, AgentSpec, AgentStatus};
 
     use super::*;
-    use crate::world::{Seen, Watched};
+    use crate::object_cache::{ListWatchEvent, WatchedEvent};
 
-    /// The phase of an agent, and the cluster that it has told its runs.
+    /// Builds a cache from each agent's phase and the cluster that it reported its runs to.
     type Known = (AgentPhase, Option<&'static str>);
 
-    fn world(agents: &[Known]) -> World {
-        let mut world = World::default();
+    fn cache(agents: &[Known]) -> ObjectCache {
+        let mut cache = ObjectCache::default();
         for (n, (phase, cluster)) in agents.iter().enumerate() {
             let mut agent = kinds::Agent::new(&format!("n{n}"), AgentSpec::default());
             agent.status = Some(AgentStatus {
@@ -130,9 +131,12 @@ mod tests {
                 cluster: cluster.map(str::to_owned),
                 ..AgentStatus::default()
             });
-            world.apply(Watched::Agent(Seen::Item(Box::new(agent))), 0);
+            cache.apply(
+                WatchedEvent::Agent(ListWatchEvent::Item(Box::new(agent))),
+                0,
+            );
         }
-        world
+        cache
     }
 
     fn named(cluster: &str) -> HeartbeatAges {
@@ -157,11 +161,11 @@ mod tests {
             (&[(Ready, Some("2")), (Ready, Some("1"))], Some("2"), true),
         ];
         for (agents, cluster, waits) in table {
-            let mut restored = Restored::new(5_000);
+            let mut restored = RestoreGate::new(5_000);
             if let Some(cluster) = cluster {
-                restored.hear(&named(cluster));
+                restored.observe_heartbeats(&named(cluster));
             }
-            restored.look(&world(agents), 1_000);
+            restored.update(&cache(agents), 1_000);
             assert_eq!(
                 restored.obstacle().is_some(),
                 waits,
@@ -172,17 +176,17 @@ mod tests {
 
     #[test]
     fn the_wait_has_an_end_and_does_not_begin_again() {
-        let strange = world(&[(AgentPhase::Ready, Some("1"))]);
-        let mut restored = Restored::new(5_000);
-        restored.hear(&named("2"));
-        restored.look(&strange, 1_000);
+        let strange = cache(&[(AgentPhase::Ready, Some("1"))]);
+        let mut restored = RestoreGate::new(5_000);
+        restored.observe_heartbeats(&named("2"));
+        restored.update(&strange, 1_000);
         let why = restored.obstacle().unwrap();
         assert!(why.summary.contains("n0"), "{why:?}");
-        restored.look(&strange, 5_999);
+        restored.update(&strange, 5_999);
         assert_eq!(restored.until_ms(), Some(6_000));
-        restored.look(&strange, 6_000);
+        restored.update(&strange, 6_000);
         assert_eq!(restored.obstacle(), None);
-        restored.look(&strange, 7_000);
+        restored.update(&strange, 7_000);
         assert_eq!(restored.until_ms(), None);
     }
 }

@@ -1,17 +1,18 @@
-//! Tasks whose agent is unreachable, or was removed by an operator: their status says so, and their
-//! deletion does not wait for the agent.
+//! Handles tasks whose agent is unreachable or was deleted by an operator. It updates their status,
+//! and lets their deletion complete without the agent.
 //!
-//! | task | agent | |
+//! | task | agent | action |
 //! |---|---|---|
-//! | active | unreachable | becomes Unreachable |
-//! | active | removed | becomes GoneByOperator |
-//! | Unreachable, being deleted | unreachable | is let go |
+//! | active | unreachable | set to Unreachable |
+//! | active | deleted | set to GoneByOperator |
+//! | Unreachable and terminating | unreachable | remove the agent finalizer |
 //!
-//! `lost.rs` says for how long a task stays Unreachable. The message of its status tells that, and follows when
-//! the task is told to wait for another time.
+//! `lost.rs` decides how long a task stays Unreachable. The status message gives that time, and is
+//! updated if the task's timeout changes.
 //!
-//! A deleted task may still run on a machine that is only cut off. Its agent stops it when it is back:
-//! a run is a task's uid and an attempt, so no later task of the name is taken for it.
+//! A deleted task may still be running on a partitioned host. The agent stops it when it returns. A
+//! run is identified by task uid and attempt, so it is never confused with a later task of the same
+//! name.
 
 use std::sync::Arc;
 
@@ -19,145 +20,152 @@ use manifests::kinds::AgentPhase;
 use manifests::lifecycle::{TaskState, outcome};
 use serde_json::{Value, json};
 
-use super::lost::outlook;
-use super::tasks::let_go;
-use super::{Agenda, Cluster, Reconciler, Tended, Write};
-use crate::effect::{Outcome, Record};
-use crate::model::{AGENT_FINALIZER, Agent, Key, Task, Thing};
+use super::lost::unreachable_message;
+use super::tasks::remove_agent_finalizer;
+use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
+use crate::effect::{EventRecord, WriteOutcome};
+use crate::model::{AGENT_FINALIZER, CachedAgent, CachedTask, ObjectKey, ObjectRef};
+use crate::object_cache::{CacheChange, ObjectCache, object_ref};
 use crate::ops;
-use crate::world::{Change, World, thing};
 
-/// An agent that is back may report its tasks before its heartbeat is heard. The report stands unless the
-/// agent is still unreachable after this, which is several heartbeats.
+/// A returning agent may report its tasks before its heartbeat is observed. The report is kept
+/// unless the agent is still unreachable after this delay of several heartbeats.
 const RETURN_MS: u64 = 20_000;
 
-/// Tasks whose agent is unreachable or gone.
+/// Reconciles tasks whose agent is unreachable or deleted.
 #[derive(Debug)]
-pub(super) struct Stranded {
-    agenda: Agenda<Key>,
-    /// Tasks that an unreachable agent has reported.
-    reported: Agenda<Key>,
+pub(super) struct StrandedTaskReconciler {
+    agenda: WorkQueue<ObjectKey>,
+    /// Tasks that an agent reported while it was marked Unreachable.
+    reported: WorkQueue<ObjectKey>,
 }
 
-impl Default for Stranded {
+impl Default for StrandedTaskReconciler {
     fn default() -> Self {
         Self {
-            agenda: Agenda::default(),
-            reported: Agenda::with_pause(RETURN_MS),
+            agenda: WorkQueue::default(),
+            reported: WorkQueue::with_retry_delay(RETURN_MS),
         }
     }
 }
 
-impl Reconciler for Stranded {
-    fn observe(&mut self, change: &Change, world: &World, now_ms: u64) {
-        if let Change::Agent(delta) = change {
-            let lost = |agent: &Agent| agent.phase == AgentPhase::Unreachable;
-            // A returning agent may register before its heartbeat is heard: its tasks were marked
-            // when it was lost.
+impl Reconciler for StrandedTaskReconciler {
+    fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, now_ms: u64) {
+        if let CacheChange::Agent(delta) = change {
+            let lost = |agent: &CachedAgent| agent.phase == AgentPhase::Unreachable;
+            // A returning agent may register before its heartbeat is observed. Its tasks were
+            // already marked when it became unreachable.
             let known = delta.old.as_deref().is_some_and(lost);
-            let turned = |agent: &Agent| lost(agent) && !known;
+            let turned = |agent: &CachedAgent| lost(agent) && !known;
             if delta.new.as_deref().is_none_or(turned) {
-                let tasks = world.tasks_on(&delta.latest().name);
+                let tasks = cache.tasks_on(&delta.latest().name);
                 tasks.for_each(|task| self.agenda.mark(task.key.clone()));
             }
-        } else if let Change::Task(delta) = change
+        } else if let CacheChange::Task(delta) = change
             && let Some(task) = &delta.new
             && task.is_active()
         {
-            let was_there = |old: &Arc<Task>| old.agent == task.agent && old.is_active();
-            match fate(world, task) {
-                Fate::Served => {}
-                Fate::Unreachable(_) if task.state == TaskState::Unreachable => {
-                    let other = |old: &Arc<Task>| old.patience != task.patience;
+            let was_there = |old: &Arc<CachedTask>| old.agent == task.agent && old.is_active();
+            match agent_state(cache, task) {
+                TaskAgentState::Reachable => {}
+                TaskAgentState::Unreachable(_) if task.state == TaskState::Unreachable => {
+                    let other = |old: &Arc<CachedTask>| old.lost_timeout != task.lost_timeout;
                     if is_held(task) || delta.old.as_ref().is_some_and(other) {
                         self.agenda.mark(task.key.clone());
                     }
                 }
-                // The task was marked when its agent was lost. What changed since then is a report of
-                // the agent, perhaps not the first.
-                Fate::Unreachable(_) if delta.old.as_ref().is_some_and(was_there) => {
+                // The task was already marked when its agent became unreachable, so this change is
+                // a report from the agent.
+                TaskAgentState::Unreachable(_) if delta.old.as_ref().is_some_and(was_there) => {
                     self.reported.postpone(task.key.clone(), now_ms);
                 }
-                // An agent that was not listed yet is not known: it is looked up again later.
-                Fate::Unreachable(_) | Fate::Gone => self.agenda.mark(task.key.clone()),
+                // The agent may just not be listed yet; `reconcile` looks it up again.
+                TaskAgentState::Unreachable(_) | TaskAgentState::Gone => {
+                    self.agenda.mark(task.key.clone())
+                }
             }
         }
     }
 
-    fn tend(&mut self, cluster: Cluster<'_>, now_ms: u64) -> Tended {
-        let mut tended = Tended::default();
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+        let mut result = ReconcileResult::default();
         for key in self.reported.take(now_ms) {
             self.agenda.mark(key);
         }
         for key in self.agenda.take(now_ms) {
-            let Some(task) = cluster.world.tasks.get(&key) else {
+            let Some(task) = cluster.cache.tasks.get(&key) else {
                 continue;
             };
-            if let Some(write) = write(cluster.world, task, now_ms) {
-                tended.records.extend(records(cluster.world, task));
-                tended.writes.push(write);
+            if let Some(write) = write(cluster.cache, task, now_ms) {
+                result.records.extend(records(cluster.cache, task));
+                result.writes.push(write);
                 self.agenda.sent(key);
             }
         }
         let times = [self.agenda.next_ms(), self.reported.next_ms()];
-        tended.wake_ms = times.into_iter().flatten().min();
-        tended
+        result.wake_ms = times.into_iter().flatten().min();
+        result
     }
 
-    fn settled(&mut self, about: &Thing, outcome: &Outcome, now_ms: u64) {
+    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
         self.agenda.settled(&about.key, outcome.is_ok(), now_ms);
     }
 }
 
-/// What became of a task's agent.
-enum Fate<'a> {
-    Served,
-    Unreachable(&'a Agent),
+/// The state of a task's agent.
+enum TaskAgentState<'a> {
+    Reachable,
+    Unreachable(&'a CachedAgent),
     Gone,
 }
 
-fn fate<'a>(world: &'a World, task: &Task) -> Fate<'a> {
+fn agent_state<'a>(cache: &'a ObjectCache, task: &CachedTask) -> TaskAgentState<'a> {
     let agent = task
         .agent
         .as_deref()
-        .and_then(|name| world.agents.get(name));
+        .and_then(|name| cache.agents.get(name));
     let Some(agent) = agent else {
-        return Fate::Gone;
+        return TaskAgentState::Gone;
     };
     match agent.phase {
-        AgentPhase::Ready | AgentPhase::Registering => Fate::Served,
-        AgentPhase::Unreachable => Fate::Unreachable(agent),
+        AgentPhase::Ready | AgentPhase::Registering => TaskAgentState::Reachable,
+        AgentPhase::Unreachable => TaskAgentState::Unreachable(agent),
     }
 }
 
-/// True for a task that waits to be deleted until its agent speaks.
-fn is_held(task: &Task) -> bool {
+/// Whether the task's deletion is waiting for its agent's finalizer.
+fn is_held(task: &CachedTask) -> bool {
     task.meta.deleting && task.meta.finalizers.iter().any(|f| f == AGENT_FINALIZER)
 }
 
-fn write(world: &World, task: &Arc<Task>, now_ms: u64) -> Option<Write> {
+fn write(cache: &ObjectCache, task: &Arc<CachedTask>, now_ms: u64) -> Option<ReconcileWrite> {
     if !task.is_active() {
         return None;
     }
-    let status = match fate(world, task) {
-        Fate::Served => return None,
-        Fate::Unreachable(_) if task.state == TaskState::Unreachable && is_held(task) => {
-            return Some(Write {
-                about: thing(&**task),
-                operations: vec![let_go(task)],
+    let status = match agent_state(cache, task) {
+        TaskAgentState::Reachable => return None,
+        TaskAgentState::Unreachable(_) if task.state == TaskState::Unreachable && is_held(task) => {
+            return Some(ReconcileWrite {
+                about: object_ref(&**task),
+                operations: vec![remove_agent_finalizer(task)],
             });
         }
-        Fate::Unreachable(agent) => silenced(world, agent, task)?,
-        Fate::Gone => gone(task.agent.as_deref().unwrap_or_default(), now_ms),
+        TaskAgentState::Unreachable(agent) => unreachable_status(cache, agent, task)?,
+        TaskAgentState::Gone => gone(task.agent.as_deref().unwrap_or_default(), now_ms),
     };
-    Some(Write::status_if_unchanged(&**task, &status))
+    Some(ReconcileWrite::status_if_unchanged(&**task, &status))
 }
 
-/// The status of a task whose agent is silent; `None` if it says so already.
-fn silenced(world: &World, agent: &Agent, task: &Arc<Task>) -> Option<Value> {
-    let message = outlook(world, agent, task);
-    let told = task.state == TaskState::Unreachable && task.said.as_ref() == Some(&message);
-    (!told).then(|| {
+/// Returns the status for a task whose agent is unreachable, or `None` if it is already current.
+fn unreachable_status(
+    cache: &ObjectCache,
+    agent: &CachedAgent,
+    task: &Arc<CachedTask>,
+) -> Option<Value> {
+    let message = unreachable_message(cache, agent, task);
+    let is_current =
+        task.state == TaskState::Unreachable && task.status_text.as_ref() == Some(&message);
+    (!is_current).then(|| {
         json!({
             "state": TaskState::Unreachable,
             "source": "Controller",
@@ -167,7 +175,8 @@ fn silenced(world: &World, agent: &Agent, task: &Arc<Task>) -> Option<Value> {
     })
 }
 
-/// The end of a task whose agent an operator has removed. Its work was not done.
+/// Returns the final status for a task whose agent an operator deleted. It does not count as
+/// success.
 fn gone(agent: &str, now_ms: u64) -> Value {
     const REASON: &str = "AgentRemoved";
     let state = TaskState::GoneByOperator;
@@ -182,10 +191,11 @@ fn gone(agent: &str, now_ms: u64) -> Value {
     })
 }
 
-/// Tells people where a deleted task may still run: of the task, and of its agent, which outlives it.
-fn records(world: &World, task: &Task) -> Vec<Record> {
-    let agent = task.agent.as_ref().and_then(|name| world.agents.get(name));
-    let lost = |agent: &&Arc<Agent>| agent.phase == AgentPhase::Unreachable;
+/// Returns warnings that a deleted task may still be running: one on the task, and one on its
+/// agent, which outlives it.
+fn records(cache: &ObjectCache, task: &CachedTask) -> Vec<EventRecord> {
+    let agent = task.agent.as_ref().and_then(|name| cache.agents.get(name));
+    let lost = |agent: &&Arc<CachedAgent>| agent.phase == AgentPhase::Unreachable;
     let Some(agent) = agent.filter(lost) else {
         return Vec::new();
     };
@@ -193,7 +203,7 @@ fn records(world: &World, task: &Task) -> Vec<Record> {
         return Vec::new();
     }
     let (name, key) = (&agent.name, &task.key);
-    let record = |kind, namespace: &str, name: &str, uid: &str, message| Record {
+    let record = |kind, namespace: &str, name: &str, uid: &str, message| EventRecord {
         kind,
         namespace: namespace.to_owned(),
         name: name.to_owned(),
@@ -204,13 +214,14 @@ fn records(world: &World, task: &Task) -> Vec<Record> {
         message,
     };
     let of_task = format!(
-        "deleted while agent {name} is not heard from: the process may still run there, and is stopped \
-         when the agent is back"
+        "deleted while agent {name} is unreachable: the process may still be running there, and \
+         is stopped when the agent returns"
     );
-    // Events about agents are kept in the namespace `default`.
+    // Events about agents go to the `default` namespace.
     let deleted = key.describe("task", "default");
     let of_agent = format!(
-        "{deleted} was deleted while the agent is not heard from, and may still run here until it is back"
+        "{deleted} was deleted while the agent is unreachable, and may still be running here \
+         until the agent returns"
     );
     vec![
         record("Task", &key.namespace, &key.name, &task.meta.uid, of_task),

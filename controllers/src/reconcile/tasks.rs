@@ -1,28 +1,28 @@
-//! What a task needs that no agent does for it: to be let go when it is over, to end when it is
-//! killed before it ran, to go back to the queue when another run follows, and not to pause for
-//! longer than it asks for.
+//! Task lifecycle steps that no agent performs: removing the finalizer of a terminated task,
+//! terminating a task that was killed while pending, requeueing for a retry, and shortening an
+//! overlong backoff.
 
+mod backoff;
 mod evicted;
 mod finalize;
-mod pause;
 mod retry;
 
-pub(super) use finalize::let_go;
+pub(super) use finalize::remove_agent_finalizer;
 
-use super::{Agenda, Cluster, Reconciler, Tended, Write};
-use crate::effect::Outcome;
-use crate::model::{Key, Thing};
-use crate::world::{Change, World, thing};
+use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
+use crate::effect::WriteOutcome;
+use crate::model::{ObjectKey, ObjectRef};
+use crate::object_cache::{CacheChange, ObjectCache, object_ref};
 
-/// Tasks that are over, killed, being deleted, or pause for too long.
+/// Reconciles tasks that are terminated, killed, terminating, or in an overlong backoff.
 #[derive(Debug, Default)]
-pub(super) struct Tasks {
-    agenda: Agenda<Key>,
+pub(super) struct TaskReconciler {
+    agenda: WorkQueue<ObjectKey>,
 }
 
-impl Reconciler for Tasks {
-    fn observe(&mut self, change: &Change, _world: &World, _now_ms: u64) {
-        if let Change::Task(delta) = change
+impl Reconciler for TaskReconciler {
+    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now_ms: u64) {
+        if let CacheChange::Task(delta) = change
             && let Some(task) = &delta.new
             && (task.state.is_terminal()
                 || task.killed
@@ -33,27 +33,27 @@ impl Reconciler for Tasks {
         }
     }
 
-    fn tend(&mut self, cluster: Cluster<'_>, now_ms: u64) -> Tended {
-        let mut tended = Tended::default();
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+        let mut result = ReconcileResult::default();
         for key in self.agenda.take(now_ms) {
-            let Some(task) = cluster.world.tasks.get(&key) else {
+            let Some(task) = cluster.cache.tasks.get(&key) else {
                 continue;
             };
             let needs = finalize::finalize(task, now_ms)
                 .or_else(|| retry::retry(task, now_ms))
-                .or_else(|| evicted::tell(task))
-                .or_else(|| pause::shorten(task, now_ms));
+                .or_else(|| evicted::report_eviction(task))
+                .or_else(|| backoff::shorten(task, now_ms));
             if let Some(operations) = needs {
-                let about = thing(&**task);
-                tended.writes.push(Write { about, operations });
+                let about = object_ref(&**task);
+                result.writes.push(ReconcileWrite { about, operations });
                 self.agenda.sent(key);
             }
         }
-        tended.wake_ms = self.agenda.next_ms();
-        tended
+        result.wake_ms = self.agenda.next_ms();
+        result
     }
 
-    fn settled(&mut self, about: &Thing, outcome: &Outcome, now_ms: u64) {
+    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
         self.agenda.settled(&about.key, outcome.is_ok(), now_ms);
     }
 }

@@ -1,76 +1,79 @@
-//! `Rig`: one reconciler with a world of its own, and a server that takes every write. The tests of
-//! this file are about reconcilers that are too small for files of their own.
+//! `ReconcilerFixture`: one reconciler with its own object cache, and a server that accepts every
+//! write. Also holds the tests of reconcilers that are too small for their own test file.
 
 use serde_json::{Value, json};
 
 use super::*;
-use crate::effect::Refusal;
-use crate::model::Left;
-use crate::world::{SORTS, Seen, Watched};
+use crate::effect::WriteRejection;
+use crate::model::NamespaceContents;
+use crate::object_cache::{ListWatchEvent, RESOURCE_TYPES, WatchedEvent};
 
-/// One reconciler with a world of its own.
+/// One reconciler with its own object cache.
 #[derive(Debug)]
-pub(super) struct Rig<R> {
+pub(super) struct ReconcilerFixture<R> {
     reconciler: R,
-    world: World,
+    cache: ObjectCache,
     pub(super) now_ms: u64,
 }
 
-impl<R: Reconciler> Rig<R> {
+impl<R: Reconciler> ReconcilerFixture<R> {
     pub(super) fn new(reconciler: R) -> Self {
         Self {
             reconciler,
-            world: World::default(),
+            cache: ObjectCache::default(),
             now_ms: 1_000_000,
         }
     }
 
-    /// The watch of the kind of this plural shows an object, in `default` if it has a namespace.
+    /// Delivers a watch event for an object of this resource, in `default` if it is namespaced.
     pub(super) fn see(&mut self, plural: &str, name: &str, mut object: Value) {
         object["metadata"]["name"] = name.into();
-        let sort = SORTS.iter().find(|sort| sort.plural == plural);
-        if sort.expect(plural).namespaced {
+        let resource_type = RESOURCE_TYPES
+            .iter()
+            .find(|resource_type| resource_type.plural == plural);
+        if resource_type.expect(plural).namespaced {
             object["metadata"]["namespace"] = "default".into();
         }
-        let seen = Watched::read(plural, Seen::Item(Box::new(&object)));
+        let seen = WatchedEvent::read(plural, ListWatchEvent::Item(Box::new(&object)));
         let seen = seen.expect(plural).unwrap();
-        for change in self.world.apply(seen, self.now_ms) {
-            self.reconciler.observe(&change, &self.world, self.now_ms);
+        for change in self.cache.apply(seen, self.now_ms) {
+            self.reconciler.observe(&change, &self.cache, self.now_ms);
         }
     }
 
-    /// What the reconciler wants done now.
-    pub(super) fn tend(&mut self) -> Tended {
-        let cluster = Cluster {
-            world: &self.world,
+    /// Runs the reconciler once.
+    pub(super) fn reconcile(&mut self) -> ReconcileResult {
+        let cluster = ReconcileContext {
+            cache: &self.cache,
             ledger: &mut Ledger::default(),
             usage: &Shares::default(),
-            filters: &Filters::default(),
+            filters: &DeclineFilters::default(),
         };
-        self.reconciler.tend(cluster, self.now_ms)
+        self.reconciler.reconcile(cluster, self.now_ms)
     }
 
-    /// The server refuses what is written now; returns how much that was.
+    /// Runs the reconciler and rejects its writes. Returns how many there were.
     pub(super) fn refused(&mut self, code: u16, message: &str) -> usize {
-        let writes = self.tend().writes;
+        let writes = self.reconcile().writes;
         for write in &writes {
-            let refusal = Refusal {
+            let refusal = WriteRejection {
                 code,
                 message: message.to_owned(),
                 at: None,
             };
             self.reconciler
-                .settled(&write.about, &Err(refusal), self.now_ms);
+                .on_write_result(&write.about, &Err(refusal), self.now_ms);
         }
         writes.len()
     }
 
-    /// Bodies of what is written now; the server takes it all.
+    /// Runs the reconciler, accepts its writes and returns their bodies.
     pub(super) fn writes(&mut self) -> Vec<Value> {
-        let writes = self.tend().writes;
+        let writes = self.reconcile().writes;
         for write in &writes {
             let outcome = Ok(Vec::new());
-            self.reconciler.settled(&write.about, &outcome, self.now_ms);
+            self.reconciler
+                .on_write_result(&write.about, &outcome, self.now_ms);
         }
         let operations = writes.into_iter().flat_map(|write| write.operations);
         operations.map(|operation| operation.body).collect()
@@ -78,13 +81,13 @@ impl<R: Reconciler> Rig<R> {
 }
 
 #[test]
-fn a_change_during_a_write_is_looked_at_once_the_answer_is_there() {
-    let mut rig = Rig::new(groups::Groups::default());
+fn a_change_during_a_write_is_reconciled_after_the_response() {
+    let mut rig = ReconcilerFixture::new(groups::GroupReconciler::default());
     let member = json!({ "name": "a", "spec": { "framework": "f", "command": ["true"] } });
     let meta = json!({ "uid": "uid-g" });
     let group = json!({ "metadata": meta, "spec": { "framework": "f", "tasks": [member] } });
     rig.see("taskgroups", "g", group);
-    let made = rig.tend().writes;
+    let made = rig.reconcile().writes;
     assert_eq!(made.len(), 1);
     let task = |state: &str| {
         let spec = json!({ "framework": "f", "group": "g", "agent": "n1", "command": ["true"] });
@@ -95,8 +98,13 @@ fn a_change_during_a_write_is_looked_at_once_the_answer_is_there() {
         json!({ "metadata": meta, "spec": spec, "status": { "state": state } })
     };
     rig.see("tasks", "g-a", task("Running"));
-    assert_eq!(rig.tend().writes, [], "the members are still being made");
-    rig.reconciler.settled(&made[0].about, &Ok(Vec::new()), 0);
+    assert_eq!(
+        rig.reconcile().writes,
+        [],
+        "the members are still being made"
+    );
+    rig.reconciler
+        .on_write_result(&made[0].about, &Ok(Vec::new()), 0);
     let status = &rig.writes()[0]["status"];
     assert_eq!(
         (&status["phase"], &status["running"]),
@@ -106,25 +114,31 @@ fn a_change_during_a_write_is_looked_at_once_the_answer_is_there() {
 
 #[test]
 fn a_namespace_that_still_holds_something_is_emptied_again() {
-    let mut rig = Rig::new(namespaces::Namespaces::default());
+    let mut rig = ReconcilerFixture::new(namespaces::NamespaceReconciler::default());
     let going = json!({ "metadata": { "deletionTimestamp": "2026-01-01T00:00:00Z" } });
     rig.see("namespaces", "n", going);
-    assert_eq!(rig.tend().effects, [Effect::Empty("n".to_owned())]);
-    assert_eq!(rig.tend().effects, []);
-    let left = Left {
-        failures: vec!["configmaps: not today".to_owned()],
-        ..Left::default()
-    };
-    let left = Event::Emptied("n".to_owned(), left);
-    rig.reconciler.hear(&left, &rig.world, rig.now_ms);
-    let told = rig.tend();
     assert_eq!(
-        told.writes.len(),
+        rig.reconcile().effects,
+        [Effect::PurgeNamespace("n".to_owned())]
+    );
+    assert_eq!(rig.reconcile().effects, []);
+    let left = NamespaceContents {
+        failures: vec!["configmaps: not today".to_owned()],
+        ..NamespaceContents::default()
+    };
+    let left = Event::NamespacePurged("n".to_owned(), left);
+    rig.reconciler.handle_event(&left, &rig.cache, rig.now_ms);
+    let reported = rig.reconcile();
+    assert_eq!(
+        reported.writes.len(),
         1,
         "the conditions say what is in the way"
     );
-    let wake_ms = told.wake_ms.unwrap();
-    assert_eq!(rig.tend().effects, []);
+    let wake_ms = reported.wake_ms.unwrap();
+    assert_eq!(rig.reconcile().effects, []);
     rig.now_ms = wake_ms;
-    assert_eq!(rig.tend().effects, [Effect::Empty("n".to_owned())]);
+    assert_eq!(
+        rig.reconcile().effects,
+        [Effect::PurgeNamespace("n".to_owned())]
+    );
 }

@@ -1,15 +1,16 @@
-//! The auditor: adds up what the objects say is given away, and compares it with the allocator's
-//! books. It calls none of the allocator's arithmetic.
+//! The auditor: sums the allocations in the objects and compares them with the allocator's
+//! accounting. It uses none of the allocator's arithmetic.
 //!
 //! Rules:
 //!
-//! 1. A new offer, or a task's binding, fits beside all other claims: on its agent, in its reservation, under the limits of
-//!    its pools.
-//! 2. The books never hold less than is claimed. An allocator that has not seen something yet
-//!    charges more, not less. Frameworks that share offers are judged by their pools until then.
-//! 3. At rest, when the core has seen everything, the books hold what is claimed and nothing else.
-//! 4. A task has one attempt at a time, and none is replaced before its time (`runs.rs`).
-//! 5. In a round, nobody is given more than one task beyond what water-filling gives it (`fair.rs`).
+//! 1. A new offer or binding fits alongside all other claims: on its agent, in its reservation, and
+//!    within its pools' limits.
+//! 2. The allocator never charges less than is claimed. While its cache lags, it may only
+//!    overcharge. Until then, frameworks that share offers are checked per pool.
+//! 3. At quiescence, when the core has seen everything, the charges equal the claims exactly.
+//! 4. A task has one attempt at a time, and none is replaced early (`runs.rs`).
+//! 5. A round gives no framework or pool more than one task above its water-filling share
+//!    (`fair.rs`).
 
 mod fair;
 mod runs;
@@ -21,28 +22,28 @@ use manifests::lifecycle::TaskState;
 use manifests::resources::{Milli, Ranges, Resources};
 use serde_json::Value;
 
-pub(super) use fair::{flying, misdeal};
-pub(super) use runs::misstep;
+pub(super) use fair::{fairness_violations, in_flight};
+pub(super) use runs::attempt_violation;
 
 use super::server::{exact, key_of, spec, state, taken};
-use crate::core::Core;
-use crate::model::{Agent, Key, Name};
+use crate::core::ControllerCore;
+use crate::model::{CachedAgent, ObjectKey, ObjectName};
 
-/// A part of an agent that is taken, or can be taken by accepting an offer: an active task, an open
-/// offer, or an offer or a binding on its way to the server.
+/// Resources of an agent that are in use or could be taken: an active task, an open offer, or an
+/// in-flight offer or binding.
 #[derive(Clone, Debug)]
-pub struct Claim {
-    key: Key,
-    agent: Name,
-    framework: Key,
-    /// The pool that is charged; `None`: the framework's first.
-    pool: Option<Name>,
-    reservation: Option<Key>,
+pub struct ResourceClaim {
+    key: ObjectKey,
+    agent: ObjectName,
+    framework: ObjectKey,
+    /// The pool that is charged. `None` means the framework's default pool.
+    pool: Option<ObjectName>,
+    reservation: Option<ObjectKey>,
     resources: Resources,
 }
 
-impl Claim {
-    /// What a task holds, which is what it was bound with; `None` for one that runs nowhere.
+impl ResourceClaim {
+    /// Returns a task's claim, which is what it was bound with, or `None` if it is not active.
     #[must_use]
     pub fn of_task(task: &Value) -> Option<Self> {
         let claim = Self::new(task).filter(|_| state(task).is_active())?;
@@ -54,14 +55,14 @@ impl Claim {
         Some(Self { resources, ..claim })
     }
 
-    /// What an offer promises; `None` for one that was answered.
+    /// Returns an offer's claim, or `None` if it is no longer open.
     #[must_use]
     pub fn of_offer(offer: &Value) -> Option<Self> {
         let phase = offer["status"]["phase"].as_str().unwrap_or("Open");
         Self::new(offer).filter(|_| phase == "Open")
     }
 
-    /// What a task will hold once it is bound like this; `None` if that will be refused.
+    /// Returns the claim that this binding would create, or `None` if it will be rejected.
     #[must_use]
     pub fn of_binding(task: &Value, binding: &Value) -> Option<Self> {
         if binding["resourceVersion"] != task["metadata"]["resourceVersion"] {
@@ -84,26 +85,26 @@ impl Claim {
         Some(Self {
             agent: spec["agent"].as_str()?.into(),
             framework: key.sibling(spec["framework"].as_str()?),
-            pool: spec["pool"].as_str().map(Name::from),
-            reservation: spec["reservation"].as_str().and_then(Key::parse),
+            pool: spec["pool"].as_str().map(ObjectName::from),
+            reservation: spec["reservation"].as_str().and_then(ObjectKey::parse),
             resources: exact(&spec["resources"]).ok()?,
             key,
         })
     }
 }
 
-/// Judges the books of a core against all claims there are. `fresh` names the offers among them that
-/// were planned just now; `rest` says that nothing is under way and the core has seen everything.
+/// Checks a core's accounting against all claims. `fresh` lists the offers and bindings that were
+/// just planned. `rest` means that nothing is in flight and the core has seen everything.
 ///
 /// # Errors
-/// Everything that does not hold, in sentences.
+/// Returns a message for each violation.
 pub fn audit<'a>(
-    core: &'a Core,
-    claims: impl IntoIterator<Item = &'a Claim>,
-    fresh: &BTreeSet<Key>,
+    core: &'a ControllerCore,
+    claims: impl IntoIterator<Item = &'a ResourceClaim>,
+    fresh: &BTreeSet<ObjectKey>,
     rest: bool,
 ) -> Result<(), Vec<String>> {
-    let mut auditor = Auditor {
+    let mut auditor = AccountingAuditor {
         core,
         rest,
         agents: BTreeMap::new(),
@@ -132,48 +133,48 @@ pub fn audit<'a>(
     }
 }
 
-/// Thousandths by resource. Ports are left out: those of different agents are different things.
-type Sums = BTreeMap<String, i64>;
+/// Thousandths by resource. Ports are excluded, since they cannot be summed across agents.
+type ClaimTotals = BTreeMap<String, i64>;
 
-fn add(sums: &mut Sums, resources: &Resources) {
+fn add(sums: &mut ClaimTotals, resources: &Resources) {
     for (name, amount) in resources.scalars() {
         *sums.entry(name.to_owned()).or_default() += amount.get();
     }
 }
 
-fn of(sums: &Sums, name: &str) -> i64 {
+fn of(sums: &ClaimTotals, name: &str) -> i64 {
     sums.get(name).copied().unwrap_or(0)
 }
 
-/// True when `pool` is `above`, or below it in the tree.
+/// Whether `pool` is `above` or one of its descendants.
 fn is_below(pool: &str, above: &str) -> bool {
     pool == above || pool.starts_with(&format!("{above}."))
 }
 
-struct Auditor<'a> {
-    core: &'a Core,
+struct AccountingAuditor<'a> {
+    core: &'a ControllerCore,
     rest: bool,
-    agents: BTreeMap<&'a Name, Vec<&'a Claim>>,
-    frameworks: BTreeMap<&'a Key, Sums>,
+    agents: BTreeMap<&'a ObjectName, Vec<&'a ResourceClaim>>,
+    frameworks: BTreeMap<&'a ObjectKey, ClaimTotals>,
     /// By framework and the pool that is charged.
-    payers: BTreeMap<(&'a Key, Option<&'a Name>), Sums>,
+    payers: BTreeMap<(&'a ObjectKey, Option<&'a ObjectName>), ClaimTotals>,
     faults: Vec<String>,
 }
 
-impl<'a> Auditor<'a> {
-    /// Rule 1. An offer whose agent or pool changed while it waited to be sent is about to be
-    /// withdrawn, and excused.
-    fn offer(&mut self, offer: &'a Claim) {
-        let entry = self.core.allocator.book.get(&offer.key);
-        if entry.is_some_and(|entry| entry.doomed) {
+impl<'a> AccountingAuditor<'a> {
+    /// Rule 1. Exempts an offer that is already marked for rescinding because its agent or pool
+    /// changed while it was queued.
+    fn offer(&mut self, offer: &'a ResourceClaim) {
+        let entry = self.core.allocator.offers.get(&offer.key);
+        if entry.is_some_and(|entry| entry.must_rescind) {
             return;
         }
-        let fault = match self.core.world.agents.get(&offer.agent) {
+        let fault = match self.core.cache.agents.get(&offer.agent) {
             None => Some("of an unknown agent".to_owned()),
             Some(agent)
                 if agent.phase != AgentPhase::Ready
                     || agent.unschedulable
-                    || agent.is_pressed() =>
+                    || agent.has_disk_pressure() =>
             {
                 Some(format!("of {}, which takes no tasks", agent.name))
             }
@@ -183,13 +184,16 @@ impl<'a> Auditor<'a> {
         self.faults.extend(fault);
     }
 
-    /// More than the agent has beside all that is claimed of it and reserved on it.
-    fn excess(&self, agent: &Agent, offer: &Claim) -> Option<String> {
+    /// Reports an offer that exceeds the agent's capacity, given all claims and reservations.
+    fn excess(&self, agent: &CachedAgent, offer: &ResourceClaim) -> Option<String> {
         let ports = agent.allocatable.ports().union(&self.named(offer));
         if !ports.contains(offer.resources.ports()) {
-            return Some(format!("of ports that {} has not", agent.name));
+            return Some(format!("of ports that {} does not have", agent.name));
         }
-        let (mut taken, mut from) = (Sums::new(), BTreeMap::<&Option<Key>, Sums>::new());
+        let (mut taken, mut from) = (
+            ClaimTotals::new(),
+            BTreeMap::<&Option<ObjectKey>, ClaimTotals>::new(),
+        );
         for claim in &self.agents[&agent.name] {
             add(&mut taken, &claim.resources);
             add(
@@ -197,7 +201,7 @@ impl<'a> Auditor<'a> {
                 &claim.resources,
             );
         }
-        let reservations = self.core.world.reservations.iter();
+        let reservations = self.core.cache.reservations.iter();
         let here = reservations.filter(|r| r.status.agents.iter().any(|a| **a == *agent.name));
         for reservation in here {
             let source = Some(reservation.key.clone());
@@ -207,7 +211,7 @@ impl<'a> Auditor<'a> {
                 if offer.reservation == source && unused < 0 {
                     return Some(format!("of more {name} than {} holds", reservation.key));
                 }
-                // What a reservation holds and does not use is free for its own offers only.
+                // Unused reserved resources are available only to the reservation's own offers.
                 if offer.reservation.is_none() && unused > 0 {
                     *taken.entry(name.to_owned()).or_default() += unused;
                 }
@@ -218,17 +222,17 @@ impl<'a> Auditor<'a> {
         Some(format!("of more {name} than {} has left", agent.name))
     }
 
-    /// Ports that a task asks for by number. The agent need not offer them.
-    fn named(&self, offer: &Claim) -> Ranges {
-        let task = self.core.world.tasks.get(&offer.key);
+    /// Returns a task's static ports, which need not be in the agent's advertised range.
+    fn named(&self, offer: &ResourceClaim) -> Ranges {
+        let task = self.core.cache.tasks.get(&offer.key);
         task.map_or_else(Ranges::default, |task| task.shape.ports.named.clone())
     }
 
-    /// More than a limit of its pool, or of one above, allows.
-    fn limit(&self, offer: &Claim) -> Option<String> {
-        let first = self.core.world.frameworks.get(&offer.framework);
+    /// Reports an offer that exceeds a limit of its pool or an ancestor.
+    fn limit(&self, offer: &ResourceClaim) -> Option<String> {
+        let first = self.core.cache.frameworks.get(&offer.framework);
         let charged = offer.pool.as_ref().or_else(|| Some(&first?.pool))?;
-        let mut pools = self.core.world.pools.iter();
+        let mut pools = self.core.cache.pools.iter();
         pools.find_map(|pool| {
             let has = is_below(charged, &pool.name).then(|| self.pool(&pool.name))?;
             let mut limits = pool.limits.iter();
@@ -240,14 +244,15 @@ impl<'a> Auditor<'a> {
         })
     }
 
-    /// What is claimed for a pool and for all pools below it. A pool that does not exist pays for nothing.
-    fn pool(&self, above: &str) -> Sums {
-        let world = &self.core.world;
-        let mut sums = Sums::new();
+    /// Returns the total claims of a pool and its descendants. Claims on a pool that does not exist
+    /// are ignored.
+    fn pool(&self, above: &str) -> ClaimTotals {
+        let cache = &self.core.cache;
+        let mut sums = ClaimTotals::new();
         for ((framework, named), claimed) in &self.payers {
-            let framework = world.frameworks.get(*framework);
+            let framework = cache.frameworks.get(*framework);
             let pool = named.or(framework.map(|framework| &framework.pool));
-            let pool = pool.filter(|pool| world.pools.get(*pool).is_some());
+            let pool = pool.filter(|pool| cache.pools.get(*pool).is_some());
             if pool.is_some_and(|pool| is_below(pool, above)) {
                 for (name, amount) in claimed {
                     *sums.entry(name.clone()).or_default() += amount;
@@ -257,14 +262,14 @@ impl<'a> Auditor<'a> {
         sums
     }
 
-    /// Rules 2 and 3 for agents, all together and by reservation.
+    /// Rules 2 and 3 for agents, in total and per reservation.
     fn accounts(&mut self) {
         let ledger = &self.core.allocator.ledger;
         let known = ledger.iter().map(|(agent, _)| agent);
-        let names: BTreeSet<&Name> = self.agents.keys().copied().chain(known).collect();
+        let names: BTreeSet<&ObjectName> = self.agents.keys().copied().chain(known).collect();
         for name in names {
             let claims = self.agents.get(name).cloned().unwrap_or_default();
-            let mut sources: BTreeMap<&Option<Key>, Resources> = BTreeMap::new();
+            let mut sources: BTreeMap<&Option<ObjectKey>, Resources> = BTreeMap::new();
             let mut all = Resources::default();
             for claim in claims {
                 for sum in [&mut all, sources.entry(&claim.reservation).or_default()] {
@@ -277,9 +282,11 @@ impl<'a> Auditor<'a> {
                 }
             }
             let account = ledger.get(name).cloned().unwrap_or_default();
-            self.compare(&format!("agent {name}"), &account.charged_in_all(), &all);
+            self.compare(&format!("agent {name}"), &account.total_charged(), &all);
             for (source, claimed) in sources {
-                let from = source.as_ref().map_or("nothing".to_owned(), Key::to_string);
+                let from = source
+                    .as_ref()
+                    .map_or("nothing".to_owned(), ObjectKey::to_string);
                 let whose = format!("agent {name}, reserved by {from},");
                 self.compare(&whose, &account.charged(source), &claimed);
             }
@@ -288,18 +295,18 @@ impl<'a> Auditor<'a> {
 
     /// Rules 2 and 3 for frameworks and pools.
     fn shares(&mut self) {
-        let (world, usage) = (&self.core.world, &self.core.allocator.shares);
-        let known = world.frameworks.iter().map(|framework| &framework.key);
-        let keys: BTreeSet<&Key> = self.frameworks.keys().copied().chain(known).collect();
+        let (cache, usage) = (&self.core.cache, &self.core.allocator.shares);
+        let known = cache.frameworks.iter().map(|framework| &framework.key);
+        let keys: BTreeSet<&ObjectKey> = self.frameworks.keys().copied().chain(known).collect();
         for key in keys {
-            let framework = world.frameworks.get(key);
-            if !self.rest && framework.is_some_and(|of| of.appetite.terms.shared) {
+            let framework = cache.frameworks.get(key);
+            if !self.rest && framework.is_some_and(|of| of.demand.terms.shared) {
                 continue;
             }
-            let claimed = total(self.frameworks.get(key).unwrap_or(&Sums::new()));
+            let claimed = total(self.frameworks.get(key).unwrap_or(&ClaimTotals::new()));
             self.compare(&format!("framework {key}"), &usage.framework(key), &claimed);
         }
-        for pool in world.pools.iter() {
+        for pool in cache.pools.iter() {
             let claimed = total(&self.pool(&pool.name));
             self.compare(
                 &format!("pool {}", pool.name),
@@ -317,7 +324,7 @@ impl<'a> Auditor<'a> {
     }
 }
 
-fn total(sums: &Sums) -> Resources {
+fn total(sums: &ClaimTotals) -> Resources {
     let amounts = sums.iter().filter(|(_, sum)| **sum > 0);
     Resources::new(amounts.map(|(name, sum)| (name, Milli::new(*sum).unwrap_or(Milli::MAX))))
 }

@@ -1,12 +1,17 @@
-//! `budget NAME min=1 max=50% select=app:web`: a disruption budget of the scenario.
+//! The scenario command `budget NAME min=1 max=50% select=app:web`, which creates a disruption
+//! budget.
 
 use serde_json::{Value, json};
 
-use super::fields::{Fields, value};
-use super::problem::Problem;
+use super::fields::{CommandFields, value};
+use super::problem::ScenarioProblem;
 
-/// The budget, in this namespace.
-pub(super) fn budget(namespace: &str, name: &str, from: &mut Fields<'_>) -> Result<Value, Problem> {
+/// Builds the PodDisruptionBudget object.
+pub(super) fn budget(
+    namespace: &str,
+    name: &str,
+    from: &mut CommandFields<'_>,
+) -> Result<Value, ScenarioProblem> {
     let amount = |text: &str| {
         let count: Option<i32> = text.parse().ok();
         count.map_or_else(|| json!(text), |count| json!(count))
@@ -22,8 +27,8 @@ pub(super) fn budget(namespace: &str, name: &str, from: &mut Fields<'_>) -> Resu
     }))
 }
 
-/// `app:web`, or none.
-fn labels(text: Option<&str>) -> Result<Value, Problem> {
+/// Parses an optional `app:web` label.
+fn labels(text: Option<&str>) -> Result<Value, ScenarioProblem> {
     let Some(text) = text else {
         return Ok(json!({}));
     };

@@ -1,4 +1,5 @@
-//! `Fields`: the `name=value` words of a line, read one by one. What nobody asked for is an error.
+//! `CommandFields`: the `name=value` words of a scenario line. A field that the command does not
+//! read is an error.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -6,35 +7,35 @@ use std::str::FromStr;
 use manifests::resources::ResourceList;
 use serde_json::{Value, json};
 
-use super::problem::Problem;
+use super::problem::ScenarioProblem;
 
 /// Resources that a line may name.
 const RESOURCES: [&str; 6] = ["cpus", "mem", "disk", "gpus", "network", "ports"];
 
 #[derive(Debug)]
-pub(super) struct Fields<'a> {
+pub(super) struct CommandFields<'a> {
     given: BTreeMap<&'a str, &'a str>,
-    asked: Vec<&'static str>,
+    known: Vec<&'static str>,
 }
 
-impl<'a> Fields<'a> {
+impl<'a> CommandFields<'a> {
     /// A word without `=` is a flag.
     pub(super) fn new(words: impl Iterator<Item = &'a str>) -> Self {
         let field = |word: &'a str| word.split_once('=').unwrap_or((word, ""));
         Self {
             given: words.map(field).collect(),
-            asked: Vec::new(),
+            known: Vec::new(),
         }
     }
 
     pub(super) fn text(&mut self, name: &'static str) -> Option<&'a str> {
-        self.asked.push(name);
+        self.known.push(name);
         self.given.remove(name)
     }
 
-    pub(super) fn needed(&mut self, name: &'static str) -> Result<&'a str, Problem> {
+    pub(super) fn needed(&mut self, name: &'static str) -> Result<&'a str, ScenarioProblem> {
         self.text(name)
-            .ok_or_else(|| Problem::Missing(format!("`{name}=`")))
+            .ok_or_else(|| ScenarioProblem::Missing(format!("`{name}=`")))
     }
 
     pub(super) fn flag(&mut self, name: &'static str) -> bool {
@@ -45,12 +46,12 @@ impl<'a> Fields<'a> {
         &mut self,
         name: &'static str,
         default: T,
-    ) -> Result<T, Problem> {
+    ) -> Result<T, ScenarioProblem> {
         self.text(name).map_or(Ok(default), number)
     }
 
-    /// `limits=cpus:4,mem:8Gi`.
-    pub(super) fn amounts(&mut self, name: &'static str) -> Result<Value, Problem> {
+    /// Parses a list such as `limits=cpus:4,mem:8Gi`.
+    pub(super) fn amounts(&mut self, name: &'static str) -> Result<Value, ScenarioProblem> {
         let text = self.text(name).unwrap_or_default();
         let parts = text.split(',').filter(|part| !part.is_empty());
         let pair = |part: &'a str| {
@@ -60,52 +61,52 @@ impl<'a> Fields<'a> {
         exact(parts.map(pair).collect::<Result<_, _>>()?)
     }
 
-    /// `cpus=4 mem=8Gi`.
-    pub(super) fn resources(&mut self) -> Result<Value, Problem> {
+    /// Parses resource fields such as `cpus=4 mem=8Gi`.
+    pub(super) fn resources(&mut self) -> Result<Value, ScenarioProblem> {
         let named = RESOURCES.map(|name| (name, self.text(name)));
         let named = named.into_iter();
         exact(named.filter_map(|(n, amount)| Some((n, amount?))).collect())
     }
 
-    /// Everything that is left, whatever its name.
+    /// Takes all remaining fields.
     pub(super) fn rest(&mut self) -> BTreeMap<&'a str, &'a str> {
         std::mem::take(&mut self.given)
     }
 
-    /// Nothing may be left.
-    pub(super) fn end(self) -> Result<(), Problem> {
+    /// Fails if any field was not read.
+    pub(super) fn end(self) -> Result<(), ScenarioProblem> {
         let Some((field, _)) = self.given.first_key_value() else {
             return Ok(());
         };
-        let known = if self.asked.is_empty() {
+        let known = if self.known.is_empty() {
             "none".to_owned()
         } else {
-            self.asked.join(", ")
+            self.known.join(", ")
         };
-        Err(Problem::Field {
+        Err(ScenarioProblem::Field {
             field: (*field).to_owned(),
             known,
         })
     }
 }
 
-pub(super) fn number<T: FromStr>(text: &str) -> Result<T, Problem> {
+pub(super) fn number<T: FromStr>(text: &str) -> Result<T, ScenarioProblem> {
     let number = text.parse().ok();
     number.ok_or_else(|| value(text, "a number that fits here"))
 }
 
-pub(super) fn value(value: &str, wanted: &str) -> Problem {
-    Problem::Value {
+pub(super) fn value(value: &str, wanted: &str) -> ScenarioProblem {
+    ScenarioProblem::Value {
         value: value.to_owned(),
         wanted: wanted.to_owned(),
     }
 }
 
-/// The resources as a manifest has them, if their amounts can be read.
-fn exact(amounts: Vec<(&str, &str)>) -> Result<Value, Problem> {
+/// Validates the amounts and returns them in manifest form.
+fn exact(amounts: Vec<(&str, &str)>) -> Result<Value, ScenarioProblem> {
     let list: ResourceList = amounts.into_iter().collect();
     match list.exact() {
         Ok(_) => Ok(json!(list)),
-        Err(mut problems) => Err(Problem::Resource(problems.swap_remove(0))),
+        Err(mut problems) => Err(ScenarioProblem::Resource(problems.swap_remove(0))),
     }
 }

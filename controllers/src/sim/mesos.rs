@@ -1,28 +1,28 @@
-//! What the servers write of frameworks that speak Mesos's API.
+//! Simulates the writes that servers make for Mesos frameworks.
 
 use serde_json::json;
 
-use super::server::Server;
-use crate::effect::Refusal;
-use crate::model::Key;
+use super::server::ServerModel;
+use crate::effect::WriteRejection;
+use crate::model::ObjectKey;
 use crate::ops;
 
-/// Something that happens to such a framework, or to a server that has its stream.
+/// An event of a Mesos framework, or of the server that holds its stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum News {
-    /// Its stream begins, through this server.
-    Connected(Key, String),
-    /// Its stream ends.
-    Disconnected(Key),
-    /// Somebody ends it.
-    Ended(Key),
+pub enum MesosSimEvent {
+    /// The framework connects through this server.
+    Connected(ObjectKey, String),
+    /// The framework disconnects.
+    Disconnected(ObjectKey),
+    /// The framework is torn down.
+    Ended(ObjectKey),
     /// A server renews its Lease.
     Renewed(String),
 }
 
-impl News {
-    /// Writes it.
-    pub(super) fn write(&self, server: &mut Server) -> Result<(), Refusal> {
+impl MesosSimEvent {
+    /// Applies the event to the server model.
+    pub(super) fn write(&self, server: &mut ServerModel) -> Result<(), WriteRejection> {
         let now = ops::micro_time(server.now_ms);
         let (framework, status) = match self {
             Self::Connected(framework, through) => {

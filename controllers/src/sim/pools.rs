@@ -1,25 +1,25 @@
-//! The lines `pool` and `namespace`.
+//! The scenario commands `pool` and `namespace`.
 
 use manifests::kinds::pool::POOLS_ANNOTATION;
 use serde_json::{Value, json};
 
-use super::fields::{Fields, number};
-use super::problem::Problem;
-use super::script::Command;
+use super::fields::{CommandFields, number};
+use super::problem::ScenarioProblem;
+use super::script::ScenarioCommand;
 
-/// Of its finalizers, the model of the server knows those of the metadata alone.
-pub(super) fn namespace(name: &str, from: &mut Fields<'_>) -> Command {
+/// Builds a Namespace. The server model supports only `metadata.finalizers`.
+pub(super) fn namespace(name: &str, from: &mut CommandFields<'_>) -> ScenarioCommand {
     let mut metadata = json!({ "name": name, "finalizers": ["kubernetes"] });
     if let Some(pools) = from.text("pools") {
         metadata["annotations"] = json!({ POOLS_ANNOTATION: pools });
     }
-    Command::Write {
+    ScenarioCommand::Write {
         resource: "namespaces",
         objects: vec![json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": metadata })],
     }
 }
 
-pub(super) fn pool(from: &mut Fields<'_>) -> Result<Value, Problem> {
+pub(super) fn pool(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProblem> {
     let namespaces = from.text("namespaces").into_iter();
     let namespaces: Vec<&str> = namespaces.flat_map(|list| list.split(',')).collect();
     Ok(json!({

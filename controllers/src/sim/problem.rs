@@ -1,66 +1,66 @@
-//! What can be wrong with a scenario, or go wrong while it runs.
+//! Errors from parsing or running a scenario.
 
-use crate::effect::Refusal;
+use crate::effect::WriteRejection;
 
-/// A line of a scenario that could not be read or carried out.
+/// A scenario line that could not be parsed or executed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {problem}")]
 pub struct Error {
-    /// Which line, from 1.
+    /// Line number, starting at 1.
     pub line: usize,
-    /// What is wrong.
-    pub problem: Problem,
+    /// The cause.
+    pub problem: ScenarioProblem,
 }
 
 impl Error {
-    pub(super) fn new(line: usize, problem: Problem) -> Self {
+    pub(super) fn new(line: usize, problem: ScenarioProblem) -> Self {
         Self { line, problem }
     }
 }
 
-/// What is wrong.
+/// Why a scenario line failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Problem {
-    /// A word that is no command, or nothing that can be shown.
-    #[error("`{word}` is not known; write one of {known}")]
+pub enum ScenarioProblem {
+    /// An unknown command or `show` target.
+    #[error("unknown word `{word}`; expected one of {known}")]
     Word {
         /// The word.
         word: String,
-        /// What would be right.
+        /// The valid alternatives.
         known: String,
     },
-    /// A field that the command does not take.
-    #[error("`{field}=` is not known here; this command takes {known}")]
+    /// A field that the command does not accept.
+    #[error("unknown field `{field}=`; this command takes {known}")]
     Field {
         /// The field.
         field: String,
-        /// What would be right.
+        /// The valid fields.
         known: String,
     },
-    /// A name or field that the command needs.
+    /// A required name or field is missing.
     #[error("{0} is missing")]
     Missing(String),
-    /// A value that cannot be read.
+    /// An invalid value.
     #[error("`{value}` is not {wanted}")]
     Value {
         /// The value.
         value: String,
-        /// What would be right.
+        /// What was expected.
         wanted: String,
     },
-    /// Resources that cannot be read.
+    /// Invalid resources.
     #[error("{0}")]
-    Resource(manifests::resources::Problem),
-    /// Nobody can answer an offer that does not stand.
+    Resource(manifests::resources::ResourceEntryError),
+    /// The agent has no open offer to accept or decline.
     #[error("no open offer of agent {0}")]
     NoOffer(String),
-    /// The model of the server refused a write of the scenario.
-    #[error("the server answers {}: {}", .0.code, .0.message)]
-    Refused(Refusal),
-    /// The controllers go on writing without an end.
-    #[error("the controllers do not come to rest; they go on writing {0}")]
-    Restless(String),
-    /// The allocator's books do not agree with the objects.
-    #[error("the books are wrong: {}", .0.join("; "))]
-    Books(Vec<String>),
+    /// The server model rejected one of the scenario's writes.
+    #[error("the server responded with {}: {}", .0.code, .0.message)]
+    Refused(WriteRejection),
+    /// The controllers never stop writing.
+    #[error("the controllers do not converge; they keep writing {0}")]
+    NotConverging(String),
+    /// The allocator's accounting does not match the objects.
+    #[error("the audit failed: {}", .0.join("; "))]
+    Audit(Vec<String>),
 }

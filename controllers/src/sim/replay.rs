@@ -1,20 +1,23 @@
-//! `replay`: the real controllers on virtual time, with a whole day's tasks or the trace of a cluster that was.
+//! `replay`: runs the real controllers in virtual time, on a day's workload or on a recorded
+//! cluster trace.
 //!
-//! A [`Plan`] says which machines there are and which tasks come when. It is read from manifests and a document of
-//! the kind `Simulation` (`plan.rs`), or from Google's cluster traces (`google.rs`). [`run`] plays it and measures
-//! (`meter.rs`); the [`Report`] can be drawn (`chart.rs`).
+//! A [`ReplayPlan`] lists the hosts, and which tasks arrive when. It is read from manifests and a
+//! `ControllerSimulation` document (`plan.rs`), or from Google's cluster traces (`google.rs`).
+//! [`run`] executes and measures it (`meter.rs`), and the [`ReplayReport`] can be rendered as a
+//! chart (`chart.rs`).
 //!
-//! Unlike a [`Simulation`](super::Simulation) nothing is audited, so that ten thousand tasks take seconds. Nothing
-//! here reads a clock or draws a random number: a plan always has the same report.
+//! Unlike a [`ControllerSimulation`](super::ControllerSimulation), it runs no audits, so ten
+//! thousand tasks take seconds. Nothing here uses a clock or random numbers, so the report is
+//! deterministic.
 
-mod actor;
+mod agents;
 mod chart;
 mod driver;
-mod due;
+mod duration_range;
+mod fair_share;
 mod google;
 mod job;
 mod meter;
-mod pace;
 mod plan;
 mod report;
 mod series;
@@ -23,42 +26,42 @@ mod tests;
 mod waits;
 
 pub use driver::run;
-pub use google::{Machines, Trace};
-pub use plan::Plan;
-pub use report::{Class, Fairness, Moment, Pool, Report, Tasks, Usage, Wait};
+pub use google::{HostTrace, TaskTrace};
+pub use plan::ReplayPlan;
+pub use report::{
+    FairnessIndex, PoolReport, ReplayReport, ReportSample, ReportTaskCounts, ResourceUtilisation,
+    TaskClassReport, WaitStats,
+};
 
-/// Why a plan cannot be played.
+/// Why a plan cannot be replayed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Fault {
-    /// There is no machine, ever.
+pub enum ReplayError {
+    /// The plan has no agents at any time.
     #[error(
-        "there are no machines; write `agents` into a document of the kind Simulation, or name a table of machines"
+        "there are no agents; add `agents` to a Simulation document, or pass a trace's host table"
     )]
-    NoMachines,
-    /// There is nothing to run.
-    #[error("there are no tasks; write `tasks` into a document of the kind Simulation")]
+    NoAgents,
+    /// The plan has no tasks.
+    #[error("there are no tasks; add `tasks` to a Simulation document")]
     NoTasks,
-    /// The model of the server refused an object of the plan.
+    /// The server model rejected an object of the plan.
     #[error("{what} cannot be used: {why}")]
     Refused {
         /// Kind and name.
         what: String,
-        /// What is wrong with it.
+        /// The server's message.
         why: String,
     },
-    /// The controllers go on writing without an end. That is a fault of theirs.
-    #[error("the controllers do not come to rest {after} after the start")]
-    Restless {
-        /// When in the simulation.
+    /// The controllers never stop writing, which is a bug in them.
+    #[error("the controllers do not converge, {after} after the start")]
+    NotConverging {
+        /// The simulated time since the start.
         after: manifests::duration::Span,
     },
 }
 
-/// An amount as the number that shares and pictures are made of.
-#[expect(
-    clippy::cast_precision_loss,
-    reason = "shown to people, never compared"
-)]
+/// Converts an amount to a float, for shares and charts.
+#[expect(clippy::cast_precision_loss, reason = "only displayed, never compared")]
 fn real(amount: u64) -> f64 {
     amount as f64
 }

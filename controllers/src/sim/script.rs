@@ -1,31 +1,32 @@
-//! The language: one command a line, a word, a name, and `field=value`. `#` begins a comment.
+//! The scenario language. Each line has a command, a name and `field=value` pairs. `#` starts a
+//! comment.
 //!
-//! | line | what happens |
+//! | line | effect |
 //! |---|---|
-//! | `pool NAME weight= policy= ageing=1m reserve=2 placement=Pack limits=cpus:4 guarantees=cpus:2` | the pool is written; `reserve`: its reserve price |
-//! | `agent NAME cpus= mem= cordoned full phase= cluster= rack=r1` | the agent is written, `full` for its disk; `cluster`: the one that it has told its runs, of which `1` is the present; other fields are its attributes |
-//! | `agent NAME drain deadline=1h away=1010..1060 taint=gpu:NoExecute reserve=POOL:cpus:2 can=Images` | the same for one that has only these abilities, is drained, is away for maintenance (seconds since 1970: scenarios begin at 1000), keeps tasks away, or holds resources for a pool |
-//! | `framework NAME pool= policy= external pools=a,b suppressed suppress=a revived=1 total=cpus:2 timeout=5s shared` | the framework is written |
-//! | `framework NAME pool= external mesos=GPU_RESOURCES failover=10s` | the same for one that speaks Mesos's API, with its capabilities |
-//! | `connect NAME server=s1`, `disconnect NAME`, `end NAME` | the stream of such a framework begins or ends; the framework is ended |
+//! | `pool NAME weight= policy= ageing=1m reserve=2 placement=Pack limits=cpus:4 guarantees=cpus:2` | writes a pool; `reserve` is its reserve price |
+//! | `agent NAME cpus= mem= cordoned full phase= cluster= rack=r1` | writes an agent; `full` is disk pressure; `cluster` is the cluster it reported its runs to, `1` being the current one; other fields are attributes |
+//! | `agent NAME drain deadline=1h away=1010..1060 taint=gpu:NoExecute reserve=POOL:cpus:2 can=Images` | an agent with a drain, a maintenance window (Unix seconds; scenarios start at 1000), a taint, a static reservation, or only these abilities |
+//! | `framework NAME pool= policy= external pools=a,b suppressed suppress=a revived=1 total=cpus:2 timeout=5s shared` | writes a framework |
+//! | `framework NAME pool= external mesos=GPU_RESOURCES failover=10s` | a Mesos framework with these capabilities |
+//! | `connect NAME server=s1`, `disconnect NAME`, `end NAME` | a Mesos framework connects, disconnects or is torn down |
 //! | `renew SERVER` | a server renews the Lease for its streams |
-//! | `task NAME framework= cpus= count= priority= bid= lasts=30s constraint=rack:r1 restart= replace=30s` | tasks are written; `replace`: for how long they wait for a silent agent, or `never` |
-//! | `task NAME label=app:db near=app:db apart=app:db@rack spread=rack:1 tolerates=gpu image=app` | what tasks ask of their place, beside the fields above; without `@`, an agent is the place; `everywhere`: `apart` means all namespaces |
-//! | `group NAME framework= size= same cpus=` | the group is written; `same`: all on one agent |
-//! | `reservation NAME pool= count= exclusive drain from= expires=1060 select=rack:r1 cpus=` | the reservation is written |
-//! | `pool NAME preempts lend defrag` | its tasks stop those of lower priority; its guarantee is lent; its tasks move so that larger ones fit |
-//! | `task NAME revocable` | the same on what others leave unused |
-//! | `budget NAME min=1 max=50% select=app:web` | a disruption budget is written |
-//! | `namespace NAME pools=a,b` | the namespace is written, confined to these pools. Objects are in `default`, unless named `NAMESPACE/NAME` |
+//! | `task NAME framework= cpus= count= priority= bid= lasts=30s constraint=rack:r1 restart= replace=30s` | writes tasks; `replace` is how long they wait for an unreachable agent, or `never` |
+//! | `task NAME label=app:db near=app:db apart=app:db@rack spread=rack:1 tolerates=gpu image=app` | placement rules: affinity, anti-affinity, spread and tolerations; without `@`, the topology key is the agent; `everywhere` applies `apart` to all namespaces |
+//! | `group NAME framework= size= same cpus=` | writes a task group; `same` puts all members on one agent |
+//! | `reservation NAME pool= count= exclusive drain from= expires=1060 select=rack:r1 cpus=` | writes a reservation |
+//! | `pool NAME preempts lend defrag` | enables preemption by priority, lending of the guarantee, or defragmentation |
+//! | `task NAME revocable` | a task that uses revocable resources |
+//! | `budget NAME min=1 max=50% select=app:web` | writes a disruption budget |
+//! | `namespace NAME pools=a,b` | writes a namespace that is confined to these pools. Objects are in `default` unless named `NAMESPACE/NAME` |
 //! | `pool NAME namespaces=a,b` | only these namespaces may use the pool |
-//! | `delete NAME kind=agents` | an object is deleted, a task unless `kind=` says otherwise |
-//! | `run NAME`, `finish NAME`, `fail NAME`, `killed NAME` | the agent reports the task |
-//! | `accept AGENT tasks=a,b cpus= refuse=5 pool=p all by=e`, `decline AGENT refuse=5` | the agent's offer is answered; `pool`: the one for this pool, `all`: with all like it, `by`: by a framework that it is shared with |
-//! | `beat a,b`, `silence a,b` | these agents were heard just now, or ten seconds ago, the others that are Ready just now |
-//! | `pass MS` | time passes |
-//! | `leader EPOCH` | another leader takes over |
-//! | `show tasks`, `offers`, `shares`, `why`, `events` | adds to the output |
-//! | `show status kind= name= fields=a,b` | adds fields of one object's status |
+//! | `delete NAME kind=agents` | deletes an object, by default a task |
+//! | `run NAME`, `finish NAME`, `fail NAME`, `killed NAME` | the agent reports the task's state |
+//! | `accept AGENT tasks=a,b cpus= refuse=5 pool=p all by=e`, `decline AGENT refuse=5` | accepts or declines the agent's offer; `pool` selects the offer, `all` includes all matching offers, and `by` accepts as a framework that it is shared with |
+//! | `beat a,b`, `silence a,b` | these agents sent a heartbeat just now, or ten seconds ago; all other Ready agents just now |
+//! | `pass MS` | advances time |
+//! | `leader EPOCH` | a new leader takes over |
+//! | `show tasks`, `offers`, `shares`, `why`, `events` | prints a view |
+//! | `show status kind= name= fields=a,b` | prints fields of one object's status |
 
 use std::str::FromStr;
 
@@ -34,73 +35,73 @@ use manifests::lifecycle::TaskState;
 use serde_json::{Value, json};
 
 use super::budget::budget;
-use super::fields::{Fields, number, value};
-use super::mesos::News;
+use super::fields::{CommandFields, number, value};
+use super::mesos::MesosSimEvent;
+use super::placement_rules::{placement_rules, taints};
 use super::pools::{namespace, pool};
-use super::problem::{Error, Problem};
-use super::view::View;
-use super::wishes::{taints, wishes};
-use crate::model::Key;
+use super::problem::{Error, ScenarioProblem};
+use super::view::ShowView;
+use crate::model::ObjectKey;
+use crate::object_cache::RESOURCE_TYPES;
 use crate::ops;
-use crate::world::SORTS;
 
-/// The namespace of names that are not written as `NAMESPACE/NAME`.
+/// Default namespace for names without a `NAMESPACE/` prefix.
 const NAMESPACE: &str = "default";
 
-/// How long an agent was silent that `silence` names.
+/// The heartbeat age that `silence` reports.
 const SILENCE_MS: u64 = 10_000;
 
-/// The commands of a scenario, each with its line.
+/// The commands of a scenario, each with its line number.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Scenario {
+pub struct SimScenario {
     /// In order.
-    pub commands: Vec<(usize, Command)>,
+    pub commands: Vec<(usize, ScenarioCommand)>,
 }
 
-/// One thing that happens.
+/// One parsed scenario line.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Command {
-    /// Objects are written as a person applies them.
+pub enum ScenarioCommand {
+    /// Applies objects, as a user would.
     Write {
-        /// Plural of their kind.
+        /// Their resource name.
         resource: &'static str,
         /// The objects.
         objects: Vec<Value>,
     },
-    /// An object is deleted.
-    Delete(String, Key),
-    /// An agent reports a task.
-    Report(Key, TaskState),
-    /// An external framework answers the open offer of an agent.
-    Answer(Reply),
-    /// Something happens to a framework that speaks Mesos's API.
-    Mesos(News),
-    /// These agents were last heard so many milliseconds ago.
-    Heard(Vec<String>, u64),
-    /// Milliseconds pass.
+    /// Deletes an object.
+    Delete(String, ObjectKey),
+    /// An agent reports a task's state.
+    Report(ObjectKey, TaskState),
+    /// An external framework accepts or declines an agent's open offer.
+    Reply(OfferReply),
+    /// An event of a Mesos framework.
+    Mesos(MesosSimEvent),
+    /// These agents sent their last heartbeat this many milliseconds ago.
+    Heartbeats(Vec<String>, u64),
+    /// Advances time by this many milliseconds.
     Pass(u64),
-    /// Another leader takes over, in this term.
+    /// A new leader takes over with this epoch.
     Lead(u64),
-    /// A view is added to the output.
-    Show(View),
+    /// Prints a view.
+    Show(ShowView),
 }
 
-/// How an external framework answers an offer.
+/// An external framework's response to an offer.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Reply {
-    /// Whose resources are offered.
+pub struct OfferReply {
+    /// The agent whose offer it is.
     pub agent: String,
-    /// For which pool; `None`: any.
+    /// The offer's pool. `None` matches any.
     pub pool: Option<String>,
-    /// All offers like it are answered with it.
+    /// Whether to include all offers with the same framework, pool and reservation.
     pub all: bool,
     /// `accept` or `decline`.
     pub verb: &'static str,
-    /// What it says.
+    /// The request body.
     pub body: Value,
 }
 
-impl FromStr for Scenario {
+impl FromStr for SimScenario {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
@@ -109,7 +110,7 @@ impl FromStr for Scenario {
             let line = line.split('#').next().unwrap_or_default();
             let mut words = line.split_whitespace();
             let Some(word) = words.next() else { continue };
-            let command = command(word, words.next(), Fields::new(words));
+            let command = command(word, words.next(), CommandFields::new(words));
             let command = command.map_err(|problem| Error::new(index + 1, problem))?;
             commands.push((index + 1, command));
         }
@@ -117,8 +118,12 @@ impl FromStr for Scenario {
     }
 }
 
-fn command(word: &str, name: Option<&str>, mut fields: Fields<'_>) -> Result<Command, Problem> {
-    let name = name.ok_or_else(|| Problem::Missing(format!("the word after `{word}`")))?;
+fn command(
+    word: &str,
+    name: Option<&str>,
+    mut fields: CommandFields<'_>,
+) -> Result<ScenarioCommand, ScenarioProblem> {
+    let name = name.ok_or_else(|| ScenarioProblem::Missing(format!("the word after `{word}`")))?;
     let from = &mut fields;
     let command = match word {
         "pool" => write("resourcepools", "ResourcePool", name, &pool(from)?),
@@ -127,35 +132,37 @@ fn command(word: &str, name: Option<&str>, mut fields: Fields<'_>) -> Result<Com
         "task" => tasks(name, from)?,
         "group" => write("taskgroups", "TaskGroup", name, &group(from)?),
         "reservation" => write("reservations", "Reservation", name, &reservation(from)?),
-        "budget" => Command::Write {
+        "budget" => ScenarioCommand::Write {
             resource: "poddisruptionbudgets",
             objects: vec![budget(NAMESPACE, name, from)?],
         },
         "namespace" => namespace(name, from),
         "delete" => {
             let resource = from.text("kind").unwrap_or("tasks");
-            Command::Delete(resource.to_owned(), key(resource, name))
+            ScenarioCommand::Delete(resource.to_owned(), key(resource, name))
         }
-        "run" => Command::Report(key("tasks", name), TaskState::Running),
-        "finish" => Command::Report(key("tasks", name), TaskState::Finished),
-        "fail" => Command::Report(key("tasks", name), TaskState::Failed),
-        "killed" => Command::Report(key("tasks", name), TaskState::Killed),
-        "accept" => answer("accept", name, from)?,
-        "decline" => answer("decline", name, from)?,
+        "run" => ScenarioCommand::Report(key("tasks", name), TaskState::Running),
+        "finish" => ScenarioCommand::Report(key("tasks", name), TaskState::Finished),
+        "fail" => ScenarioCommand::Report(key("tasks", name), TaskState::Failed),
+        "killed" => ScenarioCommand::Report(key("tasks", name), TaskState::Killed),
+        "accept" => offer_reply("accept", name, from)?,
+        "decline" => offer_reply("decline", name, from)?,
         "connect" => {
             let server = from.text("server").unwrap_or("s1").to_owned();
-            Command::Mesos(News::Connected(key("frameworks", name), server))
+            ScenarioCommand::Mesos(MesosSimEvent::Connected(key("frameworks", name), server))
         }
-        "disconnect" => Command::Mesos(News::Disconnected(key("frameworks", name))),
-        "end" => Command::Mesos(News::Ended(key("frameworks", name))),
-        "renew" => Command::Mesos(News::Renewed(name.to_owned())),
-        "beat" => Command::Heard(names(name), 0),
-        "silence" => Command::Heard(names(name), SILENCE_MS),
-        "pass" => Command::Pass(number(name)?),
-        "leader" => Command::Lead(number(name)?),
-        "show" => Command::Show(view(name, from)?),
+        "disconnect" => {
+            ScenarioCommand::Mesos(MesosSimEvent::Disconnected(key("frameworks", name)))
+        }
+        "end" => ScenarioCommand::Mesos(MesosSimEvent::Ended(key("frameworks", name))),
+        "renew" => ScenarioCommand::Mesos(MesosSimEvent::Renewed(name.to_owned())),
+        "beat" => ScenarioCommand::Heartbeats(names(name), 0),
+        "silence" => ScenarioCommand::Heartbeats(names(name), SILENCE_MS),
+        "pass" => ScenarioCommand::Pass(number(name)?),
+        "leader" => ScenarioCommand::Lead(number(name)?),
+        "show" => ScenarioCommand::Show(view(name, from)?),
         _unknown => {
-            return Err(Problem::Word {
+            return Err(ScenarioProblem::Word {
                 word: word.to_owned(),
                 known: "pool, agent, framework, task, group, reservation, budget, namespace, delete, run, \
                         finish, fail, killed, accept, decline, connect, disconnect, end, renew, beat, \
@@ -172,11 +179,14 @@ fn names(list: &str) -> Vec<String> {
     list.split(',').map(str::to_owned).collect()
 }
 
-/// Agents, for instance, are in no namespace.
-fn key(resource: &str, name: &str) -> Key {
-    let mut sorts = SORTS.iter().filter(|sort| sort.plural == resource);
-    let global = sorts.any(|sort| !sort.namespaced);
-    Key::parse(name).unwrap_or_else(|| Key::new(if global { "" } else { NAMESPACE }, name))
+/// Builds the key for a name, with an empty namespace for cluster-scoped kinds such as agents.
+fn key(resource: &str, name: &str) -> ObjectKey {
+    let mut resource_types = RESOURCE_TYPES
+        .iter()
+        .filter(|resource_type| resource_type.plural == resource);
+    let global = resource_types.any(|resource_type| !resource_type.namespaced);
+    ObjectKey::parse(name)
+        .unwrap_or_else(|| ObjectKey::new(if global { "" } else { NAMESPACE }, name))
 }
 
 fn object(resource: &str, kind: &str, name: &str, spec: &Value) -> Value {
@@ -188,12 +198,12 @@ fn object(resource: &str, kind: &str, name: &str, spec: &Value) -> Value {
     json!({ "apiVersion": "stoa.dev/v1", "kind": kind, "metadata": metadata, "spec": spec })
 }
 
-fn write(resource: &'static str, kind: &str, name: &str, spec: &Value) -> Command {
+fn write(resource: &'static str, kind: &str, name: &str, spec: &Value) -> ScenarioCommand {
     let objects = vec![object(resource, kind, name, spec)];
-    Command::Write { resource, objects }
+    ScenarioCommand::Write { resource, objects }
 }
 
-fn agent(name: &str, from: &mut Fields<'_>) -> Result<Command, Problem> {
+fn agent(name: &str, from: &mut CommandFields<'_>) -> Result<ScenarioCommand, ScenarioProblem> {
     let (resources, cordoned) = (from.resources()?, from.flag("cordoned"));
     let phase = from.text("phase").unwrap_or("Ready");
     let cluster = from.text("cluster");
@@ -220,27 +230,27 @@ fn agent(name: &str, from: &mut Fields<'_>) -> Result<Command, Problem> {
     agent["status"] = json!({ "phase": phase, "allocatable": resources, "cluster": cluster });
     agent["status"]["abilities"] = json!(abilities);
     agent["status"]["conditions"] = full.into_iter().collect();
-    Ok(Command::Write {
+    Ok(ScenarioCommand::Write {
         resource: "agents",
         objects: vec![agent],
     })
 }
 
-/// `away=1010..1060`, in seconds since 1970.
-fn away(text: &str) -> Result<Value, Problem> {
+/// Parses `away=1010..1060`, in Unix seconds.
+fn away(text: &str) -> Result<Value, ScenarioProblem> {
     let pair = text.split_once("..");
     let (from, until) = pair.ok_or_else(|| value(text, "two times, as in `1010..1060`"))?;
     Ok(json!({ "from": second(from)?, "until": second(until)? }))
 }
 
-/// A time as objects have it.
-fn second(text: &str) -> Result<String, Problem> {
+/// Converts Unix seconds to an RFC 3339 time.
+fn second(text: &str) -> Result<String, ScenarioProblem> {
     let seconds: u64 = number(text)?;
     Ok(ops::time(seconds.saturating_mul(1_000)))
 }
 
-/// `reserve=eng:cpus:2`
-fn reserved(text: &str) -> Result<Value, Problem> {
+/// Parses `reserve=eng:cpus:2`.
+fn reserved(text: &str) -> Result<Value, ScenarioProblem> {
     let mut parts = text.splitn(3, ':');
     let (pool, name, amount) = (parts.next(), parts.next(), parts.next());
     let amount = amount.ok_or_else(|| value(text, "a pool and an amount, as in `eng:cpus:2`"))?;
@@ -248,7 +258,7 @@ fn reserved(text: &str) -> Result<Value, Problem> {
     Ok(json!({ "pool": pool, "resources": resources }))
 }
 
-fn framework(from: &mut Fields<'_>) -> Result<Value, Problem> {
+fn framework(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProblem> {
     let scheduler = if from.flag("external") {
         "External"
     } else {
@@ -282,7 +292,7 @@ fn framework(from: &mut Fields<'_>) -> Result<Value, Problem> {
     }))
 }
 
-fn task(from: &mut Fields<'_>) -> Result<Value, Problem> {
+fn task(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProblem> {
     let constraint = from.text("constraint").map(constraint).transpose()?;
     let unreachable = from.text("replace").map(|after| match after {
         "never" => json!({ "wait": true }),
@@ -303,8 +313,8 @@ fn task(from: &mut Fields<'_>) -> Result<Value, Problem> {
     }))
 }
 
-/// `rack:r1,r2` wants one of these values, `rack!:r1` any other.
-fn constraint(text: &str) -> Result<Value, Problem> {
+/// Parses a constraint: `rack:r1,r2` means `In`, and `rack!:r1` means `NotIn`.
+fn constraint(text: &str) -> Result<Value, ScenarioProblem> {
     let (attribute, values) = text
         .split_once(':')
         .ok_or_else(|| value(text, "an attribute and its values, as in `rack:r1,r2`"))?;
@@ -317,9 +327,9 @@ fn constraint(text: &str) -> Result<Value, Problem> {
 }
 
 /// With `count=` the names are `NAME-1`, `NAME-2`, and so on.
-fn tasks(name: &str, from: &mut Fields<'_>) -> Result<Command, Problem> {
+fn tasks(name: &str, from: &mut CommandFields<'_>) -> Result<ScenarioCommand, ScenarioProblem> {
     let (count, mut spec) = (from.number("count", 0_u32)?, task(from)?);
-    let labels = wishes(from, &mut spec)?;
+    let labels = placement_rules(from, &mut spec)?;
     let names = match count {
         0 => vec![name.to_owned()],
         _many => (1..=count).map(|n| format!("{name}-{n}")).collect(),
@@ -329,13 +339,13 @@ fn tasks(name: &str, from: &mut Fields<'_>) -> Result<Command, Problem> {
         task["metadata"]["labels"] = labels.clone();
         task
     };
-    Ok(Command::Write {
+    Ok(ScenarioCommand::Write {
         resource: "tasks",
         objects: names.iter().map(one).collect(),
     })
 }
 
-fn group(from: &mut Fields<'_>) -> Result<Value, Problem> {
+fn group(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProblem> {
     let size: u32 = number(from.needed("size")?)?;
     let placement = if from.flag("same") {
         "SameAgent"
@@ -351,7 +361,7 @@ fn group(from: &mut Fields<'_>) -> Result<Value, Problem> {
     }))
 }
 
-fn reservation(from: &mut Fields<'_>) -> Result<Value, Problem> {
+fn reservation(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProblem> {
     Ok(json!({
         "pool": from.needed("pool")?,
         "count": from.number("count", 1_u32)?,
@@ -364,8 +374,8 @@ fn reservation(from: &mut Fields<'_>) -> Result<Value, Problem> {
     }))
 }
 
-/// `select=rack:r1`
-fn selector(from: &mut Fields<'_>) -> Result<Value, Problem> {
+/// Parses `select=rack:r1`.
+fn selector(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProblem> {
     let Some(text) = from.text("select") else {
         return Ok(json!({}));
     };
@@ -375,7 +385,11 @@ fn selector(from: &mut Fields<'_>) -> Result<Value, Problem> {
     Ok(json!({ name: wanted }))
 }
 
-fn answer(verb: &'static str, agent: &str, from: &mut Fields<'_>) -> Result<Command, Problem> {
+fn offer_reply(
+    verb: &'static str,
+    agent: &str,
+    from: &mut CommandFields<'_>,
+) -> Result<ScenarioCommand, ScenarioProblem> {
     let refuse_s = from.number("refuse", 5.0_f64)?;
     let names = from.text("tasks").unwrap_or_default();
     let names = names.split(',').filter(|name| !name.is_empty());
@@ -383,7 +397,7 @@ fn answer(verb: &'static str, agent: &str, from: &mut Fields<'_>) -> Result<Comm
     let by = from.text("by");
     let spec = task(from)?;
     let tasks = names.map(|name| json!({ "metadata": { "name": name }, "spec": spec }));
-    Ok(Command::Answer(Reply {
+    Ok(ScenarioCommand::Reply(OfferReply {
         agent: agent.to_owned(),
         pool,
         all,
@@ -392,24 +406,24 @@ fn answer(verb: &'static str, agent: &str, from: &mut Fields<'_>) -> Result<Comm
     }))
 }
 
-fn view(what: &str, from: &mut Fields<'_>) -> Result<View, Problem> {
+fn view(what: &str, from: &mut CommandFields<'_>) -> Result<ShowView, ScenarioProblem> {
     Ok(match what {
-        "tasks" => View::Tasks,
-        "offers" => View::Offers,
-        "shares" => View::Shares,
-        "why" => View::Why,
-        "events" => View::Events,
+        "tasks" => ShowView::Tasks,
+        "offers" => ShowView::Offers,
+        "shares" => ShowView::Shares,
+        "why" => ShowView::Why,
+        "events" => ShowView::Events,
         "status" => {
             let (resource, name) = (from.needed("kind")?, from.needed("name")?);
             let fields = from.needed("fields")?.split(',');
-            View::Status {
+            ShowView::Status {
                 resource: resource.to_owned(),
                 key: key(resource, name),
                 fields: fields.map(str::to_owned).collect(),
             }
         }
         _unknown => {
-            return Err(Problem::Word {
+            return Err(ScenarioProblem::Word {
                 word: what.to_owned(),
                 known: "tasks, offers, shares, why, events, status".to_owned(),
             });

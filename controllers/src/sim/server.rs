@@ -1,45 +1,45 @@
-//! `Server`: a model of the API server. Objects as JSON, versions, transactions, offers that are
-//! accepted and declined, and one stream of events for each kind that the core follows.
+//! `ServerModel`: a model of the API server. It has JSON objects, resourceVersions, transactions,
+//! the offer subresources, and one watch stream for each kind that the core watches.
 //!
-//! It neither defaults nor admits: an object is stored as it was written.
+//! It does no defaulting or admission: objects are stored as written.
 
 mod offers;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use manifests::bundle::{Operation, Verb};
+use manifests::bundle::{TransactionOperation, TransactionVerb};
 use manifests::lifecycle::TaskState;
 use manifests::resources::{ResourceList, Resources};
 use serde_json::{Value, json};
 
 pub(super) use self::offers::{spec, taken};
-use super::audit::{Claim, misstep};
+use super::audit::{ResourceClaim, attempt_violation};
 use super::stream::{event, resources};
-use crate::effect::{Answer, Refusal};
+use crate::effect::{BatchResponse, WriteRejection};
 use crate::event::Event;
-use crate::model::Key;
+use crate::model::ObjectKey;
+use crate::object_cache::ListWatchEvent;
 use crate::ops;
-use crate::world::Seen;
 
-/// The model of the server.
+/// An in-memory model of the API server.
 #[derive(Debug)]
-pub struct Server {
-    /// The time, which new objects are stamped with.
+pub struct ServerModel {
+    /// The current time, used for timestamps on objects.
     pub now_ms: u64,
-    objects: BTreeMap<String, BTreeMap<Key, Value>>,
-    claims: BTreeMap<(String, Key), Claim>,
+    objects: BTreeMap<String, BTreeMap<ObjectKey, Value>>,
+    claims: BTreeMap<(String, ObjectKey), ResourceClaim>,
     revision: u64,
     streams: BTreeMap<String, VecDeque<Event>>,
-    /// Events of the transaction under way.
-    news: Vec<(String, Event)>,
-    /// What the transaction under way replaced, in order.
-    replaced: Vec<(String, Key, Option<Value>)>,
-    /// What was wrong with what the controllers wrote about tasks.
+    /// Watch events of the current transaction.
+    pending_events: Vec<(String, Event)>,
+    /// Undo log of the current transaction.
+    replaced: Vec<(String, ObjectKey, Option<Value>)>,
+    /// Audit violations in the controllers' task writes.
     faults: Vec<String>,
 }
 
-/// An empty server, with an empty list of each kind to be delivered.
-impl Default for Server {
+/// Creates an empty server, with an empty initial list queued for each kind.
+impl Default for ServerModel {
     fn default() -> Self {
         let mut server = Self {
             now_ms: 0,
@@ -47,7 +47,7 @@ impl Default for Server {
             claims: BTreeMap::new(),
             revision: 0,
             streams: BTreeMap::new(),
-            news: Vec::new(),
+            pending_events: Vec::new(),
             replaced: Vec::new(),
             faults: Vec::new(),
         };
@@ -58,14 +58,14 @@ impl Default for Server {
     }
 }
 
-impl Server {
-    /// The object of this kind (its plural) and name.
+impl ServerModel {
+    /// Returns an object by resource name and key.
     #[must_use]
-    pub fn get(&self, resource: &str, key: &Key) -> Option<&Value> {
+    pub fn get(&self, resource: &str, key: &ObjectKey) -> Option<&Value> {
         self.objects.get(resource)?.get(key)
     }
 
-    /// All objects of a kind, by name.
+    /// Returns all objects of a resource, ordered by key.
     pub fn all(&self, resource: &str) -> impl Iterator<Item = &Value> {
         self.objects
             .get(resource)
@@ -73,46 +73,46 @@ impl Server {
             .flat_map(BTreeMap::values)
     }
 
-    /// What tasks hold and offers promise.
-    pub fn claims(&self) -> impl Iterator<Item = &Claim> {
+    /// Returns the claims of all active tasks and open offers.
+    pub fn claims(&self) -> impl Iterator<Item = &ResourceClaim> {
         self.claims.values()
     }
 
-    /// What was wrong with what the controllers wrote about tasks, so far.
+    /// Returns the audit violations in the controllers' task writes so far.
     pub(super) fn faults(&self) -> &[String] {
         &self.faults
     }
 
-    /// The next event that a watch of the kind delivers.
+    /// Pops the next watch event for a resource.
     pub fn deliver(&mut self, resource: &str) -> Option<Event> {
         self.streams.get_mut(resource)?.pop_front()
     }
 
-    /// True when no event waits to be delivered.
+    /// Whether all watch events have been delivered.
     #[must_use]
     pub fn is_delivered(&self) -> bool {
         self.streams.values().all(VecDeque::is_empty)
     }
 
-    /// A new list of the kind, as after a lost watch: what was still to be delivered is replaced.
+    /// Simulates a lost watch: replaces the undelivered events with a fresh list.
     pub fn relist(&mut self, resource: &str) {
         let objects = self.objects.get(resource).into_iter().flatten();
-        let items = objects.map(|(_, object)| Seen::Item(Box::new(object)));
-        let list = std::iter::once(Seen::Reset).chain(items);
-        let list = list.chain([Seen::Synced(self.revision)]);
-        // What is stored was read before, so no event is left out here.
+        let items = objects.map(|(_, object)| ListWatchEvent::Item(Box::new(object)));
+        let list = std::iter::once(ListWatchEvent::Reset).chain(items);
+        let list = list.chain([ListWatchEvent::Synced(self.revision)]);
+        // Stored objects were validated on write, so none is dropped here.
         let events = list.filter_map(|seen| event(resource, seen)?.ok());
         let stream = events.collect();
         self.streams.insert(resource.to_owned(), stream);
     }
 
-    /// Writes an object whole, as somebody else than the controllers. One of the same name keeps
-    /// its identity, and its status unless another is given. A task is written only once, because its
-    /// binding is part of it.
+    /// Creates or replaces an object, as a client other than the controllers. A replaced object
+    /// keeps its uid, and its status unless a new one is given. Tasks cannot be replaced, because
+    /// that would drop their binding.
     ///
     /// # Errors
-    /// When it is none of its kind, or a task that exists.
-    pub fn put(&mut self, resource: &str, mut object: Value) -> Result<(), Refusal> {
+    /// Fails if the object is invalid, or is a task that already exists.
+    pub fn put(&mut self, resource: &str, mut object: Value) -> Result<(), WriteRejection> {
         let key = key_of(&object);
         if let Some(known) = self.get(resource, &key) {
             if resource == "tasks" {
@@ -125,11 +125,16 @@ impl Server {
         self.write(|server| server.store(resource, &key, object))
     }
 
-    /// Merges a patch into an object, as somebody else than the controllers.
+    /// Applies a merge patch, as a client other than the controllers.
     ///
     /// # Errors
-    /// When it is not there, or would be none of its kind.
-    pub fn patch(&mut self, resource: &str, key: &Key, patch: &Value) -> Result<(), Refusal> {
+    /// Fails if the object does not exist or the result is invalid.
+    pub fn patch(
+        &mut self,
+        resource: &str,
+        key: &ObjectKey,
+        patch: &Value,
+    ) -> Result<(), WriteRejection> {
         self.write(|server| {
             let mut object = server.known(resource, key)?;
             merge(&mut object, patch);
@@ -137,30 +142,30 @@ impl Server {
         })
     }
 
-    /// Deletes an object, or marks it as going while it has finalizers.
+    /// Deletes an object, or marks it as terminating if it has finalizers.
     ///
     /// # Errors
-    /// When it is not there.
-    pub fn delete(&mut self, resource: &str, key: &Key) -> Result<(), Refusal> {
+    /// Fails if the object does not exist.
+    pub fn delete(&mut self, resource: &str, key: &ObjectKey) -> Result<(), WriteRejection> {
         self.write(|server| server.end(resource, key))
     }
 
-    /// Takes the controllers' finalizer off a namespace. Nothing happens if it is not there.
+    /// Removes the `kubernetes` finalizer from a namespace, if the namespace exists.
     pub(super) fn finalize(&mut self, namespace: &str) {
-        let key = Key::new("", namespace);
+        let key = ObjectKey::new("", namespace);
         let Some(mut object) = self.get("namespaces", &key).cloned() else {
             return;
         };
         if let Some(finalizers) = object["metadata"]["finalizers"].as_array_mut() {
             finalizers.retain(|finalizer| finalizer != "kubernetes");
         }
-        // It was stored before, so it is one of its kind.
+        // Cannot fail: the object was valid when it was stored.
         self.write(|server| server.store("namespaces", &key, object))
             .ok();
     }
 
-    /// Applies all operations, or none of them.
-    pub fn transact(&mut self, operations: &[Operation]) -> Answer {
+    /// Applies the operations atomically.
+    pub fn transact(&mut self, operations: &[TransactionOperation]) -> BatchResponse {
         let (mut at, before) = (0, self.written(operations));
         let result = self.write(|server| {
             let mut results = Vec::new();
@@ -172,27 +177,27 @@ impl Server {
         });
         match result {
             Ok(results) => {
-                self.judge(&before);
-                Answer::Applied(results)
+                self.audit_tasks(&before);
+                BatchResponse::Applied(results)
             }
-            Err(refusal) => Answer::Refused(Refusal {
+            Err(refusal) => BatchResponse::Refused(WriteRejection {
                 at: Some(at),
                 ..refusal
             }),
         }
     }
 
-    /// Runs a write to its end, or takes back what it did.
+    /// Runs a write, and rolls it back on error.
     fn write<T>(
         &mut self,
-        write: impl FnOnce(&mut Self) -> Result<T, Refusal>,
-    ) -> Result<T, Refusal> {
+        write: impl FnOnce(&mut Self) -> Result<T, WriteRejection>,
+    ) -> Result<T, WriteRejection> {
         let revision = self.revision;
         let result = write(self);
         let replaced = std::mem::take(&mut self.replaced);
-        let news = std::mem::take(&mut self.news);
+        let pending_events = std::mem::take(&mut self.pending_events);
         if result.is_ok() {
-            for (resource, event) in news {
+            for (resource, event) in pending_events {
                 self.streams.entry(resource).or_default().push_back(event);
             }
         } else {
@@ -204,60 +209,65 @@ impl Server {
         result
     }
 
-    /// The tasks that these operations write, as they are before.
-    fn written(&self, operations: &[Operation]) -> BTreeMap<Key, Value> {
+    /// Returns the current versions of the tasks that these operations write.
+    fn written(&self, operations: &[TransactionOperation]) -> BTreeMap<ObjectKey, Value> {
         let targets = operations.iter().map(|operation| &operation.target);
         let tasks = targets.filter(|target| target.resource == "tasks");
         let known = tasks.filter_map(|target| {
             let namespace = target.namespace.as_deref().unwrap_or_default();
-            let key = Key::new(namespace, &target.name);
+            let key = ObjectKey::new(namespace, &target.name);
             let task = self.get("tasks", &key)?.clone();
             Some((key, task))
         });
         known.collect()
     }
 
-    /// Compares tasks that the controllers have written with what they were before.
-    fn judge(&mut self, before: &BTreeMap<Key, Value>) {
+    /// Audits the tasks that the controllers wrote against their previous versions.
+    fn audit_tasks(&mut self, before: &BTreeMap<ObjectKey, Value>) {
         for (key, before) in before {
             let Some(after) = self.get("tasks", key) else {
                 continue;
             };
             let agent = before["spec"]["agent"].as_str();
-            let agent = agent.and_then(|name| self.get("agents", &Key::new("", name)));
-            let fault = misstep(before, after, agent, self.now_ms);
+            let agent = agent.and_then(|name| self.get("agents", &ObjectKey::new("", name)));
+            let fault = attempt_violation(before, after, agent, self.now_ms);
             self.faults.extend(fault);
         }
     }
 
-    fn run(&mut self, operation: &Operation) -> Result<Value, Refusal> {
+    fn run(&mut self, operation: &TransactionOperation) -> Result<Value, WriteRejection> {
         let target = &operation.target;
         let namespace = target.namespace.as_deref().unwrap_or_default();
-        let (resource, key) = (&target.resource, Key::new(namespace, &target.name));
+        let (resource, key) = (&target.resource, ObjectKey::new(namespace, &target.name));
         let body = &operation.body;
         match (operation.verb, operation.subresource.as_deref()) {
-            (Verb::Create, None) => self.create(resource, &key, body)?,
-            (Verb::Create, Some("accept")) => self.accept(&key, body)?,
-            (Verb::Create, Some("binding")) => self.bind(&key, body)?,
-            (Verb::Create, Some("decline")) => self.decline(&key, body)?,
-            (Verb::Patch, _) => {
+            (TransactionVerb::Create, None) => self.create(resource, &key, body)?,
+            (TransactionVerb::Create, Some("accept")) => self.accept(&key, body)?,
+            (TransactionVerb::Create, Some("binding")) => self.bind(&key, body)?,
+            (TransactionVerb::Create, Some("decline")) => self.decline(&key, body)?,
+            (TransactionVerb::Patch, _) => {
                 let mut object = self.known(resource, &key)?;
                 expect(&object, &body["metadata"])?;
                 merge(&mut object, body);
                 self.store(resource, &key, object)?;
             }
-            (Verb::Delete, _) => {
+            (TransactionVerb::Delete, _) => {
                 expect(&self.known(resource, &key)?, &body["preconditions"])?;
                 self.end(resource, &key)?;
             }
-            (Verb::Create | Verb::Update | Verb::Apply, _) => {
-                return Err(refusal(405, "the model does not know this verb"));
+            (TransactionVerb::Create | TransactionVerb::Update | TransactionVerb::Apply, _) => {
+                return Err(refusal(405, "the server model does not support this verb"));
             }
         }
         Ok(self.get(resource, &key).cloned().unwrap_or_default())
     }
 
-    fn create(&mut self, resource: &str, key: &Key, body: &Value) -> Result<(), Refusal> {
+    fn create(
+        &mut self,
+        resource: &str,
+        key: &ObjectKey,
+        body: &Value,
+    ) -> Result<(), WriteRejection> {
         if self.get(resource, key).is_some() {
             return Err(refusal(409, &format!("{resource} {key} exists")));
         }
@@ -268,20 +278,25 @@ impl Server {
         self.store(resource, key, object)
     }
 
-    fn known(&self, resource: &str, key: &Key) -> Result<Value, Refusal> {
+    fn known(&self, resource: &str, key: &ObjectKey) -> Result<Value, WriteRejection> {
         let missing = || refusal(404, &format!("{resource} {key} is not there"));
         self.get(resource, key).cloned().ok_or_else(missing)
     }
 
-    fn end(&mut self, resource: &str, key: &Key) -> Result<(), Refusal> {
+    fn end(&mut self, resource: &str, key: &ObjectKey) -> Result<(), WriteRejection> {
         let mut object = self.known(resource, key)?;
         object["metadata"]["deletionTimestamp"] = ops::time(self.now_ms).into();
         self.store(resource, key, object)
     }
 
-    /// Stores an object under the next version, and tells the watch. One that is being deleted and
-    /// has no finalizer left goes.
-    fn store(&mut self, resource: &str, key: &Key, mut object: Value) -> Result<(), Refusal> {
+    /// Stores an object with the next resourceVersion and queues a watch event. A terminating
+    /// object without finalizers is removed.
+    fn store(
+        &mut self,
+        resource: &str,
+        key: &ObjectKey,
+        mut object: Value,
+    ) -> Result<(), WriteRejection> {
         self.revision += 1;
         let known = self.get(resource, key).map(|known| &known["metadata"]);
         let metadata = &mut object["metadata"];
@@ -297,10 +312,15 @@ impl Server {
             .as_array()
             .is_some_and(|finalizers| !finalizers.is_empty());
         let gone = !metadata["deletionTimestamp"].is_null() && !held;
-        let seen = if gone { Seen::Gone } else { Seen::Item };
+        let seen = if gone {
+            ListWatchEvent::Gone
+        } else {
+            ListWatchEvent::Item
+        };
         if let Some(event) = event(resource, seen(Box::new(&object))) {
             let unfit = |error: serde_json::Error| refusal(422, &error.to_string());
-            self.news.push((resource.to_owned(), event.map_err(unfit)?));
+            self.pending_events
+                .push((resource.to_owned(), event.map_err(unfit)?));
         }
         let before = self.set(resource, key, (!gone).then_some(object));
         self.replaced
@@ -308,12 +328,12 @@ impl Server {
         Ok(())
     }
 
-    /// Replaces an object and its claim; returns what was there.
-    fn set(&mut self, resource: &str, key: &Key, object: Option<Value>) -> Option<Value> {
+    /// Replaces an object and its claim. Returns the previous object.
+    fn set(&mut self, resource: &str, key: &ObjectKey, object: Option<Value>) -> Option<Value> {
         let place = (resource.to_owned(), key.clone());
         let claim = object.as_ref().and_then(|object| match resource {
-            "tasks" => Claim::of_task(object),
-            "offers" => Claim::of_offer(object),
+            "tasks" => ResourceClaim::of_task(object),
+            "offers" => ResourceClaim::of_offer(object),
             _without_resources => None,
         });
         match claim {
@@ -328,44 +348,44 @@ impl Server {
     }
 }
 
-pub(super) fn refusal(code: u16, message: &str) -> Refusal {
-    Refusal {
+pub(super) fn refusal(code: u16, message: &str) -> WriteRejection {
+    WriteRejection {
         code,
         message: message.to_owned(),
         at: None,
     }
 }
 
-/// Name and namespace as the object has them.
-pub(super) fn key_of(object: &Value) -> Key {
+/// Returns an object's namespace and name.
+pub(super) fn key_of(object: &Value) -> ObjectKey {
     let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
-    Key::new(text("namespace"), text("name"))
+    ObjectKey::new(text("namespace"), text("name"))
 }
 
-/// The state of a task; one without a status is Pending.
+/// Returns a task's state, or Pending if it has no status.
 pub(super) fn state(task: &Value) -> TaskState {
     let state = &task["status"]["state"];
     serde_json::from_value(state.clone()).unwrap_or_default()
 }
 
-/// Resources as they are written in an object.
-pub(super) fn exact(list: &Value) -> Result<Resources, Refusal> {
+/// Parses an object's resource list.
+pub(super) fn exact(list: &Value) -> Result<Resources, WriteRejection> {
     let list: ResourceList = serde_json::from_value(list.clone()).unwrap_or_default();
     list.exact()
         .map_err(|problems| refusal(422, &problems[0].to_string()))
 }
 
-/// Refuses unless the object has the uid and the version that the writer named.
-pub(super) fn expect(object: &Value, wanted: &Value) -> Result<(), Refusal> {
+/// Checks the uid and resourceVersion preconditions.
+pub(super) fn expect(object: &Value, wanted: &Value) -> Result<(), WriteRejection> {
     for field in ["uid", "resourceVersion"] {
         if !wanted[field].is_null() && wanted[field] != object["metadata"][field] {
-            return Err(refusal(409, &format!("{field} is another")));
+            return Err(refusal(409, &format!("{field} does not match")));
         }
     }
     Ok(())
 }
 
-/// RFC 7396.
+/// Applies a JSON merge patch (RFC 7396).
 fn merge(into: &mut Value, patch: &Value) {
     let Value::Object(changes) = patch else {
         *into = patch.clone();

@@ -1,57 +1,57 @@
-//! `Simulation`: a core and a model of the server, joined by streams that its caller may deliver in
-//! any order, on virtual time.
+//! `ControllerSimulation`: a controller core and a server model in virtual time, connected by
+//! streams that the caller may deliver in any order.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use manifests::bundle::{Operation, Target, Verb};
+use manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
 use manifests::kinds::API_VERSION;
 use manifests::lifecycle::{KILL_REQUESTED, SPEC_CHANGED, TaskState};
 use manifests::wire::{HeartbeatAge, HeartbeatAges};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::audit::{Claim, audit, flying, misdeal};
-use super::problem::Problem;
-use super::script::{Command, Reply};
-use super::server::{Server, key_of};
+use super::audit::{ResourceClaim, audit, fairness_violations, in_flight};
+use super::problem::ScenarioProblem;
+use super::script::{OfferReply, ScenarioCommand};
+use super::server::{ServerModel, key_of};
 use super::stream::resources;
-use crate::core::{Core, Settings};
-use crate::effect::{Answer, Batch, Effect};
+use crate::core::{ControllerCore, CoreSettings};
+use crate::effect::{BatchId, BatchResponse, Effect};
 use crate::event::Event;
-use crate::model::{Head, Key, Left, Owner};
-use crate::world::SORTS;
+use crate::model::{NamespaceContents, ObjectKey, OwnerRef, PartialObject};
+use crate::object_cache::RESOURCE_TYPES;
 
-/// When scenarios begin: not at zero, so that a time that was never set shows.
+/// Start time of scenarios. Not zero, so that unset timestamps stand out.
 const START_MS: u64 = 1_000_000;
 
-/// For how long the first leader has led by then: long enough to know who is silent.
+/// How long the first leader has led at the start: long enough to detect unreachable agents.
 const LED_MS: u64 = 50_000;
 
-/// Rounds of delivery at one point in time after which something must be writing without an end.
+/// Delivery rounds at one instant after which the controllers are considered not to converge.
 const ROUNDS_MAX: usize = 2_000;
 
-/// A core and the server that it speaks to.
+/// A controller core and its server model.
 #[derive(Debug)]
-pub struct Simulation {
-    /// The controllers that lead.
-    pub core: Core,
-    /// The model of the server.
-    pub server: Server,
-    settings: Settings,
+pub struct ControllerSimulation {
+    /// The current leader's controllers.
+    pub core: ControllerCore,
+    /// The server model.
+    pub server: ServerModel,
+    settings: CoreSettings,
     now_ms: u64,
-    /// Since when the present leader hears agents.
+    /// When the current leader's term started.
     led_since_ms: u64,
     wake_ms: Option<u64>,
-    sent: VecDeque<(Batch, Vec<Operation>)>,
-    answers: VecDeque<Event>,
+    sent: VecDeque<(BatchId, Vec<TransactionOperation>)>,
+    responses: VecDeque<Event>,
     served: usize,
 }
 
-/// Controllers with timeouts that suit a short scenario.
-impl Default for Simulation {
+/// Uses timeouts that suit a short scenario.
+impl Default for ControllerSimulation {
     fn default() -> Self {
-        Self::new(Settings {
+        Self::new(CoreSettings {
             epoch: 1,
             run: 1,
             agent_timeout_ms: 5_000,
@@ -60,81 +60,83 @@ impl Default for Simulation {
     }
 }
 
-impl Simulation {
-    /// An empty cluster.
+impl ControllerSimulation {
+    /// Creates a simulation of an empty cluster.
     #[must_use]
-    pub fn new(settings: Settings) -> Self {
-        let mut server = Server::default();
+    pub fn new(settings: CoreSettings) -> Self {
+        let mut server = ServerModel::default();
         server.now_ms = START_MS;
         Self {
-            core: Core::new(settings),
+            core: ControllerCore::new(settings),
             server,
             settings,
             now_ms: START_MS,
             led_since_ms: START_MS - LED_MS,
             wake_ms: None,
             sent: VecDeque::new(),
-            answers: VecDeque::new(),
+            responses: VecDeque::new(),
             served: 0,
         }
     }
 
-    /// The time in the simulation.
+    /// Returns the virtual time.
     #[must_use]
     pub fn now_ms(&self) -> u64 {
         self.now_ms
     }
 
-    /// How many transactions the server took from the controllers.
+    /// Returns the number of controller transactions that the server has processed.
     #[must_use]
     pub fn served(&self) -> usize {
         self.served
     }
 
-    /// Carries out one command; returns the lines it shows.
+    /// Executes one command and returns its output lines.
     ///
     /// # Errors
-    /// When the server refuses it, or the controllers fail the audit.
-    pub fn execute(&mut self, command: &Command) -> Result<Vec<String>, Problem> {
+    /// Fails if the server rejects it or the audit fails.
+    pub fn execute(&mut self, command: &ScenarioCommand) -> Result<Vec<String>, ScenarioProblem> {
         match command {
-            Command::Write { resource, objects } => {
+            ScenarioCommand::Write { resource, objects } => {
                 for object in objects {
                     let written = self.server.put(resource, object.clone());
-                    written.map_err(Problem::Refused)?;
+                    written.map_err(ScenarioProblem::Refused)?;
                 }
             }
-            Command::Delete(resource, key) => {
+            ScenarioCommand::Delete(resource, key) => {
                 let deleted = self.server.delete(resource, key);
-                deleted.map_err(Problem::Refused)?;
+                deleted.map_err(ScenarioProblem::Refused)?;
             }
-            Command::Report(task, state) => {
+            ScenarioCommand::Report(task, state) => {
                 let mut status = json!({ "status": { "state": state } });
                 if *state == TaskState::Running {
                     status["status"]["startedAt"] = crate::ops::micro_time(self.now_ms).into();
                 }
                 if *state == TaskState::Killed {
-                    // As an agent says it: whether a person asked for the end, or the run was not the right one.
+                    // Report the reason as an agent would: a requested kill, or an outdated run.
                     let known = self.server.get("tasks", task);
                     let killed = known.is_some_and(|task| task["spec"]["killed"] == true);
                     status["status"]["reason"] =
                         if killed { KILL_REQUESTED } else { SPEC_CHANGED }.into();
                 }
                 let reported = self.server.patch("tasks", task, &status);
-                reported.map_err(Problem::Refused)?;
+                reported.map_err(ScenarioProblem::Refused)?;
             }
-            Command::Answer(answer) => {
+            ScenarioCommand::Reply(response) => {
                 self.settle()?;
-                self.answer_offer(answer)?;
+                self.reply_to_offer(response)?;
             }
-            Command::Mesos(news) => news.write(&mut self.server).map_err(Problem::Refused)?,
-            Command::Heard(agents, ago_ms) => {
+            ScenarioCommand::Mesos(event) => event
+                .write(&mut self.server)
+                .map_err(ScenarioProblem::Refused)?,
+            ScenarioCommand::Heartbeats(agents, ago_ms) => {
                 self.settle()?;
-                self.hear(agents, *ago_ms);
+                self.deliver_heartbeats(agents, *ago_ms);
                 self.settle()?;
             }
-            Command::Pass(ms) => self.pass(*ms)?,
-            Command::Lead(epoch) => self.depose(*epoch),
-            Command::Show(view) => {
+            ScenarioCommand::Pass(ms) => self.pass(*ms)?,
+            ScenarioCommand::Lead(epoch) => self.depose(*epoch),
+            ScenarioCommand::Show(view) => {
                 self.settle()?;
                 return Ok(view.of(&self.server));
             }
@@ -142,23 +144,23 @@ impl Simulation {
         Ok(Vec::new())
     }
 
-    /// Another leader takes over: it remembers nothing, and what was under way is lost.
+    /// Simulates a leader change: all in-memory state and in-flight requests are lost.
     pub fn depose(&mut self, epoch: u64) {
-        self.settings = Settings {
+        self.settings = CoreSettings {
             epoch,
             run: epoch,
             ..self.settings
         };
-        self.core = Core::new(self.settings);
+        self.core = ControllerCore::new(self.settings);
         self.led_since_ms = self.now_ms;
         self.sent.clear();
-        self.answers.clear();
+        self.responses.clear();
         for resource in resources() {
             self.server.relist(resource);
         }
     }
 
-    /// Delivers the next event of the kind; false when there is none.
+    /// Delivers the next watch event of a resource. Returns false if there is none.
     pub fn deliver(&mut self, resource: &str) -> bool {
         let event = self.server.deliver(resource);
         event
@@ -166,36 +168,35 @@ impl Simulation {
             .is_some()
     }
 
-    /// The server takes the next transaction; false when there is none.
+    /// Applies the next transaction on the server. Returns false if there is none.
     pub fn serve(&mut self) -> bool {
         let Some((batch, operations)) = self.sent.pop_front() else {
             return false;
         };
         self.served += 1;
-        let answer = self.server.transact(&operations);
-        self.answers.push_back(Event::Done(batch, answer));
+        let response = self.server.transact(&operations);
+        self.responses.push_back(Event::Done(batch, response));
         true
     }
 
-    /// The core hears the next answer; false when there is none.
-    pub fn answer(&mut self) -> bool {
-        let event = self.answers.pop_front();
+    /// Delivers the next response to the core. Returns false if there is none.
+    pub fn deliver_response(&mut self) -> bool {
+        let event = self.responses.pop_front();
         event
             .map(|event| self.core.handle(event, self.now_ms))
             .is_some()
     }
 
-    /// The core looks at the present state and plans; its books are audited. False when it has
-    /// nothing to do.
+    /// Runs one step of the core and audits it. Returns false if it had no effects.
     ///
     /// # Errors
-    /// What is wrong with the books.
-    pub fn step(&mut self) -> Result<bool, Problem> {
-        let before = flying(&self.core);
+    /// Returns the audit violations.
+    pub fn step(&mut self) -> Result<bool, ScenarioProblem> {
+        let before = in_flight(&self.core);
         let step = self.core.step(self.now_ms);
-        let unfair = misdeal(&self.core, &before);
+        let unfair = fairness_violations(&self.core, &before);
         if !unfair.is_empty() {
-            return Err(Problem::Books(unfair));
+            return Err(ScenarioProblem::Audit(unfair));
         }
         self.wake_ms = step.wake_ms;
         let busy = !step.effects.is_empty();
@@ -204,20 +205,23 @@ impl Simulation {
             match effect {
                 Effect::Submit(batch, operations) => {
                     fresh.extend(offers(&operations).map(|offer| key_of(&offer.body)));
-                    // What is left of a refused transaction is sent again. It was judged when it was planned.
+                    // The rest of a rejected transaction is resent. It was audited when it was
+                    // first planned.
                     let tasks = bindings(&operations).map(bound);
                     fresh.extend(tasks.filter(|task| !before.contains(task)));
                     self.sent.push_back((batch, operations));
                 }
                 Effect::Verify(owners) => {
                     let verified = owners.into_iter().map(|owner| self.verify(owner));
-                    self.answers.push_back(Event::Verified(verified.collect()));
+                    self.responses
+                        .push_back(Event::Verified(verified.collect()));
                 }
-                // The scenario says when an agent was heard.
-                Effect::Listen(_) => {}
-                Effect::Empty(namespace) => {
-                    let left = self.empty(&namespace);
-                    self.answers.push_back(Event::Emptied(namespace, left));
+                // Heartbeats come only from the scenario.
+                Effect::SetHeartbeatInterval(_) => {}
+                Effect::PurgeNamespace(namespace) => {
+                    let left = self.purge_namespace(&namespace);
+                    self.responses
+                        .push_back(Event::NamespacePurged(namespace, left));
                 }
             }
         }
@@ -225,11 +229,11 @@ impl Simulation {
         Ok(busy)
     }
 
-    /// Everything is delivered, served and answered, until nothing is left to do now.
+    /// Delivers all events, transactions and responses until nothing is left to do at this instant.
     ///
     /// # Errors
-    /// When the books are wrong, or there is always something left.
-    pub fn settle(&mut self) -> Result<(), Problem> {
+    /// Fails if the audit fails or the controllers do not converge.
+    pub fn settle(&mut self) -> Result<(), ScenarioProblem> {
         let mut last = String::new();
         for _ in 0..ROUNDS_MAX {
             let mut busy = false;
@@ -238,7 +242,7 @@ impl Simulation {
                     busy = true;
                 }
             }
-            while self.answer() {
+            while self.deliver_response() {
                 busy = true;
             }
             busy |= self.step()?;
@@ -252,14 +256,14 @@ impl Simulation {
                 return self.audit(&BTreeSet::new(), true);
             }
         }
-        Err(Problem::Restless(last))
+        Err(ScenarioProblem::NotConverging(last))
     }
 
-    /// Time passes; timers ring on their way.
+    /// Advances time, firing the timers on the way.
     ///
     /// # Errors
-    /// As [`Simulation::settle`].
-    pub fn pass(&mut self, ms: u64) -> Result<(), Problem> {
+    /// As [`ControllerSimulation::settle`].
+    pub fn pass(&mut self, ms: u64) -> Result<(), ScenarioProblem> {
         let end = self.now_ms.saturating_add(ms);
         self.settle()?;
         while let Some(at) = self.wake_ms.filter(|at| *at <= end) {
@@ -271,52 +275,57 @@ impl Simulation {
         self.settle()
     }
 
-    /// It is so late now; nobody was woken meanwhile. Time never goes back.
+    /// Sets the clock without firing timers. It never goes backwards.
     pub fn jump(&mut self, now_ms: u64) {
         self.now_ms = self.now_ms.max(now_ms);
         self.server.now_ms = self.now_ms;
     }
 
-    /// An external framework answers an offer: `accept` or `decline`.
+    /// Sends an external framework's `accept` or `decline` for an offer.
     ///
     /// # Errors
-    /// When the server refuses the answer.
-    pub fn reply(&mut self, offer: &Key, verb: &str, body: Value) -> Result<(), Problem> {
-        let operation = Operation {
-            target: Target {
+    /// Fails if the server rejects the request.
+    pub fn reply(
+        &mut self,
+        offer: &ObjectKey,
+        verb: &str,
+        body: Value,
+    ) -> Result<(), ScenarioProblem> {
+        let operation = TransactionOperation {
+            target: TransactionTarget {
                 api_version: API_VERSION.to_owned(),
                 resource: "offers".to_owned(),
                 namespace: Some(offer.namespace.to_string()),
                 name: offer.name.to_string(),
             },
             subresource: Some(verb.to_owned()),
-            verb: Verb::Create,
+            verb: TransactionVerb::Create,
             body,
         };
         match self.server.transact(&[operation]) {
-            Answer::Applied(_) => Ok(()),
-            Answer::Refused(refusal) => Err(Problem::Refused(refusal)),
+            BatchResponse::Applied(_) => Ok(()),
+            BatchResponse::Refused(refusal) => Err(ScenarioProblem::Refused(refusal)),
         }
     }
 
-    fn answer_offer(&mut self, answer: &Reply) -> Result<(), Problem> {
-        let mut offers = self.open_offers(answer).into_iter();
-        let missing = || Problem::NoOffer(answer.agent.clone());
-        let (offer, mut body) = (offers.next().ok_or_else(missing)?, answer.body.clone());
-        if answer.all {
+    fn reply_to_offer(&mut self, response: &OfferReply) -> Result<(), ScenarioProblem> {
+        let mut offers = self.open_offers(response).into_iter();
+        let missing = || ScenarioProblem::NoOffer(response.agent.clone());
+        let (offer, mut body) = (offers.next().ok_or_else(missing)?, response.body.clone());
+        if response.all {
             body["offers"] = offers.map(|further| further.name.to_string()).collect();
         }
-        self.reply(&offer, answer.verb, body)
+        self.reply(&offer, response.verb, body)
     }
 
-    /// The first open offer that the answer is for, and all others like it.
-    fn open_offers(&self, answer: &Reply) -> Vec<Key> {
+    /// Returns the first open offer that the reply selects, and all that can be accepted with it.
+    fn open_offers(&self, response: &OfferReply) -> Vec<ObjectKey> {
         let open = |offer: &&Value| {
             let spec = &offer["spec"];
-            let pool = answer.pool.as_ref();
-            spec["agent"] == answer.agent
+            let pool = response.pool.as_ref();
+            spec["agent"] == response.agent
                 && pool.is_none_or(|pool| spec["pool"] == *pool)
-                && Claim::of_offer(offer).is_some()
+                && ResourceClaim::of_offer(offer).is_some()
         };
         let open: Vec<&Value> = self.server.all("offers").filter(open).collect();
         let like = |offer: &&&Value| {
@@ -329,8 +338,8 @@ impl Simulation {
             .collect()
     }
 
-    /// A report of heartbeats: these agents were heard so long ago, and the others that are Ready just now.
-    fn hear(&mut self, agents: &[String], age_ms: u64) {
+    /// Delivers a heartbeat report: `age_ms` for these agents, and zero for all other Ready agents.
+    fn deliver_heartbeats(&mut self, agents: &[String], age_ms: u64) {
         let item = |agent: &str, age_ms| HeartbeatAge {
             agent: agent.to_owned(),
             age_ms,
@@ -351,29 +360,32 @@ impl Simulation {
         self.core.handle(Event::Heartbeats(beats), self.now_ms);
     }
 
-    /// Whether the owner is there.
-    fn verify(&self, owner: Owner) -> (Owner, Option<bool>) {
-        let object = self.server.get(&owner.thing.sort.plural, &owner.thing.key);
+    /// Checks whether the owner exists.
+    fn verify(&self, owner: OwnerRef) -> (OwnerRef, Option<bool>) {
+        let object = self
+            .server
+            .get(&owner.object.resource_type.plural, &owner.object.key);
         let live = object.is_some_and(|object| object["metadata"]["uid"] == *owner.uid);
         (owner, Some(live))
     }
 
-    /// Deletes everything in a namespace, and says what is left of it.
-    fn empty(&mut self, namespace: &str) -> Left {
-        let mut left = Left::default();
-        for sort in SORTS.iter() {
-            let inside = self.server.all(&sort.plural).map(key_of);
-            let inside: Vec<Key> = inside.filter(|key| *key.namespace == *namespace).collect();
+    /// Deletes everything in a namespace and returns what remains.
+    fn purge_namespace(&mut self, namespace: &str) -> NamespaceContents {
+        let mut left = NamespaceContents::default();
+        for resource_type in RESOURCE_TYPES.iter() {
+            let inside = self.server.all(&resource_type.plural).map(key_of);
+            let inside: Vec<ObjectKey> =
+                inside.filter(|key| *key.namespace == *namespace).collect();
             for key in inside {
-                if let Err(refusal) = self.server.delete(&sort.plural, &key) {
+                if let Err(refusal) = self.server.delete(&resource_type.plural, &key) {
                     left.failures.push(refusal.message);
                 }
-                let found = self.server.get(&sort.plural, &key);
+                let found = self.server.get(&resource_type.plural, &key);
                 if let Some(metadata) = found.and_then(metadata) {
-                    let resource = format!("{}.{}", sort.plural, sort.group());
-                    let heap = left.heaps.entry(resource).or_default();
+                    let resource = format!("{}.{}", resource_type.plural, resource_type.group());
+                    let heap = left.by_resource.entry(resource).or_default();
                     heap.count += 1;
-                    heap.heads.push(Head::of(&metadata));
+                    heap.items.push(PartialObject::of(&metadata));
                 }
             }
         }
@@ -383,30 +395,30 @@ impl Simulation {
         left
     }
 
-    fn audit(&self, fresh: &BTreeSet<Key>, rest: bool) -> Result<(), Problem> {
+    fn audit(&self, fresh: &BTreeSet<ObjectKey>, rest: bool) -> Result<(), ScenarioProblem> {
         let faults = self.server.faults();
         if !faults.is_empty() {
-            return Err(Problem::Books(faults.to_vec()));
+            return Err(ScenarioProblem::Audit(faults.to_vec()));
         }
-        if !self.core.world.is_complete() {
+        if !self.core.cache.is_complete() {
             return Ok(());
         }
         let sent = self
             .sent
             .iter()
             .flat_map(|(_, operations)| offers(operations));
-        let promised = sent.filter_map(|operation| Claim::of_offer(&operation.body));
+        let promised = sent.filter_map(|operation| ResourceClaim::of_offer(&operation.body));
         let sent = self
             .sent
             .iter()
             .flat_map(|(_, operations)| bindings(operations));
         let departed = sent.filter_map(|operation| {
             let task = self.server.get("tasks", &bound(operation))?;
-            Claim::of_binding(task, &operation.body)
+            ResourceClaim::of_binding(task, &operation.body)
         });
-        let promised: Vec<Claim> = promised.chain(departed).collect();
+        let promised: Vec<ResourceClaim> = promised.chain(departed).collect();
         let claims = self.server.claims().chain(&promised);
-        audit(&self.core, claims, fresh, rest).map_err(Problem::Books)
+        audit(&self.core, claims, fresh, rest).map_err(ScenarioProblem::Audit)
     }
 }
 
@@ -414,33 +426,35 @@ fn metadata(object: &Value) -> Option<ObjectMeta> {
     ObjectMeta::deserialize(&object["metadata"]).ok()
 }
 
-/// The operations that make offers.
-fn offers(operations: &[Operation]) -> impl Iterator<Item = &Operation> {
+/// Returns the operations that create offers.
+fn offers(operations: &[TransactionOperation]) -> impl Iterator<Item = &TransactionOperation> {
     operations.iter().filter(|operation| {
         operation.target.resource == "offers"
-            && operation.verb == Verb::Create
+            && operation.verb == TransactionVerb::Create
             && operation.subresource.is_none()
     })
 }
 
-/// The operations that bind tasks.
-fn bindings(operations: &[Operation]) -> impl Iterator<Item = &Operation> {
-    let binding = |operation: &&Operation| operation.subresource.as_deref() == Some("binding");
+/// Returns the operations that bind tasks.
+fn bindings(operations: &[TransactionOperation]) -> impl Iterator<Item = &TransactionOperation> {
+    let binding =
+        |operation: &&TransactionOperation| operation.subresource.as_deref() == Some("binding");
     operations.iter().filter(binding)
 }
 
-/// The task that an operation binds.
-fn bound(operation: &Operation) -> Key {
+/// Returns the task that an operation binds.
+fn bound(operation: &TransactionOperation) -> ObjectKey {
     let target = &operation.target;
-    Key::new(
+    ObjectKey::new(
         target.namespace.as_deref().unwrap_or_default(),
         &target.name,
     )
 }
 
-/// What a transaction writes, in few words.
-fn describe(operations: &[Operation]) -> String {
-    let one = |o: &Operation| format!("{:?} {} {}", o.verb, o.target.resource, o.target.name);
+/// Summarises a transaction for error messages.
+fn describe(operations: &[TransactionOperation]) -> String {
+    let one =
+        |o: &TransactionOperation| format!("{:?} {} {}", o.verb, o.target.resource, o.target.name);
     operations
         .iter()
         .take(4)

@@ -1,20 +1,22 @@
-//! The streams of events: what a watch of each kind would deliver.
+//! Converts stored objects to the watch events that the core receives.
 
 use serde_json::{Error, Value};
 
 use crate::event::Event;
-use crate::world::{SORTS, Seen, Watched};
+use crate::object_cache::{ListWatchEvent, RESOURCE_TYPES, WatchedEvent};
 
-/// The plurals of the kinds that the core follows.
+/// Returns the resource names of the kinds that the core watches.
 pub fn resources() -> impl Iterator<Item = &'static str> {
-    SORTS.iter().map(|sort| sort.plural.as_str())
+    RESOURCE_TYPES
+        .iter()
+        .map(|resource_type| resource_type.plural.as_str())
 }
 
-/// The event that tells the core; `None` for a kind that it does not follow.
+/// Builds the core's event, or `None` for a kind that it does not watch.
 ///
 /// # Errors
-/// When the object is not one of its kind.
-pub(super) fn event(resource: &str, seen: Seen<&Value>) -> Option<Result<Event, Error>> {
-    let watched = Watched::read(resource, seen)?;
+/// Fails if the object is not valid for its kind.
+pub(super) fn event(resource: &str, seen: ListWatchEvent<&Value>) -> Option<Result<Event, Error>> {
+    let watched = WatchedEvent::read(resource, seen)?;
     Some(watched.map(Event::Watched))
 }

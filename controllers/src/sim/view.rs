@@ -1,40 +1,40 @@
-//! What `show` shows: a line for each object, in the order of their names.
+//! The output of the `show` command: one line per object, ordered by name.
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::server::{Server, exact, key_of, state};
-use crate::model::Key;
+use super::server::{ServerModel, exact, key_of, state};
+use crate::model::ObjectKey;
 
-/// Something to look at.
+/// What a `show` command prints.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum View {
+pub enum ShowView {
     /// Name, state and agent of every task.
     Tasks,
-    /// Every offer: to whom, of which agent, how much.
+    /// Every offer, with its framework, agent and resources.
     Offers,
-    /// How many active tasks each framework has.
+    /// The number of active tasks of each framework.
     Shares,
-    /// Why tasks wait.
+    /// Why each pending task is pending.
     Why,
-    /// Events, in the order they were first written.
+    /// Events, in creation order.
     Events,
     /// Fields of one object's status, as JSON.
     Status {
-        /// Plural of its kind.
+        /// The resource name.
         resource: String,
-        /// Its name.
-        key: Key,
-        /// Which fields.
+        /// The object's key.
+        key: ObjectKey,
+        /// The status fields to print.
         fields: Vec<String>,
     },
 }
 
-impl View {
-    /// The view as lines.
+impl ShowView {
+    /// Renders the view as lines.
     #[must_use]
-    pub fn of(&self, server: &Server) -> Vec<String> {
+    pub fn of(&self, server: &ServerModel) -> Vec<String> {
         match self {
             Self::Tasks => server.all("tasks").map(task).collect(),
             Self::Offers => {
@@ -74,8 +74,8 @@ fn why(task: &Value) -> Option<String> {
     Some(format!("{}: {why}", name(task)))
 }
 
-/// The pool is named where it is not the framework's first.
-fn offer(server: &Server, offer: &Value) -> String {
+/// Formats an offer. The pool is shown only if it is not the framework's default.
+fn offer(server: &ServerModel, offer: &Value) -> String {
     let spec = &offer["spec"];
     let text = |field: &str| spec[field].as_str().unwrap_or_default();
     let framework = key_of(offer).sibling(text("framework"));
@@ -97,7 +97,7 @@ fn offer(server: &Server, offer: &Value) -> String {
     )
 }
 
-fn shares(server: &Server) -> Vec<String> {
+fn shares(server: &ServerModel) -> Vec<String> {
     let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
     for task in server.all("tasks").filter(|task| state(task).is_active()) {
         let framework = task["spec"]["framework"].as_str().unwrap_or_default();
@@ -107,8 +107,8 @@ fn shares(server: &Server) -> Vec<String> {
     counts.into_iter().map(line).collect()
 }
 
-/// Object, reason, how often, and what is said.
-fn events(server: &Server) -> Vec<String> {
+/// Formats each Event as object, reason, count and message.
+fn events(server: &ServerModel) -> Vec<String> {
     let mut events: Vec<&Value> = server.all("events").collect();
     events.sort_by_key(|event| name(event).rsplit('.').next().map(str::to_owned));
     let line = |event: &&Value| {

@@ -1,10 +1,12 @@
-//! What a change of a spec does: every row of `lifecycle::CHANGES` that the controllers carry out, in each
-//! state.
+//! The effects of spec changes: every row of `lifecycle::CHANGES` that the controllers implement,
+//! in each task state.
 
-use controllers::model::Key;
-use controllers::sim::{Scenario, Simulation};
+use controllers::model::ObjectKey;
+use controllers::sim::{ControllerSimulation, SimScenario};
 use manifests::kinds::{TaskSpec, TaskStatus};
-use manifests::lifecycle::{self, AGENT_STOPPED, CHANGES, Change, Effect, SPEC_CHANGED, TaskState};
+use manifests::lifecycle::{
+    self, AGENT_STOPPED, CHANGES, Effect, SPEC_CHANGED, SpecChangeRule, TaskState,
+};
 use serde_json::{Value, json};
 
 use crate::check;
@@ -14,15 +16,15 @@ const CLUSTER: &str = "pool p
     agent n1 cpus=4 mem=4Gi rack=r1
     agent n2 cpus=4 mem=4Gi rack=r2";
 
-/// The cluster, and the task t on n1 in this state.
-struct Stage {
-    sim: Simulation,
+/// A cluster with the task t on n1 in a given state.
+struct SpecChangeFixture {
+    sim: ControllerSimulation,
 }
 
-impl Stage {
+impl SpecChangeFixture {
     fn new(more: &str) -> Self {
         let mut stage = Self {
-            sim: Simulation::default(),
+            sim: ControllerSimulation::default(),
         };
         stage.play(CLUSTER);
         stage.play(more);
@@ -30,7 +32,7 @@ impl Stage {
     }
 
     fn play(&mut self, script: &str) {
-        let scenario: Scenario = script.parse().unwrap();
+        let scenario: SimScenario = script.parse().unwrap();
         for (_, command) in &scenario.commands {
             self.sim.execute(command).unwrap();
             self.sim.settle().unwrap();
@@ -38,12 +40,15 @@ impl Stage {
     }
 
     fn patch(&mut self, patch: &Value) {
-        let task = Key::new("default", "t");
+        let task = ObjectKey::new("default", "t");
         self.sim.server.patch("tasks", &task, patch).unwrap();
     }
 
     fn task(&self) -> (TaskSpec, TaskStatus) {
-        let task = self.sim.server.get("tasks", &Key::new("default", "t"));
+        let task = self
+            .sim
+            .server
+            .get("tasks", &ObjectKey::new("default", "t"));
         let task = task.expect("t is there");
         let read = |part: &str| task[part].clone();
         let spec = serde_json::from_value(read("spec")).unwrap();
@@ -51,7 +56,7 @@ impl Stage {
         (spec, status.unwrap_or_default())
     }
 
-    /// The agent stops a run that the spec does not describe any more, and everything settles.
+    /// Lets the agent stop an outdated run, and runs the simulation to quiescence.
     fn settle(&mut self) -> (TaskState, u32, Option<String>) {
         self.sim.settle().unwrap();
         let (spec, status) = self.task();
@@ -64,13 +69,13 @@ impl Stage {
         (status.state, status.attempt, spec.agent)
     }
 
-    /// The server notes that the present or last run does not do any more.
+    /// Marks the current or last run as outdated, as the server would.
     fn mark(&mut self) {
         self.patch(&json!({ "status": { "process": { "digest": "" } } }));
     }
 }
 
-/// Another value of a field of a task's spec.
+/// Returns a different value for a field of the task spec.
 fn other(field: &str) -> Value {
     let rack = json!({ "attribute": "rack", "operator": "In", "values": ["r2"] });
     let value = match field {
@@ -121,16 +126,16 @@ fn other(field: &str) -> Value {
     json!({ "spec": { field: value } })
 }
 
-/// The rows of tasks that the server does not refuse.
-fn rows() -> impl Iterator<Item = &'static Change> {
+/// Returns the task rows whose change the server accepts.
+fn rows() -> impl Iterator<Item = &'static SpecChangeRule> {
     let rows = CHANGES.iter().filter(|change| change.kind == "Task");
     rows.filter(|change| change.waiting != Effect::Refused)
 }
 
 #[test]
-fn a_waiting_task_runs_as_it_is_asked_for_last() {
+fn a_pending_task_runs_with_its_latest_spec() {
     for row in rows() {
-        let mut stage = Stage::new(
+        let mut stage = SpecChangeFixture::new(
             "agent n1 cpus=4 mem=4Gi rack=r1 cordoned
              agent n2 cpus=4 mem=4Gi rack=r2 cordoned
              task t framework=f cpus=1",
@@ -138,7 +143,7 @@ fn a_waiting_task_runs_as_it_is_asked_for_last() {
         stage.patch(&other(row.field));
         stage.play(CLUSTER);
         let (state, attempt, agent) = stage.settle();
-        assert_eq!(row.waiting, Effect::Holds, "{}", row.field);
+        assert_eq!(row.waiting, Effect::Applies, "{}", row.field);
         let expected = match row.field {
             "killed" => (TaskState::Killed, None),
             "constraints" | "affinity" => (TaskState::Staging, Some("n2")),
@@ -152,7 +157,7 @@ fn a_waiting_task_runs_as_it_is_asked_for_last() {
 #[test]
 fn a_running_task_is_replaced_if_the_table_says_so() {
     for row in rows() {
-        let mut stage = Stage::new("task t framework=f cpus=1\nrun t");
+        let mut stage = SpecChangeFixture::new("task t framework=f cpus=1\nrun t");
         stage.patch(&other(row.field));
         if row.running == Effect::Moves {
             stage.mark();
@@ -161,8 +166,10 @@ fn a_running_task_is_replaced_if_the_table_says_so() {
         let expected = match row.running {
             Effect::Replaced => (TaskState::Staging, 1, None),
             Effect::Moves => (TaskState::Staging, 1, Some("n2")),
-            Effect::Holds | Effect::NextRun | Effect::Stays => (TaskState::Running, 0, Some("n1")),
-            Effect::Refused | Effect::RunsAgain | Effect::Judged | Effect::Nothing => {
+            Effect::Applies | Effect::NextRun | Effect::Stays => {
+                (TaskState::Running, 0, Some("n1"))
+            }
+            Effect::Refused | Effect::RunsAgain | Effect::Reevaluated | Effect::Nothing => {
                 panic!("{row:?}")
             }
         };
@@ -178,10 +185,10 @@ fn a_running_task_is_replaced_if_the_table_says_so() {
 #[test]
 fn an_ended_task_runs_again_if_the_table_says_so() {
     for row in rows() {
-        // Its only attempt, of a task that could be retried.
+        // The first attempt of a task that could be retried.
         let failed = row.field == "retry";
         let end = if failed { "fail t" } else { "finish t" };
-        let mut stage = Stage::new("task t framework=f cpus=1");
+        let mut stage = SpecChangeFixture::new("task t framework=f cpus=1");
         if failed {
             stage.patch(
                 &json!({ "spec": { "restartPolicy": "OnFailure", "retry": { "maxAttempts": 1 } } }),
@@ -189,10 +196,10 @@ fn an_ended_task_runs_again_if_the_table_says_so() {
         }
         stage.play(end);
         let ended = stage.settle();
-        assert_eq!(ended.1, 0, "{}: it has ended for good", row.field);
+        assert_eq!(ended.1, 0, "{}: it has terminated permanently", row.field);
         let mut change = other(row.field);
         if row.field == "killed" {
-            // Taking a kill back is what lets it run again.
+            // Clearing `killed` lets it run again.
             stage.patch(&change);
             change["spec"]["killed"] = false.into();
             stage.mark();
@@ -200,8 +207,8 @@ fn an_ended_task_runs_again_if_the_table_says_so() {
         stage.patch(&change);
         let (state, attempt, _) = stage.settle();
         let expected = match row.ended {
-            Effect::RunsAgain | Effect::Judged => (TaskState::Staging, 1),
-            Effect::NextRun | Effect::Stays | Effect::Holds => (ended.0, 0),
+            Effect::RunsAgain | Effect::Reevaluated => (TaskState::Staging, 1),
+            Effect::NextRun | Effect::Stays | Effect::Applies => (ended.0, 0),
             Effect::Refused | Effect::Replaced | Effect::Moves | Effect::Nothing => {
                 panic!("{row:?}")
             }
@@ -212,8 +219,8 @@ fn an_ended_task_runs_again_if_the_table_says_so() {
 
 #[test]
 fn a_run_is_charged_what_it_was_bound_with() {
-    let mut stage = Stage::new("task t framework=f cpus=1 constraint=agent:n1\nrun t");
-    let free = |stage: &Stage| {
+    let mut stage = SpecChangeFixture::new("task t framework=f cpus=1 constraint=agent:n1\nrun t");
+    let free = |stage: &SpecChangeFixture| {
         let account = stage.sim.core.allocator.ledger.get("n1");
         account.unwrap().clone().free(&None).get("cpus").to_string()
     };
@@ -227,7 +234,7 @@ fn a_run_is_charged_what_it_was_bound_with() {
 
 #[test]
 fn a_mended_task_does_not_wait_for_the_pause_of_the_broken_one() {
-    let mut stage = Stage::new("task t framework=f cpus=1 restart=OnFailure");
+    let mut stage = SpecChangeFixture::new("task t framework=f cpus=1 restart=OnFailure");
     stage.patch(&json!({ "spec": { "retry": { "backoff": "4m" } } }));
     stage.play("fail t");
     stage.sim.pass(3_000).unwrap();
@@ -239,7 +246,7 @@ fn a_mended_task_does_not_wait_for_the_pause_of_the_broken_one() {
 
 #[test]
 fn a_pause_that_was_written_by_a_clock_two_hours_ahead_ends_when_the_task_says() {
-    let mut stage = Stage::new("task t framework=f cpus=1 restart=OnFailure\nfail t");
+    let mut stage = SpecChangeFixture::new("task t framework=f cpus=1 restart=OnFailure\nfail t");
     let far = json!({ "status": { "notBefore": "1970-01-01T02:16:41Z" } });
     stage.patch(&far);
     stage.sim.settle().unwrap();
@@ -250,7 +257,7 @@ fn a_pause_that_was_written_by_a_clock_two_hours_ahead_ends_when_the_task_says()
 
 #[test]
 fn a_task_that_was_stopped_with_its_agent_goes_back_to_its_old_place_at_once() {
-    let mut stage = Stage::new("task t framework=f cpus=4 restart=Always");
+    let mut stage = SpecChangeFixture::new("task t framework=f cpus=4 restart=Always");
     stage.sim.pass(1_000).unwrap();
     stage.play("task u count=3 framework=f cpus=4");
     stage.sim.settle().unwrap();
@@ -260,8 +267,8 @@ fn a_task_that_was_stopped_with_its_agent_goes_back_to_its_old_place_at_once() {
     assert_eq!((status.state, status.attempt), (TaskState::Staging, 1));
 }
 
-/// What a change does to pools, frameworks, reservations and agents: kind, field, script, and what it
-/// shows.
+/// The effects of changes to pools, frameworks, reservations and agents: kind, field, script and
+/// expected output.
 const STORIES: &[(&str, &str, &str, &str)] = &[
     (
         "ResourcePool",
@@ -823,7 +830,7 @@ const STORIES: &[(&str, &str, &str, &str)] = &[
 
 #[test]
 fn every_other_row_has_a_story() {
-    let told = |row: &&Change| {
+    let reported = |row: &&SpecChangeRule| {
         let mut stories = STORIES.iter();
         stories.any(|(kind, field, ..)| (*kind, *field) == (row.kind, row.field))
     };
@@ -831,10 +838,10 @@ fn every_other_row_has_a_story() {
         .iter()
         .filter(|row| !["Task", "TaskGroup"].contains(&row.kind));
     let acted = own.filter(|row| ![Effect::Refused, Effect::Nothing].contains(&row.waiting));
-    // The server alone looks at it, when the pool is written.
+    // Only the server reads this field, when the pool is written.
     let acted = acted.filter(|row| row.field != "quota.force");
-    let missing: Vec<_> = acted.filter(|row| !told(row)).collect();
-    assert!(missing.is_empty(), "no story tells of {missing:?}");
+    let missing: Vec<_> = acted.filter(|row| !reported(row)).collect();
+    assert!(missing.is_empty(), "no scenario covers {missing:?}");
     for (_, _, script, expected) in STORIES {
         check(script, expected);
     }

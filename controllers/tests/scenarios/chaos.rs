@@ -1,17 +1,17 @@
-//! Any order of events: the books stay right, no agent is given away twice, and once the faults
-//! stop, everybody who can run runs.
+//! Property test over random event orders: the accounting stays correct, no agent is overcommitted,
+//! and once the faults stop, every task that can run does.
 
-use controllers::model::Key;
-use controllers::sim::{Scenario, Simulation, resources};
+use controllers::model::ObjectKey;
+use controllers::sim::{ControllerSimulation, SimScenario, resources};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-/// One thing that happens, with a number to choose by.
+/// A random action. It is paired with a number that selects its target.
 #[derive(Clone, Copy, Debug)]
-enum Act {
+enum ChaosAction {
     Deliver,
     Serve,
-    Answer,
+    Response,
     Step,
     Settle,
     Create,
@@ -33,44 +33,44 @@ enum Act {
     Return,
 }
 
-fn act() -> impl Strategy<Value = (Act, usize)> {
+fn act() -> impl Strategy<Value = (ChaosAction, usize)> {
     let act = prop_oneof![
-        40 => Just(Act::Deliver),
-        12 => Just(Act::Serve),
-        12 => Just(Act::Answer),
-        15 => Just(Act::Step),
-        2 => Just(Act::Settle),
-        8 => Just(Act::Create),
-        2 => Just(Act::Delete),
-        8 => Just(Act::Advance),
-        4 => Just(Act::Accept),
-        2 => Just(Act::Decline),
-        1 => Just(Act::Cordon),
-        1 => Just(Act::Reserve),
-        1 => Just(Act::Unreserve),
-        1 => Just(Act::Limit),
-        3 => Just(Act::Pass),
-        1 => Just(Act::Relist),
-        1 => Just(Act::Depose),
-        1 => Just(Act::Gang),
-        2 => Just(Act::Touch),
-        3 => Just(Act::Change),
-        1 => Just(Act::Silence),
-        1 => Just(Act::Return),
+        40 => Just(ChaosAction::Deliver),
+        12 => Just(ChaosAction::Serve),
+        12 => Just(ChaosAction::Response),
+        15 => Just(ChaosAction::Step),
+        2 => Just(ChaosAction::Settle),
+        8 => Just(ChaosAction::Create),
+        2 => Just(ChaosAction::Delete),
+        8 => Just(ChaosAction::Advance),
+        4 => Just(ChaosAction::Accept),
+        2 => Just(ChaosAction::Decline),
+        1 => Just(ChaosAction::Cordon),
+        1 => Just(ChaosAction::Reserve),
+        1 => Just(ChaosAction::Unreserve),
+        1 => Just(ChaosAction::Limit),
+        3 => Just(ChaosAction::Pass),
+        1 => Just(ChaosAction::Relist),
+        1 => Just(ChaosAction::Depose),
+        1 => Just(ChaosAction::Gang),
+        2 => Just(ChaosAction::Touch),
+        3 => Just(ChaosAction::Change),
+        1 => Just(ChaosAction::Silence),
+        1 => Just(ChaosAction::Return),
     ];
     (act, 0_usize..1_000)
 }
 
-struct Chaos {
-    sim: Simulation,
+struct ChaosFixture {
+    sim: ControllerSimulation,
     made: usize,
     epoch: u64,
 }
 
-impl Chaos {
+impl ChaosFixture {
     fn new() -> Self {
         let mut chaos = Self {
-            sim: Simulation::default(),
+            sim: ControllerSimulation::default(),
             made: 0,
             epoch: 1,
         };
@@ -88,62 +88,62 @@ impl Chaos {
     }
 
     fn play(&mut self, script: &str) {
-        let scenario: Scenario = script.parse().unwrap();
+        let scenario: SimScenario = script.parse().unwrap();
         for (_, command) in &scenario.commands {
             self.sim.execute(command).unwrap();
         }
     }
 
-    fn act(&mut self, act: Act, choice: usize) {
+    fn act(&mut self, act: ChaosAction, choice: usize) {
         let kind = resources().nth(choice % resources().count()).unwrap();
         match act {
-            Act::Deliver => _ = self.sim.deliver(kind),
-            Act::Serve => _ = self.sim.serve(),
-            Act::Answer => _ = self.sim.answer(),
-            Act::Step => _ = self.sim.step().unwrap(),
-            Act::Settle => self.sim.settle().unwrap(),
-            Act::Create => self.create(choice),
-            Act::Delete => self.delete("tasks", choice),
-            Act::Advance => self.advance(choice),
-            Act::Accept => self.accept(choice),
-            Act::Decline => {
+            ChaosAction::Deliver => _ = self.sim.deliver(kind),
+            ChaosAction::Serve => _ = self.sim.serve(),
+            ChaosAction::Response => _ = self.sim.deliver_response(),
+            ChaosAction::Step => _ = self.sim.step().unwrap(),
+            ChaosAction::Settle => self.sim.settle().unwrap(),
+            ChaosAction::Create => self.create(choice),
+            ChaosAction::Delete => self.delete("tasks", choice),
+            ChaosAction::Advance => self.advance(choice),
+            ChaosAction::Accept => self.accept(choice),
+            ChaosAction::Decline => {
                 if let Some(offer) = self.some("offers", choice) {
-                    // Refused where the offer was answered before.
+                    // Rejected if the offer was already accepted or declined.
                     _ = self
                         .sim
                         .reply(&offer, "decline", json!({ "refuseSeconds": 1 }));
                 }
             }
-            Act::Cordon => {
-                let agent = Key::new("", &format!("n{}", choice % 3 + 1));
+            ChaosAction::Cordon => {
+                let agent = ObjectKey::new("", &format!("n{}", choice % 3 + 1));
                 let cordon = json!({ "spec": { "unschedulable": choice.is_multiple_of(2) } });
                 self.sim.server.patch("agents", &agent, &cordon).unwrap();
             }
-            Act::Reserve => self.reserve(choice),
-            Act::Unreserve => self.delete("reservations", choice),
-            Act::Limit => {
+            ChaosAction::Reserve => self.reserve(choice),
+            ChaosAction::Unreserve => self.delete("reservations", choice),
+            ChaosAction::Limit => {
                 self.play(["pool b weight=3 limits=cpus:5", "pool b weight=3"][choice % 2])
             }
-            Act::Pass => {
+            ChaosAction::Pass => {
                 let ms = u64::try_from(choice).unwrap() * 10;
                 self.sim.jump(self.sim.now_ms() + ms);
             }
-            Act::Relist => self.sim.server.relist(kind),
-            Act::Depose => {
+            ChaosAction::Relist => self.sim.server.relist(kind),
+            ChaosAction::Depose => {
                 self.epoch += 1;
                 self.sim.depose(self.epoch);
             }
-            Act::Gang => self.gang(choice),
-            Act::Touch => {
+            ChaosAction::Gang => self.gang(choice),
+            ChaosAction::Touch => {
                 if let Some(task) = self.some("tasks", choice) {
                     let label = json!({ "touched": choice.to_string() });
                     let label = json!({ "metadata": { "labels": label } });
                     self.sim.server.patch("tasks", &task, &label).unwrap();
                 }
             }
-            Act::Silence => self.play(&format!("silence n{}", choice % 3 + 1)),
-            Act::Return => self.play(&format!("beat n{}", choice % 3 + 1)),
-            Act::Change => {
+            ChaosAction::Silence => self.play(&format!("silence n{}", choice % 3 + 1)),
+            ChaosAction::Return => self.play(&format!("beat n{}", choice % 3 + 1)),
+            ChaosAction::Change => {
                 if let Some(task) = self.some("tasks", choice) {
                     let cpus = ["0.5", "1", "2"][choice / 7 % 3];
                     let spec = json!({ "spec": { "resources": { "cpus": cpus } } });
@@ -153,15 +153,15 @@ impl Chaos {
         }
     }
 
-    fn keys(&self, resource: &str, which: impl Fn(&Value) -> bool) -> Vec<Key> {
+    fn keys(&self, resource: &str, which: impl Fn(&Value) -> bool) -> Vec<ObjectKey> {
         let found = self.sim.server.all(resource).filter(|object| which(object));
         let name = |object: &Value| object["metadata"]["name"].as_str().unwrap().to_owned();
         found
-            .map(|object| Key::new("default", &name(object)))
+            .map(|object| ObjectKey::new("default", &name(object)))
             .collect()
     }
 
-    fn some(&self, resource: &str, choice: usize) -> Option<Key> {
+    fn some(&self, resource: &str, choice: usize) -> Option<ObjectKey> {
         let keys = self.keys(resource, |_| true);
         (!keys.is_empty()).then(|| keys[choice % keys.len()].clone())
     }
@@ -207,7 +207,7 @@ impl Chaos {
         ));
     }
 
-    /// The agent moves a bound task on.
+    /// Advances a bound task to its next state, as its agent would.
     fn advance(&mut self, choice: usize) {
         let bound = self.keys("tasks", |task| task["spec"]["agent"].is_string());
         if bound.is_empty() {
@@ -246,11 +246,11 @@ impl Chaos {
         let further = further.iter().filter(|other| *other != offer);
         let further: Vec<&str> = further.map(|other| &*other.name).collect();
         let body = json!({ "tasks": tasks, "offers": further, "refuseSeconds": 1 });
-        // Refused where the offer is too small, or was answered before.
+        // Rejected if the offer is too small or no longer open.
         _ = self.sim.reply(offer, "accept", body);
     }
 
-    /// The faults stop. Everything must settle, and nothing placeable be left waiting.
+    /// Stops the faults. The system must converge, with no placeable task left pending.
     fn heal(&mut self) {
         self.calm();
         for _ in 0..200 {
@@ -271,7 +271,7 @@ impl Chaos {
         self.expect_nothing_left();
     }
 
-    /// Nobody asks for anything but tasks any more.
+    /// Removes all demand other than tasks.
     fn calm(&mut self) {
         self.play(
             "framework e pool=b pools=a external suppressed
@@ -283,7 +283,7 @@ impl Chaos {
         }
         let open = json!({ "spec": { "unschedulable": false } });
         for agent in ["n1", "n2", "n3"] {
-            let agent = Key::new("", agent);
+            let agent = ObjectKey::new("", agent);
             self.sim.server.patch("agents", &agent, &open).unwrap();
         }
     }
@@ -294,14 +294,14 @@ impl Chaos {
         let offers = self.sim.server.all("offers").count();
         assert_eq!(offers, 0, "offers are left over");
         let core = &self.sim.core;
-        let entries = core.allocator.book.iter().count();
+        let entries = core.allocator.offers.iter().count();
         assert_eq!(entries, 0, "entries are left in the book");
         assert_eq!(core.queue.claimed(), 0, "claims are left");
     }
 }
 
-/// True for a task that waits, unless it is for the program of an external framework to place, or for a
-/// gang: one of which somebody deleted a member after it started is not made whole again.
+/// Whether a pending task should be placed. Excludes tasks of external frameworks, and gang
+/// members, since a gang that loses a member after starting is not completed again.
 fn is_placeable(task: &Value) -> bool {
     let external = task["spec"]["framework"] == "e";
     state(task) == "Pending" && !external && !task["spec"]["group"].is_string()
@@ -316,7 +316,7 @@ proptest! {
 
     #[test]
     fn any_order_is_safe_and_heals(acts in proptest::collection::vec(act(), 50..400)) {
-        let mut chaos = Chaos::new();
+        let mut chaos = ChaosFixture::new();
         for (act, choice) in acts {
             chaos.act(act, choice);
         }

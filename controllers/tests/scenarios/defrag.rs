@@ -1,8 +1,8 @@
-//! Who does not move though a larger task would fit then. `changes.rs` has the story of one that does.
+//! Cases in which defragmentation moves nothing. `changes.rs` has a case in which it does.
 
 use crate::check;
 
-/// Two tasks on two agents, in a pool whose tasks may move, and a larger one that comes later.
+/// Two tasks on two agents in a pool with `defragment`, and a larger task that arrives later.
 #[track_caller]
 fn stay(more: &str, small: &str, large: &str) {
     let script = format!(
@@ -45,7 +45,7 @@ fn disruption_budgets_are_kept() {
 }
 
 #[test]
-fn nobody_moves_for_a_task_that_lacks_more_than_room() {
+fn nothing_moves_for_a_task_that_lacks_more_than_capacity() {
     stay(
         "pool q limits=cpus:3
          framework g pool=q",

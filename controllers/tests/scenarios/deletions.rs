@@ -1,8 +1,9 @@
-//! Deleting always ends: tasks, agents, groups and their namespace, in every order, with a machine lost.
+//! Deletion always completes: tasks, agents, groups and their namespace, in every order, even with
+//! a lost host.
 
 use crate::check;
 
-/// What is there before each row.
+/// The initial state for each case.
 const START: &str = "namespace default
     pool p
     agent n1 cpus=8
@@ -20,29 +21,30 @@ const ALL: &str = "f 3\n";
 
 #[test]
 fn in_any_order() {
-    // What happens, and the tasks that are left. `finish` stands for an agent that stops the process.
+    // Each case has the steps and the remaining tasks. `finish` stands for the agent stopping the
+    // process.
     let table = [
-        // The agent is there: it speaks first.
+        // The agent is reachable, so the deletion waits for its report.
         (
             "delete t\nshow tasks\nfinish t",
             "g-1 Running n1\ng-2 Running n1\nt Running n1",
             "g",
         ),
         ("agent n1 cpus=8 cordoned\ndelete t\nfinish t", "", "g"),
-        // The agent is lost, before or after.
+        // The agent is lost before or after the deletion.
         ("silence n1\ndelete t", "", "g"),
         ("delete t\nsilence n1", "", "g"),
         ("silence n1\ndelete t\nbeat n1", "", "g"),
-        // The agent is removed, before or after, lost or not.
+        // The agent is deleted before or after, whether lost or not.
         ("delete n1 kind=agents\ndelete t", "", "g"),
         ("delete t\ndelete n1 kind=agents", "", "g"),
         ("silence n1\ndelete n1 kind=agents\ndelete t", "", "g"),
         ("silence n1\ndelete t\ndelete n1 kind=agents", "", "g"),
-        // The group, with its members on a lost machine.
+        // A group whose members are on a lost host.
         ("silence n1\ndelete g kind=taskgroups", "", "t"),
         ("delete g kind=taskgroups\nsilence n1", "", "t"),
         ("delete g-1\nsilence n1\ndelete g kind=taskgroups", "", "t"),
-        // The namespace with all of these.
+        // The namespace that contains all of these.
         (
             "silence n1\ndelete default kind=namespaces\npass 2000",
             "",
@@ -99,7 +101,7 @@ fn an_empty_namespace_goes() {
 }
 
 #[test]
-fn what_may_still_run_on_a_lost_machine_is_told() {
+fn a_task_that_may_still_run_on_a_lost_host_is_reported() {
     let shown = controllers::sim::run(
         "pool p
          agent n1 cpus=8
@@ -113,13 +115,15 @@ fn what_may_still_run_on_a_lost_machine_is_told() {
          show events",
     )
     .unwrap();
-    let told: Vec<&str> = shown
+    let reported: Vec<&str> = shown
         .lines()
         .filter(|line| line.contains("DeletedUnreachable"))
         .collect();
-    assert_eq!(told.len(), 2, "{shown}");
+    assert_eq!(reported.len(), 2, "{shown}");
     assert!(
-        told.iter().all(|line| line.contains("may still run")),
-        "{told:?}"
+        reported
+            .iter()
+            .all(|line| line.contains("may still be running")),
+        "{reported:?}"
     );
 }

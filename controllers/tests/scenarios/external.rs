@@ -1,4 +1,4 @@
-//! Stories of external frameworks.
+//! Scenarios for external frameworks.
 
 use crate::check;
 
@@ -59,7 +59,7 @@ fn an_external_framework_gets_its_part_beside_builtin_demand() {
     );
 }
 
-/// More tasks wait than one round places.
+/// More tasks are pending than one round places.
 #[test]
 fn an_external_framework_gets_no_more_because_a_round_is_full() {
     check(
@@ -94,7 +94,7 @@ fn demand_bounds_what_is_offered() {
 }
 
 #[test]
-fn an_unanswered_offer_expires() {
+fn an_ignored_offer_expires() {
     check(
         "pool p
          agent n1 cpus=8
@@ -177,7 +177,7 @@ fn a_shared_offer_goes_to_the_framework_that_accepts_first() {
 }
 
 #[test]
-fn offers_are_shared_within_a_pool_among_those_that_ask_for_it() {
+fn offers_are_shared_within_a_pool_among_frameworks_that_opt_in() {
     for other in ["pool=p external", "pool=q external shared"] {
         let script = format!(
             "pool p
@@ -208,7 +208,7 @@ fn a_framework_that_shares_no_more_loses_what_was_shared_with_it() {
 }
 
 #[test]
-fn a_new_weight_deals_the_offers_anew() {
+fn a_new_weight_redistributes_the_offers() {
     check(
         "pool a
          pool b
@@ -233,7 +233,7 @@ fn a_new_weight_deals_the_offers_anew() {
 }
 
 #[test]
-fn a_pool_at_its_limit_of_processors_is_not_offered_the_memory() {
+fn a_pool_at_its_cpu_limit_is_not_offered_the_memory() {
     check(
         "pool a limits=cpus:4
          framework e pool=a external

@@ -1,7 +1,7 @@
-//! Stories of task groups.
+//! Scenarios for task groups.
 
-use controllers::model::Key;
-use controllers::sim::{Scenario, Simulation};
+use controllers::model::ObjectKey;
+use controllers::sim::{ControllerSimulation, SimScenario};
 use serde_json::json;
 
 use crate::check;
@@ -184,21 +184,21 @@ fn members_that_have_to_be_together_run_again_together() {
     );
 }
 
-/// The second comes back while the first is on its way to their agent.
+/// The second member is requeued while the first one's binding is pending.
 #[test]
 fn members_that_have_to_be_together_do_not_part_on_their_way_back() {
-    let mut sim = Simulation::default();
+    let mut sim = ControllerSimulation::default();
     let script = "pool p
         agent n1 cpus=2
         framework f pool=p
         group g framework=f size=2 cpus=1 same
         agent n2 cpus=8";
-    let scenario: Scenario = script.parse().unwrap();
+    let scenario: SimScenario = script.parse().unwrap();
     for (_, command) in &scenario.commands {
         sim.execute(command).unwrap();
         sim.settle().unwrap();
     }
-    let members = ["g-1", "g-2"].map(|name| Key::new("default", name));
+    let members = ["g-1", "g-2"].map(|name| ObjectKey::new("default", name));
     let back = json!({ "spec": { "agent": null }, "status": { "state": "Pending", "attempt": 1 } });
     for key in &members {
         sim.server.patch("tasks", key, &back).unwrap();

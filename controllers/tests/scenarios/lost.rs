@@ -1,12 +1,12 @@
-//! Machines that are lost, and what becomes of their tasks.
+//! Lost hosts, and the replacement of their tasks.
 
-use controllers::model::Key;
-use controllers::sim::{Scenario, Simulation};
+use controllers::model::ObjectKey;
+use controllers::sim::{ControllerSimulation, SimScenario};
 use serde_json::{Value, json};
 
 use crate::check;
 
-/// t may run again and once may not; both are on n1. n2 has room.
+/// Both tasks run on n1: `t` may restart and `once` may not. n2 has free capacity.
 const START: &str = "
     pool p
     framework f pool=p
@@ -18,20 +18,20 @@ const START: &str = "
     run once
     agent n2 cpus=4";
 
-/// The tasks after these steps.
+/// Checks the task states after these steps.
 #[track_caller]
 fn after(steps: &str, expected: &str) {
     check(&format!("{START}\n{steps}\nshow tasks"), expected);
 }
 
-fn play(sim: &mut Simulation, script: &str) {
-    let scenario: Scenario = script.parse().unwrap();
+fn play(sim: &mut ControllerSimulation, script: &str) {
+    let scenario: SimScenario = script.parse().unwrap();
     for (_, command) in &scenario.commands {
         sim.execute(command).unwrap();
     }
 }
 
-fn count(sim: &Simulation, state: &str) -> usize {
+fn count(sim: &ControllerSimulation, state: &str) -> usize {
     let tasks = sim.server.all("tasks");
     tasks
         .filter(|task| task["status"]["state"] == state)
@@ -45,9 +45,9 @@ const MOVES: &str = "once Unreachable n1\nt Staging n2";
 fn a_task_that_may_run_again_moves_after_five_minutes() {
     after("silence n1\npass 299000", STAYS);
     after("silence n1\npass 300000", MOVES);
-    // Its first run is over, whatever the machine still does.
+    // Its first run is over, even if it is still running on the host.
     after("silence n1\npass 300000\nbeat n1", MOVES);
-    // It came back in time, or an operator did not want to wait.
+    // The agent returned in time, or an operator deleted it.
     after(
         "silence n1\npass 299000\nbeat n1\nrun t\nrun once\npass 60000",
         "once Running n1\nt Running n1",
@@ -108,20 +108,20 @@ fn the_scheduler_of_an_external_framework_decides_by_itself() {
 }
 
 #[test]
-fn a_person_is_told_since_when_and_until_when() {
+fn the_status_says_since_when_and_until_when() {
     let script = format!(
         "{START}
          silence n1
          show status kind=tasks name=once fields=message
          show status kind=tasks name=t fields=message"
     );
-    let end = "`stoa delete agent n1` says that the machine is gone, and ends the wait at once";
-    let silent = "agent n1 is silent since 1970-01-01T00:16:40Z, and may still run the task";
+    let end = "if the host is gone, `stoa delete agent n1` ends the wait immediately";
+    let silent = "agent n1 has been unreachable since 1970-01-01T00:16:40Z, and may still be running the task";
     check(
         &script,
         &format!(
-            "\"{silent}; it waits for the agent; {end}\"
-             \"{silent}; it runs elsewhere from 1970-01-01T00:21:40Z on; {end}\""
+            "\"{silent}; the task waits for the agent; {end}\"
+             \"{silent}; the task is replaced at 1970-01-01T00:21:40Z; {end}\""
         ),
     );
 }
@@ -133,7 +133,7 @@ fn a_new_leader_goes_on_with_the_time_but_listens_first() {
         "silence n1\npass 200000\nleader 2\npass 100000\nsilence n1\npass 2000",
         MOVES,
     );
-    // The agent is heard by the new leader before anything is concluded.
+    // The new leader waits for the agent's heartbeat before it decides anything.
     after(
         "silence n1\npass 290000\nleader 2\npass 20000\nbeat n1\nrun t\nrun once\npass 60000",
         "once Running n1\nt Running n1",
@@ -145,10 +145,10 @@ fn nothing_moves_while_most_agents_are_silent() {
     let cut = "agent n3 cpus=0.5\nsilence n1,n2\npass 900000";
     after(cut, STAYS);
     after(&format!("{cut}\nbeat n2\npass 11000"), MOVES);
-    let mut sim = Simulation::default();
+    let mut sim = ControllerSimulation::default();
     play(&mut sim, &format!("{START}\n{cut}"));
-    let reasons = |sim: &Simulation| {
-        let agent = sim.server.get("agents", &Key::new("", "n1")).unwrap();
+    let reasons = |sim: &ControllerSimulation| {
+        let agent = sim.server.get("agents", &ObjectKey::new("", "n1")).unwrap();
         let conditions = agent["status"]["conditions"].as_array().unwrap().iter();
         conditions.map(|c| c["reason"].clone()).collect::<Value>()
     };
@@ -159,7 +159,7 @@ fn nothing_moves_while_most_agents_are_silent() {
 
 #[test]
 fn many_that_are_lost_at_once_move_one_after_another() {
-    let mut sim = Simulation::default();
+    let mut sim = ControllerSimulation::default();
     play(
         &mut sim,
         "pool p
@@ -201,23 +201,26 @@ fn members_that_have_to_be_together_move_together() {
 
 #[test]
 fn a_clock_that_was_ahead_makes_nobody_wait_for_hours() {
-    let mut sim = Simulation::default();
+    let mut sim = ControllerSimulation::default();
     play(&mut sim, START);
     let lost = json!({ "status": { "phase": "Unreachable", "since": "1970-01-01T09:00:00Z" } });
-    let agent = Key::new("", "n1");
+    let agent = ObjectKey::new("", "n1");
     sim.server.patch("agents", &agent, &lost).unwrap();
     play(&mut sim, "silence n1\npass 400000");
-    let task = sim.server.get("tasks", &Key::new("default", "t")).unwrap();
+    let task = sim
+        .server
+        .get("tasks", &ObjectKey::new("default", "t"))
+        .unwrap();
     assert_eq!(task["spec"]["agent"], "n2");
 }
 
 #[test]
 fn an_agent_that_says_that_it_stops_gets_no_tasks() {
-    let mut sim = Simulation::default();
+    let mut sim = ControllerSimulation::default();
     play(&mut sim, START);
     let stopped = json!({ "type": "Ready", "status": "False", "reason": "Stopped" });
     let stopped = json!({ "status": { "conditions": [stopped] } });
-    let agent = Key::new("", "n2");
+    let agent = ObjectKey::new("", "n2");
     sim.server.patch("agents", &agent, &stopped).unwrap();
     sim.settle().unwrap();
     play(&mut sim, "task u count=3 framework=f cpus=1\npass 1000");

@@ -1,16 +1,16 @@
-//! Scenarios for `controllers::sim`, each with a known end, and random orders of events.
+//! Scenarios for `controllers::sim` with expected outputs, and tests with random event orders.
 #![expect(clippy::unwrap_used, reason = "a test's unwrap is its assertion")]
 
-mod books;
+mod accounting;
 mod changes;
 mod chaos;
 mod defrag;
 mod deletions;
+mod drains;
 mod external;
 mod gangs;
 mod language;
 mod lost;
-mod machines;
 mod mesos;
 mod placement;
 mod policies;
@@ -25,7 +25,7 @@ mod stories;
 mod tenants;
 mod why;
 
-/// Plays a scenario and compares what it shows, blank lines and indentation aside.
+/// Runs a scenario and compares its output, ignoring blank lines and indentation.
 #[track_caller]
 fn check(script: &str, expected: &str) {
     let shown = controllers::sim::run(script).unwrap_or_else(|error| panic!("{error}\n{script}"));

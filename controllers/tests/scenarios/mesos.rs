@@ -1,20 +1,21 @@
-//! Stories of what Mesos frameworks need: several pools, offers that are accepted together, and an end.
+//! Scenarios for Mesos frameworks: multiple pools, accepting several offers at once, and
+//! termination.
 
-use controllers::model::Key;
-use controllers::sim::{Scenario, Simulation};
+use controllers::model::ObjectKey;
+use controllers::sim::{ControllerSimulation, SimScenario};
 use serde_json::Value;
 
 use crate::check;
 
-/// Plays a script on a new cluster.
-fn play(script: &str) -> Simulation {
-    let mut sim = Simulation::default();
+/// Runs a script on a new cluster.
+fn play(script: &str) -> ControllerSimulation {
+    let mut sim = ControllerSimulation::default();
     go_on(&mut sim, script);
     sim
 }
 
-fn go_on(sim: &mut Simulation, script: &str) {
-    let scenario: Scenario = script.parse().unwrap();
+fn go_on(sim: &mut ControllerSimulation, script: &str) {
+    let scenario: SimScenario = script.parse().unwrap();
     for (line, command) in &scenario.commands {
         let done = sim.execute(command);
         done.unwrap_or_else(|problem| panic!("line {line}: {problem}\n{script}"));
@@ -22,7 +23,11 @@ fn go_on(sim: &mut Simulation, script: &str) {
     sim.settle().unwrap();
 }
 
-fn names(sim: &Simulation, resource: &str, which: impl Fn(&Value) -> bool) -> Vec<String> {
+fn names(
+    sim: &ControllerSimulation,
+    resource: &str,
+    which: impl Fn(&Value) -> bool,
+) -> Vec<String> {
     let found = sim.server.all(resource).filter(|object| which(object));
     let name = |object: &Value| object["metadata"]["name"].as_str().unwrap().to_owned();
     found.map(name).collect()
@@ -89,7 +94,7 @@ fn what_is_offered_for_a_suppressed_pool_is_withdrawn() {
 }
 
 #[test]
-fn who_asks_anew_is_offered_what_it_declined_and_keeps_what_it_has() {
+fn a_revive_clears_filters_and_keeps_outstanding_offers() {
     let mut sim = play(
         "pool p
          agent n1 cpus=4
@@ -240,8 +245,10 @@ fn a_server_that_is_back_may_have_a_stream_before_its_lease_is_renewed() {
 #[test]
 fn a_leader_that_stood_still_takes_no_server_for_dead() {
     let mut sim = play("pool p\nframework e pool=p external mesos failover=1h\nconnect e");
-    let connected = |sim: &Simulation| {
-        let framework = sim.server.get("frameworks", &Key::new("default", "e"));
+    let connected = |sim: &ControllerSimulation| {
+        let framework = sim
+            .server
+            .get("frameworks", &ObjectKey::new("default", "e"));
         framework.unwrap()["status"]["connection"]["connected"] == true
     };
     sim.jump(sim.now_ms() + 60_000);
@@ -253,7 +260,7 @@ fn a_leader_that_stood_still_takes_no_server_for_dead() {
     assert!(!connected(&sim));
 }
 
-/// A framework with a task that runs and one that does not yet.
+/// A framework with one running task and one that has not started.
 const BUSY: &str = "pool p
     agent n1 cpus=4
     framework e pool=p external mesos failover=10s
@@ -264,42 +271,46 @@ const BUSY: &str = "pool p
 
 #[test]
 fn a_framework_ends_when_its_scheduler_stays_away() {
-    let killed = |sim: &Simulation| names(sim, "tasks", |task| task["spec"]["killed"] == true);
+    let killed =
+        |sim: &ControllerSimulation| names(sim, "tasks", |task| task["spec"]["killed"] == true);
     for (end, expected) in [
         ("disconnect e\npass 9999", 0),
         ("disconnect e\npass 10000", 2),
         ("disconnect e\npass 9000\nconnect e\npass 9000", 0),
-        // A new leader gives the scheduler the time to find a server.
+        // A new leader gives the scheduler time to reconnect.
         ("disconnect e\npass 9000\nleader 2\npass 9999", 0),
         ("disconnect e\npass 9000\nleader 2\npass 10000", 2),
-        // Its server is given ten seconds, and then the framework its own.
+        // First the server's ten-second Lease expires, then the framework's failover timeout.
         ("pass 19999", 0),
         ("pass 20000", 2),
         ("end e", 2),
     ] {
         let sim = play(&format!("{BUSY}{end}"));
         assert_eq!(killed(&sim).len(), expected, "{end}");
-        let framework = sim.server.get("frameworks", &Key::new("default", "e"));
+        let framework = sim
+            .server
+            .get("frameworks", &ObjectKey::new("default", "e"));
         let ended = !framework.unwrap()["status"]["endedAt"].is_null();
         assert_eq!(ended, expected > 0, "{end}");
     }
 }
 
 #[test]
-fn an_end_is_told_once_with_its_reason() {
+fn a_termination_is_reported_once_with_its_reason() {
     for (end, expected) in [
         ("end e", "it was torn down; its tasks are stopped"),
         (
             "disconnect e\npass 10000",
-            "its scheduler went away and was not back in time: failoverTimeout is 10 s; its tasks are stopped",
+            "its scheduler disconnected and did not reconnect in time: failoverTimeout is 10 s; \
+             its tasks are stopped",
         ),
     ] {
         let shown = controllers::sim::run(&format!(
             "{BUSY}{end}\npass 1000\nleader 2\npass 5000\nshow events"
         ));
         let shown = shown.unwrap();
-        let told: Vec<&str> = shown.lines().filter(|l| l.starts_with("e Ended")).collect();
-        assert_eq!(told, [format!("e Ended x1: {expected}")], "{shown}");
+        let reported: Vec<&str> = shown.lines().filter(|l| l.starts_with("e Ended")).collect();
+        assert_eq!(reported, [format!("e Ended x1: {expected}")], "{shown}");
     }
 }
 
@@ -346,7 +357,9 @@ fn a_framework_says_why_it_is_offered_nothing() {
         ("framework e pool=p", ""),
     ] {
         let sim = play(&format!("pool p\nagent n1 cpus=4\n{steps}\npass 2000"));
-        let framework = sim.server.get("frameworks", &Key::new("default", "e"));
+        let framework = sim
+            .server
+            .get("frameworks", &ObjectKey::new("default", "e"));
         let conditions = framework.unwrap()["status"]["conditions"].as_array();
         let mut conditions = conditions.unwrap().iter();
         let offered = conditions.find(|condition| condition["type"] == "Offered");

@@ -1,4 +1,4 @@
-//! One story for each rule by which a task gets its agent.
+//! One scenario for each placement rule.
 
 use crate::check;
 
@@ -82,7 +82,7 @@ fn a_spread_allows_so_many_more_than_where_there_are_fewest() {
 }
 
 #[test]
-fn tasks_apart_never_share_a_place_whoever_asks_for_it() {
+fn anti_affinity_is_symmetric() {
     check(
         "pool p
          agent n1 cpus=9 rack=r1

@@ -1,5 +1,5 @@
-//! The order in which tasks leave the queue: one story for each policy. The agent comes last, so that every task waits
-//! when the first one is chosen.
+//! Queue order: one scenario for each policy. The agent is added last, so that all tasks are
+//! pending when the first is chosen.
 
 use crate::check;
 
@@ -76,9 +76,9 @@ fn a_long_job_goes_before_all_that_come_after_it_has_aged() {
     );
 }
 
-/// R/B is 5/10 for t1 and 3/15 for t2. The first agent has room for either of them, not for both.
+/// R/B is 5/10 for t1 and 3/15 for t2. The first agent fits either of them, but not both.
 #[test]
-fn the_lower_price_goes_first_and_each_gets_the_pool_with_most_room() {
+fn the_lower_price_goes_first_and_each_gets_the_pool_with_most_headroom() {
     check(
         "pool a policy=LimitedPrice limits=cpus:10
          pool b policy=LimitedPrice limits=cpus:10
@@ -147,7 +147,7 @@ fn a_gang_that_does_not_fit_holds_up_neither_gangs_nor_tasks() {
     );
 }
 
-/// Each could start two of its three tasks, and then both would wait for ever.
+/// Each gang could start two of its three tasks, and then both would deadlock.
 #[test]
 fn two_gangs_never_hold_half_of_what_both_need() {
     check(

@@ -1,21 +1,21 @@
-//! Ports of an agent: some tasks ask for them by number, others take any.
+//! Host ports: static and dynamic port requests.
 
-use controllers::model::Key;
-use controllers::sim::{Scenario, Simulation};
+use controllers::model::ObjectKey;
+use controllers::sim::{ControllerSimulation, SimScenario};
 use serde_json::{Value, json};
 
-fn play(sim: &mut Simulation, script: &str) {
-    let scenario: Scenario = script.parse().unwrap();
+fn play(sim: &mut ControllerSimulation, script: &str) {
+    let scenario: SimScenario = script.parse().unwrap();
     for (_, command) in &scenario.commands {
         sim.execute(command).unwrap();
         sim.settle().unwrap();
     }
 }
 
-/// State and ports of the tasks t-1, t-2 and so on.
-fn shown(sim: &Simulation, count: usize) -> Vec<String> {
+/// Returns the state and ports of the tasks t-1, t-2 and so on.
+fn shown(sim: &ControllerSimulation, count: usize) -> Vec<String> {
     let one = |n: usize| {
-        let key = Key::new("default", &format!("t-{n}"));
+        let key = ObjectKey::new("default", &format!("t-{n}"));
         let status = &sim.server.get("tasks", &key).unwrap()["status"];
         let ports = &status["process"]["resources"]["ports"];
         let state = status["state"].as_str().unwrap_or("Pending");
@@ -26,7 +26,7 @@ fn shown(sim: &Simulation, count: usize) -> Vec<String> {
 
 #[test]
 fn a_port_has_one_task_at_a_time() {
-    let mut sim = Simulation::default();
+    let mut sim = ControllerSimulation::default();
     play(
         &mut sim,
         "pool p
@@ -36,16 +36,16 @@ fn a_port_has_one_task_at_a_time() {
     );
     let any = json!({"containerPort": 80, "hostPort": 0});
     let fixed = |port: u16| json!({"containerPort": 80, "hostPort": port});
-    let wishes: [Value; 5] = [
+    let rules: [Value; 5] = [
         json!([any]),
         json!([fixed(101)]),
-        // The agent does not offer this one, but has it.
+        // This port is outside the agent's advertised range.
         json!([fixed(8080)]),
         json!([fixed(8080)]),
         json!([any, any]),
     ];
-    for (n, ports) in (1..).zip(wishes) {
-        let key = Key::new("default", &format!("t-{n}"));
+    for (n, ports) in (1..).zip(rules) {
+        let key = ObjectKey::new("default", &format!("t-{n}"));
         let patch = json!({"spec": {"network": {"mode": "Bridge"}, "ports": ports}});
         sim.server.patch("tasks", &key, &patch).unwrap();
     }
@@ -66,7 +66,7 @@ fn a_port_has_one_task_at_a_time() {
 
 #[test]
 fn a_group_has_ports_of_both_kinds_on_one_agent() {
-    let mut sim = Simulation::default();
+    let mut sim = ControllerSimulation::default();
     play(
         &mut sim,
         "pool p
@@ -74,10 +74,10 @@ fn a_group_has_ports_of_both_kinds_on_one_agent() {
          agent n1 cpus=9 ports=100-101 cordoned
          group t framework=f size=2 cpus=1 same",
     );
-    let key = Key::new("default", "t");
+    let key = ObjectKey::new("default", "t");
     let group = sim.server.get("taskgroups", &key).unwrap();
     let mut tasks = group["spec"]["tasks"].clone();
-    // The first may have any but that of the second.
+    // The first task may get any port except the second task's static one.
     for (n, port) in [0, 100].into_iter().enumerate() {
         let spec = &mut tasks[n]["spec"];
         spec["network"] = json!({"mode": "Bridge"});

@@ -1,18 +1,18 @@
-//! Who is stopped for whom, and what becomes of both.
+//! Preemption: which tasks are evicted, and what happens to victim and preemptor.
 
-use controllers::model::Key;
-use controllers::sim::{Scenario, Simulation};
+use controllers::model::ObjectKey;
+use controllers::sim::{ControllerSimulation, SimScenario};
 use manifests::lifecycle::{EVICTED, KILL_REQUESTED, SPEC_CHANGED};
 use serde_json::{Value, json};
 
-/// A cluster whose agents do as they are told, when the test says so.
+/// A cluster whose agents start and stop tasks when the test says so.
 #[derive(Default)]
-struct Stage {
-    sim: Simulation,
+struct PreemptionFixture {
+    sim: ControllerSimulation,
 }
 
-impl Stage {
-    /// Plays these commands, and lets the agents run everything that they were given.
+impl PreemptionFixture {
+    /// Runs these commands, and lets the agents start all bound tasks.
     fn new(script: &str) -> Self {
         let mut stage = Self::default();
         stage.play(script);
@@ -29,24 +29,25 @@ impl Stage {
 
     #[track_caller]
     fn play(&mut self, script: &str) {
-        let scenario: Scenario = script.parse().unwrap();
+        let scenario: SimScenario = script.parse().unwrap();
         for (_, command) in &scenario.commands {
             self.sim.execute(command).unwrap();
         }
     }
 
-    fn tasks(&self) -> Vec<(Key, Value)> {
-        let key = |task: &Value| Key::new("default", task["metadata"]["name"].as_str().unwrap());
+    fn tasks(&self) -> Vec<(ObjectKey, Value)> {
+        let key =
+            |task: &Value| ObjectKey::new("default", task["metadata"]["name"].as_str().unwrap());
         let tasks = self.sim.server.all("tasks");
         tasks.map(|task| (key(task), task.clone())).collect()
     }
 
-    fn report(&mut self, task: &Key, status: &Value) {
+    fn report(&mut self, task: &ObjectKey, status: &Value) {
         let status = json!({ "status": status });
         self.sim.server.patch("tasks", task, &status).unwrap();
     }
 
-    /// The tasks that are being stopped, though nothing is wrong with them.
+    /// Returns the tasks that are being evicted.
     fn stopping(&self) -> String {
         let tasks = self.tasks().into_iter();
         let stopping = tasks.filter(|(_, task)| is_to_stop(task));
@@ -54,7 +55,7 @@ impl Stage {
         names.collect::<Vec<_>>().join(" ")
     }
 
-    /// The agents stop what they are to stop.
+    /// Lets the agents stop the tasks that should stop.
     fn obey(&mut self) {
         for (key, task) in self.tasks() {
             let killed = task["spec"]["killed"] == true;
@@ -67,9 +68,12 @@ impl Stage {
         self.play("pass 1000");
     }
 
-    /// The task's state, and its agent if it holds one.
+    /// Returns the task's state, and its agent if it is bound.
     fn state(&self, name: &str) -> String {
-        let task = self.sim.server.get("tasks", &Key::new("default", name));
+        let task = self
+            .sim
+            .server
+            .get("tasks", &ObjectKey::new("default", name));
         let task = task.unwrap();
         let state = task["status"]["state"].as_str().unwrap_or("Pending");
         let agent = task["spec"]["agent"].as_str().unwrap_or("-");
@@ -81,10 +85,11 @@ fn is_to_stop(task: &Value) -> bool {
     task["status"]["state"] == "Running" && task["status"]["process"]["digest"] == EVICTED
 }
 
-/// Who is stopped for `urgent`, which asks for two cpus at priority 9, when these wait for nothing.
+/// Checks the victims for `urgent`, which requests two CPUs at priority 9, after the `before` tasks
+/// are running.
 #[track_caller]
-fn victims(before: &str, urgent: &str, expected: &str) -> Stage {
-    let mut stage = Stage::new(before);
+fn victims(before: &str, urgent: &str, expected: &str) -> PreemptionFixture {
+    let mut stage = PreemptionFixture::new(before);
     assert_eq!(stage.stopping(), "", "before anybody waits");
     stage.play(urgent);
     stage.play("pass 2000");
@@ -95,7 +100,7 @@ fn victims(before: &str, urgent: &str, expected: &str) -> Stage {
 const URGENT: &str = "task urgent framework=f cpus=2 priority=9";
 
 #[test]
-fn the_fewest_are_stopped_and_the_room_is_kept_for_the_one_who_waits() {
+fn the_fewest_are_evicted_and_the_capacity_is_held_for_the_preemptor() {
     let mut stage = victims(
         "pool p preempts
          framework f pool=p
@@ -106,7 +111,7 @@ fn the_fewest_are_stopped_and_the_room_is_kept_for_the_one_who_waits() {
         URGENT,
         "large",
     );
-    // Somebody else comes meanwhile, and was in the queue before.
+    // Another task arrives meanwhile, and is ahead in the queue.
     stage.play("task late framework=f cpus=1");
     assert_eq!(stage.state("urgent"), "Pending -");
     stage.obey();
@@ -135,9 +140,10 @@ fn the_lowest_priority_goes_first_and_then_those_that_run_again() {
 #[test]
 fn nobody_is_stopped_where_that_would_not_help() {
     for (pool, urgent) in [
-        // The pool does not allow it.
+        // The pool does not allow preemption.
         ("pool p", URGENT),
-        // It waits for its pool's limit, an agent that is not there, or more than any has.
+        // The task is blocked by its pool's limit, needs an agent that does not exist, or is too
+        // large for any.
         ("pool p preempts limits=cpus:4", URGENT),
         (
             "pool p preempts",
@@ -192,7 +198,7 @@ fn budgets_are_kept() {
     let budget = stage
         .sim
         .server
-        .get("poddisruptionbudgets", &Key::new("default", "web"));
+        .get("poddisruptionbudgets", &ObjectKey::new("default", "web"));
     let status = &budget.unwrap()["status"];
     assert_eq!(status["expectedPods"], 2);
     assert_eq!(status["currentHealthy"], 1);
@@ -231,7 +237,10 @@ fn a_task_that_runs_once_ends_and_says_for_whom() {
     );
     stage.obey();
     assert_eq!(stage.state("once"), "Killed n1");
-    let once = stage.sim.server.get("tasks", &Key::new("default", "once"));
+    let once = stage
+        .sim
+        .server
+        .get("tasks", &ObjectKey::new("default", "once"));
     let status = &once.unwrap()["status"];
     assert_eq!(status["reason"], "Preempted");
     assert_eq!(
@@ -251,7 +260,7 @@ fn a_person_who_kills_a_victim_has_the_last_word() {
         "low",
     );
     let kill = json!({ "spec": { "killed": true } });
-    let low = Key::new("default", "low");
+    let low = ObjectKey::new("default", "low");
     stage.sim.server.patch("tasks", &low, &kill).unwrap();
     stage.obey();
     stage.play("pass 5000");
@@ -260,7 +269,7 @@ fn a_person_who_kills_a_victim_has_the_last_word() {
 }
 
 #[test]
-fn a_gang_gets_room_for_all_or_stops_nobody() {
+fn a_gang_preempts_for_all_members_or_for_none() {
     let before = "
         pool p preempts
         framework f pool=p
@@ -297,7 +306,7 @@ fn the_next_leader_finishes_what_the_last_one_began() {
 }
 
 #[test]
-fn a_small_task_is_spared_when_the_next_one_makes_the_room_alone() {
+fn a_small_task_is_spared_when_the_next_victim_frees_enough() {
     victims(
         "pool p preempts
          agent n1 cpus=8

@@ -1,4 +1,4 @@
-//! Quota at every level of the tree of pools: who is served first, and what is kept for whom.
+//! Quota at every level of the pool tree: who is served first, and what is withheld for guarantees.
 
 use super::check;
 

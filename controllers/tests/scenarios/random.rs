@@ -1,4 +1,4 @@
-//! A thousand random scenarios. `stoa-e2e allocation` plays more of them.
+//! A thousand random scenarios. `stoa-e2e allocation` runs more.
 
 use controllers::sim::random::{play, script, shrink};
 

@@ -1,4 +1,4 @@
-//! What cannot be had harms nobody: others are served, and nothing is started half.
+//! An unsatisfiable request harms no other: the rest are served, and nothing starts partially.
 
 use crate::check;
 

@@ -1,4 +1,4 @@
-//! Reservations that clear their agents, are cut out of others, and expire.
+//! Reservations that drain their agents, are nested, or expire.
 
 use super::check;
 
@@ -47,11 +47,10 @@ fn a_reservation_is_cut_out_of_another_down_the_tree() {
          delete all kind=reservations
          show status kind=reservations name=web fields=phase,message",
         "\"Bound\" [\"n1\"]
-         \"Pending\" \"0 of 1 agents: agent n1 needs 2 cpus, of which reservation default/all has 1 left there; agent \
-         n2 is not held by reservation default/all\"
-         \"0 of 1 agents: pool ops is not below pool eng, for which reservation default/all holds\"
+         \"Pending\" \"0 of 1 agents: agent n1 needs 2 cpus, of which reservation default/all has 1 left there; agent n2 is not held by reservation default/all\"
+         \"0 of 1 agents: pool ops is not below pool eng, which reservation default/all is for\"
          \"0 of 1 agents: needs 5 cpus, and reservation default/all holds 4 on each agent\"
-         \"Degraded\" \"0 of 1 agents: there is no reservation default/all to cut it out of\"",
+         \"Degraded\" \"0 of 1 agents: its parent, reservation default/all, does not exist\"",
     );
 }
 
@@ -67,7 +66,7 @@ fn a_reservation_that_expires_says_so_before_and_after() {
         "null
          r ReservationBound x1: holds on n1
          r ReservationExpires x1: is deleted at 1970-01-01T00:17:40Z
-         r ReservationExpired x1: its time is over: tasks that use it run on",
+         r ReservationExpired x1: the reservation expired; tasks that use it keep running",
     );
 }
 
@@ -81,6 +80,7 @@ fn one_that_waits_counts_agents_by_reason() {
          agent n4 cpus=9 cordoned
          reservation r pool=a cpus=4
          show status kind=reservations name=r fields=message",
-        "\"0 of 1 agents: 3 agents have too little free (agent n1 needs 4 cpus, 1 free); agent n4 is cordoned\"",
+        "\"0 of 1 agents: 3 agents have too little free capacity (agent n1 needs 4 cpus, 1 free); \
+         agent n4 is cordoned\"",
     );
 }

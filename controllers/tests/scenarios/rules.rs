@@ -1,4 +1,4 @@
-//! One story for each rule of allocation that binds built-in and external frameworks alike.
+//! One scenario for each allocation rule that applies to both built-in and external frameworks.
 
 use crate::check;
 
@@ -143,7 +143,7 @@ fn a_constraint_may_exclude_a_value() {
     );
 }
 
-/// The example of the paper on dominant resource fairness: 9 CPUs and 18 GB, here of two agents.
+/// The example from the DRF paper: 9 CPUs and 18 GB, here on two agents.
 #[test]
 fn shares_are_fractions_of_the_whole_cluster() {
     check(

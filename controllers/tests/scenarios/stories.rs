@@ -1,4 +1,4 @@
-//! Stories with known ends.
+//! General scenarios with expected outputs.
 
 use crate::check;
 
@@ -193,8 +193,8 @@ fn constraints_are_met_or_explained() {
          nowhere Pending -
          vast Pending -
          homeless: framework g does not exist
-         nowhere: none of 2 agents can take it now: wants rack In [r9]
-         vast: none of 2 agents can take it now: needs 1000 cpus, 4 in all",
+         nowhere: none of 2 agents can take it now: requires rack In [r9]
+         vast: none of 2 agents can take it now: needs 1000 cpus, 4 in total",
     );
 }
 
@@ -283,7 +283,7 @@ fn a_failed_task_is_retried_after_its_pause() {
          show status kind=tasks name=t fields=attempt",
         "t Staging n1
          t Pending -
-         t: its next run begins not before 1970-01-01T00:16:41Z
+         t: in backoff: its next run starts no earlier than 1970-01-01T00:16:41Z
          t Staging n1
          1",
     );
@@ -325,7 +325,7 @@ fn the_next_leader_withdraws_old_offers_and_carries_on() {
 }
 
 #[test]
-fn figures_are_written() {
+fn status_counts_are_written() {
     check(
         "pool p
          pool p.q
@@ -341,7 +341,7 @@ fn figures_are_written() {
 }
 
 #[test]
-fn a_task_tells_its_life() {
+fn a_task_gets_an_event_for_each_state() {
     check(
         "pool p
          agent n1 cpus=1
@@ -357,15 +357,15 @@ fn a_task_tells_its_life() {
         "t Staging n1
          u Pending -
          t Scheduled x1: run 1 bound to agent n1
-         t Started x1: run 1 runs on agent n1
+         t Started x1: run 1 started on agent n1
          t Failed x1: run 1 failed on agent n1
          u Scheduled x1: run 1 bound to agent n1
-         t Retried x1: run 1 ended as Failed; run 2 begins not before 1970-01-01T00:16:42Z",
+         t Retried x1: run 1 ended as Failed; run 2 starts no earlier than 1970-01-01T00:16:42Z",
     );
 }
 
 #[test]
-fn a_long_wait_is_told_once() {
+fn a_long_wait_is_reported_once() {
     check(
         "pool p limits=cpus:2
          agent n1 cpus=4
@@ -379,12 +379,12 @@ fn a_long_wait_is_told_once() {
          show events",
         "t-1 Scheduled x1: run 1 bound to agent n1
          t-1 Scheduled x1: run 1 bound to agent n1
-         t-2 Waiting x1: pool p uses 2 of at most 2 cpus, and this asks for 2 more; waits for tasks of pool p to end, or its limit to be raised",
+         t-2 Waiting x1: pool p uses 2 of at most 2 cpus, and this requests 2 more; waits for tasks of pool p to end, or its limit to be raised",
     );
 }
 
 #[test]
-fn thousands_of_tasks_are_told_as_a_sum() {
+fn events_of_thousands_of_tasks_are_aggregated() {
     let shown = controllers::sim::run(
         "pool p
          agent n1 cpus=4000
@@ -398,15 +398,15 @@ fn thousands_of_tasks_are_told_as_a_sum() {
         .lines()
         .partition(|line| line.starts_with("f ManyTasks"));
     assert!(each.len() < 400, "{}", each.len());
-    let told = sums.iter().filter_map(|line| {
+    let reported = sums.iter().filter_map(|line| {
         let (_, counts) = line.rsplit_once(": ")?;
         counts.split(' ').next()?.parse::<usize>().ok()
     });
-    assert_eq!(told.sum::<usize>() + each.len(), 1_000, "{sums:?}");
+    assert_eq!(reported.sum::<usize>() + each.len(), 1_000, "{sums:?}");
 }
 
 #[test]
-fn after_a_restore_nothing_is_placed_before_the_agents_have_told_their_runs() {
+fn after_a_restore_nothing_is_placed_before_the_agents_report_their_runs() {
     check(
         "pool p
          agent n1 cpus=4 cluster=0
@@ -425,7 +425,7 @@ fn after_a_restore_nothing_is_placed_before_the_agents_have_told_their_runs() {
 }
 
 #[test]
-fn an_agent_that_tells_nothing_after_a_restore_is_not_awaited_for_ever() {
+fn an_agent_that_reports_nothing_after_a_restore_is_not_awaited_forever() {
     check(
         "pool p
          agent n1 cpus=4 cluster=0

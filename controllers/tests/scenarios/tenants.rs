@@ -1,4 +1,5 @@
-//! Namespaces keep to their pools and limits, and learn nothing of each other.
+//! Tenant isolation: namespaces stay within their pools and limits, and learn nothing about each
+//! other.
 
 use super::check;
 
@@ -200,7 +201,7 @@ fn tasks_use_what_is_reserved_and_nothing_beside_it_beyond_the_limit() {
          show status kind=reservations name=r fields=phase",
         "beside Pending -
          within Staging n1
-         beside: pool p uses or reserves 4 of at most 4 cpus, and this asks for 1 more than its reservations can give it
+         beside: pool p uses or reserves 4 of at most 4 cpus, and this requests 1 more than its reservations can provide
          \"Bound\"",
     );
 }

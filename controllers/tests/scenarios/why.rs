@@ -1,9 +1,9 @@
-//! What a waiting task says, one story for each kind of reason.
+//! Explanations of pending tasks: one scenario for each cause.
 
 use crate::check;
 
 #[test]
-fn the_best_of_the_agents_that_are_full_is_told() {
+fn the_best_of_the_full_agents_is_reported() {
     check(
         "pool p
          agent n1 cpus=4
@@ -31,8 +31,8 @@ fn only_the_limit_can_help_a_task_that_is_larger_than_it() {
          pass 4000
          show events",
         "one Scheduled x1: run 1 bound to agent n1
-         big Waiting x1: pool p uses 1 of at most 2 cpus, and this asks for 3 more; waits for the limit of pool p to be raised: nothing else can help
-         two Waiting x1: pool p uses 1 of at most 2 cpus, and this asks for 2 more; waits for tasks of pool p to end, or its limit to be raised",
+         big Waiting x1: pool p uses 1 of at most 2 cpus, and this requests 3 more; waits for the limit of pool p to be raised: nothing else can help
+         two Waiting x1: pool p uses 1 of at most 2 cpus, and this requests 2 more; waits for tasks of pool p to end, or its limit to be raised",
     );
 }
 
@@ -54,7 +54,7 @@ fn the_reason_changes_with_the_cluster() {
          pass 1000
          show tasks",
         "t: there is no agent
-         t: the only agent cannot take it now: needs 2 cpus, 1 in all
+         t: the only agent cannot take it now: needs 2 cpus, 1 in total
          t: the only agent cannot take it now: is cordoned
          t Staging n1",
     );
@@ -135,7 +135,7 @@ fn pools_above_count_what_is_below_them_and_follow_each_change() {
 }
 
 #[test]
-fn those_who_make_room_are_named() {
+fn the_victims_are_named() {
     check(
         "pool p preempts
          agent n1 cpus=2
@@ -146,7 +146,7 @@ fn those_who_make_room_are_named() {
          task high framework=f cpus=2 priority=5
          pass 2000
          show why",
-        "high: agents are full, and room is being made: task default/low will stop",
+        "high: agents are full; preempting task default/low",
     );
 }
 

@@ -1,97 +1,102 @@
-//! What allocation costs: the controllers alone in memory, and tasks bound through the API of real servers.
+//! Allocator benchmark: the controllers alone in memory, and task binding through the API of real
+//! servers.
 //!
-//! In memory there is no server, no disk and no network: `leader.rs` feeds events to the real controllers, and
-//! `server.rs` answers their writes. Through the API there are real servers, and agents of which only the reports exist
-//! (`machines.rs`). `books.rs` checks every result: nothing is handed out that is not there, and no run has two places.
+//! The in-memory part uses no disk or network: `leader.rs` feeds events to the real controllers,
+//! and `server.rs` applies their writes. The API part uses real servers and simulated agents
+//! (`simulated_agents.rs`). `audit.rs` checks every result: no agent is overcommitted and no run is
+//! bound twice.
 
-mod books;
+mod audit;
 mod cycles;
+mod fixtures;
 mod leader;
-mod machines;
 mod rounds;
 mod server;
-mod supply;
+mod simulated_agents;
 mod waiting;
 
 use std::fmt;
 use std::str::FromStr;
 
-use super::Figure;
-use super::api::Progress;
-use crate::Outcome;
+use super::Measurement;
+use super::api::BenchProgress;
+use crate::TestResult;
 
 /// A part of the benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Part {
+pub enum AllocatorBenchPart {
     /// The controllers alone, with a large cluster in memory.
     Memory,
     /// Real servers, with simulated agents.
     Api,
 }
 
-/// Sizes of the benchmark.
+/// Parameters of the allocator benchmark.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Parts to run.
-    pub parts: Vec<Part>,
-    /// In memory: agents.
+    pub parts: Vec<AllocatorBenchPart>,
+    /// In memory: number of agents.
     pub agents: usize,
-    /// In memory: external frameworks, one cluster for each number.
+    /// In memory: numbers of external frameworks. Each number gets its own cluster.
     pub frameworks: Vec<usize>,
-    /// In memory: pools, on two levels and with quotas.
+    /// In memory: number of pools, in a two-level tree with quotas.
     pub pools: usize,
-    /// In memory: agents that change at once, and offers that are declined at once.
+    /// In memory: number of agents changed, and of offers declined, per cycle.
     pub changes: usize,
-    /// In memory: tasks that wait for room.
+    /// In memory: number of tasks pending for lack of capacity.
     pub waiting: usize,
-    /// Through the API: agents and tasks, a cluster for each round.
-    pub rounds: Vec<Round>,
-    /// Through the API: tasks created one after another once the others are bound.
+    /// Through the API: cluster sizes. Each gets its own cluster.
+    pub rounds: Vec<BindingRound>,
+    /// Through the API: number of tasks created sequentially after the backlog is bound.
     pub singles: usize,
-    /// Through the API: servers.
+    /// Through the API: number of servers.
     pub replicas: usize,
 }
 
 impl Default for Options {
     fn default() -> Self {
         Self {
-            parts: vec![Part::Memory, Part::Api],
+            parts: vec![AllocatorBenchPart::Memory, AllocatorBenchPart::Api],
             agents: 50_000,
             frameworks: vec![200, 1_000, 6_000],
             pools: 3_000,
             changes: 1_000,
             waiting: 100_000,
-            rounds: vec![Round::new(1_000, 5_000), Round::new(10_000, 100_000)],
+            rounds: vec![
+                BindingRound::new(1_000, 5_000),
+                BindingRound::new(10_000, 100_000),
+            ],
             singles: 200,
             replicas: 3,
         }
     }
 }
 
-/// Tasks that wait when agents open for them; as text `AGENTSxTASKS`.
+/// Size of one binding round, written `AGENTSxTASKS`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Round {
-    /// Agents.
+pub struct BindingRound {
+    /// Number of agents.
     pub agents: usize,
-    /// Tasks.
+    /// Number of tasks pending when the agents are uncordoned.
     pub tasks: usize,
 }
 
-impl Round {
-    /// A round of so many agents and tasks.
+impl BindingRound {
+    /// Creates a round of the given size.
     #[must_use]
     pub const fn new(agents: usize, tasks: usize) -> Self {
         Self { agents, tasks }
     }
 }
 
-impl fmt::Display for Round {
+impl fmt::Display for BindingRound {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}x{}", self.agents, self.tasks)
     }
 }
 
-impl FromStr for Round {
+impl FromStr for BindingRound {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -99,29 +104,29 @@ impl FromStr for Round {
         let counts = text.split_once('x');
         counts
             .and_then(|(agents, tasks)| Some(Self::new(count(agents)?, count(tasks)?)))
-            .ok_or_else(|| "is not AGENTSxTASKS, for example 1000x5000".to_owned())
+            .ok_or_else(|| "expected AGENTSxTASKS, for example 1000x5000".to_owned())
     }
 }
 
-/// Measures the parts asked for.
+/// Runs the selected parts.
 ///
 /// # Errors
-/// When the controllers or the servers do not do what is to be measured, or do it wrong.
-pub async fn run(options: &Options, progress: Progress<'_>) -> Outcome<Vec<Figure>> {
-    let mut figures = Vec::new();
-    if options.parts.contains(&Part::Memory) {
-        // First, while no memory of others is left to be used again.
-        figures.extend(waiting::measure(options, progress)?);
+/// Fails if a measured operation fails or the audit finds a violation.
+pub async fn run(options: &Options, progress: BenchProgress<'_>) -> TestResult<Vec<Measurement>> {
+    let mut measurements = Vec::new();
+    if options.parts.contains(&AllocatorBenchPart::Memory) {
+        // Runs first, so that reuse of freed memory cannot hide the growth.
+        measurements.extend(waiting::measure(options, progress)?);
         for frameworks in &options.frameworks {
-            figures.extend(cycles::measure(options, *frameworks, progress)?);
+            measurements.extend(cycles::measure(options, *frameworks, progress)?);
         }
     }
-    if options.parts.contains(&Part::Api) {
+    if options.parts.contains(&AllocatorBenchPart::Api) {
         for round in &options.rounds {
-            figures.extend(rounds::measure(options, *round, progress).await?);
+            measurements.extend(rounds::measure(options, *round, progress).await?);
         }
     }
-    Ok(figures)
+    Ok(measurements)
 }
 
 #[cfg(test)]
@@ -131,14 +136,14 @@ mod tests {
     #[test]
     fn rounds_are_read_as_they_are_written() {
         for (text, round) in [
-            ("1000x5000", Some(Round::new(1_000, 5_000))),
+            ("1000x5000", Some(BindingRound::new(1_000, 5_000))),
             ("0x5", None),
             ("5", None),
             ("x", None),
             ("1x-1", None),
         ] {
-            assert_eq!(text.parse::<Round>().ok(), round, "{text}");
+            assert_eq!(text.parse::<BindingRound>().ok(), round, "{text}");
         }
-        assert_eq!(Round::new(3, 4).to_string(), "3x4");
+        assert_eq!(BindingRound::new(3, 4).to_string(), "3x4");
     }
 }

@@ -1,100 +1,105 @@
-//! The public API, one replica and three, driven over HTTPS by one lean HTTP/2 client, beside what
-//! kube-apiserver did on such a machine and, where it can be had, does in the same run, and beside
-//! the limits of the machine.
+//! API server benchmark with one and three replicas, driven over HTTPS by a lightweight HTTP/2
+//! client. Results are compared with recorded kube-apiserver results from a similar host, with a
+//! live kube-apiserver if one is available, and with the hardware limits.
 //!
-//! Client and servers share the machine. Each client waits for its answer before it asks again;
-//! requests are encoded in a few formatted pieces, answers are thrown away once their status is seen.
+//! Client and servers share the host. Each client waits for a response before it sends the next
+//! request. Requests are cheap to encode, and responses are discarded once their status is known.
 
 mod agents;
-mod fan;
+mod fan_out;
+mod http2_client;
 mod kube;
 mod limits;
-mod line;
 mod load;
 mod objects;
-mod wire;
+mod table;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use apiserver::pki::Subject;
+use apiserver::pki::CertSubject;
 use http::{Method, StatusCode};
 
-use crate::{Cluster, Fault, Outcome, Plan, machine};
+use crate::{ClusterConfig, TestCluster, TestError, TestResult, host};
 
-pub use kube::Programs;
-pub use line::{Row, rows};
+pub use kube::KubeBinaries;
+pub use table::{ApiBenchRow, rows};
 
-use kube::Kube;
-use wire::{Ask, Dialer, JSON};
+use http2_client::{BenchDialer, BenchRequest, JSON};
+use kube::KubeApiServer;
 
-/// What was measured, by the name of its line.
-pub type Figures = BTreeMap<&'static str, f64>;
+/// Benchmark results, keyed by row name.
+pub type ApiResults = BTreeMap<&'static str, f64>;
 
-/// Told what has just been measured, since a whole benchmark takes minutes.
-pub type Progress<'a> = &'a mut dyn FnMut(&str);
+/// Progress callback, since a full benchmark takes minutes.
+pub type BenchProgress<'a> = &'a mut dyn FnMut(&str);
 
-/// The numbers of replicas that are compared: one is a column of its own, and so are three.
+/// The replica counts to compare, one table column each.
 pub const SIZES: [usize; 2] = [1, 3];
 
 /// A part of the benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
-pub enum Part {
-    /// Bare writes and bare TLS, without any of our servers.
+pub enum ApiBenchPart {
+    /// Raw disk writes and raw TLS, without a Stoa server.
     Limits,
-    /// Creates, gets, updates, the list of all, and memory before and after.
+    /// Create, get, update and list, with memory use before and after.
     Objects,
-    /// One change to many watchers.
+    /// Watch fan-out: one change delivered to many watchers.
     Fan,
     /// Agents that watch their own tasks while statuses change.
     Agents,
 }
 
-/// Which of several replicas the client talks to.
+/// Which replicas the client connects to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Doors {
-    /// The one that leads.
+pub enum TargetReplicas {
+    /// The leader.
     Leader,
-    /// One that does not, if there is one.
+    /// A follower, if there is one.
     Follower,
-    /// All in turn, connection by connection.
+    /// All replicas, round robin by connection.
     All,
 }
 
-/// Sizes of the benchmark.
+/// Parameters of the API benchmark.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Parts to run.
-    pub parts: Vec<Part>,
-    /// Which replicas are asked.
-    pub doors: Doors,
-    /// Where the data goes; it is the disk whose bare writes are measured.
+    pub parts: Vec<ApiBenchPart>,
+    /// Which replicas receive the requests.
+    pub endpoints: TargetReplicas,
+    /// Data directory. Raw writes are measured on the same disk.
     pub root: PathBuf,
-    /// Objects that are created: an eleventh by one client, the rest by 64 and by 256.
+    /// Number of objects to create: an eleventh by one client, the rest by 64 and 256 clients.
     pub objects: usize,
-    /// Gets of each kind, and updates.
+    /// Number of requests in each get and update measurement.
     pub requests: usize,
-    /// Lists of all objects; the median counts.
+    /// Number of full lists. The median is reported.
     pub lists: usize,
-    /// Watchers and events of each fan-out.
+    /// Numbers of watchers and events for each fan-out measurement.
     pub fans: [(usize, usize); 2],
-    /// Agents, each with a watch of its own tasks.
+    /// Number of agents, each watching its own tasks.
     pub agents: usize,
-    /// Connections those watches share, one run each; as many as agents is what agents do.
+    /// Numbers of connections that those watches share, one run each. Real agents use one
+    /// connection each.
     pub agent_connections: Vec<usize>,
-    /// Status updates a second.
+    /// Status updates per second.
     pub updates_per_s: usize,
-    /// Seconds of status updates.
+    /// Duration of the status updates, in seconds.
     pub agents_s: usize,
-    /// Bare writes, and MiB of bare TLS.
+    /// Number of raw writes, and MiB sent over raw TLS.
     pub limit_rounds: usize,
 }
 
 impl Default for Options {
     fn default() -> Self {
         Self {
-            parts: vec![Part::Limits, Part::Objects, Part::Fan],
-            doors: Doors::Leader,
+            parts: vec![
+                ApiBenchPart::Limits,
+                ApiBenchPart::Objects,
+                ApiBenchPart::Fan,
+            ],
+            endpoints: TargetReplicas::Leader,
             root: std::env::temp_dir(),
             objects: 22_000,
             requests: 30_000,
@@ -110,136 +115,140 @@ impl Default for Options {
 }
 
 impl Options {
-    fn has(&self, part: Part) -> bool {
+    fn has(&self, part: ApiBenchPart) -> bool {
         self.parts.contains(&part)
     }
 }
 
-/// The limits of this machine, without any server of ours.
+/// Measures the hardware limits of this host, without a Stoa server.
 ///
 /// # Errors
-/// When the disk or the network of this machine cannot be used.
-pub async fn limits(options: &Options) -> Outcome<Figures> {
-    if options.has(Part::Limits) {
+/// Fails on a disk or network error.
+pub async fn limits(options: &Options) -> TestResult<ApiResults> {
+    if options.has(ApiBenchPart::Limits) {
         limits::measure(options).await
     } else {
-        Ok(Figures::new())
+        Ok(ApiResults::new())
     }
 }
 
-/// Every other part, on clusters of this many replicas.
+/// Runs all other parts on clusters with this many replicas.
 ///
 /// # Errors
-/// When a cluster does not do what is to be measured.
+/// Fails if a measured operation fails.
 pub async fn measure(
     options: &Options,
     replicas: usize,
-    progress: Progress<'_>,
-) -> Outcome<Figures> {
-    let mut figures = Figures::new();
-    if options.has(Part::Objects) || options.has(Part::Fan) {
-        let (cluster, bench) = Bench::of_cluster(options, replicas).await?;
-        if options.has(Part::Objects) {
-            figures.extend(objects::measure(&bench, options, progress).await?);
+    progress: BenchProgress<'_>,
+) -> TestResult<ApiResults> {
+    let mut measurements = ApiResults::new();
+    if options.has(ApiBenchPart::Objects) || options.has(ApiBenchPart::Fan) {
+        let (cluster, bench) = ApiUnderTest::of_cluster(options, replicas).await?;
+        if options.has(ApiBenchPart::Objects) {
+            measurements.extend(objects::measure(&bench, options, progress).await?);
         }
-        if options.has(Part::Fan) {
-            fan::measure(&bench, options, &mut figures, progress).await?;
+        if options.has(ApiBenchPart::Fan) {
+            fan_out::measure(&bench, options, &mut measurements, progress).await?;
         }
         cluster.finish();
     }
-    if options.has(Part::Agents) {
+    if options.has(ApiBenchPart::Agents) {
         for &connections in &options.agent_connections {
-            // A cluster of its own each time: memory that was used before would hide what is used now.
-            let (cluster, bench) = Bench::of_cluster(options, replicas).await?;
-            let doors = all_doors(&cluster);
-            let measured = agents::measure(&bench, &doors, options, connections, progress).await?;
+            // Use a new cluster each time: reuse of freed memory would hide the growth.
+            let (cluster, bench) = ApiUnderTest::of_cluster(options, replicas).await?;
+            let endpoints = all_endpoints(&cluster);
+            let measured =
+                agents::measure(&bench, &endpoints, options, connections, progress).await?;
             cluster.finish();
-            figures.extend(measured);
+            measurements.extend(measured);
         }
     }
-    Ok(figures)
+    Ok(measurements)
 }
 
-/// The parts that kube-apiserver can do, by it and so many members of etcd.
+/// Runs the applicable parts against kube-apiserver with this many etcd members.
 ///
 /// # Errors
-/// When it does not do what is to be measured.
+/// Fails if a measured operation fails.
 pub async fn measure_kube(
-    programs: &Programs,
+    programs: &KubeBinaries,
     options: &Options,
     members: usize,
-    progress: Progress<'_>,
-) -> Outcome<Figures> {
-    if !options.has(Part::Objects) && !options.has(Part::Fan) {
-        return Ok(Figures::new());
+    progress: BenchProgress<'_>,
+) -> TestResult<ApiResults> {
+    if !options.has(ApiBenchPart::Objects) && !options.has(ApiBenchPart::Fan) {
+        return Ok(ApiResults::new());
     }
-    machine::open_many_files();
-    let (mut kube, admin) = Kube::start(programs, members, &options.root).await?;
-    let bench = Bench {
+    host::raise_open_file_limit();
+    let (mut kube, admin) = KubeApiServer::start(programs, members, &options.root).await?;
+    let bench = ApiUnderTest {
         dialer: admin.clone(),
         admin,
-        doors: vec![kube.address().to_owned()],
+        endpoints: vec![kube.address().to_owned()],
         pids: kube.pids(),
-        weighed: Weighed::Together,
+        memory_scope: MemoryScope::Sum,
     };
-    let mut figures = Figures::new();
-    if options.has(Part::Objects) {
-        figures.extend(objects::measure(&bench, options, progress).await?);
+    let mut measurements = ApiResults::new();
+    if options.has(ApiBenchPart::Objects) {
+        measurements.extend(objects::measure(&bench, options, progress).await?);
     }
-    if options.has(Part::Fan) {
-        let fanned = fan::measure(&bench, options, &mut figures, progress).await;
+    if options.has(ApiBenchPart::Fan) {
+        let fanned = fan_out::measure(&bench, options, &mut measurements, progress).await;
         kube.ensure_alive()?;
         if let Err(fault) = fanned {
-            // It cuts watchers that are slow, as this machine can be with both at work.
-            progress(&format!("  no further fan-out of kube-apiserver: {fault}"));
+            // kube-apiserver drops slow watchers, which can happen when client and server share
+            // this host.
+            progress(&format!(
+                "  skipping the remaining fan-out runs of kube-apiserver: {fault}"
+            ));
         }
     }
     kube.stop().await?;
-    Ok(figures)
+    Ok(measurements)
 }
 
-/// The middle value of each figure over several runs.
+/// Returns the median of each result over several runs.
 #[must_use]
-pub fn medians(runs: &[Figures]) -> Figures {
-    let mut gathered: BTreeMap<&'static str, Vec<f64>> = BTreeMap::new();
+pub fn medians(runs: &[ApiResults]) -> ApiResults {
+    let mut samples: BTreeMap<&'static str, Vec<f64>> = BTreeMap::new();
     for (name, value) in runs.iter().flatten() {
-        gathered.entry(name).or_default().push(*value);
+        samples.entry(name).or_default().push(*value);
     }
     let median = |(name, values)| (name, super::store::median(values));
-    gathered.into_iter().map(median).collect()
+    samples.into_iter().map(median).collect()
 }
 
-/// The way to an API.
-struct Bench {
-    dialer: Dialer,
-    admin: Dialer,
-    /// The servers that are asked, `host:port`.
-    doors: Vec<String>,
+/// Connection details and PIDs of the API servers under test.
+struct ApiUnderTest {
+    dialer: BenchDialer,
+    admin: BenchDialer,
+    /// `host:port` of the servers that receive requests.
+    endpoints: Vec<String>,
     pids: Vec<u32>,
-    weighed: Weighed,
+    memory_scope: MemoryScope,
 }
 
-/// Whose memory counts.
+/// Which processes count towards memory use.
 #[derive(Clone, Copy)]
-enum Weighed {
-    /// The largest process, where each is the whole of a replica.
+enum MemoryScope {
+    /// The largest process, if each process is a complete replica.
     Largest,
-    /// All processes, where only together they are of use.
-    Together,
+    /// The sum, if the processes only work together (kube-apiserver and etcd).
+    Sum,
 }
 
-impl Bench {
-    async fn of_cluster(options: &Options, replicas: usize) -> Outcome<(Cluster, Self)> {
-        machine::open_many_files();
-        let cluster = Cluster::start(Plan::new(replicas, 0)).await?;
+impl ApiUnderTest {
+    async fn of_cluster(options: &Options, replicas: usize) -> TestResult<(TestCluster, Self)> {
+        host::raise_open_file_limit();
+        let cluster = TestCluster::start(ClusterConfig::new(replicas, 0)).await?;
         if replicas > 1 {
-            cluster.whole().await?;
+            cluster.all_voters_ready().await?;
         }
         let names = cluster.server_names();
-        let asked = match options.doors {
-            Doors::All => names.clone(),
-            Doors::Leader => vec![cluster.leader().await?],
-            Doors::Follower => {
+        let targets = match options.endpoints {
+            TargetReplicas::All => names.clone(),
+            TargetReplicas::Leader => vec![cluster.leader().await?],
+            TargetReplicas::Follower => {
                 let leader = cluster.leader().await?;
                 let other = names.iter().find(|name| **name != leader);
                 vec![other.cloned().unwrap_or(leader)]
@@ -247,47 +256,50 @@ impl Bench {
         };
         let pids = names.iter().map(|name| cluster.pid(name));
         let bench = Self {
-            // A server's certificate: it alone may bind a task to an agent by hand.
-            dialer: Dialer::new(&cluster.pki_dir(), &Subject::Server("bench".to_owned()))?,
-            admin: Dialer::new(&cluster.pki_dir(), &Subject::Admin)?,
-            doors: asked.iter().map(|name| cluster.api_address(name)).collect(),
-            pids: pids.collect::<Outcome<_>>()?,
-            weighed: Weighed::Largest,
+            // Use a server certificate: only servers may bind a task to an agent directly.
+            dialer: BenchDialer::new(&cluster.pki_dir(), &CertSubject::Server("bench".to_owned()))?,
+            admin: BenchDialer::new(&cluster.pki_dir(), &CertSubject::Admin)?,
+            endpoints: targets
+                .iter()
+                .map(|name| cluster.api_address(name))
+                .collect(),
+            pids: pids.collect::<TestResult<_>>()?,
+            memory_scope: MemoryScope::Largest,
         };
         Ok((cluster, bench))
     }
 
-    async fn create_namespace(&self, name: &str) -> Outcome<()> {
-        let door = self
-            .doors
+    async fn create_namespace(&self, name: &str) -> TestResult<()> {
+        let endpoint = self
+            .endpoints
             .first()
-            .ok_or_else(|| Fault::new("no server is asked"))?;
+            .ok_or_else(|| TestError::new("no server to send requests to"))?;
         let body = format!("{{\"metadata\":{{\"name\":\"{name}\"}}}}");
         let path = "/api/v1/namespaces".to_owned();
-        let create = Ask::new(Method::POST, path, JSON, body.into());
-        let lane = self.admin.dial(door).await?;
+        let create = BenchRequest::new(Method::POST, path, JSON, body.into());
+        let lane = self.admin.dial(endpoint).await?;
         lane.call(create, StatusCode::CREATED).await?;
         Ok(())
     }
 
-    /// What a server keeps resident, in MB.
-    fn resident_mb(&self) -> Outcome<f64> {
+    /// Returns a server's resident memory in MB.
+    fn resident_mb(&self) -> TestResult<f64> {
         let each = self.pids.iter().map(|pid| resident_kib(*pid));
-        let each: Vec<_> = each.collect::<Outcome<_>>()?;
-        let kib: usize = match self.weighed {
-            Weighed::Largest => each.into_iter().max().unwrap_or(0),
-            Weighed::Together => each.into_iter().sum(),
+        let each: Vec<_> = each.collect::<TestResult<_>>()?;
+        let kib: usize = match self.memory_scope {
+            MemoryScope::Largest => each.into_iter().max().unwrap_or(0),
+            MemoryScope::Sum => each.into_iter().sum(),
         };
-        Ok(super::figure::number(kib) * 1_024.0 / 1_000_000.0)
+        Ok(super::measurement::number(kib) * 1_024.0 / 1_000_000.0)
     }
 }
 
-/// Every replica, as agents are spread over them.
-fn all_doors(cluster: &Cluster) -> Vec<String> {
+/// Returns the addresses of all replicas, since agents spread their connections over them.
+fn all_endpoints(cluster: &TestCluster) -> Vec<String> {
     let names = cluster.server_names();
     names.iter().map(|name| cluster.api_address(name)).collect()
 }
 
-fn resident_kib(pid: u32) -> Outcome<usize> {
+fn resident_kib(pid: u32) -> TestResult<usize> {
     Ok(usize::try_from(crate::process::memory_kib(pid, "VmRSS")?)?)
 }

@@ -1,28 +1,29 @@
-//! How fast a backlog is bound once agents open their doors.
+//! Measures how fast a backlog of tasks is bound after the agents are uncordoned.
 
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Client, ResourceExt};
-use manifests::bundle::{Operation, Target, Transaction, Verb};
+use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
 use manifests::kinds::{API_VERSION, Agent, Task};
 use serde_json::json;
 
-use crate::bench::figure::{Bar, Figure, number};
-use crate::{Cluster, Outcome, connect, fault, objects, wait};
+use crate::bench::measurement::{Measurement, PerfTarget, number};
+use crate::{TestCluster, TestResult, connect, error, objects, wait};
 
 /// Tasks created by one transaction.
 pub(super) const BATCH: usize = 250;
 
-/// Longest the backlog may take to be bound, and then to be run.
+/// Timeout for the backlog to be bound, and again for it to finish.
 pub(super) const DONE_MAX: Duration = Duration::from_secs(600);
 
-/// Cordons all agents, lets `count` tasks wait, uncordons, and reads `status.boundAt` of each.
+/// Cordons all agents, creates `count` pending tasks, uncordons, and reads each task's
+/// `status.boundAt`.
 ///
 /// # Errors
-/// When the backlog is not bound in time.
-pub async fn measure(cluster: &Cluster, count: usize) -> Outcome<Vec<Figure>> {
+/// Fails if the backlog is not bound in time.
+pub async fn measure(cluster: &TestCluster, count: usize) -> TestResult<Vec<Measurement>> {
     let client = cluster.client(&cluster.leader().await?).await?;
     cordon(&client, true).await?;
     let creating = Instant::now();
@@ -39,35 +40,35 @@ pub async fn measure(cluster: &Cluster, count: usize) -> Outcome<Vec<Figure>> {
         .await
         .map(|()| opened.elapsed().as_secs_f64())?;
     Ok(vec![
-        Figure::new(
+        Measurement::new(
             "tasks bound per second, uncordon to last boundAt",
             rate(opened_at, &stamps),
             "/s",
-            Bar::AtLeast(1_000.0),
+            PerfTarget::AtLeast(1_000.0),
         ),
-        Figure::new(
+        Measurement::new(
             "tasks bound per second, uncordon to last seen bound",
             number(count) / wall,
             "/s",
-            Bar::None,
+            PerfTarget::None,
         ),
-        Figure::new(
-            "tasks run to their end per second",
+        Measurement::new(
+            "tasks completed per second",
             number(count) / finished,
             "/s",
-            Bar::None,
+            PerfTarget::None,
         ),
-        Figure::new(
+        Measurement::new(
             "tasks created per second, 250 to a transaction",
             created,
             "/s",
-            Bar::None,
+            PerfTarget::None,
         ),
     ])
 }
 
-/// Closes all agents to new tasks, or opens them.
-pub(super) async fn cordon(client: &Client, unschedulable: bool) -> Outcome<()> {
+/// Cordons or uncordons all agents.
+pub(super) async fn cordon(client: &Client, unschedulable: bool) -> TestResult<()> {
     let agents: Api<Agent> = Api::all(client.clone());
     for agent in agents.list(&kube::api::ListParams::default()).await? {
         let patch = json!({"spec": {"unschedulable": unschedulable}});
@@ -88,18 +89,18 @@ fn task(number: usize) -> Task {
     task
 }
 
-/// Creates tasks by one transaction.
-pub(super) async fn create(client: &Client, tasks: impl Iterator<Item = Task>) -> Outcome<()> {
+/// Creates the tasks in one transaction.
+pub(super) async fn create(client: &Client, tasks: impl Iterator<Item = Task>) -> TestResult<()> {
     let operation = |task: Task| {
-        Ok(Operation {
-            target: Target {
+        Ok(TransactionOperation {
+            target: TransactionTarget {
                 api_version: API_VERSION.to_owned(),
                 resource: "tasks".to_owned(),
                 namespace: Some(objects::NAMESPACE.to_owned()),
                 name: task.name_any(),
             },
             subresource: None,
-            verb: Verb::Create,
+            verb: TransactionVerb::Create,
             body: serde_json::to_value(task)?,
         })
     };
@@ -108,22 +109,22 @@ pub(super) async fn create(client: &Client, tasks: impl Iterator<Item = Task>) -
         kind: "Transaction".to_owned(),
         request_id: None,
         guards: Vec::new(),
-        operations: tasks.map(operation).collect::<Outcome<_>>()?,
+        operations: tasks.map(operation).collect::<TestResult<_>>()?,
     };
     let body = serde_json::to_vec(&transaction)?;
     let path = "/apis/stoa.dev/v1/transactions";
-    let answer = connect::write(client, "POST", path, "application/json", body).await?;
-    fault::ensure(answer.status.is_success(), || {
-        format!("{} {}", answer.status, answer.text())
+    let response = connect::write(client, "POST", path, "application/json", body).await?;
+    error::ensure(response.status.is_success(), || {
+        format!("{} {}", response.status, response.text())
     })
 }
 
-/// The binding stamps of all tasks of the backlog.
-async fn all_bound(client: &Client, count: usize) -> Outcome<Vec<Timestamp>> {
+/// Waits until the whole backlog is bound and returns the `boundAt` timestamps.
+async fn all_bound(client: &Client, count: usize) -> TestResult<Vec<Timestamp>> {
     wait::until("the backlog to be bound", DONE_MAX, async || {
         let tasks = objects::list_tasks(client).await?;
         let stamps: Vec<_> = backlog(&tasks).filter_map(bound_at).collect();
-        fault::ensure(stamps.len() == count, || {
+        error::ensure(stamps.len() == count, || {
             format!("{} of {count} are", stamps.len())
         })?;
         Ok(stamps)
@@ -131,13 +132,13 @@ async fn all_bound(client: &Client, count: usize) -> Outcome<Vec<Timestamp>> {
     .await
 }
 
-async fn all_ended(client: &Client, count: usize) -> Outcome<()> {
+async fn all_ended(client: &Client, count: usize) -> TestResult<()> {
     wait::until("the backlog to be run", DONE_MAX, async || {
         let tasks = objects::list_tasks(client).await?;
         let ended = backlog(&tasks)
             .filter(|t| objects::state(t).is_terminal())
             .count();
-        fault::ensure(ended == count, || format!("{ended} of {count} are"))
+        error::ensure(ended == count, || format!("{ended} of {count} are"))
     })
     .await
 }
@@ -152,12 +153,13 @@ fn bound_at(task: &Task) -> Option<Timestamp> {
     Some(task.status.as_ref()?.bound_at.as_ref()?.0)
 }
 
-/// Bindings per second from `start` to the last one: the scheduler's own time to react counts.
+/// Returns bindings per second from `start` to the last one, including the scheduler's reaction
+/// time.
 fn rate(start: Timestamp, stamps: &[Timestamp]) -> f64 {
     let last = stamps
         .iter()
         .max()
         .map_or(0.0, |last| last.duration_since(start).as_secs_f64());
-    // All stamps are of one machine; a millisecond guards against a clock that was set.
+    // All timestamps come from one host. The 1 ms floor guards against a clock step.
     number(stamps.len()) / last.max(0.001)
 }

@@ -1,4 +1,5 @@
-//! Time from SIGKILL of the leader to the next acknowledged write, as a client of the others sees it.
+//! Measures failover time: from SIGKILL of the leader to the next write that a surviving server
+//! acknowledges.
 
 use std::time::{Duration, Instant};
 
@@ -9,20 +10,20 @@ use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Api, Client};
 use serde_json::json;
 
-use crate::bench::figure::{Bar, Figure, milliseconds, percentile};
-use crate::{Cluster, Fault, Outcome, objects};
+use crate::bench::measurement::{Measurement, PerfTarget, milliseconds, percentile};
+use crate::{TestCluster, TestError, TestResult, objects};
 
-/// Longest one attempt at a write may take before another is made.
+/// Timeout of one write attempt before it is retried.
 const ATTEMPT_MAX: Duration = Duration::from_millis(300);
 
-/// Longest the survivors may take altogether.
+/// Overall timeout for the first acknowledged write.
 const ACK_MAX: Duration = Duration::from_secs(30);
 
-/// Kills the leader `kills` times; each time the cluster is whole again before the next.
+/// Kills the leader `kills` times and waits for full recovery after each.
 ///
 /// # Errors
-/// When writes do not come back, or the killed server does not.
-pub async fn measure(cluster: &mut Cluster, kills: usize) -> Outcome<Vec<Figure>> {
+/// Fails if writes do not resume or the killed server does not rejoin.
+pub async fn measure(cluster: &mut TestCluster, kills: usize) -> TestResult<Vec<Measurement>> {
     let mut samples = Vec::new();
     create_target(&cluster.client("s1").await?).await?;
     for trial in 0..kills {
@@ -34,26 +35,31 @@ pub async fn measure(cluster: &mut Cluster, kills: usize) -> Outcome<Vec<Figure>
         samples.push(killed.elapsed());
         cluster.restart(&leader)?;
         cluster.servers_ready().await?;
-        cluster.whole().await?;
+        cluster.all_voters_ready().await?;
     }
-    let figure = |name, percent, bar| {
-        Figure::new(name, milliseconds(percentile(&samples, percent)), "ms", bar)
+    let measurement = |name, percent, target| {
+        Measurement::new(
+            name,
+            milliseconds(percentile(&samples, percent)),
+            "ms",
+            target,
+        )
     };
     Ok(vec![
-        figure(
+        measurement(
             "SIGKILL of the leader to next acked write, p50",
             50,
-            Bar::None,
+            PerfTarget::None,
         ),
-        figure(
+        measurement(
             "SIGKILL of the leader to next acked write, worst",
             100,
-            Bar::AtMost(1_000.0),
+            PerfTarget::AtMost(1_000.0),
         ),
     ])
 }
 
-async fn create_target(client: &Client) -> Outcome<()> {
+async fn create_target(client: &Client) -> TestResult<()> {
     let map: ConfigMap = serde_json::from_value(json!({"metadata": {"name": "failover"}}))?;
     Api::namespaced(client.clone(), objects::NAMESPACE)
         .create(&PostParams::default(), &map)
@@ -61,11 +67,11 @@ async fn create_target(client: &Client) -> Outcome<()> {
     Ok(())
 }
 
-async fn survivors(cluster: &Cluster, leader: &str) -> Outcome<Vec<Api<ConfigMap>>> {
+async fn survivors(cluster: &TestCluster, leader: &str) -> TestResult<Vec<Api<ConfigMap>>> {
     let mut apis = Vec::new();
     for name in cluster.server_names().iter().filter(|name| *name != leader) {
         let api: Api<ConfigMap> = Api::namespaced(cluster.client(name).await?, objects::NAMESPACE);
-        // The connection stands before the clock runs.
+        // Establish the connection before timing starts.
         api.get("failover").await?;
         apis.push(api);
     }
@@ -73,7 +79,7 @@ async fn survivors(cluster: &Cluster, leader: &str) -> Outcome<Vec<Api<ConfigMap
 }
 
 /// Returns at the first write that any survivor acknowledges.
-async fn first_ack(survivors: &[Api<ConfigMap>], trial: usize) -> Outcome<()> {
+async fn first_ack(survivors: &[Api<ConfigMap>], trial: usize) -> TestResult<()> {
     let writers: FuturesUnordered<_> = survivors
         .iter()
         .map(|api| Box::pin(write_until_acked(api, trial)))
@@ -81,8 +87,8 @@ async fn first_ack(survivors: &[Api<ConfigMap>], trial: usize) -> Outcome<()> {
     let mut writers = writers;
     match tokio::time::timeout(ACK_MAX, writers.next()).await {
         Ok(Some(())) => Ok(()),
-        Ok(None) => Err(Fault::new("there is no survivor")),
-        Err(_) => Err(Fault::new(format!(
+        Ok(None) => Err(TestError::new("there is no survivor")),
+        Err(_) => Err(TestError::new(format!(
             "no write was acknowledged for {ACK_MAX:?}"
         ))),
     }
@@ -90,7 +96,7 @@ async fn first_ack(survivors: &[Api<ConfigMap>], trial: usize) -> Outcome<()> {
 
 async fn write_until_acked(api: &Api<ConfigMap>, trial: usize) {
     for attempt in 0_u32.. {
-        // A value of its own each time: a write that changes nothing might be acknowledged cheaply.
+        // Write a new value each time: a no-op write might take a fast path.
         let patch = Patch::Merge(json!({"data": {"value": format!("{trial}.{attempt}")}}));
         let params = PatchParams::default();
         let write = api.patch("failover", &params, &patch);

@@ -1,4 +1,4 @@
-//! Time from the create call to the sight of Running on a watch.
+//! Measures the latency from a task's create request until a watch shows it Running.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -10,37 +10,45 @@ use manifests::kinds::Task;
 use manifests::lifecycle::TaskState;
 use tokio::sync::mpsc;
 
-use crate::bench::figure::{Bar, Figure, milliseconds, percentile};
-use crate::{Cluster, Fault, Outcome, objects, wait};
+use crate::bench::measurement::{Measurement, PerfTarget, milliseconds, percentile};
+use crate::{TestCluster, TestError, TestResult, objects, wait};
 
-/// Pause between creates: a modest rate, at which no task waits for another.
+/// Interval between creates, long enough that tasks do not queue behind each other.
 const PACE: Duration = Duration::from_millis(50);
 
-/// Longest any single task may take.
+/// Timeout for a single task to start.
 const SEEN_MAX: Duration = Duration::from_secs(30);
 
-/// Creates `count` tasks one after another.
+/// Creates `count` tasks sequentially and reports latency percentiles.
 ///
 /// # Errors
-/// When a task is never seen to run.
-pub async fn measure(cluster: &Cluster, count: usize) -> Outcome<Vec<Figure>> {
+/// Fails if a task is not seen running in time.
+pub async fn measure(cluster: &TestCluster, count: usize) -> TestResult<Vec<Measurement>> {
     let client = cluster.client(&cluster.leader().await?).await?;
     let task = |number| objects::task(&format!("single-{number:04}"), "bench", "sleep 1", "1");
     let samples = sample(&client, (0..count).map(task)).await?;
-    let figure = |name, percent, bar| {
-        Figure::new(name, milliseconds(percentile(&samples, percent)), "ms", bar)
+    let measurement = |name, percent, target| {
+        Measurement::new(
+            name,
+            milliseconds(percentile(&samples, percent)),
+            "ms",
+            target,
+        )
     };
     Ok(vec![
-        figure("create to Running, p50", 50, Bar::AtMost(50.0)),
-        figure("create to Running, p99", 99, Bar::None),
+        measurement("create to Running, p50", 50, PerfTarget::AtMost(50.0)),
+        measurement("create to Running, p99", 99, PerfTarget::None),
     ])
 }
 
-/// Creates these tasks one after another. Answers with how long each took to be seen to run.
+/// Creates the tasks sequentially and returns the latency of each.
 ///
 /// # Errors
-/// When a task is never seen to run.
-pub async fn sample(client: &Client, tasks: impl Iterator<Item = Task>) -> Outcome<Vec<Duration>> {
+/// Fails if a task is not seen running in time.
+pub async fn sample(
+    client: &Client,
+    tasks: impl Iterator<Item = Task>,
+) -> TestResult<Vec<Duration>> {
     let mut seen = watch(client).await?;
     let mut created = HashMap::new();
     let mut samples = Vec::new();
@@ -55,21 +63,21 @@ pub async fn sample(client: &Client, tasks: impl Iterator<Item = Task>) -> Outco
     }
     while !created.is_empty() {
         let event = wait::at_most("a task to be seen to run", SEEN_MAX, seen.recv()).await?;
-        let event = event.ok_or_else(|| Fault::new("the watch ended"))?;
+        let event = event.ok_or_else(|| TestError::new("the watch ended"))?;
         samples.extend(settle(&mut created, event));
     }
     Ok(samples)
 }
 
-/// A task was seen to have started, at this instant.
-type Seen = (String, Instant);
+/// A task's name and the time at which the watch showed it started.
+type ObservedStart = (String, Instant);
 
-fn settle(created: &mut HashMap<String, Instant>, (name, at): Seen) -> Option<Duration> {
+fn settle(created: &mut HashMap<String, Instant>, (name, at): ObservedStart) -> Option<Duration> {
     created.remove(&name).map(|start| at.duration_since(start))
 }
 
-/// Names of tasks as a watch first shows them started; ends with the receiver.
-async fn watch(client: &Client) -> Outcome<mpsc::Receiver<Seen>> {
+/// Streams the names of started tasks until the receiver is dropped.
+async fn watch(client: &Client) -> TestResult<mpsc::Receiver<ObservedStart>> {
     let (send, receive) = mpsc::channel(10_000);
     let params = WatchParams::default().timeout(290);
     let mut events = objects::tasks(client).watch(&params, "0").await?.boxed();

@@ -1,39 +1,47 @@
-//! Resident memory of servers and agents that have nothing to do.
+//! Measures the resident memory of idle servers and agents.
 
 use std::time::Duration;
 
-use crate::bench::figure::{Bar, Figure};
-use crate::{Cluster, Outcome, process};
+use crate::bench::measurement::{Measurement, PerfTarget};
+use crate::{TestCluster, TestResult, process};
 
-/// Allocators give back what start-up needed only after a while.
+/// Memory allocators release start-up memory only after a delay.
 pub(super) const SETTLE: Duration = Duration::from_secs(5);
 
-/// The largest server and the largest agent, in MB, before any work was given to them.
+/// Returns the memory of the largest server and agent in MB, before they get any work.
 ///
 /// # Errors
-/// When a process has gone.
-pub async fn idle(cluster: &Cluster) -> Outcome<Vec<Figure>> {
+/// Fails if a process has exited.
+pub async fn idle(cluster: &TestCluster) -> TestResult<Vec<Measurement>> {
     tokio::time::sleep(SETTLE).await;
     let server = |what| largest(cluster, 's', what);
     let agent = |what| largest(cluster, 'a', what);
-    let figure = |name, value, bar| Figure::new(name, value, "MB", bar);
+    let measurement = |name, value, target| Measurement::new(name, value, "MB", target);
     Ok(vec![
-        figure("idle server, resident", server("VmRSS")?, Bar::AtMost(40.0)),
-        figure(
-            "idle server, of which its own (not mapped files)",
-            server("RssAnon")?,
-            Bar::None,
+        measurement(
+            "idle server, resident",
+            server("VmRSS")?,
+            PerfTarget::AtMost(40.0),
         ),
-        figure("idle agent, resident", agent("VmRSS")?, Bar::AtMost(15.0)),
-        figure(
-            "idle agent, of which its own (not mapped files)",
+        measurement(
+            "idle server, anonymous (without mapped files)",
+            server("RssAnon")?,
+            PerfTarget::None,
+        ),
+        measurement(
+            "idle agent, resident",
+            agent("VmRSS")?,
+            PerfTarget::AtMost(15.0),
+        ),
+        measurement(
+            "idle agent, anonymous (without mapped files)",
             agent("RssAnon")?,
-            Bar::None,
+            PerfTarget::None,
         ),
     ])
 }
 
-fn largest(cluster: &Cluster, initial: char, what: &str) -> Outcome<f64> {
+fn largest(cluster: &TestCluster, initial: char, what: &str) -> TestResult<f64> {
     let mut largest = 0;
     for name in cluster.names().filter(|name| name.starts_with(initial)) {
         largest = largest.max(process::memory_kib(cluster.pid(name)?, what)?);

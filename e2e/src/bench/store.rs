@@ -1,72 +1,76 @@
-//! Our store beside etcd: three members each, the same disk, the same wire, the same client.
+//! Benchmark of Stoa's store against etcd: three members each, with the same disk, protocol and
+//! client.
 //!
-//! Only one system runs at a time. In each round etcd is started, measured at every count of clients
-//! and stopped, then our store; the medians over the rounds stand side by side. Each client waits for
-//! its answer before it asks again, so a system is never offered more than it can take.
+//! Only one system runs at a time. Each round starts etcd, measures it at every client count and
+//! stops it, then does the same for Stoa. The table compares the medians over all rounds. Clients
+//! run in a closed loop, so neither system is overloaded.
 
 pub mod cost;
-pub mod facts;
+pub mod environment;
 pub(crate) mod floor;
 mod load;
 pub mod memory;
+mod protocol;
 mod row;
 mod system;
-mod wire;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::Outcome;
-use crate::bench::figure::{Bar, number};
+use crate::TestResult;
+use crate::bench::measurement::{PerfTarget, number};
 use crate::grpc::Consistency;
 
+pub use protocol::StoreProtocol;
 pub(in crate::bench) use row::median;
-pub use row::{Row, Sides};
-pub use system::System;
-pub use wire::Wire;
+pub use row::{ComparisonRow, PerSystem};
+pub use system::StoreSystem;
 
-use load::{Lanes, Load, Shape, Work};
-use system::Running;
+use load::{LoadClients, StoreBenchOp, StoreLoadResult, StoreWorkload};
+use system::RunningSystem;
 
-/// Clients of the puts, as etcd's own benchmark has them, with two between.
+/// Client counts for puts: those of etcd's own benchmark, plus two in between.
 const WRITERS: [usize; 4] = [1, 64, 256, 1_000];
 
-/// Clients of the reads.
+/// Client counts for reads.
 const READERS: [usize; 3] = [1, 64, 1_000];
 
-/// Sizes of a benchmark.
+/// Parameters of the store benchmark.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// How our store is reached.
-    pub wire: Wire,
-    /// Where the data of both systems goes; it is their disk that is measured.
+    /// The protocol used to reach Stoa's store.
+    pub wire: StoreProtocol,
+    /// Data directory of both systems, on the disk under test.
     pub root: PathBuf,
-    /// Alternations between the systems.
+    /// Number of rounds, each of which measures both systems.
     pub rounds: usize,
-    /// How long clients run before anything counts.
+    /// Warm-up time before each measurement.
     pub warm_up: Duration,
-    /// How long is measured.
+    /// Duration of each measurement.
     pub window: Duration,
-    /// Keys of the part about memory.
+    /// Number of keys for the memory measurement.
     pub keys: usize,
-    /// Writes of each floor.
+    /// Number of writes per raw disk measurement.
     pub floor_rounds: usize,
 }
 
-/// Told what has just been measured, since a whole benchmark takes minutes.
-pub type Progress<'a> = &'a mut dyn FnMut(&str);
+/// Progress callback, since a full benchmark takes minutes.
+pub type StoreBenchProgress<'a> = &'a mut dyn FnMut(&str);
 
-/// Puts and linearizable reads at every count of clients.
+/// Measures puts and linearizable reads at every client count.
 ///
 /// # Errors
-/// When a system cannot be started or reached.
-pub async fn compare(options: &Options, progress: Progress<'_>) -> Outcome<Vec<Row>> {
+/// Fails if a system cannot be started or reached.
+pub async fn compare(
+    options: &Options,
+    progress: StoreBenchProgress<'_>,
+) -> TestResult<Vec<ComparisonRow>> {
     let shapes = shapes(options);
-    let mut sides = Sides::<Vec<Vec<Load>>>::default();
+    let mut sides = PerSystem::<Vec<Vec<StoreLoadResult>>>::default();
     for round in 1..=options.rounds {
-        for system in System::BOTH {
+        for system in StoreSystem::BOTH {
             progress(&format!("round {round}, {system}"));
-            let loads = slot(options, system, &shapes, progress).await?;
+            let loads = measure_system(options, system, &shapes, progress).await?;
             sides.of(system).push(loads);
         }
     }
@@ -78,31 +82,32 @@ pub async fn compare(options: &Options, progress: Progress<'_>) -> Outcome<Vec<R
         .collect())
 }
 
-fn shapes(options: &Options) -> Vec<Shape> {
-    let shape = |work, clients| Shape {
+fn shapes(options: &Options) -> Vec<StoreWorkload> {
+    let shape = |work, clients| StoreWorkload {
         work,
         clients,
         warm_up: options.warm_up,
         window: options.window,
     };
-    let puts = WRITERS.map(|clients| shape(Work::Put, clients));
-    let gets = READERS.map(|clients| shape(Work::Get(Consistency::Linearizable), clients));
+    let puts = WRITERS.map(|clients| shape(StoreBenchOp::Put, clients));
+    let gets = READERS.map(|clients| shape(StoreBenchOp::Get(Consistency::Linearizable), clients));
     puts.into_iter().chain(gets).collect()
 }
 
-/// One system from its start to its end.
-async fn slot(
+/// Starts one system, runs all workloads and stops it.
+async fn measure_system(
     options: &Options,
-    system: System,
-    shapes: &[Shape],
-    progress: Progress<'_>,
-) -> Outcome<Vec<Load>> {
-    let folder = options.folder(system)?;
-    let running = Running::start(system, folder.path()).await?;
+    system: StoreSystem,
+    shapes: &[StoreWorkload],
+    progress: StoreBenchProgress<'_>,
+) -> TestResult<Vec<StoreLoadResult>> {
+    let dir = options.dir(system)?;
+    let running = RunningSystem::start(system, dir.path()).await?;
     let mut loads = Vec::new();
     for shape in shapes {
-        let mut lanes = Lanes::connect(&running.doors(options.wire)?, shape.clients).await?;
-        let load = lanes.drive(shape, &running.pids()).await?;
+        let mut clients =
+            LoadClients::connect(&running.endpoints(options.wire)?, shape.clients).await?;
+        let load = clients.drive(shape, &running.pids()).await?;
         progress(&format!("  {shape}: {load}"));
         loads.push(load);
     }
@@ -111,50 +116,53 @@ async fn slot(
 }
 
 impl Options {
-    /// A fresh folder on the disk that is measured, gone when dropped.
-    fn folder(&self, system: System) -> Outcome<tempfile::TempDir> {
+    /// Creates a temporary directory on the disk under test.
+    fn dir(&self, system: StoreSystem) -> TestResult<tempfile::TempDir> {
         let prefix = format!("stoa-bench-{system}-");
         let mut builder = tempfile::Builder::new();
         Ok(builder.prefix(&prefix).tempdir_in(&self.root)?)
     }
 }
 
-/// What was aimed at, as ratios of ours to etcd's.
-fn bars(shape: &Shape) -> (Bar, Bar) {
+/// Returns the throughput and p99 targets, as ratios of Stoa's result to etcd's.
+fn targets(shape: &StoreWorkload) -> (PerfTarget, PerfTarget) {
     match (shape.work, shape.clients) {
-        (Work::Put, 1) => (Bar::AtLeast(2.0), Bar::None),
-        (Work::Put, 1_000) => (Bar::AtLeast(3.0), Bar::AtMost(0.5)),
-        (Work::Put, _) => (Bar::None, Bar::None),
-        (Work::Get(_), _) => (Bar::AtLeast(3.0), Bar::None),
+        (StoreBenchOp::Put, 1) => (PerfTarget::AtLeast(2.0), PerfTarget::None),
+        (StoreBenchOp::Put, 1_000) => (PerfTarget::AtLeast(3.0), PerfTarget::AtMost(0.5)),
+        (StoreBenchOp::Put, _) => (PerfTarget::None, PerfTarget::None),
+        (StoreBenchOp::Get(_), _) => (PerfTarget::AtLeast(3.0), PerfTarget::None),
     }
 }
 
-fn rows(shape: &Shape, rounds: &Sides<Vec<&Load>>) -> Vec<Row> {
-    let (rate, p99) = bars(shape);
-    let row = |what: &str, unit, bar, of: &dyn Fn(&Load) -> f64| {
+fn rows(shape: &StoreWorkload, rounds: &PerSystem<Vec<&StoreLoadResult>>) -> Vec<ComparisonRow> {
+    let (rate, p99) = targets(shape);
+    let row = |what: &str, unit, target, of: &dyn Fn(&StoreLoadResult) -> f64| {
         let values = rounds.map(|loads| row::median(loads.iter().map(|load| of(load)).collect()));
-        Row::new(format!("{shape}: {what}"), unit, values, bar)
+        ComparisonRow::new(format!("{shape}: {what}"), unit, values, target)
     };
     let mut rows = vec![
-        row("throughput", "/s", rate, &Load::rate),
-        row("p50", "ms", Bar::None, &|load| load.milliseconds(50)),
+        row("throughput", "/s", rate, &StoreLoadResult::rate),
+        row("p50", "ms", PerfTarget::None, &|load| load.milliseconds(50)),
         row("p99", "ms", p99, &|load| load.milliseconds(99)),
-        row("processor time of the servers", "µs/op", Bar::None, &|l| {
-            l.server_us()
-        }),
-        row("processor time of the client", "µs/op", Bar::None, &|l| {
+        row(
+            "CPU time of the servers",
+            "µs/op",
+            PerfTarget::None,
+            &|l| l.server_us(),
+        ),
+        row("CPU time of the client", "µs/op", PerfTarget::None, &|l| {
             l.client_us()
         }),
         row(
             "largest member, resident",
             "MB",
-            Bar::None,
-            &Load::resident_mb,
+            PerfTarget::None,
+            &StoreLoadResult::resident_mb,
         ),
     ];
     let failed = rounds.map(|loads| number(loads.iter().map(|load| load.errors).sum()));
     if failed.etcd + failed.stoa > 0.0 {
-        rows.push(Row::failed(format!("{shape}: ERRORS"), failed));
+        rows.push(ComparisonRow::failed(format!("{shape}: ERRORS"), failed));
     }
     rows
 }

@@ -1,69 +1,72 @@
-//! What processes use: processor time and memory, from `/proc`.
+//! Reads the CPU time and memory use of processes from `/proc`.
 
 use std::fs;
 use std::time::Duration;
 
-use crate::bench::figure::number;
-use crate::{Fault, Outcome, process};
+use crate::bench::measurement::number;
+use crate::{TestError, TestResult, process};
 
-/// Linux counts the processor time of processes in hundredths of a second, whatever its own clock.
+/// `/proc` reports CPU time in units of 10 ms (`USER_HZ`), whatever the kernel's tick rate.
 const TICK: Duration = Duration::from_millis(10);
 
-/// What was used meanwhile.
+/// Resource usage over an interval.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Usage {
-    /// Processor time of all members together.
+pub(super) struct ProcessUsage {
+    /// Total CPU time of all members.
     pub(super) servers: Duration,
-    /// Processor time of this process.
+    /// CPU time of this process.
     pub(super) client: Duration,
     /// Memory of the largest member at the end.
     pub(super) resident_mb: f64,
 }
 
-impl Usage {
-    /// Microseconds of the servers and of the client for each of so many.
+impl ProcessUsage {
+    /// Formats the CPU time of servers and client per operation, in microseconds.
     pub(super) fn each(&self, count: usize) -> String {
         let us = |time: Duration| time.as_secs_f64() * 1e6 / number(count.max(1));
         let (servers, client) = (us(self.servers), us(self.client));
-        format!("processor time of each: servers {servers:.2} us, client {client:.2} us")
+        format!("CPU time per operation: servers {servers:.2} us, client {client:.2} us")
     }
 }
 
-/// Processor time so far.
+/// Cumulative CPU time.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Times {
+pub(super) struct CpuTimes {
     servers: Duration,
     client: Duration,
 }
 
-/// The times of the members and of this process.
-pub(super) fn times(servers: &[u32]) -> Outcome<Times> {
-    Ok(Times {
-        servers: servers.iter().map(|pid| time(*pid)).sum::<Outcome<_>>()?,
+/// Returns the CPU time of the servers and of this process.
+pub(super) fn times(servers: &[u32]) -> TestResult<CpuTimes> {
+    Ok(CpuTimes {
+        servers: servers
+            .iter()
+            .map(|pid| time(*pid))
+            .sum::<TestResult<_>>()?,
         client: time(std::process::id())?,
     })
 }
 
-/// What was used since then, and what is resident now.
-pub(super) fn since(before: &Times, servers: &[u32]) -> Outcome<Usage> {
+/// Returns the CPU time used since `before`, and the current resident memory.
+pub(super) fn since(before: &CpuTimes, servers: &[u32]) -> TestResult<ProcessUsage> {
     let now = times(servers)?;
-    Ok(Usage {
+    Ok(ProcessUsage {
         servers: now.servers.saturating_sub(before.servers),
         client: now.client.saturating_sub(before.client),
         resident_mb: largest(&memory_mb(servers, "VmRSS")?),
     })
 }
 
-/// Processor time a process has used, in user mode and in the kernel.
-fn time(pid: u32) -> Outcome<Duration> {
+/// Returns a process's user plus system CPU time.
+fn time(pid: u32) -> TestResult<Duration> {
     let text = fs::read_to_string(format!("/proc/{pid}/stat"))?;
     let ticks = ticks(&text);
     ticks
         .map(|ticks| TICK * ticks)
-        .ok_or_else(|| Fault::new(format!("/proc/{pid}/stat is not as proc(5) says")))
+        .ok_or_else(|| TestError::new(format!("cannot parse /proc/{pid}/stat")))
 }
 
-/// Fields 14 and 15; the second one is a name in brackets, which may hold anything.
+/// Sums fields 14 and 15 (utime, stime). Field 2 is in parentheses and may contain any character.
 fn ticks(stat: &str) -> Option<u32> {
     let (_, rest) = stat.rsplit_once(')')?;
     let mut fields = rest.split_whitespace().skip(11);
@@ -72,8 +75,8 @@ fn ticks(stat: &str) -> Option<u32> {
     Some(user + system)
 }
 
-/// A figure of `/proc/PID/status` for each process.
-pub(super) fn memory_mb(pids: &[u32], name: &str) -> Outcome<Vec<f64>> {
+/// Returns one field of `/proc/PID/status` for each process, in MB.
+pub(super) fn memory_mb(pids: &[u32], name: &str) -> TestResult<Vec<f64>> {
     let one = |pid: &u32| {
         let kib = process::memory_kib(*pid, name)?;
         Ok(number(usize::try_from(kib)?) * 1_024.0 / 1_000_000.0)
@@ -81,7 +84,7 @@ pub(super) fn memory_mb(pids: &[u32], name: &str) -> Outcome<Vec<f64>> {
     pids.iter().map(one).collect()
 }
 
-/// The largest; zero of none.
+/// Returns the maximum, or zero if there are no values.
 pub(super) fn largest(values: &[f64]) -> f64 {
     values.iter().copied().fold(0.0, f64::max)
 }

@@ -1,5 +1,6 @@
-//! Leaders die while the allocator is in the middle of something: a gang, a preemption, a reservation that clears its
-//! agent, a drain. Each must come to its end, and the tasks' own journal must show nothing doubled or over-committed.
+//! Kills the leader during multi-step allocator operations: gang scheduling, preemption, a
+//! reservation that drains its agent, and a drain. Each must complete, and the tasks' journal must
+//! show no duplicate run and no overcommit.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,49 +14,50 @@ use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
 
 use super::{HEAL_MAX, journal, lines};
-use crate::{Cluster, Outcome, Plan, fault, objects, wait};
+use crate::{ClusterConfig, TestCluster, TestResult, error, objects, wait};
 
 const AGENTS: usize = 4;
 
-/// Of each agent.
+/// CPUs per agent.
 const CPUS: u32 = 4;
 
-/// Services of one cpu. They leave one agent's worth of room, scattered: nothing large fits without a preemption.
+/// Number of one-CPU services. They leave one agent's worth of fragmented capacity, so a large task
+/// needs preemption.
 const SERVICES: usize = 12;
 
-/// The leader is killed at most so long after a request. A stopped task takes 200 ms to end.
+/// Maximum delay between a request and the leader kill. A task takes 200 ms to stop.
 const KILL_MS_MAX: u64 = 300;
 
-/// The run in progress.
-struct Contention {
-    cluster: Cluster,
+/// State of a running contention test.
+struct ContentionTest {
+    cluster: TestCluster,
     random: StdRng,
     journal: PathBuf,
-    /// Tasks that must have run once, to their end.
+    /// Tasks that must run to completion exactly once.
     jobs: Vec<String>,
 }
 
-/// Runs so many rounds of four killed leaders each. Answers with the number of runs in the journal.
+/// Runs `rounds` rounds of four leader kills each. Returns the number of runs in the journal.
 ///
 /// # Errors
-/// When something did not come to its end, ran twice, or took room that was not there.
-pub async fn run(rounds: usize, seed: u64) -> Outcome<usize> {
-    let plan = Plan::new(3, AGENTS).resources(&format!("cpus={CPUS};mem=8Gi;disk=8Gi"));
-    let cluster = Cluster::start(plan).await?;
-    let mut run = Contention {
+/// Fails if an operation does not complete, a task runs twice, or an agent is overcommitted.
+pub async fn run(rounds: usize, seed: u64) -> TestResult<usize> {
+    let plan = ClusterConfig::new(3, AGENTS).resources(&format!("cpus={CPUS};mem=8Gi;disk=8Gi"));
+    let cluster = TestCluster::start(plan).await?;
+    let mut run = ContentionTest {
         journal: cluster.root().join("journal.txt"),
         random: StdRng::seed_from_u64(seed),
         cluster,
         jobs: Vec::new(),
     };
-    run.begin().await?;
+    run.set_up().await?;
     for round in 0..rounds {
         run.gang(round).await?;
         run.preemption(round).await?;
         run.reservation().await?;
         run.drain().await?;
     }
-    let runs = journal::judge(&lines(&run.journal), CPUS, &run.jobs)?;
+    let runs = journal::check(&lines(&run.journal), CPUS, &run.jobs)?;
     run.cluster.finish();
     Ok(runs)
 }
@@ -64,8 +66,8 @@ fn object(kind: &str, name: &str, spec: &Value) -> Value {
     json!({"apiVersion": "stoa.dev/v1", "kind": kind, "metadata": {"name": name}, "spec": spec})
 }
 
-impl Contention {
-    async fn begin(&mut self) -> Outcome<()> {
+impl ContentionTest {
+    async fn set_up(&mut self) -> TestResult<()> {
         let mut all = vec![
             object(
                 "ResourcePool",
@@ -82,7 +84,8 @@ impl Contention {
         self.services_run().await
     }
 
-    /// A task that writes its start and its end into the journal, and takes a moment to stop.
+    /// Returns the spec of a task that logs its start and end to the journal and takes 200 ms to
+    /// stop.
     fn spec(&self, cpus: u32, seconds: &str) -> Value {
         let say = |word: &str| {
             let journal = self.journal.display();
@@ -98,7 +101,7 @@ impl Contention {
         })
     }
 
-    /// A short task that goes before the services.
+    /// Returns the spec of a short task with a higher priority than the services.
     fn job(&mut self, name: String, cpus: u32) -> Value {
         self.jobs.push(name);
         let mut spec = self.spec(cpus, "0.3");
@@ -106,13 +109,13 @@ impl Contention {
         spec
     }
 
-    async fn apply(&self, objects: &[Value]) -> Outcome<()> {
+    async fn apply(&self, objects: &[Value]) -> TestResult<()> {
         let list = json!({"apiVersion": "v1", "kind": "List", "items": objects}).to_string();
         let applied = self.cluster.stoa_with(&["apply", "-f", "-"], &list).await?;
         applied.ok().map(drop)
     }
 
-    async fn gang(&mut self, round: usize) -> Outcome<()> {
+    async fn gang(&mut self, round: usize) -> TestResult<()> {
         let name = format!("gang-{round}");
         let member =
             |n| json!({"name": format!("m{n}"), "spec": self.job(format!("{name}-m{n}"), 2)});
@@ -123,7 +126,7 @@ impl Contention {
         self.jobs_finish().await
     }
 
-    async fn preemption(&mut self, round: usize) -> Outcome<()> {
+    async fn preemption(&mut self, round: usize) -> TestResult<()> {
         let names = (0..2).map(|n| format!("urgent-{round}-{n}"));
         let task = |name: String| object("Task", &name, &self.job(name.clone(), CPUS));
         let tasks: Vec<Value> = names.map(task).collect();
@@ -132,7 +135,7 @@ impl Contention {
         self.jobs_finish().await
     }
 
-    async fn reservation(&mut self) -> Outcome<()> {
+    async fn reservation(&mut self) -> TestResult<()> {
         let spec = json!({
             "pool": "held", "count": 1, "exclusive": true, "drain": true, "resources": {"cpus": "2"},
         });
@@ -142,22 +145,23 @@ impl Contention {
         let bound = wait::until("the reservation to be Bound", HEAL_MAX, async || {
             let status = api.get("held").await?.status.unwrap_or_default();
             let is_bound = status.phase.as_deref() == Some("Bound") && status.agents.len() == 1;
-            fault::ensure(is_bound, || format!("{status:?}"))?;
+            error::ensure(is_bound, || format!("{status:?}"))?;
             Ok(status.agents.concat())
         });
-        self.services_run_beside(&bound.await?).await?;
+        self.services_run_elsewhere(&bound.await?).await?;
         let deleted = self.cluster.stoa(&["delete", "reservation/held"]).await?;
         deleted.ok().map(drop)
     }
 
-    async fn drain(&mut self) -> Outcome<()> {
+    async fn drain(&mut self) -> TestResult<()> {
         let tasks = objects::list_tasks(&self.client().await?).await?;
         let service = format!("service-{}", self.random.random_range(0..SERVICES));
         let chosen = tasks
             .iter()
             .find(|task| task.metadata.name == Some(service.clone()));
         let agent = chosen.and_then(|task| task.spec.agent.clone());
-        let agent = agent.ok_or_else(|| fault::Fault::new(format!("{service} has no agent")))?;
+        let agent =
+            agent.ok_or_else(|| error::TestError::new(format!("{service} has no agent")))?;
         let order = ["patch", "agent", &agent, "-p", r#"{"spec": {"drain": {}}}"#];
         self.cluster.stoa(&order).await?.ok()?;
         let api: Api<Agent> = Api::all(self.kill_the_leader("a drain").await?);
@@ -166,10 +170,10 @@ impl Contention {
             let is_drained = conditions
                 .iter()
                 .any(|c| c.kind == DRAINED && c.status == "True");
-            fault::ensure(is_drained, || format!("{conditions:?}"))
+            error::ensure(is_drained, || format!("{conditions:?}"))
         })
         .await?;
-        self.services_run_beside(&agent).await?;
+        self.services_run_elsewhere(&agent).await?;
         self.cluster
             .stoa(&["uncordon", &agent])
             .await?
@@ -177,8 +181,8 @@ impl Contention {
             .map(drop)
     }
 
-    /// Answers with a client, once the killed server is back.
-    async fn kill_the_leader(&mut self, during: &str) -> Outcome<Client> {
+    /// Kills and restarts the leader, and returns a client once it is back.
+    async fn kill_the_leader(&mut self, during: &str) -> TestResult<Client> {
         let pause_ms = self.random.random_range(0..KILL_MS_MAX);
         let moment = tokio::time::sleep(Duration::from_millis(pause_ms));
         let (leader, ()) = tokio::join!(self.cluster.leader(), moment);
@@ -190,11 +194,11 @@ impl Contention {
         self.client().await
     }
 
-    async fn client(&self) -> Outcome<Client> {
+    async fn client(&self) -> TestResult<Client> {
         self.cluster.client(&self.cluster.leader().await?).await
     }
 
-    async fn jobs_finish(&self) -> Outcome<()> {
+    async fn jobs_finish(&self) -> TestResult<()> {
         let client = self.client().await?;
         for job in &self.jobs {
             objects::reaches(&client, job, TaskState::Finished, HEAL_MAX).await?;
@@ -202,12 +206,12 @@ impl Contention {
         self.services_run().await
     }
 
-    async fn services_run(&self) -> Outcome<()> {
-        self.services_run_beside("").await
+    async fn services_run(&self) -> TestResult<()> {
+        self.services_run_elsewhere("").await
     }
 
-    /// Waits until every service runs, and none on this agent.
-    async fn services_run_beside(&self, agent: &str) -> Outcome<()> {
+    /// Waits until all services are running on agents other than this one.
+    async fn services_run_elsewhere(&self, agent: &str) -> TestResult<()> {
         let client = self.client().await?;
         wait::until("all services to run", HEAL_MAX, async || {
             let runs = |task: &&Task| {
@@ -216,7 +220,7 @@ impl Contention {
             };
             let tasks = objects::list_tasks(&client).await?;
             let running = tasks.iter().filter(runs).count();
-            fault::ensure(running == SERVICES, || format!("{running} do"))
+            error::ensure(running == SERVICES, || format!("{running} do"))
         })
         .await
     }

@@ -1,21 +1,23 @@
-//! Judges the journal that tasks keep: `start`, `stop` (on request) or `end`, then task, agent and cpus.
+//! Checks the journal that tasks write. Each line is `start`, `stop` (on SIGTERM) or `end`,
+//! followed by task, agent and CPUs.
 //!
-//! All tasks append to one file, so its order is the order in which things happened. The judge asks no server.
+//! All tasks append to one file, so it gives the true order of events. The check does not rely on
+//! any server.
 
 use std::collections::BTreeMap;
 
-use crate::{Fault, Outcome, fault};
+use crate::{TestError, TestResult, error};
 
-/// Checks that no task ran twice at a time, no agent ran more than `cpus`, and each of `jobs` ran once and to its end.
-/// Answers with the number of runs.
-pub(super) fn judge(lines: &[String], cpus: u32, jobs: &[String]) -> Outcome<usize> {
+/// Checks that no task ran twice concurrently, no agent used more than `cpus`, and each of `jobs`
+/// ran to completion once. Returns the number of runs.
+pub(super) fn check(lines: &[String], cpus: u32, jobs: &[String]) -> TestResult<usize> {
     let mut running: BTreeMap<&str, (&str, u32)> = BTreeMap::new();
     let mut stories: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (number, line) in (1..).zip(lines) {
         let wrong =
-            |what: &str| Fault::new(format!("line {number} of the journal, `{line}`: {what}"));
+            |what: &str| TestError::new(format!("line {number} of the journal, `{line}`: {what}"));
         let [word, task, agent, size] = line.split(' ').collect::<Vec<_>>()[..] else {
-            return Err(wrong("it cannot be read"));
+            return Err(wrong("malformed line"));
         };
         stories.entry(task).or_default().push(word);
         if word != "start" {
@@ -27,12 +29,12 @@ pub(super) fn judge(lines: &[String], cpus: u32, jobs: &[String]) -> Outcome<usi
         }
         let here = running.values().filter(|(on, _)| *on == agent);
         if here.map(|(_, size)| size).sum::<u32>() > cpus {
-            return Err(wrong("the agent runs more than it has"));
+            return Err(wrong("the agent is overcommitted"));
         }
     }
     for job in jobs {
         let story = stories.get(job.as_str()).cloned().unwrap_or_default();
-        fault::ensure(story == ["start", "end"], || format!("{job}: {story:?}"))?;
+        error::ensure(story == ["start", "end"], || format!("{job}: {story:?}"))?;
     }
     let words = stories.values().flatten();
     Ok(words.filter(|word| **word == "start").count())
@@ -47,12 +49,12 @@ mod tests {
         for (journal, expected) in [
             ("start s a1 1,stop s a1 1,start j a1 2,end j a1 2", "2"),
             ("start s a1 1,start s a2 1", "runs twice"),
-            ("start s a1 1,start j a1 2", "more than it has"),
+            ("start s a1 1,start j a1 2", "is overcommitted"),
             ("start s a1 1", "j: []"),
             ("start j a1 2,stop j a1 2", r#"j: ["start", "stop"]"#),
         ] {
             let lines: Vec<String> = journal.split(',').map(str::to_owned).collect();
-            let verdict = judge(&lines, 2, &["j".to_owned()]);
+            let verdict = check(&lines, 2, &["j".to_owned()]);
             let verdict = verdict.map_or_else(|fault| fault.to_string(), |runs| runs.to_string());
             assert!(verdict.ends_with(expected), "{journal}: {verdict}");
         }

@@ -1,277 +1,282 @@
-//! What is judged: who called what, when, and what he was told. Filled by whoever drives the store.
+//! The checker's input: each call's client, times and response, and each watch's events. The test
+//! driver records it.
 
 use std::sync::Arc;
 
-/// A key, opaque.
-pub type Key = Arc<[u8]>;
+/// An opaque key.
+pub type HistoryKey = Arc<[u8]>;
 
-/// A value, opaque. Every attempt to write should write one that nobody else writes.
-pub type Value = Arc<[u8]>;
+/// An opaque value. Each write request should use a unique one.
+pub type HistoryValue = Arc<[u8]>;
 
-/// A point in the store's history. Every changed object takes the next one.
-pub type Revision = u64;
+/// A store revision. Each change to a key takes the next one.
+pub type HistoryRevision = u64;
 
-/// A point in time, from one monotonic clock that all clients share.
+/// A timestamp from a monotonic clock that all clients share.
 pub type Nanos = u64;
 
-/// A client, which observes with its own eyes only.
+/// Identifies a client. Session guarantees apply per client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Client(pub u32);
+pub struct ClientId(pub u32);
 
-/// One life of a replica. A replica that restarts may show an older state at first than it did
-/// before: give it another number then, or hold it to its word with the same one.
+/// One incarnation of a replica. After a restart, a replica may briefly serve older state: use a
+/// new number to allow that, or the same number to forbid it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Replica(pub u32);
+pub struct ReplicaIncarnation(pub u32);
 
-/// What a retry has in common with the first attempt.
+/// Identifies a request across its retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u128);
 
 /// What is stored under a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Item {
+pub struct HistoryItem {
     /// The bytes.
-    pub value: Value,
+    pub value: HistoryValue,
     /// Revision of the put that created the key.
-    pub create_revision: Revision,
+    pub create_revision: HistoryRevision,
     /// Revision of the last put that changed the value.
-    pub mod_revision: Revision,
+    pub mod_revision: HistoryRevision,
     /// Number of changes since creation, 1 for a fresh key.
     pub version: u64,
 }
 
 /// A condition of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Guard {
+pub enum HistoryGuard {
     /// The key exists.
-    Exists(Key),
+    Exists(HistoryKey),
     /// The key does not exist.
-    Absent(Key),
+    Absent(HistoryKey),
     /// The key exists and was last changed at this revision.
     RevisionIs {
         /// The guarded key.
-        key: Key,
+        key: HistoryKey,
         /// Its expected `mod_revision`.
-        revision: Revision,
+        revision: HistoryRevision,
     },
 }
 
 /// One operation of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Op {
-    /// Stores the value; identical bytes change nothing.
+pub enum HistoryOp {
+    /// Stores the value. Writing identical bytes is a no-op.
     Put {
         /// The key.
-        key: Key,
+        key: HistoryKey,
         /// Its new value.
-        value: Value,
+        value: HistoryValue,
     },
-    /// Removes the key; an absent one changes nothing.
+    /// Removes the key. Deleting an absent key is a no-op.
     Delete {
         /// The key.
-        key: Key,
+        key: HistoryKey,
     },
 }
 
-/// The only write: all operations in order if all guards hold, else nothing.
+/// A transaction, the only kind of write: applies all operations in order if all guards hold, and
+/// otherwise none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Txn {
+pub struct HistoryTxn {
     /// Checked in order.
-    pub guards: Vec<Guard>,
-    /// Applied in order. Without any, the transaction only asks, and its retry asks anew.
-    pub ops: Vec<Op>,
+    pub guards: Vec<HistoryGuard>,
+    /// Applied in order. A transaction without operations only evaluates its guards, and a retry
+    /// evaluates them again.
+    pub ops: Vec<HistoryOp>,
 }
 
-/// What a transaction came to.
+/// The result of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
-    /// Everything took effect.
+pub enum HistoryOutcome {
+    /// All operations took effect.
     Applied {
         /// The store's revision afterwards.
-        revision: Revision,
-        /// Of each operation: of its change, of the value left unchanged, or 0 for the deletion of
-        /// an absent key.
-        revisions: Vec<Revision>,
+        revision: HistoryRevision,
+        /// For each operation: the revision of its change, the revision of the unchanged value, or
+        /// 0 for a delete of an absent key.
+        revisions: Vec<HistoryRevision>,
     },
     /// Nothing took effect.
     Refused {
         /// Index of the first guard that did not hold.
         guard: usize,
-        /// The store's revision then.
-        revision: Revision,
+        /// The store's revision when the guard failed.
+        revision: HistoryRevision,
     },
 }
 
-impl Outcome {
-    /// The store's revision this was decided at.
-    pub fn revision(&self) -> Revision {
+impl HistoryOutcome {
+    /// Returns the store revision at which the transaction was decided.
+    pub fn revision(&self) -> HistoryRevision {
         match self {
             Self::Applied { revision, .. } | Self::Refused { revision, .. } => *revision,
         }
     }
 }
 
-/// What the client knows of its call.
+/// What the client knows about the result of its call.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer<T> {
-    /// It was told.
+pub enum CallResult<T> {
+    /// The client received a response.
     Known(T),
-    /// It did not happen and will not.
+    /// The call did not take effect and never will.
     Failed,
-    /// It happened at any time after the call began, or may yet, or never: a timeout, a lost
-    /// connection, a crash of the client.
+    /// The call may take effect at any time after it started, or never: after a timeout, a lost
+    /// connection or a client crash.
     Unknown,
 }
 
-/// How fresh a read wants to be.
+/// The consistency level of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mode {
-    /// At least as fresh as everything anybody knew before it began.
+pub enum ReadConsistency {
+    /// At least as new as any revision that a client saw before the read started.
     Linearizable,
     /// As of exactly this revision. A replica that cannot serve it fails the read.
-    Exact(Revision),
-    /// Whatever the replica has, but a state that was, and none older than it showed this client.
+    Exact(HistoryRevision),
+    /// The replica's local state. It must be a state that existed, and no older than what the
+    /// replica showed this client before.
     Stale,
 }
 
-/// What a read reads.
+/// The keys that a read selects.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Select {
+pub enum KeySelection {
     /// These keys, in this order.
-    Keys(Vec<Key>),
-    /// Every key that starts so, in the order of the keys.
-    Prefix(Key),
+    Keys(Vec<HistoryKey>),
+    /// All keys with this prefix, in key order.
+    Prefix(HistoryKey),
 }
 
-/// The present items of one state of the store, and its revision.
+/// Items of the store at one revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Snapshot {
+pub struct HistorySnapshot {
     /// The state's revision.
-    pub revision: Revision,
-    /// Keys that exist, with their items; in the order asked for.
-    pub items: Vec<(Key, Item)>,
+    pub revision: HistoryRevision,
+    /// The keys that exist, with their items, in the requested order.
+    pub items: Vec<(HistoryKey, HistoryItem)>,
 }
 
-/// One call and its answer.
+/// A request and its result.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Deed {
+pub enum CallOperation {
     /// A transaction.
     Txn {
         /// Shared by all attempts of the same request.
         request: RequestId,
         /// The same in every attempt.
-        txn: Txn,
-        /// What this attempt was told.
-        answer: Answer<Outcome>,
+        txn: HistoryTxn,
+        /// The result of this attempt.
+        response: CallResult<HistoryOutcome>,
     },
     /// A read.
     Read {
-        /// How fresh.
-        mode: Mode,
-        /// Of what.
-        select: Select,
-        /// What was seen.
-        answer: Answer<Snapshot>,
+        /// The consistency level.
+        mode: ReadConsistency,
+        /// The selected keys.
+        select: KeySelection,
+        /// The result of the read.
+        response: CallResult<HistorySnapshot>,
     },
 }
 
 /// One call of one client to one replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Call {
-    /// Who called.
-    pub client: Client,
-    /// The caller's own count.
+pub struct RecordedCall {
+    /// The calling client.
+    pub client: ClientId,
+    /// The client's sequence number for the call.
     pub number: u32,
-    /// Whom.
-    pub replica: Replica,
-    /// Taken before the call was sent.
-    pub began: Nanos,
-    /// Taken after the answer arrived; none when nobody waited for it.
+    /// The replica that was called.
+    pub replica: ReplicaIncarnation,
+    /// Time just before the request was sent.
+    pub started_at: Nanos,
+    /// Time just after the response arrived, or `None` if the client stopped waiting.
     pub ended: Option<Nanos>,
-    /// What was called, and answered.
-    pub deed: Deed,
+    /// The request and its result.
+    pub operation: CallOperation,
 }
 
-/// One change as a watcher was told of it.
+/// A change as delivered to a watcher.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Event {
-    /// Taken after it arrived.
+pub struct RecordedEvent {
+    /// Time just after the event arrived.
     pub at: Nanos,
     /// The change's revision.
-    pub revision: Revision,
+    pub revision: HistoryRevision,
     /// The key that changed.
-    pub key: Key,
-    /// The value after, none when deleted.
-    pub new: Option<Value>,
-    /// The value before, none when created.
-    pub old: Option<Value>,
+    pub key: HistoryKey,
+    /// The new value, or `None` for a delete.
+    pub new: Option<HistoryValue>,
+    /// The previous value, or `None` for a create.
+    pub old: Option<HistoryValue>,
 }
 
-/// What a watcher was told.
+/// A message delivered on a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Note {
-    /// Something changed.
-    Event(Event),
-    /// Everything up to this revision has been told.
-    Progress(Revision),
+pub enum WatchNotification {
+    /// A key changed.
+    Event(RecordedEvent),
+    /// All events up to this revision have been delivered.
+    Progress(HistoryRevision),
 }
 
-/// Why a part of a watch told no more.
+/// Why a watch segment ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
-    /// The client left, the connection broke, or the run was over.
-    Cut,
-    /// The history before this revision is gone; the watcher lists again and goes on from there.
+pub enum SegmentEnd {
+    /// The client disconnected, the connection broke, or the test ended.
+    Disconnected,
+    /// The requested history was compacted. The watcher relists and resumes from the list's
+    /// revision.
     Compacted {
-        /// The oldest revision after which changes are known.
-        oldest: Revision,
+        /// Changes after this revision are still available.
+        oldest: HistoryRevision,
     },
 }
 
-/// A watch on one replica.
+/// The segment of a watch that one stream to one replica served.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Part {
-    /// Which replica.
-    pub replica: Replica,
-    /// Changes after this revision were asked for.
-    pub after: Revision,
-    /// What was told, in the order of arrival.
-    pub notes: Vec<Note>,
+pub struct WatchSegment {
+    /// The replica that served it.
+    pub replica: ReplicaIncarnation,
+    /// The watch requested changes after this revision.
+    pub after: HistoryRevision,
+    /// The delivered messages, in order of arrival.
+    pub notes: Vec<WatchNotification>,
     /// How it ended.
-    pub end: End,
+    pub end: SegmentEnd,
 }
 
-/// A watch, resumed from what was seen last as often as it broke.
+/// A watch that resumes from its last seen revision after each disconnect.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Watch {
-    /// Who watches.
-    pub client: Client,
-    /// The watcher's own count.
+pub struct RecordedWatch {
+    /// The watching client.
+    pub client: ClientId,
+    /// The client's sequence number for the watch.
     pub number: u32,
-    /// Only keys that start so; empty for all.
-    pub prefix: Key,
-    /// In the order they were opened.
-    pub parts: Vec<Part>,
+    /// The key prefix; empty for all keys.
+    pub prefix: HistoryKey,
+    /// The segments, in the order they were opened.
+    pub parts: Vec<WatchSegment>,
 }
 
-/// The end of the story, taken when everything has healed and nothing is under way any more.
+/// The final state, recorded after all faults are healed and no request is in flight.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Final {
-    /// The whole store, in the order of the keys, from a linearizable read.
-    pub snapshot: Snapshot,
-    /// Every change from the base to the snapshot, as somebody was told who watched all along.
-    pub log: Vec<Event>,
+pub struct FinalState {
+    /// The whole store in key order, from a linearizable read.
+    pub snapshot: HistorySnapshot,
+    /// Every change from the base to the snapshot, from a watch that ran throughout the test.
+    pub log: Vec<RecordedEvent>,
 }
 
-/// Everything that was observed.
+/// Everything that the clients observed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct History {
-    /// The whole store before the first call; empty at revision 0 unless filled beforehand.
-    pub base: Snapshot,
-    /// In any order.
-    pub calls: Vec<Call>,
-    /// In any order.
-    pub watches: Vec<Watch>,
-    /// The end.
-    pub end: Final,
+pub struct RecordedHistory {
+    /// The whole store before the first call. Empty at revision 0 unless it was pre-filled.
+    pub base: HistorySnapshot,
+    /// All calls, in any order.
+    pub calls: Vec<RecordedCall>,
+    /// All watches, in any order.
+    pub watches: Vec<RecordedWatch>,
+    /// The final state.
+    pub end: FinalState,
 }

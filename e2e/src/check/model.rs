@@ -1,105 +1,110 @@
-//! The judge's own idea of the store: a sorted map, and the rules of a transaction.
+//! The checker's reference model of the store: a sorted map and the transaction semantics.
 
 use std::collections::BTreeMap;
 
-use crate::check::history::{Guard, Item, Key, Op, Revision, Select, Snapshot, Txn, Value};
+use crate::check::history::{
+    HistoryGuard, HistoryItem, HistoryKey, HistoryOp, HistoryRevision, HistorySnapshot, HistoryTxn,
+    HistoryValue, KeySelection,
+};
 
-/// One object changed, once.
+/// One change to one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Change {
-    pub(super) revision: Revision,
-    pub(super) key: Key,
-    pub(super) new: Option<Item>,
-    pub(super) old: Option<Item>,
+pub(super) struct ModelChange {
+    pub(super) revision: HistoryRevision,
+    pub(super) key: HistoryKey,
+    pub(super) new: Option<HistoryItem>,
+    pub(super) old: Option<HistoryItem>,
 }
 
-impl Change {
-    pub(super) fn value(&self) -> Option<&Value> {
+impl ModelChange {
+    pub(super) fn value(&self) -> Option<&HistoryValue> {
         self.new.as_ref().map(|item| &item.value)
     }
 }
 
-/// What a transaction would do.
+/// The effect that a transaction would have.
 #[derive(Debug)]
-pub(super) enum Decision {
+pub(super) enum ModelDecision {
     Refused {
         guard: usize,
     },
     Applied {
-        revisions: Vec<Revision>,
-        changes: Vec<Change>,
+        revisions: Vec<HistoryRevision>,
+        changes: Vec<ModelChange>,
     },
 }
 
 /// The store at one revision.
 #[derive(Debug)]
-pub(super) struct Model {
-    pub(super) revision: Revision,
-    items: BTreeMap<Key, Item>,
+pub(super) struct StoreModel {
+    pub(super) revision: HistoryRevision,
+    items: BTreeMap<HistoryKey, HistoryItem>,
 }
 
-impl Model {
-    pub(super) fn new(base: &Snapshot) -> Self {
+impl StoreModel {
+    pub(super) fn new(base: &HistorySnapshot) -> Self {
         Self {
             revision: base.revision,
             items: base.items.iter().cloned().collect(),
         }
     }
 
-    /// Index of the first guard that does not hold.
-    pub(super) fn failed_guard(&self, txn: &Txn) -> Option<usize> {
+    /// Returns the index of the first guard that fails.
+    pub(super) fn failed_guard(&self, txn: &HistoryTxn) -> Option<usize> {
         txn.guards.iter().position(|guard| !self.holds(guard))
     }
 
-    /// What the transaction would do in this state. The state stays.
-    pub(super) fn decide(&self, txn: &Txn) -> Decision {
+    /// Evaluates the transaction without changing the state.
+    pub(super) fn decide(&self, txn: &HistoryTxn) -> ModelDecision {
         if let Some(guard) = self.failed_guard(txn) {
-            return Decision::Refused { guard };
+            return ModelDecision::Refused { guard };
         }
-        let mut draft = Draft {
+        let mut draft = TxnInProgress {
             model: self,
             touched: BTreeMap::new(),
             changes: Vec::new(),
         };
         let revisions = txn.ops.iter().map(|op| draft.apply(op)).collect();
-        Decision::Applied {
+        ModelDecision::Applied {
             revisions,
             changes: draft.changes,
         }
     }
 
-    /// The next change, whatever made it.
-    pub(super) fn change(&self, key: &Key, value: Option<&Value>) -> Change {
+    /// Builds the change that sets `key` to `value` at the next revision.
+    pub(super) fn change(&self, key: &HistoryKey, value: Option<&HistoryValue>) -> ModelChange {
         change(self.revision + 1, key, value, self.items.get(key))
     }
 
-    pub(super) fn step(&mut self, change: &Change) {
+    pub(super) fn step(&mut self, change: &ModelChange) {
         self.revision = change.revision;
         match &change.new {
-            Some(item) => self.items.insert(Key::clone(&change.key), item.clone()),
+            Some(item) => self
+                .items
+                .insert(HistoryKey::clone(&change.key), item.clone()),
             None => self.items.remove(&change.key),
         };
     }
 
-    pub(super) fn select(&self, select: &Select) -> Vec<(&Key, &Item)> {
+    pub(super) fn select(&self, select: &KeySelection) -> Vec<(&HistoryKey, &HistoryItem)> {
         match select {
-            Select::Keys(keys) => keys
+            KeySelection::Keys(keys) => keys
                 .iter()
                 .filter_map(|key| self.items.get_key_value(key))
                 .collect(),
-            Select::Prefix(prefix) => self
+            KeySelection::Prefix(prefix) => self
                 .items
-                .range(Key::clone(prefix)..)
+                .range(HistoryKey::clone(prefix)..)
                 .take_while(|(key, _)| key.starts_with(prefix))
                 .collect(),
         }
     }
 
-    fn holds(&self, guard: &Guard) -> bool {
+    fn holds(&self, guard: &HistoryGuard) -> bool {
         match guard {
-            Guard::Exists(key) => self.items.contains_key(key),
-            Guard::Absent(key) => !self.items.contains_key(key),
-            Guard::RevisionIs { key, revision } => self
+            HistoryGuard::Exists(key) => self.items.contains_key(key),
+            HistoryGuard::Absent(key) => !self.items.contains_key(key),
+            HistoryGuard::RevisionIs { key, revision } => self
                 .items
                 .get(key)
                 .is_some_and(|item| item.mod_revision == *revision),
@@ -107,18 +112,18 @@ impl Model {
     }
 }
 
-/// A transaction half done: later operations see the earlier ones.
-struct Draft<'m> {
-    model: &'m Model,
-    touched: BTreeMap<&'m Key, Option<Item>>,
-    changes: Vec<Change>,
+/// A transaction in progress, in which later operations see earlier ones.
+struct TxnInProgress<'m> {
+    model: &'m StoreModel,
+    touched: BTreeMap<&'m HistoryKey, Option<HistoryItem>>,
+    changes: Vec<ModelChange>,
 }
 
-impl<'m> Draft<'m> {
-    fn apply<'t: 'm>(&mut self, op: &'t Op) -> Revision {
+impl<'m> TxnInProgress<'m> {
+    fn apply<'t: 'm>(&mut self, op: &'t HistoryOp) -> HistoryRevision {
         let (key, value) = match op {
-            Op::Put { key, value } => (key, Some(value)),
-            Op::Delete { key } => (key, None),
+            HistoryOp::Put { key, value } => (key, Some(value)),
+            HistoryOp::Delete { key } => (key, None),
         };
         let old = match self.touched.get(key) {
             Some(item) => item.as_ref(),
@@ -135,16 +140,21 @@ impl<'m> Draft<'m> {
     }
 }
 
-fn change(revision: Revision, key: &Key, value: Option<&Value>, old: Option<&Item>) -> Change {
-    let item = |value: &Value| Item {
-        value: Value::clone(value),
+fn change(
+    revision: HistoryRevision,
+    key: &HistoryKey,
+    value: Option<&HistoryValue>,
+    old: Option<&HistoryItem>,
+) -> ModelChange {
+    let item = |value: &HistoryValue| HistoryItem {
+        value: HistoryValue::clone(value),
         create_revision: old.map_or(revision, |item| item.create_revision),
         mod_revision: revision,
         version: old.map_or(1, |item| item.version + 1),
     };
-    Change {
+    ModelChange {
         revision,
-        key: Key::clone(key),
+        key: HistoryKey::clone(key),
         new: value.map(item),
         old: old.cloned(),
     }

@@ -1,63 +1,63 @@
-//! Tells the story again: the true sequence of changes, one request after the other, through the model.
+//! Replays the reconstructed change log on the model, request by request.
 //!
-//! Every request that was told its revision has its place, and is tried there. What no such request
-//! explains is the work of one whose outcome is unknown, or of nobody.
+//! An acknowledged request is tried at the revision in its response. A change that no acknowledged
+//! request explains must come from a request of unknown outcome; otherwise it is a violation.
 
-use crate::check::claims::{Claims, Index, Writers};
-use crate::check::floor::{Floor, is_exact, told};
-use crate::check::history::{History, Op, Revision};
-use crate::check::model::{Change, Decision, Model};
-use crate::check::requests::{Request, Verdict};
-use crate::check::truth::{Stands, Truth};
-use crate::check::violation::{SequenceFault, Violation, Violations};
+use crate::check::attribution::{DeleteMatching, RequestIndex, WriterIndex};
+use crate::check::change_log::{LoggedChange, ObservedLog};
+use crate::check::history::{HistoryOp, HistoryRevision, RecordedHistory};
+use crate::check::model::{ModelChange, ModelDecision, StoreModel};
+use crate::check::real_time::{RevisionWatermark, is_exact, response_revision};
+use crate::check::requests::{RequestOutcome, TxnRequest};
+use crate::check::violation::{ChangeLogViolation, Violation, Violations};
 
-mod blame;
-mod sight;
+mod diagnosis;
+mod reads;
 
-use blame::Reason;
-use sight::Sights;
+use diagnosis::PlacementFailure;
+use reads::PendingReadChecks;
 
-/// Between which revisions a request took effect; equal if it changed nothing.
+/// The store's revision before and after a request. They are equal for a no-op.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Place {
-    pub(super) before: Revision,
-    pub(super) after: Revision,
+pub(super) struct RevisionSpan {
+    pub(super) before: HistoryRevision,
+    pub(super) after: HistoryRevision,
 }
 
-/// The story, told.
+/// The result of the replay.
 #[derive(Debug)]
-pub(super) struct Replayed {
-    /// Every change from the base on.
-    pub(super) changes: Vec<Change>,
-    /// Of each request, if it took effect where it should.
-    pub(super) places: Vec<Option<Place>>,
-    /// False if it broke off at a change nobody knows.
+pub(super) struct ReplayResult {
+    /// Every change since the base.
+    pub(super) changes: Vec<ModelChange>,
+    /// For each request, where it took effect, if that could be determined.
+    pub(super) places: Vec<Option<RevisionSpan>>,
+    /// False if the replay stopped at a revision that no client observed.
     pub(super) complete: bool,
 }
 
-/// Replays the history and judges all contents: of transactions, reads, and the final state.
+/// Replays the history and checks the contents of transactions, reads and the final state.
 pub(super) fn replay<'h>(
-    history: &'h History,
-    requests: &[Request<'h>],
-    floor: &Floor<'h>,
+    history: &'h RecordedHistory,
+    requests: &[TxnRequest<'h>],
+    floor: &RevisionWatermark<'h>,
     violations: &mut Violations,
-) -> Replayed {
-    let replay = Replay {
+) -> ReplayResult {
+    let replay = Replayer {
         last: history.end.snapshot.revision,
-        borders: borders(history),
+        boundaries: boundaries(history),
         deleted: deleted(requests),
-        truth: Truth::of(history, requests),
-        model: Model::new(&history.base),
-        sights: Sights::of(history, requests),
+        truth: ObservedLog::of(history, requests),
+        model: StoreModel::new(&history.base),
+        observations: PendingReadChecks::of(history, requests),
         queue: queue(requests),
         waiting: Vec::new(),
-        mover: None,
+        next_step: None,
         unlikely: None,
         writers: None,
-        claims: Claims::default(),
+        claims: DeleteMatching::default(),
         spent: vec![false; requests.len()],
-        movers: Vec::new(),
-        told: Replayed {
+        authors: Vec::new(),
+        result: ReplayResult {
             changes: Vec::new(),
             places: vec![None; requests.len()],
             complete: true,
@@ -69,31 +69,31 @@ pub(super) fn replay<'h>(
     replay.run(history)
 }
 
-/// An acknowledged request that has not found its place yet.
+/// An acknowledged request that has not been placed in the log yet.
 #[derive(Debug)]
-struct Waiting {
-    request: Index,
-    /// Least revision it can have been applied at.
-    earliest: Revision,
-    /// The revision it was told.
-    revision: Revision,
-    /// Why it did not fit where it was tried first.
-    reason: Option<Reason>,
-    /// Its change stands where it should not have: it cannot pass for one without changes any more.
-    is_convicted: bool,
+struct UnplacedRequest {
+    request: RequestIndex,
+    /// The lowest revision at which it can have been applied.
+    earliest: HistoryRevision,
+    /// The revision in its response.
+    revision: HistoryRevision,
+    /// Why it did not fit at the first revision tried.
+    reason: Option<PlacementFailure>,
+    /// One of its changes was found in the wrong place, so it can no longer count as a no-op.
+    is_misplaced: bool,
 }
 
-/// Latest first, so that the next is the last.
-fn queue(requests: &[Request<'_>]) -> Vec<Waiting> {
+/// Returns the acknowledged requests, latest first, so that `pop` yields the next.
+fn queue(requests: &[TxnRequest<'_>]) -> Vec<UnplacedRequest> {
     let mut queue: Vec<_> = (requests.iter().enumerate())
         .filter_map(|(request, known)| {
             let (earliest, revision) = known.earliest()?;
-            Some(Waiting {
+            Some(UnplacedRequest {
                 request,
                 earliest,
                 revision,
                 reason: None,
-                is_convicted: false,
+                is_misplaced: false,
             })
         })
         .collect();
@@ -101,20 +101,20 @@ fn queue(requests: &[Request<'_>]) -> Vec<Waiting> {
     queue
 }
 
-fn borders(history: &History) -> Vec<Revision> {
+fn boundaries(history: &RecordedHistory) -> Vec<HistoryRevision> {
     let calls = history.calls.iter().filter(|call| !is_exact(call));
-    let mut borders: Vec<_> = calls.filter_map(told).collect();
-    borders.sort_unstable();
-    borders.dedup();
-    borders
+    let mut boundaries: Vec<_> = calls.filter_map(response_revision).collect();
+    boundaries.sort_unstable();
+    boundaries.dedup();
+    boundaries
 }
 
-fn deleted(requests: &[Request<'_>]) -> Vec<Revision> {
+fn deleted(requests: &[TxnRequest<'_>]) -> Vec<HistoryRevision> {
     let mut deleted = Vec::new();
     for request in requests {
-        if let Verdict::Applied { revisions, .. } = request.verdict {
-            let told = request.txn.ops.iter().zip(revisions);
-            let deletions = told.filter(|(op, _)| matches!(op, Op::Delete { .. }));
+        if let RequestOutcome::Applied { revisions, .. } = request.verdict {
+            let reported = request.txn.ops.iter().zip(revisions);
+            let deletions = reported.filter(|(op, _)| matches!(op, HistoryOp::Delete { .. }));
             deleted.extend(deletions.map(|(_, revision)| *revision));
         }
     }
@@ -122,110 +122,111 @@ fn deleted(requests: &[Request<'_>]) -> Vec<Revision> {
     deleted
 }
 
-/// A request and the changes it makes next.
-type Move = (Index, Vec<Change>);
+/// A request and the changes that it would make next.
+type ReplayStep = (RequestIndex, Vec<ModelChange>);
 
-struct Replay<'r, 'h> {
-    last: Revision,
-    requests: &'r [Request<'h>],
-    floor: &'r Floor<'h>,
-    /// Revisions between transactions, as far as anybody saw them, ascending.
-    borders: Vec<Revision>,
-    /// Revisions of deletions that somebody was told to have made, ascending.
-    deleted: Vec<Revision>,
-    truth: Truth<'h>,
-    model: Model,
-    sights: Sights<'h>,
-    queue: Vec<Waiting>,
-    waiting: Vec<Waiting>,
-    /// The request that explains the next changes, found while the waiting ones were tried.
-    mover: Option<Move>,
-    /// One that explains them too, at the price of another promise.
-    unlikely: Option<Move>,
-    /// Made when the first change needs it.
-    writers: Option<Writers>,
-    claims: Claims,
-    /// Requests that have made their changes, or were blamed once.
+struct Replayer<'r, 'h> {
+    last: HistoryRevision,
+    requests: &'r [TxnRequest<'h>],
+    floor: &'r RevisionWatermark<'h>,
+    /// Observed transaction boundaries, ascending.
+    boundaries: Vec<HistoryRevision>,
+    /// Revisions of acknowledged deletes, ascending.
+    deleted: Vec<HistoryRevision>,
+    truth: ObservedLog<'h>,
+    model: StoreModel,
+    observations: PendingReadChecks<'h>,
+    queue: Vec<UnplacedRequest>,
+    waiting: Vec<UnplacedRequest>,
+    /// The request that explains the next changes, found while trying the unplaced requests.
+    next_step: Option<ReplayStep>,
+    /// A fallback that also explains them, but would violate another guarantee.
+    unlikely: Option<ReplayStep>,
+    /// Built on first use.
+    writers: Option<WriterIndex>,
+    claims: DeleteMatching,
+    /// For each request, whether it has been applied or already reported.
     spent: Vec<bool>,
-    /// Of each change the request it is known to be of.
-    movers: Vec<Option<Index>>,
-    told: Replayed,
+    /// For each change, the request that made it, if known.
+    authors: Vec<Option<RequestIndex>>,
+    result: ReplayResult,
     violations: &'r mut Violations,
 }
 
-impl<'h> Replay<'_, 'h> {
-    fn run(mut self, history: &'h History) -> Replayed {
+impl<'h> Replayer<'_, 'h> {
+    fn run(mut self, history: &'h RecordedHistory) -> ReplayResult {
         self.visit(true);
         while self.model.revision < self.last {
-            if !self.go_on() {
+            if !self.step() {
                 let revision = self.model.revision + 1;
                 self.violations
-                    .add(Violation::Sequence(SequenceFault::Gap { revision }));
-                self.told.complete = false;
-                return self.told;
+                    .add(Violation::Sequence(ChangeLogViolation::Gap { revision }));
+                self.result.complete = false;
+                return self.result;
             }
         }
         self.finish(history);
-        self.told
+        self.result
     }
 
-    /// Makes the next changes. False if nobody knows them.
-    fn go_on(&mut self) -> bool {
-        let Some(stands) = self.truth.at(self.model.revision + 1) else {
+    /// Applies the next changes. Returns false if no client observed them.
+    fn step(&mut self) -> bool {
+        let Some(observed) = self.truth.at(self.model.revision + 1) else {
             return false;
         };
-        if let Some(next) = self.mover.take() {
-            self.go(next);
+        if let Some(next) = self.next_step.take() {
+            self.apply_step(next);
             return true;
         }
-        let (likely, unlikely) = self.unknown_moves(stands);
+        let (likely, unlikely) = self.unknown_steps(observed);
         if let Some(next) = self.put_among(&likely) {
-            self.go(next);
+            self.apply_step(next);
         } else if let Some(changes) = self.deletions_among(likely) {
             self.advance(changes, None);
         } else if let Some(next) = self.unlikely.take().or_else(|| self.put_among(&unlikely)) {
             self.waiting.retain(|waiting| waiting.request != next.0);
-            self.go(next);
+            self.apply_step(next);
         } else {
-            let change = self.model.change(stands.key, stands.value);
+            let change = self.model.change(observed.key, observed.value);
             self.blame(&change);
             self.advance(vec![change], None);
         }
         true
     }
 
-    fn go(&mut self, (request, changes): Move) {
+    fn apply_step(&mut self, (request, changes): ReplayStep) {
         self.place(request, &changes);
         self.advance(changes, Some(request));
     }
 
-    fn place(&mut self, request: Index, changes: &[Change]) {
+    fn place(&mut self, request: RequestIndex, changes: &[ModelChange]) {
         let before = self.model.revision;
         let after = before + changes.len() as u64;
-        self.told.places[request] = Some(Place { before, after });
+        self.result.places[request] = Some(RevisionSpan { before, after });
         self.spent[request] = true;
     }
 
-    fn advance(&mut self, changes: Vec<Change>, mover: Option<Index>) {
+    fn advance(&mut self, changes: Vec<ModelChange>, mover: Option<RequestIndex>) {
         let last = changes.len().saturating_sub(1);
         for (number, change) in changes.into_iter().enumerate() {
             self.model.step(&change);
-            self.told.changes.push(change);
-            self.movers.push(mover);
+            self.result.changes.push(change);
+            self.authors.push(mover);
             self.visit(number == last);
         }
     }
 
-    /// At every revision; a boundary is one between transactions.
+    /// Runs at every revision. `is_boundary` is true between transactions.
     fn visit(&mut self, is_boundary: bool) {
-        self.sights.visit(&self.model, is_boundary, self.violations);
+        self.observations
+            .visit(&self.model, is_boundary, self.violations);
         if !is_boundary {
             return;
         }
-        self.sights.decide(
+        self.observations.decide(
             &self.model,
             self.requests,
-            &mut self.told.places,
+            &mut self.result.places,
             self.violations,
         );
         let now = self.model.revision;
@@ -234,10 +235,10 @@ impl<'h> Replay<'_, 'h> {
         }
         self.unlikely = None;
         let mut tried = std::mem::take(&mut self.waiting);
-        // Of two that put the same value, the later one found it there.
-        tried.sort_by_key(|waiting| self.requests[waiting.request].began);
+        // If two requests put the same value, the later one was a no-op.
+        tried.sort_by_key(|waiting| self.requests[waiting.request].started_at);
         for mut waiting in tried {
-            if !waiting.is_convicted && self.settles(&mut waiting) {
+            if !waiting.is_misplaced && self.try_place(&mut waiting) {
                 continue;
             }
             if waiting.revision <= now {
@@ -248,34 +249,35 @@ impl<'h> Replay<'_, 'h> {
         }
     }
 
-    /// Tries an acknowledged request here; true if it is done or is the next to move.
-    fn settles(&mut self, waiting: &mut Waiting) -> bool {
+    /// Tries an acknowledged request at this revision. Returns true if it is placed or chosen as
+    /// the next step.
+    fn try_place(&mut self, waiting: &mut UnplacedRequest) -> bool {
         let request = &self.requests[waiting.request];
-        let Verdict::Applied {
+        let RequestOutcome::Applied {
             revision,
-            revisions: told,
+            revisions: reported,
         } = request.verdict
         else {
             return true;
         };
         let reason = match self.model.decide(request.txn) {
-            Decision::Refused { guard } => Reason::Guard {
+            ModelDecision::Refused { guard } => PlacementFailure::Guard {
                 guard,
                 at: self.model.revision,
             },
-            Decision::Applied { revisions, changes } => {
+            ModelDecision::Applied { revisions, changes } => {
                 let after = self.model.revision + changes.len() as u64;
-                if after != revision || revisions != told {
-                    Reason::Told {
+                if after != revision || revisions != reported {
+                    PlacementFailure::WrongRevisions {
                         expected: revisions,
                     }
                 } else if changes.is_empty() {
                     self.place(waiting.request, &changes);
                     return true;
-                } else if self.mover.is_none() && self.stand(&changes) {
-                    return self.elect((waiting.request, changes));
+                } else if self.next_step.is_none() && self.match_log(&changes) {
+                    return self.choose_step((waiting.request, changes));
                 } else {
-                    Reason::content(&self.truth, &changes)
+                    PlacementFailure::content(&self.truth, &changes)
                 }
             }
         };
@@ -283,39 +285,42 @@ impl<'h> Replay<'_, 'h> {
         false
     }
 
-    /// True if this is the next to move. One that would break another promise by it is kept in mind
-    /// only: it may have found there what somebody else had put.
-    fn elect(&mut self, next: Move) -> bool {
+    /// Returns true if the step is chosen as the next. A step that would violate another guarantee
+    /// is only kept as a fallback: it may have been a no-op after another request's put.
+    fn choose_step(&mut self, next: ReplayStep) -> bool {
         let is_likely = self.is_likely(&next);
         if is_likely {
-            self.mover = Some(next);
+            self.next_step = Some(next);
         } else {
             self.unlikely = Some(next);
         }
         is_likely
     }
 
-    fn stand(&self, changes: &[Change]) -> bool {
+    fn match_log(&self, changes: &[ModelChange]) -> bool {
         changes.iter().all(|change| self.truth.agrees(change))
     }
 
-    fn writers(&mut self) -> &Writers {
+    fn writers(&mut self) -> &WriterIndex {
         let requests = self.requests;
-        self.writers.get_or_insert_with(|| Writers::of(requests))
+        self.writers
+            .get_or_insert_with(|| WriterIndex::of(requests))
     }
 
-    /// Known by a value it puts. Of two that put the same value, the later one found it there.
-    fn put_among(&self, moves: &[Move]) -> Option<Move> {
-        let puts = |changes: &[Change]| changes.iter().any(|change| change.new.is_some());
+    /// Picks the step that is identified by a put. If two put the same value, the later one was a
+    /// no-op.
+    fn put_among(&self, moves: &[ReplayStep]) -> Option<ReplayStep> {
+        let puts = |changes: &[ModelChange]| changes.iter().any(|change| change.new.is_some());
         moves
             .iter()
             .filter(|(_, changes)| puts(changes))
-            .min_by_key(|(request, _)| self.requests[*request].began)
+            .min_by_key(|(request, _)| self.requests[*request].started_at)
             .cloned()
     }
 
-    /// The next changes, if they are deletions, by a request that is not needed to explain others.
-    fn deletions_among(&mut self, mut moves: Vec<Move>) -> Option<Vec<Change>> {
+    /// Returns the next changes if they are deletes and can be matched to a request that explains
+    /// no other change.
+    fn deletions_among(&mut self, mut moves: Vec<ReplayStep>) -> Option<Vec<ModelChange>> {
         let longest = moves.iter().map(|(_, changes)| changes.len()).max()?;
         moves.retain(|(_, changes)| changes.len() == longest);
         let claimants = moves.iter().map(|(request, _)| *request).collect();
@@ -323,13 +328,13 @@ impl<'h> Replay<'_, 'h> {
         self.claims.claim(claimants).then_some(changes)
     }
 
-    /// Requests of unknown outcome that would make exactly the next changes: those that can have, and
-    /// those that would break another promise by it.
-    fn unknown_moves(&mut self, stands: Stands<'h>) -> (Vec<Move>, Vec<Move>) {
+    /// Returns the requests of unknown outcome that would make exactly the next changes, split into
+    /// plausible ones and those that would violate another guarantee.
+    fn unknown_steps(&mut self, observed: LoggedChange<'h>) -> (Vec<ReplayStep>, Vec<ReplayStep>) {
         let writers = self.writers();
-        let indices: Vec<Index> = match stands.value {
-            Some(value) => writers.put(stands.key, value).collect(),
-            None => writers.delete(stands.key).to_vec(),
+        let indices: Vec<RequestIndex> = match observed.value {
+            Some(value) => writers.put(observed.key, value).collect(),
+            None => writers.delete(observed.key).to_vec(),
         };
         indices
             .into_iter()
@@ -337,32 +342,38 @@ impl<'h> Replay<'_, 'h> {
             .partition(|next| self.is_likely(next) && !self.takes_deletion(next))
     }
 
-    /// It would need a deletion that another request was told to have made.
-    fn takes_deletion(&self, (_, changes): &Move) -> bool {
+    /// Returns true if the step includes a delete that was acknowledged to another request.
+    fn takes_deletion(&self, (_, changes): &ReplayStep) -> bool {
         let revisions = changes.iter().map(|change| &change.revision);
         let mut deleted = revisions.filter(|revision| self.deleted.binary_search(revision).is_ok());
         deleted.next().is_some()
     }
 
-    /// It had begun before anybody saw the changes, and nobody saw only some of them.
-    fn is_likely(&self, (request, changes): &Move) -> bool {
+    /// Returns true if the request started before any client saw its changes, and no client saw
+    /// only some of them.
+    fn is_likely(&self, (request, changes): &ReplayStep) -> bool {
         let before = self.model.revision;
         let after = before + changes.len() as u64;
-        let seen = self.borders.partition_point(|border| *border <= before);
-        let is_whole = self.borders.get(seen).is_none_or(|border| *border >= after);
-        is_whole && self.floor.before(self.requests[*request].began) <= before
+        let seen = self.boundaries.partition_point(|border| *border <= before);
+        let is_whole = self
+            .boundaries
+            .get(seen)
+            .is_none_or(|border| *border >= after);
+        is_whole && self.floor.before(self.requests[*request].started_at) <= before
     }
 
-    fn would_move(&self, index: Index) -> Option<Move> {
+    fn would_move(&self, index: RequestIndex) -> Option<ReplayStep> {
         let request = &self.requests[index];
-        if self.spent[index] || request.verdict != Verdict::Unknown {
+        if self.spent[index] || request.verdict != RequestOutcome::Unknown {
             return None;
         }
         match self.model.decide(request.txn) {
-            Decision::Applied { changes, .. } if !changes.is_empty() && self.stand(&changes) => {
+            ModelDecision::Applied { changes, .. }
+                if !changes.is_empty() && self.match_log(&changes) =>
+            {
                 Some((index, changes))
             }
-            Decision::Applied { .. } | Decision::Refused { .. } => None,
+            ModelDecision::Applied { .. } | ModelDecision::Refused { .. } => None,
         }
     }
 }

@@ -1,18 +1,21 @@
-//! Transactions by their request: all attempts of one are one decision of the store.
+//! Groups transaction attempts by request ID. The store decides each request once.
 
-use crate::check::history::{Answer, Call, Deed, Nanos, Outcome, RequestId, Revision, Txn};
-use crate::check::violation::{Name, Violation, Violations, WriteFault};
+use crate::check::history::{
+    CallOperation, CallResult, HistoryOutcome, HistoryRevision, HistoryTxn, Nanos, RecordedCall,
+    RequestId,
+};
+use crate::check::violation::{CallLabel, Violation, Violations, WriteViolation};
 
-/// What is known of a request from all its attempts.
+/// The outcome of a request, combined from all its attempts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict<'h> {
+pub(super) enum RequestOutcome<'h> {
     Applied {
-        revision: Revision,
-        revisions: &'h [Revision],
+        revision: HistoryRevision,
+        revisions: &'h [HistoryRevision],
     },
     Refused {
         guard: usize,
-        revision: Revision,
+        revision: HistoryRevision,
     },
     Failed,
     Unknown,
@@ -20,20 +23,21 @@ pub(super) enum Verdict<'h> {
 
 /// All attempts of one request.
 #[derive(Debug)]
-pub(super) struct Request<'h> {
-    pub(super) txn: &'h Txn,
-    /// The attempt that was told, else the first.
-    pub(super) call: &'h Call,
-    /// When the first attempt began: nothing of it can have happened before.
-    pub(super) began: Nanos,
-    pub(super) verdict: Verdict<'h>,
+pub(super) struct TxnRequest<'h> {
+    pub(super) txn: &'h HistoryTxn,
+    /// The attempt that got a response, or else the first.
+    pub(super) call: &'h RecordedCall,
+    /// Start of the first attempt. The request cannot have taken effect earlier.
+    pub(super) started_at: Nanos,
+    pub(super) verdict: RequestOutcome<'h>,
 }
 
-impl Request<'_> {
-    /// The least revision it can have been applied at, if it was told to be: op revisions that end in
-    /// the store's own are of its changes, or of values it left unchanged, which only replay can say.
-    pub(super) fn earliest(&self) -> Option<(Revision, Revision)> {
-        let Verdict::Applied {
+impl TxnRequest<'_> {
+    /// For an applied request, returns the lowest revision at which it can have started, and its
+    /// final revision. Trailing operation revisions may be its own changes or unchanged values;
+    /// only the replay can distinguish them.
+    pub(super) fn earliest(&self) -> Option<(HistoryRevision, HistoryRevision)> {
+        let RequestOutcome::Applied {
             revision,
             revisions,
         } = self.verdict
@@ -44,8 +48,8 @@ impl Request<'_> {
         sorted.sort_unstable();
         sorted.dedup();
         let mut start = revision;
-        for told in sorted.into_iter().rev() {
-            if told == 0 || told != start {
+        for reported in sorted.into_iter().rev() {
+            if reported == 0 || reported != start {
                 break;
             }
             start -= 1;
@@ -54,92 +58,98 @@ impl Request<'_> {
     }
 }
 
-struct Attempt<'h> {
+struct TxnAttempt<'h> {
     id: RequestId,
-    call: &'h Call,
-    txn: &'h Txn,
-    answer: &'h Answer<Outcome>,
+    call: &'h RecordedCall,
+    txn: &'h HistoryTxn,
+    response: &'h CallResult<HistoryOutcome>,
 }
 
-impl Attempt<'_> {
-    /// A transaction without operations is decided anew each time: it is its own request.
+impl TxnAttempt<'_> {
+    /// Returns true for attempts of one request. A transaction without operations is evaluated on
+    /// every attempt, so each counts as its own request.
     fn continues(&self, other: &Self) -> bool {
         self.id == other.id && !self.txn.ops.is_empty()
     }
 }
 
-/// Every request of the history, in no particular order.
-pub(super) fn group<'h>(calls: &'h [Call], violations: &mut Violations) -> Vec<Request<'h>> {
+/// Returns all requests of the history, in no particular order.
+pub(super) fn group<'h>(
+    calls: &'h [RecordedCall],
+    violations: &mut Violations,
+) -> Vec<TxnRequest<'h>> {
     let mut attempts: Vec<_> = calls.iter().filter_map(attempt).collect();
-    attempts.sort_by_key(|attempt| (attempt.id, attempt.call.began));
+    attempts.sort_by_key(|attempt| (attempt.id, attempt.call.started_at));
     attempts
-        .chunk_by(Attempt::continues)
+        .chunk_by(TxnAttempt::continues)
         .map(|attempts| join(attempts, violations))
         .collect()
 }
 
-fn attempt(call: &Call) -> Option<Attempt<'_>> {
-    match &call.deed {
-        Deed::Txn {
+fn attempt(call: &RecordedCall) -> Option<TxnAttempt<'_>> {
+    match &call.operation {
+        CallOperation::Txn {
             request: id,
             txn,
-            answer,
-        } => Some(Attempt {
+            response,
+        } => Some(TxnAttempt {
             id: *id,
             call,
             txn,
-            answer,
+            response,
         }),
-        Deed::Read { .. } => None,
+        CallOperation::Read { .. } => None,
     }
 }
 
-fn join<'h>(attempts: &[Attempt<'h>], violations: &mut Violations) -> Request<'h> {
+fn join<'h>(attempts: &[TxnAttempt<'h>], violations: &mut Violations) -> TxnRequest<'h> {
     let first = &attempts[0];
-    let mut known = attempts.iter().filter_map(|attempt| match attempt.answer {
-        Answer::Known(outcome) => Some((attempt.call, outcome)),
-        Answer::Failed | Answer::Unknown => None,
-    });
-    let told = known.next();
-    if let Some((call, outcome)) = told
+    let mut known = attempts
+        .iter()
+        .filter_map(|attempt| match attempt.response {
+            CallResult::Known(outcome) => Some((attempt.call, outcome)),
+            CallResult::Failed | CallResult::Unknown => None,
+        });
+    let reported = known.next();
+    if let Some((call, outcome)) = reported
         && let Some((other, _)) = known.find(|(_, other)| *other != outcome)
     {
-        let fault = WriteFault::AnsweredOtherwise {
-            before: Name::of(call),
+        let fault = WriteViolation::InconsistentRetry {
+            before: CallLabel::of(call),
         };
-        violations.add(Violation::Write(Name::of(other), fault));
+        violations.add(Violation::Write(CallLabel::of(other), fault));
     }
-    Request {
+    TxnRequest {
         txn: first.txn,
-        call: told.map_or(first.call, |(call, _)| call),
-        began: first.call.began,
-        verdict: told.map_or_else(|| untold(attempts), |(_, outcome)| verdict(outcome)),
+        call: reported.map_or(first.call, |(call, _)| call),
+        started_at: first.call.started_at,
+        verdict: reported.map_or_else(|| unacknowledged(attempts), |(_, outcome)| verdict(outcome)),
     }
 }
 
-fn verdict(outcome: &Outcome) -> Verdict<'_> {
+fn verdict(outcome: &HistoryOutcome) -> RequestOutcome<'_> {
     match outcome {
-        Outcome::Applied {
+        HistoryOutcome::Applied {
             revision,
             revisions,
-        } => Verdict::Applied {
+        } => RequestOutcome::Applied {
             revision: *revision,
             revisions,
         },
-        Outcome::Refused { guard, revision } => Verdict::Refused {
+        HistoryOutcome::Refused { guard, revision } => RequestOutcome::Refused {
             guard: *guard,
             revision: *revision,
         },
     }
 }
 
-fn untold<'h>(attempts: &[Attempt<'h>]) -> Verdict<'h> {
+fn unacknowledged<'h>(attempts: &[TxnAttempt<'h>]) -> RequestOutcome<'h> {
     if attempts
         .iter()
-        .all(|attempt| *attempt.answer == Answer::Failed)
+        .all(|attempt| *attempt.response == CallResult::Failed)
     {
-        Verdict::Failed
+        RequestOutcome::Failed
     } else {
-        Verdict::Unknown
+        RequestOutcome::Unknown
     }
 }

@@ -1,19 +1,22 @@
-//! Good histories of many seeds are accepted; each way to be wrong is found, and named.
+//! Tests the checker: it accepts valid histories from many seeds, and detects and names each kind
+//! of violation.
 
-mod dice;
 mod mutate;
+mod rng;
 mod simulate;
 mod store;
 
 use super::history::*;
-use super::violation::{ReadFault, SequenceFault, TimeFault, WatchFault, WriteFault};
-use super::{Summary, Violation, judge};
-use simulate::{Plan, Run, simulate};
-use store::Bug;
+use super::violation::{
+    ChangeLogViolation, ReadViolation, RealTimeViolation, WatchViolation, WriteViolation,
+};
+use super::{HistorySummary, Violation, verify};
+use simulate::{HistorySimConfig, SimulatedHistory, simulate};
+use store::InjectedStoreBug;
 
 const SEEDS: u64 = 400;
 
-fn told(violations: &[Violation]) -> String {
+fn describe(violations: &[Violation]) -> String {
     violations
         .iter()
         .map(|violation| format!("\n  {violation}"))
@@ -22,11 +25,11 @@ fn told(violations: &[Violation]) -> String {
 
 #[test]
 fn good_histories_are_accepted() {
-    let mut total = Summary::default();
+    let mut total = HistorySummary::default();
     for seed in 0..SEEDS {
-        let run = simulate(Plan::small(seed, Bug::None));
-        let summary = judge(&run.history)
-            .unwrap_or_else(|violations| panic!("seed {seed}:{}", told(&violations)));
+        let run = simulate(HistorySimConfig::small(seed, InjectedStoreBug::None));
+        let summary = verify(&run.history)
+            .unwrap_or_else(|violations| panic!("seed {seed}:{}", describe(&violations)));
         total.applied += summary.applied;
         total.refused += summary.refused;
         total.found += summary.found;
@@ -35,7 +38,7 @@ fn good_histories_are_accepted() {
         total.events += summary.events;
         total.changes += summary.changes;
     }
-    // Every kind of thing was there to be judged.
+    // The histories exercised every kind of observation.
     let seeds = usize::try_from(SEEDS).unwrap();
     for (count, least) in [
         (total.applied, 50),
@@ -50,21 +53,26 @@ fn good_histories_are_accepted() {
     }
 }
 
-/// All runs of many seeds in which something was wrong are rejected for it, and there are enough.
-fn found(what: &str, run: impl Fn(u64) -> Option<Run>, expected: fn(&Violation) -> bool) {
+/// Asserts that every seed with the injected bug is rejected with the expected violation, and that
+/// enough seeds triggered it.
+fn found(
+    what: &str,
+    run: impl Fn(u64) -> Option<SimulatedHistory>,
+    expected: fn(&Violation) -> bool,
+) {
     let mut wrong = 0;
     for seed in 0..SEEDS / 8 {
         let Some(run) = run(seed) else { continue };
         wrong += 1;
-        let violations = judge(&run.history).expect_err(&format!("{what}, seed {seed}"));
+        let violations = verify(&run.history).expect_err(&format!("{what}, seed {seed}"));
         let hit = violations.iter().any(expected);
-        assert!(hit, "{what}, seed {seed}:{}", told(&violations));
+        assert!(hit, "{what}, seed {seed}:{}", describe(&violations));
     }
     assert!(wrong >= 10, "{what}: only {wrong} runs");
 }
 
-fn wrong_store(bug: Bug, expected: fn(&Violation) -> bool) {
-    let run = |seed| Some(simulate(Plan::small(seed, bug))).filter(|run| run.is_wrong);
+fn wrong_store(bug: InjectedStoreBug, expected: fn(&Violation) -> bool) {
+    let run = |seed| Some(simulate(HistorySimConfig::small(seed, bug))).filter(|run| run.is_wrong);
     found(&format!("{bug:?}"), run, expected);
 }
 
@@ -80,7 +88,7 @@ macro_rules! mutations {
             #[test]
             fn $mutation() {
                 let run = |seed| {
-                    let mut run = simulate(Plan::small(seed, Bug::None));
+                    let mut run = simulate(HistorySimConfig::small(seed, InjectedStoreBug::None));
                     mutate::$mutation(&mut run)?;
                     Some(run)
                 };
@@ -94,32 +102,32 @@ mod mutated {
     use super::*;
 
     mutations! {
-        reorder_events => is!(Violation::Watch(_, WatchFault::Disorder { .. }));
-        lose_event => is!(Violation::Watch(_, WatchFault::Lost { count: 1, .. }));
-        repeat_event => is!(Violation::Watch(_, WatchFault::Twice { .. }));
-        wrong_previous_value => is!(Violation::Watch(_, WatchFault::Wrong { .. }));
-        wrong_new_value => is!(Violation::Watch(_, WatchFault::Wrong { .. }));
-        promise_too_much => is!(Violation::Watch(_, WatchFault::Disorder { .. }));
-        older_than_asked => is!(Violation::Watch(_, WatchFault::Old { .. }));
-        resume_without_first => is!(Violation::Watch(_, WatchFault::Lost { .. }));
-        resume_too_late => is!(Violation::Watch(_, WatchFault::ResumedPast { .. }));
-        compact_too_much => is!(Violation::Watch(_, WatchFault::NotCompacted { .. }));
-        wrong_content => is!(Violation::Read(_, ReadFault::Content { .. }));
-        wrong_exact_content => is!(Violation::Read(_, ReadFault::Content { .. }));
-        another_revision => is!(Violation::Read(_, ReadFault::NotAsked { .. }));
-        read_beyond => is!(Violation::Read(_, ReadFault::Beyond { .. }));
-        read_from_the_future => is!(Violation::Time(_, TimeFault::Future { .. }));
-        travel_in_time => is!(Violation::Time(_, TimeFault::Backwards { .. }));
-        swap_stale_reads => is!(Violation::Time(_, TimeFault::ReplicaBackwards { .. }));
-        deny_success => is!(Violation::Write(_, WriteFault::DespiteFailure { .. }));
-        refuse_success => is!(Violation::Write(_, WriteFault::DespiteRefusal { .. }));
-        same_revision_twice => is!(Violation::Write(_, WriteFault::DuplicateRevision { .. }));
-        wrong_revisions => is!(Violation::Write(_, WriteFault::Told { .. }));
-        acknowledge_nothing => is!(Violation::Write(_, WriteFault::Lost { .. }));
-        answer_otherwise => is!(Violation::Write(_, WriteFault::AnsweredOtherwise { .. }));
-        refuse_for_another_guard => is!(Violation::Write(_, WriteFault::WrongGuard { .. }));
-        lose_in_the_end => is!(Violation::Sequence(SequenceFault::Final { .. }));
-        forget_change => is!(Violation::Sequence(SequenceFault::Gap { .. }));
+        reorder_events => is!(Violation::Watch(_, WatchViolation::OutOfOrder { .. }));
+        lose_event => is!(Violation::Watch(_, WatchViolation::Lost { count: 1, .. }));
+        repeat_event => is!(Violation::Watch(_, WatchViolation::Twice { .. }));
+        wrong_previous_value => is!(Violation::Watch(_, WatchViolation::Wrong { .. }));
+        wrong_new_value => is!(Violation::Watch(_, WatchViolation::Wrong { .. }));
+        promise_too_much => is!(Violation::Watch(_, WatchViolation::OutOfOrder { .. }));
+        older_than_requested => is!(Violation::Watch(_, WatchViolation::Old { .. }));
+        resume_without_first => is!(Violation::Watch(_, WatchViolation::Lost { .. }));
+        resume_too_late => is!(Violation::Watch(_, WatchViolation::ResumedPast { .. }));
+        compact_too_much => is!(Violation::Watch(_, WatchViolation::NotCompacted { .. }));
+        wrong_content => is!(Violation::Read(_, ReadViolation::Content { .. }));
+        wrong_exact_content => is!(Violation::Read(_, ReadViolation::Content { .. }));
+        another_revision => is!(Violation::Read(_, ReadViolation::WrongRevision { .. }));
+        read_beyond => is!(Violation::Read(_, ReadViolation::Beyond { .. }));
+        read_from_the_future => is!(Violation::Time(_, RealTimeViolation::Future { .. }));
+        travel_in_time => is!(Violation::Time(_, RealTimeViolation::Backwards { .. }));
+        swap_stale_reads => is!(Violation::Time(_, RealTimeViolation::ReplicaBackwards { .. }));
+        deny_success => is!(Violation::Write(_, WriteViolation::DespiteFailure { .. }));
+        refuse_success => is!(Violation::Write(_, WriteViolation::DespiteRefusal { .. }));
+        same_revision_twice => is!(Violation::Write(_, WriteViolation::DuplicateRevision { .. }));
+        wrong_revisions => is!(Violation::Write(_, WriteViolation::WrongRevisions { .. }));
+        acknowledge_nothing => is!(Violation::Write(_, WriteViolation::Lost { .. }));
+        retry_gets_different_response => is!(Violation::Write(_, WriteViolation::InconsistentRetry { .. }));
+        refuse_for_another_guard => is!(Violation::Write(_, WriteViolation::WrongGuard { .. }));
+        lose_in_the_end => is!(Violation::Sequence(ChangeLogViolation::Final { .. }));
+        forget_change => is!(Violation::Sequence(ChangeLogViolation::Gap { .. }));
     }
 }
 
@@ -128,70 +136,76 @@ mod wrong_stores {
 
     #[test]
     fn loses_an_acknowledged_write() {
-        wrong_store(Bug::Lose, is!(Violation::Write(_, WriteFault::Lost { .. })));
+        wrong_store(
+            InjectedStoreBug::Lose,
+            is!(Violation::Write(_, WriteViolation::Lost { .. })),
+        );
     }
 
     #[test]
     fn applies_half_a_transaction() {
-        wrong_store(Bug::Half, is!(Violation::Write(_, WriteFault::Half { .. })));
+        wrong_store(
+            InjectedStoreBug::Half,
+            is!(Violation::Write(_, WriteViolation::Partial { .. })),
+        );
     }
 
     #[test]
     fn applies_twice() {
         wrong_store(
-            Bug::Twice,
-            is!(Violation::Write(_, WriteFault::Twice { .. })),
+            InjectedStoreBug::Twice,
+            is!(Violation::Write(_, WriteViolation::Twice { .. })),
         );
     }
 
     #[test]
     fn applies_although_a_guard_does_not_hold() {
         wrong_store(
-            Bug::IgnoreGuards,
-            is!(Violation::Write(_, WriteFault::DespiteGuard { .. })),
+            InjectedStoreBug::IgnoreGuards,
+            is!(Violation::Write(_, WriteViolation::DespiteGuard { .. })),
         );
     }
 
     #[test]
     fn refuses_although_all_guards_hold() {
         wrong_store(
-            Bug::RefuseInVain,
-            is!(Violation::Write(_, WriteFault::RefusedInVain { .. })),
+            InjectedStoreBug::RefuseInVain,
+            is!(Violation::Write(_, WriteViolation::SpuriousRefusal { .. })),
         );
     }
 
     #[test]
     fn forgets_its_requests() {
         wrong_store(
-            Bug::ForgetRequests,
-            is!(
-                Violation::Write(_, WriteFault::Twice { .. } | WriteFault::Elsewhere { .. })
-                    | Violation::Sequence(SequenceFault::Unexplained { .. })
-            ),
+            InjectedStoreBug::ForgetRequests,
+            is!(Violation::Write(
+                _,
+                WriteViolation::Twice { .. } | WriteViolation::Elsewhere { .. }
+            ) | Violation::Sequence(ChangeLogViolation::Unexplained { .. })),
         );
     }
 
     #[test]
     fn reads_stale_state() {
         wrong_store(
-            Bug::StaleRead,
-            is!(Violation::Time(_, TimeFault::Backwards { .. })),
+            InjectedStoreBug::StaleRead,
+            is!(Violation::Time(_, RealTimeViolation::Backwards { .. })),
         );
     }
 
     #[test]
     fn reads_torn_state() {
         wrong_store(
-            Bug::TornRead,
-            is!(Violation::Read(_, ReadFault::Torn { .. })),
+            InjectedStoreBug::TornRead,
+            is!(Violation::Read(_, ReadViolation::Torn { .. })),
         );
     }
 
     #[test]
     fn invents_changes() {
         wrong_store(
-            Bug::Invent,
-            is!(Violation::Sequence(SequenceFault::Unexplained { .. })),
+            InjectedStoreBug::Invent,
+            is!(Violation::Sequence(ChangeLogViolation::Unexplained { .. })),
         );
     }
 }
@@ -201,12 +215,12 @@ const CALLS: usize = 60_000;
 #[cfg(not(debug_assertions))]
 const CALLS: usize = 1_000_000;
 
-/// A large history takes time in proportion: quadratic judging would not end within the test.
+/// Checking time is linear: a quadratic checker would time out on this history.
 #[test]
 fn large_histories_are_judged_at_once() {
-    let plan = Plan {
+    let plan = HistorySimConfig {
         seed: 7,
-        bug: Bug::None,
+        bug: InjectedStoreBug::None,
         clients: 64,
         calls: CALLS,
         keys: 5_000,
@@ -214,24 +228,27 @@ fn large_histories_are_judged_at_once() {
         watches: 4,
     };
     let run = simulate(plan);
-    judge(&run.history).unwrap_or_else(|violations| panic!("{}", told(&violations)));
+    verify(&run.history).unwrap_or_else(|violations| panic!("{}", describe(&violations)));
 }
 
 #[test]
 fn a_report_names_the_operations() {
-    let mut run = simulate(Plan::small(3, Bug::None));
+    let mut run = simulate(HistorySimConfig::small(3, InjectedStoreBug::None));
     mutate::acknowledge_nothing(&mut run).unwrap();
-    let violations = judge(&run.history).unwrap_err();
-    let report = told(&violations[..1]);
+    let violations = verify(&run.history).unwrap_err();
+    let report = describe(&violations[..1]);
     let (name, rest) = report.split_once(" was acknowledged at revision ").unwrap();
     assert!(
         name.starts_with("\n  transaction #") && name.contains(" of client "),
         "{report}"
     );
-    assert!(rest.ends_with(", and its change is lost"), "{report}");
+    assert!(rest.ends_with(", but its change is lost"), "{report}");
 }
 
 #[test]
 fn nothing_is_a_good_history() {
-    assert_eq!(judge(&History::default()), Ok(Summary::default()));
+    assert_eq!(
+        verify(&RecordedHistory::default()),
+        Ok(HistorySummary::default())
+    );
 }

@@ -1,101 +1,107 @@
-//! What was wrong, told so that a human finds the operations in the record.
+//! The violations that the checker reports, with enough detail to find the operations in the
+//! recorded history.
 
 use std::fmt;
 use std::mem::discriminant;
 
-use crate::check::history::{Call, Client, Deed, Item, Key, Mode, Nanos, Revision, Value};
+use crate::check::history::{
+    CallOperation, ClientId, HistoryItem, HistoryKey, HistoryRevision, HistoryValue, Nanos,
+    ReadConsistency, RecordedCall,
+};
 
-mod words;
+mod display;
 
-/// Kept of each kind: one lost write makes thousands of wrong reads, which must not bury it.
+/// Violations kept per kind. One lost write causes thousands of wrong reads, which must not bury
+/// it.
 const KIND_MAX: usize = 3;
 
-/// A call, as reports name it.
+/// Identifies a call in a report.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Name {
-    /// What was called.
+pub struct CallLabel {
+    /// The kind of call.
     pub verb: &'static str,
-    /// Who called.
-    pub client: Client,
-    /// The caller's own count.
+    /// The calling client.
+    pub client: ClientId,
+    /// The client's sequence number for the call.
     pub number: u32,
-    /// When the call began.
-    pub began: Nanos,
+    /// When the call started.
+    pub started_at: Nanos,
     /// When it ended, if it did.
     pub ended: Option<Nanos>,
 }
 
-impl Name {
-    /// Of the call.
-    pub fn of(call: &Call) -> Self {
+impl CallLabel {
+    /// Returns the label of a call.
+    pub fn of(call: &RecordedCall) -> Self {
         Self {
-            verb: match &call.deed {
-                Deed::Txn { .. } => "transaction",
-                Deed::Read {
-                    mode: Mode::Linearizable,
+            verb: match &call.operation {
+                CallOperation::Txn { .. } => "transaction",
+                CallOperation::Read {
+                    mode: ReadConsistency::Linearizable,
                     ..
                 } => "linearizable read",
-                Deed::Read {
-                    mode: Mode::Exact(_),
+                CallOperation::Read {
+                    mode: ReadConsistency::Exact(_),
                     ..
                 } => "exact read",
-                Deed::Read {
-                    mode: Mode::Stale, ..
+                CallOperation::Read {
+                    mode: ReadConsistency::Stale,
+                    ..
                 } => "stale read",
             },
             client: call.client,
             number: call.number,
-            began: call.began,
+            started_at: call.started_at,
             ended: call.ended,
         }
     }
 }
 
-/// Who had seen a revision before.
+/// The observer that had already seen a revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Who {
+pub enum PriorObserver {
     /// The state before the first call.
     Base,
     /// A caller.
-    Call(Name),
+    Call(CallLabel),
     /// A watcher.
     Watch {
-        /// Who watches.
-        client: Client,
-        /// The watcher's own count.
+        /// The watching client.
+        client: ClientId,
+        /// The client's sequence number for the watch.
         number: u32,
     },
 }
 
-/// A watch, or the final log, which is read like one.
+/// Identifies a watch, or the final log, which is checked like a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Watcher {
+pub enum WatchLabel {
     /// The final log.
     Log,
     /// A client's watch.
     Client {
-        /// Who watches.
-        client: Client,
-        /// The watcher's own count.
+        /// The watching client.
+        client: ClientId,
+        /// The client's sequence number for the watch.
         number: u32,
-        /// Which part, counted from 0.
+        /// Index of the watch segment, from 0.
         part: usize,
     },
 }
 
-/// One promise that was broken.
+/// A violated guarantee.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Violation {
-    /// A transaction did not do what it was said to do.
-    Write(Name, WriteFault),
-    /// A read did not show the state it was said to show.
-    Read(Name, ReadFault),
-    /// An operation took effect outside of its time.
-    Time(Name, TimeFault),
-    /// A watch did not tell every change once and in order.
-    Watch(Watcher, WatchFault),
-    /// The sequence of changes makes no sense.
-    Sequence(SequenceFault),
+    /// A transaction's effect does not match its response.
+    Write(CallLabel, WriteViolation),
+    /// A read does not match the state at its revision.
+    Read(CallLabel, ReadViolation),
+    /// An operation violates real-time order.
+    Time(CallLabel, RealTimeViolation),
+    /// A watch did not deliver every change exactly once and in order.
+    Watch(WatchLabel, WatchViolation),
+    /// The change log is inconsistent.
+    Sequence(ChangeLogViolation),
 }
 
 impl Violation {
@@ -118,255 +124,255 @@ impl Violation {
     }
 }
 
-/// What is wrong with a transaction.
+/// A violation by a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum WriteFault {
-    /// It was acknowledged, and its change is not there.
+pub enum WriteViolation {
+    /// The write was acknowledged but its change is missing.
     Lost {
-        /// The revision it was told.
-        told: Revision,
+        /// The revision in its response.
+        reported: HistoryRevision,
         /// The key that changed there instead.
-        instead: Option<Key>,
+        instead: Option<HistoryKey>,
     },
-    /// It was acknowledged with the revision of another one.
+    /// The write was acknowledged with another write's revision.
     DuplicateRevision {
         /// The revision.
-        revision: Revision,
-        /// The one whose change stands there.
-        other: Name,
+        revision: HistoryRevision,
+        /// The write whose change has that revision.
+        other: CallLabel,
     },
-    /// Only a part of its changes stands together.
-    Half {
-        /// Where its changes begin.
-        first: Revision,
-        /// How many stand there.
+    /// Only some of its changes were applied together.
+    Partial {
+        /// The revision of its first change.
+        first: HistoryRevision,
+        /// The number of its changes that were found.
         present: usize,
-        /// How many there should be.
+        /// The expected number of changes.
         of: usize,
     },
-    /// It took effect again.
+    /// The write took effect twice.
     Twice {
-        /// First here.
-        first: Revision,
-        /// Then here.
-        again: Revision,
+        /// The revision of the first application.
+        first: HistoryRevision,
+        /// The revision of the second application.
+        again: HistoryRevision,
     },
-    /// It took effect although a guard did not hold.
+    /// The write took effect although a guard failed.
     DespiteGuard {
         /// The guard's index.
         guard: usize,
-        /// The state's revision in which it does not hold.
-        at: Revision,
+        /// The revision at which the guard fails.
+        at: HistoryRevision,
     },
-    /// It took effect although it had been refused.
+    /// The write took effect although it was refused.
     DespiteRefusal {
         /// The revision of its change.
-        revision: Revision,
+        revision: HistoryRevision,
     },
-    /// It took effect although it was said not to have happened.
+    /// The write took effect although it was reported as failed.
     DespiteFailure {
         /// The revision of its change.
-        revision: Revision,
+        revision: HistoryRevision,
     },
-    /// It stands at another revision than it was told.
+    /// The write took effect at a different revision than its response says.
     Elsewhere {
-        /// The revision it was told.
-        told: Revision,
+        /// The revision in its response.
+        reported: HistoryRevision,
         /// The revision of its change.
-        stands: Revision,
+        actual: HistoryRevision,
     },
-    /// It was told other revisions than its operations took.
-    Told {
-        /// What it was told, for each operation.
-        told: Vec<Revision>,
-        /// What it should have been told.
-        expected: Vec<Revision>,
+    /// The response has the wrong per-operation revisions.
+    WrongRevisions {
+        /// The revisions in the response.
+        reported: Vec<HistoryRevision>,
+        /// The expected revisions.
+        expected: Vec<HistoryRevision>,
     },
-    /// It was refused, and all guards held.
-    RefusedInVain {
-        /// The guard it was refused for.
+    /// The write was refused although all guards held.
+    SpuriousRefusal {
+        /// The guard named in the refusal.
         guard: usize,
         /// The revision of the refusal.
-        at: Revision,
+        at: HistoryRevision,
     },
-    /// It was refused for another guard than the first that failed.
+    /// The refusal names a guard other than the first that failed.
     WrongGuard {
-        /// The guard it was refused for.
-        told: usize,
-        /// The first that failed.
+        /// The guard named in the refusal.
+        reported: usize,
+        /// The first guard that failed.
         failed: usize,
         /// The revision of the refusal.
-        at: Revision,
+        at: HistoryRevision,
     },
-    /// It was decided in the middle of another transaction.
+    /// The write was decided in the middle of another transaction.
     Torn {
         /// The revision it was decided at.
-        at: Revision,
+        at: HistoryRevision,
     },
-    /// It was decided at a revision that never was.
+    /// The write was decided at a revision that never existed.
     Beyond {
         /// The revision it was decided at.
-        at: Revision,
-        /// The last there is.
-        last: Revision,
+        at: HistoryRevision,
+        /// The final revision.
+        last: HistoryRevision,
     },
-    /// A retry was told something else.
-    AnsweredOtherwise {
-        /// The attempt that was told first.
-        before: Name,
+    /// A retry got a different response.
+    InconsistentRetry {
+        /// The attempt that got the first response.
+        before: CallLabel,
     },
 }
 
-/// What is wrong with a read.
+/// A violation by a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ReadFault {
-    /// Its items are not those of its revision.
+pub enum ReadViolation {
+    /// The items do not match the state at the read's revision.
     Content {
-        /// The revision it was told.
-        at: Revision,
+        /// The revision in the response.
+        at: HistoryRevision,
         /// The first key that differs.
-        key: Key,
-        /// What it was told.
-        told: Option<Item>,
-        /// What it should have been told.
-        expected: Option<Item>,
+        key: HistoryKey,
+        /// The item in the response.
+        reported: Option<HistoryItem>,
+        /// The expected item.
+        expected: Option<HistoryItem>,
     },
-    /// It saw some changes of a transaction and not the others.
+    /// The read saw only part of a transaction.
     Torn {
-        /// The revision it was told.
-        at: Revision,
+        /// The revision in the response.
+        at: HistoryRevision,
     },
-    /// It saw a revision that never was.
+    /// The read saw a revision that never existed.
     Beyond {
-        /// The revision it was told.
-        at: Revision,
-        /// The last there is.
-        last: Revision,
+        /// The revision in the response.
+        at: HistoryRevision,
+        /// The final revision.
+        last: HistoryRevision,
     },
-    /// It asked for one revision and was told of another.
-    NotAsked {
-        /// The revision it asked for.
-        asked: Revision,
-        /// The revision it was told.
-        told: Revision,
+    /// The response is for a different revision than was requested.
+    WrongRevision {
+        /// The requested revision.
+        requested: HistoryRevision,
+        /// The revision in the response.
+        reported: HistoryRevision,
     },
 }
 
-/// What is wrong with the time of an operation.
+/// A violation of real-time order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum TimeFault {
-    /// It was decided at an older revision than somebody had seen before it began.
+pub enum RealTimeViolation {
+    /// The operation's revision is older than one that was seen before it started.
     Backwards {
         /// Its revision.
-        at: Revision,
+        at: HistoryRevision,
         /// The revision that had been seen.
-        seen: Revision,
-        /// Who had seen it.
-        by: Who,
+        seen: HistoryRevision,
+        /// The observer that had seen it.
+        by: PriorObserver,
     },
-    /// Somebody had seen its change before it began.
+    /// The operation's change was seen before the operation started.
     Future {
         /// Its revision.
-        at: Revision,
+        at: HistoryRevision,
         /// The revision that had been seen.
-        seen: Revision,
-        /// Who had seen it.
-        by: Who,
+        seen: HistoryRevision,
+        /// The observer that had seen it.
+        by: PriorObserver,
     },
     /// The replica had shown this client a later state.
     ReplicaBackwards {
         /// Its revision.
-        at: Revision,
+        at: HistoryRevision,
         /// The revision that had been seen.
-        seen: Revision,
-        /// Who had seen it.
-        by: Who,
+        seen: HistoryRevision,
+        /// The observer that had seen it.
+        by: PriorObserver,
     },
 }
 
-/// What is wrong with a watch.
+/// A violation by a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum WatchFault {
-    /// Changes were left out.
+pub enum WatchViolation {
+    /// Changes were skipped.
     Lost {
-        /// The first of them.
-        first: Revision,
-        /// How many.
+        /// The revision of the first skipped change.
+        first: HistoryRevision,
+        /// The number of skipped changes.
         count: usize,
     },
-    /// A change was told again.
+    /// A change was delivered twice.
     Twice {
         /// Its revision.
-        revision: Revision,
+        revision: HistoryRevision,
     },
-    /// A change was told after a later one.
-    Disorder {
+    /// A change was delivered after a later one.
+    OutOfOrder {
         /// Its revision.
-        revision: Revision,
-        /// The later one's.
-        after: Revision,
+        revision: HistoryRevision,
+        /// The revision of the later change.
+        after: HistoryRevision,
     },
-    /// A change was told that is older than what was asked for.
+    /// A change from before the requested revision was delivered.
     Old {
         /// Its revision.
-        revision: Revision,
-        /// Changes after this revision were asked for.
-        asked: Revision,
+        revision: HistoryRevision,
+        /// The watch requested changes after this revision.
+        requested: HistoryRevision,
     },
-    /// A change was told that was not so.
+    /// An event does not match the actual change.
     Wrong {
         /// Its revision.
-        revision: Revision,
-        /// What was told: key, value before, value after.
-        told: (Key, Option<Value>, Option<Value>),
-        /// What happened there, if anything.
-        expected: Option<(Key, Option<Value>, Option<Value>)>,
+        revision: HistoryRevision,
+        /// The delivered key, old value and new value.
+        reported: (HistoryKey, Option<HistoryValue>, Option<HistoryValue>),
+        /// The actual change at that revision, if any.
+        expected: Option<(HistoryKey, Option<HistoryValue>, Option<HistoryValue>)>,
     },
-    /// It was resumed later than it had come, past changes.
+    /// The watch resumed after a later revision than it had reached, skipping changes.
     ResumedPast {
-        /// The last revision it knew of.
-        known: Revision,
-        /// Where it was resumed.
-        resumed: Revision,
+        /// The last revision that the watch had reached.
+        known: HistoryRevision,
+        /// The revision after which it resumed.
+        resumed: HistoryRevision,
     },
-    /// It was told that its history is gone, and that the history after its position is kept.
+    /// The watch got a compaction error although the history after its position was retained.
     NotCompacted {
-        /// The last revision it knew of.
-        known: Revision,
-        /// The oldest that is kept.
-        oldest: Revision,
+        /// The last revision that the watch had reached.
+        known: HistoryRevision,
+        /// The oldest retained revision.
+        oldest: HistoryRevision,
     },
 }
 
-/// What is wrong with the sequence of changes.
+/// An inconsistency in the change log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SequenceFault {
-    /// Nobody was told of a change at this revision, and there are later ones.
+pub enum ChangeLogViolation {
+    /// No client observed a change at this revision, but later ones exist.
     Gap {
         /// The revision.
-        revision: Revision,
+        revision: HistoryRevision,
     },
     /// No request explains the change.
     Unexplained {
         /// Its revision.
-        revision: Revision,
+        revision: HistoryRevision,
         /// The key that changed.
-        key: Key,
+        key: HistoryKey,
         /// Its new value.
-        value: Option<Value>,
+        value: Option<HistoryValue>,
     },
-    /// The final state is not what the changes lead to.
+    /// The final state does not match the replayed changes.
     Final {
         /// The first key that differs.
-        key: Key,
-        /// What it has.
-        told: Option<Item>,
-        /// What it should have.
-        expected: Option<Item>,
+        key: HistoryKey,
+        /// The item in the final state.
+        reported: Option<HistoryItem>,
+        /// The expected item.
+        expected: Option<HistoryItem>,
     },
 }
 
-/// Violations so far, few enough to be read.
+/// The violations found so far, limited per kind.
 #[derive(Debug, Default)]
 pub(super) struct Violations {
     kept: Vec<Violation>,

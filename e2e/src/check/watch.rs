@@ -1,27 +1,41 @@
-//! Watches against the true sequence: every change once, in order, without a gap, with both values.
+//! Checks watches against the change log: every change exactly once, in order, with the right old
+//! and new value.
 
 use std::collections::BTreeSet;
 
-use crate::check::history::{End, Event, History, Key, Note, Part, Revision, Value, Watch};
-use crate::check::model::Change;
-use crate::check::replay::Replayed;
-use crate::check::violation::{Violation, Violations, WatchFault, Watcher};
+use crate::check::history::{
+    HistoryKey, HistoryRevision, HistoryValue, RecordedEvent, RecordedHistory, RecordedWatch,
+    SegmentEnd, WatchNotification, WatchSegment,
+};
+use crate::check::model::ModelChange;
+use crate::check::replay::ReplayResult;
+use crate::check::violation::{Violation, Violations, WatchLabel, WatchViolation};
 
-/// Holds every watch, and the final log, to the changes that happened.
-pub(super) fn judge(history: &History, replayed: &Replayed, violations: &mut Violations) {
-    let truth = Truth {
+/// Checks every watch, and the final log, against the replayed changes.
+pub(super) fn check(
+    history: &RecordedHistory,
+    replayed: &ReplayResult,
+    violations: &mut Violations,
+) {
+    let truth = ReplayedLog {
         base: history.base.revision,
         changes: &replayed.changes,
         complete: replayed.complete,
     };
-    judge_log(history, &truth, violations);
+    check_log(history, &truth, violations);
     for watch in &history.watches {
-        judge_watch(watch, &truth, violations);
+        check_watch(watch, &truth, violations);
     }
 }
 
-fn judge_log(history: &History, truth: &Truth<'_>, violations: &mut Violations) {
-    let mut follower = Follower::new(Watcher::Log, truth, &[], history.base.revision, violations);
+fn check_log(history: &RecordedHistory, truth: &ReplayedLog<'_>, violations: &mut Violations) {
+    let mut follower = WatchChecker::new(
+        WatchLabel::Log,
+        truth,
+        &[],
+        history.base.revision,
+        violations,
+    );
     for event in &history.end.log {
         follower.event(event);
     }
@@ -29,46 +43,46 @@ fn judge_log(history: &History, truth: &Truth<'_>, violations: &mut Violations) 
     follower.finish();
 }
 
-fn judge_watch(watch: &Watch, truth: &Truth<'_>, violations: &mut Violations) {
+fn check_watch(watch: &RecordedWatch, truth: &ReplayedLog<'_>, violations: &mut Violations) {
     let Some(first) = watch.parts.first() else {
         return;
     };
     let mut known = Some(first.after);
     for (part, number) in watch.parts.iter().zip(0..) {
-        let watcher = Watcher::Client {
+        let watcher = WatchLabel::Client {
             client: watch.client,
             number: watch.number,
             part: number,
         };
         let start = known.unwrap_or(part.after);
-        let mut follower = Follower::new(watcher, truth, &watch.prefix, start, violations);
+        let mut follower = WatchChecker::new(watcher, truth, &watch.prefix, start, violations);
         follower.part(part);
         let position = follower.finish();
-        // After a compaction the watcher lists again, and may go on from anywhere.
-        known = (part.end == End::Cut).then_some(position);
+        // After a compaction the watcher relists, so it may resume from any revision.
+        known = (part.end == SegmentEnd::Disconnected).then_some(position);
     }
 }
 
-struct Truth<'a> {
-    base: Revision,
-    changes: &'a [Change],
+struct ReplayedLog<'a> {
+    base: HistoryRevision,
+    changes: &'a [ModelChange],
     complete: bool,
 }
 
-impl<'a> Truth<'a> {
-    fn at(&self, revision: Revision) -> Option<&'a Change> {
+impl<'a> ReplayedLog<'a> {
+    fn at(&self, revision: HistoryRevision) -> Option<&'a ModelChange> {
         let index = revision.checked_sub(self.base + 1)?;
         self.changes.get(usize::try_from(index).ok()?)
     }
 
-    /// Revisions in `(after, to]` that change a key of the prefix.
+    /// Returns the revisions in `(after, to]` that change a key with the prefix.
     fn between(
         &self,
-        after: Revision,
-        to: Revision,
+        after: HistoryRevision,
+        to: HistoryRevision,
         prefix: &[u8],
-    ) -> impl Iterator<Item = Revision> {
-        let index = |revision: Revision| {
+    ) -> impl Iterator<Item = HistoryRevision> {
+        let index = |revision: HistoryRevision| {
             let index = usize::try_from(revision.saturating_sub(self.base)).unwrap_or(usize::MAX);
             index.min(self.changes.len())
         };
@@ -79,63 +93,63 @@ impl<'a> Truth<'a> {
             .map(|change| change.revision)
     }
 
-    /// The replay broke off before this revision, so nothing can be said of it.
-    fn is_unknown(&self, revision: Revision) -> bool {
+    /// Returns true if the replay stopped before this revision.
+    fn is_unknown(&self, revision: HistoryRevision) -> bool {
         !self.complete && revision > self.base + self.changes.len() as u64
     }
 }
 
-/// Goes along with one watch.
-struct Follower<'a> {
-    watcher: Watcher,
-    truth: &'a Truth<'a>,
+/// Checks the events of one watch in order.
+struct WatchChecker<'a> {
+    watcher: WatchLabel,
+    truth: &'a ReplayedLog<'a>,
     prefix: &'a [u8],
-    asked: Revision,
-    position: Revision,
-    left_out: BTreeSet<Revision>,
+    requested: HistoryRevision,
+    position: HistoryRevision,
+    left_out: BTreeSet<HistoryRevision>,
     violations: &'a mut Violations,
 }
 
-impl<'a> Follower<'a> {
+impl<'a> WatchChecker<'a> {
     fn new(
-        watcher: Watcher,
-        truth: &'a Truth<'a>,
+        watcher: WatchLabel,
+        truth: &'a ReplayedLog<'a>,
         prefix: &'a [u8],
-        start: Revision,
+        start: HistoryRevision,
         violations: &'a mut Violations,
     ) -> Self {
         Self {
             watcher,
             truth,
             prefix,
-            asked: start,
+            requested: start,
             position: start,
             left_out: BTreeSet::new(),
             violations,
         }
     }
 
-    fn part(&mut self, part: &Part) {
-        self.asked = part.after;
+    fn part(&mut self, part: &WatchSegment) {
+        self.requested = part.after;
         self.resume(part.after);
         for note in &part.notes {
             match note {
-                Note::Event(event) => self.event(event),
-                Note::Progress(revision) => self.reach(*revision),
+                WatchNotification::Event(event) => self.event(event),
+                WatchNotification::Progress(revision) => self.reach(*revision),
             }
         }
         match part.end {
-            End::Compacted { oldest } if oldest <= self.position => {
-                self.fault(WatchFault::NotCompacted {
+            SegmentEnd::Compacted { oldest } if oldest <= self.position => {
+                self.fault(WatchViolation::NotCompacted {
                     known: self.position,
                     oldest,
                 });
             }
-            End::Cut | End::Compacted { .. } => {}
+            SegmentEnd::Disconnected | SegmentEnd::Compacted { .. } => {}
         }
     }
 
-    fn resume(&mut self, after: Revision) {
+    fn resume(&mut self, after: HistoryRevision) {
         let known = self.position;
         if self
             .truth
@@ -143,7 +157,7 @@ impl<'a> Follower<'a> {
             .next()
             .is_some()
         {
-            self.fault(WatchFault::ResumedPast {
+            self.fault(WatchViolation::ResumedPast {
                 known,
                 resumed: after,
             });
@@ -151,35 +165,35 @@ impl<'a> Follower<'a> {
         self.position = known.max(after);
     }
 
-    fn event(&mut self, event: &Event) {
+    fn event(&mut self, event: &RecordedEvent) {
         self.compare(event);
         let revision = event.revision;
         if revision > self.position {
             self.reach(revision - 1);
             self.position = revision;
         } else if self.left_out.remove(&revision) {
-            self.fault(WatchFault::Disorder {
+            self.fault(WatchViolation::OutOfOrder {
                 revision,
                 after: self.position,
             });
-        } else if revision <= self.asked {
-            self.fault(WatchFault::Old {
+        } else if revision <= self.requested {
+            self.fault(WatchViolation::Old {
                 revision,
-                asked: self.asked,
+                requested: self.requested,
             });
         } else {
-            self.fault(WatchFault::Twice { revision });
+            self.fault(WatchViolation::Twice { revision });
         }
     }
 
-    /// Everything up to the revision should have been told by now.
-    fn reach(&mut self, revision: Revision) {
+    /// Marks all undelivered changes up to `revision` as skipped.
+    fn reach(&mut self, revision: HistoryRevision) {
         let passed = self.truth.between(self.position, revision, self.prefix);
         self.left_out.extend(passed);
         self.position = self.position.max(revision);
     }
 
-    fn compare(&mut self, event: &Event) {
+    fn compare(&mut self, event: &RecordedEvent) {
         let truth = self.truth.at(event.revision);
         let same = truth.is_some_and(|change| {
             change.key == event.key
@@ -187,22 +201,26 @@ impl<'a> Follower<'a> {
                 && old(change) == event.old.as_ref()
                 && change.key.starts_with(self.prefix)
         });
-        // What is older than the base happened before anybody looked.
+        // Changes before the base are not recorded.
         let judged = event.revision > self.truth.base && !self.truth.is_unknown(event.revision);
         if judged && !same {
-            self.fault(WatchFault::Wrong {
+            self.fault(WatchViolation::Wrong {
                 revision: event.revision,
-                told: (Key::clone(&event.key), event.old.clone(), event.new.clone()),
-                expected: truth.map(told),
+                reported: (
+                    HistoryKey::clone(&event.key),
+                    event.old.clone(),
+                    event.new.clone(),
+                ),
+                expected: truth.map(as_event),
             });
         }
     }
 
-    /// The revision up to which everything was told.
-    fn finish(mut self) -> Revision {
+    /// Reports skipped changes and returns the revision that the watch reached.
+    fn finish(mut self) -> HistoryRevision {
         let left_out = std::mem::take(&mut self.left_out);
         if let Some(first) = left_out.first() {
-            self.fault(WatchFault::Lost {
+            self.fault(WatchViolation::Lost {
                 first: *first,
                 count: left_out.len(),
             });
@@ -210,18 +228,18 @@ impl<'a> Follower<'a> {
         self.position
     }
 
-    fn fault(&mut self, fault: WatchFault) {
+    fn fault(&mut self, fault: WatchViolation) {
         self.violations.add(Violation::Watch(self.watcher, fault));
     }
 }
 
-fn old(change: &Change) -> Option<&Value> {
+fn old(change: &ModelChange) -> Option<&HistoryValue> {
     change.old.as_ref().map(|item| &item.value)
 }
 
-fn told(change: &Change) -> (Key, Option<Value>, Option<Value>) {
+fn as_event(change: &ModelChange) -> (HistoryKey, Option<HistoryValue>, Option<HistoryValue>) {
     (
-        Key::clone(&change.key),
+        HistoryKey::clone(&change.key),
         old(change).cloned(),
         change.value().cloned(),
     )

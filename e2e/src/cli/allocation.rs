@@ -1,8 +1,5 @@
-//! `stoa-e2e allocation`: random scenarios of the allocator by seed, and bugs that they must catch.
-#![expect(
-    clippy::print_stdout,
-    reason = "the verdict is what this command is for"
-)]
+//! `stoa-e2e allocation`: runs seeded random allocator scenarios, or mutation tests for them.
+#![expect(clippy::print_stdout, reason = "this command prints its results")]
 
 mod mutants;
 
@@ -14,27 +11,28 @@ use std::thread;
 
 use controllers::sim::random::{play, script, shrink};
 
-use crate::{Fault, Outcome};
+use crate::{TestError, TestResult};
 
-/// Flags.
+/// Flags of `stoa-e2e allocation`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
-    /// Seeds to play, the last one left out.
+    /// Range of seeds to run, excluding the upper bound.
     #[arg(long, value_name = "FROM..TO", default_value = "0..100000")]
     seeds: String,
-    /// Seeds played at once.
+    /// Number of seeds to run in parallel.
     #[arg(long, default_value_t = 1)]
     threads: usize,
-    /// Put one bug after the other into a copy of the sources, and see that the tests catch each. Needs cargo.
+    /// Mutation testing: inject bugs into a copy of the sources, one at a time, and check that the
+    /// tests catch each. Needs cargo.
     #[arg(long)]
     mutants: bool,
 }
 
-/// Plays the scenarios, or tries the bugs.
+/// Runs the scenarios or the mutation tests.
 ///
 /// # Errors
-/// When the seeds cannot be read, or the bugs cannot be tried.
-pub fn run(args: &Args) -> Outcome<ExitCode> {
+/// Fails if `--seeds` is invalid or the mutation tests cannot run.
+pub fn run(args: &Args) -> TestResult<ExitCode> {
     if args.mutants {
         return mutants::run();
     }
@@ -46,20 +44,23 @@ pub fn run(args: &Args) -> Outcome<ExitCode> {
         }
         Some((seed, words)) => {
             println!("seed {seed} FAILED: {words}");
-            println!("again: stoa-e2e allocation --seeds {seed}..{}", seed + 1);
+            println!(
+                "to reproduce: stoa-e2e allocation --seeds {seed}..{}",
+                seed + 1
+            );
             Ok(ExitCode::FAILURE)
         }
     }
 }
 
-fn range(text: &str) -> Outcome<(u64, u64)> {
+fn range(text: &str) -> TestResult<(u64, u64)> {
     let pair = text.split_once("..");
     let pair = pair.and_then(|(from, to)| Some((from.parse().ok()?, to.parse().ok()?)));
-    let wrong = || Fault::new(format!("--seeds {text}: write two numbers, as in 0..1000"));
+    let wrong = || TestError::new(format!("--seeds {text}: expected a range such as 0..1000"));
     pair.filter(|(from, to)| from < to).ok_or_else(wrong)
 }
 
-/// The lowest seed that is known to fail, with what went wrong and the shortest script that shows it.
+/// Returns the lowest failing seed found, with the error and the minimised script.
 fn first_failure(from: u64, to: u64, threads: usize) -> Option<(u64, String)> {
     let (next, stop) = (AtomicU64::new(from), AtomicBool::new(false));
     let found: Mutex<Vec<(u64, String)>> = Mutex::new(Vec::new());
@@ -85,7 +86,7 @@ fn first_failure(from: u64, to: u64, threads: usize) -> Option<(u64, String)> {
     found.into_iter().min()
 }
 
-/// What is wrong with the scenario of a seed, and its shortest script.
+/// Runs one seed. On failure, returns the error and the minimised script.
 fn failure(seed: u64) -> Option<String> {
     let script = script(seed);
     match catch_unwind(|| play(&script)) {

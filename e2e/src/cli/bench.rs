@@ -1,41 +1,38 @@
-//! `stoa-e2e bench`: measures a cluster and prints the figures beside their bars.
-#![expect(
-    clippy::print_stdout,
-    reason = "the figures are what this command is for"
-)]
+//! `stoa-e2e bench`: benchmarks a cluster and prints the results with their targets.
+#![expect(clippy::print_stdout, reason = "this command prints its results")]
 
 use std::process::ExitCode;
 
-use crate::{Outcome, bench, machine};
+use crate::{TestResult, bench, host};
 
-/// Sizes of the benchmark.
+/// Flags of `stoa-e2e bench`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Servers.
+    /// Number of servers.
     #[arg(long, default_value_t = 3)]
     replicas: usize,
-    /// Agents.
+    /// Number of agents.
     #[arg(long, default_value_t = 3)]
     agents: usize,
-    /// Tasks that wait when the agents open their doors.
+    /// Number of tasks that are pending when the agents are uncordoned.
     #[arg(long, default_value_t = 3_000)]
     backlog: usize,
-    /// Tasks created one after another for the latency.
+    /// Number of tasks created sequentially to measure latency.
     #[arg(long, default_value_t = 200)]
     singles: usize,
-    /// Kills of the leader.
+    /// Number of times to kill the leader.
     #[arg(long, default_value_t = 5)]
     kills: usize,
-    /// End with exit code 1 when a bar is missed.
+    /// Exit with code 1 if a target is missed.
     #[arg(long)]
     check: bool,
 }
 
-/// Measures.
+/// Runs the benchmark.
 ///
 /// # Errors
-/// When the cluster does not do what is to be measured.
-pub async fn run(args: &Args) -> Outcome<ExitCode> {
+/// Fails if a measured operation fails.
+pub async fn run(args: &Args) -> TestResult<ExitCode> {
     let options = bench::Options {
         replicas: args.replicas,
         agents: args.agents,
@@ -43,16 +40,18 @@ pub async fn run(args: &Args) -> Outcome<ExitCode> {
         singles: args.singles,
         kills: args.kills,
     };
-    println!("{}", machine::stoa_binary()?.display());
+    println!("{}", host::stoa_binary()?.display());
     println!(
-        "{} servers, {} agents, all on this machine",
+        "{} servers, {} agents, all on this host",
         args.replicas, args.agents
     );
-    let figures = bench::run(&options).await?;
-    for figure in &figures {
-        println!("{figure}");
+    let measurements = bench::run(&options).await?;
+    for measurement in &measurements {
+        println!("{measurement}");
     }
-    let missed = figures.iter().any(|figure| !figure.is_good());
+    let missed = measurements
+        .iter()
+        .any(|measurement| !measurement.meets_target());
     Ok(if args.check && missed {
         ExitCode::FAILURE
     } else {

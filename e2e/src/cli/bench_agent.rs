@@ -1,55 +1,51 @@
-//! `stoa-e2e bench-agent`: what it takes one agent to start tasks, beside other runtimes.
-#![expect(
-    clippy::print_stdout,
-    reason = "the figures are what this command is for"
-)]
+//! `stoa-e2e bench-agent`: benchmarks task start-up on one agent against crun and runc.
+#![expect(clippy::print_stdout, reason = "this command prints its results")]
 
 use std::process::ExitCode;
 
 use crate::bench::agent::{self, Options};
-use crate::{Outcome, machine};
+use crate::{TestResult, host};
 
-/// Sizes of the benchmark.
+/// Flags of `stoa-e2e bench-agent`.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct Args {
-    /// Servers.
+    /// Number of servers.
     #[arg(long, default_value_t = Options::default().replicas)]
     replicas: usize,
-    /// Tasks that wait when the agent opens its doors.
+    /// Number of tasks that are pending when the agent is uncordoned.
     #[arg(long, default_value_t = Options::default().launches)]
     launches: usize,
-    /// Tasks created one after another for the latency.
+    /// Number of tasks created sequentially to measure latency.
     #[arg(long, default_value_t = Options::default().singles)]
     singles: usize,
-    /// Containers that crun and runc start each, where they are installed.
+    /// Number of containers to start with each of crun and runc, if installed.
     #[arg(long, default_value_t = Options::default().containers)]
     containers: usize,
-    /// End with exit code 1 when a bar is missed.
+    /// Exit with code 1 if a target is missed.
     #[arg(long)]
     check: bool,
 }
 
-/// Measures, and prints the figures. Images need root.
+/// Runs the benchmark and prints the results. Images need root.
 ///
 /// # Errors
-/// When the cluster does not do what is to be measured.
-pub async fn run(args: &Args) -> Outcome<ExitCode> {
+/// Fails if a measured operation fails.
+pub async fn run(args: &Args) -> TestResult<ExitCode> {
     let options = Options {
         replicas: args.replicas,
         launches: args.launches,
         singles: args.singles,
         containers: args.containers,
     };
-    println!("{}", machine::stoa_binary()?.display());
-    println!(
-        "{} servers and one agent, all on this machine",
-        args.replicas
-    );
-    let figures = agent::run(&options).await?;
-    for figure in &figures {
-        println!("{figure}");
+    println!("{}", host::stoa_binary()?.display());
+    println!("{} servers and one agent, all on this host", args.replicas);
+    let measurements = agent::run(&options).await?;
+    for measurement in &measurements {
+        println!("{measurement}");
     }
-    let missed = figures.iter().any(|figure| !figure.is_good());
+    let missed = measurements
+        .iter()
+        .any(|measurement| !measurement.meets_target());
     Ok(if args.check && missed {
         ExitCode::FAILURE
     } else {

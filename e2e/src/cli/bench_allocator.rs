@@ -1,51 +1,48 @@
-//! `stoa-e2e bench-allocator`: what it takes to place tasks, in memory and through the API.
-#![expect(
-    clippy::print_stdout,
-    reason = "the figures are what this command is for"
-)]
+//! `stoa-e2e bench-allocator`: benchmarks task placement, in memory and through the API.
+#![expect(clippy::print_stdout, reason = "this command prints its results")]
 
 use std::process::ExitCode;
 
-use crate::bench::allocator::{self, Options, Part, Round};
-use crate::{Fault, Outcome, machine};
+use crate::bench::allocator::{self, AllocatorBenchPart, BindingRound, Options};
+use crate::{TestError, TestResult, host};
 
-/// Sizes of the benchmark.
+/// Flags of `stoa-e2e bench-allocator`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
     /// Parts to run.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = Options::default().parts)]
-    parts: Vec<Part>,
-    /// In memory: agents.
+    parts: Vec<AllocatorBenchPart>,
+    /// In memory: number of agents.
     #[arg(long, default_value_t = Options::default().agents)]
     agents: usize,
-    /// In memory: external frameworks; a cluster for each number.
+    /// In memory: numbers of external frameworks. Each number gets its own cluster.
     #[arg(long, value_delimiter = ',', default_values_t = Options::default().frameworks)]
     frameworks: Vec<usize>,
-    /// In memory: pools, on two levels and with quotas.
+    /// In memory: number of pools, in a two-level tree with quotas.
     #[arg(long, default_value_t = Options::default().pools)]
     pools: usize,
-    /// In memory: agents that change at once, and offers that are declined at once.
+    /// In memory: number of agents changed, and of offers declined, per cycle.
     #[arg(long, default_value_t = Options::default().changes)]
     changes: usize,
-    /// In memory: tasks that wait for room.
+    /// In memory: number of tasks pending for lack of capacity.
     #[arg(long, default_value_t = Options::default().waiting)]
     waiting: usize,
-    /// Through the API: agents and tasks; a cluster for each round.
+    /// Through the API: cluster sizes. Each gets its own cluster.
     #[arg(long, value_name = "AGENTSxTASKS", value_delimiter = ',', default_values_t = Options::default().rounds)]
-    rounds: Vec<Round>,
-    /// Through the API: tasks created one after another.
+    rounds: Vec<BindingRound>,
+    /// Through the API: number of tasks created sequentially to measure latency.
     #[arg(long, default_value_t = Options::default().singles)]
     singles: usize,
-    /// Through the API: servers.
+    /// Through the API: number of servers.
     #[arg(long, default_value_t = Options::default().replicas)]
     replicas: usize,
-    /// End with exit code 1 when a bar is missed.
+    /// Exit with code 1 if a target is missed.
     #[arg(long)]
     check: bool,
 }
 
 impl Args {
-    fn options(&self) -> Outcome<Options> {
+    fn options(&self) -> TestResult<Options> {
         let sizes = [
             ("--agents", self.agents, 1),
             ("--pools", self.pools, 2),
@@ -58,7 +55,9 @@ impl Args {
         let frameworks = frameworks.map(|count| ("--frameworks", *count, 1));
         let mut all = sizes.into_iter().chain(frameworks);
         if let Some((flag, given, least)) = all.find(|(_, given, least)| given < least) {
-            return Err(Fault::new(format!("{flag} {given}: at least {least}")));
+            return Err(TestError::new(format!(
+                "{flag} {given}: must be at least {least}"
+            )));
         }
         Ok(Options {
             parts: self.parts.clone(),
@@ -74,21 +73,23 @@ impl Args {
     }
 }
 
-/// Measures, and prints the figures.
+/// Runs the benchmark and prints the results.
 ///
 /// # Errors
-/// When the controllers or the servers do not do what is to be measured, or do it wrong.
-pub async fn run(args: &Args) -> Outcome<ExitCode> {
+/// Fails if a measured operation fails or the audit finds a violation.
+pub async fn run(args: &Args) -> TestResult<ExitCode> {
     let options = args.options()?;
-    if options.parts.contains(&Part::Api) {
-        println!("{}", machine::stoa_binary()?.display());
+    if options.parts.contains(&AllocatorBenchPart::Api) {
+        println!("{}", host::stoa_binary()?.display());
     }
-    let mut tell = |line: &str| eprintln!("{line}");
-    let figures = allocator::run(&options, &mut tell).await?;
-    for figure in &figures {
-        println!("{figure}");
+    let mut progress = |line: &str| eprintln!("{line}");
+    let measurements = allocator::run(&options, &mut progress).await?;
+    for measurement in &measurements {
+        println!("{measurement}");
     }
-    let missed = figures.iter().any(|figure| !figure.is_good());
+    let missed = measurements
+        .iter()
+        .any(|measurement| !measurement.meets_target());
     Ok(if args.check && missed {
         ExitCode::FAILURE
     } else {

@@ -1,51 +1,54 @@
-//! `stoa-e2e bench-api`: the public API, one replica and three, beside kube-apiserver.
+//! `stoa-e2e bench-api`: benchmarks the API server with one and three replicas against
+//! kube-apiserver.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use crate::bench::api::{self, Doors, Figures, Options, Part, Programs, Row, SIZES};
-use crate::{Fault, Outcome, machine, peer};
+use crate::bench::api::{
+    self, ApiBenchPart, ApiBenchRow, ApiResults, KubeBinaries, Options, SIZES, TargetReplicas,
+};
+use crate::{TestError, TestResult, etcd, host};
 
-/// Flags of the benchmark.
+/// Flags of `stoa-e2e bench-api`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Parts to run.
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Part::Limits, Part::Objects, Part::Fan])]
-    parts: Vec<Part>,
-    /// Replicas: one, three, or both.
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [ApiBenchPart::Limits, ApiBenchPart::Objects, ApiBenchPart::Fan])]
+    parts: Vec<ApiBenchPart>,
+    /// Replica counts to measure: 1, 3 or both.
     #[arg(long, value_delimiter = ',', default_values_t = SIZES)]
     replicas: Vec<usize>,
-    /// Which of three replicas the client talks to.
-    #[arg(long, value_enum, default_value_t = Doors::Leader)]
-    doors: Doors,
-    /// A folder on the disk whose bare writes are measured.
+    /// Which of three replicas the client connects to.
+    #[arg(long, value_enum, default_value_t = TargetReplicas::Leader)]
+    doors: TargetReplicas,
+    /// Data directory. Raw writes are measured on the same disk.
     #[arg(long, default_value_os_t = std::env::temp_dir())]
     dir: PathBuf,
-    /// Objects that are created, and listed.
+    /// Number of objects to create and list.
     #[arg(long, default_value_t = 22_000)]
     objects: usize,
-    /// Gets of each kind, and updates.
+    /// Number of requests in each get and update measurement.
     #[arg(long, default_value_t = 30_000)]
     requests: usize,
-    /// Agents, each with a watch of its own tasks.
+    /// Number of agents, each watching its own tasks.
     #[arg(long, default_value_t = 10_000)]
     agents: usize,
-    /// Connections that the watches of agents share; one run each.
+    /// Numbers of connections that the agents' watches share, one run each.
     #[arg(long, value_delimiter = ',', default_values_t = [10_000, 32])]
     agent_connections: Vec<usize>,
-    /// Seconds of status updates, 2000 a second.
+    /// Duration of the status updates in seconds, at 2000 per second.
     #[arg(long, default_value_t = 10)]
     agents_s: usize,
-    /// Runs on clusters of their own; the medians are printed.
+    /// Number of runs, each on new clusters. The medians are printed.
     #[arg(long, default_value_t = 1)]
     rounds: usize,
-    /// This kube-apiserver is measured too, in turn with us.
+    /// Also measure this kube-apiserver binary, alternating with Stoa.
     #[arg(long, value_name = "PROGRAM")]
     kube_apiserver: Option<PathBuf>,
-    /// The etcd that kube-apiserver keeps its objects in.
-    #[arg(long, value_name = "PROGRAM", default_value = peer::PROGRAM)]
+    /// The etcd binary for kube-apiserver.
+    #[arg(long, value_name = "PROGRAM", default_value = etcd::PROGRAM)]
     etcd: PathBuf,
-    /// End with exit code 1 when a bar is missed.
+    /// Exit with code 1 if a target is missed.
     #[arg(long)]
     check: bool,
 }
@@ -54,7 +57,7 @@ impl Args {
     fn options(&self) -> Options {
         Options {
             parts: self.parts.clone(),
-            doors: self.doors,
+            endpoints: self.doors,
             root: self.dir.clone(),
             objects: self.objects,
             requests: self.requests,
@@ -65,46 +68,46 @@ impl Args {
         }
     }
 
-    fn programs(&self) -> Outcome<Option<Programs>> {
+    fn programs(&self) -> TestResult<Option<KubeBinaries>> {
         let Some(apiserver) = &self.kube_apiserver else {
             return Ok(None);
         };
-        Ok(Some(Programs {
-            apiserver: located(apiserver)?,
-            etcd: located(&self.etcd)?,
+        Ok(Some(KubeBinaries {
+            apiserver: resolve_program(apiserver)?,
+            etcd: resolve_program(&self.etcd)?,
         }))
     }
 }
 
-/// A name without a folder is looked for in PATH; any other path holds wherever a program is started.
-fn located(program: &Path) -> Outcome<PathBuf> {
+/// Leaves a bare name to be looked up in PATH, and makes any other path absolute.
+fn resolve_program(program: &Path) -> TestResult<PathBuf> {
     if program.components().count() > 1 {
         return Ok(std::path::absolute(program)?);
     }
     Ok(program.to_owned())
 }
 
-/// Measures, and prints the table.
+/// Runs the benchmark and prints the table.
 ///
 /// # Errors
-/// When a cluster does not do what is to be measured.
-pub fn run(args: &Args) -> Outcome<ExitCode> {
+/// Fails if a measured operation fails.
+pub fn run(args: &Args) -> TestResult<ExitCode> {
     if let Some(other) = args.replicas.iter().find(|size| !SIZES.contains(size)) {
-        return Err(Fault::new(format!(
-            "--replicas {other}: kube-apiserver was measured with one member and with three"
+        return Err(TestError::new(format!(
+            "--replicas {other}: must be 1 or 3, the sizes for which kube-apiserver was measured"
         )));
     }
-    let _turn = machine::Turn::wait()?;
-    // One thread: a client that moves between the cores costs the servers more than it gains.
+    let _turn = host::HostLock::acquire()?;
+    // Use one thread: a client that migrates between cores slows the servers more than it gains.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
     let rows = runtime.block_on(Box::pin(measure(args)))?;
-    print(&Row::heading());
+    print(&ApiBenchRow::heading());
     for row in &rows {
         print(row);
     }
-    let missed = rows.iter().any(|row| !row.is_good());
+    let missed = rows.iter().any(|row| !row.meets_target());
     Ok(if args.check && missed {
         ExitCode::FAILURE
     } else {
@@ -112,26 +115,26 @@ pub fn run(args: &Args) -> Outcome<ExitCode> {
     })
 }
 
-async fn measure(args: &Args) -> Outcome<Vec<Row>> {
+async fn measure(args: &Args) -> TestResult<Vec<ApiBenchRow>> {
     let options = args.options();
     let programs = args.programs()?;
-    introduce(args, programs.as_ref()).await?;
-    let mut ours: [Vec<Figures>; 2] = Default::default();
-    let mut beside: [Vec<Figures>; 2] = Default::default();
+    print_setup(args, programs.as_ref()).await?;
+    let mut ours: [Vec<ApiResults>; 2] = Default::default();
+    let mut beside: [Vec<ApiResults>; 2] = Default::default();
     for round in 1..=args.rounds.max(1) {
         for (at, size) in SIZES.into_iter().enumerate() {
             if !args.replicas.contains(&size) {
                 continue;
             }
-            tell(&format!("round {round}, replicas: {size}"));
-            let mut figures = api::limits(&options).await?;
-            figures.extend(api::measure(&options, size, &mut tell).await?);
-            ours[at].push(figures);
+            print_progress(&format!("round {round}, replicas: {size}"));
+            let mut measurements = api::limits(&options).await?;
+            measurements.extend(api::measure(&options, size, &mut print_progress).await?);
+            ours[at].push(measurements);
             if let Some(programs) = &programs {
-                tell(&format!(
-                    "round {round}, kube-apiserver, members of etcd: {size}"
+                print_progress(&format!(
+                    "round {round}, kube-apiserver, etcd members: {size}"
                 ));
-                let peer = api::measure_kube(programs, &options, size, &mut tell).await?;
+                let peer = api::measure_kube(programs, &options, size, &mut print_progress).await?;
                 beside[at].push(peer);
             }
         }
@@ -140,41 +143,40 @@ async fn measure(args: &Args) -> Outcome<Vec<Row>> {
     Ok(api::rows(&ours, &beside))
 }
 
-/// What a reader must know before any figure means something.
-async fn introduce(args: &Args, programs: Option<&Programs>) -> Outcome<()> {
+/// Prints the setup, which is needed to interpret the results.
+async fn print_setup(args: &Args, programs: Option<&KubeBinaries>) -> TestResult<()> {
     let cores = std::thread::available_parallelism()?;
-    print(&machine::stoa_binary()?.display());
+    print(&host::stoa_binary()?.display());
     print(&format!(
-        "{cores} cores for all servers and the client; three replicas are asked through: {:?}",
+        "{cores} cores for all servers and the client; with three replicas, requests go to: {:?}",
         args.doors
     ));
     print(
-        &"kube+1, kube+3: kube-apiserver 1.36 with one and three members of etcd 3.6 on another \
-            day's machine of two cores, to which the bars were set",
+        &"kube+1, kube+3: kube-apiserver 1.36 with one and three etcd 3.6 members, recorded \
+             earlier on a two-core host; the targets are based on these",
     );
     match programs {
         Some(programs) => print(&format!(
-            "beside+1, beside+3: {} in this run, in turn with us",
+            "beside+1, beside+3: {} in this run, alternating with stoa",
             programs.versions().await?
         )),
-        None => print(&"kube-apiserver is not measured in this run: --kube-apiserver names it"),
+        None => print(
+            &"kube-apiserver is not measured in this run; pass --kube-apiserver to measure it",
+        ),
     }
     print(
-        &"memory: of stoa the largest replica, which is all there is of it; of kube-apiserver the sum of it \
-            and its members of etcd",
+        &"memory: for stoa, the largest replica (a single process); for kube-apiserver, its \
+             sum with all etcd members",
     );
     Ok(())
 }
 
-#[expect(
-    clippy::print_stdout,
-    reason = "the figures are what this command is for"
-)]
+#[expect(clippy::print_stdout, reason = "this command prints its results")]
 fn print(line: &dyn std::fmt::Display) {
     println!("{line}");
 }
 
-/// To the side, so that the table stays together.
-fn tell(line: &str) {
+/// Prints to stderr, to keep the table contiguous.
+fn print_progress(line: &str) {
     eprintln!("{line}");
 }

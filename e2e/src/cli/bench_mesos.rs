@@ -1,57 +1,54 @@
-//! `stoa-e2e bench-mesos`: what frameworks and operators of Mesos cost.
-#![expect(
-    clippy::print_stdout,
-    reason = "the figures are what this command is for"
-)]
+//! `stoa-e2e bench-mesos`: benchmarks the Mesos scheduler and operator APIs.
+#![expect(clippy::print_stdout, reason = "this command prints its results")]
 
 use std::process::ExitCode;
 
 use crate::mesos::load::{self, Options};
-use crate::{Outcome, machine};
+use crate::{TestResult, host};
 
-/// Sizes of the benchmark.
+/// Flags of `stoa-e2e bench-mesos`.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct Args {
-    /// Servers.
+    /// Number of servers.
     #[arg(long, default_value_t = Options::default().replicas)]
     replicas: usize,
-    /// Tasks that are launched, first by a framework, then by the built-in scheduler.
+    /// Number of tasks to launch, first by a framework and then by the built-in scheduler.
     #[arg(long, default_value_t = Options::default().launches)]
     launches: usize,
-    /// Simulated agents that they are launched on.
-    #[arg(long, default_value_t = Options::default().machines)]
+    /// Number of simulated agents to launch them on.
+    #[arg(long, default_value_t = Options::default().launch_agents)]
     machines: usize,
-    /// Tasks that the framework launches on one offer.
+    /// Number of tasks that the framework launches per offer.
     #[arg(long, default_value_t = Options::default().per_offer)]
     per_offer: usize,
-    /// Agents of the cluster whose state is asked for.
+    /// Number of agents in the GET_STATE benchmark.
     #[arg(long, default_value_t = Options::default().agents)]
     agents: usize,
-    /// Tasks that run there.
+    /// Number of running tasks in the GET_STATE benchmark.
     #[arg(long, default_value_t = Options::default().tasks)]
     tasks: usize,
-    /// Seconds of writes, once alone and once beside GET_STATE.
+    /// Duration of the write load in seconds, run once alone and once alongside GET_STATE.
     #[arg(long, default_value_t = Options::default().seconds)]
     seconds: u64,
 }
 
-/// Measures, and prints the figures.
+/// Runs the benchmark and prints the results.
 ///
 /// # Errors
-/// When a cluster does not do what is to be measured.
-pub async fn run(args: &Args) -> Outcome<ExitCode> {
+/// Fails if a measured operation fails.
+pub async fn run(args: &Args) -> TestResult<ExitCode> {
     let options = Options {
         replicas: args.replicas,
         launches: args.launches,
-        machines: args.machines,
+        launch_agents: args.machines,
         per_offer: args.per_offer,
         agents: args.agents,
         tasks: args.tasks,
         seconds: args.seconds,
     };
-    println!("{}", machine::stoa_binary()?.display());
-    for figure in load::run(&options).await? {
-        println!("{figure}");
+    println!("{}", host::stoa_binary()?.display());
+    for measurement in load::run(&options).await? {
+        println!("{measurement}");
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -1,58 +1,58 @@
-//! `stoa-e2e bench-store`: the store beside etcd.
+//! `stoa-e2e bench-store`: benchmarks the store against etcd.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use crate::bench::store::{self, Options, Row, Wire, cost, facts, memory};
-use crate::{Fault, Outcome, command, machine, peer};
+use crate::bench::store::{self, ComparisonRow, Options, StoreProtocol, cost, environment, memory};
+use crate::{TestError, TestResult, command, etcd, host};
 
-/// Flags of the benchmark.
+/// Flags of `stoa-e2e bench-store`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// A folder on the disk to be measured; of memory disks nothing can be learned.
+    /// A directory on the disk to measure. Must not be on tmpfs.
     #[arg(long, default_value_os_t = std::env::temp_dir())]
     dir: PathBuf,
-    /// Alternations between the systems; the medians are printed.
+    /// Number of rounds, each of which measures both systems. The medians are printed.
     #[arg(long, default_value_t = 2)]
     rounds: usize,
-    /// Seconds that clients run before anything counts.
+    /// Warm-up time before each measurement, in seconds.
     #[arg(long, default_value_t = 1.0)]
     warm_up: f64,
-    /// Seconds that are measured.
+    /// Duration of each measurement, in seconds.
     #[arg(long, default_value_t = 5.0)]
     window: f64,
-    /// Keys of the part about memory.
+    /// Number of keys for the memory measurement.
     #[arg(long, default_value_t = 1_000_000)]
     keys: usize,
-    /// Writes of each floor.
+    /// Number of writes per raw disk measurement.
     #[arg(long, default_value_t = 1_000)]
     floor_rounds: usize,
-    /// How clients reach our store; one table each.
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Wire::Grpc, Wire::Frames])]
-    wires: Vec<Wire>,
+    /// Protocols used to reach Stoa's store, one table each.
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [StoreProtocol::Grpc, StoreProtocol::Frames])]
+    wires: Vec<StoreProtocol>,
     /// Parts to run.
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Part::Clients, Part::Cost, Part::Memory])]
-    parts: Vec<Part>,
-    /// End with exit code 1 when a bar is missed.
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [StoreBenchPart::Clients, StoreBenchPart::Cost, StoreBenchPart::Memory])]
+    parts: Vec<StoreBenchPart>,
+    /// Exit with code 1 if a target is missed.
     #[arg(long)]
     check: bool,
 }
 
 /// A part of the benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum Part {
-    /// Puts and linearizable reads at several counts of clients.
+enum StoreBenchPart {
+    /// Puts and linearizable reads at several client counts.
     Clients,
-    /// One write beside the floor of the disk.
+    /// Write latency compared with raw fdatasync latency.
     Cost,
     /// Memory with many keys.
     Memory,
 }
 
 impl Args {
-    fn options(&self, wire: Wire) -> Outcome<Options> {
-        let seconds = |seconds| Ok::<_, Fault>(Duration::try_from_secs_f64(seconds)?);
+    fn options(&self, wire: StoreProtocol) -> TestResult<Options> {
+        let seconds = |seconds| Ok::<_, TestError>(Duration::try_from_secs_f64(seconds)?);
         Ok(Options {
             wire,
             root: self.dir.clone(),
@@ -65,16 +65,17 @@ impl Args {
     }
 }
 
-/// Measures, and prints the figures.
+/// Runs the benchmark and prints the results.
 ///
 /// # Errors
-/// When etcd is not installed, or a system does not do what is to be measured.
-pub fn run(args: &Args) -> Outcome<ExitCode> {
-    if !command::is_installed(peer::PROGRAM) {
-        return Err(Fault::new(peer::NOT_INSTALLED));
+/// Fails if etcd is not installed or a measured operation fails.
+pub fn run(args: &Args) -> TestResult<ExitCode> {
+    if !command::is_installed(etcd::PROGRAM) {
+        return Err(TestError::new(etcd::NOT_INSTALLED));
     }
-    let _turn = machine::Turn::wait()?;
-    // One thread: a client that moves between the cores would cost both systems more than it does so.
+    let _turn = host::HostLock::acquire()?;
+    // Use one thread: a client that migrates between cores would slow both systems more than it
+    // gains.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
@@ -86,56 +87,57 @@ pub fn run(args: &Args) -> Outcome<ExitCode> {
     })
 }
 
-/// True when no bar is missed.
-async fn measure(args: &Args) -> Outcome<bool> {
-    let first = args.wires.first().copied().unwrap_or(Wire::Grpc);
+/// Returns true if no target is missed.
+async fn measure(args: &Args) -> TestResult<bool> {
+    let first = args.wires.first().copied().unwrap_or(StoreProtocol::Grpc);
     let options = args.options(first)?;
-    print(&facts::lines(&options).await?);
+    print(&environment::lines(&options).await?);
     let mut good = true;
     for wire in &args.wires {
-        good &= over(args, *wire).await?;
+        good &= measure_protocol(args, *wire).await?;
     }
-    if args.parts.contains(&Part::Memory) {
-        good &= table(&memory::measure(&options, &mut tell).await?);
+    if args.parts.contains(&StoreBenchPart::Memory) {
+        good &= table(&memory::measure(&options, &mut print_progress).await?);
     }
     Ok(good)
 }
 
-/// What depends on how our store is reached.
-async fn over(args: &Args, wire: Wire) -> Outcome<bool> {
+/// Runs the parts that depend on the protocol.
+async fn measure_protocol(args: &Args, wire: StoreProtocol) -> TestResult<bool> {
     let options = args.options(wire)?;
     let mut good = true;
-    if args.parts.contains(&Part::Clients) {
-        let rows = store::compare(&options, &mut tell).await?;
+    if args.parts.contains(&StoreBenchPart::Clients) {
+        let rows = store::compare(&options, &mut print_progress).await?;
         print(&[String::new(), format!("== {wire}")]);
         good &= table(&rows);
     }
-    if args.parts.contains(&Part::Cost) {
+    if args.parts.contains(&StoreBenchPart::Cost) {
         let rows = cost::measure(&options).await?;
-        good &= rows.iter().all(cost::Row::is_good);
-        print(&[String::new(), format!("== {wire}"), cost::Row::heading()]);
+        good &= rows.iter().all(cost::WriteCostRow::is_good);
+        print(&[
+            String::new(),
+            format!("== {wire}"),
+            cost::WriteCostRow::heading(),
+        ]);
         print(&rows);
     }
     Ok(good)
 }
 
-fn table(rows: &[Row]) -> bool {
-    print(&[String::new(), Row::heading()]);
+fn table(rows: &[ComparisonRow]) -> bool {
+    print(&[String::new(), ComparisonRow::heading()]);
     print(rows);
-    rows.iter().all(Row::is_good)
+    rows.iter().all(ComparisonRow::is_good)
 }
 
-#[expect(
-    clippy::print_stdout,
-    reason = "the figures are what this command is for"
-)]
+#[expect(clippy::print_stdout, reason = "this command prints its results")]
 fn print<T: std::fmt::Display>(lines: &[T]) {
     for line in lines {
         println!("{line}");
     }
 }
 
-/// To the side, so that the tables stay together.
-fn tell(line: &str) {
+/// Prints to stderr, to keep the tables contiguous.
+fn print_progress(line: &str) {
     eprintln!("{line}");
 }

@@ -1,38 +1,36 @@
-//! `stoa-e2e campaign`: breaks a cluster while tasks launch, and says whether the promise held.
-#![expect(
-    clippy::print_stdout,
-    reason = "the verdict is what this command is for"
-)]
+//! `stoa-e2e campaign`: injects faults while tasks launch, and checks that every task runs exactly
+//! once.
+#![expect(clippy::print_stdout, reason = "this command prints its results")]
 
 use std::process::ExitCode;
 
-use crate::{Fault, Outcome, campaign};
+use crate::{TestError, TestResult, campaign};
 
-/// Sizes of the campaigns.
+/// Flags of `stoa-e2e campaign`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Tasks that must each run exactly once.
+    /// Number of tasks, each of which must run exactly once.
     #[arg(long, default_value_t = 300)]
     tasks: usize,
-    /// Rounds of faults within a campaign.
+    /// Rounds of faults per campaign.
     #[arg(long, default_value_t = 1)]
     rounds: usize,
-    /// Decides who is hit, and when.
+    /// Seed for the choice and timing of faults.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Campaigns, each with the next seed.
+    /// Number of campaigns, with consecutive seeds.
     #[arg(long, default_value_t = 1)]
     repeat: u64,
-    /// Kill leaders during gangs, preemptions, reservations and drains instead.
+    /// Instead, kill the leader during gang scheduling, preemptions, reservations and drains.
     #[arg(long, conflicts_with = "tasks")]
     contended: bool,
 }
 
-/// Runs the campaigns one after another.
+/// Runs the campaigns sequentially.
 ///
 /// # Errors
-/// When the promise did not hold, with the command that repeats it.
-pub async fn run(args: &Args) -> Outcome<ExitCode> {
+/// Fails if a guarantee is violated. The error includes the command to reproduce it.
+pub async fn run(args: &Args) -> TestResult<ExitCode> {
     for seed in args.seed..args.seed + args.repeat {
         if args.contended {
             contended(args.rounds, seed).await?;
@@ -44,8 +42,8 @@ pub async fn run(args: &Args) -> Outcome<ExitCode> {
             seed,
         };
         let report = campaign::run(options).await.map_err(|fault| {
-            Fault::new(format!(
-                "{fault}\nagain: stoa-e2e campaign --seed {seed} --tasks {} --rounds {}",
+            TestError::new(format!(
+                "{fault}\nto reproduce: stoa-e2e campaign --seed {seed} --tasks {} --rounds {}",
                 args.tasks, args.rounds
             ))
         })?;
@@ -57,13 +55,13 @@ pub async fn run(args: &Args) -> Outcome<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn contended(rounds: usize, seed: u64) -> Outcome<()> {
+async fn contended(rounds: usize, seed: u64) -> TestResult<()> {
     let runs = campaign::contention::run(rounds, seed)
         .await
         .map_err(|fault| {
             let again = format!("stoa-e2e campaign --contended --seed {seed} --rounds {rounds}");
-            Fault::new(format!("{fault}\nagain: {again}"))
+            TestError::new(format!("{fault}\nto reproduce: {again}"))
         })?;
-    println!("seed {seed}: {runs} runs; none lost, none doubled, no agent over-committed");
+    println!("seed {seed}: {runs} runs; none lost, none duplicated, no agent overcommitted");
     Ok(())
 }

@@ -1,39 +1,41 @@
-//! `stoa-e2e containers`: what was promised of tasks with images, each scenario with its verdict.
+//! `stoa-e2e containers`: runs the scenarios for tasks with images and prints the result of each.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use super::scenarios;
-use crate::containers::{Options, Scenario, make_debian};
-use crate::{Outcome, machine};
+use crate::containers::{ContainerScenario, Options, make_debian};
+use crate::{TestResult, host};
 
-/// Which scenarios, and with what.
+/// Flags of `stoa-e2e containers`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// What is tried [default: everything]
+    /// Scenarios to run [default: all]
     #[arg(value_enum, value_name = "SCENARIO")]
-    scenarios: Vec<Scenario>,
-    /// Only name the scenarios.
+    scenarios: Vec<ContainerScenario>,
+    /// List the scenarios and exit.
     #[arg(long)]
     list: bool,
-    /// The `stoa` that is tried [default: the one beside this program]
+    /// The `stoa` binary to test [default: the one next to this program]
     #[arg(long, value_name = "PATH")]
     stoa: Option<PathBuf>,
-    /// Make the image of `image` from Debian's packages: takes mmdebstrap, a mirror, and some minutes.
+    /// Build the `image` scenario's image from Debian packages. Needs mmdebstrap, a mirror and
+    /// several minutes.
     #[arg(long)]
     debian: bool,
-    /// Decides when agents are killed.
+    /// Seed for the timing of agent kills.
     #[arg(long, default_value_t = 1)]
     seed: u64,
 }
 
-/// What is done outside the namespaces: everything but the scenarios. None when this is the process inside.
+/// Handles `--list`, or re-executes this program in new namespaces and returns its exit code.
+/// Returns `None` in the re-executed process.
 ///
 /// # Errors
-/// When the process inside cannot be started.
-pub fn outside(args: &Args) -> Outcome<Option<ExitCode>> {
+/// Fails if the process cannot be re-executed.
+pub fn outside(args: &Args) -> TestResult<Option<ExitCode>> {
     if args.list {
-        scenarios::list::<Scenario>();
+        scenarios::list::<ContainerScenario>();
         return Ok(Some(ExitCode::SUCCESS));
     }
     scenarios::outside(&args.scenarios, || {
@@ -42,27 +44,27 @@ pub fn outside(args: &Args) -> Outcome<Option<ExitCode>> {
     })
 }
 
-/// Runs the scenarios one after another. One that does not hold is told, and the others go on.
+/// Runs the scenarios sequentially. A failure is printed and does not stop the others.
 ///
 /// # Errors
-/// When a path names no program.
-pub async fn run(args: &Args) -> Outcome<ExitCode> {
+/// Fails if the path of a binary is invalid.
+pub async fn run(args: &Args) -> TestResult<ExitCode> {
     let options = args.options()?;
     let chosen = scenarios::chosen(&args.scenarios);
-    let held = async |scenario: Scenario| {
+    let held = async |scenario: ContainerScenario| {
         let outcome = Box::pin(scenario.run(&options)).await;
-        scenarios::tell(outcome, true)
+        scenarios::report(outcome, true)
     };
     let command = format!("containers --seed {}", args.seed);
-    Ok(scenarios::run(&command, &chosen, Scenario::lacks, held).await)
+    Ok(scenarios::run(&command, &chosen, ContainerScenario::skip_reason, held).await)
 }
 
 impl Args {
-    fn options(&self) -> Outcome<Options> {
+    fn options(&self) -> TestResult<Options> {
         Ok(Options {
             stoa: match &self.stoa {
                 Some(path) => scenarios::program(path)?,
-                None => machine::stoa_binary()?,
+                None => host::stoa_binary()?,
             },
             debian: self.debian,
             seed: self.seed,

@@ -1,73 +1,75 @@
-//! `stoa-e2e mesos`: frameworks that people have, as they come from PyPI, against `stoa up`.
+//! `stoa-e2e mesos`: runs real, unmodified Mesos frameworks from PyPI against `stoa up`.
 
 use std::process::ExitCode;
 
-use ::mesos::wire::Format;
+use ::mesos::wire::MesosWireFormat;
 
 use crate::mesos::executor;
 use crate::mesos::flink::{self, Flink};
 use crate::mesos::pymesos::{self, PYTHONS, Python};
 use crate::mesos::spark::{self, Spark};
-use crate::{Fault, Outcome};
+use crate::{TestError, TestResult};
 
-/// Which one. Each installs what it needs, once, into STOA_E2E_CACHE (default: a folder of the user's cache).
+/// The framework to run. Each installs its dependencies once into STOA_E2E_CACHE (default: under
+/// the user's cache directory).
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
-    /// pymesos 0.3.15 with each Python that is here, 2.7 and 3.10: a batch through a custom executor, whose scheduler
-    /// is killed half way.
-    Pymesos(Batch),
-    /// Spark 3.5.8: jobs whose right result is known, while servers, an executor and an agent die.
-    Spark(Keep),
-    /// Flink 1.13.6: SQL jobs on workers that come and go.
-    Flink(Keep),
+pub enum MesosCommand {
+    /// pymesos 0.3.15 on Python 2.7 and 3.10, where installed: runs a batch through a custom
+    /// executor and kills the scheduler halfway.
+    Pymesos(PymesosArgs),
+    /// Spark 3.5.8: runs jobs with known results while servers, an executor and an agent are
+    /// killed.
+    Spark(KeepArgs),
+    /// Flink 1.13.6: runs SQL jobs while workers are added and removed.
+    Flink(KeepArgs),
 }
 
-/// A batch of tasks.
+/// Flags of the pymesos run.
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub struct Batch {
-    /// Tasks of each batch.
+pub struct PymesosArgs {
+    /// Number of tasks per batch.
     #[arg(long, default_value_t = 500)]
     tasks: usize,
     #[command(flatten)]
-    keep: Keep,
+    keep: KeepArgs,
 }
 
-/// What is left behind.
+/// The `--keep` flag.
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub struct Keep {
+pub struct KeepArgs {
     /// Keep the files of the cluster and of its clients.
     #[arg(long)]
     keep: bool,
 }
 
-/// Runs it, and prints a line for each fact.
+/// Runs the framework and prints one line per check.
 ///
 /// # Errors
-/// When something cannot be installed, or no cluster can be started.
-pub async fn run(command: &Command) -> Outcome<ExitCode> {
+/// Fails if a dependency cannot be installed or the cluster does not start.
+pub async fn run(command: &MesosCommand) -> TestResult<ExitCode> {
     let report = match command {
-        Command::Pymesos(batch) => {
+        MesosCommand::Pymesos(batch) => {
             pymesos::run(&pythons().await?, batch.tasks, batch.keep.keep).await?
         }
-        Command::Spark(keep) => spark::run(&Spark::install().await?, keep.keep).await?,
-        Command::Flink(keep) => flink::run(&Flink::install().await?, keep.keep).await?,
+        MesosCommand::Spark(keep) => spark::run(&Spark::install().await?, keep.keep).await?,
+        MesosCommand::Flink(keep) => flink::run(&Flink::install().await?, keep.keep).await?,
     };
     Ok(report.code())
 }
 
-/// Those that are here; what stands in the way of the others is told.
-async fn pythons() -> Outcome<Vec<Python>> {
+/// Returns the usable Python versions and prints why the others are skipped.
+async fn pythons() -> TestResult<Vec<Python>> {
     let mut found = Vec::new();
     for version in PYTHONS {
         match Python::install(version).await {
             Ok(python) => found.push(python),
-            Err(fault) => eprintln!("left out: Python {version}: {fault}"),
+            Err(fault) => eprintln!("skipping Python {version}: {fault}"),
         }
     }
     if found.is_empty() {
         let hint = "pyenv install 2.7.18 3.10.13";
-        return Err(Fault::new(format!(
-            "pymesos runs on none of the Pythons here: {hint}"
+        return Err(TestError::new(format!(
+            "no Python version that pymesos supports is installed; try: {hint}"
         )));
     }
     Ok(found)
@@ -75,21 +77,21 @@ async fn pythons() -> Outcome<Vec<Python>> {
 
 /// Flags of the executor.
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub struct Executor {
-    /// Speak protobuf, not JSON.
+pub struct ExecutorArgs {
+    /// Use protobuf instead of JSON.
     #[arg(long)]
     protobuf: bool,
 }
 
-/// Runs the executor until its agent ends it.
+/// Runs the executor until its agent shuts it down.
 ///
 /// # Errors
-/// When no agent started it, or its agent refuses something.
-pub fn execute(args: &Executor) -> Outcome<ExitCode> {
+/// Fails if it was not started by an agent, or the agent rejects a call.
+pub fn execute(args: &ExecutorArgs) -> TestResult<ExitCode> {
     let format = if args.protobuf {
-        Format::Protobuf
+        MesosWireFormat::Protobuf
     } else {
-        Format::Json
+        MesosWireFormat::Json
     };
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -1,18 +1,19 @@
-//! `stoa-e2e node`: one bare store replica. Campaigns start it; nobody types it.
+//! `stoa-e2e node`: runs one bare store replica. The fault tests start it; it is not meant for
+//! interactive use.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use crate::Outcome;
+use crate::TestResult;
 use crate::node::{self, options};
 
 /// Flags of a node.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Its name.
+    /// Name of the replica.
     #[arg(long)]
     name: String,
-    /// Its data directory.
+    /// Data directory.
     #[arg(long)]
     dir: PathBuf,
     /// HOST:PORT for other replicas.
@@ -21,28 +22,28 @@ pub struct Args {
     /// HOST:PORT for clients.
     #[arg(long)]
     client_addr: String,
-    /// HOST:PORT for clients that speak etcd's gRPC; without it nobody listens for them.
+    /// HOST:PORT for etcd gRPC clients. Disabled if not set.
     #[arg(long)]
     grpc_addr: Option<String>,
-    /// All first members, `a=HOST:PORT,b=HOST:PORT`.
+    /// The initial members, as `a=HOST:PORT,b=HOST:PORT`.
     #[arg(long, required_unless_present = "join")]
     initial: Option<String>,
-    /// The id under which it was announced as a member.
+    /// Join an existing cluster with this member ID, which must already have been added.
     #[arg(long, requires = "cluster_id", requires = "peers")]
     join: Option<u64>,
-    /// The cluster it joins, in hexadecimal.
+    /// ID of the cluster to join, in hexadecimal.
     #[arg(long)]
     cluster_id: Option<String>,
     /// Peer addresses of running members.
     #[arg(long, value_delimiter = ',')]
     peers: Vec<String>,
-    /// Where the certificates are.
+    /// Directory with the certificates.
     #[arg(long)]
     pki: PathBuf,
-    /// Failpoints, `wal-sync=lie,apply=panic*1`.
+    /// Failpoints, for example `wal-sync=lie,apply=panic*1`.
     #[arg(long, default_value = "")]
     faults: String,
-    /// Limits that differ from the default, `keep-entries=100`.
+    /// Override a limit, for example `keep-entries=100`.
     #[arg(long)]
     limit: Vec<String>,
 }
@@ -50,8 +51,8 @@ pub struct Args {
 /// Runs the node until SIGTERM.
 ///
 /// # Errors
-/// When it cannot start, or the store stops by itself.
-pub fn run(args: Args) -> Outcome<ExitCode> {
+/// Fails if the node cannot start or the store stops unexpectedly.
+pub fn run(args: Args) -> TestResult<ExitCode> {
     tracing_subscriber::fmt().with_ansi(false).init();
     let bootstrap = match (args.join, args.initial) {
         (Some(id), _) => options::joining(id, &args.cluster_id.unwrap_or_default(), &args.peers)?,

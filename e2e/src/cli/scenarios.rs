@@ -1,8 +1,5 @@
-//! What the commands with scenarios share: names and help from the code, and a verdict for each one that runs.
-#![expect(
-    clippy::print_stdout,
-    reason = "the verdicts are what these commands are for"
-)]
+//! Shared code of the scenario subcommands: selecting, listing, running and reporting scenarios.
+#![expect(clippy::print_stdout, reason = "these commands print their results")]
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -10,50 +7,50 @@ use std::time::Instant;
 
 use clap::ValueEnum;
 
-use crate::machines::outer;
-use crate::ordeal::Verdict;
-use crate::{Fault, Outcome};
+use crate::fault_test::TestReport;
+use crate::multi_host::namespaces;
+use crate::{TestError, TestResult};
 
-/// The scenarios that were asked for, or all.
-pub(super) fn chosen<S: ValueEnum + Copy>(asked: &[S]) -> Vec<S> {
-    if asked.is_empty() {
+/// Returns the requested scenarios, or all of them if none was named.
+pub(super) fn chosen<S: ValueEnum + Copy>(requested: &[S]) -> Vec<S> {
+    if requested.is_empty() {
         S::value_variants().to_vec()
     } else {
-        asked.to_vec()
+        requested.to_vec()
     }
 }
 
-/// What is done outside the namespaces: everything but the scenarios. None when this is the process inside.
-/// `checked` says what is wrong with the flags, before anything is set up.
+/// Re-executes this program in new namespaces and returns its exit code. Returns `None` in the
+/// re-executed process. `checked` validates the flags before anything is set up.
 ///
 /// # Errors
-/// When nothing can run here, or the process inside cannot be started.
+/// Fails if this host cannot run the scenarios or the process cannot be re-executed.
 pub(super) fn outside<S: ValueEnum + Copy>(
-    asked: &[S],
-    checked: impl FnOnce() -> Outcome<()>,
-) -> Outcome<Option<ExitCode>> {
-    if outer::is_inside() {
+    requested: &[S],
+    checked: impl FnOnce() -> TestResult<()>,
+) -> TestResult<Option<ExitCode>> {
+    if namespaces::is_inside() {
         return Ok(None);
     }
-    if let Some(why) = outer::obstacle() {
-        for scenario in chosen(asked) {
+    if let Some(why) = namespaces::unavailable_reason() {
+        for scenario in chosen(requested) {
             println!("{} SKIPPED: {why}", name(scenario));
         }
-        return Err(Fault::new("no scenario could run here"));
+        return Err(TestError::new("no scenario could run here"));
     }
     checked()?;
     let words: Vec<_> = std::env::args_os().skip(1).collect();
-    let is_good = outer::enter(&words)? == Some(0);
+    let is_good = namespaces::enter(&words)? == Some(0);
     Ok(Some(code(is_good)))
 }
 
-/// Runs scenarios one after another. One that does not hold is told, and the others go on. `lacks` says why one
-/// cannot run; `held` runs it and tells what it has shown.
+/// Runs the scenarios sequentially. A failure is printed and does not stop the others. `lacks`
+/// returns a reason to skip a scenario; `passed` runs it and prints its results.
 pub(super) async fn run<S: ValueEnum + Copy>(
     command: &str,
     scenarios: &[S],
     lacks: impl Fn(S) -> Option<String>,
-    held: impl AsyncFn(S) -> bool,
+    passed: impl AsyncFn(S) -> bool,
 ) -> ExitCode {
     let mut failed = Vec::new();
     for &scenario in scenarios {
@@ -62,32 +59,33 @@ pub(super) async fn run<S: ValueEnum + Copy>(
             println!("{name} SKIPPED: {why}");
             continue;
         }
-        println!("{name}: {}", expected(scenario));
+        println!("{name}: {}", description(scenario));
         let start = Instant::now();
-        let held = held(scenario).await;
-        let word = if held { "held" } else { "FAILED" };
+        let passed = passed(scenario).await;
+        let word = if passed { "passed" } else { "FAILED" };
         println!("{name} {word} after {:.0} s", start.elapsed().as_secs_f64());
-        if !held {
+        if !passed {
             failed.push(name);
         }
     }
     if !failed.is_empty() {
-        println!("again: stoa-e2e {command} {}", failed.join(" "));
+        println!("to reproduce: stoa-e2e {command} {}", failed.join(" "));
     }
     code(failed.is_empty())
 }
 
-/// Prints what a scenario has shown; whether everything held. Without `timed`, missed bars are shown and not judged.
-pub(super) fn tell(outcome: Outcome<Verdict>, timed: bool) -> bool {
+/// Prints a scenario's results and returns whether it passed. Missed targets fail it only if
+/// `timed` is set.
+pub(super) fn report(outcome: TestResult<TestReport>, timed: bool) -> bool {
     match outcome {
         Ok(verdict) => {
-            for figure in &verdict.figures {
-                println!("  {figure}");
+            for measurement in &verdict.measurements {
+                println!("  {measurement}");
             }
-            for line in verdict.words.lines() {
+            for line in verdict.summary.lines() {
                 println!("  {line}");
             }
-            !timed || verdict.is_good()
+            !timed || verdict.meets_targets()
         }
         Err(fault) => {
             println!("  {fault}");
@@ -104,16 +102,16 @@ const fn code(is_good: bool) -> ExitCode {
     }
 }
 
-/// A path that commands find from any folder.
-pub(super) fn program(path: &Path) -> Outcome<PathBuf> {
+/// Returns the absolute path of a binary.
+pub(super) fn program(path: &Path) -> TestResult<PathBuf> {
     let found = std::fs::canonicalize(path);
-    found.map_err(|e| Fault::from(e).while_doing(&path.display().to_string()))
+    found.map_err(|e| TestError::from(e).context(&path.display().to_string()))
 }
 
-/// Prints the names, with what each does.
+/// Prints the name and description of each scenario.
 pub(super) fn list<S: ValueEnum + Copy>() {
     for &scenario in S::value_variants() {
-        println!("{:<14} {}", name(scenario), expected(scenario));
+        println!("{:<14} {}", name(scenario), description(scenario));
     }
 }
 
@@ -122,8 +120,8 @@ fn name<S: ValueEnum + Copy>(scenario: S) -> String {
     value.map_or_else(String::new, |value| value.get_name().to_owned())
 }
 
-/// What the scenario does, as its help says.
-fn expected<S: ValueEnum + Copy>(scenario: S) -> String {
+/// Returns the scenario's help text.
+fn description<S: ValueEnum + Copy>(scenario: S) -> String {
     let value = scenario.to_possible_value();
     let help = value.and_then(|value| value.get_help().cloned());
     help.map_or_else(String::new, |help| help.to_string())

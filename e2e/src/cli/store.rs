@@ -1,9 +1,6 @@
-//! `stoa-e2e store`: ordeals of the bare store. Each prints what it measured beside its bars, one
-//! line with the verdict, and, when it was not stood, the command that repeats it.
-#![expect(
-    clippy::print_stdout,
-    reason = "the verdict is what these commands are for"
-)]
+//! `stoa-e2e store`: fault tests of the bare store. Each prints its measurements with their targets
+//! and a one-line result, plus the command to reproduce a failure.
+#![expect(clippy::print_stdout, reason = "these commands print their results")]
 
 mod catchup;
 mod full;
@@ -19,74 +16,78 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 
-use crate::ordeal::Verdict;
-use crate::{Fault, Outcome};
+use crate::fault_test::TestReport;
+use crate::{TestError, TestResult};
 
-/// The ordeals.
+/// The store's fault tests.
 #[derive(Debug, Subcommand)]
-pub enum Command {
-    /// Kill the leader again and again under load.
+pub enum StoreCommand {
+    /// Kill the leader repeatedly under load.
     Kills(kills::Args),
-    /// Stop and start every node in turn under load.
+    /// Restart every node in turn under load.
     Rolling(rolling::Args),
-    /// Fail the power of disks at random moments under load. Needs root.
+    /// Simulate power loss at random times under load. Needs root.
     Power(power::Args),
-    /// Fill disks to the last byte under load. Needs root.
+    /// Fill disks completely under load. Needs root.
     Full(full::Args),
     /// Flip bits in a replica's files and in backups.
     Rot(rot::Args),
     /// Restart and rejoin replicas of a large store.
     Catchup(catchup::Args),
-    /// Break off elections, and see that no vote is forgotten.
+    /// Interrupt elections and check that no vote is lost.
     Votes(votes::Args),
-    /// Call, watch, kill, pause and cut at random, and judge the history.
+    /// Run random requests, watches, kills, freezes and partitions, and check that the history is
+    /// linearizable.
     Linear(linear::Args),
-    /// Put bugs into the store, and see that each is caught.
+    /// Inject bugs into the store and check that each is caught.
     Mutants(mutants::Args),
 }
 
-/// Runs one ordeal and prints its verdict.
+/// Runs one fault test and prints its result.
 ///
 /// # Errors
-/// When it was not stood, with the command that repeats it.
-pub async fn run(command: &Command) -> Outcome<ExitCode> {
+/// Fails if the test fails. The error includes the command to reproduce it.
+pub async fn run(command: &StoreCommand) -> TestResult<ExitCode> {
     let again = match command {
-        Command::Kills(args) => args.to_string(),
-        Command::Rolling(args) => args.to_string(),
-        Command::Power(args) => args.to_string(),
-        Command::Full(args) => args.to_string(),
-        Command::Rot(args) => args.to_string(),
-        Command::Catchup(args) => args.to_string(),
-        Command::Votes(args) => args.to_string(),
-        Command::Linear(args) => args.to_string(),
-        Command::Mutants(args) => args.to_string(),
+        StoreCommand::Kills(args) => args.to_string(),
+        StoreCommand::Rolling(args) => args.to_string(),
+        StoreCommand::Power(args) => args.to_string(),
+        StoreCommand::Full(args) => args.to_string(),
+        StoreCommand::Rot(args) => args.to_string(),
+        StoreCommand::Catchup(args) => args.to_string(),
+        StoreCommand::Votes(args) => args.to_string(),
+        StoreCommand::Linear(args) => args.to_string(),
+        StoreCommand::Mutants(args) => args.to_string(),
     };
     println!("stoa-e2e store {again}");
-    let stood = match command {
-        Command::Kills(args) => args.run().await,
-        Command::Rolling(args) => args.run().await,
-        Command::Power(args) => args.run().await,
-        Command::Full(args) => args.run().await,
-        Command::Rot(args) => args.run().await,
-        Command::Catchup(args) => args.run().await,
-        Command::Votes(args) => args.run().await,
-        Command::Linear(args) => args.run().await,
-        Command::Mutants(args) => args.run().await,
+    let result = match command {
+        StoreCommand::Kills(args) => args.run().await,
+        StoreCommand::Rolling(args) => args.run().await,
+        StoreCommand::Power(args) => args.run().await,
+        StoreCommand::Full(args) => args.run().await,
+        StoreCommand::Rot(args) => args.run().await,
+        StoreCommand::Catchup(args) => args.run().await,
+        StoreCommand::Votes(args) => args.run().await,
+        StoreCommand::Linear(args) => args.run().await,
+        StoreCommand::Mutants(args) => args.run().await,
     };
-    let repeat =
-        |fault: Fault| Fault::new(format!("FAILED: {fault}\nagain: stoa-e2e store {again}"));
-    Ok(tell(&stood.map_err(repeat)?))
+    let repeat = |fault: TestError| {
+        TestError::new(format!(
+            "FAILED: {fault}\nto reproduce: stoa-e2e store {again}"
+        ))
+    };
+    Ok(print_report(&result.map_err(repeat)?))
 }
 
-fn tell(verdict: &Verdict) -> ExitCode {
-    for figure in &verdict.figures {
-        println!("{figure}");
+fn print_report(verdict: &TestReport) -> ExitCode {
+    for measurement in &verdict.measurements {
+        println!("{measurement}");
     }
-    println!("{}", verdict.words);
-    if verdict.is_good() {
+    println!("{}", verdict.summary);
+    if verdict.meets_targets() {
         ExitCode::SUCCESS
     } else {
-        println!("a bar was MISSED");
+        println!("a target was MISSED");
         ExitCode::FAILURE
     }
 }

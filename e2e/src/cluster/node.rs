@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::Path;
 
-use crate::{Outcome, machine};
+use crate::{TestResult, host};
 
-/// Where a server listens.
+/// Name and ports of a server.
 #[derive(Clone, Debug)]
 pub(super) struct ServerNode {
     pub(super) name: String,
@@ -15,22 +15,22 @@ pub(super) struct ServerNode {
     mesos: Option<u16>,
 }
 
-/// Where an agent listens.
+/// Name and port of an agent.
 #[derive(Clone, Debug)]
 pub(super) struct AgentNode {
     name: String,
     port: u16,
 }
 
-/// Servers `s1` to `s<count>` on free ports, with one for Mesos's clients if asked for.
-pub(super) fn servers(count: usize, mesos: bool) -> Outcome<BTreeMap<String, ServerNode>> {
+/// Allocates free ports for servers `s1` to `s<count>`, including a Mesos port if `mesos` is set.
+pub(super) fn servers(count: usize, mesos: bool) -> TestResult<BTreeMap<String, ServerNode>> {
     let node = |number: usize| {
         let name = format!("s{number}");
         let node = ServerNode {
             name: name.clone(),
-            api: machine::free_port()?,
-            peer: machine::free_port()?,
-            mesos: mesos.then(machine::free_port).transpose()?,
+            api: host::free_port()?,
+            peer: host::free_port()?,
+            mesos: mesos.then(host::free_port).transpose()?,
         };
         Ok((name, node))
     };
@@ -42,12 +42,12 @@ impl ServerNode {
         format!("127.0.0.1:{}", self.api)
     }
 
-    /// Where the other servers reach it.
+    /// Returns the address for peer traffic.
     pub(super) fn peer_address(&self) -> String {
         format!("127.0.0.1:{}", self.peer)
     }
 
-    /// Where Mesos's clients are served, if they are.
+    /// Returns the address of the Mesos listener, if enabled.
     pub(super) fn mesos_address(&self) -> Option<String> {
         self.mesos.map(|port| format!("127.0.0.1:{port}"))
     }
@@ -70,7 +70,8 @@ impl ServerNode {
         args
     }
 
-    /// As one of the servers that found the cluster. Data on its disk wins over this.
+    /// Returns the arguments for an initial member. Existing data on disk takes precedence over
+    /// them.
     pub(super) fn founding_args(&self, root: &Path, all: &BTreeMap<String, Self>) -> Vec<OsString> {
         let mut args = self.args(root);
         args.extend(flags(&[("--pki-dir", &path(&root.join("pki")))]));
@@ -84,7 +85,7 @@ impl ServerNode {
         args
     }
 
-    /// As one that joins a cluster which runs.
+    /// Returns the arguments for joining a running cluster.
     pub(super) fn joining_args(&self, root: &Path, url: &str, token: &str) -> Vec<OsString> {
         let mut args = self.args(root);
         args.extend(flags(&[("--join", url), ("--token", token)]));
@@ -93,10 +94,10 @@ impl ServerNode {
 }
 
 impl AgentNode {
-    pub(super) fn new(name: &str) -> Outcome<Self> {
+    pub(super) fn new(name: &str) -> TestResult<Self> {
         Ok(Self {
             name: name.to_owned(),
-            port: machine::free_port()?,
+            port: host::free_port()?,
         })
     }
 
@@ -112,7 +113,7 @@ impl AgentNode {
     }
 }
 
-/// Flags with their values; an empty value leaves the word alone.
+/// Flattens flags and values into arguments, omitting empty values.
 fn flags(pairs: &[(&str, &str)]) -> Vec<OsString> {
     let words = pairs.iter().flat_map(|&(flag, value)| [flag, value]);
     words

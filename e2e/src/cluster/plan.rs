@@ -1,10 +1,10 @@
-//! What a cluster is to consist of.
+//! Configuration of a test cluster.
 
 use std::path::{Path, PathBuf};
 
-/// What a cluster is to consist of.
+/// The size and flags of a test cluster.
 #[derive(Clone, Debug, Default)]
-pub struct Plan {
+pub struct ClusterConfig {
     /// Number of servers, `s1`..
     pub replicas: usize,
     /// Number of agents, `a1`..
@@ -15,12 +15,12 @@ pub struct Plan {
     pub server_flags: Vec<String>,
     /// Flags of every agent.
     pub agent_flags: Vec<String>,
-    /// The program of all of them; the one that this machine has if not given.
+    /// The `stoa` binary to run. By default it is located automatically.
     pub stoa: Option<PathBuf>,
 }
 
-impl Plan {
-    /// So many servers and agents, with default flags.
+impl ClusterConfig {
+    /// Creates a configuration with default flags.
     #[must_use]
     pub fn new(replicas: usize, agents: usize) -> Self {
         Self {
@@ -30,14 +30,14 @@ impl Plan {
         }
     }
 
-    /// Has every server listen for frameworks of Apache Mesos as well.
+    /// Enables the Mesos listener on every server.
     #[must_use]
     pub const fn mesos(mut self) -> Self {
         self.mesos = true;
         self
     }
 
-    /// Runs this program.
+    /// Sets the `stoa` binary.
     #[must_use]
     pub fn stoa(mut self, program: &Path) -> Self {
         self.stoa = Some(program.to_owned());
@@ -59,7 +59,7 @@ impl Plan {
         self
     }
 
-    /// What every agent claims to have, whatever the machine has.
+    /// Sets the resources that every agent advertises, regardless of the host's.
     #[must_use]
     pub fn resources(self, resources: &str) -> Self {
         self.agent_flags(&["--resources", resources])

@@ -1,27 +1,32 @@
-//! Waits for the levels that every proof starts from: servers ready, agents Ready, a leader.
+//! Waits for the preconditions of a test: servers ready, agents Ready, a leader elected.
 
 use kube::Api;
 use manifests::kinds::{Agent, AgentPhase};
 
-use super::{Cluster, READY_MAX};
-use crate::process::Process;
-use crate::{Fault, Outcome, connect, fault, members, wait};
+use super::{READY_MAX, TestCluster};
+use crate::process::TestProcess;
+use crate::{TestError, TestResult, connect, error, members, wait};
 
-impl Cluster {
-    /// Waits until every server that runs says it is ready.
+impl TestCluster {
+    /// Waits until `/readyz` succeeds on every running server.
     ///
     /// # Errors
-    /// When one ended, or time is up.
-    pub async fn servers_ready(&mut self) -> Outcome<()> {
+    /// Fails if a server exits, or on timeout.
+    pub async fn servers_ready(&mut self) -> TestResult<()> {
         for name in self.server_names() {
-            if self.processes.get(&name).and_then(Process::pid).is_some() {
+            if self
+                .processes
+                .get(&name)
+                .and_then(TestProcess::pid)
+                .is_some()
+            {
                 self.server_ready(&name).await?;
             }
         }
         Ok(())
     }
 
-    async fn server_ready(&mut self, name: &str) -> Outcome<()> {
+    async fn server_ready(&mut self, name: &str) -> TestResult<()> {
         let kubeconfig = self.kubeconfig(name);
         let process = self.process(name)?;
         wait::until(
@@ -36,13 +41,13 @@ impl Cluster {
         .await
     }
 
-    /// Waits until every agent that was started is Ready in the eyes of the cluster.
+    /// Waits until the API reports every started agent as Ready.
     ///
     /// # Errors
-    /// When one ended, or time is up.
-    pub async fn agents_ready(&mut self) -> Outcome<()> {
-        let Some(server) = self.living_server() else {
-            return Err(Fault::new("no server runs"));
+    /// Fails if an agent exits, or on timeout.
+    pub async fn agents_ready(&mut self) -> TestResult<()> {
+        let Some(server) = self.running_server() else {
+            return Err(TestError::new("no server is running"));
         };
         let api: Api<Agent> = Api::all(self.client(&server).await?);
         for name in self.agents.keys().cloned().collect::<Vec<_>>() {
@@ -53,7 +58,7 @@ impl Cluster {
                 async || {
                     process.ensure_alive()?;
                     let phase = api.get(&name).await?.status.unwrap_or_default().phase;
-                    fault::ensure(phase == AgentPhase::Ready, || {
+                    error::ensure(phase == AgentPhase::Ready, || {
                         format!("{name} is {phase:?}")
                     })
                 },
@@ -63,30 +68,32 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until every replica has a vote and is within reach, so that one of them may be lost.
+    /// Waits until every replica is a reachable voter, so that the cluster can lose one.
     ///
     /// # Errors
-    /// When time is up.
-    pub async fn whole(&self) -> Outcome<()> {
+    /// Fails on timeout.
+    pub async fn all_voters_ready(&self) -> TestResult<()> {
         let server = self
-            .living_server()
-            .ok_or_else(|| Fault::new("no server runs"))?;
+            .running_server()
+            .ok_or_else(|| TestError::new("no server is running"))?;
         let client = self.client(&server).await?;
         let count = self.server_names().len();
-        wait::until("the cluster to be whole", READY_MAX, async || {
-            members::whole(&client, count).await.map(drop)
-        })
+        wait::until(
+            "all replicas to be reachable voters",
+            READY_MAX,
+            async || members::all_voters(&client, count).await.map(drop),
+        )
         .await
     }
 
-    /// The replica that leads, as any living server sees it.
+    /// Returns the leader's name, as reported by a running server.
     ///
     /// # Errors
-    /// When nobody leads for too long.
-    pub async fn leader(&self) -> Outcome<String> {
+    /// Fails if no leader is elected in time.
+    pub async fn leader(&self) -> TestResult<String> {
         let server = self
-            .living_server()
-            .ok_or_else(|| Fault::new("no server runs"))?;
+            .running_server()
+            .ok_or_else(|| TestError::new("no server is running"))?;
         let client = self.client(&server).await?;
         wait::until("a leader", READY_MAX, async || {
             members::leader(&client).await

@@ -1,44 +1,49 @@
-//! Commands against the cluster, as its administrator types them.
+//! Runs command-line tools against the cluster with admin credentials.
 
 use std::path::Path;
 
-use super::Cluster;
-use crate::command::{self, Output};
-use crate::{Fault, Outcome};
+use super::TestCluster;
+use crate::command::{self, CommandOutput};
+use crate::{TestError, TestResult};
 
-impl Cluster {
-    /// Runs `stoa` as the administrator, in the cluster's own directory.
+impl TestCluster {
+    /// Runs `stoa` as the administrator, in the cluster's directory.
     ///
     /// # Errors
-    /// When it cannot be started or does not end in time.
-    pub async fn stoa(&self, args: &[&str]) -> Outcome<Output> {
+    /// Fails if it cannot be started or times out.
+    pub async fn stoa(&self, args: &[&str]) -> TestResult<CommandOutput> {
         self.tool(&self.binary, args, "").await
     }
 
-    /// Runs `stoa` with something on its standard input.
+    /// Runs `stoa` with `input` on stdin.
     ///
     /// # Errors
-    /// When it cannot be started or does not end in time.
-    pub async fn stoa_with(&self, args: &[&str], input: &str) -> Outcome<Output> {
+    /// Fails if it cannot be started or times out.
+    pub async fn stoa_with(&self, args: &[&str], input: &str) -> TestResult<CommandOutput> {
         self.tool(&self.binary, args, input).await
     }
 
-    /// Runs `kubectl` as the administrator, with something on its standard input.
+    /// Runs `kubectl` as the administrator, with `input` on stdin.
     ///
     /// # Errors
-    /// When it cannot be started or does not end in time.
-    pub async fn kubectl(&self, args: &[&str], input: &str) -> Outcome<Output> {
+    /// Fails if it cannot be started or times out.
+    pub async fn kubectl(&self, args: &[&str], input: &str) -> TestResult<CommandOutput> {
         self.tool(Path::new("kubectl"), args, input).await
     }
 
-    /// Runs any program with `KUBECONFIG` set, in the cluster's own directory.
+    /// Runs a program with `KUBECONFIG` set, in the cluster's directory.
     ///
     /// # Errors
-    /// When it cannot be started or does not end in time.
-    pub async fn tool(&self, program: &Path, args: &[&str], input: &str) -> Outcome<Output> {
+    /// Fails if it cannot be started or times out.
+    pub async fn tool(
+        &self,
+        program: &Path,
+        args: &[&str],
+        input: &str,
+    ) -> TestResult<CommandOutput> {
         let server = self
-            .living_server()
-            .ok_or_else(|| Fault::new("no server runs"))?;
+            .running_server()
+            .ok_or_else(|| TestError::new("no server is running"))?;
         let env = [
             ("KUBECONFIG", self.kubeconfig(&server)),
             ("HOME", self.root.clone()),

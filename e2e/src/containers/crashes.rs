@@ -1,4 +1,5 @@
-//! The agent dies between any two steps of a run. What it leaves on its disk says how far it was.
+//! Kills the agent after each step of a run. The agent's files on disk show which step it has
+//! reached.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -20,25 +21,25 @@ use serde_json::json;
 use tokio::task::JoinSet;
 
 use super::Options;
-use super::site::{END_MAX, Site, bridge, published, task};
-use crate::{Fault, Outcome, fault, objects, wait};
+use super::fixture::{ContainerFixture, END_MAX, bridge, published, task};
+use crate::{TestError, TestResult, error, objects, wait};
 
 const AGENT: &str = "a1";
 
-/// Longest from a moment to the death, and from the next start to the next death.
+/// Maximum delay from a step to the first kill, and from the restart to the second kill.
 const DELAY_MAX: Duration = Duration::from_millis(10);
 const SECOND_MAX: Duration = Duration::from_millis(600);
 
-/// Leaves a line for each time that it runs.
+/// Appends a line each time it runs.
 const SCRIPT: &str = "echo ran >> /mnt/stoa/sandbox/ran; ls /keys /scratch; sleep 0.5";
 
-/// A step that has been done, as the agent's folder shows it. In the order of a run.
+/// A step of a run, as visible in the agent's data directory, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Moment {
+enum CrashPoint {
     Pulling,
     Recorded,
     Connected,
-    Gathered,
+    Prepared,
     Planned,
     Started,
     Killing,
@@ -47,12 +48,12 @@ enum Moment {
     Reported,
 }
 
-impl Moment {
+impl CrashPoint {
     const ALL: [Self; 10] = [
         Self::Pulling,
         Self::Recorded,
         Self::Connected,
-        Self::Gathered,
+        Self::Prepared,
         Self::Planned,
         Self::Started,
         Self::Killing,
@@ -65,7 +66,7 @@ impl Moment {
         format!("{self:?}").to_lowercase()
     }
 
-    fn has_come(self, agent: &Path, run: &str) -> bool {
+    fn is_reached(self, agent: &Path, run: &str) -> bool {
         let record = |name: &str| agent.join("tasks").join(run).join(name).exists();
         let is_connected = || agent.join("networks").join(run).exists();
         match self {
@@ -75,7 +76,7 @@ impl Moment {
             }
             Self::Recorded => record("spec.json"),
             Self::Connected => is_connected(),
-            Self::Gathered => record("gathered.json"),
+            Self::Prepared => record("gathered.json"),
             Self::Planned => record("plans.json"),
             Self::Started => record("pid"),
             Self::Killing => record("killing"),
@@ -86,32 +87,33 @@ impl Moment {
     }
 }
 
-pub(super) async fn run(options: &Options) -> Outcome<String> {
-    let mut site = Site::start(options, 1, 1).await?;
+pub(super) async fn run(options: &Options) -> TestResult<String> {
+    let mut site = ContainerFixture::start(options, 1, 1).await?;
     objects::create(site.client(), &keys()).await?;
-    let reports = Reports::of(site.client().clone());
+    let reports = StatusRecorder::of(site.client().clone());
     let mut random = StdRng::seed_from_u64(options.seed);
     let known = site.image("known").await?;
-    for moment in Moment::ALL {
+    for moment in CrashPoint::ALL {
         let name = moment.name();
-        // Only what the agent does not have yet is pulled.
-        let image = if moment == Moment::Pulling {
+        // Use a new image, since a cached one is not pulled.
+        let image = if moment == CrashPoint::Pulling {
             site.image(&name).await?
         } else {
             known.clone()
         };
         let held = Box::pin(survives(&mut site, moment, &image, &mut random)).await;
-        held.map_err(|fault| fault.while_doing(&format!("killed at \"{name}\"")))?;
+        held.map_err(|fault| fault.context(&format!("killed at \"{name}\"")))?;
     }
-    reports.once(&Moment::ALL.map(Moment::name)).await?;
+    reports.once(&CrashPoint::ALL.map(CrashPoint::name)).await?;
     site.finish().await?;
     Ok(format!(
-        "{} runs, each with an agent that was killed twice: each ran once and was reported once, and nothing is left",
-        Moment::ALL.len()
+        "{} runs, with the agent killed twice during each: each ran once, was reported once and \
+         leaked nothing",
+        CrashPoint::ALL.len()
     ))
 }
 
-/// A task that has something of everything that an agent has to clean up.
+/// Returns a task that uses every kind of resource that an agent has to clean up.
 fn full(name: &str, image: &str, script: &str) -> Task {
     let mut task = task(name, image, script);
     task.spec.network = bridge();
@@ -155,15 +157,15 @@ fn keys() -> Secret {
     secret
 }
 
-/// Runs a task, and kills the agent at that moment and once more while it comes back.
+/// Runs a task, and kills the agent at the crash point and again while it recovers.
 async fn survives(
-    site: &mut Site,
-    moment: Moment,
+    site: &mut ContainerFixture,
+    moment: CrashPoint,
     image: &str,
     random: &mut StdRng,
-) -> Outcome<()> {
+) -> TestResult<()> {
     let name = moment.name();
-    let is_stopped = moment == Moment::Killing;
+    let is_stopped = moment == CrashPoint::Killing;
     let script = if is_stopped {
         SCRIPT.replace("0.5", "1000")
     } else {
@@ -177,7 +179,7 @@ async fn survives(
         let tasks = objects::tasks(site.client());
         tasks.patch(&name, &PatchParams::default(), &patch).await?;
     }
-    comes(moment, &agent, &run).await?;
+    wait_for_crash_point(moment, &agent, &run).await?;
     for longest in [DELAY_MAX, SECOND_MAX] {
         let delay = longest.mul_f64(random.random());
         tokio::time::sleep(delay).await;
@@ -190,77 +192,83 @@ async fn survives(
         TaskState::Finished
     };
     let ended = site.reaches(&name, end, END_MAX).await;
-    let task = ended.map_err(|fault| Fault::new(format!("{fault}\n{}", site.tail(AGENT))))?;
+    let task = ended.map_err(|fault| TestError::new(format!("{fault}\n{}", site.tail(AGENT))))?;
     let attempt = task.status.unwrap_or_default().attempt;
     let ran = fs::read_to_string(agent.join("sandboxes").join(&run).join("ran"))?;
-    fault::ensure(ran == "ran\n" && attempt == 0, || {
+    error::ensure(ran == "ran\n" && attempt == 0, || {
         format!(
             "it ran {} times, in {} runs",
             ran.lines().count(),
             attempt + 1
         )
     })?;
-    site.is_clean().await
+    site.check_no_leaks().await
 }
 
-/// Waits for a moment, with looks that are close enough to meet it.
-async fn comes(moment: Moment, agent: &Path, run: &str) -> Outcome<()> {
-    let begun = Instant::now();
-    while !moment.has_come(agent, run) {
-        let waited = begun.elapsed();
-        fault::ensure(waited < END_MAX, || {
-            format!("it did not come in {waited:?}")
+/// Polls for the crash point, often enough not to miss it.
+async fn wait_for_crash_point(moment: CrashPoint, agent: &Path, run: &str) -> TestResult<()> {
+    let started = Instant::now();
+    while !moment.is_reached(agent, run) {
+        let waited = started.elapsed();
+        error::ensure(waited < END_MAX, || {
+            format!("the step was not reached in {waited:?}")
         })?;
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     Ok(())
 }
 
-/// The ends that each task's status has told, by the task's name.
-type Ends = Arc<Mutex<BTreeMap<String, BTreeSet<String>>>>;
+/// The distinct terminal statuses seen for each task, by task name.
+type TerminalStatuses = Arc<Mutex<BTreeMap<String, BTreeSet<String>>>>;
 
 /// Watches all tasks until dropped.
-struct Reports {
-    ends: Ends,
-    #[expect(dead_code, reason = "held, as the watch ends with it")]
+struct StatusRecorder {
+    ends: TerminalStatuses,
+    #[expect(dead_code, reason = "dropping it stops the watch")]
     watch: JoinSet<()>,
 }
 
-impl Reports {
+impl StatusRecorder {
     fn of(client: Client) -> Self {
-        let (ends, mut watch) = (Ends::default(), JoinSet::new());
-        watch.spawn(note(client, Arc::clone(&ends)));
+        let (ends, mut watch) = (TerminalStatuses::default(), JoinSet::new());
+        watch.spawn(record_statuses(client, Arc::clone(&ends)));
         Self { ends, watch }
     }
 
-    /// An error unless each of these tasks has told one end.
-    async fn once(&self, names: &[String]) -> Outcome<()> {
-        wait::until("the watch to show all ends", END_MAX, async || {
-            let ends = self.ends.lock().unwrap_or_else(PoisonError::into_inner);
-            let missing = names.iter().find(|name| !ends.contains_key(*name));
-            fault::ensure(missing.is_none(), || format!("none of {missing:?}"))
-        })
+    /// Checks that each of these tasks reported exactly one terminal status.
+    async fn once(&self, names: &[String]) -> TestResult<()> {
+        wait::until(
+            "the watch to show all terminal statuses",
+            END_MAX,
+            async || {
+                let ends = self.ends.lock().unwrap_or_else(PoisonError::into_inner);
+                let missing = names.iter().find(|name| !ends.contains_key(*name));
+                error::ensure(missing.is_none(), || format!("none of {missing:?}"))
+            },
+        )
         .await?;
         let ends = self.ends.lock().unwrap_or_else(PoisonError::into_inner);
-        let twice = ends.iter().find(|(_, told)| told.len() > 1);
-        fault::ensure(twice.is_none(), || format!("more than one end: {twice:?}"))
+        let twice = ends.iter().find(|(_, statuses)| statuses.len() > 1);
+        error::ensure(twice.is_none(), || {
+            format!("more than one terminal status: {twice:?}")
+        })
     }
 }
 
-async fn note(client: Client, ends: Ends) {
+async fn record_statuses(client: Client, ends: TerminalStatuses) {
     let tasks = watcher(objects::tasks(&client), watcher::Config::default());
     let mut tasks = tasks.default_backoff().applied_objects().boxed();
     while let Some(task) = tasks.next().await {
-        // A watch that breaks off is taken up again by itself.
+        // The watcher reconnects by itself after an error.
         let Ok(task) = task else { continue };
         let status = task.status.clone().unwrap_or_default();
         if status.state.is_terminal() {
-            let told = format!(
+            let summary = format!(
                 "{} {:?} {:?}",
                 status.state, status.exit_code, status.finished_at
             );
             let mut ends = ends.lock().unwrap_or_else(PoisonError::into_inner);
-            ends.entry(task.name_any()).or_default().insert(told);
+            ends.entry(task.name_any()).or_default().insert(summary);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What cannot run: the words on the task, and how often it is tried.
+//! Checks the status message and the retry rate of tasks that cannot run.
 
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -12,11 +12,12 @@ use kube::ResourceExt;
 use manifests::kinds::{Constraint, ConstraintOperator, RestartPolicy, Task, Volume};
 
 use super::Options;
-use super::site::{END_MAX, Site, bridge, published, task};
-use crate::nemesis::Disk;
-use crate::{Outcome, fault, objects, wait};
+use super::fixture::{ContainerFixture, END_MAX, bridge, published, task};
+use crate::nemesis::LoopDisk;
+use crate::{TestResult, error, objects, wait};
 
-/// How long the tasks are left alone, and what they may do meanwhile. Pauses double from a second on.
+/// How long the tasks are observed, and the limits on retries during that time. The backoff doubles
+/// from one second.
 const WATCHED: Duration = Duration::from_secs(10);
 const ATTEMPTS_MAX: u32 = 6;
 const REQUESTS_MAX: usize = 40;
@@ -26,20 +27,20 @@ const SMALL: &str = "a2";
 const DISK_MIB: u64 = 32;
 const LARGE_BYTES: u64 = 40 << 20;
 
-/// A port that this program has.
+/// A host port that this process occupies.
 const TAKEN: i32 = 31_150;
 
-/// A task that cannot run, and what its status has to say.
-struct Case {
+/// A task that cannot run, and the text expected in its status message.
+struct FailingTaskCase {
     task: Task,
-    words: &'static str,
+    message: &'static str,
 }
 
-pub(super) async fn run(options: &Options) -> Outcome<String> {
-    // Not in the folder of the cluster, which is removed while the disk is still there.
-    let folder = tempfile::tempdir()?;
-    let disk = Disk::create(folder.path(), SMALL, DISK_MIB)?;
-    let mut site = Site::start(options, 1, 1).await?;
+pub(super) async fn run(options: &Options) -> TestResult<String> {
+    // Outside the cluster's directory, which is removed while the disk is still mounted.
+    let dir = tempfile::tempdir()?;
+    let disk = LoopDisk::create(dir.path(), SMALL, DISK_MIB)?;
+    let mut site = ContainerFixture::start(options, 1, 1).await?;
     symlink(disk.path(), site.cluster.data_dir(SMALL))?;
     site.add_agent(2)?;
     site.cluster.agents_ready().await?;
@@ -48,18 +49,18 @@ pub(super) async fn run(options: &Options) -> Outcome<String> {
     for case in &cases {
         site.create(&case.task).await?;
     }
-    let mut told = Vec::new();
+    let mut messages = Vec::new();
     for case in &cases {
-        told.push(says(&site, case).await?);
+        messages.push(wait_for_message(&site, case).await?);
     }
     let before = requests(&site);
     tokio::time::sleep(WATCHED).await;
-    is_calm(&site, before).await?;
+    check_backoff(&site, before).await?;
     site.finish().await?;
-    Ok(told.join("\n"))
+    Ok(messages.join("\n"))
 }
 
-async fn cases(site: &Site) -> Outcome<Vec<Case>> {
+async fn cases(site: &ContainerFixture) -> TestResult<Vec<FailingTaskCase>> {
     let good = site.image("good").await?;
     let damaged = site.image("damaged").await?;
     damage(&site.layout_of("damaged"))?;
@@ -79,22 +80,25 @@ async fn cases(site: &Site) -> Outcome<Vec<Case>> {
             runs("permission", &good, "/etc/mark"),
             "has no execute permission",
         ),
-        case(port, "another task or program on this machine has it"),
-        case(secretive(&good), "waits for the Secret \"missing\""),
+        case(port, "in use by another task or program on this host"),
+        case(
+            with_missing_secret(&good),
+            "waiting for the Secret \"missing\"",
+        ),
     ];
     for case in &mut cases {
         case.task.spec.constraints = vec![on("a1")];
     }
     let mut large = task("large", &large(site).await?, "true");
     large.spec.constraints = vec![on(SMALL)];
-    cases.push(case(large, "has no room for it"));
+    cases.push(case(large, "not enough disk space"));
     Ok(cases)
 }
 
-/// Tried again whenever it fails: the worst case.
-fn case(mut task: Task, words: &'static str) -> Case {
+/// Uses `OnFailure`, the worst case for retries.
+fn case(mut task: Task, message: &'static str) -> FailingTaskCase {
     task.spec.restart_policy = RestartPolicy::OnFailure;
-    Case { task, words }
+    FailingTaskCase { task, message }
 }
 
 fn on(agent: &str) -> Constraint {
@@ -111,7 +115,7 @@ fn runs(name: &str, image: &str, program: &str) -> Task {
     task
 }
 
-fn secretive(image: &str) -> Task {
+fn with_missing_secret(image: &str) -> Task {
     let mut task = task("secret", image, "true");
     task.spec.volumes = vec![Volume {
         name: "keys".to_owned(),
@@ -129,8 +133,8 @@ fn secretive(image: &str) -> Task {
     task
 }
 
-/// Changes a byte in the middle of the largest file, which is the layer.
-fn damage(layout: &Path) -> Outcome<()> {
+/// Corrupts a byte in the middle of the largest blob, which is the layer.
+fn damage(layout: &Path) -> TestResult<()> {
     let mut largest = (0, None);
     for entry in fs::read_dir(layout.join("blobs/sha256"))? {
         let entry = entry?;
@@ -151,29 +155,33 @@ fn damage(layout: &Path) -> Outcome<()> {
     Ok(file.write_all(&[!byte[0]])?)
 }
 
-/// An image with more in it than the small disk has room for.
-async fn large(site: &Site) -> Outcome<String> {
+/// Builds an image that is larger than the small disk.
+async fn large(site: &ContainerFixture) -> TestResult<String> {
     let root = site.root_of("large");
     fs::create_dir_all(&root)?;
-    // Nothing that gzip could make smaller.
+    // Random data is incompressible.
     let mut noise = File::open("/dev/urandom")?.take(LARGE_BYTES);
     std::io::copy(&mut noise, &mut File::create(root.join("noise"))?)?;
     site.image("large").await
 }
 
-/// Waits for the words in the task's status. Answers with them.
-async fn says(site: &Site, case: &Case) -> Outcome<String> {
+/// Waits for the expected text in the task's status message and returns the message.
+async fn wait_for_message(site: &ContainerFixture, case: &FailingTaskCase) -> TestResult<String> {
     let (name, api) = (case.task.name_any(), objects::tasks(site.client()));
-    wait::until(&format!("task {name} to say why"), END_MAX, async || {
-        let status = api.get(&name).await?.status.unwrap_or_default();
-        let message = status.message.clone().unwrap_or_default();
-        fault::ensure(message.contains(case.words), || format!("{status:?}"))?;
-        Ok(format!("{name}: {message}"))
-    })
+    wait::until(
+        &format!("task {name} to report why it cannot run"),
+        END_MAX,
+        async || {
+            let status = api.get(&name).await?.status.unwrap_or_default();
+            let message = status.message.clone().unwrap_or_default();
+            error::ensure(message.contains(case.message), || format!("{status:?}"))?;
+            Ok(format!("{name}: {message}"))
+        },
+    )
     .await
 }
 
-fn requests(site: &Site) -> usize {
+fn requests(site: &ContainerFixture) -> usize {
     let images = ["unknown", "damaged", "good", "large"];
     images
         .iter()
@@ -181,16 +189,16 @@ fn requests(site: &Site) -> usize {
         .sum()
 }
 
-/// An error if a task was tried again and again, or the registry was asked again and again.
-async fn is_calm(site: &Site, before: usize) -> Outcome<()> {
+/// Checks that no task was retried too often and that the registry did not get too many requests.
+async fn check_backoff(site: &ContainerFixture, before: usize) -> TestResult<()> {
     for task in objects::list_tasks(site.client()).await? {
         let attempt = task.status.clone().unwrap_or_default().attempt;
-        fault::ensure(attempt <= ATTEMPTS_MAX, || {
+        error::ensure(attempt <= ATTEMPTS_MAX, || {
             format!("{} is in run {} already", task.name_any(), attempt + 1)
         })?;
     }
-    let asked = requests(site) - before;
-    fault::ensure(asked <= REQUESTS_MAX, || {
-        format!("the registry was asked {asked} times in {WATCHED:?}")
+    let requested = requests(site) - before;
+    error::ensure(requested <= REQUESTS_MAX, || {
+        format!("the registry got {requested} requests in {WATCHED:?}")
     })
 }

@@ -1,4 +1,5 @@
-//! Tasks that take all they can get. A neighbour on the same agent works on, and nothing is left of them.
+//! Runs tasks that exhaust their resources. A neighbour on the same agent must keep running, and
+//! they must leak nothing.
 
 use std::thread::available_parallelism;
 use std::time::Duration;
@@ -11,93 +12,96 @@ use manifests::lifecycle::TaskState;
 use manifests::wire::UsageList;
 
 use super::Options;
-use super::site::{END_MAX, Site, TENANT, task};
-use crate::{Fault, Outcome, connect, fault, objects, wait};
+use super::fixture::{ContainerFixture, END_MAX, TENANT, task};
+use crate::{TestError, TestResult, connect, error, objects, wait};
 
-/// The task that must not notice.
+/// The task that must be unaffected.
 const NEIGHBOUR: &str = "neighbour";
 const BEATS: usize = 5;
 
-/// How long two tasks fight for the processors, and how much more the one that asked for ten times as much must get.
-const FIGHT: Duration = Duration::from_secs(3);
-const ADVANTAGE: u64 = 4;
+/// How long two tasks compete for CPU, and the minimum ratio of CPU time that a ten times larger
+/// request must get.
+const CONTENTION: Duration = Duration::from_secs(3);
+const CPU_RATIO_MIN: u64 = 4;
 
-/// Until nothing more can be started.
+/// Forks until fork fails.
 const BOMB: &str = "while sleep 1000 & do :; done";
-const EATER: &str = "all=x; while :; do all=$all$all; done";
+const MEMORY_HOG: &str = "all=x; while :; do all=$all$all; done";
 const FILLER: &str = "dd if=/dev/zero of=/scratch/all bs=1M; sleep 1000";
-const DEAF: &str = "trap '' HUP INT TERM; echo deaf; while :; do sleep 1; done";
+const IGNORES_SIGNALS: &str = "trap '' HUP INT TERM; echo deaf; while :; do sleep 1; done";
 const DAEMON: &str = "(setsid sh -c 'sleep 1000 & sleep 1000' &); sleep 0.5; echo gone";
 
-pub(super) async fn run(options: &Options) -> Outcome<String> {
-    let mut site = Site::start(options, 1, 1).await?;
-    let image = site.image("hogs").await?;
+pub(super) async fn run(options: &Options) -> TestResult<String> {
+    let mut fixture = ContainerFixture::start(options, 1, 1).await?;
+    let image = fixture.image("hogs").await?;
     let beat = "while :; do echo beat >> beats; sleep 0.1; done";
     let neighbour = objects::task(NEIGHBOUR, TENANT, beat, "1");
-    objects::create(site.client(), &neighbour).await?;
-    site.reaches(NEIGHBOUR, TaskState::Running, END_MAX).await?;
-    let said = [
-        forks(&mut site, &image).await?,
-        eats(&mut site, &image).await?,
-        fills(&mut site, &image).await?,
-        burns(&mut site, &image).await?,
-        hears_nothing(&mut site, &image).await?,
-        hides(&mut site, &image).await?,
+    objects::create(fixture.client(), &neighbour).await?;
+    fixture
+        .reaches(NEIGHBOUR, TaskState::Running, END_MAX)
+        .await?;
+    let output = [
+        fork_bomb(&mut fixture, &image).await?,
+        memory_hog(&mut fixture, &image).await?,
+        disk_filler(&mut fixture, &image).await?,
+        cpu_burner(&mut fixture, &image).await?,
+        ignores_signals(&mut fixture, &image).await?,
+        daemonises(&mut fixture, &image).await?,
     ];
-    site.finish().await?;
-    Ok(said.join("\n"))
+    fixture.finish().await?;
+    Ok(output.join("\n"))
 }
 
-/// The neighbour works on, and nothing is left of a task that is over.
-async fn is_over(site: &Site, name: &str) -> Outcome<()> {
-    site.delete(name).await?;
+/// Deletes the task and checks that it leaked nothing and that the neighbour still runs.
+async fn delete_and_check(fixture: &ContainerFixture, name: &str) -> TestResult<()> {
+    fixture.delete(name).await?;
     let held = async {
-        site.is_clean().await?;
-        let count = async || -> Outcome<usize> {
-            let said = site.exec(NEIGHBOUR, "wc -l < beats").await?;
-            Ok(said.trim().parse()?)
+        fixture.check_no_leaks().await?;
+        let count = async || -> TestResult<usize> {
+            let output = fixture.exec(NEIGHBOUR, "wc -l < beats").await?;
+            Ok(output.trim().parse()?)
         };
         let before = count().await?;
-        wait::until("the neighbour to work on", END_MAX, async || {
+        wait::until("the neighbour to keep running", END_MAX, async || {
             let now = count().await?;
-            fault::ensure(now >= before + BEATS, || {
+            error::ensure(now >= before + BEATS, || {
                 format!("{before} beats, then {now}")
             })
         })
         .await
     };
-    held.await.map_err(|fault| fault.while_doing(name))
+    held.await.map_err(|fault| fault.context(name))
 }
 
-async fn forks(site: &mut Site, image: &str) -> Outcome<String> {
+async fn fork_bomb(fixture: &mut ContainerFixture, image: &str) -> TestResult<String> {
     let mut bomb = task("bomb", image, BOMB);
-    // The number of processes is the limit that counts here.
+    // Ample memory, so that the PID limit is hit first.
     bomb.spec.resources = objects::resources("cpus=0.1;mem=8Gi");
-    // Few enough for an emulated machine.
+    // Low enough for an emulated host.
     bomb.spec.limits = objects::resources("pids=256");
-    site.create(&bomb).await?;
-    site.reaches("bomb", TaskState::Failed, END_MAX).await?;
-    let said = site.log("bomb").await?;
-    fault::ensure(said.contains("can't fork"), || {
-        format!("the bomb said {said:?}")
+    fixture.create(&bomb).await?;
+    fixture.reaches("bomb", TaskState::Failed, END_MAX).await?;
+    let output = fixture.log("bomb").await?;
+    error::ensure(output.contains("can't fork"), || {
+        format!("unexpected output of the fork bomb: {output:?}")
     })?;
-    is_over(site, "bomb").await?;
+    delete_and_check(fixture, "bomb").await?;
     Ok("fork bomb: it could start no more processes".to_owned())
 }
 
-async fn eats(site: &mut Site, image: &str) -> Outcome<String> {
-    site.create(&task("eater", image, EATER)).await?;
-    let task = site.reaches("eater", TaskState::Failed, END_MAX).await?;
+async fn memory_hog(fixture: &mut ContainerFixture, image: &str) -> TestResult<String> {
+    fixture.create(&task("eater", image, MEMORY_HOG)).await?;
+    let task = fixture.reaches("eater", TaskState::Failed, END_MAX).await?;
     let status = task.status.unwrap_or_default();
-    fault::ensure(status.reason.as_deref() == Some("MemoryLimit"), || {
-        format!("the eater ended so: {status:?}")
+    error::ensure(status.reason.as_deref() == Some("MemoryLimit"), || {
+        format!("unexpected status of the memory hog: {status:?}")
     })?;
-    is_over(site, "eater").await?;
+    delete_and_check(fixture, "eater").await?;
     let message = status.message.unwrap_or_default();
     Ok(format!("memory hog: {message}"))
 }
 
-async fn fills(site: &mut Site, image: &str) -> Outcome<String> {
+async fn disk_filler(fixture: &mut ContainerFixture, image: &str) -> TestResult<String> {
     let mut filler = task("filler", image, FILLER);
     filler.spec.volumes = vec![Volume {
         name: "scratch".to_owned(),
@@ -112,81 +116,88 @@ async fn fills(site: &mut Site, image: &str) -> Outcome<String> {
         mount_path: "/scratch".to_owned(),
         ..VolumeMount::default()
     }];
-    site.create(&filler).await?;
-    wait::until("the end of the room", END_MAX, async || {
-        let said = site.log("filler").await?;
-        fault::ensure(said.contains("No space left on device"), || said)
+    fixture.create(&filler).await?;
+    wait::until("the volume to fill up", END_MAX, async || {
+        let output = fixture.log("filler").await?;
+        error::ensure(output.contains("No space left on device"), || output)
     })
     .await?;
-    is_over(site, "filler").await?;
-    Ok("disk filler: its own 16 MiB were full".to_owned())
+    delete_and_check(fixture, "filler").await?;
+    Ok("disk filler: it filled only its own 16 MiB".to_owned())
 }
 
-/// Two tasks want all processors. One has asked for ten times as much as the other.
-async fn burns(site: &mut Site, image: &str) -> Outcome<String> {
+/// Two tasks compete for all CPUs. One has requested ten times as much as the other.
+async fn cpu_burner(fixture: &mut ContainerFixture, image: &str) -> TestResult<String> {
     let loops = available_parallelism()?;
     let burn = format!("for n in $(seq {loops}); do while :; do :; done & done; wait");
     let mut needy = objects::task("needy", TENANT, &burn, "1");
     needy.spec.resources = objects::resources("cpus=1;mem=32Mi");
-    site.create(&needy).await?;
-    site.create(&task("burner", image, &burn)).await?;
+    fixture.create(&needy).await?;
+    fixture.create(&task("burner", image, &burn)).await?;
     for name in ["needy", "burner"] {
-        site.reaches(name, TaskState::Running, END_MAX).await?;
+        fixture.reaches(name, TaskState::Running, END_MAX).await?;
     }
-    let before = [used(site, "needy").await?, used(site, "burner").await?];
-    tokio::time::sleep(FIGHT).await;
-    let after = [used(site, "needy").await?, used(site, "burner").await?];
+    let before = [
+        cpu_time_us(fixture, "needy").await?,
+        cpu_time_us(fixture, "burner").await?,
+    ];
+    tokio::time::sleep(CONTENTION).await;
+    let after = [
+        cpu_time_us(fixture, "needy").await?,
+        cpu_time_us(fixture, "burner").await?,
+    ];
     let [needy, burner] = [after[0] - before[0], after[1] - before[1]];
-    fault::ensure(needy >= burner * ADVANTAGE, || {
+    error::ensure(needy >= burner * CPU_RATIO_MIN, || {
         format!(
-            "in {FIGHT:?}, the burner had {burner} µs of processor time, and the needy one {needy}"
+            "in {CONTENTION:?}, the burner got {burner} µs of CPU time and the task with the \
+             larger request {needy}"
         )
     })?;
-    site.delete("needy").await?;
-    is_over(site, "burner").await?;
+    fixture.delete("needy").await?;
+    delete_and_check(fixture, "burner").await?;
     let share = needy / burner.max(1);
     Ok(format!(
-        "cpu burner: a task that asked for 10 times as much got {share} times as much"
+        "cpu burner: a task that requested 10 times as much CPU got {share} times as much"
     ))
 }
 
-/// Microseconds of processor time that a task has had.
-async fn used(site: &Site, name: &str) -> Outcome<u64> {
+/// Returns a task's CPU time in microseconds.
+async fn cpu_time_us(fixture: &ContainerFixture, name: &str) -> TestResult<u64> {
     let path = "/apis/stoa.dev/v1/namespaces/default/usage";
-    let text = connect::get_text(site.client(), path).await?;
+    let text = connect::get_text(fixture.client(), path).await?;
     let list: UsageList = serde_json::from_str(&text)?;
     let mut tasks = list.agents.iter().flat_map(|agent| &agent.tasks);
     let found = tasks.find(|task| task.name == name);
     found
         .map(|task| task.usage.cpu_us)
-        .ok_or_else(|| Fault::new(format!("{name} is not accounted: {text}")))
+        .ok_or_else(|| TestError::new(format!("{name} is missing from the usage list: {text}")))
 }
 
-async fn hears_nothing(site: &mut Site, image: &str) -> Outcome<String> {
-    let mut deaf = task("deaf", image, DEAF);
+async fn ignores_signals(fixture: &mut ContainerFixture, image: &str) -> TestResult<String> {
+    let mut deaf = task("deaf", image, IGNORES_SIGNALS);
     deaf.spec.kill_policy = Some(KillPolicy {
         grace_period: Some(Span::from_ms(1_000)),
     });
-    site.create(&deaf).await?;
-    wait::until("the task to stop its ears", END_MAX, async || {
-        let said = site.log("deaf").await?;
-        fault::ensure(said.contains("deaf"), || said)
+    fixture.create(&deaf).await?;
+    wait::until("the task to start ignoring signals", END_MAX, async || {
+        let output = fixture.log("deaf").await?;
+        error::ensure(output.contains("deaf"), || output)
     })
     .await?;
-    is_over(site, "deaf").await?;
-    Ok("deaf process: killed after its grace period".to_owned())
+    delete_and_check(fixture, "deaf").await?;
+    Ok("process that ignores SIGTERM: killed after its grace period".to_owned())
 }
 
-/// A process that leaves its parents and its session ends with its task all the same, without an image too.
-async fn hides(site: &mut Site, image: &str) -> Outcome<String> {
+/// A daemonised process is killed with its task, with or without an image.
+async fn daemonises(fixture: &mut ContainerFixture, image: &str) -> TestResult<String> {
     let with_image: Task = task("daemon", image, DAEMON);
     let plain = objects::task("plain-daemon", TENANT, DAEMON, "0.1");
     for one in [with_image, plain] {
-        site.create(&one).await?;
+        fixture.create(&one).await?;
         let name = one.metadata.name.unwrap_or_default();
-        site.reaches(&name, TaskState::Finished, END_MAX).await?;
-        site.is_clean().await?;
-        is_over(site, &name).await?;
+        fixture.reaches(&name, TaskState::Finished, END_MAX).await?;
+        fixture.check_no_leaks().await?;
+        delete_and_check(fixture, &name).await?;
     }
-    Ok("daemon: ended with its task".to_owned())
+    Ok("daemon: killed with its task".to_owned())
 }

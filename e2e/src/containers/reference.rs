@@ -1,4 +1,4 @@
-//! One command in one image, as a task and under `runc`: what `/proc` shows it must be the same in both.
+//! Runs one command in one image as a task and under `runc`, and compares what it sees in `/proc`.
 
 mod view;
 
@@ -11,13 +11,13 @@ use manifests::lifecycle::TaskState;
 use serde_json::{Value, json};
 
 use super::Options;
-use super::site::{END_MAX, Site, bridge, task};
-use crate::{Fault, Outcome, command};
+use super::fixture::{ContainerFixture, END_MAX, bridge, task};
+use crate::{TestError, TestResult, command};
 
-/// Users whose processes are compared: their capabilities differ.
+/// UIDs to compare, since their capabilities differ.
 const USERS: [u32; 2] = [0, 1000];
 
-/// What a task in an image may do by default (`docs/containers.md`).
+/// The default capabilities of a task with an image (`docs/containers.md`).
 const CAPABILITIES: [&str; 11] = [
     "CAP_CHOWN",
     "CAP_DAC_OVERRIDE",
@@ -32,11 +32,11 @@ const CAPABILITIES: [&str; 11] = [
     "CAP_SETFCAP",
 ];
 
-pub(super) async fn run(options: &Options) -> Outcome<String> {
-    let mut site = Site::start(options, 1, 1).await?;
-    let image = site.image("both").await?;
+pub(super) async fn run(options: &Options) -> TestResult<String> {
+    let mut fixture = ContainerFixture::start(options, 1, 1).await?;
+    let image = fixture.image("both").await?;
     let here = view::namespaces(&links()?);
-    let (mut facts, mut meant, mut wrong) = (0, BTreeMap::new(), Vec::new());
+    let (mut facts, mut intended, mut wrong) = (0, BTreeMap::new(), Vec::new());
     for user in USERS {
         let name = format!("user-{user}");
         let mut one = task(&name, &image, view::SCRIPT);
@@ -46,31 +46,35 @@ pub(super) async fn run(options: &Options) -> Outcome<String> {
             read_only_root_filesystem: Some(true),
             ..Security::default()
         }));
-        site.create(&one).await?;
-        site.reaches(&name, TaskState::Finished, END_MAX).await?;
-        let ours = view::read(&site.log(&name).await?, &here);
-        let theirs = view::read(&under_runc(&site, user).await?, &here);
+        fixture.create(&one).await?;
+        fixture.reaches(&name, TaskState::Finished, END_MAX).await?;
+        let ours = view::read(&fixture.log(&name).await?, &here);
+        let theirs = view::read(&under_runc(&fixture, user).await?, &here);
         facts += ours.len();
         for difference in view::differences(&ours, &theirs) {
             match difference.reason {
                 Some(reason) => {
-                    meant.insert(difference.words, reason);
+                    intended.insert(difference.description, reason);
                 }
-                None => wrong.push(format!("user {user}: {}", difference.words)),
+                None => wrong.push(format!("user {user}: {}", difference.description)),
             }
         }
     }
     if !wrong.is_empty() {
-        return Err(Fault::new(wrong.join("\n  ")));
+        return Err(TestError::new(wrong.join("\n  ")));
     }
-    site.finish().await?;
-    let meant = meant.iter().map(|(words, why)| format!("\n{words}: {why}"));
-    let meant: String = meant.collect();
-    Ok(format!("{facts} facts are the same, but for{meant}"))
+    fixture.finish().await?;
+    let intended = intended
+        .iter()
+        .map(|(words, why)| format!("\n{words}: {why}"));
+    let intended: String = intended.collect();
+    Ok(format!(
+        "{facts} properties are the same, except for{intended}"
+    ))
 }
 
-/// The namespaces of this process, as `ls -l` shows them.
-fn links() -> Outcome<String> {
+/// Lists the namespaces of this process in the format of `ls -l`.
+fn links() -> TestResult<String> {
     let mut text = String::new();
     for entry in fs::read_dir("/proc/self/ns")? {
         let entry = entry?;
@@ -80,12 +84,12 @@ fn links() -> Outcome<String> {
     Ok(text)
 }
 
-/// What the script says in a container of runc's.
-async fn under_runc(site: &Site, user: u32) -> Outcome<String> {
-    let root = site.cluster.root();
+/// Runs the script under runc and returns its output.
+async fn under_runc(fixture: &ContainerFixture, user: u32) -> TestResult<String> {
+    let root = fixture.cluster.root();
     let bundle = root.join(format!("bundle-{user}"));
     fs::create_dir(&bundle)?;
-    let config = config(&site.root_of("both"), user);
+    let config = config(&fixture.root_of("both"), user);
     fs::write(bundle.join("config.json"), config.to_string())?;
     let (records, bundle) = (root.join("runc").display().to_string(), bundle.display());
     let (bundle, name) = (bundle.to_string(), format!("stoa-e2e-{user}"));
@@ -94,7 +98,7 @@ async fn under_runc(site: &Site, user: u32) -> Outcome<String> {
     ran.ok()
 }
 
-/// What a user of runc would write who wants what a task has by default.
+/// Returns the OCI config that is equivalent to a task's defaults.
 fn config(root: &Path, user: u32) -> Value {
     let mount = |at: &str, kind: &str, options: &str| {
         let options: Vec<_> = options.split(',').collect();
@@ -129,7 +133,7 @@ fn config(root: &Path, user: u32) -> Value {
                 "defaultAction": "SCMP_ACT_ALLOW",
                 "syscalls": [{"names": ["kexec_load"], "action": "SCMP_ACT_ERRNO"}],
             },
-            // Those of Docker, and of Kubernetes.
+            // The defaults of Docker and Kubernetes.
             "maskedPaths": [
                 "/proc/acpi", "/proc/asound", "/proc/interrupts", "/proc/kcore", "/proc/keys",
                 "/proc/latency_stats", "/proc/sched_debug", "/proc/scsi", "/proc/timer_list",

@@ -1,4 +1,4 @@
-//! A registry of images on loopback: folders in the OCI layout, read-only, as `GET /v2/NAME/...` asks for them.
+//! A read-only image registry on loopback. It serves OCI layout directories at `GET /v2/NAME/...`.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -22,41 +22,42 @@ use serde_json::Value;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use crate::Outcome;
+use crate::TestResult;
 
-/// Layers come in pieces of this size, with a pause after each: as over a line that one has to wait for. So there is
-/// a time at which an agent is in the middle of it.
-const PIECE_BYTES: usize = 128 << 10;
-const PIECE_PAUSE: Duration = Duration::from_millis(20);
+/// Layers are sent in chunks with a delay after each, like on a slow network, so that a test can
+/// catch an agent in the middle of a pull.
+const CHUNK_BYTES: usize = 128 << 10;
+const CHUNK_DELAY: Duration = Duration::from_millis(20);
 
-/// Header and value of the protocol.
+/// The digest header and the manifest media type.
 const DIGEST: &str = "docker-content-digest";
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 
-type Body = UnsyncBoxBody<Bytes, Infallible>;
+type RegistryBody = UnsyncBoxBody<Bytes, Infallible>;
 
-/// How often each image was asked for something.
-type Counts = Arc<Mutex<BTreeMap<String, usize>>>;
+/// Number of requests per image.
+type RequestCounts = Arc<Mutex<BTreeMap<String, usize>>>;
 
-/// It serves until dropped.
+/// The registry. It serves until dropped.
 #[derive(Debug)]
-pub(super) struct Registry {
+pub(super) struct TestRegistry {
     address: SocketAddr,
-    counts: Counts,
-    #[expect(dead_code, reason = "held, as the server ends with it")]
+    counts: RequestCounts,
+    #[expect(dead_code, reason = "dropping it stops the server")]
     server: JoinSet<()>,
 }
 
-impl Registry {
-    /// Serves what is in this folder, now or later: a layout `web` is the image `web:latest`.
+impl TestRegistry {
+    /// Serves the layouts in this directory, including later ones. The layout `web` is the image
+    /// `web:latest`.
     ///
     /// # Errors
-    /// When no port is to be had.
-    pub(super) async fn start(folder: PathBuf) -> Outcome<Self> {
+    /// Fails if no port can be bound.
+    pub(super) async fn start(dir: PathBuf) -> TestResult<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
-        let (address, counts) = (listener.local_addr()?, Counts::default());
+        let (address, counts) = (listener.local_addr()?, RequestCounts::default());
         let mut server = JoinSet::new();
-        server.spawn(serve(listener, folder.into(), Arc::clone(&counts)));
+        server.spawn(serve(listener, dir.into(), Arc::clone(&counts)));
         Ok(Self {
             address,
             counts,
@@ -64,50 +65,50 @@ impl Registry {
         })
     }
 
-    /// What tasks call an image.
+    /// Returns the image reference for task specs.
     pub(super) fn name_of(&self, image: &str) -> String {
         format!("{}/{image}:latest", self.address)
     }
 
-    /// How many requests there were for an image.
+    /// Returns the number of requests for an image.
     pub(super) fn requests(&self, image: &str) -> usize {
         let counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
         counts.get(image).copied().unwrap_or_default()
     }
 }
 
-async fn serve(listener: TcpListener, folder: Arc<Path>, counts: Counts) {
+async fn serve(listener: TcpListener, dir: Arc<Path>, counts: RequestCounts) {
     let mut connections = JoinSet::new();
     while let Ok((stream, _peer)) = listener.accept().await {
-        connections.spawn(connection(stream, Arc::clone(&folder), Arc::clone(&counts)));
-        // Those that have ended take no room.
+        connections.spawn(connection(stream, Arc::clone(&dir), Arc::clone(&counts)));
+        // Reap finished connections.
         while connections.try_join_next().is_some() {}
     }
 }
 
-async fn connection(stream: TcpStream, folder: Arc<Path>, counts: Counts) {
+async fn connection(stream: TcpStream, dir: Arc<Path>, counts: RequestCounts) {
     let service = service_fn(move |request: Request<Incoming>| {
-        let answer = answer(&folder, &counts, request.method(), request.uri().path());
-        std::future::ready(answer)
+        let response = respond(&dir, &counts, request.method(), request.uri().path());
+        std::future::ready(response)
     });
     let served = http1::Builder::new().serve_connection(TokioIo::new(stream), service);
-    // An agent that is killed has nobody to tell.
+    // Connection errors are expected when an agent is killed.
     drop(served.await);
 }
 
-fn answer(
-    folder: &Path,
-    counts: &Counts,
+fn respond(
+    dir: &Path,
+    counts: &RequestCounts,
     method: &Method,
     path: &str,
-) -> http::Result<Response<Body>> {
+) -> http::Result<Response<RegistryBody>> {
     let words: Vec<_> = path.trim_matches('/').split('/').collect();
     let found = match words[..] {
         ["v2"] => Some((Vec::new(), String::new(), "application/json")),
         ["v2", image, kind, reference] => {
             let mut counts = counts.lock().unwrap_or_else(PoisonError::into_inner);
             *counts.entry(image.to_owned()).or_default() += 1;
-            file(&folder.join(image), kind, reference)
+            file(&dir.join(image), kind, reference)
         }
         _ => None,
     };
@@ -128,7 +129,7 @@ fn answer(
     response.body(slowly(bytes))
 }
 
-/// A file of a layout, with its digest and media type.
+/// Reads a file of a layout and returns it with its digest and media type.
 fn file(layout: &Path, kind: &str, reference: &str) -> Option<(Vec<u8>, String, &'static str)> {
     let (digest, media) = match kind {
         "manifests" if reference.contains(':') => (reference.to_owned(), MANIFEST),
@@ -144,7 +145,7 @@ fn file(layout: &Path, kind: &str, reference: &str) -> Option<(Vec<u8>, String, 
         .map(|bytes| (bytes, digest, media))
 }
 
-/// The digest of the manifest with this tag.
+/// Returns the digest of the manifest with this tag.
 fn tagged(layout: &Path, tag: &str) -> Option<String> {
     let index: Value = serde_json::from_slice(&fs::read(layout.join("index.json")).ok()?).ok()?;
     let named = index["manifests"].as_array()?.iter().find(|manifest| {
@@ -153,14 +154,14 @@ fn tagged(layout: &Path, tag: &str) -> Option<String> {
     named?["digest"].as_str().map(str::to_owned)
 }
 
-fn slowly(bytes: Vec<u8>) -> Body {
+fn slowly(bytes: Vec<u8>) -> RegistryBody {
     let pieces = stream::unfold(Bytes::from(bytes), |mut rest: Bytes| async move {
         if rest.is_empty() {
             return None;
         }
-        let piece = rest.split_to(PIECE_BYTES.min(rest.len()));
+        let piece = rest.split_to(CHUNK_BYTES.min(rest.len()));
         if !rest.is_empty() {
-            tokio::time::sleep(PIECE_PAUSE).await;
+            tokio::time::sleep(CHUNK_DELAY).await;
         }
         Some((Ok::<_, Infallible>(Frame::data(piece)), rest))
     });

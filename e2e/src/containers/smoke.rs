@@ -1,21 +1,25 @@
-//! The least that has to work.
+//! Smoke test for containers.
 
 use manifests::lifecycle::TaskState;
 
 use super::Options;
-use super::site::{END_MAX, Site, bridge, task};
-use crate::{Outcome, fault};
+use super::fixture::{ContainerFixture, END_MAX, bridge, task};
+use crate::{TestResult, error};
 
-/// One task with an image and a network of its own, from its creation to its end.
-pub(super) async fn run(options: &Options) -> Outcome<String> {
-    let mut site = Site::start(options, 1, 1).await?;
-    let image = site.image("smoke").await?;
+/// Runs one task with an image and bridge networking to completion.
+pub(super) async fn run(options: &Options) -> TestResult<String> {
+    let mut fixture = ContainerFixture::start(options, 1, 1).await?;
+    let image = fixture.image("smoke").await?;
     let mut one = task("smoke", &image, "cat /etc/mark && echo $HOSTNAME");
     one.spec.network = bridge();
-    site.create(&one).await?;
-    site.reaches("smoke", TaskState::Finished, END_MAX).await?;
-    let said = site.log("smoke").await?;
-    fault::ensure(said == "smoke\nsmoke\n", || format!("it said {said:?}"))?;
-    site.finish().await?;
-    Ok("it ran in its image and left nothing".to_owned())
+    fixture.create(&one).await?;
+    fixture
+        .reaches("smoke", TaskState::Finished, END_MAX)
+        .await?;
+    let output = fixture.log("smoke").await?;
+    error::ensure(output == "smoke\nsmoke\n", || {
+        format!("unexpected output: {output:?}")
+    })?;
+    fixture.finish().await?;
+    Ok("the task ran in its image and leaked nothing".to_owned())
 }

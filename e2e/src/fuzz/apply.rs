@@ -1,18 +1,18 @@
-//! Server-side apply: a live object, whoever owns what of it, and a configuration.
+//! Fuzzes server-side apply with a live object, its field managers and an applied configuration.
 
 use bytes::Bytes;
-use objects::body::{self, Body, Media};
+use objects::body::{self, Media, RawBody};
 use objects::managed::apply::Applier;
-use objects::managed::ledger::{Claim, Ledger};
-use objects::managed::{fields, fit};
+use objects::managed::managers::{ManagedFields, ManagerWrite};
+use objects::managed::{fields, validate};
 use objects::object::{DEPTH_MAX, depth};
 use serde_json::Value;
 
 use super::decode::resource;
 use super::parts;
 
-/// An object in JSON (its managedFields included), `\xff`, a configuration in YAML; the first two bytes
-/// choose the kind, and whether the apply is forced.
+/// Input: a JSON object with managedFields, `\xff`, and a YAML configuration. The first two bytes
+/// select the kind and whether to force.
 pub(super) fn feed(data: &[u8]) {
     let [choice, force, rest @ ..] = data else {
         return;
@@ -28,20 +28,24 @@ pub(super) fn feed(data: &[u8]) {
     let type_ = resource.type_();
     let own = live.get_mut("metadata").and_then(Value::as_object_mut);
     let owners = own.and_then(|metadata| metadata.remove("managedFields"));
-    let Ok(ledger) = Ledger::decode(owners.as_ref()) else {
+    let Ok(ledger) = ManagedFields::decode(owners.as_ref()) else {
         return;
     };
     if let Some(encoded) = ledger.encode() {
-        let again = Ledger::decode(Some(&encoded)).expect("what we write we can read");
-        assert!(again.agrees(&ledger), "owners change by being written");
+        let again =
+            ManagedFields::decode(Some(&encoded)).expect("encoded managedFields can be decoded");
+        assert!(
+            again.agrees(&ledger),
+            "managedFields changed in an encoding round trip"
+        );
     }
-    if !config.is_object() || !live.is_object() || !fit::problems(type_, &config).is_empty() {
+    if !config.is_object() || !live.is_object() || !validate::problems(type_, &config).is_empty() {
         return;
     }
     let applier = Applier {
         type_,
         scope: resource.scope(""),
-        claim: Claim {
+        claim: ManagerWrite {
             manager: "fuzz",
             api_version: "v1",
             subresource: "",
@@ -52,7 +56,10 @@ pub(super) fn feed(data: &[u8]) {
     let forced = force % 2 == 1;
     match applier.apply(&live, &config, ledger, forced) {
         Ok((object, ledger)) => {
-            assert!(object.to_string().len() <= size, "a merge makes nothing up");
+            assert!(
+                object.to_string().len() <= size,
+                "the merged object is larger than its inputs"
+            );
             again(&applier, &object, &config, ledger);
         }
         Err(conflicts) => {
@@ -64,15 +71,15 @@ pub(super) fn feed(data: &[u8]) {
     }
 }
 
-/// Applying the same once more is allowed, and the time after that it changes nothing. (A list or
-/// map that the first time emptied, and that the configuration names, comes back the second time.)
-fn again(applier: &Applier<'_>, object: &Value, config: &Value, ledger: Ledger) {
+/// Checks idempotence: a second apply succeeds, and a third changes nothing. (The second may
+/// restore a list or map that the first emptied and the configuration names.)
+fn again(applier: &Applier<'_>, object: &Value, config: &Value, ledger: ManagedFields) {
     for entry in ledger.entries() {
         let encoded = fields::encode(&entry.fields);
-        let decoded = fields::decode(&encoded).expect("what we write we can read");
+        let decoded = fields::decode(&encoded).expect("encoded fields can be decoded");
         assert_eq!(decoded, entry.fields);
     }
-    let own = "who owns everything it says has no conflicts";
+    let own = "a manager that owns all its applied fields has no conflicts";
     let second = applier.apply(object, config, ledger, false);
     let (object, ledger) = second.expect(own);
     let before = ledger.clone();
@@ -82,7 +89,7 @@ fn again(applier: &Applier<'_>, object: &Value, config: &Value, ledger: Ledger) 
 }
 
 fn read(text: &[u8], media: Media) -> Option<Value> {
-    let body = Body {
+    let body = RawBody {
         bytes: Bytes::copy_from_slice(text),
         media,
     };

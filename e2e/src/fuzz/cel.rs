@@ -1,16 +1,17 @@
-//! Expressions of definitions and policies, over objects of anybody's making.
+//! Fuzzes the CEL expressions of CRD validation rules and admission policies with arbitrary
+//! objects.
 
-use apiserver::admission::expression::{Expression, Known, Wanted};
-use apiserver::admission::inputs::{Facts, Inputs};
+use apiserver::admission::expression::{Declarations, ExpectedType, Expression};
+use apiserver::admission::inputs::{Inputs, RequestData};
 use apiserver::authorize::Authorizer;
-use apiserver::verbs::judge;
+use apiserver::verbs::validation;
 use objects::registry::definition;
 use objects::user::User;
 use serde_json::{Value, json};
 
 use super::parts;
 
-/// An expression, `\xff`, an object, `\xff`, what it was before.
+/// Input: an expression, `\xff`, an object, `\xff`, the old object.
 pub(super) fn feed(data: &[u8]) {
     let Some([rule, object, old]) = parts(data) else {
         return;
@@ -29,16 +30,16 @@ pub(super) fn feed(data: &[u8]) {
 }
 
 fn of_policy(rule: &str, object: &Value, old: &Value) {
-    let all = Known {
+    let all = Declarations {
         params: true,
         authorizer: true,
         variables: None,
-        ..Known::default()
+        ..Declarations::default()
     };
-    if let Ok(expression) = Expression::compile(rule, all, Wanted::Anything) {
+    if let Ok(expression) = Expression::compile(rule, all, ExpectedType::Anything) {
         let (user, authorizer) = (User::new("fuzz", "people"), Authorizer::default());
-        let facts = Facts::of(object.clone(), old.clone(), user, authorizer);
-        let _answer = Inputs::new(&facts, Some(old)).answer(&expression);
+        let facts = RequestData::of(object.clone(), old.clone(), user, authorizer);
+        let _response = Inputs::new(&facts, Some(old)).evaluate_json(&expression);
     }
 }
 
@@ -71,7 +72,7 @@ fn of_definition(rule: &str, spec: &Value, old: &Value) {
         })
     };
     for resource in definition::descriptors(&crd, None) {
-        let _created = judge::check(&resource, &whole(spec), None);
-        let _updated = judge::check(&resource, &whole(spec), Some(&whole(old)));
+        let _created = validation::check(&resource, &whole(spec), None);
+        let _updated = validation::check(&resource, &whole(spec), Some(&whole(old)));
     }
 }

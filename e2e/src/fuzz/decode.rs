@@ -1,37 +1,37 @@
-//! Bodies in JSON, YAML and protobuf, and manifests as the command line reads them.
+//! Fuzzes the decoding of JSON, YAML and protobuf request bodies, and of CLI manifests.
 
 use std::sync::{Arc, OnceLock};
 
-use apiserver::verbs::judge;
+use apiserver::verbs::validation;
 use bytes::Bytes;
-use objects::body::{self, Body, Input, Media};
+use objects::body::{self, Media, ParsedBody, RawBody};
 use objects::object::{self, DEPTH_MAX, depth};
 use objects::params::FieldValidation;
-use objects::registry::{Descriptor, Registry};
+use objects::registry::{ResourceDescriptor, ResourceRegistry};
 use objects::served;
 use serde_json::Value;
 
-/// What a server that was just started serves.
-pub(super) fn registry() -> &'static Registry {
-    static ONE: OnceLock<Registry> = OnceLock::new();
+/// Returns the resource registry of a new server.
+pub(super) fn registry() -> &'static ResourceRegistry {
+    static ONE: OnceLock<ResourceRegistry> = OnceLock::new();
     ONE.get_or_init(served::initial)
 }
 
-/// The kind an input is about: its first byte chooses.
-pub(super) fn resource(choice: u8) -> &'static Arc<Descriptor> {
+/// Selects a resource from an input's first byte.
+pub(super) fn resource(choice: u8) -> &'static Arc<ResourceDescriptor> {
     let all = registry();
     let count = all.iter().count();
     let nth = all.iter().nth(usize::from(choice) % count);
     nth.expect("a server serves at least one kind")
 }
 
-/// A body in JSON or YAML, on its way into an object of some kind.
+/// Parses a JSON or YAML body and decodes it as an object of the selected kind.
 pub(super) fn body(data: &[u8]) {
     let [choice, media, text @ ..] = data else {
         return;
     };
     let media = [Media::Json, Media::Yaml, Media::Apply][usize::from(*media) % 3];
-    let body = Body {
+    let body = RawBody {
         bytes: Bytes::copy_from_slice(text),
         media,
     };
@@ -40,27 +40,27 @@ pub(super) fn body(data: &[u8]) {
     };
     assert!(
         depth(&input.value) <= DEPTH_MAX,
-        "deeper than can be read back"
+        "nested too deeply to be read back"
     );
     admit(resource(*choice), input);
 }
 
-/// Decoding is done when it is done once: the result passes again, unchanged.
-fn admit(resource: &Descriptor, input: Input) {
-    let Ok((object, _warnings)) = judge::decode(resource, input, FieldValidation::Warn) else {
+/// Checks that decoding is idempotent: its result decodes again unchanged.
+fn admit(resource: &ResourceDescriptor, input: ParsedBody) {
+    let Ok((object, _warnings)) = validation::decode(resource, input, FieldValidation::Warn) else {
         return;
     };
-    // Refused or not, it must come back.
-    let _judged = judge::check(resource, &object, None);
+    // Validation may reject the object, but must not panic.
+    let _judged = validation::check(resource, &object, None);
     let mut again = object.clone();
     again["apiVersion"] = resource.api_version().into();
-    let again = judge::decode(resource, Input::of(again), FieldValidation::Strict);
-    let (again, _) = again.expect("what was decoded decodes again, with nothing unknown");
-    assert_eq!(again, object, "defaults and pruning are done at once");
+    let again = validation::decode(resource, ParsedBody::of(again), FieldValidation::Strict);
+    let (again, _) = again.expect("a decoded object decodes again without unknown fields");
+    assert_eq!(again, object, "defaulting and pruning are idempotent");
     stored(&object);
 }
 
-/// What is stored is read back as it was.
+/// Checks that the object survives a storage round trip.
 fn stored(object: &Value) {
     if object["metadata"]
         .as_object()
@@ -68,7 +68,7 @@ fn stored(object: &Value) {
     {
         return;
     }
-    let item = store::Item {
+    let item = store::KvItem {
         key: Bytes::from_static(b"/k"),
         value: object::encode(object),
         create_revision: 1,
@@ -80,16 +80,16 @@ fn stored(object: &Value) {
     assert_eq!(object::decode(&item), expected);
     let mut shown = Vec::new();
     object::append_to(&mut shown, &item);
-    let shown: Value = serde_json::from_slice(&shown).expect("what is shown is JSON");
+    let shown: Value = serde_json::from_slice(&shown).expect("the response is valid JSON");
     assert_eq!(shown, expected);
 }
 
-/// A file as a person applies it.
+/// Decodes a manifest file as `stoa apply` does.
 pub(super) fn manifest(data: &[u8]) {
     let _decoded = manifests::decode::decode(data);
 }
 
-/// A body as Go's typed clients write it.
+/// Decodes a protobuf body as sent by Go's typed clients.
 pub(super) fn protobuf(data: &[u8]) {
     if let Ok(value) = objects::protobuf::decode(data) {
         assert!(depth(&value) <= DEPTH_MAX);
@@ -100,7 +100,7 @@ pub(super) fn protobuf(data: &[u8]) {
         };
         let found = registry().by_kind(group, Some(version), kind.unwrap_or_default());
         if let Some(resource) = found {
-            admit(&resource, Input::of(value));
+            admit(&resource, ParsedBody::of(value));
         }
     }
 }

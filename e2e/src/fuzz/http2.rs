@@ -1,28 +1,29 @@
-//! Frames of HTTP/2 as a stranger sends them, in pieces of any size: they are answered, refused or the connection
-//! is ended, and nobody makes the server say, or keep, much more than he sends.
+//! Fuzzes the HTTP/2 server session with frames in chunks of any size. The server must respond,
+//! reject or close, and must not send or buffer much more than it receives.
 
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
-use http2::session::{Event, Session};
+use http2::session::{Event, Http2Session};
 
-/// What every client begins with: the preface, and settings that change nothing.
-const BEGINNING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+/// The client preface and an empty SETTINGS frame.
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
-/// Bytes of each answer.
-const ANSWER: usize = 100;
+/// Size of each response body.
+const RESPONSE: usize = 100;
 
-/// A frame of nine bytes leads to an answer at most: its head, and one piece of it.
+/// Maximum amplification: a nine-byte frame causes at most one response, with headers and one DATA
+/// frame.
 const FACTOR: usize = 64;
 
-/// The first byte says how large the pieces are in which the rest comes.
+/// The first byte sets the chunk size for the rest of the input.
 pub(super) fn feed(data: &[u8]) {
     let Some((&size, data)) = data.split_first() else {
         return;
     };
     let mut out = Vec::new();
-    let mut session = Session::begin(&mut out);
-    let said = out.len();
-    let input = [BEGINNING, data].concat();
+    let mut session = Http2Session::begin(&mut out);
+    let output = out.len();
+    let input = [PREFACE, data].concat();
     let mut rest: Vec<u8> = Vec::new();
     for piece in input.chunks(usize::from(size) + 1) {
         rest.extend_from_slice(piece);
@@ -32,40 +33,40 @@ pub(super) fn feed(data: &[u8]) {
             match session.step(&mut left, &mut out, &mut event) {
                 Ok(true) => event
                     .into_iter()
-                    .for_each(|event| happen(event, &mut session, &mut out)),
+                    .for_each(|event| handle_event(event, &mut session, &mut out)),
                 Ok(false) => break,
                 Err(reason) => return session.fail(reason, &mut out),
             }
         }
-        // At most one frame waits for its end.
+        // At most one incomplete frame is buffered.
         assert!(left.len() < 9 + (16 << 10));
         rest = left.to_vec();
     }
     assert!(
-        out.len() <= said + FACTOR * input.len(),
+        out.len() <= output + FACTOR * input.len(),
         "{} bytes for {}",
         out.len(),
         input.len()
     );
     session.ping(&mut out);
-    session.leave(&mut out);
+    session.go_away(&mut out);
 }
 
-fn happen(event: Event, session: &mut Session, out: &mut Vec<u8>) {
+fn handle_event(event: Event, session: &mut Http2Session, out: &mut Vec<u8>) {
     match event {
-        Event::Request { stream, ends, .. } if ends => answer(stream, session, out),
+        Event::Request { stream, ends, .. } if ends => respond(stream, session, out),
         Event::Data { stream, data, ends } => {
-            session.take(stream, data.len(), out);
+            session.release_capacity(stream, data.len(), out);
             if ends {
-                answer(stream, session, out);
+                respond(stream, session, out);
             }
         }
-        Event::Request { .. } | Event::Gone { .. } | Event::Open { .. } => {}
+        Event::Request { .. } | Event::Reset { .. } | Event::WindowUpdate { .. } => {}
     }
 }
 
-fn answer(stream: u32, session: &mut Session, out: &mut Vec<u8>) {
-    session.answer(stream, (StatusCode::OK, &HeaderMap::new()), false, out);
-    let mut piece = Bytes::from_static(&[b'.'; ANSWER]);
+fn respond(stream: u32, session: &mut Http2Session, out: &mut Vec<u8>) {
+    session.respond(stream, (StatusCode::OK, &HeaderMap::new()), false, out);
+    let mut piece = Bytes::from_static(&[b'.'; RESPONSE]);
     session.data(stream, &mut piece, true, out);
 }

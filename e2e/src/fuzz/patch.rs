@@ -1,9 +1,9 @@
-//! Patches in every language on objects of some kind.
+//! Fuzzes JSON patch, merge patch and strategic merge patch.
 
 use apiserver::verbs::patch::apply_to;
-use apiserver::write::{Action, Write};
+use apiserver::write::{ObjectWrite, WriteAction};
 use bytes::Bytes;
-use objects::body::{self, Body, Input, Media};
+use objects::body::{self, Media, ParsedBody, RawBody};
 use objects::object::{DEPTH_MAX, depth};
 use objects::params::FieldValidation;
 use serde_json::Value;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use super::decode::resource;
 use super::parts;
 
-/// An object, `\xff`, a patch; the first two bytes choose kind and language.
+/// Input: an object, `\xff`, a patch. The first two bytes select the kind and the patch type.
 pub(super) fn feed(data: &[u8]) {
     let [choice, language, rest @ ..] = data else {
         return;
@@ -26,17 +26,17 @@ pub(super) fn feed(data: &[u8]) {
     let media = [Media::JsonPatch, Media::MergePatch, Media::StrategicMerge];
     let media = media[usize::from(*language) % media.len()];
     let size = object.to_string().len() + patch.to_string().len();
-    let write = Write {
-        action: Action::Patch(media),
+    let write = ObjectWrite {
+        action: WriteAction::Patch(media),
         resource: Arc::clone(resource(*choice)),
         namespace: None,
         name: "x".to_owned(),
         subresource: String::new(),
-        input: Input::of(patch),
+        input: ParsedBody::of(patch),
         validation: FieldValidation::Ignore,
     };
     if apply_to(&write, media, &mut object).is_ok() {
-        // A JSON patch may copy up to three megabytes; nothing else makes more of what it is given.
+        // A JSON patch may copy up to three megabytes. No other patch type amplifies its input.
         let most = size + (4 << 20);
         assert!(
             object.to_string().len() <= most,
@@ -50,7 +50,7 @@ pub(super) fn feed(data: &[u8]) {
 }
 
 fn json(text: &[u8]) -> Option<Value> {
-    let body = Body {
+    let body = RawBody {
         bytes: Bytes::copy_from_slice(text),
         media: Media::Json,
     };

@@ -1,4 +1,4 @@
-//! Queries: parameters, selectors, continue tokens.
+//! Fuzzes query parameters, selectors and continue tokens.
 
 use apiserver::read;
 use objects::params::Params;
@@ -8,7 +8,7 @@ use serde_json::json;
 use super::decode::resource;
 use super::parts;
 
-/// A label selector, `\xff`, a field selector; the first byte chooses the kind.
+/// Input: a label selector, `\xff`, a field selector. The first byte selects the kind.
 pub(super) fn selector(data: &[u8]) {
     let [choice, rest @ ..] = data else {
         return;
@@ -31,14 +31,14 @@ pub(super) fn selector(data: &[u8]) {
     let text = object.to_string();
     assert!(
         !matches || selector.may_match(text.as_bytes()),
-        "the quick look misses what the full one finds"
+        "the prefilter rejects an object that the selector matches"
     );
     if selector.is_everything() {
         assert!(matches);
     }
 }
 
-/// A query string, with whatever token it carries.
+/// Input: a query string, which may contain a continue token.
 pub(super) fn query(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else {
         return;
@@ -46,18 +46,20 @@ pub(super) fn query(data: &[u8]) {
     let Ok(params) = Params::parse(text) else {
         return;
     };
-    if let Ok(wanted) = read::wanted(&params)
+    if let Ok(wanted) = read::list_request(&params)
         && wanted.continued
     {
-        // A token we would make ourselves says the same.
+        // Re-encoding the continue token must give the same query.
         let revision = match wanted.at {
-            read::At::Exact(revision) => Some(revision),
-            read::At::Any | read::At::Latest | read::At::NotOlderThan(_) => None,
+            read::ReadRevision::Exact(revision) => Some(revision),
+            read::ReadRevision::Any
+            | read::ReadRevision::Latest
+            | read::ReadRevision::NotOlderThan(_) => None,
         };
         let again = Params {
             continue_: read::token(revision, &wanted.start),
             ..params
         };
-        assert_eq!(read::wanted(&again).ok().as_ref(), Some(&wanted));
+        assert_eq!(read::list_request(&again).ok().as_ref(), Some(&wanted));
     }
 }

@@ -1,20 +1,20 @@
-//! Every target over its corpus, and over damaged copies of it.
+//! Runs every fuzz target on its corpus and on mutated copies of it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::{TARGETS, damage};
+use super::{TARGETS, mutate};
 
-/// Damaged copies of each input; the long hunt is libFuzzer's.
+/// Mutated copies per input. Longer runs are left to libFuzzer.
 const COPIES: u64 = 20;
 
 fn corpus(name: &str) -> Vec<Vec<u8>> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("fuzz/corpus")
         .join(name);
-    let entries = fs::read_dir(&folder).expect("every target has a corpus");
+    let entries = fs::read_dir(&dir).expect("every target has a corpus");
     let mut paths: Vec<PathBuf> = entries
-        .map(|entry| entry.expect("a folder can be read").path())
+        .map(|entry| entry.expect("the corpus directory is readable").path())
         .collect();
     paths.sort();
     let read = |path: &PathBuf| fs::read(path).expect("an input can be read");
@@ -31,7 +31,7 @@ fn corpora_and_damaged_copies() {
             for copy in 0..COPIES {
                 let seed = n as u64 * COPIES + copy;
                 let other = &inputs[(n + 1) % inputs.len()];
-                (target.feed)(&damage(input, other, seed));
+                (target.feed)(&mutate(input, other, seed));
             }
         }
     }

@@ -1,4 +1,4 @@
-//! One connection to a member, etcd's or ours, shared by as many callers as like.
+//! gRPC client for one member of etcd or Stoa's store. Any number of callers can share it.
 
 use std::net::SocketAddr;
 
@@ -11,21 +11,21 @@ use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::TcpStream;
 
-use crate::grpc::message::{Answer, Get, Put};
-use crate::{Fault, Outcome, fault, grpc};
+use crate::grpc::message::{KvResponse, PutRequest, RangeRequest};
+use crate::{TestError, TestResult, error, grpc};
 
-/// Which state a read may see.
+/// The consistency level of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Consistency {
-    /// Everything acknowledged before the call.
+    /// Sees every write acknowledged before the call.
     Linearizable,
-    /// Whatever the asked member has.
+    /// Reads the member's local state.
     Serializable,
 }
 
-/// What a read of one key found.
+/// The result of reading a key that exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Found {
+pub struct FoundValue {
     /// The store's revision.
     pub revision: u64,
     /// Length of the value.
@@ -34,18 +34,18 @@ pub struct Found {
 
 /// A connection. Clones share it.
 #[derive(Clone, Debug)]
-pub struct Client {
+pub struct GrpcClient {
     send: SendRequest<Full<Bytes>>,
     put: Uri,
     range: Uri,
 }
 
-impl Client {
-    /// Connects over plain HTTP/2; the connection ends with the last clone.
+impl GrpcClient {
+    /// Connects over plain HTTP/2. The connection closes when the last clone is dropped.
     ///
     /// # Errors
-    /// When nobody listens there, or not for HTTP/2.
-    pub async fn connect(addr: SocketAddr) -> Outcome<Self> {
+    /// Fails if the connection or the HTTP/2 handshake fails.
+    pub async fn connect(addr: SocketAddr) -> TestResult<Self> {
         let stream = TcpStream::connect(addr).await?;
         stream.set_nodelay(true)?;
         let (send, connection) = http2::Builder::new(TokioExecutor::new())
@@ -54,7 +54,7 @@ impl Client {
             .initial_max_send_streams(1_000)
             .handshake(TokioIo::new(stream))
             .await?;
-        // How a connection ends is told to its callers.
+        // Callers see connection errors on their own requests.
         tokio::spawn(async move { drop(connection.await) });
         Ok(Self {
             send,
@@ -63,31 +63,37 @@ impl Client {
         })
     }
 
-    /// Stores the value; the revision it got.
+    /// Stores the value and returns its revision.
     ///
     /// # Errors
-    /// When the member does not say that it is stored; it may be all the same.
-    pub async fn put(&mut self, key: &[u8], value: &[u8]) -> Outcome<u64> {
-        let answer = self.call(self.put.clone(), Put::encode(key, value)).await?;
-        Ok(answer.revision)
+    /// Fails if the put is not acknowledged. It may still have been applied.
+    pub async fn put(&mut self, key: &[u8], value: &[u8]) -> TestResult<u64> {
+        let response = self
+            .call(self.put.clone(), PutRequest::encode(key, value))
+            .await?;
+        Ok(response.revision)
     }
 
     /// Reads a key.
     ///
     /// # Errors
-    /// When the member cannot answer.
-    pub async fn get(&mut self, key: &[u8], consistency: Consistency) -> Outcome<Option<Found>> {
+    /// Fails if the member cannot serve the read.
+    pub async fn get(
+        &mut self,
+        key: &[u8],
+        consistency: Consistency,
+    ) -> TestResult<Option<FoundValue>> {
         let serializable = consistency == Consistency::Serializable;
-        let message = Get::encode(key, serializable);
-        let answer = self.call(self.range.clone(), message).await?;
-        let found = Found {
-            revision: answer.revision,
-            value_bytes: answer.value_bytes,
+        let message = RangeRequest::encode(key, serializable);
+        let response = self.call(self.range.clone(), message).await?;
+        let found = FoundValue {
+            revision: response.revision,
+            value_bytes: response.value_bytes,
         };
-        Ok((answer.count > 0).then_some(found))
+        Ok((response.count > 0).then_some(found))
     }
 
-    async fn call(&mut self, uri: Uri, message: Bytes) -> Outcome<Answer> {
+    async fn call(&mut self, uri: Uri, message: Bytes) -> TestResult<KvResponse> {
         let mut request = Request::new(Full::new(message));
         *request.method_mut() = Method::POST;
         *request.uri_mut() = uri;
@@ -97,20 +103,20 @@ impl Client {
         headers.insert(TE, HeaderValue::from_static("trailers"));
         let response = self.send.send_request(request).await?;
         let frame = read(response).await?;
-        Ok(Answer::decode(&frame)?)
+        Ok(KvResponse::decode(&frame)?)
     }
 }
 
-fn uri(addr: SocketAddr, path: &str) -> Outcome<Uri> {
+fn uri(addr: SocketAddr, path: &str) -> TestResult<Uri> {
     Ok(format!("http://{addr}{path}").parse()?)
 }
 
-/// The body of an answer whose status says that all is well.
-async fn read(response: Response<Incoming>) -> Outcome<Bytes> {
-    fault::ensure(response.status().is_success(), || {
+/// Returns the body of a response whose gRPC status is OK.
+async fn read(response: Response<Incoming>) -> TestResult<Bytes> {
+    error::ensure(response.status().is_success(), || {
         format!("HTTP status {}", response.status())
     })?;
-    // An error without a body has its status among the headers.
+    // An error without a body has its status in the headers.
     let mut status = status(response.headers())?;
     let mut body = response.into_body();
     let mut whole = Bytes::new();
@@ -122,13 +128,13 @@ async fn read(response: Response<Incoming>) -> Outcome<Bytes> {
             whole = joined(whole, data);
         }
     }
-    fault::ensure(status == Status::Well, || {
-        "the answer ended without a grpc-status".to_owned()
+    error::ensure(status == GrpcStatus::Success, || {
+        "the response ended without a grpc-status".to_owned()
     })?;
     Ok(whole)
 }
 
-/// Answers nearly always come in one piece, which is not copied.
+/// Avoids a copy in the common case of a single chunk.
 fn joined(before: Bytes, data: Bytes) -> Bytes {
     if before.is_empty() {
         return data;
@@ -139,18 +145,18 @@ fn joined(before: Bytes, data: Bytes) -> Bytes {
 }
 
 #[derive(PartialEq, Eq)]
-enum Status {
-    Unsaid,
-    Well,
+enum GrpcStatus {
+    Missing,
+    Success,
 }
 
-fn status(headers: &HeaderMap) -> Outcome<Status> {
+fn status(headers: &HeaderMap) -> TestResult<GrpcStatus> {
     match headers.get(grpc::STATUS) {
-        None => Ok(Status::Unsaid),
-        Some(status) if status == "0" => Ok(Status::Well),
+        None => Ok(GrpcStatus::Missing),
+        Some(status) if status == "0" => Ok(GrpcStatus::Success),
         Some(status) => {
             let message = headers.get(grpc::MESSAGE);
-            Err(Fault::new(format!(
+            Err(TestError::new(format!(
                 "grpc-status {}: {}",
                 String::from_utf8_lossy(status.as_bytes()),
                 message.map_or("".into(), |m| String::from_utf8_lossy(m.as_bytes()))

@@ -1,12 +1,12 @@
-//! The few protobuf messages of `etcdserverpb` that are spoken here, with the frame around them. The
-//! numbers of fields are those of etcd's `rpc.proto` and `kv.proto`.
+//! Encoding and gRPC framing of the few `etcdserverpb` messages used here. Field numbers are from
+//! etcd's `rpc.proto` and `kv.proto`.
 
 use std::fmt;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use store::Item;
+use store::KvItem;
 
-/// Bytes before each message: compression (none), then the length.
+/// Size of the gRPC prefix: compression flag and length.
 const PREFIX: usize = 5;
 
 /// Protobuf's wire types.
@@ -15,27 +15,27 @@ const FIXED64: u64 = 1;
 const DELIMITED: u64 = 2;
 const FIXED32: u64 = 5;
 
-/// A body that is no message of the expected kind.
+/// The body is not a valid message of the expected type.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Malformed;
+pub(crate) struct MalformedGrpcMessage;
 
-impl fmt::Display for Malformed {
+impl fmt::Display for MalformedGrpcMessage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the body is not one whole message")
+        f.write_str("the body is not exactly one complete message")
     }
 }
 
-impl std::error::Error for Malformed {}
+impl std::error::Error for MalformedGrpcMessage {}
 
 /// `PutRequest`.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Put {
+pub(crate) struct PutRequest {
     pub(crate) key: Bytes,
     pub(crate) value: Bytes,
 }
 
-impl Put {
-    /// The framed request; takes slices so that a caller's buffer is used again.
+impl PutRequest {
+    /// Encodes the framed request. Takes slices so that the caller can reuse its buffers.
     pub(crate) fn encode(key: &[u8], value: &[u8]) -> Bytes {
         framed(key.len() + value.len() + 16, |to| {
             delimited(to, 1, key);
@@ -43,15 +43,15 @@ impl Put {
         })
     }
 
-    pub(crate) fn decode(frame: &Bytes) -> Result<Self, Malformed> {
+    pub(crate) fn decode(frame: &Bytes) -> Result<Self, MalformedGrpcMessage> {
         let mut put = Self {
             key: Bytes::new(),
             value: Bytes::new(),
         };
         for field in unframed(frame)? {
             match field? {
-                (1, Field::Delimited(key)) => put.key = frame.slice_ref(key),
-                (2, Field::Delimited(value)) => put.value = frame.slice_ref(value),
+                (1, GrpcField::Delimited(key)) => put.key = frame.slice_ref(key),
+                (2, GrpcField::Delimited(value)) => put.value = frame.slice_ref(value),
                 _ => {}
             }
         }
@@ -61,13 +61,13 @@ impl Put {
 
 /// `RangeRequest` of one key.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Get {
+pub(crate) struct RangeRequest {
     pub(crate) key: Bytes,
-    /// True when the member's own state will do, however old.
+    /// True if the member may serve the read from its local state, however stale.
     pub(crate) serializable: bool,
 }
 
-impl Get {
+impl RangeRequest {
     pub(crate) fn encode(key: &[u8], serializable: bool) -> Bytes {
         framed(key.len() + 16, |to| {
             delimited(to, 1, key);
@@ -75,15 +75,15 @@ impl Get {
         })
     }
 
-    pub(crate) fn decode(frame: &Bytes) -> Result<Self, Malformed> {
+    pub(crate) fn decode(frame: &Bytes) -> Result<Self, MalformedGrpcMessage> {
         let mut get = Self {
             key: Bytes::new(),
             serializable: false,
         };
         for field in unframed(frame)? {
             match field? {
-                (1, Field::Delimited(key)) => get.key = frame.slice_ref(key),
-                (7, Field::Number(flag)) => get.serializable = flag != 0,
+                (1, GrpcField::Delimited(key)) => get.key = frame.slice_ref(key),
+                (7, GrpcField::Number(flag)) => get.serializable = flag != 0,
                 _ => {}
             }
         }
@@ -91,23 +91,23 @@ impl Get {
     }
 }
 
-/// What both answers are read for: the revision in the header, and how many keys were found.
+/// The fields of `PutResponse` and `RangeResponse` that the benchmark reads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Answer {
+pub(crate) struct KvResponse {
     pub(crate) revision: u64,
     pub(crate) count: u64,
     /// Length of the last value found.
     pub(crate) value_bytes: usize,
 }
 
-impl Answer {
+impl KvResponse {
     /// `PutResponse`.
     pub(crate) fn encode_put(revision: u64) -> Bytes {
         framed(16, |to| header(to, revision))
     }
 
     /// `RangeResponse` with at most one item.
-    pub(crate) fn encode_get(revision: u64, item: Option<&Item>) -> Bytes {
+    pub(crate) fn encode_get(revision: u64, item: Option<&KvItem>) -> Bytes {
         let bytes = item.map_or(0, |item| item.key.len() + item.value.len() + 64);
         framed(bytes + 32, |to| {
             header(to, revision);
@@ -118,17 +118,17 @@ impl Answer {
         })
     }
 
-    pub(crate) fn decode(frame: &Bytes) -> Result<Self, Malformed> {
-        let mut answer = Self::default();
+    pub(crate) fn decode(frame: &Bytes) -> Result<Self, MalformedGrpcMessage> {
+        let mut response = Self::default();
         for field in unframed(frame)? {
             match field? {
-                (1, Field::Delimited(header)) => answer.revision = number_of(header, 3)?,
-                (2, Field::Delimited(item)) => answer.value_bytes = length_of(item, 5)?,
-                (4, Field::Number(count)) => answer.count = count,
+                (1, GrpcField::Delimited(header)) => response.revision = number_of(header, 3)?,
+                (2, GrpcField::Delimited(item)) => response.value_bytes = length_of(item, 5)?,
+                (4, GrpcField::Number(count)) => response.count = count,
                 _ => {}
             }
         }
-        Ok(answer)
+        Ok(response)
     }
 }
 
@@ -138,7 +138,7 @@ fn header(to: &mut BytesMut, revision: u64) {
     delimited(to, 1, &fields);
 }
 
-fn key_value(item: &Item) -> BytesMut {
+fn key_value(item: &KvItem) -> BytesMut {
     let mut fields = BytesMut::with_capacity(item.key.len() + item.value.len() + 48);
     delimited(&mut fields, 1, &item.key);
     number(&mut fields, 2, item.create_revision);
@@ -148,10 +148,10 @@ fn key_value(item: &Item) -> BytesMut {
     fields
 }
 
-fn number_of(message: &[u8], wanted: u64) -> Result<u64, Malformed> {
+fn number_of(message: &[u8], wanted: u64) -> Result<u64, MalformedGrpcMessage> {
     let mut found = 0;
-    for field in Fields(message) {
-        if let (at, Field::Number(value)) = field?
+    for field in GrpcFields(message) {
+        if let (at, GrpcField::Number(value)) = field?
             && at == wanted
         {
             found = value;
@@ -160,10 +160,10 @@ fn number_of(message: &[u8], wanted: u64) -> Result<u64, Malformed> {
     Ok(found)
 }
 
-fn length_of(message: &[u8], wanted: u64) -> Result<usize, Malformed> {
+fn length_of(message: &[u8], wanted: u64) -> Result<usize, MalformedGrpcMessage> {
     let mut found = 0;
-    for field in Fields(message) {
-        if let (at, Field::Delimited(value)) = field?
+    for field in GrpcFields(message) {
+        if let (at, GrpcField::Delimited(value)) = field?
             && at == wanted
         {
             found = value.len();
@@ -172,7 +172,7 @@ fn length_of(message: &[u8], wanted: u64) -> Result<usize, Malformed> {
     Ok(found)
 }
 
-/// One message behind its prefix, written into one buffer.
+/// Writes the prefix and one message into a single buffer.
 fn framed(capacity: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
     let mut to = BytesMut::with_capacity(PREFIX + capacity);
     to.put_bytes(0, PREFIX);
@@ -182,18 +182,22 @@ fn framed(capacity: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
     to.freeze()
 }
 
-/// The fields of the one message in a body.
-fn unframed(frame: &[u8]) -> Result<Fields<'_>, Malformed> {
-    let (prefix, message) = frame.split_at_checked(PREFIX).ok_or(Malformed)?;
-    let length = u32::from_be_bytes(prefix[1..].try_into().map_err(|_short| Malformed)?);
+/// Checks the prefix and returns the fields of the message.
+fn unframed(frame: &[u8]) -> Result<GrpcFields<'_>, MalformedGrpcMessage> {
+    let (prefix, message) = frame.split_at_checked(PREFIX).ok_or(MalformedGrpcMessage)?;
+    let length = u32::from_be_bytes(
+        prefix[1..]
+            .try_into()
+            .map_err(|_short| MalformedGrpcMessage)?,
+    );
     if prefix[0] == 0 && usize::try_from(length) == Ok(message.len()) {
-        Ok(Fields(message))
+        Ok(GrpcFields(message))
     } else {
-        Err(Malformed)
+        Err(MalformedGrpcMessage)
     }
 }
 
-/// Protobuf leaves out numbers that are zero.
+/// Protobuf omits zero values.
 fn number(to: &mut BytesMut, field: u64, value: u64) {
     if value != 0 {
         varint(to, field << 3 | VARINT);
@@ -215,18 +219,18 @@ fn varint(to: &mut BytesMut, mut value: u64) {
     to.put_u8(value as u8);
 }
 
-/// What a field holds, as far as anything here looks at it.
-enum Field<'a> {
+/// The value of a protobuf field.
+enum GrpcField<'a> {
     Number(u64),
     Delimited(&'a [u8]),
-    /// Of a fixed width; nothing read here has one.
+    /// A fixed-width value, which no field used here has.
     Other,
 }
 
-/// Walks over the fields of a message.
-struct Fields<'a>(&'a [u8]);
+/// Iterator over the fields of a message.
+struct GrpcFields<'a>(&'a [u8]);
 
-impl<'a> Fields<'a> {
+impl<'a> GrpcFields<'a> {
     fn take(&mut self, bytes: u64) -> Option<&'a [u8]> {
         let (taken, rest) = self.0.split_at_checked(usize::try_from(bytes).ok()?)?;
         self.0 = rest;
@@ -245,32 +249,32 @@ impl<'a> Fields<'a> {
         None
     }
 
-    fn field(&mut self) -> Option<(u64, Field<'a>)> {
+    fn field(&mut self) -> Option<(u64, GrpcField<'a>)> {
         let tag = self.varint()?;
         let field = match tag & 7 {
-            VARINT => Field::Number(self.varint()?),
+            VARINT => GrpcField::Number(self.varint()?),
             DELIMITED => {
                 let bytes = self.varint()?;
-                Field::Delimited(self.take(bytes)?)
+                GrpcField::Delimited(self.take(bytes)?)
             }
-            FIXED64 => self.take(8).map(|_skipped| Field::Other)?,
-            FIXED32 => self.take(4).map(|_skipped| Field::Other)?,
+            FIXED64 => self.take(8).map(|_skipped| GrpcField::Other)?,
+            FIXED32 => self.take(4).map(|_skipped| GrpcField::Other)?,
             _ => return None,
         };
         Some((tag >> 3, field))
     }
 }
 
-impl<'a> Iterator for Fields<'a> {
-    type Item = Result<(u64, Field<'a>), Malformed>;
+impl<'a> Iterator for GrpcFields<'a> {
+    type Item = Result<(u64, GrpcField<'a>), MalformedGrpcMessage>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.0.is_empty() {
             return None;
         }
-        let field = self.field().ok_or(Malformed);
+        let field = self.field().ok_or(MalformedGrpcMessage);
         if field.is_err() {
-            // What follows the damage has no meaning.
+            // Nothing after a malformed field can be parsed.
             self.0 = &[];
         }
         Some(field)
@@ -283,10 +287,10 @@ mod tests {
 
     #[test]
     fn requests_return_as_they_were_sent() {
-        let put = Put::decode(&Put::encode(b"key", &[7; 256])).unwrap();
+        let put = PutRequest::decode(&PutRequest::encode(b"key", &[7; 256])).unwrap();
         assert_eq!((&put.key[..], &put.value[..]), (&b"key"[..], &[7; 256][..]));
         for serializable in [false, true] {
-            let get = Get::decode(&Get::encode(b"key", serializable)).unwrap();
+            let get = RangeRequest::decode(&RangeRequest::encode(b"key", serializable)).unwrap();
             assert_eq!(
                 (&get.key[..], get.serializable),
                 (&b"key"[..], serializable)
@@ -295,17 +299,17 @@ mod tests {
     }
 
     #[test]
-    fn answers_carry_revision_count_and_value() {
-        let answer = Answer::decode(&Answer::encode_put(300)).unwrap();
-        assert_eq!((answer.revision, answer.count), (300, 0));
-        let item = Item {
+    fn responses_carry_revision_count_and_value() {
+        let response = KvResponse::decode(&KvResponse::encode_put(300)).unwrap();
+        assert_eq!((response.revision, response.count), (300, 0));
+        let item = KvItem {
             key: Bytes::from_static(b"key"),
             value: Bytes::from_static(&[1; 200]),
             create_revision: 3,
             mod_revision: 4,
             version: 2,
         };
-        let found = Answer::decode(&Answer::encode_get(9, Some(&item))).unwrap();
+        let found = KvResponse::decode(&KvResponse::encode_get(9, Some(&item))).unwrap();
         assert_eq!(
             (found.revision, found.count, found.value_bytes),
             (9, 1, 200)
@@ -315,24 +319,28 @@ mod tests {
     #[test]
     fn the_bytes_are_those_of_protobuf() {
         assert_eq!(
-            &Put::encode(b"a", b"bc")[..],
+            &PutRequest::encode(b"a", b"bc")[..],
             b"\0\0\0\0\x07\x0a\x01a\x12\x02bc"
         );
         assert_eq!(
-            &Get::encode(b"a", true)[..],
+            &RangeRequest::encode(b"a", true)[..],
             b"\0\0\0\0\x05\x0a\x01a\x38\x01"
         );
     }
 
     #[test]
     fn damage_is_refused() {
-        let whole = Put::encode(b"key", b"value");
+        let whole = PutRequest::encode(b"key", b"value");
         for end in 0..whole.len() {
-            assert_eq!(Put::decode(&whole.slice(..end)), Err(Malformed), "{end}");
+            assert_eq!(
+                PutRequest::decode(&whole.slice(..end)),
+                Err(MalformedGrpcMessage),
+                "{end}"
+            );
         }
         let overlong = Bytes::from_static(b"\0\0\0\0\x03\x0a\x7fa");
-        assert_eq!(Put::decode(&overlong), Err(Malformed));
+        assert_eq!(PutRequest::decode(&overlong), Err(MalformedGrpcMessage));
         let compressed = Bytes::from_static(b"\x01\0\0\0\0");
-        assert_eq!(Put::decode(&compressed), Err(Malformed));
+        assert_eq!(PutRequest::decode(&compressed), Err(MalformedGrpcMessage));
     }
 }

@@ -1,4 +1,5 @@
-//! Our store behind etcd's `Put` and `Range`, so that one client drives both systems over one wire.
+//! Serves etcd's `Put` and `Range` from Stoa's store, so that one client can benchmark both
+//! systems.
 
 use std::convert::Infallible;
 use std::future::Ready;
@@ -13,27 +14,27 @@ use hyper::body::Incoming;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use store::{Op, Store, Txn, TxnError};
+use store::{ReplicatedStore, Txn, TxnError, TxnOp};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use crate::grpc::message::{Answer, Get, Malformed, Put};
-use crate::{Outcome, grpc};
+use crate::grpc::message::{KvResponse, MalformedGrpcMessage, PutRequest, RangeRequest};
+use crate::{TestResult, grpc};
 
-/// Codes of gRPC.
+/// gRPC status codes.
 const INVALID_ARGUMENT: u16 = 3;
 const UNIMPLEMENTED: u16 = 12;
 const UNAVAILABLE: u16 = 14;
 
-/// Answers until `stop`; what is under way then is cut off.
+/// Serves until `stop`, then aborts any calls in flight.
 ///
 /// # Errors
-/// When the listener fails.
+/// Fails if the listener fails.
 pub async fn serve(
     listener: TcpListener,
-    store: Store,
+    store: ReplicatedStore,
     stop: impl Future<Output = ()>,
-) -> Outcome<()> {
+) -> TestResult<()> {
     let mut connections = JoinSet::new();
     let mut stop = std::pin::pin!(stop);
     loop {
@@ -49,8 +50,8 @@ pub async fn serve(
     }
 }
 
-async fn connection(stream: TcpStream, store: Store) {
-    let service = service_fn(move |request| answer(store.clone(), request));
+async fn connection(stream: TcpStream, store: ReplicatedStore) {
+    let service = service_fn(move |request| respond(store.clone(), request));
     let served = http2::Builder::new(TokioExecutor::new())
         .initial_stream_window_size(grpc::WINDOW_BYTES)
         .initial_connection_window_size(grpc::WINDOW_BYTES)
@@ -58,37 +59,40 @@ async fn connection(stream: TcpStream, store: Store) {
         .auto_date_header(false)
         .serve_connection(TokioIo::new(stream), service)
         .await;
-    // A client that goes away is no fault of the server, and its calls have nobody to tell.
+    // A client disconnect is not a server error.
     drop(served);
 }
 
-type Body = WithTrailers<Full<Bytes>, Ready<Option<Result<HeaderMap, Infallible>>>>;
+type GrpcBody = WithTrailers<Full<Bytes>, Ready<Option<Result<HeaderMap, Infallible>>>>;
 
-/// Why a call did not end well: a code of gRPC and a sentence.
-struct Refused(u16, String);
+/// A failed call: a gRPC status code and a message.
+struct GrpcError(u16, String);
 
-impl From<Malformed> for Refused {
-    fn from(malformed: Malformed) -> Self {
+impl From<MalformedGrpcMessage> for GrpcError {
+    fn from(malformed: MalformedGrpcMessage) -> Self {
         Self(INVALID_ARGUMENT, malformed.to_string())
     }
 }
 
-impl From<hyper::Error> for Refused {
+impl From<hyper::Error> for GrpcError {
     fn from(error: hyper::Error) -> Self {
         Self(INVALID_ARGUMENT, error.to_string())
     }
 }
 
-impl From<TxnError> for Refused {
+impl From<TxnError> for GrpcError {
     fn from(error: TxnError) -> Self {
         Self(UNAVAILABLE, error.to_string())
     }
 }
 
-async fn answer(store: Store, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
-    let (frame, trailers) = match called(&store, request).await {
-        Ok(frame) => (frame, well()),
-        Err(refused) => (Bytes::new(), ill(&refused)),
+async fn respond(
+    store: ReplicatedStore,
+    request: Request<Incoming>,
+) -> Result<Response<GrpcBody>, Infallible> {
+    let (frame, trailers) = match dispatch(&store, request).await {
+        Ok(frame) => (frame, ok_trailers()),
+        Err(refused) => (Bytes::new(), error_trailers(&refused)),
     };
     let body = Full::new(frame).with_trailers(std::future::ready(Some(Ok(trailers))));
     let mut response = Response::new(body);
@@ -97,38 +101,38 @@ async fn answer(store: Store, request: Request<Incoming>) -> Result<Response<Bod
     Ok(response)
 }
 
-async fn called(store: &Store, request: Request<Incoming>) -> Result<Bytes, Refused> {
+async fn dispatch(store: &ReplicatedStore, request: Request<Incoming>) -> Result<Bytes, GrpcError> {
     let (head, body) = request.into_parts();
     let frame = body.collect().await?.to_bytes();
     match head.uri.path() {
-        grpc::PUT => put(store, Put::decode(&frame)?).await,
-        grpc::RANGE => get(store, &Get::decode(&frame)?).await,
-        other => Err(Refused(UNIMPLEMENTED, format!("no method {other}"))),
+        grpc::PUT => put(store, PutRequest::decode(&frame)?).await,
+        grpc::RANGE => get(store, &RangeRequest::decode(&frame)?).await,
+        other => Err(GrpcError(UNIMPLEMENTED, format!("no method {other}"))),
     }
 }
 
-async fn put(store: &Store, put: Put) -> Result<Bytes, Refused> {
+async fn put(store: &ReplicatedStore, put: PutRequest) -> Result<Bytes, GrpcError> {
     let txn = Txn {
-        // The store draws one, as it does for every caller that has none.
+        // 0 makes the store generate a request ID.
         request_id: 0,
         stamp_ms: now_ms(),
         guards: Vec::new(),
-        ops: vec![Op::Put {
+        ops: vec![TxnOp::Put {
             key: put.key,
             value: put.value,
         }],
     };
     let outcome = store.txn(txn).await?;
-    Ok(Answer::encode_put(outcome.revision()))
+    Ok(KvResponse::encode_put(outcome.revision()))
 }
 
-async fn get(store: &Store, get: &Get) -> Result<Bytes, Refused> {
+async fn get(store: &ReplicatedStore, get: &RangeRequest) -> Result<Bytes, GrpcError> {
     if !get.serializable {
         store.barrier().await?;
     }
     let view = store.view();
     let item = view.get(&get.key);
-    Ok(Answer::encode_get(view.revision(), item.as_ref()))
+    Ok(KvResponse::encode_get(view.revision(), item.as_ref()))
 }
 
 fn now_ms() -> u64 {
@@ -136,13 +140,13 @@ fn now_ms() -> u64 {
     since.map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(0))
 }
 
-fn well() -> HeaderMap {
+fn ok_trailers() -> HeaderMap {
     let mut trailers = HeaderMap::with_capacity(1);
     trailers.insert(grpc::STATUS, HeaderValue::from_static("0"));
     trailers
 }
 
-fn ill(Refused(code, message): &Refused) -> HeaderMap {
+fn error_trailers(GrpcError(code, message): &GrpcError) -> HeaderMap {
     let mut trailers = HeaderMap::with_capacity(2);
     trailers.insert(grpc::STATUS, HeaderValue::from(*code));
     if let Ok(message) = HeaderValue::from_str(message) {

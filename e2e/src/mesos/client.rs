@@ -1,67 +1,68 @@
-//! One endpoint of Mesos's v1 API in one encoding: calls, and the stream of events that SUBSCRIBE opens.
+//! Client for one Mesos v1 API endpoint in one encoding: calls, and the event stream that SUBSCRIBE
+//! opens.
 //!
-//! It is stricter than most clients: a chunk that is not one whole record is a fault, because some of the
-//! clients people have lose events then.
+//! It is stricter than most clients. A chunk that is not exactly one RecordIO record is an error,
+//! because some real clients would lose events.
 
-use ::mesos::wire::{self, Format, Message, Records};
+use ::mesos::wire::{self, MesosMessageType, MesosWireFormat, RecordIoDecoder};
 use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::http::{Head, Request, Socket};
-use crate::{Fault, Outcome, fault};
+use super::http::{RawHttpConnection, RawHttpRequest, RawResponseHead};
+use crate::{TestError, TestResult, error};
 
-/// Largest record.
+/// Maximum record size.
 const RECORD_MAX: usize = 64 << 20;
 
-/// Events that wait for their reader.
+/// Capacity of the event queue.
 const BACKLOG: usize = 1_024;
 
-/// Name of the header that tells one subscription from the next.
+/// The header that identifies a subscription.
 pub const STREAM_ID: &str = "Mesos-Stream-Id";
 
-/// Where an API is, and how it is spoken to.
+/// The address and encoding of a Mesos API.
 #[derive(Clone, Debug)]
-pub struct Endpoint {
+pub struct MesosEndpoint {
     /// `host:port`.
     pub address: String,
     /// Encoding of calls and events.
-    pub format: Format,
+    pub format: MesosWireFormat,
     path: &'static str,
-    call: Message,
-    event: Message,
+    call: MesosMessageType,
+    event: MesosMessageType,
 }
 
-impl Endpoint {
-    /// What a framework's scheduler speaks to.
+impl MesosEndpoint {
+    /// Returns the scheduler API endpoint.
     #[must_use]
-    pub fn scheduler(address: &str, format: Format) -> Self {
+    pub fn scheduler(address: &str, format: MesosWireFormat) -> Self {
         Self {
             address: address.to_owned(),
             format,
             path: "/api/v1/scheduler",
-            call: Message::SchedulerCall,
-            event: Message::SchedulerEvent,
+            call: MesosMessageType::SchedulerCall,
+            event: MesosMessageType::SchedulerEvent,
         }
     }
 
-    /// What an executor speaks to.
+    /// Returns the executor API endpoint.
     #[must_use]
-    pub fn executor(address: &str, format: Format) -> Self {
+    pub fn executor(address: &str, format: MesosWireFormat) -> Self {
         Self {
             address: address.to_owned(),
             format,
             path: "/api/v1/executor",
-            call: Message::ExecutorCall,
-            event: Message::ExecutorEvent,
+            call: MesosMessageType::ExecutorCall,
+            event: MesosMessageType::ExecutorEvent,
         }
     }
 
-    /// A call as it is sent.
+    /// Builds the HTTP request for a call.
     #[must_use]
-    pub fn request(&self, call: &Value, stream: Option<&str>) -> Request {
+    pub fn request(&self, call: &Value, stream: Option<&str>) -> RawHttpRequest {
         let body = wire::encode(self.call, self.format, call);
-        let request = Request::new("POST", self.path, body)
+        let request = RawHttpRequest::new("POST", self.path, body)
             .with("Content-Type", self.format.media())
             .with("Accept", self.format.media());
         match stream {
@@ -73,64 +74,64 @@ impl Endpoint {
     /// Sends SUBSCRIBE.
     ///
     /// # Errors
-    /// When the answer is no stream of records.
-    pub async fn subscribe(&self, call: &Value) -> Outcome<Stream> {
-        let mut socket = Socket::open(&self.address).await?;
+    /// Fails if the response is not a RecordIO stream.
+    pub async fn subscribe(&self, call: &Value) -> TestResult<MesosEventStream> {
+        let mut socket = RawHttpConnection::open(&self.address).await?;
         socket.send(&self.request(call, None).bytes()).await?;
         let head = socket.head().await?;
         if head.status != 200 || !head.is_chunked() {
-            return Err(Fault::new(format!(
+            return Err(TestError::new(format!(
                 "SUBSCRIBE to {}: {head:?}",
                 self.address
             )));
         }
-        self.is_own_media(&head)?;
+        self.check_media_type(&head)?;
         let (send, events) = mpsc::channel(BACKLOG);
         let mut reader = JoinSet::new();
         reader.spawn(read(socket, self.event, self.format, send));
-        Ok(Stream {
+        Ok(MesosEventStream {
             id: head.header(STREAM_ID).map(str::to_owned),
             events,
             _reader: reader,
         })
     }
 
-    /// Some clients compare the media type as a whole: it has no parameters.
-    fn is_own_media(&self, head: &Head) -> Outcome<()> {
+    /// Checks that the media type has no parameters, since some clients compare it verbatim.
+    fn check_media_type(&self, head: &RawResponseHead) -> TestResult<()> {
         let media = head.header("content-type").unwrap_or_default();
-        fault::ensure(media == self.format.media(), || {
-            format!("events come as `{media}`")
+        error::ensure(media == self.format.media(), || {
+            format!("unexpected content type of the event stream: `{media}`")
         })
     }
 }
 
-/// The events of a subscription. Dropped, it closes the connection.
+/// The events of a subscription. Dropping it closes the connection.
 #[derive(Debug)]
-pub struct Stream {
-    /// What later calls have to name.
+pub struct MesosEventStream {
+    /// The stream ID that later calls must send.
     pub id: Option<String>,
-    events: mpsc::Receiver<Outcome<Value>>,
+    events: mpsc::Receiver<TestResult<Value>>,
     _reader: JoinSet<()>,
 }
 
-impl Stream {
-    /// The next event, heartbeats included. Nothing is lost when this is given up half way.
+impl MesosEventStream {
+    /// Returns the next event, including heartbeats. Cancel safe.
     ///
     /// # Errors
-    /// When the stream has ended, with the reason.
-    pub async fn next(&mut self) -> Outcome<Value> {
+    /// Fails with the reason if the stream has ended.
+    pub async fn next(&mut self) -> TestResult<Value> {
         let next = self.events.recv().await;
-        next.unwrap_or_else(|| Err(Fault::new("the stream has ended")))
+        next.unwrap_or_else(|| Err(TestError::new("the stream has ended")))
     }
 }
 
 async fn read(
-    mut socket: Socket,
-    message: Message,
-    format: Format,
-    send: mpsc::Sender<Outcome<Value>>,
+    mut socket: RawHttpConnection,
+    message: MesosMessageType,
+    format: MesosWireFormat,
+    send: mpsc::Sender<TestResult<Value>>,
 ) {
-    let mut records = Records::new(RECORD_MAX);
+    let mut records = RecordIoDecoder::new(RECORD_MAX);
     loop {
         let event = next(&mut socket, &mut records, message, format).await;
         let last = event.is_err();
@@ -141,17 +142,17 @@ async fn read(
 }
 
 async fn next(
-    socket: &mut Socket,
-    records: &mut Records,
-    message: Message,
-    format: Format,
-) -> Outcome<Value> {
+    socket: &mut RawHttpConnection,
+    records: &mut RecordIoDecoder,
+    message: MesosMessageType,
+    format: MesosWireFormat,
+) -> TestResult<Value> {
     let chunk = socket.chunk().await?;
-    let chunk = chunk.ok_or_else(|| Fault::new("the server ended the stream"))?;
+    let chunk = chunk.ok_or_else(|| TestError::new("the server ended the stream"))?;
     let mut whole = records.push(&chunk)?;
     match (whole.pop(), whole.is_empty()) {
         (Some(record), true) => Ok(wire::decode(message, format, &record)?),
-        (_, _) => Err(Fault::new(format!(
+        (_, _) => Err(TestError::new(format!(
             "a chunk of {} bytes is not one record: {}",
             chunk.len(),
             String::from_utf8_lossy(chunk.get(..80).unwrap_or(&chunk))

@@ -1,38 +1,38 @@
-//! A small executor, as agents start it for the tests: each task says in its `data` what is to become of it.
+//! A small Mesos executor for tests. Each task's `data` selects its behaviour.
 //!
 //! | data | what the executor does |
 //! |---|---|
 //! | `end` | reports it running, then finished |
 //! | `fail` | reports it running, then failed |
 //! | `stay` | reports it running, until it is killed |
-//! | `table FILE` | the same as `end`; the last message lists the lines of that table which do not hold |
+//! | `table FILE` | like `end`, and sends a message with the rows of that table that fail |
 //!
-//! It answers every message of the framework with the same words and `heard: ` in front.
+//! It echoes every framework message with the prefix `heard: `.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use ::mesos::wire::Format;
+use ::mesos::wire::MesosWireFormat;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use super::client::{Endpoint, Stream};
+use super::client::{MesosEndpoint, MesosEventStream};
 use super::http;
-use super::table::{Scene, Table};
-use crate::{Fault, Outcome, wait};
+use super::table::{CallTable, TableContext};
+use crate::{TestError, TestResult, wait};
 
-/// As long as an agent may need to come back.
+/// Timeout for resubscribing after an agent restart.
 const RETURN_MAX: Duration = Duration::from_secs(300);
 
-/// Bytes as the API's JSON has them.
+/// Encodes bytes as in the API's JSON.
 #[must_use]
 pub fn base64(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
 }
 
-/// The text in a field of bytes; empty if it is none.
+/// Decodes a bytes field as text. Returns an empty string if it is invalid.
 #[must_use]
 pub fn text(field: &Value) -> String {
     let bytes = STANDARD
@@ -41,55 +41,57 @@ pub fn text(field: &Value) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// An executor at work.
+/// State of the running executor.
 #[derive(Debug)]
-struct Executor {
-    endpoint: Endpoint,
+struct TestExecutor {
+    endpoint: MesosEndpoint,
     framework: String,
     id: String,
-    /// What the agent has not acknowledged, by task; sent again after its return.
+    /// Unacknowledged tasks by ID, which are resent on resubscription.
     tasks: BTreeMap<String, Value>,
     updates: Vec<Value>,
 }
 
-/// What follows an event.
+/// Whether to continue after an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Next {
-    Listen,
+enum ExecutorFlow {
+    Continue,
     Stop,
 }
 
-/// Runs until the agent says SHUTDOWN.
+/// Runs until the agent sends SHUTDOWN.
 ///
 /// # Errors
-/// When the environment is not an executor's, or the agent refuses something or stays away.
-pub async fn run(format: Format) -> Outcome<()> {
-    let mut executor = Executor {
-        endpoint: Endpoint::executor(&variable("MESOS_AGENT_ENDPOINT")?, format),
+/// Fails if the executor environment is missing, or the agent rejects a call or does not come back.
+pub async fn run(format: MesosWireFormat) -> TestResult<()> {
+    let mut executor = TestExecutor {
+        endpoint: MesosEndpoint::executor(&variable("MESOS_AGENT_ENDPOINT")?, format),
         framework: variable("MESOS_FRAMEWORK_ID")?,
         id: variable("MESOS_EXECUTOR_ID")?,
         tasks: BTreeMap::new(),
         updates: Vec::new(),
     };
     loop {
-        let mut stream = wait::until("the agent to take the executor", RETURN_MAX, async || {
-            executor.subscribe().await
-        })
+        let mut stream = wait::until(
+            "the agent to accept the subscription",
+            RETURN_MAX,
+            async || executor.subscribe().await,
+        )
         .await?;
-        // An agent that restarts ends the stream; its tasks go on meanwhile.
+        // The stream ends when the agent restarts. The tasks keep running.
         while let Ok(event) = stream.next().await {
-            if executor.handle(&event).await? == Next::Stop {
+            if executor.handle(&event).await? == ExecutorFlow::Stop {
                 return Ok(());
             }
         }
     }
 }
 
-fn variable(name: &str) -> Outcome<String> {
-    std::env::var(name).map_err(|e| Fault::from(e).while_doing(name))
+fn variable(name: &str) -> TestResult<String> {
+    std::env::var(name).map_err(|e| TestError::from(e).context(name))
 }
 
-impl Executor {
+impl TestExecutor {
     fn call_of(&self, kind: &str, message: &Value) -> Value {
         let mut call = json!({
             "type": kind,
@@ -100,7 +102,7 @@ impl Executor {
         call
     }
 
-    async fn subscribe(&self) -> Outcome<Stream> {
+    async fn subscribe(&self) -> TestResult<MesosEventStream> {
         let tasks: Vec<_> = self.tasks.values().collect();
         let updates: Vec<_> = self
             .updates
@@ -113,17 +115,17 @@ impl Executor {
             .await
     }
 
-    /// A call over a connection of its own, as a client without keep-alive makes it. An agent that is away
-    /// hears of updates when it is back; a message is lost then, as in Mesos.
-    async fn call(&self, kind: &str, message: &Value) -> Outcome<()> {
+    /// Sends a call on a new connection, like a client without keep-alive. If the agent is down,
+    /// updates are resent later and messages are lost, as in Mesos.
+    async fn call(&self, kind: &str, message: &Value) -> TestResult<()> {
         let request = self.endpoint.request(&self.call_of(kind, message), None);
-        match http::ask(&self.endpoint.address, &request).await {
-            Ok(answer) => answer.expect(202).map(drop),
+        match http::round_trip(&self.endpoint.address, &request).await {
+            Ok(response) => response.expect(202).map(drop),
             Err(_) => Ok(()),
         }
     }
 
-    async fn handle(&mut self, event: &Value) -> Outcome<Next> {
+    async fn handle(&mut self, event: &Value) -> TestResult<ExecutorFlow> {
         match event["type"].as_str().unwrap_or_default() {
             "LAUNCH" => self.launch(&event["launch"]["task"]).await?,
             "KILL" => {
@@ -132,22 +134,26 @@ impl Executor {
             }
             "MESSAGE" => {
                 let heard = format!("heard: {}", text(&event["message"]["data"]));
-                self.say(&heard).await?;
+                self.send_message(&heard).await?;
             }
             "ACKNOWLEDGED" => {
-                let told = &event["acknowledged"];
-                self.updates.retain(|status| status["uuid"] != told["uuid"]);
-                self.tasks
-                    .remove(told["task_id"]["value"].as_str().unwrap_or_default());
+                let acknowledged = &event["acknowledged"];
+                self.updates
+                    .retain(|status| status["uuid"] != acknowledged["uuid"]);
+                self.tasks.remove(
+                    acknowledged["task_id"]["value"]
+                        .as_str()
+                        .unwrap_or_default(),
+                );
             }
-            "SHUTDOWN" => return Ok(Next::Stop),
-            // SUBSCRIBED and heartbeats ask for nothing.
+            "SHUTDOWN" => return Ok(ExecutorFlow::Stop),
+            // SUBSCRIBED and heartbeats need no action.
             _ => {}
         }
-        Ok(Next::Listen)
+        Ok(ExecutorFlow::Continue)
     }
 
-    async fn launch(&mut self, task: &Value) -> Outcome<()> {
+    async fn launch(&mut self, task: &Value) -> TestResult<()> {
         let id = task["task_id"]["value"].clone();
         let name = id.as_str().unwrap_or_default().to_owned();
         self.tasks.insert(name, task.clone());
@@ -156,8 +162,8 @@ impl Executor {
         match data.split_once(' ').unwrap_or((&data, "")) {
             ("end", _) => self.report(&id, "TASK_FINISHED").await,
             ("table", file) => {
-                let faults = self.judge(Path::new(file)).await?;
-                self.say(&faults.join("\n")).await?;
+                let faults = self.check_table(Path::new(file)).await?;
+                self.send_message(&faults.join("\n")).await?;
                 self.report(&id, "TASK_FINISHED").await
             }
             ("stay", _) => Ok(()),
@@ -165,21 +171,21 @@ impl Executor {
         }
     }
 
-    /// The lines of a table about this very API that do not hold.
-    async fn judge(&self, file: &Path) -> Outcome<Vec<String>> {
-        let scene = Scene::new(&self.endpoint.address, "/api/v1/executor")
+    /// Runs a table against the executor API and returns the rows that fail.
+    async fn check_table(&self, file: &Path) -> TestResult<Vec<String>> {
+        let context = TableContext::new(&self.endpoint.address, "/api/v1/executor")
             .with("framework", &self.framework)
             .with("executor", &self.id);
-        Table::read(file)?.judge(&scene).await
+        CallTable::read(file)?.run(&context).await
     }
 
-    async fn say(&self, words: &str) -> Outcome<()> {
+    async fn send_message(&self, words: &str) -> TestResult<()> {
         let message = json!({"data": base64(words.as_bytes())});
         self.call("MESSAGE", &message).await
     }
 
-    /// An update is kept until the framework has acknowledged it.
-    async fn report(&mut self, task: &Value, state: &str) -> Outcome<()> {
+    /// Sends a status update and keeps it until it is acknowledged.
+    async fn report(&mut self, task: &Value, state: &str) -> TestResult<()> {
         let status = json!({
             "task_id": {"value": task},
             "state": state,

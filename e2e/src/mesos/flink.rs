@@ -1,40 +1,41 @@
-//! Flink 1.13.6, unmodified: SQL jobs on workers that come when there is work, and go when there is none.
+//! Runs unmodified Flink 1.13.6: SQL jobs on workers that are started on demand and stopped when
+//! idle.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::http::{self, Request};
-use super::job::{Job, Line};
-use super::kit::Kit;
-use super::report::Report;
+use super::http::{self, RawHttpRequest};
+use super::installer::InstallCache;
+use super::job::{ExternalJob, JobCommand};
+use super::report::MesosReport;
 use super::spark;
-use super::up::Up;
-use crate::{Fault, Outcome, fault, machine, objects, wait};
+use super::up::UpCluster;
+use crate::{TestError, TestResult, error, host, objects, wait};
 
 /// Name of the framework.
 const NAME: &str = "flink";
 
-/// Longest until the session answers, and until a job has ended: workers fetch 200 MB first.
+/// Timeout for the session to start and for a job to finish. Workers first fetch 200 MB.
 const JOB_MAX: Duration = Duration::from_secs(600);
 
-/// Longest until idle workers are gone; Flink lets them idle for the time below first.
+/// Timeout for idle workers to stop, which Flink does after `IDLE_MS`.
 const GONE_MAX: Duration = Duration::from_secs(120);
 
 /// How long a worker may idle.
 const IDLE_MS: u32 = 5_000;
 
-/// Numbers from 1 to 1,000, and their sum as Flink goes on counting.
+/// A streaming sum of the numbers from 1 to 1,000.
 const JOB: &str = "SET sql-client.execution.result-mode=tableau;
 CREATE TABLE numbers (n BIGINT) WITH ('connector' = 'datagen', 'fields.n.kind' = 'sequence',
   'fields.n.start' = '1', 'fields.n.end' = '1000');
 SELECT SUM(n) FROM numbers;
 ";
 
-/// The sum.
-const RIGHT: &str = "500500";
+/// The expected sum.
+const EXPECTED_SUM: &str = "500500";
 
-/// Java 17 is younger than this Flink, which looks into these packages.
+/// Packages that this Flink version accesses by reflection, which Java 17 forbids by default.
 const OPENED: [&str; 13] = [
     "java.lang",
     "java.lang.invoke",
@@ -59,23 +60,23 @@ pub struct Flink {
     library: PathBuf,
 }
 
-/// A session that takes jobs.
+/// A Flink session cluster.
 #[derive(Debug)]
-struct Session<'a> {
+struct FlinkSession<'a> {
     flink: &'a Flink,
-    up: &'a Up,
+    up: &'a UpCluster,
     settings: PathBuf,
     rest: String,
 }
 
 impl Flink {
-    /// Installs it, if it is not there yet. Spark has the Hadoop classes.
+    /// Installs Flink if needed. The Hadoop classes come from Spark.
     ///
     /// # Errors
-    /// When it cannot be installed, or Stoa's library was not built.
-    pub async fn install() -> Outcome<Self> {
+    /// Fails if the installation fails or Stoa's JNI library has not been built.
+    pub async fn install() -> TestResult<Self> {
         let library = spark::library()?;
-        let kit = Kit::open()?;
+        let kit = InstallCache::open()?;
         let home = kit.flink().await?;
         let jars = kit.spark().await?.join("home/jars");
         let hadoop = hadoop(&jars)?;
@@ -86,8 +87,8 @@ impl Flink {
         })
     }
 
-    fn line(&self, script: &str, settings: &Path) -> Line {
-        Line::new(self.home.join("bin").join(script))
+    fn line(&self, script: &str, settings: &Path) -> JobCommand {
+        JobCommand::new(self.home.join("bin").join(script))
             .env("MESOS_NATIVE_JAVA_LIBRARY", &self.library)
             .env("HADOOP_CLASSPATH", &self.hadoop)
             .env("FLINK_CONF_DIR", settings)
@@ -96,7 +97,7 @@ impl Flink {
 }
 
 /// The class path of Hadoop's client.
-fn hadoop(jars: &Path) -> Outcome<String> {
+fn hadoop(jars: &Path) -> TestResult<String> {
     let mut found = Vec::new();
     for entry in fs::read_dir(jars)? {
         let path = entry?.path();
@@ -106,7 +107,7 @@ fn hadoop(jars: &Path) -> Outcome<String> {
         }
     }
     found.sort();
-    fault::ensure(found.len() >= 3, || {
+    error::ensure(found.len() >= 3, || {
         format!("{} has no Hadoop client: {found:?}", jars.display())
     })?;
     Ok(found.join(":"))
@@ -118,10 +119,10 @@ fn java() -> String {
     format!("{exported} {}", opened.join(" "))
 }
 
-impl Session<'_> {
-    /// Its configuration beside the cluster's files, so that the installed one stays as it came. Flink brings the folder to its
-    /// workers under the name that it has, and they look for `conf`.
-    fn configure(&self) -> Outcome<()> {
+impl FlinkSession<'_> {
+    /// Writes a configuration next to the cluster's files, leaving the installation unchanged. The
+    /// directory must be named `conf`, because Flink ships it to workers under its own name.
+    fn configure(&self) -> TestResult<()> {
         fs::create_dir(&self.settings)?;
         for entry in fs::read_dir(self.flink.home.join("conf"))? {
             let entry = entry?;
@@ -146,105 +147,106 @@ impl Session<'_> {
              resourcemanager.taskmanager-timeout: {IDLE_MS}\n\
              env.java.opts: {java}\n",
             master = self.up.master(),
-            rpc = machine::free_port()?,
+            rpc = host::free_port()?,
             java = java()
         );
         Ok(fs::write(self.settings.join("flink-conf.yaml"), text)?)
     }
 
-    /// Waits until the session has subscribed and takes jobs.
-    async fn ready(&self, job: &mut Job) -> Outcome<String> {
-        wait::until("the session to answer", JOB_MAX, async || {
-            fault::ensure(job.is_running()?, || "it has ended".to_owned())?;
-            let request = Request::new("GET", "/overview", Vec::new());
-            http::ask(&self.rest, &request).await?.expect(200)?;
+    /// Waits until the session has subscribed and accepts jobs.
+    async fn ready(&self, job: &mut ExternalJob) -> TestResult<String> {
+        wait::until("the session to respond", JOB_MAX, async || {
+            error::ensure(job.is_running()?, || "it has exited".to_owned())?;
+            let request = RawHttpRequest::new("GET", "/overview", Vec::new());
+            http::round_trip(&self.rest, &request).await?.expect(200)?;
             let status = self.up.framework(NAME).await?.status;
             let connection = status.unwrap_or_default().connection;
-            fault::ensure(connection.is_some_and(|c| c.connected), || {
+            error::ensure(connection.is_some_and(|c| c.connected), || {
                 "it has not subscribed".to_owned()
             })
         })
         .await?;
-        Ok("it has subscribed, and takes jobs".to_owned())
+        Ok("it has subscribed and accepts jobs".to_owned())
     }
 
-    async fn sum(&self) -> Outcome<String> {
+    async fn sum(&self) -> TestResult<String> {
         let file = self.up.root().join("job.sql");
         fs::write(&file, JOB)?;
         let line = self.flink.line("sql-client.sh", &self.settings);
         let line = line.args(&["embedded", "-f"]).arg(file);
-        let said = Job::run(&line, self.up.root(), "sql.log", JOB_MAX).await?;
-        // The log holds earlier jobs too: the last number is of this one.
-        let last = said.lines().rev().find_map(|line| {
+        let output = ExternalJob::run(&line, self.up.root(), "sql.log", JOB_MAX).await?;
+        // The log also has earlier jobs. The last number belongs to this one.
+        let last = output.lines().rev().find_map(|line| {
             let number = line.trim().trim_end_matches('|').rsplit('|').next()?.trim();
             number.parse::<u64>().ok()
         });
-        let last = last.ok_or_else(|| Fault::new(format!("the client shows no sum: {said}")))?;
-        fault::ensure(last.to_string() == RIGHT, || {
-            format!("the sum is {last}, not {RIGHT}")
+        let last =
+            last.ok_or_else(|| TestError::new(format!("the client shows no sum: {output}")))?;
+        error::ensure(last.to_string() == EXPECTED_SUM, || {
+            format!("the sum is {last}, not {EXPECTED_SUM}")
         })?;
         fs::remove_file(self.up.root().join("sql.log"))?;
         Ok(format!("the sum is {last}"))
     }
 
-    async fn workers_go(&self) -> Outcome<String> {
-        wait::until("idle workers to go", GONE_MAX, async || {
+    async fn idle_workers_stop(&self) -> TestResult<String> {
+        wait::until("idle workers to stop", GONE_MAX, async || {
             let tasks = self.up.tasks(NAME).await?;
             let going = tasks.iter().filter(|t| !objects::state(t).is_terminal());
             let going = going.count();
-            fault::ensure(!tasks.is_empty(), || "there was none".to_owned())?;
-            fault::ensure(going == 0, || format!("{going} are there"))?;
-            Ok(format!("{} came, none is left", tasks.len()))
+            error::ensure(!tasks.is_empty(), || "no worker was started".to_owned())?;
+            error::ensure(going == 0, || format!("{going} are still running"))?;
+            Ok(format!("{} were started, none is left", tasks.len()))
         })
         .await
     }
 
-    /// A framework that its scheduler left stays for its failover timeout, unless an operator ends it.
-    async fn torn_down(&self) -> Outcome<String> {
+    /// Tears down the framework, which would otherwise stay until its failover timeout.
+    async fn torn_down(&self) -> TestResult<String> {
         let id = self.up.framework(NAME).await?.metadata.name;
         let body = format!("frameworkId={}", id.unwrap_or_default());
-        let request = Request::new("POST", "/master/teardown", body.into_bytes())
+        let request = RawHttpRequest::new("POST", "/master/teardown", body.into_bytes())
             .with("Content-Type", "application/x-www-form-urlencoded");
         let master = self.up.master().split(',').next().unwrap_or_default();
-        http::ask(master, &request).await?.expect(200)?;
-        wait::until("the framework's end", GONE_MAX, async || {
+        http::round_trip(master, &request).await?.expect(200)?;
+        wait::until("the framework to end", GONE_MAX, async || {
             let status = self.up.framework(NAME).await?.status.unwrap_or_default();
-            fault::ensure(status.ended_at.is_some(), || "it goes on".to_owned())
+            error::ensure(status.ended_at.is_some(), || "it has not ended".to_owned())
         })
         .await?;
-        Ok("the framework that its scheduler left is over".to_owned())
+        Ok("the disconnected framework was torn down".to_owned())
     }
 }
 
 /// Runs a session and its jobs.
 ///
 /// # Errors
-/// When no cluster or session can be started or stopped.
-pub async fn run(flink: &Flink, keep: bool) -> Outcome<Report> {
-    let mut report = Report::default();
-    let up = Up::start().await?;
-    let session = Session {
+/// Fails if the cluster or the session cannot be started or stopped.
+pub async fn run(flink: &Flink, keep: bool) -> TestResult<MesosReport> {
+    let mut report = MesosReport::default();
+    let up = UpCluster::start().await?;
+    let session = FlinkSession {
         flink,
         up: &up,
         settings: up.root().join("conf"),
-        rest: format!("127.0.0.1:{}", machine::free_port()?),
+        rest: format!("127.0.0.1:{}", host::free_port()?),
     };
     session.configure()?;
     let line = flink.line("mesos-appmaster.sh", &session.settings);
-    let mut job = Job::start(&line, up.root(), "session.log")?;
-    report.fact("a session", session.ready(&mut job)).await;
-    report.fact("a SQL job", session.sum()).await;
+    let mut job = ExternalJob::start(&line, up.root(), "session.log")?;
+    report.check("a session", session.ready(&mut job)).await;
+    report.check("a SQL job", session.sum()).await;
     report
-        .fact("idle workers are let go", session.workers_go())
+        .check("idle workers are released", session.idle_workers_stop())
         .await;
     let again = async {
         let server = up.kill_server_of(NAME).await?;
         session.ready(&mut job).await?;
         Ok(format!("{server} was killed; {}", session.sum().await?))
     };
-    report.fact("another job after a server died", again).await;
+    report.check("another job after a server died", again).await;
     job.stop(GONE_MAX).await?;
-    report.fact("teardown", session.torn_down()).await;
+    report.check("teardown", session.torn_down()).await;
     up.finish(keep).await?;
     Ok(report)
 }

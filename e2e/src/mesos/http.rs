@@ -1,5 +1,5 @@
-//! HTTP/1.1 over a plain socket: what goes out is exactly what a test says, and a stream is seen chunk by
-//! chunk.
+//! A raw HTTP/1.1 client. It sends exactly the bytes that a test specifies, and exposes a streamed
+//! response chunk by chunk.
 
 use std::fmt;
 use std::time::Duration;
@@ -7,29 +7,29 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
-use crate::{Fault, Outcome, wait};
+use crate::{TestError, TestResult, wait};
 
-/// Longest a server may take for an answer; it holds a 503 back for a few seconds.
-const ANSWER_MAX: Duration = Duration::from_secs(30);
+/// Response timeout. The server delays a 503 by a few seconds.
+const RESPONSE_MAX: Duration = Duration::from_secs(30);
 
-/// Largest chunk: one record, and far above what any record here needs.
+/// Maximum chunk size, far above any record in these tests.
 const CHUNK_MAX: usize = 1 << 30;
 
-/// A request, of which every part can be made wrong.
+/// An HTTP request in which a test can make any part invalid.
 #[derive(Clone, Debug)]
-pub struct Request {
-    /// `POST`, most of the time.
+pub struct RawHttpRequest {
+    /// The HTTP method, usually `POST`.
     pub method: String,
     /// Path and query.
     pub path: String,
-    /// Headers; `Host` and the length are added.
+    /// Headers. `Host` and `Content-Length` are added when sending.
     pub headers: Vec<(String, String)>,
     /// The body.
     pub body: Vec<u8>,
 }
 
-impl Request {
-    /// A request without headers of its own.
+impl RawHttpRequest {
+    /// Creates a request without extra headers.
     #[must_use]
     pub fn new(method: &str, path: &str, body: Vec<u8>) -> Self {
         Self {
@@ -40,7 +40,7 @@ impl Request {
         }
     }
 
-    /// With this header in place of any of the same name.
+    /// Sets a header, replacing any of the same name.
     #[must_use]
     pub fn with(self, name: &str, value: &str) -> Self {
         let mut request = self.without(name);
@@ -48,7 +48,7 @@ impl Request {
         request
     }
 
-    /// Without this header.
+    /// Removes a header.
     #[must_use]
     pub fn without(mut self, name: &str) -> Self {
         self.headers
@@ -56,7 +56,7 @@ impl Request {
         self
     }
 
-    /// As it is sent.
+    /// Serialises the request.
     #[must_use]
     pub fn bytes(&self) -> Vec<u8> {
         let mut text = format!("{} {} HTTP/1.1\r\nHost: stoa\r\n", self.method, self.path);
@@ -70,15 +70,15 @@ impl Request {
     }
 }
 
-/// Status line and headers of an answer.
+/// Status and headers of a response.
 #[derive(Clone, Debug)]
-pub struct Head {
+pub struct RawResponseHead {
     /// The status.
     pub status: u16,
     headers: Vec<(String, String)>,
 }
 
-impl Head {
+impl RawResponseHead {
     /// The value of a header.
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&str> {
@@ -87,7 +87,7 @@ impl Head {
         found.map(|(_, value)| value.as_str())
     }
 
-    /// True if the body comes in chunks.
+    /// Returns true if the body uses chunked transfer encoding.
     #[must_use]
     pub fn is_chunked(&self) -> bool {
         self.header("transfer-encoding")
@@ -95,7 +95,7 @@ impl Head {
     }
 }
 
-impl fmt::Display for Head {
+impl fmt::Display for RawResponseHead {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}", self.status)?;
         for (name, value) in &self.headers {
@@ -105,32 +105,32 @@ impl fmt::Display for Head {
     }
 }
 
-/// A whole answer.
+/// A complete response.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct RawHttpResponse {
     /// Status and headers.
-    pub head: Head,
+    pub head: RawResponseHead,
     /// The body.
     pub body: Vec<u8>,
 }
 
-impl Answer {
+impl RawHttpResponse {
     /// The body as text.
     #[must_use]
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
     }
 
-    /// An error unless it has this status.
+    /// Checks the status.
     ///
     /// # Errors
-    /// As said, with the status and the text that came instead.
-    pub fn expect(self, status: u16) -> Outcome<Self> {
+    /// Fails with the actual status and body.
+    pub fn expect(self, status: u16) -> TestResult<Self> {
         if self.head.status == status {
             return Ok(self);
         }
-        Err(Fault::new(format!(
-            "{status} was to be answered, but it was {}: {}",
+        Err(TestError::new(format!(
+            "expected status {status}, got {}: {}",
             self.head.status,
             self.text()
         )))
@@ -139,56 +139,57 @@ impl Answer {
 
 /// A connection.
 #[derive(Debug)]
-pub struct Socket(BufReader<TcpStream>);
+pub struct RawHttpConnection(BufReader<TcpStream>);
 
-impl Socket {
+impl RawHttpConnection {
     /// Connects to `host:port`.
     ///
     /// # Errors
-    /// When nobody listens there.
-    pub async fn open(address: &str) -> Outcome<Self> {
+    /// Fails if the connection fails.
+    pub async fn open(address: &str) -> TestResult<Self> {
         let stream = TcpStream::connect(address).await;
         let stream =
-            stream.map_err(|e| Fault::from(e).while_doing(&format!("connecting to {address}")))?;
+            stream.map_err(|e| TestError::from(e).context(&format!("connecting to {address}")))?;
         stream.set_nodelay(true)?;
         Ok(Self(BufReader::new(stream)))
     }
 
-    /// Sends these bytes, whatever they are.
+    /// Sends raw bytes.
     ///
     /// # Errors
-    /// When the other end is gone.
-    pub async fn send(&mut self, bytes: &[u8]) -> Outcome<()> {
+    /// Fails if the peer has closed the connection.
+    pub async fn send(&mut self, bytes: &[u8]) -> TestResult<()> {
         Ok(self.0.write_all(bytes).await?)
     }
 
-    /// Sends a request, and reads its answer to the end.
+    /// Sends a request and reads the complete response.
     ///
     /// # Errors
-    /// When there is no such answer in time.
-    pub async fn ask(&mut self, request: &Request) -> Outcome<Answer> {
+    /// Fails if there is no valid response in time.
+    pub async fn round_trip(&mut self, request: &RawHttpRequest) -> TestResult<RawHttpResponse> {
         self.send(&request.bytes()).await?;
-        self.answer().await
+        self.response().await
     }
 
-    /// Reads the next answer to its end.
+    /// Reads the next complete response.
     ///
     /// # Errors
-    /// When there is none in time.
-    pub async fn answer(&mut self) -> Outcome<Answer> {
+    /// Fails if there is none in time.
+    pub async fn response(&mut self) -> TestResult<RawHttpResponse> {
         let whole = async {
             let head = self.head().await?;
             let body = self.body(&head).await?;
-            Ok(Answer { head, body })
+            Ok(RawHttpResponse { head, body })
         };
-        wait::at_most("an answer", ANSWER_MAX, whole).await?
+        wait::at_most("a response", RESPONSE_MAX, whole).await?
     }
 
-    /// Reads an answer whose body may never end: of one in chunks only the first.
+    /// Reads a response that may be an endless stream. Only the first chunk of a chunked body is
+    /// read.
     ///
     /// # Errors
-    /// When there is none in time.
-    pub async fn beginning(&mut self) -> Outcome<Answer> {
+    /// Fails if there is no response in time.
+    pub async fn response_start(&mut self) -> TestResult<RawHttpResponse> {
         let part = async {
             let head = self.head().await?;
             let body = if head.is_chunked() {
@@ -196,23 +197,23 @@ impl Socket {
             } else {
                 self.body(&head).await?
             };
-            Ok(Answer { head, body })
+            Ok(RawHttpResponse { head, body })
         };
-        wait::at_most("an answer", ANSWER_MAX, part).await?
+        wait::at_most("a response", RESPONSE_MAX, part).await?
     }
 
-    /// Reads status and headers.
+    /// Reads the status line and headers.
     ///
     /// # Errors
-    /// When the connection ends, or something else comes.
-    pub async fn head(&mut self) -> Outcome<Head> {
+    /// Fails if the connection closes or the data is not an HTTP response.
+    pub async fn head(&mut self) -> TestResult<RawResponseHead> {
         loop {
             let first = self.line().await?;
             let status = first
                 .strip_prefix("HTTP/1.1 ")
                 .and_then(|rest| rest.get(..3)?.parse().ok());
             let status =
-                status.ok_or_else(|| Fault::new(format!("`{first}` is no status line")))?;
+                status.ok_or_else(|| TestError::new(format!("invalid status line `{first}`")))?;
             let mut headers = Vec::new();
             loop {
                 let line = self.line().await?;
@@ -222,14 +223,14 @@ impl Socket {
                 let (name, value) = line.split_once(':').unwrap_or((&line, ""));
                 headers.push((name.to_owned(), value.trim().to_owned()));
             }
-            // `100 Continue` announces the answer.
+            // Skip `100 Continue`.
             if status != 100 {
-                return Ok(Head { status, headers });
+                return Ok(RawResponseHead { status, headers });
             }
         }
     }
 
-    async fn body(&mut self, head: &Head) -> Outcome<Vec<u8>> {
+    async fn body(&mut self, head: &RawResponseHead) -> TestResult<Vec<u8>> {
         let mut body = Vec::new();
         if head.is_chunked() {
             while let Some(chunk) = self.chunk().await? {
@@ -242,53 +243,60 @@ impl Socket {
                 body.resize(length.parse()?, 0);
                 self.0.read_exact(&mut body).await?;
             }
-            // Some clients would wait for ever, which is rule 3 of the reference.
-            None => return Err(Fault::new("an answer has neither a length nor chunks")),
+            // Some clients would wait forever for such a body (rule 3 of the Mesos API reference).
+            None => {
+                return Err(TestError::new(
+                    "the response has no Content-Length and is not chunked",
+                ));
+            }
         }
         Ok(body)
     }
 
-    /// The next chunk; `None` after the last.
+    /// Reads the next chunk, or returns `None` after the last.
     ///
     /// # Errors
-    /// When the connection ends before the last chunk.
-    pub async fn chunk(&mut self) -> Outcome<Option<Vec<u8>>> {
+    /// Fails if the connection closes before the last chunk.
+    pub async fn chunk(&mut self) -> TestResult<Option<Vec<u8>>> {
         let line = self.line().await?;
         let digits = line.split(';').next().unwrap_or_default().trim();
         let size = usize::from_str_radix(digits, 16)?;
         if size > CHUNK_MAX {
-            return Err(Fault::new(format!("a chunk of {size} bytes")));
+            return Err(TestError::new(format!("a chunk of {size} bytes")));
         }
         let mut data = vec![0; size];
         self.0.read_exact(&mut data).await?;
-        // Behind the last chunk stand trailers, if any, and an empty line.
+        // Skip the chunk's line ending. The last chunk may also have trailers.
         while !self.line().await?.is_empty() {}
         Ok((size > 0).then_some(data))
     }
 
-    async fn line(&mut self) -> Outcome<String> {
+    async fn line(&mut self) -> TestResult<String> {
         let mut line = Vec::new();
         self.0.read_until(b'\n', &mut line).await?;
         match line.strip_suffix(b"\n") {
             Some(line) => Ok(String::from_utf8_lossy(line).trim_end().to_owned()),
-            None => Err(Fault::new("the server closed the connection")),
+            None => Err(TestError::new("the server closed the connection")),
         }
     }
 
-    /// Reads until the server closes; how many bytes came.
+    /// Reads until the server closes the connection, and returns the number of bytes.
     ///
     /// # Errors
-    /// When the connection breaks, which for a cut one is as good as an end.
-    pub async fn rest(&mut self) -> Outcome<usize> {
+    /// Fails if the connection is reset, which callers may treat as a close.
+    pub async fn rest(&mut self) -> TestResult<usize> {
         let mut rest = Vec::new();
         Ok(self.0.read_to_end(&mut rest).await?)
     }
 }
 
-/// Sends one request over a connection of its own.
+/// Sends one request on a new connection.
 ///
 /// # Errors
-/// When there is no answer.
-pub async fn ask(address: &str, request: &Request) -> Outcome<Answer> {
-    Socket::open(address).await?.ask(request).await
+/// Fails if there is no response.
+pub async fn round_trip(address: &str, request: &RawHttpRequest) -> TestResult<RawHttpResponse> {
+    RawHttpConnection::open(address)
+        .await?
+        .round_trip(request)
+        .await
 }

@@ -1,5 +1,5 @@
-//! Programs of others: started with an environment of their own, their output kept in a file, and judged by
-//! how they end.
+//! Runs third-party programs with their own environment, logs their output to a file and checks
+//! their exit status.
 
 use std::ffi::OsString;
 use std::fs::OpenOptions;
@@ -10,21 +10,21 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::{Child, Command};
 
-use crate::{Fault, Outcome, process, wait};
+use crate::{TestError, TestResult, process, wait};
 
-/// Lines of output that an account of a failure shows.
+/// Lines of output to include in an error.
 const TAIL: usize = 15;
 
-/// What is to be run.
+/// A program with its arguments and environment.
 #[derive(Clone, Debug, Default)]
-pub struct Line {
+pub struct JobCommand {
     program: PathBuf,
     args: Vec<OsString>,
     env: Vec<(String, OsString)>,
 }
 
-impl Line {
-    /// A program.
+impl JobCommand {
+    /// Creates a command for this program.
     #[must_use]
     pub fn new(program: impl Into<PathBuf>) -> Self {
         Self {
@@ -33,21 +33,21 @@ impl Line {
         }
     }
 
-    /// With one more argument.
+    /// Adds an argument.
     #[must_use]
     pub fn arg(mut self, arg: impl Into<OsString>) -> Self {
         self.args.push(arg.into());
         self
     }
 
-    /// With these further arguments.
+    /// Adds arguments.
     #[must_use]
     pub fn args(mut self, args: &[&str]) -> Self {
         self.args.extend(args.iter().map(OsString::from));
         self
     }
 
-    /// With this variable.
+    /// Sets an environment variable.
     #[must_use]
     pub fn env(mut self, name: &str, value: impl Into<OsString>) -> Self {
         self.env.push((name.to_owned(), value.into()));
@@ -55,64 +55,69 @@ impl Line {
     }
 }
 
-/// A program that runs, with all that it starts: a script may be no more than the parent of the program that
-/// is meant. Dropped, all of them are killed.
+/// A running program in its own process group, since a script may only be a wrapper for the real
+/// program. Dropping it kills the group.
 #[derive(Debug)]
-pub struct Job {
+pub struct ExternalJob {
     child: Child,
     log: PathBuf,
 }
 
-impl Job {
-    /// Starts it in a folder; what it says is appended to `log` there.
+impl ExternalJob {
+    /// Starts the command in a directory and appends its output to `log` there.
     ///
     /// # Errors
-    /// When it cannot be started.
-    pub fn start(line: &Line, folder: &Path, log: &str) -> Outcome<Self> {
-        let log = folder.join(log);
+    /// Fails if it cannot be started.
+    pub fn start(line: &JobCommand, dir: &Path, log: &str) -> TestResult<Self> {
+        let log = dir.join(log);
         let file = OpenOptions::new().create(true).append(true).open(&log)?;
         let child = Command::new(&line.program)
             .args(&line.args)
             .envs(line.env.iter().map(|(name, value)| (name, value)))
-            .current_dir(folder)
+            .current_dir(dir)
             .stdin(Stdio::null())
             .stdout(file.try_clone()?)
             .stderr(file)
             .process_group(0)
             .spawn();
         let child =
-            child.map_err(|e| Fault::from(e).while_doing(&line.program.display().to_string()))?;
+            child.map_err(|e| TestError::from(e).context(&line.program.display().to_string()))?;
         Ok(Self { child, log })
     }
 
-    /// Runs it to its end; all it said.
+    /// Runs the command to completion and returns its output.
     ///
     /// # Errors
-    /// When it fails, or takes longer than this.
-    pub async fn run(line: &Line, folder: &Path, log: &str, limit: Duration) -> Outcome<String> {
-        Self::start(line, folder, log)?.succeed(limit).await
+    /// Fails if the command fails or exceeds `limit`.
+    pub async fn run(
+        line: &JobCommand,
+        dir: &Path,
+        log: &str,
+        limit: Duration,
+    ) -> TestResult<String> {
+        Self::start(line, dir, log)?.succeed(limit).await
     }
 
-    /// True until it has ended.
+    /// Returns true until the program has exited.
     ///
     /// # Errors
-    /// When the system does not say.
-    pub fn is_running(&mut self) -> Outcome<bool> {
+    /// Fails if its status cannot be read.
+    pub fn is_running(&mut self) -> TestResult<bool> {
         Ok(self.child.try_wait()?.is_none())
     }
 
-    /// Waits until it ends well; all it said.
+    /// Waits for a successful exit and returns the output.
     ///
     /// # Errors
-    /// When it fails, or takes longer than this.
-    pub async fn succeed(mut self, limit: Duration) -> Outcome<String> {
+    /// Fails if the program fails or exceeds `limit`.
+    pub async fn succeed(mut self, limit: Duration) -> TestResult<String> {
         let what = format!("the program that writes {}", self.log.display());
         let status = wait::at_most(&what, limit, self.child.wait()).await;
         match status {
             Ok(status) => {
                 let status = status?;
                 if status.success() {
-                    return self.said();
+                    return self.output();
                 }
                 Err(self.fault(&status.to_string()))
             }
@@ -120,53 +125,53 @@ impl Job {
         }
     }
 
-    /// Waits until a signal ends it, and nothing else.
+    /// Waits until the program is killed by a signal.
     ///
     /// # Errors
-    /// When it ends by itself, or takes longer than this.
-    pub async fn killed(mut self, limit: Duration) -> Outcome<()> {
-        let status = wait::at_most("the end of a program", limit, self.child.wait()).await??;
+    /// Fails if it exits normally or exceeds `limit`.
+    pub async fn killed(mut self, limit: Duration) -> TestResult<()> {
+        let status = wait::at_most("a program to be killed", limit, self.child.wait()).await??;
         if status.code().is_some() {
             return Err(self.fault(&status.to_string()));
         }
         Ok(())
     }
 
-    /// Asks it to end, and waits until it has.
+    /// Sends SIGTERM to the process group and waits for the program to exit.
     ///
     /// # Errors
-    /// When it takes longer than this.
-    pub async fn stop(mut self, limit: Duration) -> Outcome<()> {
+    /// Fails if it exceeds `limit`.
+    pub async fn stop(mut self, limit: Duration) -> TestResult<()> {
         if let Some(group) = self.group() {
             kill_process_group(group, Signal::TERM)?;
         }
-        wait::at_most("the end after SIGTERM", limit, self.child.wait()).await??;
+        wait::at_most("a program to exit after SIGTERM", limit, self.child.wait()).await??;
         Ok(())
     }
 
-    /// All it said so far.
+    /// Returns the output so far.
     ///
     /// # Errors
-    /// When its log cannot be read.
-    pub fn said(&self) -> Outcome<String> {
+    /// Fails if the log cannot be read.
+    pub fn output(&self) -> TestResult<String> {
         Ok(String::from_utf8_lossy(&std::fs::read(&self.log)?).into_owned())
     }
 
-    /// `None` once it has ended.
+    /// Returns the process group ID, or `None` once the program has exited.
     fn group(&self) -> Option<Pid> {
         Pid::from_raw(self.child.id()?.cast_signed())
     }
 
-    fn fault(&self, how: &str) -> Fault {
+    fn fault(&self, how: &str) -> TestError {
         let tail = process::tail(&self.log, TAIL);
-        Fault::new(format!("{how}; {} ends with\n{tail}", self.log.display()))
+        TestError::new(format!("{how}; {} ends with\n{tail}", self.log.display()))
     }
 }
 
-impl Drop for Job {
+impl Drop for ExternalJob {
     fn drop(&mut self) {
         if let Some(group) = self.group() {
-            // One that has just ended is what was wanted.
+            // The group may have exited already.
             kill_process_group(group, Signal::KILL).ok();
         }
     }

@@ -1,36 +1,36 @@
-//! What frameworks and operators of Mesos cost: launches on simulated agents, beside the same tasks through the
-//! built-in scheduler, and the state of a large cluster while others write.
+//! Benchmark of the Mesos APIs: task launches on simulated agents compared with the built-in
+//! scheduler, and GET_STATE on a large cluster under write load.
 
 mod launches;
 
-mod machines;
+mod simulated_agents;
 
 mod state;
 
-use manifests::bundle::{Operation, Target, Transaction, Verb};
+use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
 use manifests::kinds::API_VERSION;
 use serde_json::Value;
 
-use crate::bench::Figure;
-use crate::{Cluster, Outcome, Plan, connect, fault, objects};
-use machines::Machines;
+use crate::bench::Measurement;
+use crate::{ClusterConfig, TestCluster, TestResult, connect, error, objects};
+use simulated_agents::InstantAgents;
 
-/// Sizes of the benchmark.
+/// Parameters of the Mesos benchmark.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Servers.
+    /// Number of servers.
     pub replicas: usize,
-    /// Tasks that are launched, first by a framework, then by the built-in scheduler.
+    /// Number of tasks to launch, first by a framework and then by the built-in scheduler.
     pub launches: usize,
-    /// Agents that they are launched on.
-    pub machines: usize,
-    /// Tasks that a framework launches on one offer.
+    /// Number of simulated agents to launch them on.
+    pub launch_agents: usize,
+    /// Number of tasks that the framework launches per offer.
     pub per_offer: usize,
-    /// Agents whose state is asked for.
+    /// Number of agents in the GET_STATE benchmark.
     pub agents: usize,
-    /// Tasks that run on them.
+    /// Number of running tasks in the GET_STATE benchmark.
     pub tasks: usize,
-    /// Seconds of writes, once alone and once beside GET_STATE.
+    /// Duration of the write load in seconds, run once alone and once alongside GET_STATE.
     pub seconds: u64,
 }
 
@@ -39,7 +39,7 @@ impl Default for Options {
         Self {
             replicas: 3,
             launches: 20_000,
-            machines: 100,
+            launch_agents: 100,
             per_offer: 100,
             agents: 10_000,
             tasks: 100_000,
@@ -48,40 +48,40 @@ impl Default for Options {
     }
 }
 
-/// Measures both, each on a cluster of its own.
+/// Runs both benchmarks, each on a new cluster.
 ///
 /// # Errors
-/// When a cluster does not do what is to be measured.
-pub async fn run(options: &Options) -> Outcome<Vec<Figure>> {
+/// Fails if a measured operation fails.
+pub async fn run(options: &Options) -> TestResult<Vec<Measurement>> {
     let cluster = cluster(options).await?;
     let client = cluster.client(&cluster.leader().await?).await?;
-    let machines = Machines::start(&client, options.machines).await?;
-    let mut figures = launches::measure(&cluster, &machines, options).await?;
-    drop(machines);
+    let agents = InstantAgents::start(&client, options.launch_agents).await?;
+    let mut measurements = launches::measure(&cluster, &agents, options).await?;
+    drop(agents);
     cluster.finish();
 
     let other = self::cluster(options).await?;
-    figures.extend(state::measure(&other, options).await?);
+    measurements.extend(state::measure(&other, options).await?);
     other.finish();
-    Ok(figures)
+    Ok(measurements)
 }
 
-/// Servers that do not miss the agents, of which there are only reports.
-async fn cluster(options: &Options) -> Outcome<Cluster> {
-    let plan = Plan::new(options.replicas, 0).mesos();
-    Cluster::start(plan.server_flags(&["--agent-timeout", "24h"])).await
+/// Starts servers with a long agent timeout, since the simulated agents send only one heartbeat.
+async fn cluster(options: &Options) -> TestResult<TestCluster> {
+    let plan = ClusterConfig::new(options.replicas, 0).mesos();
+    TestCluster::start(plan.server_flags(&["--agent-timeout", "24h"])).await
 }
 
-/// One write of a transaction, on an object of ours: a creation, or a patch of a subresource.
+/// Builds a transaction operation: a create, or a patch of a subresource.
 pub(crate) fn operation(
     resource: &str,
     name: &str,
     subresource: Option<&str>,
     body: Value,
-) -> Operation {
+) -> TransactionOperation {
     let namespace = (resource != "agents").then(|| objects::NAMESPACE.to_owned());
-    Operation {
-        target: Target {
+    TransactionOperation {
+        target: TransactionTarget {
             api_version: API_VERSION.to_owned(),
             resource: resource.to_owned(),
             namespace,
@@ -89,19 +89,22 @@ pub(crate) fn operation(
         },
         subresource: subresource.map(str::to_owned),
         verb: match subresource {
-            Some(_) => Verb::Patch,
-            None => Verb::Create,
+            Some(_) => TransactionVerb::Patch,
+            None => TransactionVerb::Create,
         },
         body,
     }
 }
 
-/// Writes all or nothing.
-pub(crate) async fn commit(client: &kube::Client, operations: Vec<Operation>) -> Outcome<()> {
+/// Commits the operations as one transaction.
+pub(crate) async fn commit(
+    client: &kube::Client,
+    operations: Vec<TransactionOperation>,
+) -> TestResult<()> {
     let body = serde_json::to_vec(&Transaction::new(Vec::new(), operations))?;
     let path = "/apis/stoa.dev/v1/transactions";
-    let answer = connect::write(client, "POST", path, "application/json", body).await?;
-    fault::ensure(answer.status.is_success(), || {
-        format!("{} {}", answer.status, answer.text())
+    let response = connect::write(client, "POST", path, "application/json", body).await?;
+    error::ensure(response.status.is_success(), || {
+        format!("{} {}", response.status, response.text())
     })
 }

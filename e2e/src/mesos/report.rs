@@ -1,23 +1,20 @@
-//! What a scenario found out: a line for each fact, with its number and how long it took.
-#![expect(
-    clippy::print_stdout,
-    reason = "the facts are what these commands are for"
-)]
+//! Prints the results of a Mesos scenario: one line per check, with its result and duration.
+#![expect(clippy::print_stdout, reason = "these commands print their results")]
 
 use std::process::ExitCode;
 use std::time::Instant;
 
-use crate::{Fault, Outcome};
+use crate::{TestError, TestResult};
 
-/// Counts what did not hold.
+/// Counts the failed checks.
 #[derive(Debug, Default)]
-pub struct Report {
+pub struct MesosReport {
     failed: usize,
 }
 
-impl Report {
-    /// Runs a step, and prints what it found. A step that does not hold is told, and the scenario goes on.
-    pub async fn fact(&mut self, what: &str, step: impl Future<Output = Outcome<String>>) {
+impl MesosReport {
+    /// Runs a step and prints its result. A failure does not stop the scenario.
+    pub async fn check(&mut self, what: &str, step: impl Future<Output = TestResult<String>>) {
         let start = Instant::now();
         let (verdict, found) = match Box::pin(step).await {
             Ok(found) => ("ok", found),
@@ -30,15 +27,15 @@ impl Report {
         println!("{verdict:<6} {seconds:>6.1} s  {what}: {found}");
     }
 
-    /// An error if anything did not hold.
+    /// Returns an error if any check failed.
     ///
     /// # Errors
-    /// As said, with how much.
-    pub fn outcome(&self) -> Outcome<()> {
+    /// Fails with the number of failed checks.
+    pub fn outcome(&self) -> TestResult<()> {
         match self.failed {
             0 => Ok(()),
-            1 => Err(Fault::new("one of these does not hold")),
-            failed => Err(Fault::new(format!("{failed} of these do not hold"))),
+            1 => Err(TestError::new("one check failed")),
+            failed => Err(TestError::new(format!("{failed} checks failed"))),
         }
     }
 

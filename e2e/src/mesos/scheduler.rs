@@ -1,54 +1,56 @@
-//! A small framework: it subscribes, takes offers, launches, and hears what becomes of its tasks.
+//! A small Mesos framework for tests: it subscribes, accepts offers, launches tasks and receives
+//! their status updates.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use ::mesos::wire::Format;
+use ::mesos::wire::MesosWireFormat;
 use serde_json::{Value, json};
 
-use super::client::{Endpoint, Stream};
-use super::http::{Answer, Socket};
-use crate::{Fault, Outcome, wait};
+use super::client::{MesosEndpoint, MesosEventStream};
+use super::http::{RawHttpConnection, RawHttpResponse};
+use crate::{TestError, TestResult, wait};
 
-/// Longest until anything that was asked for is heard of. Offers may wait for a round, tasks for a busy machine.
-const HEARD_MAX: Duration = Duration::from_secs(60);
+/// Timeout for an expected event. Offers may wait for an allocation cycle, and tasks for a busy
+/// host.
+const EVENT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The unacknowledged updates and offers that a framework may hold here.
+/// Maximum number of buffered events.
 const KEPT_MAX: usize = 100_000;
 
-/// A framework that has subscribed.
+/// A subscribed framework.
 #[derive(Debug)]
-pub struct Scheduler {
-    endpoint: Endpoint,
+pub struct TestScheduler {
+    endpoint: MesosEndpoint,
     info: Value,
-    /// The subscription as SUBSCRIBED described it.
+    /// The body of the SUBSCRIBED event.
     pub subscribed: Value,
-    stream: Stream,
-    calls: Option<Socket>,
-    kept: VecDeque<Value>,
+    stream: MesosEventStream,
+    calls: Option<RawHttpConnection>,
+    buffered: VecDeque<Value>,
 }
 
-/// A description of a framework with this name that outlives its scheduler by so many seconds.
+/// Returns a `FrameworkInfo` with this name and failover timeout.
 #[must_use]
 pub fn framework(name: &str, failover_s: f64) -> Value {
     json!({"user": "root", "name": name, "failover_timeout": failover_s, "checkpoint": true})
 }
 
-impl Scheduler {
-    /// Subscribes; with an `id` in the description it takes the place of the scheduler that had it.
+impl TestScheduler {
+    /// Subscribes. If `info` has an `id`, this replaces that framework's scheduler.
     ///
     /// # Errors
-    /// When the first event is not SUBSCRIBED.
-    pub async fn start(address: &str, format: Format, info: Value) -> Outcome<Self> {
-        let endpoint = Endpoint::scheduler(address, format);
+    /// Fails if the first event is not SUBSCRIBED.
+    pub async fn start(address: &str, format: MesosWireFormat, info: Value) -> TestResult<Self> {
+        let endpoint = MesosEndpoint::scheduler(address, format);
         let mut call = json!({"type": "SUBSCRIBE", "subscribe": {"framework_info": info}});
         if let Some(id) = info.get("id") {
             call["framework_id"] = id.clone();
         }
         let mut stream = endpoint.subscribe(&call).await?;
-        let first = wait::at_most("SUBSCRIBED", HEARD_MAX, stream.next()).await??;
+        let first = wait::at_most("SUBSCRIBED", EVENT_TIMEOUT, stream.next()).await??;
         if first["type"] != "SUBSCRIBED" {
-            return Err(Fault::new(format!("the first event is {first}")));
+            return Err(TestError::new(format!("the first event is {first}")));
         }
         let mut info = info;
         info["id"] = first["subscribed"]["framework_id"].clone();
@@ -58,41 +60,41 @@ impl Scheduler {
             subscribed: first["subscribed"].clone(),
             stream,
             calls: None,
-            kept: VecDeque::new(),
+            buffered: VecDeque::new(),
         })
     }
 
-    /// Subscribes again with its id, as after a restart: what it kept is forgotten.
+    /// Resubscribes with the same ID, as after a restart. Buffered events are not carried over.
     ///
     /// # Errors
-    /// When it is refused.
-    pub async fn again(&self, address: &str) -> Outcome<Self> {
+    /// Fails if the subscription is rejected.
+    pub async fn resubscribe(&self, address: &str) -> TestResult<Self> {
         Self::start(address, self.endpoint.format, self.info.clone()).await
     }
 
-    /// Its id.
+    /// Returns the framework ID.
     #[must_use]
     pub fn id(&self) -> &str {
         self.info["id"]["value"].as_str().unwrap_or_default()
     }
 
-    /// Its description, with its id.
+    /// Returns the `FrameworkInfo`, including the ID.
     #[must_use]
     pub fn info(&self) -> &Value {
         &self.info
     }
 
-    /// The id of its stream.
+    /// Returns the stream ID.
     #[must_use]
     pub fn stream_id(&self) -> &str {
         self.stream.id.as_deref().unwrap_or_default()
     }
 
-    /// Sends a call of this type with its message, and returns the answer, whatever it is.
+    /// Sends a call and returns the response, whatever its status.
     ///
     /// # Errors
-    /// When there is no answer.
-    pub async fn ask(&mut self, kind: &str, message: Value) -> Outcome<Answer> {
+    /// Fails if there is no response.
+    pub async fn send_call(&mut self, kind: &str, message: Value) -> TestResult<RawHttpResponse> {
         let mut call = json!({"type": kind, "framework_id": self.info["id"]});
         if !message.is_null() {
             call[kind.to_lowercase()] = message;
@@ -100,77 +102,77 @@ impl Scheduler {
         let request = self.endpoint.request(&call, self.stream.id.as_deref());
         let mut socket = match self.calls.take() {
             Some(socket) => socket,
-            None => Socket::open(&self.endpoint.address).await?,
+            None => RawHttpConnection::open(&self.endpoint.address).await?,
         };
-        let answer = socket.ask(&request).await?;
-        if answer.head.header("connection") != Some("close") {
+        let response = socket.round_trip(&request).await?;
+        if response.head.header("connection") != Some("close") {
             self.calls = Some(socket);
         }
-        Ok(answer)
+        Ok(response)
     }
 
-    /// Sends a call that has to be taken.
+    /// Sends a call that must be accepted.
     ///
     /// # Errors
-    /// When the answer is not 202.
-    pub async fn call(&mut self, kind: &str, message: Value) -> Outcome<()> {
-        let answer = self.ask(kind, message).await?.expect(202);
-        answer.map_err(|e| e.while_doing(kind)).map(drop)
+    /// Fails if the status is not 202.
+    pub async fn call(&mut self, kind: &str, message: Value) -> TestResult<()> {
+        let response = self.send_call(kind, message).await?.expect(202);
+        response.map_err(|e| e.context(kind)).map(drop)
     }
 
-    /// The first event, kept or new, that is wanted. Events passed over are kept for who wants them.
+    /// Returns the first buffered or new event that matches. Other events stay buffered.
     ///
     /// # Errors
-    /// When it does not come in time, or the stream ends.
+    /// Fails on timeout or if the stream ends.
     pub async fn event(
         &mut self,
         what: &str,
         wanted: impl Fn(&Value) -> bool + Copy,
-    ) -> Outcome<Value> {
-        let heard = wait::at_most(what, HEARD_MAX, self.hear(wanted)).await;
-        heard.map_err(|e| Fault::new(format!("{e}; kept: {}", self.summary())))?
+    ) -> TestResult<Value> {
+        let heard = wait::at_most(what, EVENT_TIMEOUT, self.next_matching(wanted)).await;
+        heard.map_err(|e| TestError::new(format!("{e}; buffered: {}", self.summary())))?
     }
 
-    /// The like, without a limit of its own.
-    async fn hear(&mut self, wanted: impl Fn(&Value) -> bool + Copy) -> Outcome<Value> {
+    /// Like `event`, without a timeout.
+    async fn next_matching(&mut self, wanted: impl Fn(&Value) -> bool + Copy) -> TestResult<Value> {
         loop {
-            if let Some(at) = self.kept.iter().position(wanted) {
+            if let Some(at) = self.buffered.iter().position(wanted) {
                 return self
-                    .kept
+                    .buffered
                     .remove(at)
-                    .ok_or_else(|| Fault::new("an event went missing"));
+                    .ok_or_else(|| TestError::new("an event went missing"));
             }
             let event = self.stream.next().await?;
             self.keep(event)?;
         }
     }
 
-    /// An event of OFFERS becomes one of each offer; what is rescinded goes.
-    fn keep(&mut self, event: Value) -> Outcome<()> {
+    /// Buffers an event. OFFERS is split into one event per offer, and RESCIND removes its offer.
+    fn keep(&mut self, event: Value) -> TestResult<()> {
         match event["type"].as_str().unwrap_or_default() {
             "HEARTBEAT" => {}
             "OFFERS" => {
                 let offers = event["offers"]["offers"].as_array();
                 let offers = offers.into_iter().flatten();
-                self.kept
+                self.buffered
                     .extend(offers.map(|offer| json!({"type": "OFFER", "offer": offer})));
             }
             "RESCIND" => {
                 let gone = &event["rescind"]["offer_id"];
-                self.kept
+                self.buffered
                     .retain(|kept| kept["type"] != "OFFER" || &kept["offer"]["id"] != gone);
             }
-            _ => self.kept.push_back(event),
+            _ => self.buffered.push_back(event),
         }
-        if self.kept.len() > KEPT_MAX {
-            return Err(Fault::new("too many events that nobody wants"));
+        if self.buffered.len() > KEPT_MAX {
+            return Err(TestError::new("too many unconsumed events"));
         }
         Ok(())
     }
 
-    /// Types of the events that nobody wanted so far, and states of the updates among them.
+    /// Summarises the latest buffered events, for error messages.
     fn summary(&self) -> String {
-        let last = self.kept.iter().rev().take(10);
+        let last = self.buffered.iter().rev().take(10);
         let words = last.map(|event| {
             let status = &event["update"]["status"];
             format!(
@@ -181,21 +183,21 @@ impl Scheduler {
         words.collect::<Vec<_>>().join(", ")
     }
 
-    /// An offer that stands.
+    /// Returns an outstanding offer.
     ///
     /// # Errors
-    /// When none comes in time.
-    pub async fn offer(&mut self) -> Outcome<Value> {
+    /// Fails if none arrives in time.
+    pub async fn offer(&mut self) -> TestResult<Value> {
         let event = self.event("an offer", |event| event["type"] == "OFFER");
         Ok(event.await?["offer"].take())
     }
 
-    /// An offer, if one comes within this time.
+    /// Returns an offer if one arrives within `limit`.
     ///
     /// # Errors
-    /// When the stream ends.
-    pub async fn offer_within(&mut self, limit: Duration) -> Outcome<Option<Value>> {
-        let offer = self.hear(|event| event["type"] == "OFFER");
+    /// Fails if the stream ends.
+    pub async fn offer_within(&mut self, limit: Duration) -> TestResult<Option<Value>> {
+        let offer = self.next_matching(|event| event["type"] == "OFFER");
         match tokio::time::timeout(limit, offer).await {
             Ok(event) => Ok(Some(event?["offer"].take())),
             Err(_) => Ok(None),
@@ -205,28 +207,28 @@ impl Scheduler {
     /// Accepts an offer with these operations.
     ///
     /// # Errors
-    /// When it is not taken.
-    pub async fn accept(&mut self, offer: &Value, operations: &[Value]) -> Outcome<()> {
+    /// Fails if the call is rejected.
+    pub async fn accept(&mut self, offer: &Value, operations: &[Value]) -> TestResult<()> {
         let filters = json!({"refuse_seconds": 0});
         let message =
             json!({"offer_ids": [offer["id"]], "operations": operations, "filters": filters});
         self.call("ACCEPT", message).await
     }
 
-    /// Launches tasks on an offer.
+    /// Launches tasks on an offer. Their results arrive as status updates.
     ///
     /// # Errors
-    /// When the call is not taken; what becomes of the tasks is told by updates.
-    pub async fn launch(&mut self, offer: &Value, tasks: &[Value]) -> Outcome<()> {
+    /// Fails if the call is rejected.
+    pub async fn launch(&mut self, offer: &Value, tasks: &[Value]) -> TestResult<()> {
         let launch = json!({"type": "LAUNCH", "launch": {"task_infos": tasks}});
         self.accept(offer, &[launch]).await
     }
 
-    /// The next update of a task, which stays unacknowledged.
+    /// Returns a task's next status update without acknowledging it.
     ///
     /// # Errors
-    /// When none comes in time.
-    pub async fn update(&mut self, task: &str) -> Outcome<Value> {
+    /// Fails if none arrives in time.
+    pub async fn update(&mut self, task: &str) -> TestResult<Value> {
         let is_ours = |event: &Value| {
             event["type"] == "UPDATE" && event["update"]["status"]["task_id"]["value"] == task
         };
@@ -235,11 +237,11 @@ impl Scheduler {
         Ok(event["update"]["status"].take())
     }
 
-    /// Acknowledges an update, if it asks for that.
+    /// Acknowledges an update if it has a UUID.
     ///
     /// # Errors
-    /// When it is not taken.
-    pub async fn acknowledge(&mut self, status: &Value) -> Outcome<()> {
+    /// Fails if the call is rejected.
+    pub async fn acknowledge(&mut self, status: &Value) -> TestResult<()> {
         if status["uuid"].is_null() {
             return Ok(());
         }
@@ -251,29 +253,29 @@ impl Scheduler {
         self.call("ACKNOWLEDGE", message).await
     }
 
-    /// Acknowledges all updates of a task until it is in this state; returns that update.
+    /// Acknowledges a task's updates until it reaches this state, and returns that update.
     ///
     /// # Errors
-    /// When it ends in another state, or does not get there in time.
-    pub async fn until(&mut self, task: &str, state: &str) -> Outcome<Value> {
+    /// Fails on timeout or if the task reaches a different terminal state.
+    pub async fn until(&mut self, task: &str, state: &str) -> TestResult<Value> {
         loop {
             let status = self.update(task).await?;
             self.acknowledge(&status).await?;
             if status["state"] == state {
                 return Ok(status);
             }
-            if is_end(&status) {
-                return Err(Fault::new(format!(
-                    "{task} was to be {state}, but: {status}"
+            if is_terminal(&status) {
+                return Err(TestError::new(format!(
+                    "expected {task} to be {state}, got {status}"
                 )));
             }
         }
     }
 }
 
-/// Whether a task in this status has ended.
+/// Returns true if the status is terminal.
 #[must_use]
-pub fn is_end(status: &Value) -> bool {
+pub fn is_terminal(status: &Value) -> bool {
     let going = [
         "TASK_STAGING",
         "TASK_STARTING",
@@ -284,7 +286,7 @@ pub fn is_end(status: &Value) -> bool {
     !going.iter().any(|state| status["state"] == *state)
 }
 
-/// So many cpus and MB of memory, as resources of Mesos.
+/// Returns Mesos resources with these CPUs and MB of memory.
 #[must_use]
 pub fn resources(cpus: f64, mem: f64) -> Value {
     let scalar =
@@ -292,7 +294,7 @@ pub fn resources(cpus: f64, mem: f64) -> Value {
     json!([scalar("cpus", cpus), scalar("mem", mem)])
 }
 
-/// A task on the agent of an offer that runs a shell command.
+/// Returns a `TaskInfo` that runs a shell command on the offer's agent.
 #[must_use]
 pub fn command(id: &str, offer: &Value, command: &str) -> Value {
     let mut task = bare(id, offer);
@@ -300,7 +302,7 @@ pub fn command(id: &str, offer: &Value, command: &str) -> Value {
     task
 }
 
-/// A task without anything that runs it.
+/// Returns a `TaskInfo` with no command or executor.
 #[must_use]
 pub fn bare(id: &str, offer: &Value) -> Value {
     json!({

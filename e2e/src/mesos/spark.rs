@@ -1,91 +1,92 @@
-//! Spark 3.5.8, unmodified: jobs whose right result is known, while servers, executors and agents die.
+//! Runs unmodified Spark 3.5.8: jobs with known results, while servers, executors and agents are
+//! killed.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::job::{Job, Line};
-use super::kit::Kit;
-use super::report::Report;
-use super::up::Up;
-use crate::{Fault, Outcome, fault, machine, wait};
+use super::installer::InstallCache;
+use super::job::{ExternalJob, JobCommand};
+use super::report::MesosReport;
+use super::up::UpCluster;
+use crate::{TestError, TestResult, error, host, wait};
 
-/// Longest a job may take, on two cores that also run the cluster.
+/// Job timeout, enough for two cores that also run the cluster.
 const JOB_MAX: Duration = Duration::from_secs(600);
 
-/// Longest until a job is at work.
+/// Timeout for a job to start processing.
 const WORK_MAX: Duration = Duration::from_secs(180);
 
-/// Seconds that each of the sixteen parts of a job takes that something happens to.
+/// Seconds per partition (of sixteen) in a job that gets a fault.
 const PART_S: &str = "3";
 
-/// What happens during a job.
+/// A fault to inject during a job.
 #[derive(Clone, Copy, Debug)]
-enum Trouble {
+enum SparkFault {
     LeaderDies,
     ConnectedServerDies,
     ExecutorDies,
     AgentRestarts,
 }
 
-const TROUBLES: [(Trouble, &str); 4] = [
-    (Trouble::LeaderDies, "the leading server is killed"),
+const FAULTS: [(SparkFault, &str); 4] = [
+    (SparkFault::LeaderDies, "the leader is killed"),
     (
-        Trouble::ConnectedServerDies,
+        SparkFault::ConnectedServerDies,
         "the server it is connected to is killed",
     ),
-    (Trouble::ExecutorDies, "an executor is killed"),
+    (SparkFault::ExecutorDies, "an executor is killed"),
     (
-        Trouble::AgentRestarts,
-        "an agent is killed and started again",
+        SparkFault::AgentRestarts,
+        "an agent is killed and restarted",
     ),
 ];
 
-/// An installed Spark, and Stoa's library for it.
+/// An installed Spark, and Stoa's JNI library for it.
 #[derive(Clone, Debug)]
 pub struct Spark {
-    folder: PathBuf,
+    dir: PathBuf,
     library: PathBuf,
 }
 
-/// `libmesos.so`, which is built beside `stoa`.
+/// Returns the path of `libmesos.so`, which is built next to `stoa`.
 ///
 /// # Errors
-/// When it is not there, with the command that makes it.
-pub fn library() -> Outcome<PathBuf> {
-    let library = machine::stoa_binary()?.with_file_name("libmesos.so");
-    fault::ensure(library.is_file(), || {
-        let hint = "`cargo build --release --workspace` makes it";
+/// Fails if it is missing. The message says how to build it.
+pub fn library() -> TestResult<PathBuf> {
+    let library = host::stoa_binary()?.with_file_name("libmesos.so");
+    error::ensure(library.is_file(), || {
+        let hint = "build it with `cargo build --release --workspace`";
         format!("{} is missing: {hint}", library.display())
     })?;
     Ok(library)
 }
 
 impl Spark {
-    /// Installs it, if it is not there yet.
+    /// Installs Spark if needed.
     ///
     /// # Errors
-    /// When it cannot be installed, or Stoa's library was not built.
-    pub async fn install() -> Outcome<Self> {
+    /// Fails if the installation fails or Stoa's JNI library has not been built.
+    pub async fn install() -> TestResult<Self> {
         let library = library()?;
-        let folder = Kit::open()?.spark().await?;
-        Ok(Self { folder, library })
+        let dir = InstallCache::open()?.spark().await?;
+        Ok(Self { dir, library })
     }
 
-    /// A job as its user starts it.
-    fn submit(&self, up: &Up, name: &str, is_coarse: bool) -> Line {
+    /// Returns the `spark-submit` command for a job.
+    fn submit(&self, up: &UpCluster, name: &str, is_coarse: bool) -> JobCommand {
         let settings = [
             "spark.driver.host=127.0.0.1",
             "spark.cores.max=2",
             "spark.executor.memory=512m",
             "spark.ui.enabled=false",
         ];
-        let mut line = Line::new(self.folder.join("bin/spark-submit"))
+        let mut line = JobCommand::new(self.dir.join("bin/spark-submit"))
             .args(&["--master", &format!("mesos://{}", up.master())])
             .args(&["--name", name])
             .args(&["--conf", &format!("spark.mesos.coarse={is_coarse}")])
             .env("MESOS_NATIVE_JAVA_LIBRARY", &self.library)
-            .env("PYSPARK_PYTHON", self.folder.join("bin/python"))
-            .env("SPARK_HOME", self.folder.join("home"))
+            .env("PYSPARK_PYTHON", self.dir.join("bin/python"))
+            .env("SPARK_HOME", self.dir.join("home"))
             .env("SPARK_LOCAL_IP", "127.0.0.1");
         for setting in settings {
             line = line.args(&["--conf", setting]);
@@ -93,73 +94,80 @@ impl Spark {
         line
     }
 
-    async fn pi(&self, up: &Up, is_coarse: bool) -> Outcome<String> {
+    async fn pi(&self, up: &UpCluster, is_coarse: bool) -> TestResult<String> {
         let example = "home/examples/src/main/python/pi.py";
         let line = self.submit(up, "pi", is_coarse);
-        let line = line.arg(self.folder.join(example)).arg("20");
-        let said = Job::run(&line, up.root(), "pi.log", JOB_MAX).await?;
-        let found = said.lines().rev().find_map(|line| {
+        let line = line.arg(self.dir.join(example)).arg("20");
+        let output = ExternalJob::run(&line, up.root(), "pi.log", JOB_MAX).await?;
+        let found = output.lines().rev().find_map(|line| {
             let number = line.strip_prefix("Pi is roughly ")?;
-            // A line of Spark's log may follow before the end of this one.
+            // Spark's log output may be interleaved before the end of the line.
             number.get(..4)?.parse::<f64>().ok()
         });
-        let pi = found.ok_or_else(|| Fault::new("pi.py found no Pi"))?;
-        fault::ensure((3.1..3.2).contains(&pi), || format!("Pi is not {pi}"))?;
+        let pi = found.ok_or_else(|| TestError::new("pi.py found no Pi"))?;
+        error::ensure((3.1..3.2).contains(&pi), || format!("Pi is not {pi}"))?;
         Ok(format!("Pi is roughly {pi}"))
     }
 
-    fn sums(&self, up: &Up, name: &str, is_coarse: bool, rows: u64, seconds: &str) -> Line {
-        let example = machine::repository().join("manifests/examples/spark/sums.py");
+    fn sums(
+        &self,
+        up: &UpCluster,
+        name: &str,
+        is_coarse: bool,
+        rows: u64,
+        seconds: &str,
+    ) -> JobCommand {
+        let example = host::repository().join("manifests/examples/spark/sums.py");
         let line = self.submit(up, name, is_coarse).arg(example);
         line.args(&[&rows.to_string(), seconds])
     }
 
-    async fn shuffle(&self, up: &Up, is_coarse: bool) -> Outcome<String> {
+    async fn shuffle(&self, up: &UpCluster, is_coarse: bool) -> TestResult<String> {
         let line = self.sums(up, "shuffle", is_coarse, 1_000_000, "0");
-        let said = Job::run(&line, up.root(), "shuffle.log", JOB_MAX).await?;
-        right_sums(&said, 1_000_000)
+        let output = ExternalJob::run(&line, up.root(), "shuffle.log", JOB_MAX).await?;
+        check_sums(&output, 1_000_000)
     }
 
-    /// A job to which something happens while its parts are at work.
-    async fn troubled(&self, up: &Up, trouble: Trouble) -> Outcome<String> {
-        let name = format!("{trouble:?}");
+    /// Runs a job and injects a fault while it is processing partitions.
+    async fn with_fault(&self, up: &UpCluster, injected: SparkFault) -> TestResult<String> {
+        let name = format!("{injected:?}");
         let line = self.sums(up, &name, true, 1_000, PART_S);
-        let mut job = Job::start(&line, up.root(), &format!("{name}.log"))?;
-        wait::until("the job to be at work", WORK_MAX, async || {
-            fault::ensure(job.is_running()?, || "it has ended".to_owned())?;
-            // Python runs beside an executor only while a part is worked on.
-            fault::ensure(up.is_at_work("pyspark.daemon")?, || {
-                "no part is worked on".to_owned()
+        let mut job = ExternalJob::start(&line, up.root(), &format!("{name}.log"))?;
+        wait::until("the job to start processing", WORK_MAX, async || {
+            error::ensure(job.is_running()?, || "it has exited".to_owned())?;
+            // The Python worker exists only while an executor processes a partition.
+            error::ensure(up.has_process("pyspark.daemon")?, || {
+                "no partition is being processed".to_owned()
             })
         })
         .await?;
-        let what = match trouble {
-            Trouble::LeaderDies => up.kill_leader().await?,
-            Trouble::ConnectedServerDies => up.kill_server_of(&name).await?,
-            Trouble::ExecutorDies => {
+        let what = match injected {
+            SparkFault::LeaderDies => up.kill_leader().await?,
+            SparkFault::ConnectedServerDies => up.kill_server_of(&name).await?,
+            SparkFault::ExecutorDies => {
                 up.kill_task("CoarseGrainedExecutorBackend")?;
                 "one".to_owned()
             }
-            Trouble::AgentRestarts => {
+            SparkFault::AgentRestarts => {
                 up.kill_agent("a1")?;
                 "a1".to_owned()
             }
         };
-        fault::ensure(job.is_running()?, || "the job ended too soon".to_owned())?;
-        let said = job.succeed(JOB_MAX).await?;
-        up.whole().await?;
-        Ok(format!("{what}; {}", right_sums(&said, 1_000)?))
+        error::ensure(job.is_running()?, || "the job ended too soon".to_owned())?;
+        let output = job.succeed(JOB_MAX).await?;
+        up.all_voters_ready().await?;
+        Ok(format!("{what}; {}", check_sums(&output, 1_000)?))
     }
 }
 
 /// Checks the line that `sums.py` prints.
-fn right_sums(said: &str, rows: u64) -> Outcome<String> {
-    let line = said.lines().rev().find_map(|l| l.strip_prefix("sums: "));
-    let line = line.ok_or_else(|| Fault::new("sums.py printed no sums"))?;
+fn check_sums(output: &str, rows: u64) -> TestResult<String> {
+    let line = output.lines().rev().find_map(|l| l.strip_prefix("sums: "));
+    let line = line.ok_or_else(|| TestError::new("sums.py printed no sums"))?;
     let tens = rows / 10;
     let expected = (0..10).map(|digit| (5 * tens * (tens - 1) + tens * digit).to_string());
     let expected = expected.collect::<Vec<_>>().join(" ");
-    fault::ensure(line.trim() == expected, || {
+    error::ensure(line.trim() == expected, || {
         format!("the sums are {line}, not {expected}")
     })?;
     Ok(format!("the sums of {rows} numbers are right"))
@@ -168,18 +176,18 @@ fn right_sums(said: &str, rows: u64) -> Outcome<String> {
 /// Runs all jobs.
 ///
 /// # Errors
-/// When no cluster can be started or stopped.
-pub async fn run(spark: &Spark, keep: bool) -> Outcome<Report> {
-    let mut report = Report::default();
-    let up = Up::start().await?;
+/// Fails if the cluster cannot be started or stopped.
+pub async fn run(spark: &Spark, keep: bool) -> TestResult<MesosReport> {
+    let mut report = MesosReport::default();
+    let up = UpCluster::start().await?;
     for (mode, is_coarse) in [("coarse-grained", true), ("fine-grained", false)] {
         let pi = format!("Pi, {mode}");
-        report.fact(&pi, spark.pi(&up, is_coarse)).await;
+        report.check(&pi, spark.pi(&up, is_coarse)).await;
         let shuffle = format!("a DataFrame with a shuffle, {mode}");
-        report.fact(&shuffle, spark.shuffle(&up, is_coarse)).await;
+        report.check(&shuffle, spark.shuffle(&up, is_coarse)).await;
     }
-    for (trouble, what) in TROUBLES {
-        report.fact(what, spark.troubled(&up, trouble)).await;
+    for (trouble, what) in FAULTS {
+        report.check(what, spark.with_fault(&up, trouble)).await;
     }
     up.finish(keep).await?;
     Ok(report)
@@ -192,10 +200,11 @@ mod tests {
     #[test]
     fn sums_by_last_digit_are_known() {
         let right = "x\nsums: 20 22 24 26 28 30 32 34 36 38\n";
-        // 0 + 10 = 10 for 20 rows, and so on; the ones above are of other numbers.
-        assert!(right_sums(right, 20).is_err());
+        // For 20 rows the first sum is 0 + 10 = 10, and so on. The sums above are for other
+        // numbers.
+        assert!(check_sums(right, 20).is_err());
         let right = "sums: 10 12 14 16 18 20 22 24 26 28";
-        assert!(right_sums(right, 20).is_ok());
-        assert!(right_sums("nothing", 20).is_err());
+        assert!(check_sums(right, 20).is_ok());
+        assert!(check_sums("nothing", 20).is_err());
     }
 }

@@ -1,5 +1,5 @@
-//! Tables of what Mesos answers: each line changes good calls in one way, and says which status and which
-//! words have to follow.
+//! Table-driven tests of Mesos's responses. Each row modifies valid calls and gives the expected
+//! status and a text that the response must contain.
 //!
 //! ```text
 //! call KILL {"type": "KILL", "framework_id": {"value": "$framework"}, "kill": {"task_id": {"value": "T"}}}
@@ -8,8 +8,9 @@
 //! 400 | KILL | -.kill.task_id & Accept=text/html | task_id
 //! ```
 //!
-//! `$name` stands for a value of the scene. A change is `method=`, `path=` or `body=`, a header (`Name=value`,
-//! `-Name` without it) or a field of the call (`.field.0=value`, `-.field`). Two are joined by ` & `.
+//! `$name` is a variable from the context. A change sets `method=`, `path=` or `body=`, sets or
+//! removes a header (`Name=value`, `-Name`), or sets or removes a field of the call
+//! (`.field.0=value`, `-.field`). Changes are joined by ` & `.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,19 +18,19 @@ use std::path::Path;
 use serde_json::Value;
 
 use super::client::STREAM_ID;
-use super::http::{Request, Socket};
-use crate::{Fault, Outcome};
+use super::http::{RawHttpConnection, RawHttpRequest};
+use crate::{TestError, TestResult};
 
-/// Where the calls go, and what the names in a table stand for.
+/// The API under test and the values of a table's variables.
 #[derive(Clone, Debug)]
-pub struct Scene {
+pub struct TableContext {
     address: String,
     path: String,
     values: BTreeMap<String, String>,
 }
 
-impl Scene {
-    /// An API at this address and path.
+impl TableContext {
+    /// Creates a context for the API at this address and path.
     #[must_use]
     pub fn new(address: &str, path: &str) -> Self {
         Self {
@@ -39,14 +40,15 @@ impl Scene {
         }
     }
 
-    /// `$name` stands for this value. `$stream` is also sent as `Mesos-Stream-Id`, except by SUBSCRIBE.
+    /// Sets the variable `$name`. `$stream` is also sent as `Mesos-Stream-Id`, except with
+    /// SUBSCRIBE.
     #[must_use]
     pub fn with(mut self, name: &str, value: &str) -> Self {
         self.values.insert(name.to_owned(), value.to_owned());
         self
     }
 
-    /// Longer names first, so that `$task` leaves `$tasks` alone.
+    /// Substitutes variables, longest name first, so that `$task` does not match in `$tasks`.
     fn fill(&self, text: &str) -> String {
         let mut names: Vec<_> = self.values.iter().collect();
         names.sort_by_key(|(name, _)| std::cmp::Reverse(name.len()));
@@ -58,47 +60,47 @@ impl Scene {
     }
 }
 
-/// A table.
+/// A parsed table of calls and expected responses.
 #[derive(Clone, Debug, Default)]
-pub struct Table {
+pub struct CallTable {
     calls: Vec<(String, String)>,
-    rows: Vec<Row>,
+    rows: Vec<CallTableRow>,
 }
 
 #[derive(Clone, Debug)]
-struct Row {
+struct CallTableRow {
     line: usize,
     status: u16,
     calls: String,
     changes: Vec<String>,
-    says: String,
+    expected_text: String,
 }
 
-/// One request and what has to come of it.
+/// One request and its expected response.
 #[derive(Clone, Debug)]
-struct Case {
+struct CallTableCase {
     name: String,
-    request: Request,
+    request: RawHttpRequest,
     status: u16,
-    says: String,
+    expected_text: String,
 }
 
-impl Table {
-    /// Reads a file.
+impl CallTable {
+    /// Reads a table from a file.
     ///
     /// # Errors
-    /// When it is not there or no table.
-    pub fn read(file: &Path) -> Outcome<Self> {
+    /// Fails if the file is missing or malformed.
+    pub fn read(file: &Path) -> TestResult<Self> {
         let name = file.display().to_string();
-        let text = std::fs::read_to_string(file).map_err(|e| Fault::from(e).while_doing(&name))?;
-        Self::parse(&text).map_err(|e| e.while_doing(&name))
+        let text = std::fs::read_to_string(file).map_err(|e| TestError::from(e).context(&name))?;
+        Self::parse(&text).map_err(|e| e.context(&name))
     }
 
-    /// Reads a text.
+    /// Parses a table.
     ///
     /// # Errors
-    /// A line that is neither a call, a row nor a comment.
-    pub fn parse(text: &str) -> Outcome<Self> {
+    /// Fails on a line that is not a call, a row or a comment.
+    pub fn parse(text: &str) -> TestResult<Self> {
         let mut table = Self::default();
         for (at, line) in text.lines().enumerate() {
             let line = line.trim();
@@ -107,53 +109,53 @@ impl Table {
             }
             let number = at + 1;
             if let Some(call) = line.strip_prefix("call ") {
-                let (name, body) = call
-                    .split_once(' ')
-                    .ok_or_else(|| Fault::new(format!("line {number}: a call without a body")))?;
+                let (name, body) = call.split_once(' ').ok_or_else(|| {
+                    TestError::new(format!("line {number}: a call without a body"))
+                })?;
                 table.calls.push((name.to_owned(), body.to_owned()));
             } else {
-                table.rows.push(Row::parse(number, line)?);
+                table.rows.push(CallTableRow::parse(number, line)?);
             }
         }
         Ok(table)
     }
 
-    /// Sends every case over a connection of its own; the accounts of those that do not hold.
+    /// Sends every case on a new connection and returns a message for each failure.
     ///
     /// # Errors
-    /// When the table asks for a call or a field that is not there.
-    pub async fn judge(&self, scene: &Scene) -> Outcome<Vec<String>> {
+    /// Fails if the table names an unknown call or field.
+    pub async fn run(&self, context: &TableContext) -> TestResult<Vec<String>> {
         let mut faults = Vec::new();
-        for case in self.cases(scene)? {
-            if let Err(fault) = case.holds(&scene.address).await {
+        for case in self.cases(context)? {
+            if let Err(fault) = case.holds(&context.address).await {
                 faults.push(format!("{}: {fault}", case.name));
             }
         }
         Ok(faults)
     }
 
-    fn cases(&self, scene: &Scene) -> Outcome<Vec<Case>> {
+    fn cases(&self, context: &TableContext) -> TestResult<Vec<CallTableCase>> {
         let mut cases = Vec::new();
         for row in &self.rows {
             let before = cases.len();
             for (name, body) in self.calls.iter().filter(|(name, _)| row.is_about(name)) {
                 let name = format!("line {}, {name}", row.line);
-                let case = row.case(scene, name.clone(), body);
-                cases.push(case.map_err(|e| e.while_doing(&name))?);
+                let case = row.case(context, name.clone(), body);
+                cases.push(case.map_err(|e| e.context(&name))?);
             }
             if cases.len() == before {
-                return Err(Fault::new(format!("line {}: no such call", row.line)));
+                return Err(TestError::new(format!("line {}: no such call", row.line)));
             }
         }
         Ok(cases)
     }
 }
 
-impl Row {
-    fn parse(line: usize, text: &str) -> Outcome<Self> {
+impl CallTableRow {
+    fn parse(line: usize, text: &str) -> TestResult<Self> {
         let columns: Vec<_> = text.split('|').map(str::trim).collect();
         let [status, calls, changes, says] = columns[..] else {
-            return Err(Fault::new(format!(
+            return Err(TestError::new(format!(
                 "line {line}: {} columns, not 4",
                 columns.len()
             )));
@@ -167,11 +169,12 @@ impl Row {
                 .filter(|c| !c.is_empty())
                 .map(str::to_owned)
                 .collect(),
-            says: says.to_owned(),
+            expected_text: says.to_owned(),
         })
     }
 
-    /// `*` is every call, `-NAME` none of this name.
+    /// Returns true if the row applies to the call. `*` matches every call, and `-NAME` excludes
+    /// one.
     fn is_about(&self, call: &str) -> bool {
         let mut words = self.calls.split_whitespace();
         let is_out = self
@@ -181,19 +184,19 @@ impl Row {
         !is_out && words.any(|word| word == "*" || word == call)
     }
 
-    fn case(&self, scene: &Scene, name: String, body: &str) -> Outcome<Case> {
-        let mut call: Value = serde_json::from_str(&scene.fill(body))?;
-        let mut request = Request::new("POST", &scene.path, Vec::new())
+    fn case(&self, context: &TableContext, name: String, body: &str) -> TestResult<CallTableCase> {
+        let mut call: Value = serde_json::from_str(&context.fill(body))?;
+        let mut request = RawHttpRequest::new("POST", &context.path, Vec::new())
             .with("Content-Type", "application/json")
             .with("Accept", "application/json");
-        if let Some(id) = scene.values.get("stream")
+        if let Some(id) = context.values.get("stream")
             && call["type"] != "SUBSCRIBE"
         {
             request = request.with(STREAM_ID, id);
         }
         let mut raw = None;
         for change in &self.changes {
-            let text = scene.fill(change);
+            let text = context.fill(change);
             if text.starts_with('.') || text.starts_with("-.") {
                 change_field(&mut call, &text)?;
                 continue;
@@ -205,7 +208,7 @@ impl Row {
                 Some((header, value)) => request = request.with(header, value),
                 None => match text.strip_prefix('-') {
                     Some(header) => request = request.without(header),
-                    None => return Err(Fault::new(format!("`{text}` changes nothing"))),
+                    None => return Err(TestError::new(format!("`{text}` changes nothing"))),
                 },
             }
         }
@@ -213,20 +216,21 @@ impl Row {
             Some(raw) => raw,
             None => serde_json::to_vec(&call)?,
         };
-        Ok(Case {
+        Ok(CallTableCase {
             name,
             request,
             status: self.status,
-            says: scene.fill(&self.says),
+            expected_text: context.fill(&self.expected_text),
         })
     }
 }
 
-/// Changes a message: `.a.0.b=value` sets a field (a value that is no JSON is a string), `-.a.b` removes it.
+/// Modifies a message: `.a.0.b=value` sets a field (to a string if the value is not JSON), and
+/// `-.a.b` removes one.
 ///
 /// # Errors
-/// When the message has no such place.
-pub fn change_field(call: &mut Value, change: &str) -> Outcome<()> {
+/// Fails if the path does not exist.
+pub fn change_field(call: &mut Value, change: &str) -> TestResult<()> {
     match change.split_once('=') {
         Some((path, value)) => {
             let value = serde_json::from_str(value).unwrap_or_else(|_| value.into());
@@ -236,9 +240,9 @@ pub fn change_field(call: &mut Value, change: &str) -> Outcome<()> {
     }
 }
 
-fn set(call: &mut Value, path: &str, value: Option<Value>) -> Outcome<()> {
+fn set(call: &mut Value, path: &str, value: Option<Value>) -> TestResult<()> {
     let pointer = path.replace('.', "/");
-    let missing = || Fault::new(format!("the call has no {path}"));
+    let missing = || TestError::new(format!("the call has no {path}"));
     let (parent, field) = pointer.rsplit_once('/').ok_or_else(missing)?;
     let parent = call.pointer_mut(parent).ok_or_else(missing)?;
     match (parent, value) {
@@ -252,20 +256,20 @@ fn set(call: &mut Value, path: &str, value: Option<Value>) -> Outcome<()> {
     Ok(())
 }
 
-impl Case {
-    async fn holds(&self, address: &str) -> Outcome<()> {
-        let mut socket = Socket::open(address).await?;
+impl CallTableCase {
+    async fn holds(&self, address: &str) -> TestResult<()> {
+        let mut socket = RawHttpConnection::open(address).await?;
         socket.send(&self.request.bytes()).await?;
-        let answer = socket.beginning().await?;
-        let text = format!("{}{}", answer.head, answer.text());
-        let says = self.says.to_lowercase();
-        if answer.head.status == self.status && text.to_lowercase().contains(&says) {
+        let response = socket.response_start().await?;
+        let text = format!("{}{}", response.head, response.text());
+        let says = self.expected_text.to_lowercase();
+        if response.head.status == self.status && text.to_lowercase().contains(&says) {
             return Ok(());
         }
         let short: String = text.chars().take(300).collect();
-        Err(Fault::new(format!(
-            "not {} `{}`, but {short}",
-            self.status, self.says
+        Err(TestError::new(format!(
+            "expected {} `{}`, got {short}",
+            self.status, self.expected_text
         )))
     }
 }
@@ -285,10 +289,10 @@ call SUBSCRIBE {"type": "SUBSCRIBE"}
 
     #[test]
     fn lines_change_calls_as_they_say() {
-        let scene = Scene::new("h:1", "/p")
+        let context = TableContext::new("h:1", "/p")
             .with("framework", "F")
             .with("stream", "S");
-        let cases = Table::parse(TABLE).unwrap().cases(&scene).unwrap();
+        let cases = CallTable::parse(TABLE).unwrap().cases(&context).unwrap();
         let text = |at: usize| String::from_utf8(cases[at].request.bytes()).unwrap();
         assert_eq!(cases.len(), 5);
         assert!(text(0).contains("Mesos-Stream-Id: S") && text(0).contains(r#""value":"F""#));
@@ -297,22 +301,25 @@ call SUBSCRIBE {"type": "SUBSCRIBE"}
         assert!(!text(2).contains("Accept"));
         assert!(text(3).contains(r#""value":"other""#) && text(3).contains("[1,null]"));
         assert!(!text(3).contains(r#""type""#), "{}", text(3));
-        assert_eq!(cases[3].says, "no F");
+        assert_eq!(cases[3].expected_text, "no F");
         assert!(text(4).ends_with("\r\n\r\n{\"a\":"));
     }
 
     #[test]
-    fn a_line_about_nothing_is_told() {
-        let scene = Scene::new("h:1", "/p");
+    fn a_row_that_matches_no_call_is_an_error() {
+        let context = TableContext::new("h:1", "/p");
         for (row, why) in [
             ("202 | B | |", "no such call"),
             ("202 | A | -.none |", "has no .none"),
             ("202 | A | word |", "changes nothing"),
         ] {
             let text = format!("call A {{\"type\": \"A\"}}\n{row}");
-            let fault = Table::parse(&text).unwrap().cases(&scene).unwrap_err();
+            let fault = CallTable::parse(&text)
+                .unwrap()
+                .cases(&context)
+                .unwrap_err();
             assert!(fault.to_string().contains(why), "{fault}");
         }
-        assert!(Table::parse("202 | A |").is_err());
+        assert!(CallTable::parse("202 | A |").is_err());
     }
 }

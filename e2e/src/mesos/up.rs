@@ -1,4 +1,4 @@
-//! A cluster as its user starts it: `stoa up --replicas 3 --agents 2`. It starts again what is killed.
+//! A cluster started with `stoa up --replicas 3 --agents 2`, which restarts killed processes.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,38 +9,39 @@ use kube::{Api, Client, ResourceExt};
 use manifests::kinds::{Framework, Task};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::job::{Job, Line};
-use crate::{Fault, Outcome, connect, fault, machine, members, objects, process, wait};
+use super::job::{ExternalJob, JobCommand};
+use crate::{TestError, TestResult, connect, error, host, members, objects, process, wait};
 
-/// Longest until a cluster is ready, or whole again.
+/// Timeout for the cluster to become ready or to recover.
 const READY_MAX: Duration = Duration::from_secs(120);
 
-/// Longest a cluster may take to stop its tasks and itself.
+/// Timeout for the cluster to stop its tasks and exit.
 const STOP_MAX: Duration = Duration::from_secs(60);
 
 const REPLICAS: usize = 3;
 
-/// The cluster. Dropped before [`Up::finish`] it keeps its files.
+/// The cluster. If dropped without [`UpCluster::finish`], it keeps its files.
 #[derive(Debug)]
-pub struct Up {
+pub struct UpCluster {
     root: PathBuf,
-    job: Option<Job>,
+    job: Option<ExternalJob>,
     mesos: String,
 }
 
-impl Up {
-    /// Starts it, with other ports where the usual ones are taken, and waits until it is ready.
+impl UpCluster {
+    /// Starts the cluster, on other ports if the default ones are in use, and waits until it is
+    /// ready.
     ///
     /// # Errors
-    /// When it does not get ready.
-    pub async fn start() -> Outcome<Self> {
-        let folder = tempfile::Builder::new().prefix("stoa-mesos-").tempdir()?;
-        let root = folder.keep();
-        let line = Line::new(machine::stoa_binary()?)
+    /// Fails if it does not become ready.
+    pub async fn start() -> TestResult<Self> {
+        let dir = tempfile::Builder::new().prefix("stoa-mesos-").tempdir()?;
+        let root = dir.keep();
+        let line = JobCommand::new(host::stoa_binary()?)
             .args(&["up", "--replicas", "3", "--agents", "2"])
             .arg("--data-dir")
             .arg(root.join("cluster"));
-        let job = Job::start(&line, &root, "up.log")?;
+        let job = ExternalJob::start(&line, &root, "up.log")?;
         let mut up = Self {
             root,
             job: Some(job),
@@ -50,13 +51,13 @@ impl Up {
         Ok(up)
     }
 
-    /// The addresses it printed, once it is ready.
-    fn announced(&self) -> Outcome<String> {
-        let said = match &self.job {
-            Some(job) => job.said()?,
+    /// Returns the Mesos addresses that `stoa up` printed, once it is ready.
+    fn announced(&self) -> TestResult<String> {
+        let output = match &self.job {
+            Some(job) => job.output()?,
             None => String::new(),
         };
-        let address = said.lines().find_map(|line| {
+        let address = output.lines().find_map(|line| {
             let rest = line.trim().strip_prefix("mesos")?;
             Some(
                 rest.trim_start_matches(':')
@@ -65,37 +66,38 @@ impl Up {
                     .to_owned(),
             )
         });
-        fault::ensure(said.contains("ready at"), || said.clone())?;
-        address.ok_or_else(|| Fault::new(format!("it prints no address for Mesos: {said}")))
+        error::ensure(output.contains("ready at"), || output.clone())?;
+        address
+            .ok_or_else(|| TestError::new(format!("`stoa up` printed no Mesos address: {output}")))
     }
 
-    /// A folder that lives as long as the cluster, for what its clients write.
+    /// Returns a directory for client files, which is removed with the cluster.
     #[must_use]
     pub fn root(&self) -> &Path {
         &self.root
     }
 
-    /// What a client is given after `mesos://`.
+    /// Returns the part of the master URL after `mesos://`.
     #[must_use]
     pub fn master(&self) -> &str {
         &self.mesos
     }
 
-    /// An administrator's client of a server that answers.
+    /// Returns an admin client for a ready server.
     ///
     /// # Errors
-    /// When none does.
-    pub async fn client(&self) -> Outcome<Client> {
-        wait::until("a server to answer", READY_MAX, async || {
-            let mut why = Fault::new("there is no server");
+    /// Fails if no server becomes ready.
+    pub async fn client(&self) -> TestResult<Client> {
+        wait::until("a server to be ready", READY_MAX, async || {
+            let mut why = TestError::new("there is no server");
             for number in 1..=REPLICAS {
                 let file = self.root.join(format!("cluster/s{number}/kubeconfig"));
-                let asked = async {
+                let attempt = async {
                     let client = connect::from_kubeconfig(&file).await?;
                     connect::get_text(&client, "/readyz").await?;
-                    Ok::<_, Fault>(client)
+                    Ok::<_, TestError>(client)
                 };
-                match asked.await {
+                match attempt.await {
                     Ok(client) => return Ok(client),
                     Err(fault) => why = fault,
                 }
@@ -105,87 +107,95 @@ impl Up {
         .await
     }
 
-    /// Waits until all servers are there, so that one may be lost.
+    /// Waits until all servers are reachable voters, so that the cluster can lose one.
     ///
     /// # Errors
-    /// When time is up.
-    pub async fn whole(&self) -> Outcome<()> {
-        wait::until("all servers to be there", READY_MAX, async || {
-            let client = self.client().await?;
-            members::whole(&client, REPLICAS).await.map(drop)
-        })
+    /// Fails on timeout.
+    pub async fn all_voters_ready(&self) -> TestResult<()> {
+        wait::until(
+            "all servers to be reachable voters",
+            READY_MAX,
+            async || {
+                let client = self.client().await?;
+                members::all_voters(&client, REPLICAS).await.map(drop)
+            },
+        )
         .await
     }
 
-    /// Kills the server that leads; its name.
+    /// Kills the leader and returns its name.
     ///
     /// # Errors
-    /// When nobody leads.
-    pub async fn kill_leader(&self) -> Outcome<String> {
-        self.whole().await?;
+    /// Fails if there is no leader.
+    pub async fn kill_leader(&self) -> TestResult<String> {
+        self.all_voters_ready().await?;
         let name = members::leader(&self.client().await?).await?;
         self.kill_server(&name).await
     }
 
-    /// Kills the server that the stream of this framework is connected to; its name.
+    /// Kills the server that serves this framework's subscription and returns its name.
     ///
     /// # Errors
-    /// When the framework is not connected.
-    pub async fn kill_server_of(&self, framework: &str) -> Outcome<String> {
-        self.whole().await?;
+    /// Fails if the framework is not connected.
+    pub async fn kill_server_of(&self, framework: &str) -> TestResult<String> {
+        self.all_voters_ready().await?;
         let name = wait::until("the framework to be connected", READY_MAX, async || {
             let framework = self.framework(framework).await?;
             let connection = framework.status.unwrap_or_default().connection;
             let connection = connection.filter(|connection| connection.connected);
-            let connection = connection.ok_or_else(|| Fault::new("it is not"))?;
+            let connection = connection.ok_or_else(|| TestError::new("it is not"))?;
             Ok(connection.server)
         })
         .await?;
         self.kill_server(&name).await
     }
 
-    async fn kill_server(&self, name: &str) -> Outcome<String> {
+    async fn kill_server(&self, name: &str) -> TestResult<String> {
         let members = members::list(&self.client().await?).await?;
         let pid = members.iter().find(|member| member.name == name);
         let pid = pid.and_then(|member| i32::try_from(member.pid?).ok());
-        kill(pid.ok_or_else(|| Fault::new(format!("{name} has no process")))?)?;
+        kill(pid.ok_or_else(|| TestError::new(format!("{name} has no process")))?)?;
         Ok(name.to_owned())
     }
 
-    /// Kills an agent, which `stoa up` starts again.
+    /// Kills an agent, which `stoa up` restarts.
     ///
     /// # Errors
-    /// When it does not run.
-    pub fn kill_agent(&self, name: &str) -> Outcome<()> {
+    /// Fails if it is not running.
+    pub fn kill_agent(&self, name: &str) -> TestResult<()> {
         let words = format!("agent\0--exit-with-parent\0--kill-tasks-on-exit\0--name\0{name}\0");
         let pids = self.processes(&words)?;
         let [pid] = pids[..] else {
-            return Err(Fault::new(format!("{} processes are {name}", pids.len())));
+            return Err(TestError::new(format!(
+                "expected one process for {name}, found {}",
+                pids.len()
+            )));
         };
         kill(pid)
     }
 
-    /// Kills one process of a task whose command line has this word; how many there were.
+    /// Kills one task process whose command line contains `word`. Returns the number of matching
+    /// processes.
     ///
     /// # Errors
-    /// When there is none.
-    pub fn kill_task(&self, word: &str) -> Outcome<usize> {
+    /// Fails if there is none.
+    pub fn kill_task(&self, word: &str) -> TestResult<usize> {
         let pids = self.processes(word)?;
         let pid = pids.last().copied();
-        kill(pid.ok_or_else(|| Fault::new(format!("no process is a {word}")))?)?;
+        kill(pid.ok_or_else(|| TestError::new(format!("no process matches {word}")))?)?;
         Ok(pids.len())
     }
 
-    /// Whether a process of a task has this word on its command line.
+    /// Returns true if a task process has `word` in its command line.
     ///
     /// # Errors
-    /// When the system does not say.
-    pub fn is_at_work(&self, word: &str) -> Outcome<bool> {
+    /// Fails if `/proc` cannot be read.
+    pub fn has_process(&self, word: &str) -> TestResult<bool> {
         Ok(!self.processes(word)?.is_empty())
     }
 
-    /// Processes of this cluster, by what their command line has. Arguments end with a zero byte there.
-    fn processes(&self, words: &str) -> Outcome<Vec<i32>> {
+    /// Finds this cluster's processes by a substring of their NUL-separated command line.
+    fn processes(&self, words: &str) -> TestResult<Vec<i32>> {
         let root = self.root.join("cluster").display().to_string();
         let mut found = Vec::new();
         for entry in fs::read_dir("/proc")?.flatten() {
@@ -193,7 +203,7 @@ impl Up {
             let Some(pid) = name.to_str().and_then(|name| name.parse::<i32>().ok()) else {
                 continue;
             };
-            // A process that has just ended has no files any more.
+            // A process may exit during the scan.
             let read = |file: &str| fs::read(entry.path().join(file)).unwrap_or_default();
             let line = String::from_utf8_lossy(&read("cmdline")).into_owned();
             let all = line.clone() + &String::from_utf8_lossy(&read("environ"));
@@ -205,11 +215,11 @@ impl Up {
         Ok(found)
     }
 
-    /// The newest framework of this name, as Mesos's clients give it.
+    /// Returns the newest framework with this Mesos name.
     ///
     /// # Errors
-    /// When there is none.
-    pub async fn framework(&self, name: &str) -> Outcome<Framework> {
+    /// Fails if there is none.
+    pub async fn framework(&self, name: &str) -> TestResult<Framework> {
         let api: Api<Framework> = Api::namespaced(self.client().await?, objects::NAMESPACE);
         let all = api.list(&ListParams::default()).await?.items.into_iter();
         let ours = all.filter(|framework| {
@@ -217,25 +227,25 @@ impl Up {
             info.is_some_and(|info| info["name"] == name)
         });
         let newest = ours.max_by_key(ResourceExt::creation_timestamp);
-        newest.ok_or_else(|| Fault::new(format!("no framework is called {name}")))
+        newest.ok_or_else(|| TestError::new(format!("no framework is called {name}")))
     }
 
-    /// The tasks of a framework of this name.
+    /// Returns the tasks of the framework with this name.
     ///
     /// # Errors
-    /// When there is no such framework.
-    pub async fn tasks(&self, framework: &str) -> Outcome<Vec<Task>> {
+    /// Fails if there is no such framework.
+    pub async fn tasks(&self, framework: &str) -> TestResult<Vec<Task>> {
         let id = self.framework(framework).await?.name_any();
         let mut tasks = objects::list_tasks(&self.client().await?).await?;
         tasks.retain(|task| task.spec.framework == id);
         Ok(tasks)
     }
 
-    /// Stops the cluster, and removes its files unless they are to be kept.
+    /// Stops the cluster and removes its files unless `keep` is set.
     ///
     /// # Errors
-    /// When it does not stop.
-    pub async fn finish(mut self, keep: bool) -> Outcome<()> {
+    /// Fails if it does not stop.
+    pub async fn finish(mut self, keep: bool) -> TestResult<()> {
         if let Some(job) = self.job.take() {
             job.stop(STOP_MAX).await?;
         }
@@ -247,7 +257,7 @@ impl Up {
     }
 }
 
-impl Drop for Up {
+impl Drop for UpCluster {
     fn drop(&mut self) {
         if self.job.take().is_some() {
             process::sweep(&self.root);
@@ -256,7 +266,7 @@ impl Drop for Up {
     }
 }
 
-fn kill(pid: i32) -> Outcome<()> {
-    let pid = Pid::from_raw(pid).ok_or_else(|| Fault::new("there is no process 0"))?;
+fn kill(pid: i32) -> TestResult<()> {
+    let pid = Pid::from_raw(pid).ok_or_else(|| TestError::new("there is no process 0"))?;
     Ok(kill_process(pid, Signal::KILL)?)
 }

@@ -1,5 +1,5 @@
-//! A disk whose power can fail: a small ext4 image, mounted, that can be shut down so that all which
-//! was not synced is gone, and mounted again as after a reboot.
+//! Simulates power loss with a small loop-mounted ext4 image. Shutting it down discards unsynced
+//! data, and remounting it is like a reboot.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -11,35 +11,35 @@ use std::time::{Duration, Instant};
 use rustix::ioctl::{Opcode, Setter, ioctl, opcode};
 
 use crate::nemesis::tool;
-use crate::rig::Plan;
-use crate::{Fault, Outcome};
+use crate::store_cluster::StoreClusterConfig;
+use crate::{TestError, TestResult};
 
 /// `EXT4_IOC_SHUTDOWN` of the kernel's `fs/ext4/ext4.h`: stops all writes to the device.
 const SHUTDOWN: Opcode = opcode::read::<u32>(b'X', 125);
-/// `EXT4_GOING_FLAGS_NOLOGFLUSH`: the journal in memory is lost too.
+/// `EXT4_GOING_FLAGS_NOLOGFLUSH`: also discards the unflushed journal.
 const NO_LOG_FLUSH: u32 = 2;
-/// A block of the file system.
+/// The file system's block size.
 const BLOCK_BYTES: usize = 4_096;
 /// A killed process may hold the mount for a moment.
 const RELEASE_MAX: Duration = Duration::from_secs(10);
-const RELEASE_PAUSE: Duration = Duration::from_millis(10);
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Mount points begin so, which is how leftovers are found.
+/// Prefix of the mount points, used to find leftovers.
 const PREFIX: &str = "stoa-e2e-disk-";
 
 /// A mounted image; unmounted when dropped.
 #[derive(Debug)]
-pub struct Disk {
+pub struct LoopDisk {
     image: PathBuf,
     mount: PathBuf,
 }
 
-impl Disk {
-    /// An empty file system of this size, mounted below the root.
+impl LoopDisk {
+    /// Creates an empty file system of this size and mounts it under `root`.
     ///
     /// # Errors
-    /// When this machine does not allow it: it takes root, `mkfs.ext4`, and loop devices.
-    pub fn create(root: &Path, name: &str, mebibytes: u64) -> Outcome<Self> {
+    /// Fails without root privileges, `mkfs.ext4` or loop devices.
+    pub fn create(root: &Path, name: &str, mebibytes: u64) -> TestResult<Self> {
         let disk = Self {
             image: root.join(format!("{name}.ext4")),
             mount: root.join(format!("{PREFIX}{name}")),
@@ -60,25 +60,25 @@ impl Disk {
         &self.mount
     }
 
-    /// The power fails: what was not synced is gone, and nothing can be written any more.
+    /// Simulates power loss: unsynced data is lost and further writes fail.
     ///
     /// # Errors
-    /// When the kernel does not do it.
-    #[expect(unsafe_code, reason = "the power of a file system fails by an ioctl")]
-    pub fn fail(&self) -> Outcome<()> {
+    /// Fails if the ioctl fails.
+    #[expect(unsafe_code, reason = "shutting down a file system needs an ioctl")]
+    pub fn fail(&self) -> TestResult<()> {
         let root = File::open(&self.mount)?;
         // SAFETY: the opcode reads one u32 through the pointer, which the setter owns.
         unsafe { ioctl(root, Setter::<SHUTDOWN, u32>::new(NO_LOG_FLUSH)) }
-            .map_err(|e| Fault::new(format!("{}: {e}", self.mount.display())))
+            .map_err(|e| TestError::new(format!("{}: {e}", self.mount.display())))
     }
 
-    /// Takes all room that is left, to the last byte.
+    /// Fills all free disk space.
     ///
     /// # Errors
-    /// When something else than the room is wanting.
-    pub fn fill(&self) -> Outcome<()> {
+    /// Fails on any I/O error other than ENOSPC.
+    pub fn fill(&self) -> TestResult<()> {
         let mut file = File::create(self.filler())?;
-        // Small pieces last: the rest of a large one that did not fit would be left.
+        // Finish with small writes, to use the space that a large one leaves.
         for bytes in [1 << 20, BLOCK_BYTES] {
             let piece = vec![0; bytes];
             let full = loop {
@@ -93,11 +93,11 @@ impl Disk {
         Ok(file.sync_data()?)
     }
 
-    /// Gives back what `fill` took.
+    /// Frees the space that `fill` used.
     ///
     /// # Errors
-    /// When it cannot be removed.
-    pub fn empty(&self) -> Outcome<()> {
+    /// Fails if the filler file cannot be removed.
+    pub fn empty(&self) -> TestResult<()> {
         Ok(fs::remove_file(self.filler())?)
     }
 
@@ -105,64 +105,64 @@ impl Disk {
         self.mount.join("filler")
     }
 
-    /// The power is back. Nobody may use the disk while it comes.
+    /// Remounts the disk after a power loss. It must not be in use.
     ///
     /// # Errors
-    /// When it cannot be mounted.
-    pub fn restore(&self) -> Outcome<()> {
+    /// Fails if it cannot be remounted.
+    pub fn restore(&self) -> TestResult<()> {
         let line = format!("umount {}", self.mount.display());
         let start = Instant::now();
         while let Err(busy) = tool(&line) {
             if start.elapsed() > RELEASE_MAX {
                 return Err(busy);
             }
-            thread::sleep(RELEASE_PAUSE);
+            thread::sleep(RELEASE_POLL_INTERVAL);
         }
         self.mount()
     }
 
-    fn mount(&self) -> Outcome<()> {
+    fn mount(&self) -> TestResult<()> {
         let (image, mount) = (self.image.display(), self.mount.display());
         tool(&format!("mount -o loop,noatime {image} {mount}")).map(drop)
     }
 }
 
-/// A disk for each node of a plan, by the node's name.
+/// One disk per node, by node name.
 #[derive(Debug)]
-pub struct Disks(BTreeMap<String, Disk>);
+pub struct LoopDisks(BTreeMap<String, LoopDisk>);
 
-impl Disks {
-    /// Makes them below the root, and has the plan's nodes keep their data there.
+impl LoopDisks {
+    /// Creates the disks under `root` and puts each node's data directory on one.
     ///
     /// # Errors
-    /// When this machine does not allow it.
-    pub fn below(plan: &mut Plan, root: &Path, mebibytes: u64) -> Outcome<Self> {
+    /// Fails if this host cannot create them.
+    pub fn below(plan: &mut StoreClusterConfig, root: &Path, mebibytes: u64) -> TestResult<Self> {
         sweep();
         let mut disks = BTreeMap::new();
         for name in &plan.names {
-            let disk = Disk::create(root, name, mebibytes)?;
+            let disk = LoopDisk::create(root, name, mebibytes)?;
             plan.dirs.insert(name.clone(), disk.path().join("data"));
             disks.insert(name.clone(), disk);
         }
         Ok(Self(disks))
     }
 
-    /// The disk of a node.
+    /// Returns a node's disk.
     ///
     /// # Errors
-    /// When there is no node of this name.
-    pub fn of(&self, name: &str) -> Outcome<&Disk> {
+    /// Fails if there is no such node.
+    pub fn of(&self, name: &str) -> TestResult<&LoopDisk> {
         let disk = self.0.get(name);
-        disk.ok_or_else(|| Fault::new(format!("`{name}` has no disk")))
+        disk.ok_or_else(|| TestError::new(format!("`{name}` has no disk")))
     }
 }
 
-/// Unmounts what a run that was killed has left: only one proof runs at a time.
+/// Unmounts the disks left by a killed test run. This is safe because only one test runs at a time.
 pub fn sweep() {
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     let targets = mounts.lines().filter_map(|line| line.split(' ').nth(1));
     for target in targets.filter(|target| is_ours(target)) {
-        // What is gone already needs no unmounting.
+        // It may already be unmounted.
         drop(tool(&format!("umount -l {target}")));
     }
 }
@@ -172,9 +172,9 @@ fn is_ours(target: &str) -> bool {
     name.is_some_and(|name| name.to_string_lossy().starts_with(PREFIX))
 }
 
-impl Drop for Disk {
+impl Drop for LoopDisk {
     fn drop(&mut self) {
-        // Lazily: a process that was just killed may hold it still.
+        // Unmount lazily: a process that was just killed may still hold the mount.
         drop(tool(&format!("umount -l {}", self.mount.display())));
     }
 }

@@ -1,42 +1,42 @@
-//! A network that can be cut: every node lives in a network namespace of its own, and all of them
-//! hang on one bridge, where the clients are too.
+//! A network that can be partitioned. Each node has its own network namespace, attached by a veth
+//! pair to one bridge, which the clients also use.
 //!
-//! A direction is cut by giving the sender a false hardware address of the receiver: its packets
-//! leave and arrive nowhere, as on a broken link, while all other directions work. Clients are
-//! never cut off, so they see what each side of a partition believes.
+//! One direction is cut by giving the sender a bogus MAC address for the receiver, so its packets
+//! are silently lost while all other directions work. Clients are never partitioned, so they can
+//! observe both sides.
 
 use std::path::{Path, PathBuf};
 
 use crate::nemesis::tool;
-use crate::{Fault, Outcome};
+use crate::{TestError, TestResult};
 
-/// Names of all that is made here begin so, which is how leftovers are found.
+/// Prefix of all namespaces and links, used to find leftovers.
 const PREFIX: &str = "stoa-e2e-";
 const BRIDGE: &str = "stoa-e2e-br";
-/// The bridge's own address; nodes count up from `FIRST`.
-const HOST: &str = "10.77.0.1/24";
+/// The bridge's address. Node addresses count up from `FIRST`.
+const BRIDGE_ADDRESS: &str = "10.77.0.1/24";
 const FIRST: usize = 11;
-/// Nobody has this hardware address.
-const NOWHERE: &str = "02:de:ad:00:00:01";
+/// An unused MAC address.
+const BLACKHOLE_MAC: &str = "02:de:ad:00:00:01";
 
-/// The namespaces of some nodes, removed when dropped.
+/// The nodes' network namespaces, removed on drop.
 #[derive(Debug)]
-pub struct Net {
+pub struct TestNetwork {
     names: Vec<String>,
 }
 
-impl Net {
-    /// A namespace for each name, all connected. What an earlier run left is removed first.
+impl TestNetwork {
+    /// Creates a connected namespace for each name, after removing leftovers of an earlier run.
     ///
     /// # Errors
-    /// When this machine does not allow it: it takes root, `ip`, and the kernel's bridge and veth.
-    pub fn create(names: &[String]) -> Outcome<Self> {
+    /// Fails without root, `ip`, or kernel support for bridges and veth.
+    pub fn create(names: &[String]) -> TestResult<Self> {
         sweep();
         let net = Self {
             names: names.to_vec(),
         };
         ip(&format!("link add {BRIDGE} type bridge"))?;
-        ip(&format!("addr add {HOST} dev {BRIDGE}"))?;
+        ip(&format!("addr add {BRIDGE_ADDRESS} dev {BRIDGE}"))?;
         ip(&format!("link set {BRIDGE} up"))?;
         for name in names {
             net.attach(name)?;
@@ -44,7 +44,7 @@ impl Net {
         Ok(net)
     }
 
-    fn attach(&self, name: &str) -> Outcome<()> {
+    fn attach(&self, name: &str) -> TestResult<()> {
         let space = namespace(name);
         let veth = format!("{PREFIX}{name}");
         ip(&format!("netns add {space}"))?;
@@ -60,55 +60,55 @@ impl Net {
         ip(&format!("-n {space} link set eth0 up"))
     }
 
-    /// The address of a node.
+    /// Returns a node's IP address.
     ///
     /// # Errors
-    /// When there is none of this name.
-    pub fn host(&self, name: &str) -> Outcome<String> {
+    /// Fails if there is no such node.
+    pub fn host(&self, name: &str) -> TestResult<String> {
         let place = self.names.iter().position(|known| known == name);
-        let place = place.ok_or_else(|| Fault::new(format!("`{name}` has no namespace")))?;
+        let place = place.ok_or_else(|| TestError::new(format!("`{name}` has no namespace")))?;
         Ok(format!("10.77.0.{}", FIRST + place))
     }
 
-    /// Words to put before a command line, so that it runs where this node lives.
+    /// Returns the `ip` arguments that run a command in this node's namespace.
     #[must_use]
     pub fn enter(name: &str) -> Vec<String> {
         let space = namespace(name);
         ["netns", "exec", &space].map(str::to_owned).to_vec()
     }
 
-    /// The file of a node's namespace, for `nsenter --net=FILE`. Unlike `ip netns exec`, that leaves the
-    /// control groups in `/sys` where programs find them.
+    /// Returns the path of a node's namespace, for `nsenter --net=FILE`. Unlike `ip netns exec`,
+    /// that keeps the cgroup mounts in `/sys`.
     #[must_use]
-    pub fn space(name: &str) -> PathBuf {
+    pub fn namespace_path(name: &str) -> PathBuf {
         Path::new("/run/netns").join(namespace(name))
     }
 
-    /// Pulls the node's cable, or plugs it in again: clients cannot reach it meanwhile either.
+    /// Sets the node's link up or down. While it is down, clients cannot reach the node either.
     ///
     /// # Errors
-    /// When there is no such node.
-    pub fn plug(&self, name: &str, is_plugged: bool) -> Outcome<()> {
+    /// Fails if there is no such node.
+    pub fn plug(&self, name: &str, is_plugged: bool) -> TestResult<()> {
         let state = if is_plugged { "up" } else { "down" };
         ip(&format!("-n {} link set eth0 {state}", namespace(name)))
     }
 
-    /// Nothing sent by one node reaches the other any more.
+    /// Drops all traffic from one node to another.
     ///
     /// # Errors
-    /// When it cannot be cut.
-    pub fn cut(&self, from: &str, to: &str) -> Outcome<()> {
+    /// Fails if `ip` fails.
+    pub fn cut(&self, from: &str, to: &str) -> TestResult<()> {
         let (space, host) = (namespace(from), self.host(to)?);
         ip(&format!(
-            "-n {space} neigh replace {host} lladdr {NOWHERE} dev eth0 nud permanent"
+            "-n {space} neigh replace {host} lladdr {BLACKHOLE_MAC} dev eth0 nud permanent"
         ))
     }
 
-    /// Cuts both directions between the node and everybody else.
+    /// Partitions the node from all others in both directions.
     ///
     /// # Errors
-    /// When it cannot be cut.
-    pub fn isolate(&self, name: &str) -> Outcome<()> {
+    /// Fails if `ip` fails.
+    pub fn isolate(&self, name: &str) -> TestResult<()> {
         for other in self.names.iter().filter(|other| *other != name) {
             self.cut(name, other)?;
             self.cut(other, name)?;
@@ -116,11 +116,11 @@ impl Net {
         Ok(())
     }
 
-    /// Everything sent arrives again.
+    /// Removes all partitions.
     ///
     /// # Errors
-    /// When it cannot be healed.
-    pub fn heal(&self) -> Outcome<()> {
+    /// Fails if `ip` fails.
+    pub fn heal(&self) -> TestResult<()> {
         for name in &self.names {
             ip(&format!(
                 "-n {} neigh flush nud permanent dev eth0",
@@ -131,7 +131,7 @@ impl Net {
     }
 }
 
-impl Drop for Net {
+impl Drop for TestNetwork {
     fn drop(&mut self) {
         sweep();
     }
@@ -141,7 +141,8 @@ fn namespace(name: &str) -> String {
     format!("{PREFIX}{name}")
 }
 
-/// Removes everything of ours, whoever made it: only one proof runs at a time.
+/// Removes all test links and namespaces, including those of other runs. This is safe because only
+/// one test runs at a time.
 fn sweep() {
     let mine = |text: String| {
         let words = text.split_whitespace().map(str::to_owned);
@@ -150,7 +151,7 @@ fn sweep() {
             .filter(|word| word.starts_with(PREFIX))
             .collect::<Vec<_>>()
     };
-    // What is gone already needs no removing.
+    // It may already be gone.
     for link in mine(listing("-o link show")) {
         drop(ip(&format!("link del {link}")));
     }
@@ -163,6 +164,6 @@ fn listing(words: &str) -> String {
     tool(&format!("ip {words}")).unwrap_or_default()
 }
 
-fn ip(words: &str) -> Outcome<()> {
+fn ip(words: &str) -> TestResult<()> {
     tool(&format!("ip {words}")).map(drop)
 }

@@ -1,5 +1,5 @@
-//! The client of a node: many questions in flight on one connection, which is made again when it
-//! broke. What failed is told apart by what is known of its effect.
+//! Client for a store node. It pipelines requests on one connection and reconnects when that
+//! breaks. Errors are classified by whether the request may have taken effect.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,139 +8,151 @@ use bytes::Bytes;
 use store::{NewMember, NodeId, Revision, Txn, TxnError, TxnOutcome};
 use tokio::sync::{Mutex, mpsc};
 
-use crate::node::connection::Connection;
-use crate::node::wire::{Change, Member, Mode, Read, Report, Request, Response};
+use crate::node::connection::StoreNodeConnection;
+use crate::node::wire::{
+    NodeChange, NodeMember, NodeReadMode, NodeReadResult, NodeRequest, NodeResponse,
+    NodeStatusReport,
+};
 
-/// Longest a call takes; a little more than the store itself tries.
+/// Call timeout, slightly longer than the store's own.
 const CALL_MAX: Duration = Duration::from_secs(12);
-/// Longest a node may take to say how it is.
+/// Timeout for a status request.
 const STATUS_MAX: Duration = Duration::from_secs(1);
 
-/// Why a call has no answer.
+/// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// It never left: it certainly had no effect.
+    /// The request was not sent, so it had no effect.
     #[error("not sent: {0}")]
     NotSent(String),
-    /// It was sent and no answer came: it may have had its effect, or may still have it.
+    /// The request was sent but got no response. It may have taken effect, or may do so later.
     #[error("unknown: {0}")]
     Unknown(String),
-    /// The store's own words.
-    #[error("the store says: {0}")]
-    Told(TxnError),
-    /// The node refused the question itself, or the revision it names.
+    /// The store returned an error.
+    #[error("store error: {0}")]
+    Store(TxnError),
+    /// The node rejected the request or its revision.
     #[error("refused: {0:?}")]
-    Refused(Box<Response>),
+    Refused(Box<NodeResponse>),
 }
 
 impl CallError {
-    fn unfit(answer: Response) -> Self {
-        Self::Refused(Box::new(answer))
+    fn unexpected(response: NodeResponse) -> Self {
+        Self::Refused(Box::new(response))
     }
 
-    /// True when the call may have had, or still have, its effect.
+    /// Returns true if the call may have taken effect, or may do so later.
     #[must_use]
     pub fn is_unknown(&self) -> bool {
         match self {
-            Self::Unknown(_) | Self::Told(TxnError::Timeout | TxnError::Stopped(_)) => true,
-            Self::NotSent(_) | Self::Told(_) | Self::Refused(_) => false,
+            Self::Unknown(_) | Self::Store(TxnError::Timeout | TxnError::Stopped(_)) => true,
+            Self::NotSent(_) | Self::Store(_) | Self::Refused(_) => false,
         }
     }
 
-    /// True when another replica, or the same one later, may answer.
+    /// Returns true if a retry, on this or another replica, may succeed.
     #[must_use]
-    pub fn is_passing(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             Self::NotSent(_)
             | Self::Unknown(_)
-            | Self::Told(
+            | Self::Store(
                 TxnError::NoLeader
                 | TxnError::Timeout
                 | TxnError::Stopped(_)
                 | TxnError::CutOff { .. },
             ) => true,
-            Self::Told(_) | Self::Refused(_) => false,
+            Self::Store(_) | Self::Refused(_) => false,
         }
     }
 }
 
-/// A node as seen from outside. Clones share the connection.
+/// A client for one node. Clones share the connection.
 #[derive(Clone, Debug)]
-pub struct Client {
-    shared: Arc<Shared>,
+pub struct StoreNodeClient {
+    shared: Arc<StoreNodeClientState>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct StoreNodeClientState {
     addr: String,
-    connection: Mutex<Option<Connection>>,
+    connection: Mutex<Option<StoreNodeConnection>>,
 }
 
-impl Client {
-    /// A client of the node at `host:port`; it connects when it is first used.
+impl StoreNodeClient {
+    /// Creates a client for the node at `host:port`. It connects on first use.
     #[must_use]
     pub fn new(addr: impl Into<String>) -> Self {
         Self {
-            shared: Arc::new(Shared {
+            shared: Arc::new(StoreNodeClientState {
                 addr: addr.into(),
                 connection: Mutex::default(),
             }),
         }
     }
 
-    /// Another client of the same node, on a connection of its own.
+    /// Returns a client for the same node with a separate connection.
     #[must_use]
-    pub fn anew(&self) -> Self {
+    pub fn with_new_connection(&self) -> Self {
         Self::new(self.shared.addr.clone())
     }
 
-    /// Asks, and waits for the answer at most `limit` long.
+    /// Sends a request and waits up to `limit` for the response.
     ///
     /// # Errors
-    /// As `CallError` says; the store's errors are `Told`.
-    pub async fn call(&self, request: Request, limit: Duration) -> Result<Response, CallError> {
-        let asked = async { self.connection().await?.ask(request).await };
-        match tokio::time::timeout(limit, asked).await {
-            Ok(Ok(Response::Failed(error))) => Err(CallError::Told(error)),
-            Ok(Ok(refused @ Response::Refused(_))) => Err(CallError::unfit(refused)),
-            Ok(answer) => answer,
-            Err(_elapsed) => Err(CallError::Unknown(format!("no answer within {limit:?}"))),
+    /// See `CallError`. Errors from the store are `Store`.
+    pub async fn call(
+        &self,
+        request: NodeRequest,
+        limit: Duration,
+    ) -> Result<NodeResponse, CallError> {
+        let exchange = async { self.connection().await?.call(request).await };
+        match tokio::time::timeout(limit, exchange).await {
+            Ok(Ok(NodeResponse::Failed(error))) => Err(CallError::Store(error)),
+            Ok(Ok(refused @ NodeResponse::Refused(_))) => Err(CallError::unexpected(refused)),
+            Ok(response) => response,
+            Err(_elapsed) => Err(CallError::Unknown(format!("no response within {limit:?}"))),
         }
     }
 
-    /// Applies a transaction. With request id 0 the store draws one, so a retry needs one of ours.
+    /// Applies a transaction. The store generates a request ID if it is 0, so a caller that retries
+    /// must set one.
     ///
     /// # Errors
-    /// As `CallError` says.
+    /// See `CallError`.
     pub async fn txn(&self, txn: Txn) -> Result<TxnOutcome, CallError> {
-        let answer = self.call(Request::Txn(txn), CALL_MAX).await?;
-        if let Response::Outcome(outcome) = answer {
+        let response = self.call(NodeRequest::Txn(txn), CALL_MAX).await?;
+        if let NodeResponse::Outcome(outcome) = response {
             Ok(outcome)
         } else {
-            Err(CallError::unfit(answer))
+            Err(CallError::unexpected(response))
         }
     }
 
-    /// The items under these keys.
+    /// Returns the items with these keys.
     ///
     /// # Errors
-    /// As `CallError` says; a revision out of reach is `Refused`.
-    pub async fn get(&self, keys: Vec<Bytes>, mode: Mode) -> Result<Read, CallError> {
-        read(self.call(Request::Get { keys, mode }, CALL_MAX).await?)
+    /// See `CallError`. An unavailable revision is `Refused`.
+    pub async fn get(
+        &self,
+        keys: Vec<Bytes>,
+        mode: NodeReadMode,
+    ) -> Result<NodeReadResult, CallError> {
+        read(self.call(NodeRequest::Get { keys, mode }, CALL_MAX).await?)
     }
 
-    /// A page of at most `limit` items whose keys begin with the prefix, behind `after`.
+    /// Returns up to `limit` items with the prefix, starting after the key `after`.
     ///
     /// # Errors
-    /// As `CallError` says; a revision out of reach is `Refused`.
+    /// See `CallError`. An unavailable revision is `Refused`.
     pub async fn list(
         &self,
         prefix: Bytes,
-        mode: Mode,
+        mode: NodeReadMode,
         limit: usize,
         after: Option<Bytes>,
-    ) -> Result<Read, CallError> {
-        let list = Request::List {
+    ) -> Result<NodeReadResult, CallError> {
+        let list = NodeRequest::List {
             prefix,
             mode,
             limit,
@@ -149,111 +161,111 @@ impl Client {
         read(self.call(list, CALL_MAX).await?)
     }
 
-    /// All changes after the revision, on a connection of its own: a watch that is read slowly
-    /// holds up nothing else.
+    /// Watches all changes after the revision. It uses a separate connection, so that a slow reader
+    /// blocks nothing else.
     ///
     /// # Errors
-    /// When the node cannot be reached.
-    pub async fn watch(&self, after: Revision) -> Result<Watch, CallError> {
-        let connection = Connection::open(&self.shared.addr).await?;
-        let changes = connection.stream(Request::Watch { after }).await?;
-        Ok(Watch {
+    /// Fails if the node is unreachable.
+    pub async fn watch(&self, after: Revision) -> Result<StoreNodeWatch, CallError> {
+        let connection = StoreNodeConnection::open(&self.shared.addr).await?;
+        let changes = connection.stream(NodeRequest::Watch { after }).await?;
+        Ok(StoreNodeWatch {
             _connection: connection,
             changes,
         })
     }
 
-    /// The members as this replica sees them.
+    /// Returns the members as this replica sees them.
     ///
     /// # Errors
-    /// As `CallError` says.
-    pub async fn members(&self) -> Result<Vec<Member>, CallError> {
-        let answer = self.call(Request::Members, CALL_MAX).await?;
-        if let Response::Members(members) = answer {
+    /// See `CallError`.
+    pub async fn members(&self) -> Result<Vec<NodeMember>, CallError> {
+        let response = self.call(NodeRequest::Members, CALL_MAX).await?;
+        if let NodeResponse::Members(members) = response {
             Ok(members)
         } else {
-            Err(CallError::unfit(answer))
+            Err(CallError::unexpected(response))
         }
     }
 
-    /// What the replica says of itself, within a second.
+    /// Returns the replica's status, with a one-second timeout.
     ///
     /// # Errors
-    /// As `CallError` says.
-    pub async fn status(&self) -> Result<Report, CallError> {
-        let answer = self.call(Request::Status, STATUS_MAX).await?;
-        if let Response::Status(report) = answer {
+    /// See `CallError`.
+    pub async fn status(&self) -> Result<NodeStatusReport, CallError> {
+        let response = self.call(NodeRequest::Status, STATUS_MAX).await?;
+        if let NodeResponse::Status(report) = response {
             Ok(report)
         } else {
-            Err(CallError::unfit(answer))
+            Err(CallError::unexpected(response))
         }
     }
 
-    /// Announces a member; the id it must be started with.
+    /// Adds a member and returns the ID that it must be started with.
     ///
     /// # Errors
-    /// As `CallError` says.
+    /// See `CallError`.
     pub async fn add_member(&self, member: NewMember) -> Result<NodeId, CallError> {
-        let answer = self.call(Request::AddMember(member), CALL_MAX).await?;
-        if let Response::Added(id) = answer {
+        let response = self.call(NodeRequest::AddMember(member), CALL_MAX).await?;
+        if let NodeResponse::Added(id) = response {
             Ok(id)
         } else {
-            Err(CallError::unfit(answer))
+            Err(CallError::unexpected(response))
         }
     }
 
-    /// Any call that is answered by `Done`: promote, remove, transfer, arm, disarm.
+    /// Sends a request whose response is `Done`: promote, remove, transfer, arm or disarm.
     ///
     /// # Errors
-    /// As `CallError` says.
-    pub async fn order(&self, request: Request) -> Result<(), CallError> {
-        let answer = self.call(request, CALL_MAX).await?;
-        if answer == Response::Done {
+    /// See `CallError`.
+    pub async fn command(&self, request: NodeRequest) -> Result<(), CallError> {
+        let response = self.call(request, CALL_MAX).await?;
+        if response == NodeResponse::Done {
             Ok(())
         } else {
-            Err(CallError::unfit(answer))
+            Err(CallError::unexpected(response))
         }
     }
 
-    async fn connection(&self) -> Result<Connection, CallError> {
+    async fn connection(&self) -> Result<StoreNodeConnection, CallError> {
         let mut kept = self.shared.connection.lock().await;
         if let Some(connection) = kept.as_ref().filter(|connection| connection.is_open()) {
             return Ok(connection.clone());
         }
-        let connection = Connection::open(&self.shared.addr).await?;
+        let connection = StoreNodeConnection::open(&self.shared.addr).await?;
         *kept = Some(connection.clone());
         Ok(connection)
     }
 }
 
-fn read(response: Response) -> Result<Read, CallError> {
-    let answer = response;
-    if let Response::Read(read) = answer {
+fn read(response: NodeResponse) -> Result<NodeReadResult, CallError> {
+    let reply = response;
+    if let NodeResponse::Read(read) = reply {
         Ok(read)
     } else {
-        Err(CallError::unfit(answer))
+        Err(CallError::unexpected(reply))
     }
 }
 
 /// A running watch.
 #[derive(Debug)]
-pub struct Watch {
-    _connection: Connection,
-    changes: mpsc::Receiver<Response>,
+pub struct StoreNodeWatch {
+    _connection: StoreNodeConnection,
+    changes: mpsc::Receiver<NodeResponse>,
 }
 
-impl Watch {
-    /// The next changes, in order; waits while there are none. Cancelling loses nothing.
+impl StoreNodeWatch {
+    /// Waits for the next batch of changes, in order. Cancel safe.
     ///
     /// # Errors
-    /// `Unknown` when the connection broke, `Refused(Compacted)` when the history is gone.
-    pub async fn next(&mut self) -> Result<Vec<Change>, CallError> {
+    /// `Unknown` if the connection broke, `Refused(Compacted)` if the history was compacted.
+    pub async fn next(&mut self) -> Result<Vec<NodeChange>, CallError> {
         let broken = || CallError::Unknown("the watch's connection broke".into());
-        let answer = self.changes.recv().await.ok_or_else(broken)?;
-        if let Response::Changes(changes) = answer {
+        let response = self.changes.recv().await.ok_or_else(broken)?;
+        if let NodeResponse::Changes(changes) = response {
             Ok(changes)
         } else {
-            Err(CallError::unfit(answer))
+            Err(CallError::unexpected(response))
         }
     }
 }

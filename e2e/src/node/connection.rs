@@ -1,4 +1,4 @@
-//! One connection to a node: a writer, a reader, and the questions that wait for their answers.
+//! One connection to a store node: a writer task, a reader task, and the pending requests.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,62 +11,65 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 
 use crate::node::client::CallError;
-use crate::node::frame::{self, Reader};
-use crate::node::wire::{Numbered, Request, Response};
+use crate::node::frame::{self, NodeFrameReader};
+use crate::node::wire::{NodeFrame, NodeRequest, NodeResponse};
 
-/// Longest a connection may take to be made; loopback and bridges answer at once or not at all.
+/// Connect timeout. Loopback and bridge connections succeed immediately or not at all.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
-/// Questions that may wait for the writer.
-const QUESTIONS_MAX: usize = 4_096;
-/// Batches of a watch that may wait to be read; then the connection, and the node's watch, wait.
+/// Capacity of the writer's queue.
+const REQUESTS_MAX: usize = 4_096;
+/// Watch batches that may be queued before backpressure reaches the connection and the node.
 const BATCHES_MAX: usize = 64;
 
-/// An open connection. Clones share it; it closes with the last.
+/// An open connection. Clones share it, and it closes when the last is dropped.
 #[derive(Clone, Debug)]
-pub(super) struct Connection {
-    shared: Arc<Shared>,
+pub(super) struct StoreNodeConnection {
+    shared: Arc<StoreNodeConnectionState>,
 }
 
 #[derive(Debug)]
-struct Shared {
-    questions: mpsc::Sender<Numbered<Request>>,
-    waiting: Arc<Waiting>,
+struct StoreNodeConnectionState {
+    requests: mpsc::Sender<NodeFrame<NodeRequest>>,
+    waiting: Arc<PendingNodeRequests>,
     next: AtomicU64,
     reader: AbortHandle,
 }
 
-/// Who waits for which answer; none once the connection is broken.
-type Waiting = Mutex<Option<HashMap<u64, Waiter>>>;
+/// Pending requests by ID, or `None` once the connection is broken.
+type PendingNodeRequests = Mutex<Option<HashMap<u64, ResponseSink>>>;
 
 #[derive(Debug)]
-enum Waiter {
-    Once(oneshot::Sender<Response>),
-    Stream(mpsc::Sender<Response>),
+enum ResponseSink {
+    Once(oneshot::Sender<NodeResponse>),
+    Stream(mpsc::Sender<NodeResponse>),
 }
 
-impl Drop for Shared {
+impl Drop for StoreNodeConnectionState {
     fn drop(&mut self) {
         self.reader.abort();
     }
 }
 
-impl Connection {
+impl StoreNodeConnection {
     pub(super) async fn open(addr: &str) -> Result<Self, CallError> {
         let not_sent = |why: String| CallError::NotSent(format!("{addr}: {why}"));
         let stream = tokio::time::timeout(CONNECT_MAX, TcpStream::connect(addr))
             .await
-            .map_err(|_elapsed| not_sent(format!("not reached within {CONNECT_MAX:?}")))?
+            .map_err(|_elapsed| not_sent(format!("no connection within {CONNECT_MAX:?}")))?
             .map_err(|e| not_sent(e.to_string()))?;
         stream
             .set_nodelay(true)
             .map_err(|e| not_sent(e.to_string()))?;
         let (read, write) = stream.into_split();
-        let (questions, queue) = mpsc::channel(QUESTIONS_MAX);
+        let (requests, queue) = mpsc::channel(REQUESTS_MAX);
         let waiting = Arc::new(Mutex::new(Some(HashMap::new())));
         tokio::spawn(frame::write_all(write, queue));
-        let reader = tokio::spawn(hear(Reader::new(read), Arc::clone(&waiting)));
-        let shared = Shared {
-            questions,
+        let reader = tokio::spawn(dispatch_responses(
+            NodeFrameReader::new(read),
+            Arc::clone(&waiting),
+        ));
+        let shared = StoreNodeConnectionState {
+            requests,
             waiting,
             next: AtomicU64::new(1),
             reader: reader.abort_handle(),
@@ -77,14 +80,14 @@ impl Connection {
     }
 
     pub(super) fn is_open(&self) -> bool {
-        !self.shared.questions.is_closed() && lock(&self.shared.waiting).is_some()
+        !self.shared.requests.is_closed() && lock(&self.shared.waiting).is_some()
     }
 
-    /// Asks and waits for the answer.
-    pub(super) async fn ask(&self, request: Request) -> Result<Response, CallError> {
+    /// Sends a request and waits for its response.
+    pub(super) async fn call(&self, request: NodeRequest) -> Result<NodeResponse, CallError> {
         let (send, receive) = oneshot::channel();
-        let id = self.send(request, Waiter::Once(send)).await?;
-        let _forget = Forget {
+        let id = self.send(request, ResponseSink::Once(send)).await?;
+        let _forget = PendingRequestGuard {
             waiting: &self.shared.waiting,
             id,
         };
@@ -93,37 +96,37 @@ impl Connection {
             .map_err(|_broken| CallError::Unknown("the connection broke".into()))
     }
 
-    /// Asks a question that is answered again and again.
+    /// Sends a request that has a stream of responses.
     pub(super) async fn stream(
         &self,
-        request: Request,
-    ) -> Result<mpsc::Receiver<Response>, CallError> {
+        request: NodeRequest,
+    ) -> Result<mpsc::Receiver<NodeResponse>, CallError> {
         let (send, receive) = mpsc::channel(BATCHES_MAX);
-        self.send(request, Waiter::Stream(send)).await?;
+        self.send(request, ResponseSink::Stream(send)).await?;
         Ok(receive)
     }
 
-    async fn send(&self, request: Request, waiter: Waiter) -> Result<u64, CallError> {
+    async fn send(&self, request: NodeRequest, waiter: ResponseSink) -> Result<u64, CallError> {
         let broken = || CallError::NotSent("the connection is broken".into());
-        let room = self.shared.questions.reserve().await;
-        let room = room.map_err(|_closed| broken())?;
+        let permit = self.shared.requests.reserve().await;
+        let permit = permit.map_err(|_closed| broken())?;
         let id = self.shared.next.fetch_add(1, Ordering::Relaxed);
         lock(&self.shared.waiting)
             .as_mut()
             .ok_or_else(broken)?
             .insert(id, waiter);
-        room.send(Numbered { id, body: request });
+        permit.send(NodeFrame { id, body: request });
         Ok(id)
     }
 }
 
-/// Forgets a question whose asker went away.
-struct Forget<'a> {
-    waiting: &'a Waiting,
+/// Removes a pending request when its caller is cancelled.
+struct PendingRequestGuard<'a> {
+    waiting: &'a PendingNodeRequests,
     id: u64,
 }
 
-impl Drop for Forget<'_> {
+impl Drop for PendingRequestGuard<'_> {
     fn drop(&mut self) {
         if let Some(waiting) = lock(self.waiting).as_mut() {
             waiting.remove(&self.id);
@@ -131,30 +134,41 @@ impl Drop for Forget<'_> {
     }
 }
 
-/// Hands answers to those who wait, until the stream ends; then nobody waits any longer.
-async fn hear(mut reader: Reader<OwnedReadHalf>, waiting: Arc<Waiting>) {
-    while let Ok(Numbered { id, body }) = reader.next().await {
+/// Dispatches responses until the stream ends, then fails all pending requests.
+async fn dispatch_responses(
+    mut reader: NodeFrameReader<OwnedReadHalf>,
+    waiting: Arc<PendingNodeRequests>,
+) {
+    while let Ok(NodeFrame { id, body }) = reader.next().await {
         let stream = match lock(&waiting).as_mut() {
             Some(waiting) => take(waiting, id, &body),
             None => return,
         };
         match stream {
-            Some(Waiter::Once(send)) => drop(send.send(body)),
-            Some(Waiter::Stream(send)) => drop(send.send(body).await),
+            Some(ResponseSink::Once(send)) => drop(send.send(body)),
+            Some(ResponseSink::Stream(send)) => drop(send.send(body).await),
             None => {}
         }
     }
     lock(&waiting).take();
 }
 
-/// The waiter for this answer; a stream stays for the next one.
-fn take(waiting: &mut HashMap<u64, Waiter>, id: u64, body: &Response) -> Option<Waiter> {
+/// Returns the sink for this response. A watch stays registered for further responses.
+fn take(
+    waiting: &mut HashMap<u64, ResponseSink>,
+    id: u64,
+    body: &NodeResponse,
+) -> Option<ResponseSink> {
     match (waiting.get(&id)?, body) {
-        (Waiter::Stream(send), Response::Changes(_)) => Some(Waiter::Stream(send.clone())),
+        (ResponseSink::Stream(send), NodeResponse::Changes(_)) => {
+            Some(ResponseSink::Stream(send.clone()))
+        }
         _ => waiting.remove(&id),
     }
 }
 
-fn lock(waiting: &Waiting) -> std::sync::MutexGuard<'_, Option<HashMap<u64, Waiter>>> {
+fn lock(
+    waiting: &PendingNodeRequests,
+) -> std::sync::MutexGuard<'_, Option<HashMap<u64, ResponseSink>>> {
     waiting.lock().unwrap_or_else(PoisonError::into_inner)
 }

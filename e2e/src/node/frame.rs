@@ -1,5 +1,5 @@
-//! Messages on a stream: a length of four bytes, then postcard. Writers gather all that waits and
-//! write it at once.
+//! Message framing: a four-byte length followed by postcard. The writer coalesces all queued
+//! messages into one write.
 
 use std::io;
 
@@ -8,20 +8,20 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::sync::mpsc;
 
-/// Longest message; a page of a list is far below.
+/// Maximum message size, far above a list page.
 const BYTES_MAX: usize = 64 << 20;
-/// Messages gathered into one write.
-const GATHER_MAX: usize = 256;
+/// Maximum messages per write.
+const BATCH_MAX: usize = 256;
 /// Bytes read at once.
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// The reading side of a stream.
-pub(super) struct Reader<R> {
+pub(super) struct NodeFrameReader<R> {
     stream: BufReader<R>,
     body: Vec<u8>,
 }
 
-impl<R: AsyncRead + Unpin> Reader<R> {
+impl<R: AsyncRead + Unpin> NodeFrameReader<R> {
     pub(super) fn new(stream: R) -> Self {
         Self {
             stream: BufReader::with_capacity(BUFFER_BYTES, stream),
@@ -29,7 +29,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         }
     }
 
-    /// The next message; an error at the end of the stream. Not to be cancelled.
+    /// Reads the next message. EOF is an error. Not cancel safe.
     pub(super) async fn next<T: DeserializeOwned>(&mut self) -> io::Result<T> {
         let length = self.stream.read_u32_le().await? as usize;
         if length > BYTES_MAX {
@@ -41,15 +41,15 @@ impl<R: AsyncRead + Unpin> Reader<R> {
     }
 }
 
-/// Writes what arrives on the queue until it is closed or the stream breaks; everything that waits
-/// at a wakeup goes out in one write.
+/// Writes queued messages until the queue closes or the stream breaks. All messages queued at a
+/// wakeup go out in one write.
 pub(super) async fn write_all<T: Serialize, W: AsyncWrite + Unpin>(
     mut stream: W,
     mut queue: mpsc::Receiver<T>,
 ) -> io::Result<()> {
     let mut batch = Vec::new();
     let mut bytes = Vec::new();
-    while queue.recv_many(&mut batch, GATHER_MAX).await > 0 {
+    while queue.recv_many(&mut batch, BATCH_MAX).await > 0 {
         bytes.clear();
         for message in batch.drain(..) {
             bytes = encode(&message, bytes)?;
@@ -83,7 +83,7 @@ mod tests {
             send.send(message).await.unwrap();
         }
         drop(send);
-        let mut reader = Reader::new(theirs);
+        let mut reader = NodeFrameReader::new(theirs);
         for message in messages {
             assert_eq!(reader.next::<Vec<u8>>().await.unwrap(), message);
         }

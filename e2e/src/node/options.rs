@@ -1,31 +1,31 @@
-//! How a store node is started: what its command line says, and what the store is told.
+//! Options of a store node, and their conversion to the store's options.
 
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-use store::{Bootstrap, Limits, NodeId};
+use store::{NodeId, StoreBootstrap, StoreLimits};
 use tokio::net::TcpListener;
 
 use crate::node::pki;
-use crate::{Fault, Outcome};
+use crate::{TestError, TestResult};
 
-/// Everything a node needs.
+/// Options of a store node.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Its name.
+    /// Name of the replica.
     pub name: String,
-    /// Its data directory.
+    /// Data directory.
     pub dir: PathBuf,
     /// `host:port` for other replicas.
     pub peer_addr: String,
     /// `host:port` for clients.
     pub client_addr: String,
-    /// `host:port` for clients that speak etcd's gRPC, if there are any.
+    /// `host:port` for etcd gRPC clients, if enabled.
     pub grpc_addr: Option<String>,
-    /// How an empty directory becomes a member.
-    pub bootstrap: Bootstrap,
-    /// Where `pki::create` left the certificates.
+    /// How a node with an empty data directory becomes a member.
+    pub bootstrap: StoreBootstrap,
+    /// Directory with the certificates from `pki::create`.
     pub pki: PathBuf,
     /// Failpoints armed from the start.
     pub faults: String,
@@ -34,13 +34,13 @@ pub struct Options {
 }
 
 impl Options {
-    /// What the store is told.
-    pub(super) async fn for_store(&self) -> Outcome<store::Options> {
+    /// Builds the store's options.
+    pub(super) async fn for_store(&self) -> TestResult<store::Options> {
         let faults = store::Faults::default();
-        faults.arm_all(&self.faults).map_err(Fault::new)?;
+        faults.arm_all(&self.faults).map_err(TestError::new)?;
         let peer_listener = TcpListener::bind(&self.peer_addr)
             .await
-            .map_err(|e| Fault::new(format!("cannot listen on {}: {e}", self.peer_addr)))?;
+            .map_err(|e| TestError::new(format!("cannot listen on {}: {e}", self.peer_addr)))?;
         Ok(store::Options {
             name: self.name.clone(),
             data_dir: self.dir.clone(),
@@ -55,45 +55,45 @@ impl Options {
     }
 }
 
-/// A new cluster, from `a=ADDR,b=ADDR,…`.
+/// Parses the initial members of a new cluster from `a=ADDR,b=ADDR,…`.
 ///
 /// # Errors
-/// With the word that is not understood.
-pub fn founding(list: &str) -> Outcome<Bootstrap> {
+/// Fails with the malformed entry.
+pub fn founding(list: &str) -> TestResult<StoreBootstrap> {
     let pair = |word: &str| {
         let (name, addr) = word
             .split_once('=')
-            .ok_or_else(|| Fault::new(format!("--initial: `{word}` lacks `=`")))?;
+            .ok_or_else(|| TestError::new(format!("--initial: `{word}` lacks `=`")))?;
         Ok((name.to_owned(), addr.to_owned()))
     };
-    let initial = list.split(',').map(pair).collect::<Outcome<_>>()?;
-    Ok(Bootstrap::Static { initial })
+    let initial = list.split(',').map(pair).collect::<TestResult<_>>()?;
+    Ok(StoreBootstrap::Static { initial })
 }
 
-/// A member that `AddMember` announced.
+/// Builds the bootstrap options for a member that was added with `AddMember`.
 ///
 /// # Errors
-/// When the cluster's id is no hexadecimal number.
-pub fn joining(node_id: NodeId, cluster_id: &str, peers: &[String]) -> Outcome<Bootstrap> {
-    Ok(Bootstrap::Join {
+/// Fails if the cluster ID is not hexadecimal.
+pub fn joining(node_id: NodeId, cluster_id: &str, peers: &[String]) -> TestResult<StoreBootstrap> {
+    Ok(StoreBootstrap::Join {
         node_id,
         cluster_id: u128::from_str_radix(cluster_id, 16)?,
         peers: peers.to_vec(),
     })
 }
 
-fn limits(words: &[String]) -> Outcome<Limits> {
-    let mut limits = Limits::default();
+fn limits(words: &[String]) -> TestResult<StoreLimits> {
+    let mut limits = StoreLimits::default();
     for word in words {
         let (key, value) = word
             .split_once('=')
-            .ok_or_else(|| Fault::new(format!("--limit: `{word}` lacks `=`")))?;
-        set(&mut limits, key, value).map_err(|fault| fault.while_doing("--limit"))?;
+            .ok_or_else(|| TestError::new(format!("--limit: `{word}` lacks `=`")))?;
+        set(&mut limits, key, value).map_err(|fault| fault.context("--limit"))?;
     }
     Ok(limits)
 }
 
-fn set(limits: &mut Limits, key: &str, value: &str) -> Outcome<()> {
+fn set(limits: &mut StoreLimits, key: &str, value: &str) -> TestResult<()> {
     match key {
         "history-bytes" => limits.history_bytes = parse(value)?,
         "resident-bytes" => limits.resident_bytes = parse(value)?,
@@ -102,7 +102,7 @@ fn set(limits: &mut Limits, key: &str, value: &str) -> Outcome<()> {
         "election-ms" => {
             let (low, high) = value
                 .split_once('-')
-                .ok_or_else(|| Fault::new(format!("`{value}` is not LOW-HIGH")))?;
+                .ok_or_else(|| TestError::new(format!("`{value}` is not LOW-HIGH")))?;
             limits.election_ms = (parse(low)?, parse(high)?);
         }
         "idle-poll" => limits.idle_poll = parse(value)?,
@@ -113,15 +113,15 @@ fn set(limits: &mut Limits, key: &str, value: &str) -> Outcome<()> {
         "keep-entries" => limits.keep_entries = parse(value)?,
         "keep-bytes" => limits.keep_bytes = parse(value)?,
         "hold-bytes" => limits.hold_bytes = parse(value)?,
-        other => return Err(Fault::new(format!("no limit is called `{other}`"))),
+        other => return Err(TestError::new(format!("no limit is called `{other}`"))),
     }
     Ok(())
 }
 
-fn parse<T: FromStr>(value: &str) -> Outcome<T> {
+fn parse<T: FromStr>(value: &str) -> TestResult<T> {
     value
         .parse()
-        .map_err(|_not_a_number| Fault::new(format!("`{value}` is not a number")))
+        .map_err(|_not_a_number| TestError::new(format!("`{value}` is not a number")))
 }
 
 #[cfg(test)]
@@ -142,7 +142,7 @@ mod tests {
         for (word, why) in [
             ("request-ms", "lacks `=`"),
             ("request-ms=soon", "`soon` is not a number"),
-            ("patience=1", "no limit is called `patience`"),
+            ("unknown=1", "no limit is called `unknown`"),
         ] {
             let fault = limits(&[word.to_owned()]).unwrap_err().to_string();
             assert!(fault.contains(why), "{word}: {fault}");

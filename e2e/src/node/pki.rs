@@ -1,4 +1,4 @@
-//! Certificates of a cluster of store nodes: one authority and one certificate, shared by all.
+//! Certificates for a cluster of store nodes: one CA, and one certificate that all nodes share.
 
 use std::fs;
 use std::path::Path;
@@ -9,45 +9,45 @@ use rustls::server::WebPkiClientVerifier;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use store::{PEER_SERVER_NAME, PeerTls};
 
-use crate::{Fault, Outcome};
+use crate::{TestError, TestResult};
 
-const AUTHORITY: &str = "ca.der";
+const CA: &str = "ca.der";
 const CERTIFICATE: &str = "peer.der";
 const KEY: &str = "peer.key";
 
-/// Makes authority and certificate in the folder.
+/// Creates the CA and the certificate in the directory.
 ///
 /// # Errors
-/// When they cannot be made or written.
-pub fn create(folder: &Path) -> Outcome<()> {
-    let mut authority = CertificateParams::new(Vec::new())?;
-    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let authority_key = KeyPair::generate()?;
-    let root = authority.self_signed(&authority_key)?;
-    let issuer = Issuer::new(authority, authority_key);
+/// Fails if they cannot be generated or written.
+pub fn create(dir: &Path) -> TestResult<()> {
+    let mut ca = CertificateParams::new(Vec::new())?;
+    ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let ca_key = KeyPair::generate()?;
+    let root = ca.self_signed(&ca_key)?;
+    let issuer = Issuer::new(ca, ca_key);
     let key = KeyPair::generate()?;
     let peer = CertificateParams::new(vec![PEER_SERVER_NAME.to_owned()])?;
     let peer = peer.signed_by(&key, &issuer)?;
-    fs::create_dir_all(folder)?;
-    fs::write(folder.join(AUTHORITY), root.der())?;
-    fs::write(folder.join(CERTIFICATE), peer.der())?;
-    fs::write(folder.join(KEY), key.serialize_der())?;
+    fs::create_dir_all(dir)?;
+    fs::write(dir.join(CA), root.der())?;
+    fs::write(dir.join(CERTIFICATE), peer.der())?;
+    fs::write(dir.join(KEY), key.serialize_der())?;
     Ok(())
 }
 
-/// Both sides of mutual TLS with what `create` left in the folder.
+/// Loads the mutual TLS server and client configuration from the files that `create` wrote.
 ///
 /// # Errors
-/// When it cannot be read.
-pub fn load(folder: &Path) -> Outcome<PeerTls> {
+/// Fails if they cannot be read.
+pub fn load(dir: &Path) -> TestResult<PeerTls> {
     let read = |name: &str| {
-        let path = folder.join(name);
-        fs::read(&path).map_err(|e| Fault::new(format!("{}: {e}", path.display())))
+        let path = dir.join(name);
+        fs::read(&path).map_err(|e| TestError::new(format!("{}: {e}", path.display())))
     };
     let chain = vec![CertificateDer::from(read(CERTIFICATE)?)];
-    let key = PrivateKeyDer::try_from(read(KEY)?).map_err(Fault::new)?;
+    let key = PrivateKeyDer::try_from(read(KEY)?).map_err(TestError::new)?;
     let mut roots = rustls::RootCertStore::empty();
-    roots.add(CertificateDer::from(read(AUTHORITY)?))?;
+    roots.add(CertificateDer::from(read(CA)?))?;
     let roots = Arc::new(roots);
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let verifier =

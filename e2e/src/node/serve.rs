@@ -1,79 +1,82 @@
-//! The server side of a node's client protocol: every question is answered as soon as it can be,
-//! by a task of its own, and all answers of a connection share one writer.
+//! Server side of the store node protocol. Each request runs in its own task, and all responses on
+//! a connection share one writer.
 
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use store::{Faults, Revision, Store, TxnError, View};
+use store::{Faults, ReplicatedStore, Revision, StoreView, TxnError};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
-use crate::node::frame::{self, Reader};
-use crate::node::wire::{Change, Mode, Numbered, Read, Report, Request, Response};
+use crate::node::frame::{self, NodeFrameReader};
+use crate::node::wire::{
+    NodeChange, NodeFrame, NodeReadMode, NodeReadResult, NodeRequest, NodeResponse,
+    NodeStatusReport,
+};
 
-/// Answers that may wait for the writer; more than a client keeps in flight.
-const ANSWERS_MAX: usize = 4_096;
-/// Longest a read waits for a revision this replica has not reached.
+/// Capacity of the writer's queue, more than a client keeps in flight.
+const RESPONSES_MAX: usize = 4_096;
+/// How long a read waits for a revision that this replica has not reached.
 const REACH_MAX: Duration = Duration::from_secs(2);
 
-type Answers = mpsc::Sender<Numbered<Response>>;
+type NodeResponseSender = mpsc::Sender<NodeFrame<NodeResponse>>;
 
-/// What the questions are about.
+/// The store and failpoints that requests act on.
 #[derive(Debug)]
-pub(super) struct Door {
-    pub(super) store: Store,
+pub(super) struct NodeRequestHandler {
+    pub(super) store: ReplicatedStore,
     pub(super) faults: Faults,
 }
 
-/// Serves connections for good.
-pub(super) async fn run(listener: TcpListener, door: Door) {
-    let door = Arc::new(door);
+/// Serves connections forever.
+pub(super) async fn run(listener: TcpListener, handler: NodeRequestHandler) {
+    let handler = Arc::new(handler);
     loop {
-        // A connection that broke while it waited is the client's to try again.
+        // If a connection broke before it was accepted, the client retries.
         if let Ok((stream, _)) = listener.accept().await {
-            tokio::spawn(connection(stream, Arc::clone(&door)));
+            tokio::spawn(connection(stream, Arc::clone(&handler)));
         }
     }
 }
 
-async fn connection(stream: TcpStream, door: Arc<Door>) {
+async fn connection(stream: TcpStream, handler: Arc<NodeRequestHandler>) {
     if stream.set_nodelay(true).is_err() {
         return;
     }
     let (read, write) = stream.into_split();
-    let (answers, queue) = mpsc::channel(ANSWERS_MAX);
+    let (responses, queue) = mpsc::channel(RESPONSES_MAX);
     let writer = tokio::spawn(frame::write_all(write, queue));
-    let mut reader = Reader::new(read);
-    while let Ok(Numbered { id, body }) = reader.next::<Numbered<Request>>().await {
-        let door = Arc::clone(&door);
-        let answers = answers.clone();
-        tokio::spawn(async move { door.reply(id, body, answers).await });
+    let mut reader = NodeFrameReader::new(read);
+    while let Ok(NodeFrame { id, body }) = reader.next::<NodeFrame<NodeRequest>>().await {
+        let handler = Arc::clone(&handler);
+        let responses = responses.clone();
+        tokio::spawn(async move { handler.reply(id, body, responses).await });
     }
-    // Whoever closed his side reads no more answers.
+    // A client that has closed its side reads no more responses.
     writer.abort();
 }
 
-impl Door {
-    async fn reply(&self, id: u64, request: Request, answers: Answers) {
-        if let Request::Watch { after } = request {
-            return self.watch(id, after, answers).await;
+impl NodeRequestHandler {
+    async fn reply(&self, id: u64, request: NodeRequest, responses: NodeResponseSender) {
+        if let NodeRequest::Watch { after } = request {
+            return self.watch(id, after, responses).await;
         }
-        let body = match self.answer(request).await {
+        let body = match self.handle(request).await {
             Ok(response) => response,
-            Err(error) => Response::Failed(error),
+            Err(error) => NodeResponse::Failed(error),
         };
-        // A client that is gone needs no answer.
-        answers.send(Numbered { id, body }).await.ok();
+        // The client may have disconnected.
+        responses.send(NodeFrame { id, body }).await.ok();
     }
 
-    async fn answer(&self, request: Request) -> Result<Response, TxnError> {
+    async fn handle(&self, request: NodeRequest) -> Result<NodeResponse, TxnError> {
         let store = &self.store;
         Ok(match request {
-            Request::Txn(txn) => Response::Outcome(store.txn(txn).await?),
-            Request::Get { keys, mode } => self.read(mode, |view| get(view, &keys)).await?,
-            Request::List {
+            NodeRequest::Txn(txn) => NodeResponse::Outcome(store.txn(txn).await?),
+            NodeRequest::Get { keys, mode } => self.read(mode, |view| get(view, &keys)).await?,
+            NodeRequest::List {
                 prefix,
                 mode,
                 limit,
@@ -82,41 +85,45 @@ impl Door {
                 self.read(mode, |view| list(view, &prefix, after.as_ref(), limit))
                     .await?
             }
-            Request::Watch { after } => Response::Refused(format!("watch {after}: asked twice")),
-            Request::Members => {
-                let members = store.members().await?;
-                Response::Members(members.into_iter().map(Into::into).collect())
+            NodeRequest::Watch { after } => {
+                NodeResponse::Refused(format!("watch {after}: not a unary request"))
             }
-            Request::Status => Response::Status(Report {
+            NodeRequest::Members => {
+                let members = store.members().await?;
+                NodeResponse::Members(members.into_iter().map(Into::into).collect())
+            }
+            NodeRequest::Status => NodeResponse::Status(NodeStatusReport {
                 status: store.status(),
                 cluster_id: store.cluster_id(),
                 oldest: store.oldest_revision(),
                 pid: std::process::id(),
             }),
-            Request::AddMember(member) => Response::Added(store.add_member(member).await?),
-            Request::Promote(id) => done(store.promote(id).await)?,
-            Request::Remove(id) => done(store.remove(id).await)?,
-            Request::Transfer(id) => done(store.transfer(id).await)?,
-            Request::Arm(text) => heard(self.faults.arm_all(&text)),
-            Request::Disarm(name) => heard(name.parse().map(|point| self.faults.disarm(point))),
+            NodeRequest::AddMember(member) => NodeResponse::Added(store.add_member(member).await?),
+            NodeRequest::Promote(id) => done(store.promote(id).await)?,
+            NodeRequest::Remove(id) => done(store.remove(id).await)?,
+            NodeRequest::Transfer(id) => done(store.transfer(id).await)?,
+            NodeRequest::Arm(text) => done_or_refused(self.faults.arm_all(&text)),
+            NodeRequest::Disarm(name) => {
+                done_or_refused(name.parse().map(|point| self.faults.disarm(point)))
+            }
         })
     }
 
     async fn read(
         &self,
-        mode: Mode,
-        items: impl FnOnce(&View) -> Vec<store::Item>,
-    ) -> Result<Response, TxnError> {
+        mode: NodeReadMode,
+        items: impl FnOnce(&StoreView) -> Vec<store::KvItem>,
+    ) -> Result<NodeResponse, TxnError> {
         let view = match mode {
-            Mode::Stale => Ok(self.store.view()),
-            Mode::Linearizable => {
+            NodeReadMode::Stale => Ok(self.store.view()),
+            NodeReadMode::Linearizable => {
                 self.store.barrier().await?;
                 Ok(self.store.view())
             }
-            Mode::AtRevision(revision) => self.view_at(revision).await,
+            NodeReadMode::AtRevision(revision) => self.view_at(revision).await,
         };
         Ok(match view {
-            Ok(view) => Response::Read(Read {
+            Ok(view) => NodeResponse::Read(NodeReadResult {
                 revision: view.revision(),
                 items: items(&view),
             }),
@@ -124,47 +131,52 @@ impl Door {
         })
     }
 
-    async fn view_at(&self, revision: Revision) -> Result<View, Response> {
+    async fn view_at(&self, revision: Revision) -> Result<StoreView, NodeResponse> {
         let reached = self.store.wait_revision(revision, REACH_MAX).await;
-        reached.map_err(|new| Response::TooNew {
+        reached.map_err(|new| NodeResponse::TooNew {
             current: new.current,
         })?;
         self.store.view_at(revision).map_err(compacted)
     }
 
-    async fn watch(&self, id: u64, after: Revision, answers: Answers) {
+    async fn watch(&self, id: u64, after: Revision, responses: NodeResponseSender) {
         let mut cursor = match self.store.changes(after) {
             Ok(cursor) => cursor,
             Err(error) => {
                 let body = compacted(error);
-                answers.send(Numbered { id, body }).await.ok();
+                responses.send(NodeFrame { id, body }).await.ok();
                 return;
             }
         };
         loop {
             let next = tokio::select! {
                 next = cursor.next() => next,
-                () = answers.closed() => return,
+                () = responses.closed() => return,
             };
             let (body, is_last) = match next {
                 Ok(changes) => {
-                    let changes = changes.iter().map(|change| Change::from(&**change));
-                    (Response::Changes(changes.collect()), false)
+                    let changes = changes.iter().map(|change| NodeChange::from(&**change));
+                    (NodeResponse::Changes(changes.collect()), false)
                 }
                 Err(error) => (compacted(error), true),
             };
-            if answers.send(Numbered { id, body }).await.is_err() || is_last {
+            if responses.send(NodeFrame { id, body }).await.is_err() || is_last {
                 return;
             }
         }
     }
 }
 
-fn get(view: &View, keys: &[Bytes]) -> Vec<store::Item> {
+fn get(view: &StoreView, keys: &[Bytes]) -> Vec<store::KvItem> {
     keys.iter().filter_map(|key| view.get(key)).collect()
 }
 
-fn list(view: &View, prefix: &[u8], after: Option<&Bytes>, limit: usize) -> Vec<store::Item> {
+fn list(
+    view: &StoreView,
+    prefix: &[u8],
+    after: Option<&Bytes>,
+    limit: usize,
+) -> Vec<store::KvItem> {
     match after {
         None => view.prefix(prefix).take(limit).collect(),
         Some(after) => view
@@ -175,16 +187,16 @@ fn list(view: &View, prefix: &[u8], after: Option<&Bytes>, limit: usize) -> Vec<
     }
 }
 
-fn compacted(error: store::Compacted) -> Response {
-    Response::Compacted {
+fn compacted(error: store::Compacted) -> NodeResponse {
+    NodeResponse::Compacted {
         oldest: error.oldest,
     }
 }
 
-fn done(result: Result<(), TxnError>) -> Result<Response, TxnError> {
-    result.map(|()| Response::Done)
+fn done(result: Result<(), TxnError>) -> Result<NodeResponse, TxnError> {
+    result.map(|()| NodeResponse::Done)
 }
 
-fn heard(result: Result<(), String>) -> Response {
-    result.map_or_else(Response::Refused, |()| Response::Done)
+fn done_or_refused(result: Result<(), String>) -> NodeResponse {
+    result.map_or_else(NodeResponse::Refused, |()| NodeResponse::Done)
 }

@@ -1,133 +1,134 @@
-//! What a client and a store node say to each other: numbered questions, and answers that carry
-//! their question's number, in whatever order they are ready.
+//! The protocol between a client and a store node: requests with IDs, and responses that carry the
+//! request's ID and may arrive in any order.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use store::{Item, NewMember, NodeId, Revision, Status, Txn, TxnError, TxnOutcome};
+use store::{KvItem, NewMember, NodeId, ReplicaStatus, Revision, Txn, TxnError, TxnOutcome};
 
-/// A question or an answer with the number that pairs them.
+/// A request or response with its request ID.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Numbered<T> {
+pub struct NodeFrame<T> {
     /// Chosen by the client, unique on its connection.
     pub id: u64,
-    /// What is said.
+    /// The request or response.
     pub body: T,
 }
 
-/// How fresh a read must be.
+/// The consistency level of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Mode {
-    /// Shows everything acknowledged anywhere before it was asked.
+pub enum NodeReadMode {
+    /// Sees every write acknowledged by any replica before the read started.
     Linearizable,
-    /// Whatever this replica has now.
+    /// Reads this replica's local state.
     Stale,
     /// Exactly the state of this revision.
     AtRevision(Revision),
 }
 
-/// A question.
+/// A request to a store node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Request {
-    /// Apply a transaction; answered by `Outcome`.
+pub enum NodeRequest {
+    /// Applies a transaction. The response is `Outcome`.
     Txn(Txn),
-    /// The items under these keys, those that exist; answered by `Read`.
+    /// Gets the existing items with these keys. The response is `Read`.
     Get {
         /// The keys.
         keys: Vec<Bytes>,
-        /// How fresh.
-        mode: Mode,
+        /// The consistency level.
+        mode: NodeReadMode,
     },
-    /// A page of items in key order; answered by `Read`.
+    /// Lists a page of items in key order. The response is `Read`.
     List {
-        /// What their keys begin with.
+        /// The key prefix.
         prefix: Bytes,
-        /// How fresh.
-        mode: Mode,
-        /// Items at most.
+        /// The consistency level.
+        mode: NodeReadMode,
+        /// Maximum number of items.
         limit: usize,
-        /// Only keys behind this one.
+        /// Start after this key.
         after: Option<Bytes>,
     },
-    /// All changes after the revision, answered by `Changes` without end, or by `Compacted` once.
+    /// Watches all changes after the revision. The responses are a stream of `Changes`, or one
+    /// `Compacted`.
     Watch {
         /// The revision.
         after: Revision,
     },
-    /// Answered by `Members`.
+    /// Lists the members. The response is `Members`.
     Members,
-    /// Answered by `Status`.
+    /// Gets the replica's status. The response is `Status`.
     Status,
-    /// Answered by `Added`.
+    /// Adds a member. The response is `Added`.
     AddMember(NewMember),
-    /// Answered by `Done`.
+    /// Promotes a learner. The response is `Done`.
     Promote(NodeId),
-    /// Answered by `Done`.
+    /// Removes a member. The response is `Done`.
     Remove(NodeId),
-    /// Answered by `Done`.
+    /// Transfers leadership. The response is `Done`.
     Transfer(NodeId),
-    /// Arm failpoints, by the text `store::Faults::arm_all` reads; answered by `Done`.
+    /// Arms failpoints, in the syntax of `store::Faults::arm_all`. The response is `Done`.
     Arm(String),
-    /// Disarm the failpoint of this name; answered by `Done`.
+    /// Disarms the named failpoint. The response is `Done`.
     Disarm(String),
 }
 
-/// An answer.
+/// A response from a store node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Response {
-    /// What became of a transaction.
+pub enum NodeResponse {
+    /// The outcome of a transaction.
     Outcome(TxnOutcome),
-    /// What a read saw.
-    Read(Read),
+    /// The result of a read.
+    Read(NodeReadResult),
     /// The next changes of a watch, in order and without a gap.
-    Changes(Vec<Change>),
-    /// The revision asked for lies before the history that is kept.
+    Changes(Vec<NodeChange>),
+    /// The requested revision has been compacted.
     Compacted {
-        /// The oldest revision that can be asked for.
+        /// The oldest available revision.
         oldest: Revision,
     },
-    /// The revision asked for was not reached in time.
+    /// The replica did not reach the requested revision in time.
     TooNew {
-        /// Where the replica is.
+        /// The replica's current revision.
         current: Revision,
     },
     /// The members.
-    Members(Vec<Member>),
-    /// What the replica says of itself.
-    Status(Report),
+    Members(Vec<NodeMember>),
+    /// The replica's status.
+    Status(NodeStatusReport),
     /// The id of the new member.
     Added(NodeId),
-    /// It was done.
+    /// The request succeeded.
     Done,
-    /// The store's own error.
+    /// An error from the store.
     Failed(TxnError),
-    /// The question makes no sense, and why.
+    /// The request is invalid, for this reason.
     Refused(String),
 }
 
 /// Items as of one revision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Read {
+pub struct NodeReadResult {
     /// The revision of the view they were read from.
     pub revision: Revision,
-    /// In key order for a list, in the order of the question for a get.
-    pub items: Vec<Item>,
+    /// In key order for a list, and in request order for a get.
+    pub items: Vec<KvItem>,
 }
 
-/// One object changed, once.
+/// One change to one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Change {
+pub struct NodeChange {
     /// The revision this change took.
     pub revision: Revision,
     /// The key that changed.
     pub key: Bytes,
     /// The item after the change; none after a deletion.
-    pub new: Option<Item>,
+    pub new: Option<KvItem>,
     /// The item before the change; none before a creation.
-    pub old: Option<Item>,
+    pub old: Option<KvItem>,
 }
 
-impl From<&store::Change> for Change {
-    fn from(change: &store::Change) -> Self {
+impl From<&store::KeyChange> for NodeChange {
+    fn from(change: &store::KeyChange) -> Self {
         Self {
             revision: change.revision,
             key: change.key.clone(),
@@ -139,19 +140,19 @@ impl From<&store::Change> for Change {
 
 /// One member as the replica sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Member {
+pub struct NodeMember {
     /// Its id.
     pub id: NodeId,
     /// Its name.
     pub name: String,
     /// Its role, or `Unreachable`.
-    pub role: store::Role,
-    /// What it applied, if it answered.
+    pub role: store::RaftRole,
+    /// Its applied index, if it responded.
     pub applied_index: Option<u64>,
 }
 
-impl From<store::Member> for Member {
-    fn from(member: store::Member) -> Self {
+impl From<store::RaftMember> for NodeMember {
+    fn from(member: store::RaftMember) -> Self {
         Self {
             id: member.id,
             name: member.name,
@@ -161,15 +162,15 @@ impl From<store::Member> for Member {
     }
 }
 
-/// A replica's account of itself.
+/// A replica's status.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
-    /// As the store gives it; the digest is within.
-    pub status: Status,
+pub struct NodeStatusReport {
+    /// The store's status, including the state digest.
+    pub status: ReplicaStatus,
     /// The cluster it belongs to.
     pub cluster_id: u128,
     /// The oldest revision it can read.
     pub oldest: Revision,
-    /// Its process.
+    /// The node's PID.
     pub pid: u32,
 }

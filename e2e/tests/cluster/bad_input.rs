@@ -1,4 +1,4 @@
-//! Bad input: each answered with a clear error, changing nothing and harming nobody.
+//! Bad input gets a clear error, changes nothing and does not affect other clients.
 
 mod garbage;
 mod identity;
@@ -7,7 +7,7 @@ mod wire;
 
 use std::time::Duration;
 
-use e2e::{Cluster, Outcome, Plan, connect, fault, machine, members, objects, wait};
+use e2e::{ClusterConfig, TestCluster, TestResult, connect, error, host, members, objects, wait};
 use kube::Client;
 
 /// Every collection that could have changed.
@@ -23,14 +23,14 @@ const COLLECTIONS: [&str; 9] = [
     "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
 ];
 
-/// The collections as bytes, and the revision.
+/// The serialised collections and the revision.
 #[derive(Debug, PartialEq)]
 struct Contents {
     revision: Option<u64>,
     lists: Vec<String>,
 }
 
-async fn contents(client: &Client) -> Outcome<Contents> {
+async fn contents(client: &Client) -> TestResult<Contents> {
     let members = members::list(client).await?;
     let mut lists = Vec::new();
     for path in COLLECTIONS {
@@ -42,8 +42,8 @@ async fn contents(client: &Client) -> Outcome<Contents> {
     })
 }
 
-/// Waits until controllers have written all they have to say about what is there.
-async fn at_rest(client: &Client) -> Outcome<Contents> {
+/// Waits until the controllers have stopped writing.
+async fn at_rest(client: &Client) -> TestResult<Contents> {
     let mut before = contents(client).await?;
     let mut same = 0;
     wait::until(
@@ -53,8 +53,8 @@ async fn at_rest(client: &Client) -> Outcome<Contents> {
             let now = contents(client).await?;
             same = if now == before { same + 1 } else { 0 };
             before = now;
-            // A hundred looks in a row last longer than the slowest periodic status write (one second).
-            fault::ensure(same > 100, || format!("the same for {same} looks"))
+            // A hundred consecutive polls outlast the slowest periodic status write (one second).
+            error::ensure(same > 100, || format!("the same for {same} looks"))
         },
     )
     .await?;
@@ -63,8 +63,8 @@ async fn at_rest(client: &Client) -> Outcome<Contents> {
 
 #[test]
 fn bad_input_is_refused_and_changes_nothing() {
-    machine::alone(async || {
-        let cluster = Cluster::start(Plan::new(1, 0)).await?;
+    host::run_exclusive(async || {
+        let cluster = TestCluster::start(ClusterConfig::new(1, 0)).await?;
         let client = cluster.client("s1").await?;
         objects::create_tenant(&client, "honest", 1.0).await?;
         let task = objects::task("waits", "honest", "true", "1");
@@ -77,7 +77,7 @@ fn bad_input_is_refused_and_changes_nothing() {
         garbage::survived(&cluster).await?;
 
         assert_eq!(before, contents(&client).await?);
-        // Nobody was harmed: an honest write still goes through.
+        // A valid write still succeeds.
         objects::create(&client, &objects::task("after", "honest", "true", "1")).await?;
         cluster.finish();
         Ok(())

@@ -1,12 +1,12 @@
-//! The benchmark runs; its figures are judged by people, not by a test on a shared machine.
+//! Checks that the benchmarks run. Their targets are not enforced on a shared host.
 
-use e2e::bench::allocator::{self, Round};
-use e2e::bench::api::{self, Part};
-use e2e::{bench, machine};
+use e2e::bench::allocator::{self, BindingRound};
+use e2e::bench::api::{self, ApiBenchPart};
+use e2e::{bench, host};
 
 #[test]
 fn the_benchmark_measures_a_small_cluster() {
-    machine::alone(async || {
+    host::run_exclusive(async || {
         let options = bench::Options {
             replicas: 3,
             agents: 1,
@@ -14,21 +14,26 @@ fn the_benchmark_measures_a_small_cluster() {
             singles: 10,
             kills: 1,
         };
-        let figures = bench::run(&options).await?;
-        for figure in &figures {
-            println!("{figure}");
-            assert!(figure.value > 0.0, "{figure}");
+        let measurements = bench::run(&options).await?;
+        for measurement in &measurements {
+            println!("{measurement}");
+            assert!(measurement.value > 0.0, "{measurement}");
         }
-        assert_eq!(figures.len(), 12);
+        assert_eq!(measurements.len(), 12);
         Ok(())
     });
 }
 
 #[test]
 fn the_benchmark_of_the_api_measures_every_part() {
-    machine::alone(async || {
+    host::run_exclusive(async || {
         let options = api::Options {
-            parts: vec![Part::Limits, Part::Objects, Part::Fan, Part::Agents],
+            parts: vec![
+                ApiBenchPart::Limits,
+                ApiBenchPart::Objects,
+                ApiBenchPart::Fan,
+                ApiBenchPart::Agents,
+            ],
             objects: 110,
             requests: 100,
             lists: 1,
@@ -40,9 +45,9 @@ fn the_benchmark_of_the_api_measures_every_part() {
             limit_rounds: 10,
             ..api::Options::default()
         };
-        let mut figures = api::limits(&options).await?;
-        figures.extend(api::measure(&options, 3, &mut |line| println!("{line}")).await?);
-        let rows = api::rows(&[api::Figures::new(), figures], &Default::default());
+        let mut measurements = api::limits(&options).await?;
+        measurements.extend(api::measure(&options, 3, &mut |line| println!("{line}")).await?);
+        let rows = api::rows(&[api::ApiResults::new(), measurements], &Default::default());
         for row in &rows {
             println!("{row}");
             assert!(row.ours[1].is_some(), "{row}");
@@ -54,26 +59,30 @@ fn the_benchmark_of_the_api_measures_every_part() {
 
 #[test]
 fn the_benchmark_of_the_allocator_measures_both_parts() {
-    machine::alone(async || {
+    host::run_exclusive(async || {
         let options = allocator::Options {
             agents: 60,
             frameworks: vec![4, 20],
             pools: 12,
             changes: 5,
             waiting: 100,
-            rounds: vec![Round::new(4, 30)],
+            rounds: vec![BindingRound::new(4, 30)],
             singles: 3,
             replicas: 3,
             ..allocator::Options::default()
         };
-        let figures = allocator::run(&options, &mut |line| println!("{line}")).await?;
-        for figure in &figures {
-            println!("{figure}");
-            assert!(figure.value.is_finite(), "{figure}");
+        let measurements = allocator::run(&options, &mut |line| println!("{line}")).await?;
+        for measurement in &measurements {
+            println!("{measurement}");
+            assert!(measurement.value.is_finite(), "{measurement}");
         }
         let value = |name: &str| {
-            let figure = figures.iter().find(|figure| figure.name == name);
-            figure.unwrap_or_else(|| panic!("no figure {name}")).value
+            let measurement = measurements
+                .iter()
+                .find(|measurement| measurement.name == name);
+            measurement
+                .unwrap_or_else(|| panic!("no measurement {name}"))
+                .value
         };
         assert!(value("4 frameworks: cold cycle, 60 agents") > 0.0);
         assert!(value("4x30: bound") > 0.0);

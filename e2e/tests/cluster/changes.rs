@@ -1,9 +1,9 @@
-//! A task does what its object says, also after a change: one that has ended runs again, one that runs is
-//! replaced, and what no agent could run is refused.
+//! A task follows its spec after an update: a finished task runs again, a running one is replaced,
+//! and a spec that no agent could run is rejected.
 
 use std::time::Duration;
 
-use e2e::{Cluster, Plan, fault, machine, objects, wait};
+use e2e::{ClusterConfig, TestCluster, error, host, objects, wait};
 use kube::api::{Patch, PatchParams};
 use manifests::lifecycle::TaskState::{Finished, Running};
 use serde_json::json;
@@ -12,17 +12,18 @@ const LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
 fn a_changed_task_does_what_its_object_says() {
-    machine::alone(async || {
-        let cluster = Cluster::start(Plan::new(1, 1).resources("cpus=2;mem=1Gi")).await?;
+    host::run_exclusive(async || {
+        let cluster =
+            TestCluster::start(ClusterConfig::new(1, 1).resources("cpus=2;mem=1Gi")).await?;
         let client = cluster.client("s1").await?;
         objects::create_tenant(&client, "shop", 1.0).await?;
         let file = cluster.root().join("said.txt");
         let say = format!("echo $STOA_TASK $WORD >> {}", file.display());
-        let said = async |line: &str| {
+        let output = async |line: &str| {
             let what = format!("a run that says {line:?}");
             let seen = wait::until(&what, LIMIT, async || {
                 let lines = std::fs::read_to_string(&file).unwrap_or_default();
-                fault::ensure(lines.lines().any(|other| other == line), || lines.clone())
+                error::ensure(lines.lines().any(|other| other == line), || lines.clone())
             });
             seen.await
         };
@@ -51,7 +52,7 @@ fn a_changed_task_does_what_its_object_says() {
 
         for name in ["report", "web"] {
             change(name, json!({ "env": { "WORD": "two" } })).await?;
-            said(&format!("{name} two")).await?;
+            output(&format!("{name} two")).await?;
         }
         let report = objects::reaches(&client, "report", Finished, LIMIT).await?;
         assert_eq!(report.status.unwrap_or_default().attempt, 1);

@@ -1,9 +1,9 @@
-//! Deleting always ends, or says what it waits for.
+//! A deletion always completes, or reports what it is waiting for.
 
 use std::path::Path;
 use std::time::Duration;
 
-use e2e::{Cluster, Outcome, Plan, fault, machine, objects, wait};
+use e2e::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams};
 use manifests::lifecycle::TaskState::{Running, Unreachable};
@@ -12,13 +12,13 @@ use serde_json::json;
 const LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
-fn a_task_deleted_on_a_lost_machine_is_gone_and_ends_when_that_returns() {
-    machine::alone(async || {
-        let plan = Plan::new(1, 1)
+fn a_task_deleted_on_a_lost_agent_is_gone_and_stops_when_the_agent_returns() {
+    host::run_exclusive(async || {
+        let plan = ClusterConfig::new(1, 1)
             .resources("cpus=4;mem=4Gi")
             .server_flags(&["--agent-timeout", "3s"])
             .agent_flags(&["--heartbeat", "500ms"]);
-        let mut cluster = Cluster::start(plan).await?;
+        let mut cluster = TestCluster::start(plan).await?;
         let client = cluster.client("s1").await?;
         objects::create_tenant(&client, "tenants", 1.0).await?;
         let note = cluster.root().join("pid");
@@ -38,14 +38,14 @@ fn a_task_deleted_on_a_lost_machine_is_gone_and_ends_when_that_returns() {
         tasks.delete("deleted", &DeleteParams::default()).await?;
         wait::until("the task to be gone", LIMIT, async || {
             let left = tasks.get_opt("deleted").await?;
-            fault::ensure(left.is_none(), || format!("{left:?}"))
+            error::ensure(left.is_none(), || format!("{left:?}"))
         })
         .await?;
         assert!(process.exists(), "nobody was there to stop it");
 
         cluster.restart("a1")?;
         wait::until("its process to be stopped", LIMIT, async || {
-            fault::ensure(!process.exists(), || format!("{} runs", process.display()))
+            error::ensure(!process.exists(), || format!("{} runs", process.display()))
         })
         .await?;
         cluster.finish();
@@ -55,8 +55,8 @@ fn a_task_deleted_on_a_lost_machine_is_gone_and_ends_when_that_returns() {
 
 #[test]
 fn a_namespace_that_cannot_end_names_what_holds_it() {
-    machine::alone(async || {
-        let cluster = Cluster::start(Plan::new(1, 0)).await?;
+    host::run_exclusive(async || {
+        let cluster = TestCluster::start(ClusterConfig::new(1, 0)).await?;
         let client = cluster.client("s1").await?;
         let namespaces: Api<Namespace> = Api::all(client.clone());
         let maps: Api<ConfigMap> = Api::namespaced(client.clone(), "doomed");
@@ -71,9 +71,9 @@ fn a_namespace_that_cannot_end_names_what_holds_it() {
             .delete("doomed", &DeleteParams::default())
             .await?;
         wait::until("the conditions to name it", LIMIT, async || {
-            let told = finalizers_remaining(&namespaces).await?;
-            let named = told.contains("example.com/hold") && told.contains("configmaps held");
-            fault::ensure(named, || format!("they say: {told}"))
+            let message = finalizers_remaining(&namespaces).await?;
+            let named = message.contains("example.com/hold") && message.contains("configmaps held");
+            error::ensure(named, || format!("the condition says: {message}"))
         })
         .await?;
         assert!(maps.get_opt("free").await?.is_none(), "it was not held");
@@ -82,7 +82,7 @@ fn a_namespace_that_cannot_end_names_what_holds_it() {
         maps.patch("held", &PatchParams::default(), &free).await?;
         wait::until("the namespace to be gone", LIMIT, async || {
             let left = namespaces.get_opt("doomed").await?;
-            fault::ensure(left.is_none(), || format!("{left:?}"))
+            error::ensure(left.is_none(), || format!("{left:?}"))
         })
         .await?;
         cluster.finish();
@@ -90,8 +90,8 @@ fn a_namespace_that_cannot_end_names_what_holds_it() {
     });
 }
 
-/// The message of the condition that speaks of finalizers.
-async fn finalizers_remaining(namespaces: &Api<Namespace>) -> Outcome<String> {
+/// Returns the message of the condition about remaining finalizers.
+async fn finalizers_remaining(namespaces: &Api<Namespace>) -> TestResult<String> {
     let status = namespaces.get("doomed").await?.status.unwrap_or_default();
     let mut conditions = status.conditions.into_iter().flatten();
     let found = conditions.find(|condition| condition.type_ == "NamespaceFinalizersRemaining");

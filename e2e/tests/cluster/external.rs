@@ -1,8 +1,8 @@
-//! Frameworks that schedule themselves, over the wire. One in Python is among the clients of `tests/compat`.
+//! Frameworks with an external scheduler, tested through the API. `tests/compat` has one in Python.
 
 use std::time::Duration;
 
-use e2e::{Cluster, Fault, Outcome, Plan, connect, fault, machine, objects, wait};
+use e2e::{ClusterConfig, TestCluster, TestError, TestResult, connect, error, host, objects, wait};
 use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt};
 use manifests::kinds::{Demand, Offer, OfferPhase};
@@ -13,8 +13,9 @@ const LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
 fn an_offer_accepted_twice_is_won_once() {
-    machine::alone(async || {
-        let cluster = Cluster::start(Plan::new(3, 1).resources("cpus=2;mem=4Gi")).await?;
+    host::run_exclusive(async || {
+        let cluster =
+            TestCluster::start(ClusterConfig::new(3, 1).resources("cpus=2;mem=4Gi")).await?;
         let clients = cluster.clients().await?;
         objects::create_pool(&clients[0], "racers", 1.0).await?;
         objects::create(
@@ -24,22 +25,23 @@ fn an_offer_accepted_twice_is_won_once() {
         .await?;
         let offer = open_offer(&clients[0]).await?;
 
-        // Through different replicas at once, each with a task of its own that takes everything.
+        // Accept concurrently through different replicas, each with a task that uses the whole
+        // offer.
         let (left, right) = tokio::join!(
             accept(&clients[1], &offer, "left", "2"),
             accept(&clients[2], &offer, "right", "2"),
         );
         let mut codes = [left?.0, right?.0];
         codes.sort_unstable();
-        // The loser meets an accepted offer, or one that is settled and gone already.
+        // The loser finds the offer already accepted, or already deleted.
         assert!(matches!(codes, [200, 404 | 409]), "{codes:?}");
         let tasks = objects::list_tasks(&clients[0]).await?;
         assert_eq!(tasks.len(), 1, "{tasks:?}");
         objects::reaches(&clients[0], &tasks[0].name_any(), Running, LIMIT).await?;
 
-        // More than is offered, and an offer that never was, are refused with nothing changed.
-        let (code, answer) = accept(&clients[1], "offer-that-never-was", "ghost", "1").await?;
-        assert_eq!(code, 404, "{answer}");
+        // Accepting more than was offered, or an unknown offer, is rejected and changes nothing.
+        let (code, response) = accept(&clients[1], "offer-that-never-was", "ghost", "1").await?;
+        assert_eq!(code, 404, "{response}");
         cluster.finish();
         Ok(())
     });
@@ -47,24 +49,25 @@ fn an_offer_accepted_twice_is_won_once() {
 
 #[test]
 fn more_than_is_offered_is_refused() {
-    machine::alone(async || {
-        let cluster = Cluster::start(Plan::new(1, 1).resources("cpus=2;mem=4Gi")).await?;
+    host::run_exclusive(async || {
+        let cluster =
+            TestCluster::start(ClusterConfig::new(1, 1).resources("cpus=2;mem=4Gi")).await?;
         let client = cluster.client("s1").await?;
         objects::create_pool(&client, "racers", 1.0).await?;
         objects::create(&client, &objects::external_framework("racers", "racers")).await?;
         let offer = open_offer(&client).await?;
-        let (code, answer) = accept(&client, &offer, "greedy", "3").await?;
-        assert!((400..500).contains(&code), "{code} {answer}");
+        let (code, response) = accept(&client, &offer, "greedy", "3").await?;
+        assert!((400..500).contains(&code), "{code} {response}");
         assert!(
-            answer["message"]
+            response["message"]
                 .as_str()
                 .unwrap_or_default()
                 .contains("cpus"),
-            "{answer}"
+            "{response}"
         );
         assert!(objects::list_tasks(&client).await?.is_empty());
-        let (code, answer) = accept(&client, &offer, "fits", "2").await?;
-        assert_eq!(code, 200, "{answer}");
+        let (code, response) = accept(&client, &offer, "fits", "2").await?;
+        assert_eq!(code, 200, "{response}");
         objects::reaches(&client, "fits", Running, LIMIT).await?;
         cluster.finish();
         Ok(())
@@ -73,8 +76,9 @@ fn more_than_is_offered_is_refused() {
 
 #[test]
 fn a_shared_offer_is_won_by_one_of_its_frameworks() {
-    machine::alone(async || {
-        let cluster = Cluster::start(Plan::new(1, 1).resources("cpus=2;mem=4Gi")).await?;
+    host::run_exclusive(async || {
+        let cluster =
+            TestCluster::start(ClusterConfig::new(1, 1).resources("cpus=2;mem=4Gi")).await?;
         let client = cluster.client("s1").await?;
         cluster.stoa(&["cordon", "a1"]).await?.ok()?;
         objects::create_pool(&client, "racers", 1.0).await?;
@@ -89,14 +93,17 @@ fn a_shared_offer_is_won_by_one_of_its_frameworks() {
         cluster.stoa(&["uncordon", "a1"]).await?.ok()?;
         let offer = open_offer(&client).await?;
 
-        let (code, answer) = accept_as(&client, &offer, Some("stranger"), "forged", "2").await?;
-        assert_eq!(code, 422, "{answer}");
-        assert!(answer.to_string().contains("not shared with"), "{answer}");
-        let (code, answer) = accept_as(&client, &offer, Some("second"), "won", "2").await?;
-        assert_eq!(code, 200, "{answer}");
-        assert_eq!(answer["status"]["acceptedBy"], "second");
-        let (code, answer) = accept_as(&client, &offer, Some("first"), "late", "2").await?;
-        assert!(matches!(code, 404 | 409), "{code} {answer}");
+        let (code, response) = accept_as(&client, &offer, Some("stranger"), "forged", "2").await?;
+        assert_eq!(code, 422, "{response}");
+        assert!(
+            response.to_string().contains("not shared with"),
+            "{response}"
+        );
+        let (code, response) = accept_as(&client, &offer, Some("second"), "won", "2").await?;
+        assert_eq!(code, 200, "{response}");
+        assert_eq!(response["status"]["acceptedBy"], "second");
+        let (code, response) = accept_as(&client, &offer, Some("first"), "late", "2").await?;
+        assert!(matches!(code, 404 | 409), "{code} {response}");
 
         let task = objects::reaches(&client, "won", Running, LIMIT).await?;
         assert_eq!(task.spec.framework, "second");
@@ -106,14 +113,14 @@ fn a_shared_offer_is_won_by_one_of_its_frameworks() {
     });
 }
 
-async fn open_offer(client: &Client) -> Outcome<String> {
+async fn open_offer(client: &Client) -> TestResult<String> {
     let offers: Api<Offer> = Api::namespaced(client.clone(), objects::NAMESPACE);
     wait::until("an open offer", LIMIT, async || {
         let list = offers.list(&ListParams::default()).await?.items;
         let phase = |o: &Offer| o.status.clone().unwrap_or_default().phase;
         let offer = list.iter().find(|o| phase(o) == OfferPhase::Open);
-        let offer = offer.ok_or_else(|| Fault::new(format!("{} offers", list.len())))?;
-        fault::ensure(!offer.spec.resources.is_empty(), || {
+        let offer = offer.ok_or_else(|| TestError::new(format!("{} offers", list.len())))?;
+        error::ensure(!offer.spec.resources.is_empty(), || {
             "an empty offer".to_owned()
         })?;
         Ok(offer.name_any())
@@ -121,7 +128,7 @@ async fn open_offer(client: &Client) -> Outcome<String> {
     .await
 }
 
-async fn accept(client: &Client, offer: &str, task: &str, cpus: &str) -> Outcome<(u16, Value)> {
+async fn accept(client: &Client, offer: &str, task: &str, cpus: &str) -> TestResult<(u16, Value)> {
     accept_as(client, offer, None, task, cpus).await
 }
 
@@ -131,12 +138,12 @@ async fn accept_as(
     framework: Option<&str>,
     task: &str,
     cpus: &str,
-) -> Outcome<(u16, Value)> {
+) -> TestResult<(u16, Value)> {
     let path = format!("/apis/stoa.dev/v1/namespaces/default/offers/{offer}/accept");
     let resources = json!({"cpus": cpus, "mem": "64Mi"});
     let spec = json!({"command": ["/bin/sleep", "600"], "resources": resources});
     let tasks = json!([{"metadata": {"name": task}, "spec": spec}]);
     let body = json!({"framework": framework, "tasks": tasks}).to_string();
-    let answer = connect::write(client, "POST", &path, "application/json", body).await?;
-    Ok((answer.status.as_u16(), answer.json()))
+    let response = connect::write(client, "POST", &path, "application/json", body).await?;
+    Ok((response.status.as_u16(), response.json()))
 }

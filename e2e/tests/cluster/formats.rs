@@ -1,7 +1,7 @@
-//! A later release opens what an earlier one stored: the data folders of `stoa up`, as releases with
-//! other formats left them, and lists of what they hold.
+//! Storage format compatibility: the current release must open `stoa up` data directories written
+//! by earlier releases, with all listed objects intact.
 //!
-//! `formats/N.tsv` has an object a line: kind, namespace, name, uid, and [`fingerprint`].
+//! `formats/N.tsv` has one object per line: kind, namespace, name, uid, and [`fingerprint`].
 
 mod archive;
 
@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use e2e::process::{self, Process, Recipe};
-use e2e::{Outcome, connect, fault, machine, objects, wait};
+use e2e::process::{self, ProcessSpec, TestProcess};
+use e2e::{TestResult, connect, error, host, objects, wait};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{DynamicObject, ListParams};
 use kube::discovery::Discovery;
@@ -21,31 +21,31 @@ use sha2::{Digest, Sha256};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// A line of a list without its last field, and that field.
-type Held = BTreeMap<String, String>;
+/// Maps a line of the list without its last field to that field, the fingerprint.
+type Fingerprints = BTreeMap<String, String>;
 
 #[test]
 fn what_the_first_format_holds_is_all_there() {
     opens("1", "hello", "hello from Stoa\n");
 }
 
-/// Opens a format, compares every object and the log of a task that has ended, writes, and opens it again.
-fn opens(format: &str, task: &str, said: &str) {
-    machine::alone(async || {
-        let files = machine::repository().join("e2e/tests/cluster/formats");
+/// Opens a stored format, checks every object and a finished task's log, writes, and reopens it.
+fn opens(format: &str, task: &str, output: &str) {
+    host::run_exclusive(async || {
+        let files = host::repository().join("e2e/tests/cluster/formats");
         let list = std::fs::read_to_string(files.join(format!("{format}.tsv")))?;
-        let expected: Held = list.lines().filter_map(split).collect();
+        let expected: Fingerprints = list.lines().filter_map(split).collect();
         let root = tempfile::tempdir()?;
         archive::unpack(&files.join(format!("{format}.tar.gz")), root.path())?;
 
-        let up = Up::start(root.path(), "first.log").await?;
+        let up = UnpackedCluster::start(root.path(), "first.log").await?;
         let client = up.client().await?;
         assert_holds(&client, &expected).await?;
-        assert_eq!(log(&client, task).await?, said);
+        assert_eq!(log(&client, task).await?, output);
         write(&client).await?;
         up.stop().await?;
 
-        let up = Up::start(root.path(), "second.log").await?;
+        let up = UnpackedCluster::start(root.path(), "second.log").await?;
         let client = up.client().await?;
         assert_holds(&client, &expected).await?;
         assert_eq!(log(&client, "later").await?, "written later\n");
@@ -61,7 +61,7 @@ fn split(line: &str) -> Option<(String, String)> {
     Some((object.to_owned(), fingerprint.to_owned()))
 }
 
-async fn write(client: &Client) -> Outcome<()> {
+async fn write(client: &Client) -> TestResult<()> {
     let map = json!({"metadata": {"name": "later"}, "data": {"k": "v"}});
     let maps: Api<ConfigMap> = Api::default_namespaced(client.clone());
     maps.create(&Default::default(), &serde_json::from_value(map)?)
@@ -74,18 +74,18 @@ async fn write(client: &Client) -> Outcome<()> {
         .map(drop)
 }
 
-async fn log(client: &Client, task: &str) -> Outcome<String> {
+async fn log(client: &Client, task: &str) -> TestResult<String> {
     let path = format!("/apis/stoa.dev/v1/namespaces/default/tasks/{task}/log");
     connect::get_text(client, &path).await
 }
 
-/// Every listed object is there as it was; whatever the server added since does not count.
-async fn assert_holds(client: &Client, expected: &Held) -> Outcome<()> {
+/// Asserts that every listed object is unchanged. Objects that the server added since are ignored.
+async fn assert_holds(client: &Client, expected: &Fingerprints) -> TestResult<()> {
     let discovery = Discovery::new(client.clone()).run().await?;
     let resources = discovery
         .groups()
         .flat_map(|group| group.recommended_resources());
-    let mut held = Held::new();
+    let mut held = Fingerprints::new();
     for (resource, _) in resources {
         let is_listed = |line: &String| line.split('\t').next() == Some(resource.kind.as_str());
         if expected.keys().any(is_listed) {
@@ -108,8 +108,8 @@ fn line(kind: &str, object: &DynamicObject) -> (String, String) {
     (format!("{kind}\t{namespace}\t{name}\t{uid}"), object)
 }
 
-/// A hash of what people wrote: spec, data, subjects and labels, without what the scheduler adds to a
-/// task's spec. Its text is what Python's `json.dumps(…, sort_keys=True)` makes of them.
+/// Hashes the user-written fields: spec, data, subjects and labels, without the scheduler's
+/// additions to a task's spec. The hashed text matches Python's `json.dumps(…, sort_keys=True)`.
 fn fingerprint(object: &DynamicObject) -> String {
     let field = |name: &str| object.data.get(name).cloned();
     let mut spec = field("spec").unwrap_or_else(|| json!({}));
@@ -126,7 +126,7 @@ fn fingerprint(object: &DynamicObject) -> String {
     hash[..8].iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// JSON with a space after each comma and colon, and no character beyond ASCII.
+/// Formats JSON as Python does: a space after each comma and colon, and ASCII only.
 fn python(value: &Value) -> String {
     let joined = |parts: Vec<String>| parts.join(", ");
     match value {
@@ -152,47 +152,47 @@ fn python(value: &Value) -> String {
     }
 }
 
-/// `stoa up` on an unpacked folder.
-struct Up {
+/// `stoa up` running on an unpacked data directory.
+struct UnpackedCluster {
     root: PathBuf,
-    process: Process,
+    process: TestProcess,
 }
 
-impl Up {
-    /// Starts it, and waits until servers and agents are ready.
-    async fn start(root: &Path, name: &str) -> Outcome<Self> {
-        let recipe = Recipe {
-            program: machine::stoa_binary()?,
+impl UnpackedCluster {
+    /// Starts it and waits until servers and agents are ready.
+    async fn start(root: &Path, name: &str) -> TestResult<Self> {
+        let spec = ProcessSpec {
+            program: host::stoa_binary()?,
             args: vec!["up".into(), "--data-dir".into(), root.into()],
             log: root.join(name),
         };
         let mut up = Self {
             root: root.to_path_buf(),
-            process: Process::start(recipe)?,
+            process: TestProcess::start(spec)?,
         };
         wait::until("the cluster", LIMIT, async || {
             up.process.ensure_alive()?;
-            let said = std::fs::read_to_string(up.process.log())?;
-            fault::ensure(said.contains("until Ctrl-C"), || said)
+            let output = std::fs::read_to_string(up.process.log())?;
+            error::ensure(output.contains("until Ctrl-C"), || output)
         })
         .await?;
         Ok(up)
     }
 
-    async fn client(&self) -> Outcome<Client> {
+    async fn client(&self) -> TestResult<Client> {
         connect::from_kubeconfig(&self.root.join("kubeconfig")).await
     }
 
-    async fn stop(mut self) -> Outcome<()> {
+    async fn stop(mut self) -> TestResult<()> {
         let code = self.process.stop().await?;
-        fault::ensure(code == Some(0), || format!("`stoa up` ended with {code:?}"))
+        error::ensure(code == Some(0), || format!("`stoa up` ended with {code:?}"))
     }
 }
 
-impl Drop for Up {
+impl Drop for UnpackedCluster {
     fn drop(&mut self) {
         self.process.abandon();
-        // The processes that it started name the folder.
+        // Its child processes have the directory in their command lines.
         process::sweep(&self.root);
     }
 }

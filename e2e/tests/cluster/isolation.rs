@@ -1,46 +1,47 @@
-//! Non-interference of tenants. Namespace A is full of a marker and keeps changing, while an administrator of B tries
-//! every route, on the leader and on a follower. No response may hold the marker, and nothing of A may change.
+//! Tenant isolation. Namespace A is full of a marker and keeps changing, while an administrator of
+//! namespace B tries every route, on the leader and on a follower. No response may contain the
+//! marker, and nothing in A may change.
 //!
-//! Routes come from discovery and from the servers' own tables. A new kind is covered by itself, or the test fails and
-//! asks for a sample of it.
+//! Routes come from discovery and from the servers' route tables. A new kind is covered
+//! automatically, or the test fails until it has a sample.
 
 mod api;
 mod mesos;
 mod tenant;
 mod transport;
 
-use e2e::cluster::{Cluster, Plan};
-use e2e::{Outcome, fault, machine};
+use e2e::cluster::{ClusterConfig, TestCluster};
+use e2e::{TestResult, error, host};
 
-use self::tenant::Tenant;
+use self::tenant::IsolationTenant;
 
 const A: &str = "team-a";
 const B: &str = "team-b";
 
-/// What only objects of A contain. B never sends it, so no response can repeat it.
+/// A string that only A's objects contain. B never sends it, so no response can echo it.
 const MARKER: &str = "marker-of-a";
 
-/// What objects of B contain. It shows that B's requests work.
+/// A string in B's objects, which shows that B's requests work.
 const OWN: &str = "marker-of-b";
 
 #[test]
 fn a_tenant_neither_reads_nor_changes_another() {
-    machine::alone(async || {
-        let plan = Plan::new(3, 1).mesos().resources("cpus=4;mem=4Gi");
-        let cluster = Cluster::start(plan).await?;
+    host::run_exclusive(async || {
+        let plan = ClusterConfig::new(3, 1).mesos().resources("cpus=4;mem=4Gi");
+        let cluster = TestCluster::start(plan).await?;
         let leader = cluster.leader().await?;
         let mut followers = cluster.server_names().into_iter();
         let follower = followers.find(|name| *name != leader).unwrap();
         let admin = cluster.client(&leader).await?;
         let resources = api::discover(&admin).await?;
-        let a = Tenant::fill(&admin, &resources, A, MARKER).await?;
-        let b = Tenant::fill(&admin, &resources, B, OWN).await?;
+        let a = IsolationTenant::fill(&admin, &resources, A, MARKER).await?;
+        let b = IsolationTenant::fill(&admin, &resources, B, OWN).await?;
         let framework = mesos::subscribe(&cluster.mesos_address(&leader)?, &a).await?;
         let requests = api::requests(&admin, &resources).await?;
         let before = a.snapshot(&admin, &resources).await?;
         let attempts = async {
             for server in [&leader, &follower] {
-                let client = transport::Client::new(&cluster, server, &b.token).await?;
+                let client = transport::IsolationClient::new(&cluster, server, &b.token).await?;
                 api::send_all(&client, &requests).await?;
                 mesos::send_all(&cluster.mesos_address(server)?, &b, &framework.id).await?;
             }
@@ -55,7 +56,7 @@ fn a_tenant_neither_reads_nor_changes_another() {
         let differs = before
             .iter()
             .find(|(key, old)| after.get(*key) != Some(old));
-        fault::ensure(before == after, || {
+        error::ensure(before == after, || {
             let now = differs.map(|(key, _)| after.get(key));
             format!(
                 "A has changed: {differs:?} is now {now:?}, among {:?}",
@@ -68,8 +69,8 @@ fn a_tenant_neither_reads_nor_changes_another() {
 }
 
 /// Fails if a response holds A's marker.
-fn check(request: &impl std::fmt::Debug, response: &str) -> Outcome<()> {
-    fault::ensure(!response.contains(MARKER), || {
+fn check(request: &impl std::fmt::Debug, response: &str) -> TestResult<()> {
+    error::ensure(!response.contains(MARKER), || {
         format!("{request:?} discloses A: {response}")
     })
 }

@@ -1,16 +1,17 @@
-//! What a task writes is read through any replica, while it is being written.
+//! A task's log can be followed through any replica.
 
 use std::time::Duration;
 
-use e2e::{Cluster, Plan, command, fault, machine, objects, wait};
+use e2e::{ClusterConfig, TestCluster, command, error, host, objects, wait};
 use manifests::lifecycle::TaskState::{Finished, Running};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
 fn logs_are_followed_through_any_replica() {
-    machine::alone(async || {
-        let cluster = Cluster::start(Plan::new(3, 1).resources("cpus=4;mem=4Gi")).await?;
+    host::run_exclusive(async || {
+        let cluster =
+            TestCluster::start(ClusterConfig::new(3, 1).resources("cpus=4;mem=4Gi")).await?;
         let client = cluster.client("s1").await?;
         objects::create_tenant(&client, "writers", 1.0).await?;
         let gate = cluster.root().join("gate");
@@ -21,12 +22,12 @@ fn logs_are_followed_through_any_replica() {
         objects::create(&client, &objects::task("writer", "writers", &script, "1")).await?;
         objects::reaches(&client, "writer", Running, LIMIT).await?;
 
-        // Followed through a replica that is not the leader.
+        // Follow through a replica that is not the leader.
         let leader = cluster.leader().await?;
         let names = cluster.server_names();
         let follower = names.iter().find(|name| **name != leader).unwrap();
         let env = [("KUBECONFIG", cluster.kubeconfig(follower))];
-        let stoa = machine::stoa_binary()?;
+        let stoa = host::stoa_binary()?;
         let follow = command::run(&stoa, &["logs", "-f", "writer"], &env, cluster.root(), "");
         let gatekeeper = async {
             let api = cluster.client(follower).await?;
@@ -34,7 +35,7 @@ fn logs_are_followed_through_any_replica() {
             wait::until("the first lines", LIMIT, async || {
                 let text = e2e::connect::get_text(&api, path).await?;
                 let both = text.contains("first") && text.contains("aside");
-                fault::ensure(both && !text.contains("last"), || text)
+                error::ensure(both && !text.contains("last"), || text)
             })
             .await?;
             e2e::process::touch(&gate)

@@ -1,8 +1,9 @@
-//! An agent that is not heard from: its tasks are Unreachable, and are what they are when it returns.
+//! When an agent misses its heartbeats, its tasks become Unreachable. They get their true state
+//! when it returns.
 
 use std::time::Duration;
 
-use e2e::{Cluster, Plan, fault, machine, objects, wait};
+use e2e::{ClusterConfig, TestCluster, error, host, objects, wait};
 use kube::Api;
 use manifests::kinds::{Agent, AgentPhase};
 use manifests::lifecycle::TaskState::{Finished, Running, Unreachable};
@@ -11,12 +12,12 @@ const LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
 fn a_lost_agent_returns_with_its_tasks() {
-    machine::alone(async || {
-        let plan = Plan::new(1, 1)
+    host::run_exclusive(async || {
+        let plan = ClusterConfig::new(1, 1)
             .resources("cpus=4;mem=4Gi")
             .server_flags(&["--agent-timeout", "3s"])
             .agent_flags(&["--heartbeat", "500ms"]);
-        let mut cluster = Cluster::start(plan).await?;
+        let mut cluster = TestCluster::start(plan).await?;
         let client = cluster.client("s1").await?;
         objects::create_tenant(&client, "tenants", 1.0).await?;
         let gate = cluster.root().join("gate");
@@ -34,7 +35,7 @@ fn a_lost_agent_returns_with_its_tasks() {
         let agents: Api<Agent> = Api::all(client.clone());
         wait::until("the agent to be Unreachable", LIMIT, async || {
             let phase = agents.get("a1").await?.status.unwrap_or_default().phase;
-            fault::ensure(phase == AgentPhase::Unreachable, || {
+            error::ensure(phase == AgentPhase::Unreachable, || {
                 format!("it is {phase:?}")
             })
         })
@@ -48,7 +49,7 @@ fn a_lost_agent_returns_with_its_tasks() {
             );
         }
 
-        // One of the two ends while nobody watches it. Both are told as they are.
+        // One of the two tasks exits while the agent is away. Both must be reported correctly.
         e2e::process::touch(&gate)?;
         cluster.restart("a1")?;
         cluster.agents_ready().await?;

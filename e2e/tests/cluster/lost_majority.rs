@@ -1,21 +1,21 @@
-//! Two of three servers are lost for good: one command makes a cluster of the third. The others join
-//! it, and cannot come back as what they were.
+//! After the permanent loss of two of three servers, one command recovers a cluster from the third.
+//! The others can join it, but not with their old data.
 
 use std::time::Duration;
 
-use e2e::command::{self, Output};
-use e2e::{Cluster, Outcome, Plan, fault, machine, members, objects, wait};
+use e2e::command::{self, CommandOutput};
+use e2e::{ClusterConfig, TestCluster, TestResult, error, host, members, objects, wait};
 use kube::Api;
 use manifests::kinds::ResourcePool;
 
 const LIMIT: Duration = Duration::from_secs(60);
-/// What a server ends with that no longer belongs to its cluster.
+/// Exit code of a server that has been removed from its cluster.
 const LEFT: i32 = 4;
 
 #[test]
 fn one_server_of_three_is_made_a_cluster() {
-    machine::alone(async || {
-        let mut cluster = Cluster::start(Plan::new(3, 0)).await?;
+    host::run_exclusive(async || {
+        let mut cluster = TestCluster::start(ClusterConfig::new(3, 0)).await?;
         let client = cluster.client("s1").await?;
         for n in 0..20 {
             objects::create_pool(&client, &format!("pool-{n}"), 1.0).await?;
@@ -26,8 +26,11 @@ fn one_server_of_three_is_made_a_cluster() {
 
         let data = cluster.data_dir("s1").display().to_string();
         let recover = ["member", "recover", "--data-dir", &data];
-        let asked = stoa(&cluster, &recover).await?.refused()?;
-        assert!(asked.contains("--yes") && asked.contains("s2"), "{asked}");
+        let requested = stoa(&cluster, &recover).await?.refused()?;
+        assert!(
+            requested.contains("--yes") && requested.contains("s2"),
+            "{requested}"
+        );
         let sure = [&recover[..], &["--yes"]].concat();
         stoa(&cluster, &sure).await?.ok()?;
         cluster.restart("s1")?;
@@ -44,22 +47,22 @@ fn one_server_of_three_is_made_a_cluster() {
             cluster.restart(name)?;
         }
         for name in ["s2", "s3"] {
-            told_to_stop(&cluster, name).await?;
+            exits_as_removed(&cluster, name).await?;
             assert_eq!(cluster.stop(name).await?, Some(LEFT), "{name}");
         }
-        // A token lets one server join. The next one is there a moment after its use.
+        // A join token is single-use. The next one is written shortly after.
         let token = cluster.data_dir("s1").join("tokens/server");
         for name in ["s2", "s3"] {
             let used = std::fs::read_to_string(&token)?;
             cluster.rejoin_wiped(name)?;
             wait::until("another token for servers", LIMIT, async || {
                 let next = std::fs::read_to_string(&token)?;
-                fault::ensure(next != used, || format!("{name} has not joined"))
+                error::ensure(next != used, || format!("{name} has not joined"))
             })
             .await?;
         }
         wait::until("three servers with a vote", LIMIT, async || {
-            members::whole(&client, 3).await
+            members::all_voters(&client, 3).await
         })
         .await?;
         cluster.finish();
@@ -67,17 +70,17 @@ fn one_server_of_three_is_made_a_cluster() {
     });
 }
 
-/// Runs `stoa` while no server does.
-async fn stoa(cluster: &Cluster, args: &[&str]) -> Outcome<Output> {
+/// Runs `stoa` while no server is running.
+async fn stoa(cluster: &TestCluster, args: &[&str]) -> TestResult<CommandOutput> {
     let env = [("HOME", cluster.root().to_owned())];
-    command::run(&machine::stoa_binary()?, args, &env, cluster.root(), "").await
+    command::run(&host::stoa_binary()?, args, &env, cluster.root(), "").await
 }
 
-async fn told_to_stop(cluster: &Cluster, name: &str) -> Outcome<()> {
+async fn exits_as_removed(cluster: &TestCluster, name: &str) -> TestResult<()> {
     let log = cluster.root().join("logs").join(format!("{name}.log"));
     wait::until("the reason in its log", LIMIT, async || {
         let text = std::fs::read_to_string(&log)?;
-        fault::ensure(text.contains("cannot run"), || text.clone())
+        error::ensure(text.contains("cannot run"), || text.clone())
     })
     .await
 }

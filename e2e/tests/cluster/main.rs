@@ -1,5 +1,5 @@
-//! The promises, each proven on a cluster of real processes of its own. They run one at a time:
-//! clusters side by side would measure one another.
+//! End-to-end tests of the cluster's guarantees, each on its own cluster of real processes. They
+//! run one at a time, because concurrent clusters would disturb each other's timing.
 #![allow(
     clippy::unwrap_used,
     clippy::print_stdout,
@@ -11,11 +11,10 @@ mod bench;
 mod campaign;
 mod changes;
 mod deleting;
+mod exec;
 mod external;
 mod formats;
-mod inside;
 mod isolation;
-mod lines;
 mod logs;
 mod lost_agent;
 mod lost_majority;
@@ -25,3 +24,4 @@ mod restart;
 mod restored;
 mod retry;
 mod shares;
+mod tunnels;

@@ -1,15 +1,13 @@
-//! The README's first command, as a newcomer types it.
+//! Runs the README's quickstart command as a new user would.
 
 use std::path::Path;
 
-use e2e::command::{self, Output};
-use e2e::{Outcome, machine, process};
+use e2e::command::{self, CommandOutput};
+use e2e::{TestResult, host, process};
 
-async fn up(example: &str) -> Outcome<Output> {
-    let folder = tempfile::Builder::new().prefix("stoa-e2e-up-").tempdir()?;
-    let file = machine::repository()
-        .join("manifests/examples")
-        .join(example);
+async fn up(example: &str) -> TestResult<CommandOutput> {
+    let dir = tempfile::Builder::new().prefix("stoa-e2e-up-").tempdir()?;
+    let file = host::repository().join("manifests/examples").join(example);
     let args = [
         "up",
         "-f",
@@ -18,24 +16,24 @@ async fn up(example: &str) -> Outcome<Output> {
         "--data-dir",
         "data",
     ];
-    // As on a newcomer's machine: no configuration of any other cluster is in sight.
+    // As on a new user's host, no other cluster's configuration is visible.
     let env = [
-        ("HOME", folder.path().to_path_buf()),
-        ("TMPDIR", folder.path().to_path_buf()),
+        ("HOME", dir.path().to_path_buf()),
+        ("TMPDIR", dir.path().to_path_buf()),
     ];
-    let output = command::run(&machine::stoa_binary()?, &args, &env, folder.path(), "").await;
-    let strays = leftovers(folder.path());
-    process::sweep(folder.path());
+    let output = command::run(&host::stoa_binary()?, &args, &env, dir.path(), "").await;
+    let strays = leftovers(dir.path());
+    process::sweep(dir.path());
     let output = output?;
     assert!(strays.is_empty(), "left running: {strays:?}\n{output:?}");
     Ok(output)
 }
 
-/// Command lines of processes that still run below the folder once `stoa up` has ended.
-fn leftovers(folder: &Path) -> Vec<String> {
+/// Returns the command lines of processes that still use the directory after `stoa up` has exited.
+fn leftovers(dir: &Path) -> Vec<String> {
     let entries = std::fs::read_dir("/proc").unwrap().flatten();
     let lines = entries.filter_map(|e| std::fs::read_to_string(e.path().join("cmdline")).ok());
-    let name = folder.display().to_string();
+    let name = dir.display().to_string();
     lines
         .filter(|line| line.contains(&name))
         .map(|line| line.replace('\0', " "))
@@ -43,8 +41,8 @@ fn leftovers(folder: &Path) -> Vec<String> {
 }
 
 #[test]
-fn the_quickstart_ends_well_and_says_where_things_are() {
-    machine::alone(async || {
+fn the_quickstart_succeeds_and_prints_its_paths() {
+    host::run_exclusive(async || {
         let said = up("quickstart.yaml").await?;
         let all = format!("{}{}", said.stdout, said.stderr);
         said.ok()?;
@@ -57,9 +55,9 @@ fn the_quickstart_ends_well_and_says_where_things_are() {
 
 #[test]
 fn a_task_that_fails_for_good_is_named_with_the_reason() {
-    machine::alone(async || {
+    host::run_exclusive(async || {
         let said = up("fails.yaml").await?.refused()?;
-        let file = machine::repository().join("manifests/examples/fails.yaml");
+        let file = host::repository().join("manifests/examples/fails.yaml");
         let name = first_task(&std::fs::read_to_string(file)?);
         assert!(
             said.contains(&name) && said.contains("Failed"),
@@ -70,7 +68,7 @@ fn a_task_that_fails_for_good_is_named_with_the_reason() {
     });
 }
 
-/// The name of the first Task of a manifest, written `metadata: {name: x}` or over two lines.
+/// Returns the name of a manifest's first Task, in flow or block style.
 fn first_task(text: &str) -> String {
     let task = text.split("kind: Task\n").nth(1).unwrap();
     let name = task.split("name:").nth(1).unwrap().trim_start();

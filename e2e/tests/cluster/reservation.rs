@@ -1,8 +1,9 @@
-//! A reservation keeps its resources free for its pool while others wait, and `stoa why` says so.
+//! A reservation keeps its resources free for its pool while other tasks are pending, and `stoa
+//! why` explains this.
 
 use std::time::Duration;
 
-use e2e::{Cluster, Fault, Plan, fault, machine, objects, wait};
+use e2e::{ClusterConfig, TestCluster, TestError, error, host, objects, wait};
 use kube::{Api, ResourceExt};
 use manifests::explain::Cause;
 use manifests::kinds::Reservation;
@@ -12,8 +13,9 @@ const LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
 fn a_reservation_keeps_its_resources_for_its_pool() {
-    machine::alone(async || {
-        let mut cluster = Cluster::start(Plan::new(1, 0).resources("cpus=4;mem=8Gi")).await?;
+    host::run_exclusive(async || {
+        let mut cluster =
+            TestCluster::start(ClusterConfig::new(1, 0).resources("cpus=4;mem=8Gi")).await?;
         cluster.add_agent("a1", &["--attribute", "rack=r1"])?;
         cluster.add_agent("a2", &["--attribute", "rack=r2"])?;
         cluster.agents_ready().await?;
@@ -31,14 +33,15 @@ fn a_reservation_keeps_its_resources_for_its_pool() {
         let reservations: Api<Reservation> = Api::namespaced(client.clone(), objects::NAMESPACE);
         let bound = wait::until("the reservation to be bound", LIMIT, async || {
             let status = reservations.get("held").await?.status.unwrap_or_default();
-            fault::ensure(status.phase.as_deref() == Some("Bound"), || {
+            error::ensure(status.phase.as_deref() == Some("Bound"), || {
                 format!("{status:?}")
             })?;
             Ok(status.agents)
         });
         assert_eq!(bound.await?, ["a1"]);
 
-        // Eight cpus in all, three held: five of the eight run, the others wait and know why.
+        // Of eight CPUs, three are reserved: five of the eight tasks run, and the others report why
+        // they are pending.
         for number in 0..8 {
             let task = objects::task(&format!("other-{number}"), "others", "sleep 600", "1");
             objects::create(&client, &task).await?;
@@ -50,14 +53,14 @@ fn a_reservation_keeps_its_resources_for_its_pool() {
                 let tasks = objects::list_tasks(&client).await?;
                 let running = objects::count(&tasks, "others", Running);
                 let blocked: Vec<_> = tasks.iter().filter(|t| names_the_reservation(t)).collect();
-                fault::ensure(running == 5 && blocked.len() == 3, || {
+                error::ensure(running == 5 && blocked.len() == 3, || {
                     let states: Vec<_> = tasks.iter().map(|t| &t.status).collect();
                     format!("{running} run, {} are blocked: {states:?}", blocked.len())
                 })?;
                 blocked
                     .first()
                     .map(|t| t.name_any())
-                    .ok_or_else(|| Fault::new("none waits"))
+                    .ok_or_else(|| TestError::new("none waits"))
             },
         );
         let waiting = waiting.await?;
@@ -67,7 +70,7 @@ fn a_reservation_keeps_its_resources_for_its_pool() {
             .ok()?;
         assert!(why.contains("held") && why.contains("kept"), "{why}");
 
-        // The pool it is held for finds its place at once, on the reserved resources.
+        // A task of the reservation's pool is placed immediately, on the reserved resources.
         for number in 0..3 {
             let task = objects::task(&format!("kept-{number}"), "kept", "sleep 600", "1");
             objects::create(&client, &task).await?;

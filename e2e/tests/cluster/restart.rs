@@ -1,11 +1,11 @@
-//! A cluster on one machine that is stopped and started again, as at the end of a working day:
-//! what should run runs again, and nothing that a person had stopped.
+//! Stops and restarts a single-host cluster. Tasks that should run are restarted, and tasks that a
+//! user stopped are not.
 
 use std::path::Path;
 use std::time::Duration;
 
-use e2e::process::{Process, Recipe};
-use e2e::{Outcome, connect, fault, machine, objects, process, wait};
+use e2e::process::{ProcessSpec, TestProcess};
+use e2e::{TestResult, connect, error, host, objects, process, wait};
 use kube::Client;
 use manifests::kinds::{RestartPolicy, Task, TaskStatus};
 use manifests::lifecycle::TaskState::{Killed, Running};
@@ -14,31 +14,31 @@ const LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
 fn what_should_run_runs_again_after_a_night() {
-    machine::alone(async || {
-        let folder = tempfile::Builder::new()
+    host::run_exclusive(async || {
+        let dir = tempfile::Builder::new()
             .prefix("stoa-e2e-night-")
             .tempdir()?;
-        let outcome = night(folder.path()).await;
-        process::sweep(folder.path());
+        let outcome = stop_and_restart(dir.path()).await;
+        process::sweep(dir.path());
         outcome
     });
 }
 
-async fn night(folder: &Path) -> Outcome<()> {
-    // People have spaces in the names of their folders.
-    let data = folder.join("My Projects/stoa");
+async fn stop_and_restart(dir: &Path) -> TestResult<()> {
+    // Directory names may contain spaces.
+    let data = dir.join("My Projects/stoa");
     let args = ["up", "--agent-resources", "cpus=4;mem=4Gi", "--data-dir"];
-    let mut up = Process::start(Recipe {
-        program: machine::stoa_binary()?,
+    let mut up = TestProcess::start(ProcessSpec {
+        program: host::stoa_binary()?,
         args: args
             .iter()
             .map(Into::into)
             .chain([data.clone().into()])
             .collect(),
-        log: folder.join("up.log"),
+        log: dir.join("up.log"),
     })?;
     let client = ready(&mut up, &data).await?;
-    objects::create_tenant(&client, "office", 1.0).await?;
+    objects::create_tenant(&client, "tenant", 1.0).await?;
     let policies = [
         ("service", RestartPolicy::Always),
         ("job", RestartPolicy::OnFailure),
@@ -46,16 +46,16 @@ async fn night(folder: &Path) -> Outcome<()> {
         ("unwanted", RestartPolicy::Always),
     ];
     for (name, policy) in policies {
-        // It ends well when it is asked to stop, as a good service does.
+        // Exits with 0 on SIGTERM, like a well-behaved service.
         let script = "trap 'exit 0' TERM; while :; do sleep 0.1; done";
-        let mut task = objects::task(name, "office", script, "0.1");
+        let mut task = objects::task(name, "tenant", script, "0.1");
         task.spec.restart_policy = policy;
         task.spec.killed = false;
         objects::create(&client, &task).await?;
         objects::reaches(&client, name, Running, LIMIT).await?;
     }
-    let wish = serde_json::json!({ "spec": { "killed": true } });
-    let patch = kube::api::Patch::Merge(&wish);
+    let request = serde_json::json!({ "spec": { "killed": true } });
+    let patch = kube::api::Patch::Merge(&request);
     let tasks = objects::tasks(&client);
     tasks
         .patch("unwanted", &kube::api::PatchParams::default(), &patch)
@@ -82,7 +82,7 @@ async fn night(folder: &Path) -> Outcome<()> {
     Ok(())
 }
 
-async fn ready(up: &mut Process, data: &Path) -> Outcome<Client> {
+async fn ready(up: &mut TestProcess, data: &Path) -> TestResult<Client> {
     wait::until("the cluster to be ready", LIMIT, async || {
         up.ensure_alive()?;
         let client = connect::from_kubeconfig(&data.join("kubeconfig")).await?;
@@ -90,16 +90,16 @@ async fn ready(up: &mut Process, data: &Path) -> Outcome<Client> {
         let agent = agents.get("a1").await?;
         let phase = agent.status.unwrap_or_default().phase;
         let ready = phase == manifests::kinds::AgentPhase::Ready;
-        fault::ensure(ready, || format!("agent a1 is {phase:?}"))?;
+        error::ensure(ready, || format!("agent a1 is {phase:?}"))?;
         Ok(client)
     })
     .await
 }
 
-async fn ends(client: &Client, name: &str) -> Outcome<TaskStatus> {
+async fn ends(client: &Client, name: &str) -> TestResult<TaskStatus> {
     wait::until(&format!("the end of {name}"), LIMIT, async || {
         let status = status(&objects::tasks(client).get(name).await?);
-        fault::ensure(status.state.is_terminal(), || format!("{status:?}"))?;
+        error::ensure(status.state.is_terminal(), || format!("{status:?}"))?;
         Ok(status)
     })
     .await

@@ -1,9 +1,9 @@
-//! Every server is lost, and a snapshot restored. The agent has gone on meanwhile, and knows more than the
-//! new cluster: everything ends as it did, and nothing runs twice.
+//! Loses every server and restores a snapshot while the agent keeps running, so the agent is ahead
+//! of the restored cluster. Every task must keep its real outcome, and none may run twice.
 
 use std::time::Duration;
 
-use e2e::{Cluster, Plan, machine, objects, process, wait};
+use e2e::{ClusterConfig, TestCluster, host, objects, process, wait};
 use kube::Api;
 use kube::api::DeleteParams;
 use manifests::kinds::{Agent, Task};
@@ -12,19 +12,19 @@ use manifests::lifecycle::TaskState::{Finished, Pending, Running};
 const LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
-fn after_a_restore_the_agents_tell_what_the_snapshot_lacks() {
-    machine::alone(async || {
-        let plan = Plan::new(1, 1)
+fn after_a_restore_the_agents_report_what_the_snapshot_lacks() {
+    host::run_exclusive(async || {
+        let plan = ClusterConfig::new(1, 1)
             .resources("cpus=4;mem=4Gi")
             .server_flags(&["--agent-timeout", "20s"])
             .agent_flags(&["--heartbeat", "500ms"]);
-        let mut cluster = Cluster::start(plan).await?;
+        let mut cluster = TestCluster::start(plan).await?;
         let client = cluster.client("s1").await?;
         objects::create_tenant(&client, "tenants", 1.0).await?;
         let gate = cluster.root().join("gate");
         let runs = cluster.root().join("runs");
         let until_open = format!("until [ -e {} ]; do sleep 0.1; done", gate.display());
-        // Each run leaves a line, so that a second one shows.
+        // Each run appends a line, which exposes a duplicate run.
         let counted = |name: &str, then: &str| format!("echo {name} >> {}; {then}", runs.display());
         let task = |name: &str, then: &str, cpus: &str| {
             objects::task(name, "tenants", &counted(name, then), cpus)
@@ -33,14 +33,14 @@ fn after_a_restore_the_agents_tell_what_the_snapshot_lacks() {
             objects::create(&client, &task(name, then, "1")).await?;
             objects::reaches(&client, name, Running, LIMIT).await?;
         }
-        // These two have to wait for the first to end.
+        // These two stay pending until the first task finishes.
         objects::create(&client, &task("begins", "sleep 600", "2.5")).await?;
         objects::reaches(&client, "begins", Pending, LIMIT).await?;
         let snapshot = cluster.root().join("backup.stoa");
         let file = snapshot.display().to_string();
         cluster.stoa(&["snapshot", "save", &file]).await?.ok()?;
 
-        // What the snapshot does not know.
+        // Changes that are not in the snapshot.
         process::touch(&gate)?;
         objects::reaches(&client, "ends", Finished, LIMIT).await?;
         objects::reaches(&client, "begins", Running, LIMIT).await?;
@@ -56,14 +56,18 @@ fn after_a_restore_the_agents_tell_what_the_snapshot_lacks() {
         objects::reaches(&client, "stays", Running, LIMIT).await?;
         wait::until("an event about the unknown task", LIMIT, async || {
             let events = cluster.stoa(&["events"]).await?.ok()?;
-            e2e::fault::ensure(events.contains("default/newer"), || events)
+            e2e::error::ensure(events.contains("default/newer"), || events)
         })
         .await?;
         let agents: Api<Agent> = Api::all(client.clone());
-        let told = agents.get("a1").await?.status.unwrap_or_default().cluster;
-        assert!(told.is_some(), "the agent has told which cluster it serves");
+        let reported = agents.get("a1").await?.status.unwrap_or_default().cluster;
+        assert!(
+            reported.is_some(),
+            "the agent has reported which cluster it serves"
+        );
 
-        // Room is there again, for what the cluster does not know has ended; and a deletion does not hang.
+        // Tasks unknown to the cluster have been stopped, so capacity is free again. A deletion
+        // does not hang.
         objects::create(&client, &task("after", "true", "0.5")).await?;
         objects::reaches(&client, "after", Finished, LIMIT).await?;
         let tasks: Api<Task> = objects::tasks(&client);
@@ -72,7 +76,7 @@ fn after_a_restore_the_agents_tell_what_the_snapshot_lacks() {
         }
         wait::until("all deleted tasks to be gone", LIMIT, async || {
             let left = objects::list_tasks(&client).await?.len();
-            e2e::fault::ensure(left == 1, || format!("{left} are left"))
+            e2e::error::ensure(left == 1, || format!("{left} are left"))
         })
         .await?;
         let mut lines: Vec<String> = std::fs::read_to_string(&runs)?

@@ -1,8 +1,8 @@
-//! A task that fails is run again by its policy, and the runs can be told apart.
+//! A failed task is retried according to its restart policy, and its attempts are distinguishable.
 
 use std::time::Duration;
 
-use e2e::{Cluster, Plan, machine, objects};
+use e2e::{ClusterConfig, TestCluster, host, objects};
 use manifests::duration::Span;
 use manifests::kinds::{RestartPolicy, Retry};
 use manifests::lifecycle::TaskState::{Failed, Finished};
@@ -11,8 +11,9 @@ const LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
 fn a_failing_task_is_retried_within_its_bounds() {
-    machine::alone(async || {
-        let cluster = Cluster::start(Plan::new(1, 1).resources("cpus=4;mem=4Gi")).await?;
+    host::run_exclusive(async || {
+        let cluster =
+            TestCluster::start(ClusterConfig::new(1, 1).resources("cpus=4;mem=4Gi")).await?;
         let client = cluster.client("s1").await?;
         objects::create_tenant(&client, "stubborn", 1.0).await?;
         let file = cluster.root().join("ran.txt");
@@ -39,14 +40,14 @@ fn a_failing_task_is_retried_within_its_bounds() {
 
         let third = objects::reaches(&client, "third-time", Finished, LIMIT).await?;
         assert_eq!(third.status.unwrap_or_default().attempt, 2);
-        // `stoa wait` sees the end of the last run, not of one that is retried.
+        // `stoa wait` waits for the last attempt, not for one that will be retried.
         let lines = || std::fs::read_to_string(&file).unwrap_or_default();
         let all_ran = e2e::wait::until("three runs of `never`", LIMIT, async || {
             let runs = lines()
                 .lines()
                 .filter(|line| line.starts_with("never "))
                 .count();
-            e2e::fault::ensure(runs >= 3, lines)
+            e2e::error::ensure(runs >= 3, lines)
         });
         all_ran.await?;
         let never = objects::reaches(&client, "never", Failed, LIMIT).await?;
@@ -73,9 +74,10 @@ fn a_failing_task_is_retried_within_its_bounds() {
 
 #[test]
 fn the_retry_example_succeeds_in_the_end() {
-    machine::alone(async || {
-        let cluster = Cluster::start(Plan::new(1, 1).resources("cpus=4;mem=4Gi")).await?;
-        let example = machine::repository().join("manifests/examples/retry.yaml");
+    host::run_exclusive(async || {
+        let cluster =
+            TestCluster::start(ClusterConfig::new(1, 1).resources("cpus=4;mem=4Gi")).await?;
+        let example = host::repository().join("manifests/examples/retry.yaml");
         let example = example.display().to_string();
         cluster
             .stoa(&["apply", "-f", &example, "--wait", "--timeout", "60s"])

@@ -1,8 +1,8 @@
-//! Two pools of weights 1 and 3 with more work than fits: shares settle at 1:3.
+//! Two pools with weights 1 and 3 and excess demand converge to shares of 1:3.
 
 use std::time::Duration;
 
-use e2e::{Cluster, Outcome, Plan, fault, machine, objects, wait};
+use e2e::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
 use kube::api::DeleteParams;
 use kube::{Client, ResourceExt};
 use manifests::lifecycle::TaskState::Running;
@@ -11,9 +11,10 @@ const LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
 fn shares_settle_at_one_to_three() {
-    machine::alone(async || {
-        // Sixteen slots: four belong to the one, twelve to the other.
-        let mut cluster = Cluster::start(Plan::new(1, 0).resources("cpus=8;mem=8Gi")).await?;
+    host::run_exclusive(async || {
+        // Of sixteen slots, one pool gets four and the other twelve.
+        let mut cluster =
+            TestCluster::start(ClusterConfig::new(1, 0).resources("cpus=8;mem=8Gi")).await?;
         let client = cluster.client("s1").await?;
         for (tenant, weight) in [("modest", 1.0), ("grand", 3.0)] {
             objects::create_tenant(&client, tenant, weight).await?;
@@ -28,7 +29,7 @@ fn shares_settle_at_one_to_three() {
         cluster.agents_ready().await?;
         settled(&client).await?;
 
-        // Holes are torn in the larger share alone, and are filled so that the shares hold again.
+        // Free slots in the larger share only. They must be refilled so that the ratio holds again.
         let tasks = objects::list_tasks(&client).await?;
         let grand = tasks.iter().filter(|t| t.spec.framework == "grand");
         for task in grand.filter(|t| objects::state(t) == Running).take(5) {
@@ -42,7 +43,7 @@ fn shares_settle_at_one_to_three() {
     });
 }
 
-async fn settled(client: &Client) -> Outcome<()> {
+async fn settled(client: &Client) -> TestResult<()> {
     wait::until("shares of 4 and 12", LIMIT, async || {
         let tasks = objects::list_tasks(client).await?;
         let doomed = tasks
@@ -50,7 +51,7 @@ async fn settled(client: &Client) -> Outcome<()> {
             .any(|t| t.metadata.deletion_timestamp.is_some());
         let modest = objects::count(&tasks, "modest", Running);
         let grand = objects::count(&tasks, "grand", Running);
-        fault::ensure(
+        error::ensure(
             !doomed && modest + grand == 16 && (3..=5).contains(&modest),
             || format!("{modest} and {grand} run, deletions in progress: {doomed}"),
         )

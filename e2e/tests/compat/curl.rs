@@ -1,16 +1,17 @@
-//! A shell with nothing but curl: every rule of the protocol that other clients only use.
+//! Tests the wire protocol with plain curl, including the rules that other clients rely on
+//! implicitly.
 
 use std::path::Path;
 
-use e2e::{Cluster, Plan, machine};
+use e2e::{ClusterConfig, TestCluster, host};
 
-use crate::session::{self, Tools};
+use crate::session::{self, SessionTools};
 
 pub(crate) fn sees_the_protocol_as_kubernetes_speaks_it(_: &Path) {
-    machine::alone(async || {
+    host::run_exclusive(async || {
         let sessions = session::load("curl")?;
-        let cluster = Cluster::start(Plan::new(3, 0)).await?;
-        session::play(&cluster, &Tools::default(), sessions).await?;
+        let cluster = TestCluster::start(ClusterConfig::new(3, 0)).await?;
+        session::play(&cluster, &SessionTools::default(), sessions).await?;
         cluster.finish();
         Ok(())
     });

@@ -1,58 +1,59 @@
-//! kubectl: the one that is installed, and a later one from PyPI whose watches begin with lists.
+//! Tests with the installed kubectl, and with a newer one from PyPI that uses streaming lists.
 
-pub(crate) mod days;
 pub(crate) mod definition;
+pub(crate) mod everyday;
 pub(crate) mod limits;
-mod person;
+mod runner;
 pub(crate) mod tenant;
 
 use std::path::{Path, PathBuf};
 
-use e2e::{Cluster, Fault, Outcome, Plan, machine};
+use e2e::{ClusterConfig, TestCluster, TestError, TestResult, host};
 use serde_json::Value;
 
-use crate::session::{self, Tools};
+use crate::session::{self, SessionTools};
 
 pub(crate) fn the_installed_one_works_unmodified(_: &Path) {
-    machine::alone(async || drive(None).await);
+    host::run_exclusive(async || drive(None).await);
 }
 
-pub(crate) fn a_later_one_works_unmodified(folder: &Path) {
-    machine::alone(async || drive(Some(&folder.join("kubectl"))).await);
+pub(crate) fn a_later_one_works_unmodified(dir: &Path) {
+    host::run_exclusive(async || drive(Some(&dir.join("kubectl"))).await);
 }
 
-/// Plays all sessions with the installed program, or with another one.
-async fn drive(program: Option<&Path>) -> Outcome<()> {
+/// Runs all sessions with the installed kubectl, or with `program`.
+async fn drive(program: Option<&Path>) -> TestResult<()> {
     let sessions = session::load("kubectl")?;
-    let cluster = Cluster::start(Plan::new(3, 1).resources("cpus=4;mem=4Gi")).await?;
-    let folder = cluster.root().join("tools");
-    let folders: Vec<PathBuf> = program
-        .map(|program| shelf(&folder, program))
+    let cluster = TestCluster::start(ClusterConfig::new(3, 1).resources("cpus=4;mem=4Gi")).await?;
+    let dir = cluster.root().join("tools");
+    let dirs: Vec<PathBuf> = program
+        .map(|program| path_dir(&dir, program))
         .transpose()?
         .into_iter()
         .collect();
     let named = program.unwrap_or(Path::new("kubectl"));
     let minor = minor(&cluster, named).await?;
-    session::play(&cluster, &Tools { folders, minor }, sessions).await?;
+    session::play(&cluster, &SessionTools { dirs, minor }, sessions).await?;
     cluster.finish();
     Ok(())
 }
 
-/// A folder with nothing but this kubectl, to begin the path with.
-fn shelf(folder: &Path, program: &Path) -> Outcome<PathBuf> {
-    std::fs::create_dir_all(folder)?;
-    std::os::unix::fs::symlink(program, folder.join("kubectl"))?;
-    Ok(folder.to_path_buf())
+/// Creates a directory with only this kubectl, to prepend to `PATH`.
+fn path_dir(dir: &Path, program: &Path) -> TestResult<PathBuf> {
+    std::fs::create_dir_all(dir)?;
+    std::os::unix::fs::symlink(program, dir.join("kubectl"))?;
+    Ok(dir.to_path_buf())
 }
 
-/// What the client says it is, before this server: some installations pick a client by server.
-async fn minor(cluster: &Cluster, program: &Path) -> Outcome<u32> {
+/// Returns kubectl's minor version when talking to this server. Some installations choose a client
+/// version by server.
+async fn minor(cluster: &TestCluster, program: &Path) -> TestResult<u32> {
     let args = ["version", "--output=json"];
     let said: Value = serde_json::from_str(&cluster.tool(program, &args, "").await?.ok()?)?;
     let minor = &said["clientVersion"]["minor"];
-    // Vendors add a plus.
+    // Vendor builds append `+`.
     let digits = minor.as_str().unwrap_or_default().trim_end_matches('+');
     digits
         .parse()
-        .map_err(|_digits| Fault::new(format!("no minor version of kubectl: {said}")))
+        .map_err(|_digits| TestError::new(format!("no minor version of kubectl: {said}")))
 }

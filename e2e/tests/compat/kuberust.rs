@@ -1,4 +1,4 @@
-//! A controller written with kube-rs, as its own examples write them, on a kind of a user's own.
+//! Tests a kube-rs controller, written like the kube-rs examples, on a custom resource.
 
 mod controller;
 mod lease;
@@ -7,7 +7,7 @@ mod owners;
 use std::path::Path;
 use std::time::Duration;
 
-use e2e::{Cluster, Outcome, Plan, machine, wait};
+use e2e::{ClusterConfig, TestCluster, TestResult, host, wait};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use kube::discovery::{Discovery, Scope, verbs};
@@ -17,7 +17,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-/// Longest that anything here is waited for.
+/// Timeout for every wait.
 const LIMIT: Duration = Duration::from_secs(40);
 
 #[derive(CustomResource, Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
@@ -39,22 +39,22 @@ pub(crate) struct ShipStatus {
 }
 
 pub(crate) fn a_controller_works_unmodified(_: &Path) {
-    machine::alone(async || {
-        let cluster = Cluster::start(Plan::new(3, 0)).await?;
+    host::run_exclusive(async || {
+        let cluster = TestCluster::start(ClusterConfig::new(3, 0)).await?;
         let client = cluster.client("s1").await?;
         install(&client).await?;
         discovered(&client).await?;
         calls(&client).await?;
         owners::are_kept_apart(&client, &cluster.client("s3").await?).await?;
-        controller::lives(&client, &cluster.client("s2").await?).await?;
+        controller::lifecycle(&client, &cluster.client("s2").await?).await?;
         lease::is_held_by_one(&cluster.clients().await?).await?;
         cluster.finish();
         Ok(())
     });
 }
 
-/// The derived definition is accepted as it is, and established.
-async fn install(client: &Client) -> Outcome<()> {
+/// Checks that the derived CRD is accepted unchanged and becomes established.
+async fn install(client: &Client) -> TestResult<()> {
     let definitions: Api<CustomResourceDefinition> = Api::all(client.clone());
     let made = definitions
         .create(&PostParams::default(), &Ship::crd())
@@ -65,8 +65,8 @@ async fn install(client: &Client) -> Outcome<()> {
     Ok(())
 }
 
-/// Both forms of discovery know it.
-async fn discovered(client: &Client) -> Outcome<()> {
+/// Checks that both forms of discovery list the resource.
+async fn discovered(client: &Client) -> TestResult<()> {
     let legacy = Discovery::new(client.clone()).run().await?;
     let aggregated = Discovery::new(client.clone()).run_aggregated().await?;
     for discovery in [legacy, aggregated] {
@@ -80,8 +80,8 @@ async fn discovered(client: &Client) -> Outcome<()> {
     Ok(())
 }
 
-/// The verbs of `Api`, and the shapes of their answers.
-async fn calls(client: &Client) -> Outcome<()> {
+/// Checks the verbs of `Api` and the types of their responses.
+async fn calls(client: &Client) -> TestResult<()> {
     let ships: Api<Ship> = Api::default_namespaced(client.clone());
     let params = PostParams::default();
     let made = ships
@@ -115,7 +115,7 @@ async fn calls(client: &Client) -> Outcome<()> {
     assert_eq!(ships.get_metadata("argo").await?.name_any(), "argo");
     assert!(ships.get_opt("nobody").await?.is_none());
 
-    // A thing without finalizers is answered with a status; a collection with a list.
+    // Deleting an object without finalizers returns a Status. Deleting a collection returns a list.
     let gone = ships.delete("argo", &DeleteParams::default()).await?;
     assert!(gone.is_right(), "{gone:?}");
     for name in ["one", "two"] {

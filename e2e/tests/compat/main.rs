@@ -1,6 +1,6 @@
-//! Compatibility: real clients, unmodified, against three replicas over TLS; `docs/api.md` says what
-//! they may rely on. What needs a client that is not here is a test whose name says that it is
-//! skipped, and why, and which counts as ignored: no runner hides that.
+//! Compatibility tests: real, unmodified clients against three replicas over TLS. `docs/api.md`
+//! lists what they may rely on. A test whose client is not installed is ignored, with the reason in
+//! its name, so that every test runner shows it.
 #![allow(
     clippy::unwrap_used,
     clippy::large_futures,
@@ -16,27 +16,27 @@ mod stoa;
 
 use std::process::ExitCode;
 
-use e2e::need::Need;
+use e2e::prerequisite::Prerequisite;
 use libtest_mimic::{Arguments, Trial};
 
 fn main() -> ExitCode {
     libtest_mimic::run(&Arguments::from_args(), trials()).exit_code()
 }
 
-/// All tests: what can be tested depends on the machine, so they are found out when it is asked.
+/// Returns all tests. The list depends on what is installed, so it is built at run time.
 fn trials() -> Vec<Trial> {
-    let own = Need::nothing();
-    let kubectl = Need::program("kubectl");
-    let curl = Need::program("curl");
-    let pypi = Need::pypi();
+    let own = Prerequisite::nothing();
+    let kubectl = Prerequisite::program("kubectl");
+    let curl = Prerequisite::program("curl");
+    let pypi = Prerequisite::pypi();
     vec![
         own.trial(
-            "session::lines_have_room_for_what_varies",
-            session::lines_have_room_for_what_varies,
+            "session::lines_match_with_wildcards",
+            session::lines_match_with_wildcards,
         ),
         own.trial(
-            "session::json_has_what_is_asked_for",
-            session::json_has_what_is_asked_for,
+            "session::json_matches_by_subset",
+            session::json_matches_by_subset,
         ),
         own.trial(
             "session::files_are_read_as_their_notation_says",
@@ -51,12 +51,12 @@ fn trials() -> Vec<Trial> {
             kubectl::tenant::is_served_by_three_replicas,
         ),
         kubectl.trial(
-            "kubectl::days::does_its_everyday_work",
-            kubectl::days::does_its_everyday_work,
+            "kubectl::everyday::does_its_everyday_work",
+            kubectl::everyday::does_its_everyday_work,
         ),
         kubectl.trial(
-            "kubectl::days::applies_from_the_servers_side",
-            kubectl::days::applies_from_the_servers_side,
+            "kubectl::everyday::applies_from_the_servers_side",
+            kubectl::everyday::applies_from_the_servers_side,
         ),
         kubectl.trial(
             "kubectl::definition::behaves_as_in_kubernetes",

@@ -1,20 +1,21 @@
-//! Stoa's own command line, in the same sessions as kubectl: what it prints and how it ends.
+//! Tests the output and exit codes of the `stoa` CLI, with the same session format as kubectl.
 
 use std::path::Path;
 
-use e2e::{Cluster, Plan, machine};
+use e2e::{ClusterConfig, TestCluster, host};
 
-use crate::session::{self, Tools};
+use crate::session::{self, SessionTools};
 
 pub(crate) fn says_what_it_did_and_ends_accordingly(_: &Path) {
-    machine::alone(async || {
+    host::run_exclusive(async || {
         let sessions = session::load("stoa")?;
-        let cluster = Cluster::start(Plan::new(3, 1).resources("cpus=4;mem=4Gi")).await?;
-        let program = machine::stoa_binary()?;
-        let folder = program.parent().unwrap_or(&program).to_path_buf();
-        let tools = Tools {
-            folders: vec![folder],
-            ..Tools::default()
+        let cluster =
+            TestCluster::start(ClusterConfig::new(3, 1).resources("cpus=4;mem=4Gi")).await?;
+        let program = host::stoa_binary()?;
+        let dir = program.parent().unwrap_or(&program).to_path_buf();
+        let tools = SessionTools {
+            dirs: vec![dir],
+            ..SessionTools::default()
         };
         session::play(&cluster, &tools, sessions).await?;
         cluster.finish();

@@ -1,26 +1,26 @@
-//! Tasks in an executor of the framework's own: `e2e::mesos::executor`, which an agent starts.
+//! Tests tasks on a custom executor: `e2e::mesos::executor`, started by an agent.
 
-use ::mesos::wire::Format;
+use ::mesos::wire::MesosWireFormat;
 use e2e::mesos::executor::{base64, text};
-use e2e::mesos::scheduler::{self, Scheduler};
-use e2e::{Outcome, machine};
+use e2e::mesos::scheduler::{self, TestScheduler};
+use e2e::{TestResult, host};
 use serde_json::{Value, json};
 
-use crate::life::small;
+use crate::lifecycle::small;
 
 /// Id of the executor.
 const ID: &str = "own";
 
 pub(crate) fn runs_tasks_and_talks() {
-    machine::alone(async || {
+    host::run_exclusive(async || {
         let (mut cluster, address) = small().await?;
-        for format in [Format::Json, Format::Protobuf] {
+        for format in [MesosWireFormat::Json, MesosWireFormat::Protobuf] {
             works(&address, format).await?;
         }
-        // The agent starts again under a task; what was reported meanwhile is told.
+        // The agent restarts while a task runs. Updates from that time must still be delivered.
         let info = scheduler::framework("restart", 600.0);
-        let mut framework = Scheduler::start(&address, Format::Json, info).await?;
-        launch(&mut framework, Format::Json, &[("stays", "stay")]).await?;
+        let mut framework = TestScheduler::start(&address, MesosWireFormat::Json, info).await?;
+        launch(&mut framework, MesosWireFormat::Json, &[("stays", "stay")]).await?;
         framework.until("stays", "TASK_RUNNING").await?;
         cluster.kill("a1").await?;
         cluster.restart("a1")?;
@@ -35,9 +35,9 @@ pub(crate) fn runs_tasks_and_talks() {
     });
 }
 
-async fn works(address: &str, format: Format) -> Outcome<()> {
+async fn works(address: &str, format: MesosWireFormat) -> TestResult<()> {
     let info = scheduler::framework("executor", 600.0);
-    let mut framework = Scheduler::start(address, format, info).await?;
+    let mut framework = TestScheduler::start(address, format, info).await?;
     let tasks = [("ends", "end"), ("fails", "fail"), ("stays", "stay")];
     let agent = launch(&mut framework, format, &tasks).await?;
     framework.until("ends", "TASK_FINISHED").await?;
@@ -49,7 +49,7 @@ async fn works(address: &str, format: Format) -> Outcome<()> {
     let data = base64("grüß dich".as_bytes());
     let message = json!({"agent_id": agent, "executor_id": {"value": ID}, "data": data});
     framework.call("MESSAGE", message).await?;
-    assert_eq!(heard(&mut framework).await?, "heard: grüß dich");
+    assert_eq!(next_message(&mut framework).await?, "heard: grüß dich");
 
     framework
         .call("KILL", json!({"task_id": {"value": "stays"}}))
@@ -58,14 +58,14 @@ async fn works(address: &str, format: Format) -> Outcome<()> {
     framework.call("TEARDOWN", Value::Null).await
 }
 
-/// The next message of an executor.
-async fn heard(framework: &mut Scheduler) -> Outcome<String> {
+/// Returns the executor's next framework message.
+async fn next_message(framework: &mut TestScheduler) -> TestResult<String> {
     let message = framework.event("a message", |event| event["type"] == "MESSAGE");
     Ok(text(&message.await?["message"]["data"]))
 }
 
 /// An offer of at least half a CPU. While the previous framework ends, its resources are offered in pieces.
-async fn large_offer(framework: &mut Scheduler) -> Outcome<Value> {
+async fn large_offer(framework: &mut TestScheduler) -> TestResult<Value> {
     let is_large =
         |one: &Value| one["name"] == "cpus" && one["scalar"]["value"].as_f64() >= Some(0.5);
     loop {
@@ -78,16 +78,16 @@ async fn large_offer(framework: &mut Scheduler) -> Outcome<Value> {
     }
 }
 
-/// Launches tasks with these data in one executor; answers the agent's id.
+/// Launches tasks with these `data` values on one executor, and returns the agent's ID.
 async fn launch(
-    framework: &mut Scheduler,
-    format: Format,
+    framework: &mut TestScheduler,
+    format: MesosWireFormat,
     tasks: &[(&str, &str)],
-) -> Outcome<Value> {
-    let program = machine::own_binary()?.display().to_string();
+) -> TestResult<Value> {
+    let program = host::own_binary()?.display().to_string();
     let flag = match format {
-        Format::Json => "",
-        Format::Protobuf => " --protobuf",
+        MesosWireFormat::Json => "",
+        MesosWireFormat::Protobuf => " --protobuf",
     };
     let executor = json!({
         "executor_id": {"value": ID},
@@ -108,22 +108,22 @@ async fn launch(
     Ok(offer["agent_id"].clone())
 }
 
-/// The agent's answers to wrong calls, as the executor finds them.
-pub(crate) fn is_answered_as_by_mesos() {
-    machine::alone(async || {
+/// Checks the agent's responses to invalid executor calls.
+pub(crate) fn gets_the_same_responses_as_from_mesos() {
+    host::run_exclusive(async || {
         let (cluster, address) = small().await?;
         let info = scheduler::framework("table", 600.0);
-        let mut framework = Scheduler::start(&address, Format::Json, info).await?;
-        let table = machine::repository().join("e2e/tests/mesos/executor.txt");
+        let mut framework = TestScheduler::start(&address, MesosWireFormat::Json, info).await?;
+        let table = host::repository().join("e2e/tests/mesos/executor.txt");
         let data = format!("table {}", table.display());
-        launch(&mut framework, Format::Json, &[("table", &data)]).await?;
+        launch(&mut framework, MesosWireFormat::Json, &[("table", &data)]).await?;
         framework.until("table", "TASK_FINISHED").await?;
-        // Its own good MESSAGE comes first.
-        let mut said = heard(&mut framework).await?;
+        // The table's valid MESSAGE call arrives first.
+        let mut said = next_message(&mut framework).await?;
         while said == "hello" {
-            said = heard(&mut framework).await?;
+            said = next_message(&mut framework).await?;
         }
-        assert_eq!(said, "", "these lines of {} do not hold", table.display());
+        assert_eq!(said, "", "these lines of {} fail", table.display());
         cluster.finish();
         Ok(())
     });

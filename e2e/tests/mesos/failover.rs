@@ -1,24 +1,24 @@
-//! Frameworks whose scheduler, or whose server, goes away.
+//! Tests scheduler failover and server failover.
 
 use std::time::Duration;
 
-use ::mesos::wire::Format;
-use e2e::mesos::scheduler::{self, Scheduler};
-use e2e::{Cluster, Outcome, Plan, fault, machine, objects, wait};
+use ::mesos::wire::MesosWireFormat;
+use e2e::mesos::scheduler::{self, TestScheduler};
+use e2e::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
 use kube::Client;
 use manifests::lifecycle::TaskState;
 use serde_json::json;
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// A framework that is back has offers within this time.
+/// A resubscribed framework must get offers within this time.
 const OFFERS_MAX: Duration = Duration::from_secs(2);
 
 pub(crate) fn forgets_nothing() {
-    machine::alone(async || {
-        let plan = Plan::new(3, 1).mesos().resources("cpus=4;mem=4Gi");
-        let mut cluster = Cluster::start(plan).await?;
-        cluster.whole().await?;
+    host::run_exclusive(async || {
+        let plan = ClusterConfig::new(3, 1).mesos().resources("cpus=4;mem=4Gi");
+        let mut cluster = TestCluster::start(plan).await?;
+        cluster.all_voters_ready().await?;
         let leader = cluster.leader().await?;
         let others = cluster.server_names();
         let others: Vec<_> = others.into_iter().filter(|name| *name != leader).collect();
@@ -26,26 +26,26 @@ pub(crate) fn forgets_nothing() {
         too_late(&cluster, &others[0]).await?;
         let address = cluster.mesos_address(&leader)?;
         let info = scheduler::framework("failover", 600.0);
-        let mut framework = Scheduler::start(&address, Format::Json, info).await?;
+        let mut framework = TestScheduler::start(&address, MesosWireFormat::Json, info).await?;
         let offer = framework.offer().await?;
         let tasks = ["one", "two"].map(|id| scheduler::command(id, &offer, "sleep 600"));
         framework.launch(&offer, &tasks).await?;
         framework.until("one", "TASK_RUNNING").await?;
         let missed = framework.update("two").await?;
 
-        // The scheduler dies, and comes back through another server.
+        // The scheduler dies and resubscribes through another server.
         let other = cluster.mesos_address(&others[0])?;
-        let mut framework = framework.again(&other).await?;
+        let mut framework = framework.resubscribe(&other).await?;
         let offer = framework.offer_within(OFFERS_MAX).await?;
         assert!(offer.is_some(), "no offer came within {OFFERS_MAX:?}");
         assert_eq!(framework.update("two").await?["uuid"], missed["uuid"]);
 
-        // Its server dies. A third one has all that it was not told.
+        // Its server dies. A third server has all undelivered updates.
         cluster.kill(&others[0]).await?;
         let end = framework.event("what a dead server says", |_| false).await;
         assert!(end.is_err(), "{end:?}");
         let third = cluster.mesos_address(&others[1])?;
-        let mut framework = framework.again(&third).await?;
+        let mut framework = framework.resubscribe(&third).await?;
         let again = framework.update("two").await?;
         assert_eq!(again["uuid"], missed["uuid"]);
         framework.acknowledge(&again).await?;
@@ -60,11 +60,11 @@ pub(crate) fn forgets_nothing() {
     });
 }
 
-/// A framework that stays away for longer than it said is over, and its tasks are stopped.
-async fn too_late(cluster: &Cluster, server: &str) -> Outcome<()> {
+/// A framework that exceeds its failover timeout is removed, and its tasks are killed.
+async fn too_late(cluster: &TestCluster, server: &str) -> TestResult<()> {
     let address = cluster.mesos_address(server)?;
     let info = scheduler::framework("late", 0.0);
-    let mut framework = Scheduler::start(&address, Format::Json, info).await?;
+    let mut framework = TestScheduler::start(&address, MesosWireFormat::Json, info).await?;
     let offer = framework.offer().await?;
     let task = scheduler::command("left", &offer, "sleep 600");
     framework.launch(&offer, &[task]).await?;
@@ -76,14 +76,14 @@ async fn too_late(cluster: &Cluster, server: &str) -> Outcome<()> {
         is_killed(&client, &id).await
     })
     .await?;
-    let refused = Scheduler::start(&address, Format::Json, info).await;
+    let refused = TestScheduler::start(&address, MesosWireFormat::Json, info).await;
     let why = refused.map(|framework| framework.subscribed);
     assert!(format!("{why:?}").contains("removed"), "{why:?}");
     Ok(())
 }
 
-async fn is_killed(client: &Client, framework: &str) -> Outcome<()> {
+async fn is_killed(client: &Client, framework: &str) -> TestResult<()> {
     let tasks = objects::list_tasks(client).await?;
     let killed = objects::count(&tasks, framework, TaskState::Killed);
-    fault::ensure(killed == 1, || format!("{killed} tasks are killed"))
+    error::ensure(killed == 1, || format!("{killed} tasks are killed"))
 }

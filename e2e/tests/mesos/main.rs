@@ -1,5 +1,5 @@
-//! Mesos's API, as its clients see it: a strict client of our own always runs, real ones where they can be
-//! installed. One that is not here is in the name of its test, which counts as ignored.
+//! Tests of the Mesos API. The strict built-in client always runs, and real clients run if they can
+//! be installed. A test whose client is missing is ignored, with the reason in its name.
 #![allow(
     clippy::unwrap_used,
     clippy::large_futures,
@@ -8,14 +8,14 @@
 
 mod executor;
 mod failover;
-mod life;
+mod lifecycle;
 mod others;
 mod strangers;
 mod table;
 
 use std::process::ExitCode;
 
-use e2e::need::Need;
+use e2e::prerequisite::Prerequisite;
 use libtest_mimic::{Arguments, Trial};
 
 fn main() -> ExitCode {
@@ -25,17 +25,17 @@ fn main() -> ExitCode {
 /// All tests.
 fn trials() -> Vec<Trial> {
     let own: [(&str, fn()); 12] = [
-        ("life::in_json", life::in_json),
-        ("life::in_protobuf", life::in_protobuf),
-        ("life::of_a_group", life::of_a_group),
-        ("life::with_maintenance", life::with_maintenance),
+        ("lifecycle::in_json", lifecycle::in_json),
+        ("lifecycle::in_protobuf", lifecycle::in_protobuf),
+        ("lifecycle::of_a_group", lifecycle::of_a_group),
+        ("lifecycle::with_maintenance", lifecycle::with_maintenance),
         (
             "executor::runs_tasks_and_talks",
             executor::runs_tasks_and_talks,
         ),
         (
-            "executor::is_answered_as_by_mesos",
-            executor::is_answered_as_by_mesos,
+            "executor::gets_the_same_responses_as_from_mesos",
+            executor::gets_the_same_responses_as_from_mesos,
         ),
         ("failover::forgets_nothing", failover::forgets_nothing),
         ("table::of_schedulers", table::of_schedulers),
@@ -50,7 +50,7 @@ fn trials() -> Vec<Trial> {
             others::the_benchmark_measures,
         ),
     ];
-    let need = Need::nothing();
+    let need = Prerequisite::nothing();
     let own = own.into_iter();
     let own = own.map(|(name, proof)| need.trial(name, move |_| proof()));
     own.chain(others::trials()).collect()

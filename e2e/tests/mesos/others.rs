@@ -1,29 +1,29 @@
-//! Clients of others, where they can be installed, and the benchmark at small size.
+//! Runs third-party clients, if they can be installed, and a small benchmark.
 
 use e2e::mesos::flink::{self, Flink};
-use e2e::mesos::kit::Kit;
+use e2e::mesos::installer::InstallCache;
 use e2e::mesos::load::{self, Options};
 use e2e::mesos::pymesos::{self, PYTHONS, Python};
 use e2e::mesos::spark::{self, Spark};
-use e2e::need::Need;
-use e2e::{Fault, Outcome, machine};
+use e2e::prerequisite::Prerequisite;
+use e2e::{TestError, TestResult, host};
 use libtest_mimic::Trial;
 
-/// Tasks of a batch here; the command runs 500.
+/// Tasks per batch. The `stoa-e2e` command uses 500.
 const TASKS: usize = 40;
 
-/// Those that need something of the machine.
+/// Returns the tests that have prerequisites.
 pub(crate) fn trials() -> Vec<Trial> {
     let mut trials: Vec<_> = PYTHONS.into_iter().map(of_pymesos).collect();
-    let large = match has_large_ones() {
-        Ok(()) => Need::nothing(),
-        Err(fault) => Need::missing(&fault.to_string()),
+    let large = match has_spark_and_flink() {
+        Ok(()) => Prerequisite::nothing(),
+        Err(fault) => Prerequisite::missing(&fault.to_string()),
     };
     trials.push(large.trial("others::spark_gets_right_results", |_| {
-        machine::alone(async || spark::run(&Spark::install().await?, false).await?.outcome());
+        host::run_exclusive(async || spark::run(&Spark::install().await?, false).await?.outcome());
     }));
     trials.push(large.trial("others::flink_gets_right_results", |_| {
-        machine::alone(async || flink::run(&Flink::install().await?, false).await?.outcome());
+        host::run_exclusive(async || flink::run(&Flink::install().await?, false).await?.outcome());
     }));
     trials
 }
@@ -34,11 +34,11 @@ fn of_pymesos(version: &'static str) -> Trial {
         version.replace('.', "_")
     );
     let (need, python) = match installed(version) {
-        Ok(python) => (Need::nothing(), Some(python)),
-        Err(fault) => (Need::missing(&fault.to_string()), None),
+        Ok(python) => (Prerequisite::nothing(), Some(python)),
+        Err(fault) => (Prerequisite::missing(&fault.to_string()), None),
     };
     need.trial(&name, move |_| {
-        machine::alone(async || {
+        host::run_exclusive(async || {
             pymesos::run(python.as_slice(), TASKS, false)
                 .await?
                 .outcome()
@@ -46,40 +46,40 @@ fn of_pymesos(version: &'static str) -> Trial {
     })
 }
 
-fn installed(version: &'static str) -> Outcome<Python> {
+fn installed(version: &'static str) -> TestResult<Python> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
     runtime.block_on(Python::install(version))
 }
 
-/// They are 500 MB, which no test fetches unasked, and each takes minutes.
-fn has_large_ones() -> Outcome<()> {
+/// Spark and Flink are 500 MB and take minutes to run, so tests never download them.
+fn has_spark_and_flink() -> TestResult<()> {
     spark::library()?;
-    if Kit::open()?.has_large_ones() {
+    if InstallCache::open()?.has_spark_and_flink() {
         return Ok(());
     }
-    Err(Fault::new(
+    Err(TestError::new(
         "`stoa-e2e mesos flink` installs Flink and Spark",
     ))
 }
 
 pub(crate) fn the_benchmark_measures() {
-    machine::alone(async || {
+    host::run_exclusive(async || {
         let options = Options {
             replicas: 1,
             launches: 60,
-            machines: 3,
+            launch_agents: 3,
             per_offer: 10,
             agents: 5,
             tasks: 50,
             seconds: 1,
         };
-        let figures = load::run(&options).await?;
-        for figure in &figures {
-            assert!(figure.value > 0.0, "{figure}");
+        let measurements = load::run(&options).await?;
+        for measurement in &measurements {
+            assert!(measurement.value > 0.0, "{measurement}");
         }
-        assert_eq!(figures.len(), 8);
+        assert_eq!(measurements.len(), 8);
         Ok(())
     });
 }

@@ -1,20 +1,20 @@
-//! The tables of answers, each against a real server.
+//! Runs the tables of expected responses against a real server.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ::mesos::wire::Format;
-use e2e::mesos::scheduler::{self, Scheduler};
-use e2e::mesos::table::{Scene, Table, change_field};
-use e2e::{Cluster, Outcome, fault, machine, wait};
+use ::mesos::wire::MesosWireFormat;
+use e2e::mesos::scheduler::{self, TestScheduler};
+use e2e::mesos::table::{CallTable, TableContext, change_field};
+use e2e::{TestCluster, TestResult, error, host, wait};
 use kube::Api;
 use manifests::kinds::Framework;
 use serde_json::{Value, json};
 
-use crate::life::small;
+use crate::lifecycle::small;
 
-/// What a changed launch comes to: the changes to the task of a good one (`accept` before a path means the call
-/// instead), and the state and reason that follow.
+/// Invalid launches: a change to a valid task (or, with the prefix `accept`, to the call), and the
+/// expected state and reason.
 const LAUNCHES: [(&str, &str, &str); 12] = [
     (
         "accept .offer_ids.0.value=nothing",
@@ -59,15 +59,15 @@ const LAUNCHES: [(&str, &str, &str); 12] = [
 ];
 
 fn file(name: &str) -> PathBuf {
-    machine::repository().join("e2e/tests/mesos").join(name)
+    host::repository().join("e2e/tests/mesos").join(name)
 }
 
 pub(crate) fn of_schedulers() {
-    machine::alone(async || {
+    host::run_exclusive(async || {
         let (cluster, address) = small().await?;
         let start = async |name: &str| {
             let info = scheduler::framework(name, 600.0);
-            Scheduler::start(&address, Format::Json, info).await
+            TestScheduler::start(&address, MesosWireFormat::Json, info).await
         };
         let (own, other, away) = (
             start("own").await?,
@@ -79,33 +79,33 @@ pub(crate) fn of_schedulers() {
         let left = away.id().to_owned();
         drop(away);
         is_away(&cluster, &left).await?;
-        let scene = Scene::new(&address, "/api/v1/scheduler")
+        let fixture = TableContext::new(&address, "/api/v1/scheduler")
             .with("framework", own.id())
             .with("stream", own.stream_id())
             .with("other", other.id())
             .with("away", &left)
             .with("ended", ended.id());
-        holds("scheduler.txt", &scene).await?;
-        let scene = Scene::new(&address, "/api/v1/operator");
-        holds("operator.txt", &scene).await?;
+        holds("scheduler.txt", &fixture).await?;
+        let fixture = TableContext::new(&address, "/api/v1/operator");
+        holds("operator.txt", &fixture).await?;
         cluster.finish();
         Ok(())
     });
 }
 
-async fn holds(name: &str, scene: &Scene) -> Outcome<()> {
-    let faults = Table::read(&file(name))?.judge(scene).await?;
-    fault::ensure(faults.is_empty(), || {
+async fn holds(name: &str, context: &TableContext) -> TestResult<()> {
+    let faults = CallTable::read(&file(name))?.run(context).await?;
+    error::ensure(faults.is_empty(), || {
         format!(
-            "{} lines of {name} do not hold:\n{}",
+            "{} lines of {name} fail:\n{}",
             faults.len(),
             faults.join("\n")
         )
     })
 }
 
-/// Until the server has noticed that the stream is closed.
-async fn is_away(cluster: &Cluster, framework: &str) -> Outcome<()> {
+/// Waits until the server has noticed that the stream is closed.
+async fn is_away(cluster: &TestCluster, framework: &str) -> TestResult<()> {
     let frameworks: Api<Framework> = Api::default_namespaced(cluster.client("s1").await?);
     wait::until(
         "the server to notice",
@@ -115,7 +115,7 @@ async fn is_away(cluster: &Cluster, framework: &str) -> Outcome<()> {
             let connected = status
                 .connection
                 .is_some_and(|connection| connection.connected);
-            fault::ensure(!connected, || {
+            error::ensure(!connected, || {
                 "the framework counts as connected".to_owned()
             })
         },
@@ -123,12 +123,12 @@ async fn is_away(cluster: &Cluster, framework: &str) -> Outcome<()> {
     .await
 }
 
-/// A wrong launch is taken, and an update says what is wrong with it.
+/// An invalid launch is accepted, and a status update reports the problem.
 pub(crate) fn of_launches() {
-    machine::alone(async || {
+    host::run_exclusive(async || {
         let (cluster, address) = small().await?;
         let info = scheduler::framework("launches", 600.0);
-        let mut framework = Scheduler::start(&address, Format::Json, info).await?;
+        let mut framework = TestScheduler::start(&address, MesosWireFormat::Json, info).await?;
         let offer = framework.offer().await?;
         let task = scheduler::command("runs", &offer, "sleep 600");
         framework.launch(&offer, &[task]).await?;
@@ -141,8 +141,8 @@ pub(crate) fn of_launches() {
                 faults.push(format!("{change}: not {state} {reason}, but {found}"));
             }
         }
-        fault::ensure(faults.is_empty(), || faults.join("\n"))?;
-        // None of this harmed the one that runs.
+        error::ensure(faults.is_empty(), || faults.join("\n"))?;
+        // The running task was not affected.
         framework
             .call("KILL", json!({"task_id": {"value": "runs"}}))
             .await?;
@@ -152,8 +152,8 @@ pub(crate) fn of_launches() {
     });
 }
 
-/// Launches a task that is changed in one way; the first that is heard of it.
-async fn launched(framework: &mut Scheduler, id: &str, change: &str) -> Outcome<Value> {
+/// Launches a task with one change and returns its first status update.
+async fn launched(framework: &mut TestScheduler, id: &str, change: &str) -> TestResult<Value> {
     let offer = framework.offer().await?;
     let mut task = scheduler::command(id, &offer, "true");
     if !change.starts_with("accept") {

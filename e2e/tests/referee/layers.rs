@@ -152,8 +152,8 @@ struct Module {
 #[test]
 fn imports_run_downward() {
     let mut faults = Vec::new();
-    for (folder, layers) in ORDERS {
-        let (krate, below) = folder.split_once("/src").expect("a folder in src");
+    for (dir, layers) in ORDERS {
+        let (krate, below) = dir.split_once("/src").expect("a folder in src");
         let below: Vec<&str> = below.split('/').filter(|part| !part.is_empty()).collect();
         faults.extend(judge(&modules(krate), &below, layers));
     }
@@ -203,20 +203,20 @@ fn declared_for_tests(modules: &[Module]) -> Vec<Vec<String>> {
 }
 
 /// What is wrong with the imports between the modules of a folder.
-fn judge(modules: &[Module], folder: &[&str], layers: &[&[&str]]) -> Vec<String> {
+fn judge(modules: &[Module], dir: &[&str], layers: &[&[&str]]) -> Vec<String> {
     let ranks: BTreeMap<&str, usize> = layers
         .iter()
         .enumerate()
         .flat_map(|(rank, names)| names.iter().map(move |name| (*name, rank)))
         .collect();
     let inside =
-        |path: &[String]| path.len() > folder.len() && path.iter().zip(folder).all(|(a, b)| a == b);
+        |path: &[String]| path.len() > dir.len() && path.iter().zip(dir).all(|(a, b)| a == b);
     let exported = exports(modules);
     let mut faults = Vec::new();
     let mut level: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     let mut seen = BTreeSet::new();
     for module in modules.iter().filter(|module| inside(&module.path)) {
-        let own = module.path[folder.len()].as_str();
+        let own = module.path[dir.len()].as_str();
         let Some((own, rank)) = ranks.get_key_value(own) else {
             faults.push(format!(
                 "{}: say in the table where `{own}` belongs",
@@ -229,7 +229,7 @@ fn judge(modules: &[Module], folder: &[&str], layers: &[&[&str]]) -> Vec<String>
             let path = exported
                 .get(path.first().map_or("", String::as_str))
                 .unwrap_or(&path);
-            let target = path.get(folder.len()).filter(|_| inside(path));
+            let target = path.get(dir.len()).filter(|_| inside(path));
             let Some((target, above)) = target.and_then(|name| ranks.get_key_value(name.as_str()))
             else {
                 continue;
@@ -478,7 +478,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_below_has_an_order_of_its_own() {
+    fn a_dir_below_has_an_order_of_its_own() {
         let files = tree(&[
             ("edge/a", "use super::b;\nuse crate::top;"),
             ("edge/b", ""),

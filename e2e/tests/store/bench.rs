@@ -1,15 +1,14 @@
-//! The benchmark beside etcd runs to its end; its figures are judged by people, not by a test on a
-//! shared machine.
+//! Checks that the benchmark against etcd runs. Its targets are not enforced on a shared host.
 
 use std::time::Duration;
 
-use e2e::bench::store::{Options, Wire, compare, cost, facts, memory};
-use e2e::machine::alone;
+use e2e::bench::store::{Options, StoreProtocol, compare, cost, environment, memory};
+use e2e::host::run_exclusive;
 
 pub(crate) fn both_systems_are_measured() {
-    alone(async || {
+    run_exclusive(async || {
         let options = Options {
-            wire: Wire::Grpc,
+            wire: StoreProtocol::Grpc,
             root: std::env::temp_dir(),
             rounds: 1,
             warm_up: Duration::from_millis(200),
@@ -17,13 +16,13 @@ pub(crate) fn both_systems_are_measured() {
             keys: 500,
             floor_rounds: 20,
         };
-        println!("{}", facts::lines(&options).await?.join("\n"));
+        println!("{}", environment::lines(&options).await?.join("\n"));
         let mut progress = |line: &str| println!("{line}");
         let clients = compare(&options, &mut progress).await?;
         let filled = memory::measure(&options, &mut progress).await?;
         for row in clients.iter().chain(&filled) {
             println!("{row}");
-            // Whatever is fast is fast within a tick of the processor's clock.
+            // A fast operation may take less than one CPU time tick.
             let counted = row.unit != "µs/op";
             assert!(!counted || row.values.etcd * row.values.stoa > 0.0, "{row}");
         }

@@ -1,17 +1,17 @@
-//! Amounts: Mesos's list of `Resource` and our `ResourceList`.
+//! Converts between Mesos's list of `Resource` and `ResourceList`.
 
 use std::collections::BTreeMap;
 
 use manifests::resources::{CPUS, DISK, GPUS, MEM, Milli, PORTS, Ranges, ResourceList, Resources};
 use serde_json::{Value, json};
 
-/// Bytes of Mesos's MB.
+/// Bytes in a Mesos MB.
 const MEGABYTE: i64 = 1 << 20;
 
-/// What a list of `Resource` adds up to.
+/// Sums a list of `Resource`.
 ///
 /// # Errors
-/// What is wrong with one of them.
+/// A resource is invalid.
 pub fn from_mesos(resources: &Value) -> Result<ResourceList, String> {
     let mut scalars: BTreeMap<String, Milli> = BTreeMap::new();
     let mut ports = Ranges::default();
@@ -23,7 +23,7 @@ pub fn from_mesos(resources: &Value) -> Result<ResourceList, String> {
         if name == PORTS {
             let more = ranges(resource)?;
             if !ports.intersection(&more).is_empty() {
-                return Err("a port is asked for twice".to_owned());
+                return Err("a port is requested twice".to_owned());
             }
             ports = ports.union(&more);
             continue;
@@ -35,7 +35,7 @@ pub fn from_mesos(resources: &Value) -> Result<ResourceList, String> {
         let sum = scalars.entry(name.to_owned()).or_default();
         *sum = sum
             .checked_add(amount)
-            .ok_or_else(|| format!("resource '{name}' adds up to too much"))?;
+            .ok_or_else(|| format!("the total of resource '{name}' is too large"))?;
     }
     if scalars
         .get(GPUS)
@@ -48,14 +48,14 @@ pub fn from_mesos(resources: &Value) -> Result<ResourceList, String> {
     Ok(exact.to_list())
 }
 
-/// In thousandths of our unit: three decimal digits, as Mesos rounds.
+/// Converts a Mesos scalar to thousandths of Stoa's unit, rounding to three decimals as Mesos does.
 fn milli(name: &str, value: f64) -> Option<Milli> {
     if !value.is_finite() || value < 0.0 {
         return None;
     }
     let unit = if is_in_megabytes(name) { MEGABYTE } else { 1 };
     let thousandths = (value * 1_000.0).round();
-    // Beyond this, a double has no thousandths.
+    // Above this, an `f64` cannot represent thousandths exactly.
     if thousandths > 9.0e15 {
         return None;
     }
@@ -65,7 +65,7 @@ fn milli(name: &str, value: f64) -> Option<Milli> {
     )]
     let thousandths = thousandths as i64;
     let exact = thousandths.checked_mul(unit)?;
-    // Bytes are whole.
+    // Round down to whole bytes.
     let exact = if unit == 1 {
         exact
     } else {
@@ -84,7 +84,7 @@ fn ranges(resource: &Value) -> Result<Ranges, String> {
         let port = range[end]
             .as_u64()
             .and_then(|port| u16::try_from(port).ok());
-        port.ok_or_else(|| format!("resource 'ports' has a range whose {end} is no port"))
+        port.ok_or_else(|| format!("resource 'ports' has a range whose {end} is not a valid port"))
     };
     let mut found = Vec::new();
     for range in list.into_iter().flatten() {
@@ -99,14 +99,14 @@ fn ranges(resource: &Value) -> Result<Ranges, String> {
     Ok(Ranges::new(found))
 }
 
-/// The list of `Resource` for our amounts, in the form that every client reads: with the old field `role`.
-/// `reserved`: they are reserved for that role, and not for everybody (`*`).
+/// Converts resources to a list of `Resource`, using the deprecated `role` field that all clients
+/// understand. If `reserved` is set they are reserved for `role`; otherwise their role is `*`.
 #[must_use]
 pub fn to_mesos(list: &ResourceList, role: &str, reserved: bool) -> Vec<Value> {
     let exact = list.exact().unwrap_or_default();
     let role = if reserved { role } else { "*" };
     let mut resources = Vec::new();
-    // In the order in which people list them.
+    // Use the conventional order.
     let rank = |name: &str| {
         [CPUS, MEM, DISK, GPUS]
             .iter()
@@ -141,10 +141,10 @@ pub fn to_mesos(list: &ResourceList, role: &str, reserved: bool) -> Vec<Value> {
     resources
 }
 
-/// An amount as Mesos counts it.
+/// Converts an amount to a Mesos scalar.
 #[must_use]
 pub fn number(name: &str, amount: Milli) -> f64 {
-    // Mesos has three decimal digits: what is beyond them is not offered.
+    // Mesos has three decimals. Any remainder is not offered.
     let thousandths = if is_in_megabytes(name) {
         amount.get() / MEGABYTE
     } else {
@@ -152,7 +152,7 @@ pub fn number(name: &str, amount: Milli) -> f64 {
     };
     #[expect(
         clippy::cast_precision_loss,
-        reason = "amounts beyond 2^53 thousandths are none of a machine"
+        reason = "no host has more than 2^53 thousandths of a resource"
     )]
     let value = thousandths as f64;
     value / 1_000.0
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_no_machine_has() {
+    fn rejects_impossible_amounts() {
         for bad in [
             json!([scalar("cpus", -1.0)]),
             json!([scalar("gpus", 0.5)]),

@@ -1,4 +1,4 @@
-//! A task to launch: `TaskInfo` and `ExecutorInfo`, as specs of our tasks.
+//! Converts `TaskInfo` and `ExecutorInfo` to Task specs.
 
 use std::collections::BTreeMap;
 
@@ -9,40 +9,45 @@ use serde_json::Value;
 
 use crate::{amounts, names};
 
-/// Parts of a `TaskInfo` that ask for something that Stoa does not do. A task that would run without it is
-/// refused, so that nobody relies on it in vain.
-const MISSING: [(&str, &str); 7] = [
+/// Unsupported `TaskInfo` fields. A task that sets one is rejected, so that the field is not
+/// silently ignored.
+const UNSUPPORTED: [(&str, &str); 7] = [
     (
         "/container/docker",
-        "Stoa runs no images yet: package the program, or fetch it with command.uris",
+        "Stoa does not support images for Mesos tasks yet: package the program, or fetch it with \
+         command.uris",
     ),
     (
         "/container/mesos/image",
-        "Stoa runs no images yet: package the program, or fetch it with command.uris",
+        "Stoa does not support images for Mesos tasks yet: package the program, or fetch it with \
+         command.uris",
     ),
-    ("/container/volumes/0", "Stoa mounts no volumes yet"),
+    (
+        "/container/volumes/0",
+        "Stoa does not support volumes for Mesos tasks yet",
+    ),
     (
         "/container/network_infos/0/name",
-        "Stoa knows no networks of containers yet: tasks use the host's",
+        "Stoa does not support container networks for Mesos tasks yet: they use the host network",
     ),
     (
         "/health_check",
-        "Stoa checks no health yet: let the scheduler or the task itself do it",
+        "Stoa does not support Mesos health checks yet: check health in the scheduler or the task",
     ),
     (
         "/check",
-        "Stoa makes no checks yet: let the scheduler or the task itself do it",
+        "Stoa does not support Mesos checks yet: run the check in the scheduler or the task",
     ),
     (
         "/max_completion_time",
-        "Stoa ends no task by its age: use `timeout` in the command",
+        "Stoa does not support a time limit for Mesos tasks: use `timeout` in the command",
     ),
 ];
 
-/// What is wrong with a task, in Mesos's terms.
-pub type Problem = String;
+/// A validation error message, in Mesos's terms.
+pub type TaskInfoError = String;
 
-/// The id of a `TaskInfo`.
+/// Returns the task id of a `TaskInfo`.
 #[must_use]
 pub fn id(info: &Value) -> &str {
     info.pointer("/task_id/value")
@@ -50,25 +55,29 @@ pub fn id(info: &Value) -> &str {
         .unwrap_or_default()
 }
 
-/// A task for an offer of `agent`. `executor`: the name of the Task that runs it, if its framework brings an
-/// executor.
+/// Converts a `TaskInfo` for an offer from `agent`. `executor` is the Task name of its custom
+/// executor, if any.
 ///
 /// # Errors
-/// Why there can be no such task.
-pub fn task(info: &Value, agent: &str, executor: Option<String>) -> Result<TaskSpec, Problem> {
+/// The task is invalid or uses an unsupported field.
+pub fn task(
+    info: &Value,
+    agent: &str,
+    executor: Option<String>,
+) -> Result<TaskSpec, TaskInfoError> {
     if let Some(why) = names::id_problem(id(info)) {
         return Err(format!("Task ID '{}' {why}", id(info)));
     }
-    let asked = info
+    let requested = info
         .pointer("/agent_id/value")
         .and_then(Value::as_str)
         .unwrap_or_default();
-    if asked != agent {
+    if requested != agent {
         return Err(format!(
-            "Task uses invalid agent {asked} while agent {agent} is expected"
+            "Task uses invalid agent {requested} while agent {agent} is expected"
         ));
     }
-    refuse_missing(info)?;
+    reject_unsupported(info)?;
     let resources = amounts::from_mesos(&info["resources"])?;
     let both = info.get("command").is_some() && info.get("executor").is_some();
     if both || info.get("command").is_none() && info.get("executor").is_none() {
@@ -81,7 +90,7 @@ pub fn task(info: &Value, agent: &str, executor: Option<String>) -> Result<TaskS
         return Err("Task uses no resources".to_owned());
     }
     let mut spec = match info.get("command") {
-        Some(command) => run(command)?,
+        Some(command) => command_spec(command)?,
         None => TaskSpec::default(),
     };
     spec.limits = limits(&info["limits"], &resources)?;
@@ -95,11 +104,11 @@ pub fn task(info: &Value, agent: &str, executor: Option<String>) -> Result<TaskS
     Ok(spec)
 }
 
-/// The task that is an executor. `info` has its framework's id already.
+/// Converts an `ExecutorInfo` whose framework id is already filled in.
 ///
 /// # Errors
-/// Why there can be no such executor.
-pub fn executor(info: &Value) -> Result<TaskSpec, Problem> {
+/// The executor is invalid or uses an unsupported field.
+pub fn executor(info: &Value) -> Result<TaskSpec, TaskInfoError> {
     let id = info
         .pointer("/executor_id/value")
         .and_then(Value::as_str)
@@ -107,11 +116,11 @@ pub fn executor(info: &Value) -> Result<TaskSpec, Problem> {
     if let Some(why) = names::id_problem(id) {
         return Err(format!("Executor ID '{id}' {why}"));
     }
-    refuse_missing(info)?;
+    reject_unsupported(info)?;
     let command = info
         .get("command")
         .ok_or("Custom executors must specify a command")?;
-    let mut spec = run(command)?;
+    let mut spec = command_spec(command)?;
     spec.resources = amounts::from_mesos(&info["resources"])?;
     spec.kill_policy =
         kill_policy(&serde_json::json!({"grace_period": info["shutdown_grace_period"]}));
@@ -122,8 +131,8 @@ pub fn executor(info: &Value) -> Result<TaskSpec, Problem> {
     Ok(spec)
 }
 
-fn refuse_missing(info: &Value) -> Result<(), Problem> {
-    for (path, why) in MISSING {
+fn reject_unsupported(info: &Value) -> Result<(), TaskInfoError> {
+    for (path, why) in UNSUPPORTED {
         if info.pointer(path).is_some_and(|value| !value.is_null()) {
             let field = path.trim_start_matches('/').replace('/', ".");
             return Err(format!("{field}: {why}"));
@@ -132,8 +141,8 @@ fn refuse_missing(info: &Value) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Program, environment and files of a `CommandInfo`.
-fn run(command: &Value) -> Result<TaskSpec, Problem> {
+/// Converts the command, environment and URIs of a `CommandInfo`.
+fn command_spec(command: &Value) -> Result<TaskSpec, TaskInfoError> {
     let value = command["value"].as_str().unwrap_or_default();
     let words = command["arguments"].as_array().into_iter().flatten();
     let mut words = words.filter_map(Value::as_str).map(str::to_owned);
@@ -143,7 +152,7 @@ fn run(command: &Value) -> Result<TaskSpec, Problem> {
         }
         ["/bin/sh", "-c", value].map(str::to_owned).to_vec()
     } else {
-        // The first argument is the program's name for itself, as `exec` takes it.
+        // The first argument is `argv[0]`.
         let own = words.next();
         let program = if value.is_empty() {
             own
@@ -164,7 +173,7 @@ fn run(command: &Value) -> Result<TaskSpec, Problem> {
     })
 }
 
-fn environment(from: &Value) -> Result<BTreeMap<String, String>, Problem> {
+fn environment(from: &Value) -> Result<BTreeMap<String, String>, TaskInfoError> {
     let mut env = BTreeMap::new();
     for variable in from["variables"].as_array().into_iter().flatten() {
         let name = variable["name"].as_str().unwrap_or_default();
@@ -179,7 +188,7 @@ fn environment(from: &Value) -> Result<BTreeMap<String, String>, Problem> {
     Ok(env)
 }
 
-fn uri(from: &Value) -> Result<Uri, Problem> {
+fn uri(from: &Value) -> Result<Uri, TaskInfoError> {
     let value = from["value"].as_str().unwrap_or_default();
     if value.is_empty() {
         return Err("a URI of the command has no value".to_owned());
@@ -197,7 +206,7 @@ fn uri(from: &Value) -> Result<Uri, Problem> {
     })
 }
 
-/// `kill_policy`, whose grace period is in nanoseconds.
+/// Converts a `kill_policy`, whose grace period is in nanoseconds.
 #[must_use]
 pub fn kill_policy(from: &Value) -> Option<KillPolicy> {
     let nanos = from
@@ -209,19 +218,19 @@ pub fn kill_policy(from: &Value) -> Option<KillPolicy> {
     })
 }
 
-/// `limits`, which are no lower than what is asked for. `Infinity` is none.
-fn limits(from: &Value, asked: &ResourceList) -> Result<ResourceList, Problem> {
+/// Converts `limits`, which must not be below the requests. `Infinity` means no limit.
+fn limits(from: &Value, requested: &ResourceList) -> Result<ResourceList, TaskInfoError> {
     let mut list = Vec::new();
     for (name, amount) in from.as_object().into_iter().flatten() {
         let value = amount["value"].as_f64().unwrap_or(f64::INFINITY);
-        // `Infinity`, which our reader gives as the largest number.
+        // The decoder represents `Infinity` as `f64::MAX`.
         if value < f64::MAX {
             list.push(serde_json::json!({"name": name, "scalar": {"value": value}}));
         }
     }
     let limits = amounts::from_mesos(&list.into())?;
     let exact = |list: &ResourceList| list.exact().unwrap_or_default();
-    let (most, least): (Resources, Resources) = (exact(&limits), exact(asked));
+    let (most, least): (Resources, Resources) = (exact(&limits), exact(requested));
     for (name, limit) in most.scalars() {
         if limit < least.get(name) {
             return Err(format!("Task's limit of '{name}' is below its request"));
@@ -331,7 +340,7 @@ mod tests {
             (json!({"command": command, "resources": []}), "no resources"),
             (
                 json!({"command": command, "container": {"type": "DOCKER", "docker": {"image": "x"}}}),
-                "no images",
+                "does not support images",
             ),
             (
                 json!({"command": command, "limits": {"cpus": {"value": 0.05}}}),

@@ -1,10 +1,10 @@
-//! Mesos's API, as far as it needs no cluster: its messages in both encodings, and how its words translate
-//! into ours.
+//! The parts of the Mesos API that need no cluster: JSON and protobuf encoding, and conversion to
+//! and from Stoa's types.
 //!
-//! A message is a `serde_json::Value` in the JSON of the v1 API, whichever way it came: enums by name, bytes in
-//! Base64, nothing that is unset. `wire.rs` reads and writes it. The other files translate: ids and roles
-//! (`names.rs`), amounts (`amounts.rs`), a task to launch (`launch.rs`), a task's status (`status.rs`), and an
-//! offer (`offer.rs`).
+//! A message is always a `serde_json::Value` in the JSON form of the v1 API: enums by name, bytes
+//! in Base64, unset fields omitted. `wire.rs` encodes and decodes it. The other files convert ids
+//! and roles (`names.rs`), resources (`amounts.rs`), tasks to launch (`launch.rs`), task statuses
+//! (`status.rs`) and offers (`offer.rs`).
 #![cfg_attr(
     test,
     allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")

@@ -1,40 +1,40 @@
-//! Names: Mesos's ids and roles, and those of our objects.
+//! Maps Mesos ids and roles to object names and pools.
 
 use sha2::{Digest, Sha256};
 
 /// The pool of the role `*`.
-pub const EVERYBODY: &str = "default";
+pub const DEFAULT_POOL: &str = "default";
 
-/// Longest name of an object.
+/// Maximum length of an object name.
 const NAME_MAX: usize = 253;
 
-/// Longest id, as Mesos has it (`NAME_MAX` of most file systems).
+/// Maximum length of an id, as in Mesos (`NAME_MAX` of most file systems).
 const ID_MAX: usize = 255;
 
-/// Longest readable part of a name that needs a digest.
+/// Maximum length of the readable part of a name that has a hash suffix.
 const WORDS_MAX: usize = 40;
 
-/// The name of the Task that stands for this task of the framework.
+/// Returns the Task name for a framework's task id.
 #[must_use]
 pub fn task(framework: &str, task_id: &str) -> String {
-    below(framework, task_id)
+    qualified_name(framework, task_id)
 }
 
-/// The name of the Task that stands for this executor on that agent. `run` tells it from executors of the
-/// same id that ended there before, and begins with 0.
+/// Returns the Task name for an executor on an agent. `run` starts at 0 and distinguishes it from
+/// earlier executors with the same id on that agent.
 #[must_use]
 pub fn executor(framework: &str, agent: &str, executor_id: &str, run: u32) -> String {
     let place = format!("{executor_id}.on-{agent}");
     match run {
-        0 => below(framework, &place),
-        again => below(framework, &format!("{place}.run-{again}")),
+        0 => qualified_name(framework, &place),
+        again => qualified_name(framework, &format!("{place}.run-{again}")),
     }
 }
 
-/// A readable id for a new framework. `random` tells it from others of the same name.
+/// Returns a readable id for a new framework. `random` distinguishes frameworks with the same name.
 #[must_use]
 pub fn framework(name: &str, random: u64) -> String {
-    let words = words(name, 30);
+    let words = slug(name, 30);
     let prefix = if words.is_empty() {
         "framework"
     } else {
@@ -43,7 +43,7 @@ pub fn framework(name: &str, random: u64) -> String {
     format!("{prefix}-{:010x}", random & 0xff_ffff_ffff)
 }
 
-/// True for a name that an object can have.
+/// Returns true for a valid object name.
 #[must_use]
 pub fn is_object_name(name: &str) -> bool {
     let part = |part: &str| {
@@ -56,22 +56,22 @@ pub fn is_object_name(name: &str) -> bool {
     name.len() <= NAME_MAX && name.split('.').all(part)
 }
 
-/// `framework.id`, as readable as the id allows. An id that no object can be named after gets a digest, so
+/// Returns `framework.id`. An id that is not a valid name is sanitized and gets a hash suffix, so
 /// that two ids never share a name.
-fn below(framework: &str, id: &str) -> String {
+fn qualified_name(framework: &str, id: &str) -> String {
     let plain = format!("{framework}.{id}");
     if is_object_name(&plain) {
         return plain;
     }
     let digest = digest(id);
-    match words(id, WORDS_MAX) {
+    match slug(id, WORDS_MAX) {
         words if words.is_empty() => format!("{framework}.x-{digest}"),
         words => format!("{framework}.{words}-{digest}"),
     }
 }
 
-/// What tells a group of tasks from others of the framework: the id of its first task, which may be used again, and
-/// when it was launched.
+/// Returns the label value of a task group: a hash of its first task id, which may be reused, and
+/// its launch time.
 #[must_use]
 pub fn group(first_task_id: &str, launched_s: f64) -> String {
     digest(&format!("{launched_s} {first_task_id}"))
@@ -86,8 +86,9 @@ fn digest(text: &str) -> String {
         .collect()
 }
 
-/// The letters and digits of a text, in lower case, with single dashes for whatever is between them.
-fn words(text: &str, most: usize) -> String {
+/// Returns the text in lower case, with each run of non-alphanumeric characters replaced by one
+/// dash.
+fn slug(text: &str, most: usize) -> String {
     let mut words = String::new();
     for c in text.chars() {
         if words.len() >= most {
@@ -102,13 +103,13 @@ fn words(text: &str, most: usize) -> String {
     words.trim_end_matches('-').to_owned()
 }
 
-/// The pool that a role stands for.
+/// Returns the pool name for a role.
 ///
 /// # Errors
-/// What is wrong with the role.
+/// The role is invalid.
 pub fn pool(role: &str) -> Result<String, String> {
     if role == "*" {
-        return Ok(EVERYBODY.to_owned());
+        return Ok(DEFAULT_POOL.to_owned());
     }
     if let Some(why) = role_problem(role) {
         return Err(format!("role '{role}' {why}"));
@@ -137,33 +138,34 @@ pub fn pool(role: &str) -> Result<String, String> {
     }
 }
 
-/// The role that a pool stands for.
+/// Returns the role name for a pool.
 #[must_use]
 pub fn role(pool: &str) -> String {
-    if pool == EVERYBODY {
+    if pool == DEFAULT_POOL {
         "*".to_owned()
     } else {
         pool.replace('.', "/")
     }
 }
 
-/// Mesos's rules for roles.
+/// Validates a role by Mesos's rules.
 fn role_problem(role: &str) -> Option<&'static str> {
     if role.is_empty() {
         return Some("is empty");
     }
     if role.starts_with('/') || role.ends_with('/') || role.contains("//") {
-        return Some("has an empty part");
+        return Some("has an empty path component");
     }
     let bad = |part: &str| matches!(part, "." | ".." | "*") || part.starts_with('-');
     if role.split('/').any(bad) {
-        return Some("has a part that is '.', '..' or '*', or begins with '-'");
+        return Some("has a path component that is '.', '..' or '*', or starts with '-'");
     }
     let blank = |c: char| c.is_ascii_control() || c == ' ';
-    role.contains(blank).then_some("contains a blank")
+    role.contains(blank)
+        .then_some("contains a space or control character")
 }
 
-/// What is wrong with an id of a task, executor, framework or agent, by Mesos's rules.
+/// Validates a task, executor, framework or agent id by Mesos's rules. Returns the problem, if any.
 #[must_use]
 pub fn id_problem(id: &str) -> Option<&'static str> {
     if id.is_empty() {
@@ -199,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn executors_are_told_apart_by_agent_and_run() {
+    fn executor_names_differ_by_agent_and_run() {
         assert_eq!(executor("f", "a1", "default", 0), "f.default.on-a1");
         assert_eq!(executor("f", "a1", "default", 2), "f.default.on-a1.run-2");
         assert_ne!(executor("f", "a1", "E", 2), executor("f", "a1-2", "E", 0));

@@ -1,16 +1,22 @@
-//! `Offer`: resources of one agent, as Mesos shows them to a framework.
+//! Converts an Offer to the Mesos `Offer` message.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::kinds::{Maintenance, OfferSpec};
 use serde_json::{Value, json};
 
 use crate::amounts;
-use crate::status::Abilities;
+use crate::status::FrameworkCapabilities;
 
-/// An offer as the framework is told. `role`: the one it was made for, in the framework's own words.
-/// `address`: where the agent is reached, `host:port`, if that is known.
+/// Returns the Mesos `Offer`. `role` is the offer's role as the framework spells it. `address` is
+/// the agent's `host:port`, or empty if unknown.
 #[must_use]
-pub fn of(name: &str, offer: &OfferSpec, role: &str, address: &str, can: Abilities) -> Value {
+pub fn of(
+    name: &str,
+    offer: &OfferSpec,
+    role: &str,
+    address: &str,
+    can: FrameworkCapabilities,
+) -> Value {
     let reserved = offer.reservation.is_some() && role != "*";
     let mut resources = amounts::to_mesos(&offer.resources, role, reserved);
     if reserved && can.refinement {
@@ -60,7 +66,7 @@ pub fn of(name: &str, offer: &OfferSpec, role: &str, address: &str, can: Abiliti
     shown
 }
 
-/// `Unavailability`: when a machine is away.
+/// Converts a maintenance window to `Unavailability`.
 #[must_use]
 pub fn unavailability(window: &Maintenance) -> Value {
     let nanoseconds = |at: &Time| i64::try_from(at.0.as_nanosecond()).unwrap_or(i64::MAX);
@@ -73,7 +79,8 @@ pub fn unavailability(window: &Maintenance) -> Value {
     shown
 }
 
-/// Host and port of an agent, of which `address` may be empty. Mesos's agents listen on 5051.
+/// Splits an agent's address into host and port. Defaults to the agent's name and Mesos's agent
+/// port, 5051.
 #[must_use]
 pub fn split<'a>(address: &'a str, agent: &'a str) -> (&'a str, u16) {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
@@ -96,7 +103,13 @@ mod tests {
 
     #[test]
     fn an_offer_names_its_agent_and_what_there_is() {
-        let shown = of("o1", &offer(), "*", "10.0.0.5:7000", Abilities::default());
+        let shown = of(
+            "o1",
+            &offer(),
+            "*",
+            "10.0.0.5:7000",
+            FrameworkCapabilities::default(),
+        );
         assert_eq!(shown["hostname"], "10.0.0.5");
         assert_eq!(
             shown["url"]["address"],
@@ -108,17 +121,17 @@ mod tests {
         );
         assert_eq!(shown["attributes"][0]["text"]["value"], "r1");
         assert!(shown.get("allocation_info").is_none());
-        let shown = of("o1", &offer(), "*", "", Abilities::default());
+        let shown = of("o1", &offer(), "*", "", FrameworkCapabilities::default());
         assert_eq!(shown["hostname"], "a1");
         assert!(shown.pointer("/url/address/ip").is_none());
     }
 
     #[test]
     fn roles_are_shown_to_those_who_have_several() {
-        let can = Abilities {
+        let can = FrameworkCapabilities {
             multi_role: true,
             refinement: true,
-            ..Abilities::default()
+            ..FrameworkCapabilities::default()
         };
         let mut reserved = offer();
         reserved.reservation = Some("default/r".to_owned());
@@ -130,7 +143,13 @@ mod tests {
             cpus["reservations"],
             json!([{"type": "DYNAMIC", "role": "eng"}])
         );
-        let old = of("o1", &reserved, "eng", "a1:1", Abilities::default());
+        let old = of(
+            "o1",
+            &reserved,
+            "eng",
+            "a1:1",
+            FrameworkCapabilities::default(),
+        );
         assert_eq!(old["resources"][0]["role"], "eng");
         assert!(old["resources"][0].get("reservation").is_some());
     }

@@ -1,21 +1,21 @@
-//! `TaskStatus`: what a Mesos framework hears of a task.
+//! Converts a task's status to the Mesos `TaskStatus` message.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use manifests::kinds::{Task, TaskStatus};
 use manifests::lifecycle::TaskState;
 use serde_json::{Value, json};
 
-/// The reason of an answer to RECONCILE.
+/// The reason in a response to RECONCILE.
 pub const RECONCILIATION: &str = "REASON_RECONCILIATION";
 
-/// What a framework can cope with, by the capabilities in its `FrameworkInfo`.
+/// The capabilities declared in a `FrameworkInfo`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[expect(
     clippy::struct_excessive_bools,
-    reason = "each is a capability of its own, as Mesos lists them"
+    reason = "each is an independent Mesos capability"
 )]
-pub struct Abilities {
-    /// `PARTITION_AWARE`: it tells what is unreachable from what is gone.
+pub struct FrameworkCapabilities {
+    /// `PARTITION_AWARE`: the framework distinguishes unreachable tasks from gone ones.
     pub partition_aware: bool,
     /// `TASK_KILLING_STATE`.
     pub killing_state: bool,
@@ -25,8 +25,8 @@ pub struct Abilities {
     pub refinement: bool,
 }
 
-impl Abilities {
-    /// Those of this `FrameworkInfo`.
+impl FrameworkCapabilities {
+    /// Reads the capabilities of a `FrameworkInfo`.
     #[must_use]
     pub fn of(info: &Value) -> Self {
         let list = info["capabilities"].as_array();
@@ -43,7 +43,7 @@ impl Abilities {
     }
 }
 
-/// Mesos's word for a state.
+/// Returns the Mesos name of a state.
 #[must_use]
 pub const fn state(state: TaskState) -> &'static str {
     match state {
@@ -64,7 +64,7 @@ pub const fn state(state: TaskState) -> &'static str {
     }
 }
 
-/// Our word for a state that an executor reports; none for one that it may not report.
+/// Parses a state reported by an executor. Returns `None` for states that executors may not report.
 #[must_use]
 pub fn reported(state: &str) -> Option<TaskState> {
     Some(match state {
@@ -82,7 +82,7 @@ pub fn reported(state: &str) -> Option<TaskState> {
     })
 }
 
-/// True for a state after which nothing follows.
+/// Returns true for a terminal state.
 #[must_use]
 pub fn is_final(state: &str) -> bool {
     matches!(
@@ -98,7 +98,7 @@ pub fn is_final(state: &str) -> bool {
     )
 }
 
-/// The present status of a task, without a uuid. `id` is the task's id in Mesos.
+/// Returns a task's current status, without a uuid. `id` is its Mesos task id.
 #[must_use]
 pub fn of(task: &Task, id: &str) -> Value {
     let none = TaskStatus::default();
@@ -107,13 +107,13 @@ pub fn of(task: &Task, id: &str) -> Value {
     from_status(task.status.as_ref().unwrap_or(&none), id, uid, info)
 }
 
-/// The same from its parts: the object's uid, and its `TaskInfo` if it has one.
+/// Like [`of`], given the status, the object's uid and its `TaskInfo`, if any.
 #[must_use]
 pub fn from_status(from: &TaskStatus, id: &str, uid: &str, info: Option<&Value>) -> Value {
     let mut status = json!({"task_id": {"value": id}, "state": state(from.state)});
-    // Clients cannot acknowledge an update that does not say where the task was.
-    let asked = info.and_then(|info| info.pointer("/agent_id/value"));
-    let agent = from.agent.as_deref().or(asked.and_then(Value::as_str));
+    // Clients cannot acknowledge an update that has no agent id.
+    let requested = info.and_then(|info| info.pointer("/agent_id/value"));
+    let agent = from.agent.as_deref().or(requested.and_then(Value::as_str));
     if let Some(agent) = agent {
         status["agent_id"] = json!({"value": agent});
     }
@@ -134,7 +134,7 @@ pub fn from_status(from: &TaskStatus, id: &str, uid: &str, info: Option<&Value>)
     if let Some(at) = time(from) {
         status["timestamp"] = seconds(at).into();
     }
-    // What its executor said of it beyond the state.
+    // Additional fields from the executor's last update.
     if let Some(report) = &from.report {
         for field in [
             "data",
@@ -159,7 +159,7 @@ fn source(from: &TaskStatus) -> &'static str {
     }
 }
 
-/// Mesos's word for why a task was stopped though nothing was wrong with it.
+/// Returns the Mesos reason for an eviction.
 fn evicted(from: &TaskStatus) -> Option<&'static str> {
     let eviction = from.eviction.as_ref()?;
     let stopped = matches!(from.state, TaskState::Killing | TaskState::Killed);
@@ -173,7 +173,7 @@ fn evicted(from: &TaskStatus) -> Option<&'static str> {
     }
 }
 
-/// Mesos's word for one of our reasons, where it has one.
+/// Maps a Stoa reason to a Mesos reason, if there is one.
 fn reason(ours: &str) -> Option<&'static str> {
     Some(match ours {
         "CommandFailed" | "CommandSignaled" => "REASON_COMMAND_EXECUTOR_FAILED",
@@ -201,21 +201,21 @@ fn time(from: &TaskStatus) -> Option<&MicroTime> {
         .or(from.bound_at.as_ref())
 }
 
-/// A time as Mesos writes it: seconds since 1970.
+/// Converts a time to Unix seconds, the format of Mesos timestamps.
 #[must_use]
 pub fn seconds(at: &MicroTime) -> f64 {
     #[expect(
         clippy::cast_precision_loss,
-        reason = "a double holds microseconds of this century"
+        reason = "an f64 represents current Unix times in microseconds exactly"
     )]
     let micros = at.0.as_microsecond() as f64;
     micros / 1.0e6
 }
 
-/// A status in the words that a framework with these abilities knows. None: it is not told, and what needs an
-/// acknowledgement has it.
+/// Adapts a status to a framework's capabilities. Returns `None` if it must not be sent; the caller
+/// then acknowledges it on the framework's behalf.
 #[must_use]
-pub fn for_framework(status: &Value, can: Abilities) -> Option<Value> {
+pub fn for_framework(status: &Value, can: FrameworkCapabilities) -> Option<Value> {
     let state = status["state"].as_str().unwrap_or_default();
     let known = match state {
         "TASK_KILLING" if !can.killing_state => return None,
@@ -230,14 +230,14 @@ pub fn for_framework(status: &Value, can: Abilities) -> Option<Value> {
         }
         state => state,
     };
-    let mut told = status.clone();
+    let mut adapted = status.clone();
     if known != state {
-        told["state"] = known.into();
+        adapted["state"] = known.into();
     }
-    Some(told)
+    Some(adapted)
 }
 
-/// The answer to RECONCILE for a task of which nothing is known.
+/// Returns the RECONCILE response for an unknown task.
 #[must_use]
 pub fn unknown(id: &str, agent: Option<&str>, agent_is_there: bool, now_s: f64) -> Value {
     let (state, message) = match (agent, agent_is_there) {
@@ -254,7 +254,7 @@ pub fn unknown(id: &str, agent: Option<&str>, agent_is_there: bool, now_s: f64) 
     status
 }
 
-/// The answer to RECONCILE for a task that is known.
+/// Returns the RECONCILE response for a known task.
 #[must_use]
 pub fn reconciled(mut status: Value) -> Value {
     if let Some(map) = status.as_object_mut() {
@@ -297,8 +297,8 @@ mod tests {
     }
 
     #[test]
-    fn a_task_that_made_room_says_so_as_mesos_would() {
-        for (reason, attempt, told) in [
+    fn an_evicted_task_has_the_mesos_reason() {
+        for (reason, attempt, reported) in [
             ("Drained", 2, json!("REASON_AGENT_DRAINING")),
             ("Preempted", 2, json!("REASON_CONTAINER_PREEMPTED")),
             ("Preempted", 1, Value::Null),
@@ -310,14 +310,14 @@ mod tests {
             .unwrap();
             assert_eq!(
                 from_status(&status, "0", "u", None)["reason"],
-                told,
+                reported,
                 "{reason}"
             );
         }
     }
 
     #[test]
-    fn a_task_that_was_never_bound_names_the_agent_that_was_asked_for() {
+    fn an_unbound_task_reports_the_requested_agent() {
         let info = json!({"agent_id": {"value": "a1"}});
         let status = from_status(&TaskStatus::default(), "0", "u", Some(&info));
         assert_eq!(status["agent_id"]["value"], "a1");
@@ -326,10 +326,10 @@ mod tests {
 
     #[test]
     fn frameworks_hear_only_states_that_they_know() {
-        let all = Abilities {
+        let all = FrameworkCapabilities {
             partition_aware: true,
             killing_state: true,
-            ..Abilities::default()
+            ..FrameworkCapabilities::default()
         };
         for (state, plain, aware) in [
             ("TASK_RUNNING", Some("TASK_RUNNING"), Some("TASK_RUNNING")),
@@ -341,14 +341,14 @@ mod tests {
                 Some("TASK_UNREACHABLE"),
             ),
         ] {
-            let told =
+            let reported =
                 |can| for_framework(&json!({"state": state}), can).map(|s| s["state"].clone());
             assert_eq!(
-                told(Abilities::default()),
+                reported(FrameworkCapabilities::default()),
                 plain.map(Value::from),
                 "{state}"
             );
-            assert_eq!(told(all), aware.map(Value::from), "{state}");
+            assert_eq!(reported(all), aware.map(Value::from), "{state}");
         }
     }
 

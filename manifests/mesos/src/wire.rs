@@ -1,14 +1,15 @@
-//! Mesos's messages on the wire: JSON and protobuf, alone or in a RecordIO stream.
+//! The Mesos wire formats: JSON and protobuf, as single messages or in a RecordIO stream.
 //!
-//! In memory both are the same `serde_json::Value`, so a reader cannot tell how a message came.
-//! Doubles are always written as doubles, bytes in padded Base64, and empty lists are left out.
-//! What a sender leaves unset stays unset: Mesos's defaults are the reader's business.
+//! Both decode to the same `serde_json::Value`, so callers need not know the format. Doubles are
+//! always written as doubles, bytes as padded Base64, and empty lists are omitted. Unset fields
+//! stay unset: callers apply Mesos's defaults themselves.
 //!
-//! Start with `messages.txt`, the table of all messages, and `table.rs`, which reads it. `json.rs` and
-//! `read.rs` decode by it, `write.rs` encodes. None of them knows a message.
+//! Start with `messages.txt`, the schema of all messages, and `table.rs`, which parses it. The
+//! decoders (`json.rs`, `read.rs`) and the encoder (`write.rs`) are driven by that table and have
+//! no per-message code.
 
 mod cursor;
-mod fault;
+mod error;
 mod json;
 mod octets;
 mod read;
@@ -19,19 +20,19 @@ mod write;
 
 use serde_json::Value;
 
-pub use records::{Records, record};
+pub use records::{RecordIoDecoder, record};
 
 /// How a message is encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Format {
+pub enum MesosWireFormat {
     /// `application/json`.
     Json,
     /// `application/x-protobuf`.
     Protobuf,
 }
 
-impl Format {
-    /// The format of this `Content-Type`, parameters aside.
+impl MesosWireFormat {
+    /// Returns the format for a `Content-Type`, ignoring parameters.
     #[must_use]
     pub fn of(content_type: &str) -> Option<Self> {
         let (media, _parameters) = parameters(content_type);
@@ -40,7 +41,8 @@ impl Format {
             .find(|format| media.eq_ignore_ascii_case(format.media()))
     }
 
-    /// What an `Accept` allows. JSON where both are welcome, or the header is missing.
+    /// Returns the format that an `Accept` header allows. Prefers JSON if both are allowed or the
+    /// header is missing.
     #[must_use]
     pub fn accepted(accept: Option<&str>) -> Option<Self> {
         let Some(accept) = accept.filter(|accept| !accept.trim().is_empty()) else {
@@ -48,10 +50,10 @@ impl Format {
         };
         [Self::Json, Self::Protobuf]
             .into_iter()
-            .find(|format| welcomes(accept, format.media()))
+            .find(|format| accepts(accept, format.media()))
     }
 
-    /// Its media type.
+    /// Returns its media type.
     #[must_use]
     pub const fn media(self) -> &'static str {
         match self {
@@ -61,14 +63,15 @@ impl Format {
     }
 }
 
-/// A media type or range, and its parameters.
+/// Splits a media type or range from its parameters.
 fn parameters(media: &str) -> (&str, &str) {
     let (media, parameters) = media.split_once(';').unwrap_or((media, ""));
     (media.trim(), parameters)
 }
 
-/// Whether an `Accept` allows a media type: of the ranges that cover it, the narrowest decides.
-fn welcomes(accept: &str, media: &str) -> bool {
+/// Returns true if an `Accept` header allows a media type. The most specific matching range
+/// decides.
+fn accepts(accept: &str, media: &str) -> bool {
     let covering = accept.split(',').filter_map(|range| {
         let (range, parameters) = parameters(range);
         let narrowness = match range {
@@ -82,7 +85,7 @@ fn welcomes(accept: &str, media: &str) -> bool {
     covering.max().is_some_and(|(_narrowness, allowed)| allowed)
 }
 
-/// Whether the parameters of a range hold `q=0`, which forbids what the range covers.
+/// Returns true if a range's parameters contain `q=0`, which excludes it.
 fn refuses(parameters: &str) -> bool {
     parameters
         .split(';')
@@ -91,9 +94,9 @@ fn refuses(parameters: &str) -> bool {
         .any(|(_name, weight)| weight.trim().parse() == Ok(0.0))
 }
 
-/// The messages that travel by themselves.
+/// The top-level message types.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Message {
+pub enum MesosMessageType {
     /// `mesos.v1.scheduler.Call`.
     SchedulerCall,
     /// `mesos.v1.scheduler.Event`.
@@ -116,8 +119,8 @@ pub enum Message {
     ProcessIo,
 }
 
-impl Message {
-    /// Its name in the table.
+impl MesosMessageType {
+    /// Returns its name in `messages.txt`.
     const fn name(self) -> &'static str {
         match self {
             Self::SchedulerCall => "scheduler.Call",
@@ -133,8 +136,8 @@ impl Message {
         }
     }
 
-    /// How many values one may hold. Anybody can send a call; what a server answers is as large as the
-    /// cluster.
+    /// Returns the maximum number of values in one message. Calls are untrusted and limited;
+    /// responses and events grow with the cluster.
     const fn values_max(self) -> usize {
         match self {
             Self::SchedulerCall
@@ -151,56 +154,62 @@ impl Message {
     }
 }
 
-/// Most values of one call: 25,000 small tasks. Four bytes of protobuf can become an object of 700 bytes, so
-/// the length of a body does not bound what it takes in memory.
+/// Maximum values in one call, enough for 25,000 small tasks. Four bytes of protobuf can decode to
+/// a 700-byte object, so a body size limit does not bound memory.
 const VALUES_MAX: usize = 1 << 19;
 
-/// Most messages within each other. Only container ids nest without an end, and whoever stores a message as
-/// JSON has to be able to read it again, at 127 levels.
+/// Maximum nesting depth. Only container ids nest without bound, and a message stored as JSON must
+/// stay within the parser's limit of 127 levels.
 const DEPTH_MAX: usize = 64;
 
-/// Why a message cannot be read: what is wrong, and where.
+/// A decoding error: what is wrong, and where.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct Malformed(pub String);
+pub struct MalformedMesosMessage(pub String);
 
-/// Reads a message. Unknown fields and nulls are dropped, numbers and booleans may be written as strings.
+/// Decodes a message. Unknown fields and nulls are dropped. Numbers and booleans may be given as
+/// strings.
 ///
 /// # Errors
-/// The body is not such a message, or lacks a field that Mesos requires.
-pub fn decode(message: Message, format: Format, body: &[u8]) -> Result<Value, Malformed> {
+/// The body is not a valid message of this type, or lacks a required field.
+pub fn decode(
+    message: MesosMessageType,
+    format: MesosWireFormat,
+    body: &[u8],
+) -> Result<Value, MalformedMesosMessage> {
     let layout = table::table().root(message.name());
     let read = match format {
-        Format::Json => json::read(layout, body, message.values_max()),
-        Format::Protobuf => read::read(layout, body, message.values_max()),
+        MesosWireFormat::Json => json::read(layout, body, message.values_max()),
+        MesosWireFormat::Protobuf => read::read(layout, body, message.values_max()),
     }?;
-    if !read.whole {
+    if !read.is_complete {
         required::check(layout, &read.object)?;
     }
     Ok(Value::Object(read.object))
 }
 
-/// Writes a message. Fields that the message does not have are left out in protobuf; required fields that the
-/// value lacks are written empty, because clients refuse a message without them.
+/// Encodes a message. In protobuf, unknown fields are omitted and missing required fields are
+/// written empty, because clients reject a message without them.
 #[must_use]
-pub fn encode(message: Message, format: Format, value: &Value) -> Vec<u8> {
+pub fn encode(message: MesosMessageType, format: MesosWireFormat, value: &Value) -> Vec<u8> {
     match format {
-        // A `Value` has only text for keys, so that it can always be written.
-        Format::Json => serde_json::to_vec(value).unwrap_or_default(),
-        Format::Protobuf => write::write(table::table().root(message.name()), value),
+        // Serializing a `Value` cannot fail, because its keys are strings.
+        MesosWireFormat::Json => serde_json::to_vec(value).unwrap_or_default(),
+        MesosWireFormat::Protobuf => write::write(table::table().root(message.name()), value),
     }
 }
 
-/// What a decoder made of a body.
+/// The result of decoding a body.
 #[derive(Debug)]
-struct Read {
+struct DecodedMessage {
     object: serde_json::Map<String, Value>,
-    /// False if a required field was missing when its message ended. A later part of the body may have
-    /// brought it, so `required.rs` looks again.
-    whole: bool,
+    /// False if a required field was missing at the end of its message. A later fragment may have
+    /// supplied it, so `required.rs` checks again.
+    is_complete: bool,
 }
 
-/// A double as JSON can hold it: the infinite ones become the greatest. NaN has no form.
+/// Converts a double to JSON. Infinities are clamped to the largest finite values, and NaN gives
+/// `None`.
 fn double(number: f64) -> Option<Value> {
     let number = number.clamp(f64::MIN, f64::MAX);
     serde_json::Number::from_f64(number).map(Value::Number)

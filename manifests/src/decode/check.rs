@@ -1,14 +1,14 @@
-//! Judging a document of ours before any server sees it: schema, unknown fields, meaning.
+//! Client-side validation of `stoa.dev` documents: schema, unknown fields and semantic rules.
 
 use std::sync::LazyLock;
 
 use serde_json::Value;
 
-use super::{Document, Problem, words};
+use super::{ManifestDocument, ManifestProblem, string_maps};
 use crate::kinds::{API_VERSION, GROUP, VERSION, definitions};
 use crate::{schema, validate};
 
-/// Kind and schema of each of our kinds.
+/// The name and schema of each `stoa.dev` kind.
 static SCHEMAS: LazyLock<Vec<(String, Value)>> = LazyLock::new(|| {
     let pair = |definition| {
         let schema = schema::structural(&definition, VERSION)?;
@@ -17,13 +17,13 @@ static SCHEMAS: LazyLock<Vec<(String, Value)>> = LazyLock::new(|| {
     definitions().into_iter().filter_map(pair).collect()
 });
 
-/// Everything wrong with a document of ours. Of other groups' kinds only those values are judged
-/// that must be texts; the rest is for the server.
+/// Returns all problems of a `stoa.dev` document. For other API groups it only checks values that
+/// must be strings, and leaves the rest to the server.
 #[must_use]
-pub fn check(document: &Document) -> Vec<Problem> {
+pub fn check(document: &ManifestDocument) -> Vec<ManifestProblem> {
     let version = document.text(&["apiVersion"]);
     let kind = document.text(&["kind"]);
-    let mut problems = words::problems(document);
+    let mut problems = string_maps::problems(document);
     if version.split('/').next() != Some(GROUP) {
         return problems;
     }
@@ -66,7 +66,7 @@ fn unknown_kind(kind: &str) -> String {
     }
 }
 
-/// `unknown field "spec.comand"`, and the field that was probably meant.
+/// Formats `unknown field "spec.comand"` with a suggestion, if there is one.
 fn unknown(schema: &Value, path: &str) -> String {
     let message = format!("unknown field {path:?}");
     let (parent, name) = path.rsplit_once('.').unwrap_or(("", path));
@@ -91,13 +91,13 @@ fn unknown(schema: &Value, path: &str) -> String {
     }
 }
 
-/// The name that a slip would turn into this one.
+/// Returns the name closest to a misspelled one, within an edit distance of 2.
 fn nearest<'a>(names: impl Iterator<Item = &'a str>, written: &str) -> Option<&'a str> {
     let closest = names.map(|name| (distance(name, written), name)).min()?;
     (closest.0 <= 2).then_some(closest.1)
 }
 
-/// Levenshtein's: letters to insert, delete or replace; letter case costs nothing.
+/// Returns the case-insensitive Levenshtein distance.
 fn distance(a: &str, b: &str) -> usize {
     let (a, b) = (a.to_ascii_lowercase(), b.to_ascii_lowercase());
     let mut row: Vec<usize> = (0..=b.len()).collect();

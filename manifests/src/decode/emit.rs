@@ -1,10 +1,10 @@
-//! Writing an object as YAML, as `kubectl get -o yaml` does: keys sorted, lists not indented.
+//! Serializes objects as YAML like `kubectl get -o yaml`: sorted keys, lists not indented.
 
 use serde_json::{Map, Value};
 
 use super::scalar;
 
-/// The object as YAML, with a final newline. `decode` reads the same object back.
+/// Returns the object as YAML with a final newline. The output round-trips through `decode`.
 #[must_use]
 pub fn to_yaml(value: &Value) -> String {
     let mut out = String::new();
@@ -14,7 +14,7 @@ pub fn to_yaml(value: &Value) -> String {
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => {
             out.push_str(&format!("{value}\n"));
         }
-        // A block scalar at the root could hold a line `---`.
+        // A block scalar at the root could contain a `---` line.
         Value::String(text) => out.push_str(&format!("{}\n", quoted(text))),
     }
     out
@@ -28,7 +28,7 @@ fn mapping(fields: &Map<String, Value>, indent: usize, out: &mut String) {
     let mut sorted: Vec<_> = fields.iter().collect();
     sorted.sort_by_key(|(key, _)| *key);
     for (index, (key, value)) in sorted.into_iter().enumerate() {
-        // The first field of a list's entry stands behind its dash.
+        // The first field of a list item follows its dash on the same line.
         if index > 0 || out.is_empty() || out.ends_with('\n') {
             pad(indent, out);
         }
@@ -95,15 +95,15 @@ fn string(text: &str, indent: usize, out: &mut String) {
     }
 }
 
-/// What may stand within a plain text beside letters and digits. `#` and `:` are not among them:
-/// after or before a space they end the text.
-const WITHIN: &str = " -_./+=();,'\"$@%<>!*&~^|?\\";
+/// Characters other than letters and digits that a plain scalar may contain. `#` and `:` are
+/// excluded, because they end the scalar next to a space.
+const PLAIN_PUNCTUATION: &str = " -_./+=();,'\"$@%<>!*&~^|?\\";
 
-/// True when the text needs no quotes, whoever reads it, YAML 1.1 included.
+/// Returns true if the string needs no quotes in any parser, including YAML 1.1 parsers.
 fn is_plain(text: &str) -> bool {
-    let inner = |c: char| c.is_alphanumeric() || WITHIN.contains(c);
+    let inner = |c: char| c.is_alphanumeric() || PLAIN_PUNCTUATION.contains(c);
     let first = |c: char| c.is_alphanumeric() || matches!(c, '/' | '_' | '.' | '$' | '(');
-    // A flag such as `-c` is plain; an entry `- c` and a marker `---` are not.
+    // A flag such as `-c` can be plain; a list item `- c` and the marker `---` cannot.
     let bare = text
         .strip_prefix("--")
         .or_else(|| text.strip_prefix('-'))
@@ -115,11 +115,11 @@ fn is_plain(text: &str) -> bool {
     bare.starts_with(first)
         && !text.ends_with(' ')
         && text.char_indices().all(loose)
-        && !is_taken(text)
+        && !looks_like_non_string(text)
 }
 
-/// True for what some reader takes for a number, a time, a truth value or nothing.
-fn is_taken(text: &str) -> bool {
+/// Returns true if some parser would read the string as a number, timestamp, boolean or null.
+fn looks_like_non_string(text: &str) -> bool {
     const WORDS: [&str; 12] = [
         "y", "n", "yes", "no", "on", "off", "true", "false", "null", "nan", ".nan", ".inf",
     ];
@@ -131,7 +131,7 @@ fn is_taken(text: &str) -> bool {
     number || word || !matches!(scalar::plain(text), Ok(Value::String(_)))
 }
 
-/// True when a literal block shows the text exactly: several lines, nothing invisible.
+/// Returns true if the string is multi-line and a literal block represents it exactly.
 fn is_block(text: &str) -> bool {
     let odd = |c: char| c != '\n' && c != '\t' && is_invisible(c);
     let tabbed = text.lines().any(|line| line.starts_with('\t'));
@@ -172,7 +172,7 @@ fn block(text: &str, indent: usize, out: &mut String) {
     out.extend(std::iter::repeat_n('\n', newlines.saturating_sub(1)));
 }
 
-/// Between double quotes, everything invisible escaped.
+/// Returns the string in double quotes, with invisible characters escaped.
 fn quoted(text: &str) -> String {
     let mut out = String::from("\"");
     for c in text.chars() {

@@ -1,41 +1,41 @@
-//! Text in whatever encoding an editor or a shell left it, as UTF-8.
+//! Converts UTF-16 and UTF-32 input to UTF-8, and normalizes line endings.
 //!
-//! Encodings are told apart as YAML 1.2.2 §5.2 has it: by the mark, and without one by the NUL
-//! bytes beside the first character, which is always ASCII. JSON readers do the same.
+//! The encoding is detected as in YAML 1.2.2 §5.2: by the byte order mark (BOM), or else by the NUL
+//! bytes around the first character, which is always ASCII. JSON parsers do the same.
 
 use std::borrow::Cow;
 
-/// The byte-order mark, in UTF-8.
-pub(super) const MARK: &str = "\u{feff}";
+/// The byte order mark, in UTF-8.
+pub(super) const BOM: &str = "\u{feff}";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Encoding {
+enum UnicodeEncoding {
     Utf8,
-    Utf16(Order),
-    Utf32(Order),
+    Utf16(UnicodeByteOrder),
+    Utf32(UnicodeByteOrder),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Order {
+enum UnicodeByteOrder {
     Little,
     Big,
 }
 
-/// A file or body as UTF-8, without its mark. UTF-8 is passed on as it is, unchecked. What UTF-16
-/// and UTF-32 do not allow becomes bytes that UTF-8 does not allow, so that a reader finds the place.
+/// Converts input to UTF-8 without a BOM. UTF-8 input is not validated. Invalid UTF-16 or UTF-32
+/// becomes invalid UTF-8, so that the parser can report its position.
 #[must_use]
 pub fn utf8(bytes: &[u8]) -> Cow<'_, [u8]> {
     let (encoding, mark) = sniff(bytes);
     let text = &bytes[mark..];
     match encoding {
-        Encoding::Utf8 => Cow::Borrowed(text),
-        Encoding::Utf16(order) => Cow::Owned(from_utf16(text, order)),
-        Encoding::Utf32(order) => Cow::Owned(from_utf32(text, order)),
+        UnicodeEncoding::Utf8 => Cow::Borrowed(text),
+        UnicodeEncoding::Utf16(order) => Cow::Owned(from_utf16(text, order)),
+        UnicodeEncoding::Utf32(order) => Cow::Owned(from_utf32(text, order)),
     }
 }
 
-/// The same with `\n` for every line end: Windows writes `\r\n`, and old Macs wrote `\r`. YAML reads
-/// all of them as one, also within its texts.
+/// Like [`utf8`], but also converts `\r
+/// ` and `\r` to `\n`. YAML treats all three as one line break, even inside scalars.
 pub(super) fn lines(bytes: &[u8]) -> Cow<'_, [u8]> {
     let text = utf8(bytes);
     if !text.contains(&b'\r') {
@@ -54,10 +54,10 @@ pub(super) fn lines(bytes: &[u8]) -> Cow<'_, [u8]> {
     Cow::Owned(out)
 }
 
-/// The encoding, and the length of the mark.
-fn sniff(bytes: &[u8]) -> (Encoding, usize) {
-    use Encoding::{Utf8, Utf16, Utf32};
-    use Order::{Big, Little};
+/// Returns the encoding and the length of the BOM.
+fn sniff(bytes: &[u8]) -> (UnicodeEncoding, usize) {
+    use UnicodeByteOrder::{Big, Little};
+    use UnicodeEncoding::{Utf8, Utf16, Utf32};
     match bytes {
         [0xff, 0xfe, 0, 0, ..] => (Utf32(Little), 4),
         [0, 0, 0xfe, 0xff, ..] => (Utf32(Big), 4),
@@ -72,11 +72,11 @@ fn sniff(bytes: &[u8]) -> (Encoding, usize) {
     }
 }
 
-fn from_utf16(bytes: &[u8], order: Order) -> Vec<u8> {
+fn from_utf16(bytes: &[u8], order: UnicodeByteOrder) -> Vec<u8> {
     let (pairs, rest) = bytes.as_chunks::<2>();
     let units = pairs.iter().map(|pair| match order {
-        Order::Little => u16::from_le_bytes(*pair),
-        Order::Big => u16::from_be_bytes(*pair),
+        UnicodeByteOrder::Little => u16::from_le_bytes(*pair),
+        UnicodeByteOrder::Big => u16::from_be_bytes(*pair),
     });
     let mut out = Vec::with_capacity(bytes.len());
     for unit in char::decode_utf16(units) {
@@ -85,18 +85,19 @@ fn from_utf16(bytes: &[u8], order: Order) -> Vec<u8> {
             Err(half) => out.extend(surrogate(half.unpaired_surrogate())),
         }
     }
-    // A line end that a Unix tool appended is one byte. Anything else is judged as it stands.
+    // A trailing odd byte may be a newline that a Unix tool appended. Pass it on for the parser to
+    // validate.
     out.extend_from_slice(rest);
     out
 }
 
-fn from_utf32(bytes: &[u8], order: Order) -> Vec<u8> {
+fn from_utf32(bytes: &[u8], order: UnicodeByteOrder) -> Vec<u8> {
     let (fours, rest) = bytes.as_chunks::<4>();
     let mut out = Vec::with_capacity(bytes.len());
     for four in fours {
         let code = match order {
-            Order::Little => u32::from_le_bytes(*four),
-            Order::Big => u32::from_be_bytes(*four),
+            UnicodeByteOrder::Little => u32::from_le_bytes(*four),
+            UnicodeByteOrder::Big => u32::from_be_bytes(*four),
         };
         match char::from_u32(code) {
             Some(character) => push(character, &mut out),
@@ -111,7 +112,7 @@ fn push(character: char, out: &mut Vec<u8>) {
     out.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
 }
 
-/// Half of a pair in the three bytes that UTF-8 would have for it, if it allowed it.
+/// Encodes an unpaired surrogate as three bytes, which are invalid UTF-8.
 fn surrogate(unit: u16) -> [u8; 3] {
     let [high, low] = unit.to_be_bytes();
     let middle = ((high & 0x0f) << 2) | (low >> 6);
@@ -123,13 +124,13 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// The text in every encoding, with a mark and without.
+    /// Returns the text in every encoding, with and without a BOM.
     fn forms(text: &str) -> Vec<Vec<u8>> {
         let utf16 = |text: &str, to: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(to).collect();
         let utf32 = |text: &str, to: fn(u32) -> [u8; 4]| {
             text.chars().flat_map(|c| to(u32::from(c))).collect()
         };
-        let marked = format!("{MARK}{text}");
+        let marked = format!("{BOM}{text}");
         [text, &marked]
             .into_iter()
             .flat_map(|text| -> [Vec<u8>; 5] {

@@ -1,42 +1,43 @@
-//! Collections that have been opened and not closed yet.
+//! The parser's stack of open sequences and mappings.
 
 use std::collections::BTreeMap;
 
-use super::node::{Entry, Node};
+use super::node::{YamlMapEntry, YamlNode};
 
-/// A collection that has been opened and not closed yet.
-pub(super) struct Frame {
+/// An open sequence or mapping.
+pub(super) struct OpenYamlCollection {
     pub(super) line: usize,
     pub(super) anchor: usize,
-    pub(super) content: Content,
+    pub(super) content: YamlCollectionContent,
 }
 
-pub(super) enum Content {
-    Seq(Vec<Node>),
+pub(super) enum YamlCollectionContent {
+    Seq(Vec<YamlNode>),
     Map(Mapping),
 }
 
 #[derive(Default)]
 pub(super) struct Mapping {
-    pub(super) entries: Vec<Entry>,
-    /// Key whose value comes next, and its line.
-    pub(super) key: Option<(Key, usize)>,
-    /// Line of each key, to tell which was first.
+    pub(super) entries: Vec<YamlMapEntry>,
+    /// The key whose value comes next, and its line.
+    pub(super) key: Option<(YamlKey, usize)>,
+    /// The line of each key, for duplicate key errors.
     pub(super) seen: BTreeMap<String, usize>,
-    /// What `<<` brings in: it yields to what is written here, wherever that stands.
-    pub(super) merged: Vec<Entry>,
+    /// Entries from `<<` merge keys. Explicit keys override them regardless of position.
+    pub(super) merged: Vec<YamlMapEntry>,
 }
 
-pub(super) enum Key {
+pub(super) enum YamlKey {
     Name(String),
     Merge,
-    /// Reported already; its value is read and dropped.
+    /// An invalid key that was already reported. Its value is parsed and dropped.
     Bad,
 }
 
 impl Mapping {
-    /// What is written wins over what is merged, and the first merged over the later ones.
-    pub(super) fn settle(mut self) -> Vec<Entry> {
+    /// Returns the final entries. Explicit keys override merged ones, and earlier merges override
+    /// later ones.
+    pub(super) fn finish(mut self) -> Vec<YamlMapEntry> {
         for entry in self.merged {
             if !self.seen.contains_key(&entry.key) {
                 self.seen.insert(entry.key.clone(), entry.line);

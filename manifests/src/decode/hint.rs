@@ -1,24 +1,24 @@
-//! Likely causes of a text that cannot be read: what editors, shells and web pages leave in files.
+//! Hints for parse errors caused by what editors, shells and web pages leave in files.
 
 use granit_parser::{ErrorKind, ScanError};
 
-/// What is wrong with a text, in words.
+/// A parse error with its likely cause.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Cause {
-    /// Line within the text, from 1.
+pub(super) struct ParseHint {
+    /// 1-based line within the text.
     pub(super) line: usize,
-    /// Begins with a verb; the document is its subject.
+    /// The message. It starts with a verb whose subject is the document.
     pub(super) message: String,
 }
 
-/// Lines before a broken one that may have broken it.
+/// Number of lines before an error that are searched for its cause.
 const LINES_BEFORE: usize = 2;
 
-/// The bytes as text.
+/// Returns the bytes as a string.
 ///
 /// # Errors
-/// They are no UTF-8, or hold a NUL character.
-pub(super) fn text(bytes: &[u8]) -> Result<&str, Cause> {
+/// They are not valid UTF-8 or contain a NUL character.
+pub(super) fn text(bytes: &[u8]) -> Result<&str, ParseHint> {
     let text = std::str::from_utf8(bytes).map_err(|error| {
         let at = error.valid_up_to();
         undecodable(&bytes[..at], &bytes[at..], error.error_len().is_none())
@@ -26,31 +26,33 @@ pub(super) fn text(bytes: &[u8]) -> Result<&str, Cause> {
     let Some(at) = text.find('\0') else {
         return Ok(text);
     };
-    let (line, column) = place(&bytes[..at]);
+    let (line, column) = position(&bytes[..at]);
     let message = format!(
-        "holds a NUL character at column {column}: a part of it is UTF-16, as PowerShell's >> \
-         appends it, or it is no text; save it as UTF-8"
+        "contains a NUL character at column {column}: it is binary, or partly UTF-16 (as appended \
+         by PowerShell's >>); save it as UTF-8"
     );
-    Err(Cause { line, message })
+    Err(ParseHint { line, message })
 }
 
-fn undecodable(before: &[u8], rest: &[u8], ends: bool) -> Cause {
-    let (line, column) = place(before);
+fn undecodable(before: &[u8], rest: &[u8], ends: bool) -> ParseHint {
+    let (line, column) = position(before);
     let why = match rest {
-        _ if ends => format!("it ends within a character, at column {column}"),
-        // How `encoding` marks it.
-        [0xed, 0xa0..=0xbf, ..] => format!("half a UTF-16 character is at column {column}"),
+        _ if ends => format!("it ends in the middle of a character, at column {column}"),
+        // `encoding` encodes an unpaired surrogate this way.
+        [0xed, 0xa0..=0xbf, ..] => {
+            format!("there is an unpaired UTF-16 surrogate at column {column}")
+        }
         [byte, ..] => format!(
-            "the byte 0x{byte:02X} at column {column} is of another encoding, such as Windows-1252"
+            "the byte 0x{byte:02X} at column {column} is from another encoding, such as Windows-1252"
         ),
-        [] => "it is cut off".to_owned(),
+        [] => "it is truncated".to_owned(),
     };
     let message = format!("is not UTF-8 text: {why}; save it as UTF-8");
-    Cause { line, message }
+    ParseHint { line, message }
 }
 
-/// Line and column after some text that is UTF-8, both from 1.
-fn place(before: &[u8]) -> (usize, usize) {
+/// Returns the 1-based line and column at the end of some UTF-8 text.
+fn position(before: &[u8]) -> (usize, usize) {
     let line = 1 + before.iter().filter(|byte| **byte == b'\n').count();
     let last = before.rsplit(|byte| *byte == b'\n').next();
     let begins_character = |byte: &&u8| (**byte & 0xc0) != 0x80;
@@ -58,8 +60,8 @@ fn place(before: &[u8]) -> (usize, usize) {
     (line, characters + 1)
 }
 
-/// Why a text is no YAML. A `discreet` answer quotes nothing of it.
-pub(super) fn broken(text: &str, error: &ScanError, discreet: bool) -> Cause {
+/// Explains a YAML syntax error. With `redact`, the message quotes nothing from the text.
+pub(super) fn explain_syntax_error(text: &str, error: &ScanError, redact: bool) -> ParseHint {
     let (line, column) = (error.marker().line(), error.marker().col() + 1);
     if is_about_tabs(error.kind()) {
         return tab(text, line);
@@ -69,17 +71,17 @@ pub(super) fn broken(text: &str, error: &ScanError, discreet: bool) -> Cause {
     let found = nearby.into_iter().find_map(|line| {
         let (column, what) = suspect(lines.get(line - 1)?)?;
         let message = format!("is not YAML: column {column} has {what}");
-        Some(Cause { line, message })
+        Some(ParseHint { line, message })
     });
     found.unwrap_or_else(|| {
         let shows = matches!(error.kind(), ErrorKind::UnexpectedCharacter { .. });
-        let info = match discreet && shows {
+        let info = match redact && shows {
             true => "unexpected character".to_owned(),
             false => error.info(),
         };
         let help = help(error.kind());
         let message = format!("is not YAML: {info}, at column {column}{help}");
-        Cause { line, message }
+        ParseHint { line, message }
     })
 }
 
@@ -94,41 +96,42 @@ fn is_about_tabs(kind: &ErrorKind) -> bool {
     )
 }
 
-/// The parser may notice a tab at the start of the text before it.
-fn tab(text: &str, line: usize) -> Cause {
+/// The parser may report a tab at an earlier line, where the preceding scalar starts.
+fn tab(text: &str, line: usize) -> ParseHint {
     let begins = |text: &str| text.trim_start_matches(' ').starts_with('\t');
     let after = text.lines().enumerate().skip(line - 1);
     let line = after
         .take(LINES_BEFORE + 1)
         .find_map(|(index, text)| begins(text).then_some(index + 1))
         .unwrap_or(line);
-    let message = "is not YAML: a tab indents this line; only spaces may do that".to_owned();
-    Cause { line, message }
+    let message = "is not YAML: this line is indented with a tab; use spaces".to_owned();
+    ParseHint { line, message }
 }
 
-/// Something in a line that looks right and is not: its column, and what it is.
+/// Finds a common copy-and-paste mistake in a line. Returns its column and description.
 fn suspect(line: &str) -> Option<(usize, &'static str)> {
     if line.trim_start().starts_with("```") {
-        return Some((1, "the fence of a code block; leave such lines out"));
+        return Some((1, "a Markdown code fence; remove such lines"));
     }
     if let Some(at) = line.find("{{") {
         let column = line[..at].chars().count() + 1;
         return Some((
             column,
-            "a template, {{...}}; fill it in first, for example with `helm template`",
+            "a template, {{...}}; render it first, for example with `helm template`",
         ));
     }
     let mut before = ' ';
-    // A quotation mark within a text is as good as any letter.
+    // Typographic quotes inside a value are harmless.
     let mut value_begins = true;
     for (index, character) in line.chars().enumerate() {
         let begins = " \t:-,[{".contains(before) || is_odd_space(before);
         if begins && is_odd_space(character) {
-            let what = "a no-break space, as web pages have them; write a plain space";
+            let what = "a no-break space, probably copied from a web page; use a plain space";
             return Some((index + 1, what));
         }
         if value_begins && is_typographic(character) {
-            let what = "a typographic quotation mark, as web pages have them; write \" instead";
+            let what =
+                "a typographic quotation mark, probably copied from a web page; use \" instead";
             return Some((index + 1, what));
         }
         if !character.is_whitespace() {
@@ -139,39 +142,44 @@ fn suspect(line: &str) -> Option<(usize, &'static str)> {
     None
 }
 
-/// What usually helps against an error of the parser.
+/// Returns the usual fix for a parser error.
 fn help(kind: &ErrorKind) -> &'static str {
     use ErrorKind as E;
     if matches!(kind, E::MappingValueNotAllowed) {
-        "; a text that holds \": \" needs quotes"
+        "; a string that contains \": \" needs quotes"
     } else if matches!(kind, E::UnexpectedCharacter { .. }) {
-        "; a text with it needs quotes"
+        "; a string with this character needs quotes"
     } else if matches!(
         kind,
         E::UnknownQuotedScalarEscape | E::InvalidQuotedScalarHexEscape
     ) {
         "; between double quotes write \\\\ for \\, or use single quotes"
     } else if matches!(kind, E::ExpectedBlockMappingKey | E::InvalidIndentation) {
-        "; the fields of one object begin in one column"
+        "; all fields of an object must start in the same column"
     } else {
         ""
     }
 }
 
-/// What is odd about a key or an unquoted text that YAML accepts: it is hardly what was meant.
+/// Returns a warning for a key or unquoted string that is valid YAML but probably a mistake.
 pub(super) fn oddity(text: &str) -> Option<&'static str> {
     if text.is_ascii() {
         return None;
     }
     let (first, last) = (text.chars().next()?, text.chars().next_back()?);
     if is_odd_space(first) || is_odd_space(last) {
-        return Some("has a no-break space at its edge, as web pages have them; write a plain one");
+        return Some(
+            "starts or ends with a no-break space, probably copied from a web page; use a plain space",
+        );
     }
     let quoted = text.chars().nth(1).is_some() && is_typographic(first) && is_typographic(last);
-    quoted.then_some("has typographic quotation marks, which belong to the text; write \" instead")
+    quoted.then_some(
+        "has typographic quotation marks, which become part of the string; use \" instead",
+    )
 }
 
-/// True for a space that YAML takes for a letter, and for characters that nobody sees.
+/// Returns true for invisible characters and for Unicode spaces that YAML does not treat as
+/// whitespace.
 fn is_odd_space(c: char) -> bool {
     matches!(
         c,

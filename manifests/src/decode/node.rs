@@ -1,41 +1,41 @@
-//! Values that know the lines they were written on.
+//! The YAML tree, with line numbers.
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-/// A value and the line of the file it begins on.
+/// A value and the line on which it starts.
 #[derive(Clone, Debug)]
-pub(super) struct Node {
+pub(super) struct YamlNode {
     pub(super) line: usize,
-    pub(super) kind: Kind,
-    /// Nodes in it, itself included.
+    pub(super) kind: YamlNodeKind,
+    /// Number of nodes in the subtree, including this one.
     pub(super) size: usize,
-    /// Levels in it, itself included.
+    /// Height of the subtree, including this node.
     pub(super) depth: usize,
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Kind {
+pub(super) enum YamlNodeKind {
     Scalar(Value),
-    Seq(Vec<Node>),
-    Map(Vec<Entry>),
+    Seq(Vec<YamlNode>),
+    Map(Vec<YamlMapEntry>),
 }
 
 /// One field of a mapping.
 #[derive(Clone, Debug)]
-pub(super) struct Entry {
+pub(super) struct YamlMapEntry {
     pub(super) key: String,
     pub(super) line: usize,
-    pub(super) node: Node,
+    pub(super) node: YamlNode,
 }
 
-impl Node {
-    pub(super) fn new(line: usize, kind: Kind) -> Self {
+impl YamlNode {
+    pub(super) fn new(line: usize, kind: YamlNodeKind) -> Self {
         let inner: Vec<&Self> = match &kind {
-            Kind::Seq(items) => items.iter().collect(),
-            Kind::Map(entries) => entries.iter().map(|entry| &entry.node).collect(),
-            Kind::Scalar(_) => Vec::new(),
+            YamlNodeKind::Seq(items) => items.iter().collect(),
+            YamlNodeKind::Map(entries) => entries.iter().map(|entry| &entry.node).collect(),
+            YamlNodeKind::Scalar(_) => Vec::new(),
         };
         let size = 1 + inner.iter().map(|node| node.size).sum::<usize>();
         let depth = 1 + inner.iter().map(|node| node.depth).max().unwrap_or(0);
@@ -48,22 +48,22 @@ impl Node {
     }
 
     pub(super) fn scalar(line: usize, value: Value) -> Self {
-        Self::new(line, Kind::Scalar(value))
+        Self::new(line, YamlNodeKind::Scalar(value))
     }
 
-    /// The field of a mapping.
+    /// Returns a field of a mapping.
     pub(super) fn field(&self, key: &str) -> Option<&Self> {
         match &self.kind {
-            Kind::Map(entries) => entries.iter().find(|e| e.key == key).map(|e| &e.node),
-            Kind::Seq(_) | Kind::Scalar(_) => None,
+            YamlNodeKind::Map(entries) => entries.iter().find(|e| e.key == key).map(|e| &e.node),
+            YamlNodeKind::Seq(_) | YamlNodeKind::Scalar(_) => None,
         }
     }
 
     pub(super) fn value(&self) -> Value {
         match &self.kind {
-            Kind::Scalar(value) => value.clone(),
-            Kind::Seq(items) => Value::Array(items.iter().map(Self::value).collect()),
-            Kind::Map(entries) => Value::Object(
+            YamlNodeKind::Scalar(value) => value.clone(),
+            YamlNodeKind::Seq(items) => Value::Array(items.iter().map(Self::value).collect()),
+            YamlNodeKind::Map(entries) => Value::Object(
                 entries
                     .iter()
                     .map(|e| (e.key.clone(), e.node.value()))
@@ -72,19 +72,19 @@ impl Node {
         }
     }
 
-    /// Notes the line of every field and entry under its path.
+    /// Records the line of every field and list item by its path.
     pub(super) fn lines(&self, path: &str, into: &mut BTreeMap<String, usize>) {
         match &self.kind {
-            Kind::Scalar(_) => {}
-            Kind::Seq(items) => {
+            YamlNodeKind::Scalar(_) => {}
+            YamlNodeKind::Seq(items) => {
                 for (index, item) in items.iter().enumerate() {
                     let path = format!("{path}[{index}]");
                     item.lines(&path, into);
                     into.insert(path, item.line);
                 }
             }
-            Kind::Map(entries) => {
-                for Entry { key, line, node } in entries {
+            YamlNodeKind::Map(entries) => {
+                for YamlMapEntry { key, line, node } in entries {
                     let path = if path.is_empty() {
                         key.clone()
                     } else {

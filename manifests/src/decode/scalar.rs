@@ -1,23 +1,28 @@
-//! What a scalar means: the core schema of YAML 1.2.
+//! Resolves scalars according to the YAML 1.2 core schema.
 
 use granit_parser::Tag;
 use serde_json::{Number, Value};
 
-/// What is wrong with a tag that no object can hold.
-pub(super) const TAG: &str = "is a tag that means nothing here; quote it if it is a text";
+/// The error message for an unsupported tag.
+pub(super) const TAG: &str = "is an unsupported tag; quote it if it is a string";
 
-/// A scalar without a meaning. Its text is apart, because a message may not be free to quote it.
+/// An invalid scalar. The text is kept separate from the reason, because it may have to be
+/// redacted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Wrong {
+pub(super) struct InvalidYamlScalar {
     pub(super) text: String,
     pub(super) why: &'static str,
 }
 
-/// A scalar's meaning: by its tag, else by its text if that is plain; quoted text is text.
+/// Resolves a scalar by its tag, or else by its text if it is plain. Quoted scalars are strings.
 ///
 /// # Errors
-/// The tag is not YAML's own, or no JSON number holds the number exactly.
-pub(super) fn resolve(text: &str, is_plain: bool, tag: Option<&Tag>) -> Result<Value, Wrong> {
+/// The tag is not a core tag, or JSON cannot represent the number exactly.
+pub(super) fn resolve(
+    text: &str,
+    is_plain: bool,
+    tag: Option<&Tag>,
+) -> Result<Value, InvalidYamlScalar> {
     let text_as_is = || Ok(Value::String(text.to_owned()));
     let Some(tag) = tag else {
         return if is_plain { plain(text) } else { text_as_is() };
@@ -26,34 +31,32 @@ pub(super) fn resolve(text: &str, is_plain: bool, tag: Option<&Tag>) -> Result<V
         Some("str" | "binary") => text_as_is(),
         Some("int" | "float" | "bool" | "null") => plain(text),
         None if tag.original() == "!" => text_as_is(),
-        Some(_) | None => Err(Wrong {
+        Some(_) | None => Err(InvalidYamlScalar {
             text: tag.original().to_string(),
             why: TAG,
         }),
     }
 }
 
-const TOO_LARGE: &str = "is too large for a number; quote it if it is a text";
+const TOO_LARGE: &str = "is too large for a number; quote it if it is a string";
 
-/// A plain scalar's meaning.
+/// Resolves a plain scalar.
 ///
 /// # Errors
-/// A number that no JSON number holds exactly.
-pub(super) fn plain(text: &str) -> Result<Value, Wrong> {
+/// JSON cannot represent the number exactly.
+pub(super) fn plain(text: &str) -> Result<Value, InvalidYamlScalar> {
     match text {
         "" | "~" | "null" | "Null" | "NULL" => return Ok(Value::Null),
         "true" | "True" | "TRUE" => return Ok(Value::Bool(true)),
         "false" | "False" | "FALSE" => return Ok(Value::Bool(false)),
         _ => {}
     }
-    let wrong = |why| Wrong {
+    let wrong = |why| InvalidYamlScalar {
         text: text.to_owned(),
         why,
     };
     if is_special_float(text) {
-        return Err(wrong(
-            "is no number an object can hold; quote it if it is a text",
-        ));
+        return Err(wrong("is not a finite number; quote it if it is a string"));
     }
     if let Some(integer) = integer(text) {
         return integer.map(Value::Number).ok_or_else(|| wrong(TOO_LARGE));
@@ -65,7 +68,7 @@ pub(super) fn plain(text: &str) -> Result<Value, Wrong> {
     Ok(Value::String(text.to_owned()))
 }
 
-/// What a reader of YAML 1.1 would take for something else, in words.
+/// Returns a warning for a number that a YAML 1.1 parser would read as octal.
 pub(super) fn ambiguity(text: &str) -> Option<String> {
     let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
     let octal =
@@ -78,7 +81,7 @@ pub(super) fn ambiguity(text: &str) -> Option<String> {
     })
 }
 
-/// `None` when the text is no integer; `Some(None)` when it is one that does not fit.
+/// Returns `None` if the text is not an integer, and `Some(None)` if it is out of range.
 fn integer(text: &str) -> Option<Option<Number>> {
     for (prefix, radix) in [("0x", 16), ("0o", 8)] {
         if let Some(digits) = text.strip_prefix(prefix)

@@ -1,23 +1,23 @@
-//! Cutting a file into documents: at its `---` lines, between JSON objects, and where another file
-//! was appended.
+//! Splits a file into documents: at `---` lines, between JSON objects, and at the BOM of a
+//! concatenated file.
 
 use serde::de::IgnoredAny;
 
-use super::encoding::MARK;
+use super::encoding::BOM;
 
 /// One document's bytes.
 #[derive(Debug)]
-pub(super) struct Part<'a> {
-    /// Number in the file, from 1.
+pub(super) struct RawYamlDocument<'a> {
+    /// 1-based index in the file.
     pub(super) index: usize,
-    /// Line of the file at which `text` begins, from 1.
+    /// 1-based line at which `text` starts.
     pub(super) line: usize,
-    /// From its `---` line, if it has one, to the next.
+    /// The text from its `---` line, if any, up to the next one.
     pub(super) text: &'a [u8],
 }
 
-/// The documents of a file whose lines end with `\n`. What holds nothing does not count.
-pub(super) fn split(text: &[u8]) -> Vec<Part<'_>> {
+/// Splits a file with `\n` line endings into documents, skipping empty ones.
+pub(super) fn split(text: &[u8]) -> Vec<RawYamlDocument<'_>> {
     let mut parts = objects(text).unwrap_or_else(|| documents(text));
     parts.retain(|part| holds_anything(part.text));
     for (index, part) in parts.iter_mut().enumerate() {
@@ -26,15 +26,15 @@ pub(super) fn split(text: &[u8]) -> Vec<Part<'_>> {
     parts
 }
 
-/// Cuts before each `---` line, after each `...` line, and at the mark of a file that was appended.
-fn documents(text: &[u8]) -> Vec<Part<'_>> {
+/// Splits before each `---` line, after each `...` line, and at the BOM of a concatenated file.
+fn documents(text: &[u8]) -> Vec<RawYamlDocument<'_>> {
     let mut parts = Vec::new();
     let (mut start, mut start_line, mut at) = (0, 1, 0);
     for (number, line) in text.split_inclusive(|b| *b == b'\n').enumerate() {
         let here = number + 1;
         let after = at + line.len();
         let cut = match appended(line) {
-            Some(mark) => Some((at + mark, at + mark + MARK.len(), here)),
+            Some(mark) => Some((at + mark, at + mark + BOM.len(), here)),
             // What follows, directives included, belongs to the next document.
             None if is_marker(line, b"...") => Some((after, after, here + 1)),
             None => (is_marker(line, b"---") && !only_directives(&text[start..at]))
@@ -50,8 +50,8 @@ fn documents(text: &[u8]) -> Vec<Part<'_>> {
     parts
 }
 
-fn part(line: usize, text: &[u8]) -> Part<'_> {
-    Part {
+fn part(line: usize, text: &[u8]) -> RawYamlDocument<'_> {
+    RawYamlDocument {
         index: 0,
         line,
         text,
@@ -63,13 +63,14 @@ fn is_marker(line: &[u8], marker: &[u8]) -> bool {
         .is_some_and(|rest| rest.first().is_none_or(u8::is_ascii_whitespace))
 }
 
-/// What a manifest may begin with. A mark before anything else belongs to a text.
+/// Prefixes that a manifest can start with. A mid-line BOM before anything else is part of a
+/// string.
 const BEGINNINGS: [&[u8]; 6] = [b"---", b"apiVersion:", b"kind:", b"{", b"#", b"%"];
 
-/// Where the byte-order mark of another file stands, as after `cat a.yaml b.yaml`: at the start of a
-/// line, or behind a last line that had no end.
+/// Finds the BOM of a concatenated file, as after `cat a.yaml b.yaml`: at the start of a line, or
+/// after a last line that had no newline.
 fn appended(line: &[u8]) -> Option<usize> {
-    let mark = MARK.as_bytes();
+    let mark = BOM.as_bytes();
     let first = line.iter().position(|byte| *byte == mark[0])?;
     let rest = &line[first..];
     let place = first + rest.windows(mark.len()).position(|three| three == mark)?;
@@ -78,26 +79,27 @@ fn appended(line: &[u8]) -> Option<usize> {
     begins.then_some(place)
 }
 
-/// `%YAML 1.2` belongs to the document that the next `---` begins.
+/// `%YAML 1.2` belongs to the document that the next `---` starts.
 fn only_directives(text: &[u8]) -> bool {
     let mut lines = lines(text).peekable();
     lines.peek().is_some() && lines.all(|line| line.starts_with(b"%"))
 }
 
-/// False for nothing but blank lines, comments and markers; such a part does not count.
+/// Returns false if there are only blank lines, comments and markers.
 fn holds_anything(text: &[u8]) -> bool {
     lines(text).any(|line| line != b"---" && line != b"...")
 }
 
-/// Lines without comments, blank ones left out.
+/// Returns the trimmed lines, without blank lines and comment lines.
 fn lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     let bare = text.split(|b| *b == b'\n').map(<[u8]>::trim_ascii);
     bare.filter(|line| !line.is_empty() && !line.starts_with(b"#"))
 }
 
-/// JSON objects one after the other, as `kubectl get -o json` of several calls gives. `None` for
-/// anything else, a single object included: YAML reads JSON, too, and knows the lines.
-fn objects(text: &[u8]) -> Option<Vec<Part<'_>>> {
+/// Splits concatenated JSON objects, as produced by several `kubectl get -o json` calls. Returns
+/// `None` for anything else, including a single object, which the YAML parser handles with line
+/// numbers.
+fn objects(text: &[u8]) -> Option<Vec<RawYamlDocument<'_>>> {
     if !text.trim_ascii_start().starts_with(b"{") {
         return None;
     }
@@ -113,7 +115,7 @@ fn objects(text: &[u8]) -> Option<Vec<Part<'_>>> {
     let rest = &text[start..];
     match rest.trim_ascii_start().first() {
         None => {}
-        // A broken object: whoever reads it says why.
+        // A malformed object. The parser reports the error later.
         Some(b'{') => parts.push(part(line, rest)),
         Some(_) => return None,
     }

@@ -1,8 +1,8 @@
-//! Annotated documents and what is said of them.
+//! Decoding tests with annotated documents.
 
 mod forms;
 
-mod told;
+mod messages;
 
 use super::*;
 use proptest::prelude::*;
@@ -16,14 +16,14 @@ fn problems(text: &str) -> Vec<String> {
         .collect()
 }
 
-/// A pool of this name, as a document.
+/// Returns a ResourcePool document with this name.
 fn pool(name: &str) -> String {
     format!(
         "---\napiVersion: stoa.dev/v1\nkind: ResourcePool\nmetadata: {{name: {name}}}\nspec: {{}}\n"
     )
 }
 
-fn names(decoded: &Decoded) -> Vec<&str> {
+fn names(decoded: &DecodedManifests) -> Vec<&str> {
     decoded
         .documents
         .iter()
@@ -64,7 +64,8 @@ fn a_bad_document_hides_no_good_one() {
     assert_eq!(names(&decoded), ["one", "two"]);
     assert_eq!(
         decoded.problems[0].to_string(),
-        "document 2, line 8: is not UTF-8 text: the byte 0xFF at column 7 is of another encoding, such as Windows-1252; save it as UTF-8"
+        "document 2, line 8: is not UTF-8 text: the byte 0xFF at column 7 is from another \
+         encoding, such as Windows-1252; save it as UTF-8"
     );
 }
 
@@ -83,28 +84,29 @@ fn each_problem_has_its_place_and_text() {
         (
             "spec:\n  a: *nowhere\n",
             vec![
-                "document 1, line 5: spec.a: *nowhere refers to no anchor before it; quote it if it is a text",
+                "document 1, line 5: spec.a: *nowhere refers to an undefined anchor; quote it if \
+                 it is a string",
             ],
         ),
         (
             "spec: &s\n  a: [*s]\n",
-            vec!["document 1, line 5: spec.a[0]: an alias refers to what contains it"],
+            vec!["document 1, line 5: spec.a[0]: an alias refers to its own ancestor"],
         ),
         (
             "spec:\n  - .nan\n",
             vec![
-                "document 1, line 5: spec[0]: .nan is no number an object can hold; quote it if it is a text",
+                "document 1, line 5: spec[0]: .nan is not a finite number; quote it if it is a string",
             ],
         ),
         (
             "spec:\n  a: !mine x\n",
             vec![
-                "document 1, line 5: spec.a: !mine is a tag that means nothing here; quote it if it is a text",
+                "document 1, line 5: spec.a: !mine is an unsupported tag; quote it if it is a string",
             ],
         ),
         (
             "spec: {[a]: 1}\n",
-            vec!["document 1, line 4: spec: a key is a text, not a list or a mapping"],
+            vec!["document 1, line 4: spec: a key must be a string, not a list or a mapping"],
         ),
         (
             "spec: {<<: 1}\n",
@@ -122,7 +124,8 @@ fn each_problem_has_its_place_and_text() {
             "spec:\n  a: 1\n  a: 2\n  b: *x\n",
             vec![
                 r#"document 1, line 6: spec.a: the key "a" is given twice, first on line 5"#,
-                "document 1, line 7: spec.b: *x refers to no anchor before it; quote it if it is a text",
+                "document 1, line 7: spec.b: *x refers to an undefined anchor; quote it if it is \
+                 a string",
             ],
         ),
     ];
@@ -132,7 +135,8 @@ fn each_problem_has_its_place_and_text() {
     assert_eq!(
         problems("- 1\n---\nkind: Task\n"),
         [
-            "document 1, line 1: is no object; a manifest has the fields apiVersion, kind, metadata and spec",
+            "document 1, line 1: is not an object; a manifest has the fields apiVersion, kind, \
+             metadata and spec",
             "document 2, line 3: apiVersion: Required value: write for example apiVersion: stoa.dev/v1",
             "document 2, line 3: metadata.name: Required value: an object needs a name, a non-empty string",
         ]
@@ -170,8 +174,11 @@ fn empty_documents_and_comments_do_not_count() {
         .map(|d| (d.index, d.line))
         .collect();
     assert_eq!(places, [(1, 5), (2, 12)]);
-    assert_eq!(decode(b""), Decoded::default());
-    assert_eq!(decode(b"\xef\xbb\xbf# only this\r\n"), Decoded::default());
+    assert_eq!(decode(b""), DecodedManifests::default());
+    assert_eq!(
+        decode(b"\xef\xbb\xbf# only this\r\n"),
+        DecodedManifests::default()
+    );
 }
 
 #[test]
@@ -265,9 +272,12 @@ fn bombs_are_refused() {
             [before.as_str(); 10].join(",")
         ));
     }
-    let told = problems(&laughs);
-    assert_eq!(told.len(), 1);
-    assert!(told[0].contains("aliases add more than"), "{told:?}");
+    let messages = problems(&laughs);
+    assert_eq!(messages.len(), 1);
+    assert!(
+        messages[0].contains("aliases add more than"),
+        "{messages:?}"
+    );
 
     let mut tower = "apiVersion: v1\nkind: X\nmetadata: {name: a}\nl0: &l0 [x]\n".to_owned();
     for level in 1..200 {
@@ -287,7 +297,7 @@ fn bombs_are_refused() {
         assert_eq!(problems(&deep).len(), 1);
     }
     let wide = vec![b' '; DOCUMENT_BYTES_MAX + 1];
-    assert_eq!(decode(&wide), Decoded::default());
+    assert_eq!(decode(&wide), DecodedManifests::default());
     let wide = vec![b'x'; DOCUMENT_BYTES_MAX + 1];
     assert_eq!(decode(&wide).problems.len(), 1);
 }
@@ -297,15 +307,15 @@ fn our_kinds_are_judged_before_any_server_sees_them() {
     let text = "apiVersion: stoa.dev/v1\nkind: Task\nmetadata:\n  name: a\nspec:\n  framework: f\n  comand: [x]\n  command: [x]\n  \
                 resources:\n    cpus: -1\n  restartPolicy: Sometimes\n  priority: high\n  killPolicy:\n    gracePeriod: soon\n";
     let decoded = decode(text.as_bytes());
-    let told: Vec<_> = check(&decoded.documents[0])
+    let messages: Vec<_> = check(&decoded.documents[0])
         .iter()
         .map(ToString::to_string)
         .collect();
     assert_eq!(
-        told,
+        messages,
         [
             r#"document 1, line 7: spec.comand: unknown field "spec.comand"; did you mean "command"?"#,
-            r#"document 1, line 10: spec.resources.cpus: Invalid value: -1: "-1" is negative; the least is 0"#,
+            r#"document 1, line 10: spec.resources.cpus: Invalid value: -1: "-1" is negative; the minimum is 0"#,
             r#"document 1, line 11: spec.restartPolicy: Unsupported value: "Sometimes": supported values: "Never", "OnFailure", "Always""#,
             r#"document 1, line 12: spec.priority: Invalid value: "string": spec.priority in body must be of type integer: "string""#,
             r#"document 1, line 14: spec.killPolicy.gracePeriod: Invalid value: "soon": "soon" is not a duration: a number is missing; write for example "30s", "1h30m" or "500ms""#,
@@ -370,10 +380,10 @@ spec:
 
 #[test]
 fn every_example_is_good() {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/examples");
+    let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/examples");
     let mut count = 0;
-    for entry in std::fs::read_dir(folder).unwrap().map(Result::unwrap) {
-        // Rules for Prometheus are no manifest.
+    for entry in std::fs::read_dir(dir).unwrap().map(Result::unwrap) {
+        // Prometheus rule files are not manifests.
         if entry.path().extension().is_none_or(|e| e != "yaml")
             || entry.file_name() == "alerts.yaml"
         {
@@ -438,7 +448,7 @@ proptest! {
         let object = json!({"apiVersion": "v1", "kind": "X", "metadata": {"name": "a"}, "spec": value});
         let text = to_yaml(&object);
         let decoded = decode(text.as_bytes());
-        // A key with an odd space at its edge is read, and doubted.
+        // A key that starts or ends with an unusual space is accepted with a warning.
         prop_assert!(decoded.problems.iter().all(|problem| problem.warning), "{}", text);
         prop_assert_eq!(&decoded.documents[0].object, &object, "{}", text);
     }

@@ -1,51 +1,48 @@
-//! From parser events to nodes; anchors, merge keys and bounds.
+//! Builds the YAML tree from parser events. Handles anchors, merge keys and size limits.
 
 use std::collections::BTreeMap;
 
 use granit_parser::{Event, Options, Parser, ScalarStyle, Span, Tag};
 use serde_json::Value;
 
-use super::frame::{Content, Frame, Key, Mapping};
-use super::hint::Cause;
-use super::node::{Entry, Kind, Node};
+use super::frame::{Mapping, OpenYamlCollection, YamlCollectionContent, YamlKey};
+use super::hint::ParseHint;
+use super::node::{YamlMapEntry, YamlNode, YamlNodeKind};
 use super::{DOCUMENT_BYTES_MAX, hint, scalar};
 
-/// Deepest nesting. JSON readers commonly stop at 128.
+/// Maximum nesting depth. JSON parsers commonly stop at 128.
 const DEPTH_MAX: usize = 100;
 
-/// Most nodes that aliases may add to a document: enough for any honest use, and cheap.
+/// Maximum nodes that alias expansion may add to a document. Ample for real use, and cheap.
 const EXPANSION_MAX: usize = 50_000;
 
-/// Something wrong at a line of the file.
+/// An error or warning at a line of the file.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Fault {
+pub(super) struct YamlDiagnostic {
     pub(super) line: usize,
     pub(super) path: String,
     pub(super) message: String,
     pub(super) warning: bool,
 }
 
-/// What a part holds: usually one root.
+/// The result of parsing one document: usually one root.
 #[derive(Debug, Default)]
-pub(super) struct Read {
-    pub(super) roots: Vec<Node>,
-    pub(super) faults: Vec<Fault>,
+pub(super) struct ParsedYaml {
+    pub(super) roots: Vec<YamlNode>,
+    pub(super) diagnostics: Vec<YamlDiagnostic>,
 }
 
-/// Reads one part of a file, which begins at line `first` of it. A `discreet` reader quotes no value
-/// in its messages.
-pub(super) fn read(text: &[u8], first: usize, discreet: bool) -> Read {
-    let mut builder = Builder {
+/// Parses one document that starts at line `first` of its file. With `redact`, messages quote no
+/// values.
+pub(super) fn read(text: &[u8], first: usize, redact: bool) -> ParsedYaml {
+    let mut builder = YamlTreeBuilder {
         first,
-        discreet,
-        ..Builder::default()
+        redact,
+        ..YamlTreeBuilder::default()
     };
     if text.len() > DOCUMENT_BYTES_MAX {
         let most = DOCUMENT_BYTES_MAX >> 20;
-        builder.fault(
-            first,
-            format!("is larger than {most} MiB, the most that is read"),
-        );
+        builder.fault(first, format!("is larger than the limit of {most} MiB"));
         return builder.read;
     }
     match hint::text(text) {
@@ -67,28 +64,28 @@ fn options() -> Options {
     options
 }
 
-/// The parser broke off, or reading on makes no sense.
-struct Stop;
+/// Parsing cannot continue.
+struct StopParsing;
 
 #[derive(Default)]
-struct Builder<'a> {
+struct YamlTreeBuilder<'a> {
     text: &'a str,
-    /// Line of the file at which the text begins.
+    /// Line of the file at which the text starts.
     first: usize,
-    discreet: bool,
-    stack: Vec<Frame>,
-    anchors: BTreeMap<usize, Node>,
+    redact: bool,
+    stack: Vec<OpenYamlCollection>,
+    anchors: BTreeMap<usize, YamlNode>,
     expanded: usize,
-    read: Read,
+    read: ParsedYaml,
 }
 
-impl Builder<'_> {
+impl YamlTreeBuilder<'_> {
     fn run(&mut self) {
         for event in Parser::new_from_str_with_options(self.text, options()) {
             let stop = match event {
                 Ok((event, span)) => self.event(event, &span).is_err(),
                 Err(error) => {
-                    self.caused(hint::broken(self.text, &error, self.discreet));
+                    self.caused(hint::explain_syntax_error(self.text, &error, self.redact));
                     true
                 }
             };
@@ -98,21 +95,21 @@ impl Builder<'_> {
         }
     }
 
-    fn caused(&mut self, cause: Cause) {
+    fn caused(&mut self, cause: ParseHint) {
         self.fault_at("", self.line(cause.line), cause.message);
     }
 
-    /// What a message may say of a value.
+    /// Returns the value for use in a message, or a placeholder if it is redacted.
     fn shown<'t>(&self, text: &'t str) -> &'t str {
-        if self.discreet { "the value" } else { text }
+        if self.redact { "the value" } else { text }
     }
 
-    /// The file's line for one of the parser's.
+    /// Converts a parser line number to a file line number.
     fn line(&self, line: usize) -> usize {
         self.first + line.saturating_sub(1)
     }
 
-    fn event(&mut self, event: Event<'_>, span: &Span) -> Result<(), Stop> {
+    fn event(&mut self, event: Event<'_>, span: &Span) -> Result<(), StopParsing> {
         let line = self.line(span.start.line());
         match event {
             Event::Scalar(text, style, anchor, tag) => {
@@ -120,11 +117,11 @@ impl Builder<'_> {
             }
             Event::SequenceStart(_, anchor, tag) => {
                 self.refuse_tag(tag.as_deref(), "seq", line);
-                self.open(line, anchor, Content::Seq(Vec::new()))?;
+                self.open(line, anchor, YamlCollectionContent::Seq(Vec::new()))?;
             }
             Event::MappingStart(_, anchor, tag) => {
                 self.refuse_tag(tag.as_deref(), "map", line);
-                self.open(line, anchor, Content::Map(Mapping::default()))?;
+                self.open(line, anchor, YamlCollectionContent::Map(Mapping::default()))?;
             }
             Event::SequenceEnd | Event::MappingEnd => self.close(),
             Event::Alias(id) => self.alias(id, line)?,
@@ -133,26 +130,27 @@ impl Builder<'_> {
                 let alias = self.shown(&alias);
                 self.fault(
                     line,
-                    format!("{alias} refers to no anchor before it; quote it if it is a text"),
+                    format!("{alias} refers to an undefined anchor; quote it if it is a string"),
                 );
-                self.add(Node::scalar(line, Value::Null));
+                self.add(YamlNode::scalar(line, Value::Null));
             }
             Event::DocumentStart(..) => self.anchors.clear(),
             Event::StreamStart | Event::StreamEnd | Event::DocumentEnd => {}
-            // Presentation, which `options` does not ask for; and whatever a later parser adds.
+            // Presentation events, which `options` disables, and any that a future parser version
+            // adds.
             Event::Anchor(..) | Event::Comment(..) | _ => {}
         }
         Ok(())
     }
 
-    /// Path of the place where the next value goes.
+    /// Returns the path of the next value.
     fn path(&self) -> String {
         let mut path = String::new();
         for frame in &self.stack {
             match &frame.content {
-                Content::Seq(items) => path.push_str(&format!("[{}]", items.len())),
-                Content::Map(Mapping {
-                    key: Some((Key::Name(name), _)),
+                YamlCollectionContent::Seq(items) => path.push_str(&format!("[{}]", items.len())),
+                YamlCollectionContent::Map(Mapping {
+                    key: Some((YamlKey::Name(name), _)),
                     ..
                 }) => {
                     if !path.is_empty() {
@@ -160,7 +158,7 @@ impl Builder<'_> {
                     }
                     path.push_str(name);
                 }
-                Content::Map(_) => {}
+                YamlCollectionContent::Map(_) => {}
             }
         }
         path
@@ -173,7 +171,7 @@ impl Builder<'_> {
 
     fn fault_at(&mut self, path: &str, line: usize, message: String) {
         let path = path.to_owned();
-        self.read.faults.push(Fault {
+        self.read.diagnostics.push(YamlDiagnostic {
             line,
             path,
             message,
@@ -189,9 +187,12 @@ impl Builder<'_> {
     }
 
     fn awaits_key(&self) -> bool {
-        self.stack
-            .last()
-            .is_some_and(|frame| matches!(&frame.content, Content::Map(Mapping { key: None, .. })))
+        self.stack.last().is_some_and(|frame| {
+            matches!(
+                &frame.content,
+                YamlCollectionContent::Map(Mapping { key: None, .. })
+            )
+        })
     }
 
     fn scalar(
@@ -204,15 +205,17 @@ impl Builder<'_> {
     ) {
         if self.awaits_key() {
             if anchor != 0 {
-                self.anchors
-                    .insert(anchor, Node::scalar(line, Value::String(text.to_owned())));
+                self.anchors.insert(
+                    anchor,
+                    YamlNode::scalar(line, Value::String(text.to_owned())),
+                );
             }
             let merge = text == "<<" && style == ScalarStyle::Plain && tag.is_none();
             self.key(
                 if merge {
-                    Key::Merge
+                    YamlKey::Merge
                 } else {
-                    Key::Name(text.to_owned())
+                    YamlKey::Name(text.to_owned())
                 },
                 line,
             );
@@ -220,23 +223,23 @@ impl Builder<'_> {
         }
         let plain = style == ScalarStyle::Plain;
         if plain && tag.is_none() {
-            self.doubt(text, line);
+            self.warn_if_suspicious(text, line);
         }
         let value = scalar::resolve(text, plain, tag).unwrap_or_else(|wrong| {
             let message = format!("{} {}", self.shown(&wrong.text), wrong.why);
             self.fault(line, message);
             Value::Null
         });
-        let node = Node::scalar(line, value);
+        let node = YamlNode::scalar(line, value);
         self.note_anchor(anchor, &node);
         self.add(node);
     }
 
-    /// Warns of an unquoted text that hardly means what its writer thinks.
-    fn doubt(&mut self, text: &str, line: usize) {
-        let octal = scalar::ambiguity(text).map(|octal| match self.discreet {
+    /// Warns about an unquoted scalar that is probably a mistake.
+    fn warn_if_suspicious(&mut self, text: &str, line: usize) {
+        let octal = scalar::ambiguity(text).map(|octal| match self.redact {
             true => {
-                "a number that begins with 0 is read as decimal; quote it if it is a text".into()
+                "a number that starts with 0 is read as decimal; quote it if it is a string".into()
             }
             false => octal,
         });
@@ -248,7 +251,7 @@ impl Builder<'_> {
 
     fn warn(&mut self, line: usize, message: String) {
         let path = self.path();
-        self.read.faults.push(Fault {
+        self.read.diagnostics.push(YamlDiagnostic {
             line,
             path,
             message,
@@ -256,27 +259,27 @@ impl Builder<'_> {
         });
     }
 
-    fn note_anchor(&mut self, anchor: usize, node: &Node) {
+    fn note_anchor(&mut self, anchor: usize, node: &YamlNode) {
         if anchor != 0 {
             self.anchors.insert(anchor, node.clone());
         }
     }
 
-    /// Takes a key; the next value is its value.
-    fn key(&mut self, key: Key, line: usize) {
-        let Some(Frame {
-            content: Content::Map(mapping),
+    /// Sets the key for the next value.
+    fn key(&mut self, key: YamlKey, line: usize) {
+        let Some(OpenYamlCollection {
+            content: YamlCollectionContent::Map(mapping),
             ..
         }) = self.stack.last_mut()
         else {
             return;
         };
         let odd = match &key {
-            Key::Name(name) => hint::oddity(name).map(|why| format!("the key {name:?} {why}")),
-            Key::Merge | Key::Bad => None,
+            YamlKey::Name(name) => hint::oddity(name).map(|why| format!("the key {name:?} {why}")),
+            YamlKey::Merge | YamlKey::Bad => None,
         };
         let mut twice = None;
-        if let Key::Name(name) = &key {
+        if let YamlKey::Name(name) = &key {
             twice = mapping.seen.get(name).map(|first| (*first, name.clone()));
             mapping.seen.entry(name.clone()).or_insert(line);
         }
@@ -294,25 +297,30 @@ impl Builder<'_> {
     }
 
     fn forget_key(&mut self, line: usize) {
-        if let Some(Frame {
-            content: Content::Map(mapping),
+        if let Some(OpenYamlCollection {
+            content: YamlCollectionContent::Map(mapping),
             ..
         }) = self.stack.last_mut()
         {
-            mapping.key = Some((Key::Bad, line));
+            mapping.key = Some((YamlKey::Bad, line));
         }
     }
 
-    fn open(&mut self, line: usize, anchor: usize, content: Content) -> Result<(), Stop> {
+    fn open(
+        &mut self,
+        line: usize,
+        anchor: usize,
+        content: YamlCollectionContent,
+    ) -> Result<(), StopParsing> {
         if self.stack.len() >= DEPTH_MAX {
             self.fault_at(
                 "",
                 line,
                 format!("is nested deeper than {DEPTH_MAX} levels"),
             );
-            return Err(Stop);
+            return Err(StopParsing);
         }
-        self.stack.push(Frame {
+        self.stack.push(OpenYamlCollection {
             line,
             anchor,
             content,
@@ -321,7 +329,7 @@ impl Builder<'_> {
     }
 
     fn close(&mut self) {
-        let Some(Frame {
+        let Some(OpenYamlCollection {
             line,
             anchor,
             content,
@@ -330,18 +338,18 @@ impl Builder<'_> {
             return;
         };
         let kind = match content {
-            Content::Seq(items) => Kind::Seq(items),
-            Content::Map(mapping) => Kind::Map(mapping.settle()),
+            YamlCollectionContent::Seq(items) => YamlNodeKind::Seq(items),
+            YamlCollectionContent::Map(mapping) => YamlNodeKind::Map(mapping.finish()),
         };
-        let node = Node::new(line, kind);
+        let node = YamlNode::new(line, kind);
         self.note_anchor(anchor, &node);
         self.add(node);
     }
 
-    fn alias(&mut self, id: usize, line: usize) -> Result<(), Stop> {
+    fn alias(&mut self, id: usize, line: usize) -> Result<(), StopParsing> {
         let Some(node) = self.anchors.get(&id) else {
-            self.fault(line, "an alias refers to what contains it".to_owned());
-            self.add(Node::scalar(line, Value::Null));
+            self.fault(line, "an alias refers to its own ancestor".to_owned());
+            self.add(YamlNode::scalar(line, Value::Null));
             return Ok(());
         };
         self.expanded += node.size;
@@ -351,52 +359,57 @@ impl Builder<'_> {
                 "aliases add more than {EXPANSION_MAX} values or nest deeper than {DEPTH_MAX} levels"
             );
             self.fault(line, message);
-            return Err(Stop);
+            return Err(StopParsing);
         }
-        // Its lines stay those of the anchor: that is where a wrong value is put right.
+        // Keep the anchor's line numbers, because that is where a wrong value must be fixed.
         let node = node.clone();
         self.add(node);
         Ok(())
     }
 
-    /// Puts a finished value where it belongs.
-    fn add(&mut self, node: Node) {
+    /// Adds a finished value to its parent.
+    fn add(&mut self, node: YamlNode) {
         match self.stack.last_mut().map(|frame| &mut frame.content) {
             None => self.read.roots.push(node),
-            Some(Content::Seq(items)) => items.push(node),
-            Some(Content::Map(mapping)) => match mapping.key.take() {
-                Some((Key::Name(key), line)) => mapping.entries.push(Entry { key, line, node }),
-                Some((Key::Merge, line)) => self.merge(node, line),
-                Some((Key::Bad, _)) => {}
+            Some(YamlCollectionContent::Seq(items)) => items.push(node),
+            Some(YamlCollectionContent::Map(mapping)) => match mapping.key.take() {
+                Some((YamlKey::Name(key), line)) => {
+                    mapping.entries.push(YamlMapEntry { key, line, node })
+                }
+                Some((YamlKey::Merge, line)) => self.merge(node, line),
+                Some((YamlKey::Bad, _)) => {}
                 None => self.value_as_key(&node),
             },
         }
     }
 
-    /// An alias of a text is a key; a collection is none.
-    fn value_as_key(&mut self, node: &Node) {
-        if let Kind::Scalar(Value::String(name)) = &node.kind {
-            self.key(Key::Name(name.clone()), node.line);
+    /// An alias of a string can be a key; a collection cannot.
+    fn value_as_key(&mut self, node: &YamlNode) {
+        if let YamlNodeKind::Scalar(Value::String(name)) = &node.kind {
+            self.key(YamlKey::Name(name.clone()), node.line);
             return;
         }
         let template = match self.text.contains("{{") {
-            true => "; fill in templates, {{...}}, first",
+            true => "; render templates, {{...}}, first",
             false => "",
         };
         self.fault(
             node.line,
-            format!("a key is a text, not a list or a mapping{template}"),
+            format!("a key must be a string, not a list or a mapping{template}"),
         );
         self.forget_key(node.line);
     }
 
-    fn merge(&mut self, node: Node, line: usize) {
+    fn merge(&mut self, node: YamlNode, line: usize) {
         let sources = match node.kind {
-            Kind::Map(_) => vec![node],
-            Kind::Seq(items) => items,
-            Kind::Scalar(_) => Vec::new(),
+            YamlNodeKind::Map(_) => vec![node],
+            YamlNodeKind::Seq(items) => items,
+            YamlNodeKind::Scalar(_) => Vec::new(),
         };
-        let good = !sources.is_empty() && sources.iter().all(|s| matches!(s.kind, Kind::Map(_)));
+        let good = !sources.is_empty()
+            && sources
+                .iter()
+                .all(|s| matches!(s.kind, YamlNodeKind::Map(_)));
         if !good {
             self.fault(
                 line,
@@ -404,15 +417,15 @@ impl Builder<'_> {
             );
             return;
         }
-        let Some(Frame {
-            content: Content::Map(mapping),
+        let Some(OpenYamlCollection {
+            content: YamlCollectionContent::Map(mapping),
             ..
         }) = self.stack.last_mut()
         else {
             return;
         };
         for source in sources {
-            if let Kind::Map(entries) = source.kind {
+            if let YamlNodeKind::Map(entries) = source.kind {
                 mapping.merged.extend(entries);
             }
         }

@@ -1,32 +1,35 @@
-//! Text with paths in braces: `{.metadata.name}{"\n"}`, `{range .items[*]}…{end}`.
+//! JSONPath templates, which are text with paths in braces: `{.metadata.name}{"
+//! "}`, `{range .items[*]}…{end}`.
 
 use serde_json::Value;
 
-use super::{Path, outside, plain, unquote};
+use super::{JsonPathExpr, outside, plain, unquote};
 
 /// A parsed template.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Template(Vec<Part>);
+pub struct JsonPathTemplate(Vec<JsonPathTemplatePart>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Part {
+enum JsonPathTemplatePart {
     Text(String),
-    Path(Path),
-    /// The parts, once for each value that the path finds.
-    Range(Path, Vec<Part>),
+    Path(JsonPathExpr),
+    /// Parts that are rendered once for each match of the path.
+    Range(JsonPathExpr, Vec<JsonPathTemplatePart>),
 }
 
-impl Template {
-    /// Parses `text {.a.b} text`. Without any brace the whole text is one path.
+impl JsonPathTemplate {
+    /// Parses `text {.a.b} text`. Text without braces is a single path.
     ///
     /// # Errors
-    /// A sentence that says what is not understood.
+    /// Returns a message that describes the syntax error.
     pub fn parse(text: &str) -> Result<Self, String> {
         if !text.contains('{') {
-            return Ok(Self(vec![Part::Path(Path::parse(text)?)]));
+            return Ok(Self(vec![JsonPathTemplatePart::Path(JsonPathExpr::parse(
+                text,
+            )?)]));
         }
-        // The ranges that are open, each with the parts that came before it.
-        let mut open: Vec<(Path, Vec<Part>)> = Vec::new();
+        // The open ranges, each with the parts that precede it.
+        let mut open: Vec<(JsonPathExpr, Vec<JsonPathTemplatePart>)> = Vec::new();
         let mut parts = Vec::new();
         let mut rest = text;
         while let Some((before, after)) = rest.split_once('{') {
@@ -37,24 +40,24 @@ impl Template {
             if let Some(literal) = unquote(inside) {
                 push_text(&mut parts, &unescape(literal));
             } else if let Some(path) = inside.strip_prefix("range ") {
-                open.push((Path::parse(path)?, std::mem::take(&mut parts)));
+                open.push((JsonPathExpr::parse(path)?, std::mem::take(&mut parts)));
             } else if inside == "end" {
                 let (path, outer) = open.pop().ok_or("`end` without a `range`")?;
                 close(&mut parts, path, outer);
             } else {
-                parts.push(Part::Path(Path::parse(inside)?));
+                parts.push(JsonPathTemplatePart::Path(JsonPathExpr::parse(inside)?));
             }
             rest = &after[end + 1..];
         }
         push_text(&mut parts, rest);
-        // As in kubectl, a range that is not ended goes on to the end of the template.
+        // As in kubectl, a range without `end` extends to the end of the template.
         while let Some((path, outer)) = open.pop() {
             close(&mut parts, path, outer);
         }
         Ok(Self(parts))
     }
 
-    /// The text, with what its paths find: several values of one path are separated by spaces.
+    /// Renders the template. Multiple matches of one path are separated by spaces.
     #[must_use]
     pub fn render(&self, value: &Value) -> String {
         let mut out = String::new();
@@ -63,21 +66,25 @@ impl Template {
     }
 }
 
-/// Ends a range: `parts` becomes what stood before it, and the range.
-fn close(parts: &mut Vec<Part>, path: Path, outer: Vec<Part>) {
+/// Closes a range: `parts` becomes the preceding parts followed by the range.
+fn close(
+    parts: &mut Vec<JsonPathTemplatePart>,
+    path: JsonPathExpr,
+    outer: Vec<JsonPathTemplatePart>,
+) {
     let repeated = std::mem::replace(parts, outer);
-    parts.push(Part::Range(path, repeated));
+    parts.push(JsonPathTemplatePart::Range(path, repeated));
 }
 
-fn render(parts: &[Part], value: &Value, out: &mut String) {
+fn render(parts: &[JsonPathTemplatePart], value: &Value, out: &mut String) {
     for part in parts {
         match part {
-            Part::Text(text) => out.push_str(text),
-            Part::Path(path) => {
+            JsonPathTemplatePart::Text(text) => out.push_str(text),
+            JsonPathTemplatePart::Path(path) => {
                 let found: Vec<_> = path.all(value).into_iter().map(plain).collect();
                 out.push_str(&found.join(" "));
             }
-            Part::Range(path, repeated) => {
+            JsonPathTemplatePart::Range(path, repeated) => {
                 for value in path.all(value) {
                     render(repeated, value, out);
                 }
@@ -86,13 +93,13 @@ fn render(parts: &[Part], value: &Value, out: &mut String) {
     }
 }
 
-fn push_text(parts: &mut Vec<Part>, text: &str) {
+fn push_text(parts: &mut Vec<JsonPathTemplatePart>, text: &str) {
     if !text.is_empty() {
-        parts.push(Part::Text(text.to_owned()));
+        parts.push(JsonPathTemplatePart::Text(text.to_owned()));
     }
 }
 
-/// `\n`, `\t` and `\r`; any other character after a `\` stands for itself.
+/// Expands `\n`, `\t` and `\r`. Any other escaped character is taken literally.
 fn unescape(text: &str) -> String {
     let mut out = String::new();
     let mut chars = text.chars();

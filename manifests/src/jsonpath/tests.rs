@@ -1,8 +1,8 @@
-//! One table for every use: what each path finds, and what is refused.
+//! Table tests of what each path matches and which paths are rejected.
 
 use serde_json::{Value, json};
 
-use super::{Path, Template};
+use super::{JsonPathExpr, JsonPathTemplate};
 
 fn object() -> Value {
     json!({
@@ -18,7 +18,7 @@ fn object() -> Value {
     })
 }
 
-/// Paths, and everything they find, as a template prints it.
+/// Paths and their matches, as a template prints them.
 const FOUND: &[(&str, &str)] = &[
     // Fields.
     (".metadata.name", "x"),
@@ -50,20 +50,20 @@ const FOUND: &[(&str, &str)] = &[
     (".metadata['name','missing']", "x"),
     (".status.words", r#"["p","q","r"]"#),
     (".status.n[0]", ""),
-    // Parts of lists.
+    // Slices.
     (".status.words[1:]", "q r"),
     (".status.words[:1]", "p"),
     (".status.words[-2:-1]", "q"),
     (".status.words[0:9:2]", "p r"),
     (".status.words[-9:2]", "p q"),
     (".status.words[2:1]", ""),
-    // Everything below.
+    // Recursive descent.
     ("..type", "Old Ready"),
     (".status.conditions..n", "9 10 11"),
     ("..words[0]", "p"),
     ("..annotations['a.b/c']", "d"),
     ("..[0].type", "Old"),
-    // Conditions.
+    // Filters.
     (r#".status.conditions[?(@.type=="Ready")].status"#, "True"),
     (".status.conditions[?(@.type == 'Ready')].status", "True"),
     (".status.conditions[?(.type=='Ready')].status", "True"),
@@ -85,13 +85,16 @@ const FOUND: &[(&str, &str)] = &[
 fn paths_find_what_they_name() {
     let object = object();
     for (text, expected) in FOUND {
-        let template = Template::parse(text).unwrap();
+        let template = JsonPathTemplate::parse(text).unwrap();
         assert_eq!(template.render(&object), *expected, "{text}");
-        let path = Path::parse(text).unwrap();
+        let path = JsonPathExpr::parse(text).unwrap();
         assert_eq!(path.first(&object), path.all(&object).first().copied());
     }
     for whole in ["", ".", "{.}", "$", "@"] {
-        assert_eq!(Path::parse(whole).unwrap().first(&object), Some(&object));
+        assert_eq!(
+            JsonPathExpr::parse(whole).unwrap().first(&object),
+            Some(&object)
+        );
     }
 }
 
@@ -110,7 +113,7 @@ fn templates_mix_text_and_paths() {
         ("{range .missing[*]}{.type}{end}none", "none"),
         ("{range .status.words[*]}<{.}>", "<p><q><r>"),
     ] {
-        let template = Template::parse(text).unwrap();
+        let template = JsonPathTemplate::parse(text).unwrap();
         assert_eq!(template.render(&object), expected, "{text}");
     }
 }
@@ -129,8 +132,8 @@ fn what_is_not_understood_is_refused() {
         ".a]",
         "if .a",
     ] {
-        assert!(Path::parse(path).is_err(), "{path}");
-        assert!(Template::parse(path).is_err(), "{path}");
+        assert!(JsonPathExpr::parse(path).is_err(), "{path}");
+        assert!(JsonPathTemplate::parse(path).is_err(), "{path}");
     }
     for template in [
         "{.a",
@@ -140,6 +143,6 @@ fn what_is_not_understood_is_refused() {
         "{.a} {end}",
         "{.a}}{",
     ] {
-        assert!(Template::parse(template).is_err(), "{template}");
+        assert!(JsonPathTemplate::parse(template).is_err(), "{template}");
     }
 }

@@ -1,4 +1,5 @@
-//! What not every machine can do for a task. Agents tell what they can, and tasks are placed accordingly.
+//! Optional agent features (`status.abilities`). Agents report them, and tasks are placed only on
+//! agents that have the ones they need.
 
 use std::fmt;
 
@@ -6,18 +7,18 @@ use k8s_openapi::api::core::v1::{Container, SeccompProfile};
 
 use super::task::TaskSpec;
 
-/// Something that a task may need of its agent.
+/// A feature that a task may require of its agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ability {
-    /// Runs images.
+    /// Runs container images.
     Images,
-    /// Gives a task volumes, a read-only root, or a network of its own.
+    /// Provides volumes, a read-only root file system, or a network namespace.
     Mounts,
-    /// Starts commands as another user.
+    /// Runs commands as another user.
     Users,
-    /// Filters system calls.
+    /// Applies seccomp filters.
     Seccomp,
-    /// Gives a task users of its own.
+    /// Runs tasks in a user namespace.
     UserNamespaces,
     /// Runs commands as the unprivileged user of their namespace (`spec.namespaceUser`).
     NamespaceUser,
@@ -33,7 +34,7 @@ impl Ability {
         Self::NamespaceUser,
     ];
 
-    /// As `status.abilities` of an Agent has it.
+    /// Returns the name used in an Agent's `status.abilities`.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -47,7 +48,7 @@ impl Ability {
     }
 }
 
-/// What follows "cannot" in a sentence about an agent.
+/// Formats a verb phrase that completes "the agent cannot ...".
 impl fmt::Display for Ability {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -72,10 +73,10 @@ impl FromIterator<Ability> for AbilitySet {
 }
 
 impl AbilitySet {
-    /// What an agent can do that tells these names. An agent of an earlier release tells none: it is given everything
-    /// that it may know of, and fails what it cannot do.
+    /// Parses an agent's reported abilities. Agents of earlier releases report none: they are
+    /// assumed to have every ability of their release, and fail the tasks that they cannot run.
     #[must_use]
-    pub fn told(names: Option<&[String]>) -> Self {
+    pub fn from_reported(names: Option<&[String]>) -> Self {
         let can = |one: &Ability| match names {
             Some(names) => names.iter().any(|name| name == one.name()),
             None => !matches!(one, Ability::UserNamespaces | Ability::NamespaceUser),
@@ -83,7 +84,7 @@ impl AbilitySet {
         Ability::ALL.into_iter().filter(can).collect()
     }
 
-    /// What the task needs.
+    /// Returns the abilities that a task needs.
     #[must_use]
     pub fn needed(spec: &TaskSpec) -> Self {
         let whole = spec.security_context.as_deref();
@@ -102,9 +103,9 @@ impl AbilitySet {
         own.chain(containers.flat_map(of_container)).collect()
     }
 
-    /// The first ability of this set that `can` has not.
+    /// Returns the first ability in this set that `can` lacks.
     #[must_use]
-    pub fn beyond(self, can: Self) -> Option<Ability> {
+    pub fn first_missing_from(self, can: Self) -> Option<Ability> {
         let lacking = self.0 & !can.0;
         let mut all = Ability::ALL.into_iter();
         all.find(|one| lacking & 1 << *one as u8 != 0)
@@ -141,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_task_needs_what_it_asks_for() {
+    fn a_task_needs_the_abilities_that_it_uses() {
         let filtered = json!({"seccompProfile": {"type": "RuntimeDefault"}});
         for (spec, expected) in [
             (
@@ -162,11 +163,15 @@ mod tests {
         ] {
             let needed = AbilitySet::needed(&serde_json::from_value(spec.clone()).unwrap());
             assert_eq!(
-                needed.beyond(AbilitySet::told(Some(&[]))),
+                needed.first_missing_from(AbilitySet::from_reported(Some(&[]))),
                 expected,
                 "{spec}"
             );
-            assert_eq!(needed.beyond(AbilitySet::told(None)), None, "{spec}");
+            assert_eq!(
+                needed.first_missing_from(AbilitySet::from_reported(None)),
+                None,
+                "{spec}"
+            );
         }
     }
 
@@ -174,9 +179,12 @@ mod tests {
     fn an_agent_that_does_not_know_user_namespaces_is_given_none() {
         let spec = serde_json::from_value(json!({"image": "app", "hostUsers": false}));
         let needed = AbilitySet::needed(&spec.unwrap());
-        let lacking = needed.beyond(AbilitySet::told(None));
+        let lacking = needed.first_missing_from(AbilitySet::from_reported(None));
         assert_eq!(lacking, Some(Ability::UserNamespaces));
         let names = ["Images", "UserNamespaces", "Later"].map(str::to_owned);
-        assert_eq!(needed.beyond(AbilitySet::told(Some(&names))), None);
+        assert_eq!(
+            needed.first_missing_from(AbilitySet::from_reported(Some(&names))),
+            None
+        );
     }
 }

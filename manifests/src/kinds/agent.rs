@@ -1,4 +1,4 @@
-//! `Agent`: one machine.
+//! `Agent`: a host that runs tasks.
 
 use std::collections::BTreeMap;
 
@@ -13,17 +13,17 @@ use crate::condition::Condition;
 use crate::duration::Span;
 use crate::resources::ResourceList;
 
-/// Condition of an agent whose disk is nearly full: while it is True, the agent gets no new tasks.
+/// Condition that is True while the agent's disk is nearly full. The agent then gets no new tasks.
 pub const DISK_PRESSURE: &str = "DiskPressure";
 
-/// Condition of an agent that is being emptied: False while tasks are left, with what keeps them.
+/// Condition of a draining agent. While tasks remain it is False and says what blocks them.
 pub const DRAINED: &str = "Drained";
 
-/// Condition of a silent agent whose tasks should run elsewhere by now: it is False while something holds
-/// them back, and absent otherwise.
+/// Condition of an unreachable agent whose tasks are due for replacement. It is False while
+/// something blocks that, and absent otherwise.
 pub const TASKS_REPLACED: &str = "TasksReplaced";
 
-/// One machine. Created by the agent process when it registers.
+/// A host that runs tasks. The agent process creates this object when it registers.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "stoa.dev",
@@ -68,72 +68,73 @@ pub const TASKS_REPLACED: &str = "TasksReplaced";
 )]
 #[serde(rename_all = "camelCase")]
 pub struct AgentSpec {
-    /// True: no new tasks are placed here (cordon).
+    /// If true, the agent is cordoned: no new tasks are placed on it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unschedulable: bool,
-    /// Attributes as the agent was started with, e.g. `rack: r1`.
+    /// The attributes that the agent was started with, e.g. `rack: r1`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub attributes: BTreeMap<String, String>,
-    /// Keep tasks away that do not tolerate them, as of a Node: `NoSchedule`, `PreferNoSchedule`, or `NoExecute`,
-    /// which also stops those that run.
+    /// Taints repel tasks that do not tolerate them, as on a Kubernetes Node. The effect is
+    /// `NoSchedule`, `PreferNoSchedule`, or `NoExecute`, which also evicts running tasks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "kubernetes::list::<Taint>")]
     pub taints: Vec<Taint>,
-    /// The agent is being emptied. `stoa drain` writes it, and `stoa uncordon` takes it away.
+    /// Present while the agent is being drained. `stoa drain` sets it and `stoa uncordon` removes
+    /// it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain: Option<Drain>,
-    /// When the machine will be away. Tasks that are expected to last longer are not placed here before, and the agent
-    /// is drained when the time comes.
+    /// Scheduled maintenance windows. Tasks that are expected to run into a window are not placed
+    /// here, and the agent is drained when a window starts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub maintenance: Vec<Maintenance>,
-    /// Held for pools from the start of the agent on (`stoa agent --reserve`).
+    /// Static reservations for pools, set when the agent starts (`stoa agent --reserve`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reserved: Vec<Reserved>,
 }
 
-/// How an agent is emptied.
+/// The parameters of a drain.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Drain {
-    /// When it began. The controllers write it, and cordon the agent with it. An agent that is uncordoned after that is
-    /// drained no more.
+    /// When the drain started. The controllers set this when they cordon the agent. Uncordoning the
+    /// agent afterwards cancels the drain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<Time>,
-    /// After this, disruption budgets count no more. Absent: they always do.
+    /// Time after which disruption budgets are ignored. If unset, they always apply.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline: Option<Span>,
-    /// A sentence for people and for the tasks' events.
+    /// A human-readable reason, also shown in the tasks' events.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// What follows the maintenance for which the controllers drain the agent. Absent where a person drains it: that lasts
-    /// until `stoa uncordon`.
+    /// What happens after the maintenance window that caused this drain. Unset for a manual drain,
+    /// which lasts until `stoa uncordon`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub afterwards: Option<Afterwards>,
 }
 
-/// What becomes of an agent after its maintenance.
+/// What happens to an agent after its maintenance window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum Afterwards {
-    /// It takes tasks again.
+    /// The agent accepts tasks again.
     Uncordon,
-    /// It stays cordoned, as it was before.
+    /// The agent stays cordoned, as it was before the window.
     StayCordoned,
 }
 
-/// A time at which a machine is away.
+/// A period during which the host is unavailable.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Maintenance {
-    /// When it begins.
+    /// Start of the window.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<Time>,
-    /// When it is over. Absent: until the window is taken away.
+    /// End of the window. If unset, it lasts until it is removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<Time>,
 }
 
 impl Maintenance {
-    /// The window that begins first among those that are not over.
+    /// Returns the earliest window that has not ended.
     #[must_use]
     pub fn next(windows: &[Self], now_ms: u64) -> Option<&Self> {
         let is_ahead = |until: &Time| i128::from(until.0.as_millisecond()) > i128::from(now_ms);
@@ -143,68 +144,68 @@ impl Maintenance {
     }
 }
 
-/// Resources of one agent held for a pool.
+/// Resources of one agent that are reserved for a pool.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Reserved {
-    /// The pool (and those below it) that may use them.
+    /// The pool that may use the resources, together with its descendants.
     #[schemars(length(min = 1))]
     pub pool: String,
-    /// How much.
+    /// The reserved amounts.
     pub resources: ResourceList,
 }
 
-/// Whether the servers hear from the machine.
+/// Whether the servers receive the agent's heartbeats.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum AgentPhase {
-    /// Registered; the servers wait for its first heartbeat.
+    /// Registered, but no heartbeat has been received yet.
     #[default]
     Registering,
-    /// The servers have heard from it lately.
+    /// A heartbeat was received recently.
     Ready,
-    /// Silent for longer than the agent timeout.
+    /// No heartbeat for longer than the agent timeout.
     Unreachable,
 }
 
-/// What the cluster knows of a machine.
+/// The observed state of an agent.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AgentStatus {
-    /// Whether the servers hear from the machine.
+    /// Whether the servers receive the agent's heartbeats.
     #[serde(default)]
     pub phase: AgentPhase,
-    /// Everything the machine has.
+    /// The host's total resources.
     #[serde(default, skip_serializing_if = "ResourceList::is_empty")]
     pub capacity: ResourceList,
-    /// What tasks may use.
+    /// The resources available to tasks.
     #[serde(default, skip_serializing_if = "ResourceList::is_empty")]
     pub allocatable: ResourceList,
-    /// `host:port` of the agent's own HTTPS endpoint (logs).
+    /// `host:port` of the agent's HTTPS endpoint, which serves logs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
-    /// Version of the agent program.
+    /// Version of the agent binary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
-    /// New with each start of the agent process.
+    /// An id that changes each time the agent process starts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot_id: Option<String>,
-    /// The cluster (its id) to which the agent has told all its runs. After a restore this is another one
-    /// until the agent has spoken.
+    /// Id of the cluster to which the agent has reported all its runs. After a restore it differs
+    /// from the current id until the agent reports again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
-    /// Limits this machine cannot enforce, in words.
+    /// Descriptions of the limits that this host cannot enforce.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub not_enforced: Vec<String>,
-    /// What the agent can do for tasks: `Images`, `Mounts`, `Users`, `Seccomp`, `UserNamespaces`, `NamespaceUser`. A
-    /// task is placed only where it has what it needs.
+    /// Features that the agent supports: `Images`, `Mounts`, `Users`, `Seccomp`, `UserNamespaces`,
+    /// `NamespaceUser`. A task is placed only on agents that have all the features it needs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abilities: Option<Vec<String>>,
-    /// When the machine entered this phase.
+    /// When the agent entered its current phase.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<Time>,
-    /// `Ready` for `kubectl wait`, and `DiskPressure`: True while no new tasks are placed here,
-    /// because the disk is nearly full. `TasksReplaced` is False while something keeps tasks on a
-    /// silent agent that should run elsewhere by now. `Drained` says how far a drain is.
+    /// `Ready` is for `kubectl wait`. `DiskPressure` is True while the disk is nearly full and no
+    /// new tasks are placed here. `TasksReplaced` is False while something blocks the replacement
+    /// of an unreachable agent's tasks. `Drained` reports the progress of a drain.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,

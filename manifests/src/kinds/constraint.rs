@@ -12,18 +12,18 @@ use crate::pattern;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Constraint {
-    /// Attribute name; `agent` stands for the agent's own name.
+    /// The attribute name. `agent` refers to the agent's own name.
     #[schemars(length(min = 1))]
     pub attribute: String,
-    /// How the attribute relates to the values.
+    /// How the attribute is compared with the values.
     pub operator: ConstraintOperator,
-    /// Values for In and NotIn; the one number for Gt and Lt; the patterns for Matches.
+    /// The values for In and NotIn, a single number for Gt and Lt, or the patterns for Matches.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub values: Vec<String>,
 }
 
 impl Constraint {
-    /// Whether it holds on the agent of this name with these attributes.
+    /// Returns true if an agent with this name and these attributes satisfies the constraint.
     #[must_use]
     pub fn holds(&self, agent: &str, attributes: &BTreeMap<String, String>) -> bool {
         let value = match self.attribute.as_str() {
@@ -45,7 +45,7 @@ impl Constraint {
         }
     }
 
-    /// Whether the attribute and the one value are numbers in this order.
+    /// Returns true if the attribute and the first value are numbers that compare as `order`.
     fn compares(&self, value: Option<&str>, order: Ordering) -> bool {
         let number = |text: &str| text.trim().parse::<f64>().ok();
         let (own, bound) = (value.and_then(number), self.values.first());
@@ -55,7 +55,7 @@ impl Constraint {
     }
 }
 
-/// How an attribute relates to a constraint's values.
+/// How an attribute is compared with a constraint's values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum ConstraintOperator {
     /// The attribute has one of the values.
@@ -67,9 +67,9 @@ pub enum ConstraintOperator {
     Exists,
     /// The attribute is absent.
     DoesNotExist,
-    /// The attribute is a number above the value.
+    /// The attribute is a number greater than the value.
     Gt,
-    /// The attribute is a number below the value.
+    /// The attribute is a number less than the value.
     Lt,
     /// One of the values, a regular expression, matches the whole attribute.
     Matches,

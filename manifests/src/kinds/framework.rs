@@ -1,4 +1,4 @@
-//! `Framework`: a scheduler of tasks, for one pool.
+//! `Framework`: a scheduler of tasks, charged to a pool.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
 use kube::CustomResource;
@@ -13,7 +13,7 @@ use crate::condition::Condition;
 use crate::duration::Span;
 use crate::resources::ResourceList;
 
-/// A scheduler of tasks, built in or external, for one pool.
+/// A built-in or external scheduler whose tasks are charged to a pool.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "stoa.dev",
@@ -40,108 +40,114 @@ pub struct FrameworkSpec {
     /// The ResourcePool that is charged for the tasks.
     #[schemars(length(min = 1))]
     pub pool: String,
-    /// Further pools that it works for. An external framework gets offers for each, and a task is charged to the
-    /// pool of the offer that launched it. A task of a built-in one is charged to the pool with most room for it.
+    /// Additional pools. An external framework gets offers for each pool, and a task is charged to
+    /// the pool of the offer that launched it. A task of a built-in framework is charged to the
+    /// pool with the most free capacity for it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pools: Vec<String>,
-    /// Who decides what runs where. Default Builtin.
+    /// Which scheduler places the framework's tasks. Default Builtin.
     #[serde(default)]
     pub scheduler: Scheduler,
-    /// For a framework that speaks Mesos's API: how long its tasks outlive a scheduler that went away. Others'
-    /// tasks always do.
+    /// For a Mesos framework: how long its tasks keep running after its scheduler disconnects.
+    /// Tasks of other frameworks keep running indefinitely.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failover_timeout: Option<Span>,
-    /// For a built-in framework: the order of its tasks, in place of its pool's.
+    /// For a built-in framework: the queue order of its tasks. Overrides the pool's policy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<QueuePolicy>,
-    /// For an external framework: how long an offer stands before it expires. Default 30s.
+    /// For an external framework: how long an offer is outstanding before it expires. Default 30s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub offer_timeout: Option<Span>,
-    /// For an external framework: which offers it wants. Absent: whatever is free.
+    /// For an external framework: which offers it wants. If unset, it is offered any free
+    /// resources.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub demand: Option<Demand>,
-    /// For a framework that speaks Mesos's API: how it described itself (`FrameworkInfo`).
+    /// For a Mesos framework: the `FrameworkInfo` that it subscribed with.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "crate::schema::any_object")]
     pub mesos: Option<Value>,
 }
 
-/// Who decides what runs where.
+/// Which scheduler places a framework's tasks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum Scheduler {
     /// Stoa's own scheduler places the framework's tasks.
     #[default]
     Builtin,
-    /// A program watches the framework's Offers and accepts or declines them.
+    /// An external program watches the framework's Offers and accepts or declines them.
     External,
 }
 
-/// What an external framework asks for.
+/// The offers that an external framework wants.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Demand {
     /// No offers are made while true (Mesos: SUPPRESS).
     #[serde(default)]
     pub suppressed: bool,
-    /// Pools for which no offers are made, of a framework that has several.
+    /// For a framework with several pools: the pools for which no offers are made.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub suppressed_pools: Vec<String>,
-    /// A higher number asks for offers anew, whatever was declined before (Mesos: REVIVE).
+    /// Increase this number to clear the filters set by earlier declines (Mesos: REVIVE).
     #[serde(default, skip_serializing_if = "is_zero")]
     pub revived: i64,
-    /// An offer smaller than this is not worth making.
+    /// The minimum size of an offer.
     #[serde(default, skip_serializing_if = "ResourceList::is_empty")]
     pub minimum: ResourceList,
-    /// Total outstanding offers are not grown beyond this.
+    /// The maximum total of the framework's outstanding offers.
     #[serde(default, skip_serializing_if = "ResourceList::is_empty")]
     pub total: ResourceList,
-    /// The framework shares its offers with the others of its namespace and pool that say so, and may accept theirs.
+    /// If true, the framework shares offers with the other frameworks in its namespace and pool
+    /// that also set this. Any of them may accept a shared offer.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub shared: bool,
-    /// Which agents it wants offers of, by pool (Mesos: offer constraints). A pool that is not named here
-    /// wants any.
+    /// Restricts offers to matching agents, per pool (Mesos: offer constraints). Pools that are not
+    /// listed get offers from any agent.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub constraints: Vec<OfferConstraints>,
 }
 
-/// The agents of which a framework wants offers for one of its pools.
+/// The agents from which a framework wants offers for one of its pools.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct OfferConstraints {
-    /// The pool.
+    /// The pool that the constraints apply to.
     #[schemars(length(min = 1))]
     pub pool: String,
-    /// An agent will do if it meets all constraints of one group.
+    /// An agent matches if it satisfies all constraints of at least one group.
     #[schemars(length(min = 1))]
     pub groups: Vec<Vec<Constraint>>,
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde hands a reference")]
+#[expect(
+    clippy::trivially_copy_pass_by_ref,
+    reason = "serde passes a reference"
+)]
 const fn is_zero(n: &i64) -> bool {
     *n == 0
 }
 
-/// What the cluster knows of the framework.
+/// The observed state of a framework.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FrameworkStatus {
-    /// Tasks placed and not ended.
+    /// Number of tasks that are placed and have not ended.
     #[serde(default)]
     pub running: i64,
-    /// Tasks waiting for resources.
+    /// Number of tasks waiting for resources.
     #[serde(default)]
     pub waiting: i64,
-    /// Since when the one waits that has waited longest.
+    /// When the longest-waiting task started to wait.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting_since: Option<Time>,
-    /// What its placed tasks hold together, offers left out.
+    /// Total resources of its placed tasks, excluding offers.
     #[serde(default, skip_serializing_if = "ResourceList::is_empty")]
     pub used: ResourceList,
-    /// For a framework that speaks Mesos's API: its stream.
+    /// For a Mesos framework: the state of its connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connection: Option<Connection>,
-    /// When the framework ended for good: it was torn down, or stayed away for longer than
-    /// `failoverTimeout`. Its tasks are stopped, and it cannot subscribe again.
+    /// When the framework ended permanently, because it was torn down or disconnected for longer
+    /// than `failoverTimeout`. Its tasks are stopped, and it cannot subscribe again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_at: Option<MicroTime>,
     /// `Ready` is False while the pool does not exist.

@@ -1,4 +1,4 @@
-//! `TaskGroup`: tasks that start together, all or nothing.
+//! `TaskGroup`: tasks that are gang-scheduled, so that all start or none does.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use super::task::TaskSpec;
 use crate::condition::Condition;
 use crate::lifecycle::TaskState;
 
-/// Tasks that start together, all or nothing.
+/// Tasks that are gang-scheduled: all start together, or none does.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "stoa.dev",
@@ -53,15 +53,15 @@ pub struct TaskGroupSpec {
     /// The Framework that schedules the group.
     #[schemars(length(min = 1))]
     pub framework: String,
-    /// Together on one agent, or anywhere. Default Spread.
+    /// Whether the tasks must run on the same agent. Default Spread.
     #[serde(default)]
     pub placement: GroupPlacement,
-    /// The members; each becomes the Task `<group>-<name>` owned by the group.
+    /// The group's tasks. Each entry becomes a Task named `<group>-<name>` that the group owns.
     #[schemars(length(min = 1, max = 256))]
     pub tasks: Vec<GroupMember>,
 }
 
-/// Where the members of a group may run.
+/// Where the tasks of a group may run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum GroupPlacement {
     /// On any agents.
@@ -71,20 +71,21 @@ pub enum GroupPlacement {
     SameAgent,
 }
 
-/// One member of a group. Its `framework` may be left out: the group's holds.
+/// One task of a group. Its `framework` defaults to the group's.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct GroupMember {
-    /// Unique within the group.
+    /// The task's name, unique within the group.
     #[schemars(length(min = 1, max = 63))]
     pub name: String,
-    /// What to run. `framework` must equal the group's.
+    /// The task's spec. If `framework` is set, it must equal the group's.
     #[schemars(schema_with = "super::task::member_spec")]
     pub spec: TaskSpec,
 }
 
-/// Fields of a member's spec that are not the entry's to say: the group and the scheduler write them.
-pub const NOT_OF_ENTRY: [&str; 7] = [
+/// Task spec fields that the group controller and the scheduler set, and that are not taken from a
+/// group entry.
+pub const SYSTEM_SET_FIELDS: [&str; 7] = [
     "framework",
     "group",
     "agent",
@@ -95,18 +96,18 @@ pub const NOT_OF_ENTRY: [&str; 7] = [
 ];
 
 impl GroupMember {
-    /// What the entry asks for. Its task has these fields too.
+    /// Returns the spec fields that are copied from the entry to its task.
     #[must_use]
     pub fn fields(&self) -> Map<String, Value> {
         let Value::Object(mut fields) = json!(self.spec) else {
             return Map::new();
         };
-        fields.retain(|name, _| !NOT_OF_ENTRY.contains(&name.as_str()));
+        fields.retain(|name, _| !SYSTEM_SET_FIELDS.contains(&name.as_str()));
         fields
     }
 
-    /// Changes when the entry does. Fields that have their defaults do not count, so that a release with
-    /// more fields takes no entry for changed.
+    /// Returns a hash of the entry. Fields with default values are excluded, so that adding fields
+    /// in a new release does not change it.
     #[must_use]
     pub fn digest(&self) -> String {
         let usual = json!(TaskSpec::default());
@@ -115,13 +116,14 @@ impl GroupMember {
             .iter()
             .filter(|(name, value)| usual[name.as_str()] != **value);
         let text = json!(fields.collect::<BTreeMap<_, _>>()).to_string();
-        // FNV-1a: the same in every release, and two entries of one name do not collide by chance.
+        // FNV-1a is stable across releases, and an accidental collision between two versions of one
+        // entry is negligible.
         let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
         format!("{:016x}", text.bytes().fold(0xcbf2_9ce4_8422_2325, mix))
     }
 }
 
-/// The user for whom a controller creates objects.
+/// The user on whose behalf a controller creates objects.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Author {
@@ -132,29 +134,30 @@ pub struct Author {
     pub groups: Vec<String>,
 }
 
-/// What the cluster knows of a group.
+/// The observed state of a group.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct TaskGroupStatus {
     /// Pending, Running, Finished or Failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<String>,
-    /// Members placed and not ended.
+    /// Number of tasks that are placed and have not ended.
     #[serde(default)]
     pub running: i64,
-    /// Members that ended well.
+    /// Number of tasks that succeeded.
     #[serde(default)]
     pub finished: i64,
-    /// Members that ended badly, or were deleted before their end.
+    /// Number of tasks that failed or were deleted before they ended.
     #[serde(default)]
     pub failed: i64,
-    /// `metadata.generation` of the spec that the rest of the status is about.
+    /// The `metadata.generation` that this status reflects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-    /// Who last changed the spec. Members pass admission as this user's own tasks would. Only the server sets it.
+    /// The user who last changed the spec. The group's tasks go through admission as if this user
+    /// had created them. Only the server sets this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub author: Option<Author>,
-    /// The members that were made, in the order of the spec.
+    /// The tasks that have been created, in spec order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"]))]
     pub members: Vec<MemberStatus>,
@@ -164,19 +167,19 @@ pub struct TaskGroupStatus {
     pub conditions: Vec<Condition>,
 }
 
-/// What became of one member. It is kept when the member's task is deleted.
+/// The status of one task of a group. It is kept after the Task is deleted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct MemberStatus {
-    /// Its name in the spec.
+    /// The entry's name in the spec.
     pub name: String,
-    /// Digest of the entry that its task was last made from.
+    /// Digest of the entry from which the task was last created or updated.
     #[serde(default)]
     pub digest: String,
-    /// True when that entry asked for the task to be stopped.
+    /// True if that entry had `killed` set.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub killed: bool,
-    /// The state in which its task ended for good. One that was deleted before counts as Killed.
+    /// The task's final state. A task that was deleted before it ended counts as Killed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub ended: Option<TaskState>,
@@ -191,10 +194,10 @@ mod tests {
     }
 
     #[test]
-    fn a_digest_tells_what_the_entry_asks_for() {
+    fn the_digest_reflects_the_entry() {
         let command = json!(["true"]);
         let digest = member(&json!({ "command": command })).digest();
-        // Another one would be taken for a change of every group there is.
+        // A different value would make every existing group look changed.
         assert_eq!(digest, "95efe16aa5dd82b8");
         for (more, same) in [
             (json!({ "framework": "f", "group": "g" }), true),

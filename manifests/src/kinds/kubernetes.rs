@@ -1,8 +1,8 @@
-//! The schemas of Kubernetes' own types in our kinds.
+//! Embeds the schemas of Kubernetes types in Stoa's CRDs.
 //!
-//! `kube` reads and writes a schema anew at each of its levels, so that a deep one costs seconds in a debug build. Our
-//! types have marks in place of Kubernetes' types, and [`fill`] puts their schemas there afterwards: these need no
-//! rewriting.
+//! `kube` converts a schema again at each nesting level, so a deep one takes seconds in a debug
+//! build. Stoa's types therefore use placeholders for Kubernetes types, and [`fill`] substitutes
+//! the real schemas afterwards. Those need no conversion.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -20,7 +20,7 @@ use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde_json::Value;
 
-/// The schemas by their types' names.
+/// The schemas, by type name.
 static ALL: LazyLock<BTreeMap<String, JSONSchemaProps>> = LazyLock::new(|| {
     let all = [
         schema::<Affinity>(),
@@ -59,8 +59,8 @@ fn schema<T: JsonSchema>() -> Option<(String, JSONSchemaProps)> {
     Some((T::schema_name().into_owned(), schema))
 }
 
-/// Keeps the first sentence of each description. All of them would be two thirds of the definition, which every client
-/// of the schema loads.
+/// Truncates each description to its first sentence. Full descriptions would make up two thirds of
+/// the CRD, which every schema client downloads.
 fn shorten(value: &mut Value) {
     match value {
         Value::Object(fields) => {
@@ -75,17 +75,17 @@ fn shorten(value: &mut Value) {
     }
 }
 
-/// A mark in place of one value of this type.
+/// Returns the placeholder for a value of this type.
 pub(super) fn one<T: JsonSchema>(_: &mut SchemaGenerator) -> Schema {
     json_schema!({ "type": "object", "title": T::schema_name() })
 }
 
-/// A mark in place of a list of them.
+/// Returns the placeholder for a list of this type.
 pub(super) fn list<T: JsonSchema>(generator: &mut SchemaGenerator) -> Schema {
     json_schema!({ "type": "array", "items": one::<T>(generator) })
 }
 
-/// Puts schemas in the place of marks.
+/// Replaces placeholders with the real schemas.
 pub(super) fn fill(schema: &mut JSONSchemaProps) {
     if let Some(found) = schema.title.as_ref().and_then(|name| ALL.get(name)) {
         let own = schema.description.take();

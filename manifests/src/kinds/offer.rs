@@ -11,7 +11,8 @@ use super::agent::Maintenance;
 use super::task::TaskSpec;
 use crate::resources::ResourceList;
 
-/// Resources of one agent offered to one framework until it expires. Made by the allocator alone.
+/// Resources of one agent, offered to one framework until the offer expires. Only the allocator
+/// creates offers.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "stoa.dev",
@@ -28,7 +29,7 @@ use crate::resources::ResourceList;
     selectable = ".spec.agent",
     selectable = ".spec.pool",
     validation = kube::core::Rule::new("self.spec == oldSelf.spec")
-        .message("an offer never changes; accept or decline it, and another follows"),
+        .message("an offer is immutable; accept or decline it to get a new one"),
     printcolumn(name = "Framework", type_ = "string", json_path = ".spec.framework"),
     printcolumn(name = "Agent", type_ = "string", json_path = ".spec.agent"),
     printcolumn(name = "CPUs", type_ = "string", json_path = ".spec.resources.cpus"),
@@ -51,15 +52,15 @@ pub struct OfferSpec {
     pub pool: String,
     /// The agent whose resources are offered.
     pub agent: String,
-    /// What is offered.
+    /// The offered resources.
     pub resources: ResourceList,
-    /// The agent's attributes, so that a framework can place without reading agents.
+    /// The agent's attributes, so that a framework can choose placements without reading Agents.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub attributes: BTreeMap<String, String>,
     /// The reservation (`namespace/name`) these resources come from, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reservation: Option<String>,
-    /// When the agent will next be away.
+    /// The agent's next maintenance window.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub maintenance: Option<Maintenance>,
     /// The allocator withdraws the offer after this time.
@@ -67,35 +68,36 @@ pub struct OfferSpec {
     pub expires_at: Option<MicroTime>,
 }
 
-/// What became of the offer.
+/// The outcome of an offer.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct OfferStatus {
     /// Open, Accepted or Declined.
     #[serde(default)]
     pub phase: OfferPhase,
-    /// The tasks launched with it, once Accepted.
+    /// The tasks that were launched when the offer was accepted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub launched: Vec<Launched>,
     /// The framework that accepted it, if that is one of `spec.sharedWith`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub accepted_by: Option<String>,
-    /// What was accepted in all, if other offers were taken with this one.
+    /// The total accepted resources, if other offers were accepted together with this one.
     #[serde(default, skip_serializing_if = "ResourceList::is_empty")]
     pub accepted: ResourceList,
-    /// The offer whose acceptance took this one too. That one names the tasks.
+    /// The offer that this one was accepted together with. That offer lists the tasks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub accepted_with: Option<String>,
-    /// After a decline, or for the unused remainder: how long not to offer the like again.
+    /// How long declined or unused resources are not offered to the framework again, in seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refuse_seconds: Option<f64>,
 }
 
-/// A task launched with an offer. The allocator keeps the offer charged until it has seen each.
+/// A task launched with an offer. The allocator keeps the offer's resources charged until it has
+/// observed every such task.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Launched {
-    /// Name in the offer's namespace.
+    /// The task's name, in the offer's namespace.
     pub name: String,
     /// The task's uid.
     pub uid: String,
@@ -104,57 +106,59 @@ pub struct Launched {
     pub attempt: u32,
 }
 
-/// What became of an offer.
+/// The phase of an offer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum OfferPhase {
-    /// Stands until it expires.
+    /// Outstanding until it expires.
     #[default]
     Open,
-    /// Tasks were launched with it; the allocator settles and removes it.
+    /// Tasks were launched with it. The allocator accounts for them and removes the offer.
     Accepted,
-    /// Refused. The allocator removes it, and does not offer the like for a while.
+    /// Declined by the framework. The allocator removes it and does not offer the same resources
+    /// for a while.
     Declined,
 }
 
-/// Body of `POST .../offers/NAME/accept`: tasks to launch on the offer's resources, all or none.
+/// Body of `POST .../offers/NAME/accept`: the tasks to launch atomically on the offer's resources.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Acceptance {
-    /// `stoa.dev/v1`; may be left out.
+    /// `stoa.dev/v1`. Optional.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub api_version: Option<String>,
-    /// `OfferAcceptance`; may be left out.
+    /// `OfferAcceptance`. Optional.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kind: Option<String>,
-    /// The framework that accepts, if the offer is only shared with it.
+    /// The accepting framework, if it is one of the offer's `spec.sharedWith`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub framework: Option<String>,
-    /// The tasks, each either the name of a Pending one or a whole new one.
+    /// The tasks to launch. Each is either the name of a Pending task or a complete new task.
     #[serde(default)]
     pub tasks: Vec<AcceptedTask>,
-    /// Further open offers of the same framework, agent and pool: the tasks may use them all together.
+    /// Additional open offers for the same framework, agent and pool. The tasks may use their
+    /// combined resources.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub offers: Vec<String>,
-    /// How long the unused remainder is not offered again. Default 5 (Mesos).
+    /// How long the unused resources are not offered again, in seconds. Default 5, as in Mesos.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refuse_seconds: Option<f64>,
 }
 
-/// A task to launch: by name, or whole.
+/// A task to launch: an existing one by name, or a new one.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AcceptedTask {
     /// Name of an existing Pending task of the framework.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// With `name`: refuse unless the task is at this version.
+    /// With `name`: the acceptance fails unless the task has this resourceVersion.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resource_version: Option<String>,
-    /// A new task: its metadata (name or generateName, labels, ...).
+    /// For a new task: its metadata (name or generateName, labels, ...).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "crate::schema::any_object")]
     pub metadata: Option<ObjectMeta>,
-    /// A new task: its spec. `framework` may be left out.
+    /// For a new task: its spec. `framework` is optional.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "crate::schema::any_object")]
     pub spec: Option<TaskSpec>,
@@ -164,7 +168,8 @@ pub struct AcceptedTask {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Refusal {
-    /// How long the like is not offered again. Default 5, negative means 5, at most 365 days.
+    /// How long the resources are not offered again, in seconds. Default 5; a negative value also
+    /// means 5. At most 365 days.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refuse_seconds: Option<f64>,
 }

@@ -1,4 +1,4 @@
-//! `ResourcePool`: a node of the fairness tree, what Mesos calls a role.
+//! `ResourcePool`: a node in the fair-share hierarchy, equivalent to a Mesos role.
 
 use kube::CustomResource;
 use schemars::JsonSchema;
@@ -8,10 +8,12 @@ use crate::condition::Condition;
 use crate::duration::Span;
 use crate::resources::ResourceList;
 
-/// Annotation of a Namespace that confines it to some pools and those below them: their names, separated by commas.
+/// The Namespace annotation that restricts a namespace to a comma-separated list of pools and their
+/// descendants.
 pub const POOLS_ANNOTATION: &str = "stoa.dev/pools";
 
-/// A node of the fairness tree. Dotted names nest: `eng.batch` is a child of `eng`.
+/// A node in the fair-share hierarchy. Dots in the name denote nesting: `eng.batch` is a child of
+/// `eng`.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "stoa.dev",
@@ -43,41 +45,43 @@ pub const POOLS_ANNOTATION: &str = "stoa.dev/pools";
 )]
 #[serde(rename_all = "camelCase")]
 pub struct ResourcePoolSpec {
-    /// Share of the parent relative to its siblings. Default 1.
+    /// The pool's share of its parent, relative to its siblings. Default 1.
     #[serde(default = "one")]
     #[schemars(range(min = 0.001, max = 1_000_000.0))]
     pub weight: f64,
-    /// Order among pools that are equally entitled; higher goes first. Default 0.
+    /// Breaks ties between pools with equal entitlement; higher goes first. Default 0.
     #[serde(default)]
     pub priority: i32,
-    /// Order in which the tasks of built-in frameworks leave the queue. Default Fifo.
+    /// The queue order for tasks of built-in frameworks. Default Fifo.
     #[serde(default)]
     pub policy: QueuePolicy,
-    /// How much waiting makes up for a place further back, so that nobody waits for ever. `Priority`: one level of
-    /// priority. `ShortestJobFirst`: a task that has waited so long goes before all that come later, and until then
-    /// each second of waiting counts as one second less to run. Absent: waiting counts for nothing.
+    /// Moves waiting tasks up the queue so that none starves. With `Priority`, a task gains one
+    /// priority level per this interval. With `ShortestJobFirst`, a task that has waited this long
+    /// goes before all later ones; until then, each second of waiting is subtracted from its
+    /// expected duration. If unset, waiting time is ignored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ageing: Option<Span>,
-    /// With the policy LimitedPrice: a task that bids less is not placed in this pool.
+    /// With the LimitedPrice policy: the minimum bid. Tasks that bid less are not placed in this
+    /// pool.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0.0))]
     pub reserve_price: Option<f64>,
-    /// Which of the agents with room a task gets. Default Spread.
+    /// How a task's agent is chosen among those with enough free capacity. Default Spread.
     #[serde(default)]
     pub placement: Strategy,
-    /// Whose tasks may be stopped for one that waits. Default Never.
+    /// Which tasks may be preempted for a waiting task. Default Never.
     #[serde(default)]
     pub preemption: Preemption,
-    /// True: tasks of this pool, and of those below it, may be stopped and run again on other agents, so that a larger
-    /// one of any pool fits. Disruption budgets are kept, and tasks that would not run again stay. Default false.
+    /// If true, tasks of this pool and its descendants may be restarted on other agents so that a
+    /// larger task of any pool fits. Disruption budgets are respected, and tasks that would not
+    /// restart are not moved. Default false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub defragment: bool,
-    /// The resources that the pool is guaranteed, and those that it and its children may never
-    /// exceed.
+    /// The pool's guaranteed resources, and the limits for it and its descendants.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quota: Option<Quota>,
-    /// The namespaces that may use this pool and those below it. Empty: those that the nearest pool above it names,
-    /// or every namespace if none does.
+    /// The namespaces that may use this pool and its descendants. If empty, the list is inherited
+    /// from the nearest ancestor that has one; if none does, every namespace may.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub namespaces: Vec<String>,
 }
@@ -94,30 +98,32 @@ pub enum QueuePolicy {
     Fifo,
     /// Highest `spec.priority` first, then oldest.
     Priority,
-    /// Shortest `spec.expectedDuration` first. Tasks that do not say are last, the oldest first.
+    /// Shortest `spec.expectedDuration` first. Tasks without one come last, oldest first.
     ShortestJobFirst,
-    /// Tasks bid for resources (`spec.bid`). The one that asks for least of what it needs most, for its bid, goes
-    /// first, and gets the pool with most room among those that its framework may use.
+    /// Tasks bid for resources (`spec.bid`). The task with the smallest dominant resource request
+    /// relative to its bid goes first. It is charged to whichever of its framework's pools has the
+    /// most free capacity.
     LimitedPrice,
 }
 
-/// Which of the agents with room a task gets.
+/// How a task's agent is chosen among those with enough free capacity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Hash)]
 pub enum Strategy {
-    /// The one that is left least loaded.
+    /// Choose the agent that is least loaded after the placement.
     #[default]
     Spread,
-    /// The one that is left most loaded, so that others stay free for large tasks.
+    /// Choose the agent that is most loaded after the placement, so that others stay free for large
+    /// tasks.
     Pack,
 }
 
-/// Whose tasks may be stopped for one that waits.
+/// Which tasks may be preempted for a waiting task.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Hash)]
 pub enum Preemption {
-    /// Nobody's.
+    /// No task is preempted because of its priority.
     #[default]
     Never,
-    /// Those of a lower `spec.priority` in this pool and in the pools below it.
+    /// Tasks with a lower `spec.priority` in this pool and its descendants.
     LowerPriority,
 }
 
@@ -131,11 +137,12 @@ pub struct Quota {
     /// Resources the pool and its children may not exceed together.
     #[serde(default, skip_serializing_if = "ResourceList::is_empty")]
     pub limits: ResourceList,
-    /// True: others may use what the pool is guaranteed and does not use. Their tasks are stopped when it asks for its
-    /// own. Default false: it stays free.
+    /// If true, other pools may borrow the unused part of the guarantee. Their tasks are preempted
+    /// when this pool needs it. Default false: the unused part stays free.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lend: bool,
-    /// True: the guarantee is accepted though all agents together do not have what is guaranteed.
+    /// If true, the guarantee is accepted even if the total of all guarantees exceeds the cluster's
+    /// capacity.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
 }
@@ -147,16 +154,17 @@ pub struct ResourcePoolStatus {
     /// Resources used or offered in the pool and its children.
     #[serde(default, skip_serializing_if = "ResourceList::is_empty")]
     pub allocated: ResourceList,
-    /// Largest fraction of any resource of the cluster held by the pool, e.g. `0.250`.
+    /// The pool's dominant share (DRF): the largest fraction of any cluster resource that it holds,
+    /// e.g. `0.250`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dominant_share: Option<String>,
-    /// Tasks placed and not ended.
+    /// Number of tasks that are placed and have not ended.
     #[serde(default)]
     pub running: i64,
-    /// Tasks waiting for resources.
+    /// Number of tasks waiting for resources.
     #[serde(default)]
     pub waiting: i64,
-    /// `Guaranteed` is False while the pool wants what it is guaranteed and cannot have it.
+    /// `Guaranteed` is False while the pool needs its guaranteed resources but cannot get them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,

@@ -1,4 +1,4 @@
-//! `Reservation`: resources held for a pool on chosen agents.
+//! `Reservation`: resources reserved for a pool on selected agents.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::condition::Condition;
 use crate::resources::ResourceList;
 
-/// Resources held for a pool on chosen agents.
+/// Resources reserved for a pool on selected agents.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "stoa.dev",
@@ -38,27 +38,28 @@ pub struct ReservationSpec {
     /// The pool (and its children) that may use the resources.
     #[schemars(length(min = 1))]
     pub pool: String,
-    /// On how many agents. Default 1.
+    /// The number of agents to reserve on. Default 1.
     #[serde(default = "one")]
     #[schemars(range(min = 1, max = 10_000))]
     pub count: u32,
-    /// True: no tasks of other pools run on the chosen agents at all. Default false.
+    /// If true, no tasks of other pools run on the chosen agents. Default false.
     #[serde(default)]
     pub exclusive: bool,
-    /// With `exclusive`: tasks of other pools are stopped and run elsewhere, within disruption budgets. Default
-    /// false: they run on until they end.
+    /// With `exclusive`: if true, tasks of other pools are evicted and restarted elsewhere, within
+    /// disruption budgets. Default false: they run until they end.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub drain: bool,
-    /// The reservation (`name` or `namespace/name`) out of which this one is cut, for a pool below that one's.
+    /// The parent reservation (`name` or `namespace/name`) from which this one takes its resources.
+    /// This reservation's pool must be a descendant of the parent's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
-    /// It is deleted after this. Tasks that use it run on.
+    /// When the reservation is deleted. Tasks that use it keep running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<Time>,
-    /// Which agents may be chosen; empty: any.
+    /// Which agents may be chosen. If empty, any agent may.
     #[serde(default, skip_serializing_if = "AgentSelector::is_empty")]
     pub agent_selector: AgentSelector,
-    /// Held on each chosen agent.
+    /// The resources to reserve on each chosen agent.
     pub resources: ResourceList,
 }
 
@@ -66,7 +67,7 @@ fn one() -> u32 {
     1
 }
 
-/// Chooses agents by attribute.
+/// Selects agents by attribute.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AgentSelector {
@@ -76,19 +77,19 @@ pub struct AgentSelector {
 }
 
 impl AgentSelector {
-    /// True when every agent matches.
+    /// Returns true if the selector matches every agent.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.match_attributes.is_empty()
     }
 }
 
-/// Where the reservation holds.
+/// The observed state of a reservation.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ReservationStatus {
-    /// Pending (waits for agents), Bound, or Degraded (a chosen agent went away, or does not have
-    /// the room yet that the reservation asks for now).
+    /// Pending (waiting for agents), Bound, or Degraded (a chosen agent is gone, or does not yet
+    /// have the free capacity that the reservation now requires).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<String>,
     /// Number of agents chosen so far.
@@ -97,7 +98,7 @@ pub struct ReservationStatus {
     /// The chosen agents, by name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub agents: Vec<String>,
-    /// Why it is not bound, in a sentence.
+    /// A human-readable reason why the reservation is not bound.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
     /// `Bound` for `kubectl wait`.

@@ -1,11 +1,11 @@
-//! `Revocation`: credentials that the servers refuse before their time.
+//! `Revocation`: credentials that the servers reject before they expire.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Credentials that the servers refuse before their time. Deleting it makes them work again.
+/// Revokes credentials before they expire. Deleting the Revocation makes them valid again.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "stoa.dev",
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
     category = "stoa",
     derive = "PartialEq",
     validation = kube::core::Rule::new("self.spec == oldSelf.spec")
-        .message("a revocation never changes; delete it and create another"),
+        .message("a revocation is immutable; delete it and create another"),
     printcolumn(name = "User", type_ = "string", json_path = ".spec.user"),
     printcolumn(name = "Serial", type_ = "string", json_path = ".spec.serial"),
     printcolumn(name = "Token", type_ = "string", json_path = ".spec.token"),
@@ -30,23 +30,24 @@ use serde::{Deserialize, Serialize};
 )]
 #[serde(rename_all = "camelCase")]
 pub struct RevocationSpec {
-    /// The one certificate with this serial number, in hexadecimal as `openssl x509 -serial` shows it.
+    /// Revokes the certificate with this serial number, in hexadecimal as printed by `openssl x509
+    /// -serial`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub serial: Option<String>,
-    /// The token with this id: the `jti` of a service account's token, or the fourth part of a join
-    /// token.
+    /// Revokes the token with this id: the `jti` of a service account token, or the fourth part of
+    /// a join token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
-    /// Everything issued to this user up to `issuedBefore`. An agent is `stoa:agent:NAME`; the
-    /// holders of join tokens are `stoa:joiner:agent` and `stoa:joiner:server`.
+    /// Revokes all credentials issued to this user up to `issuedBefore`. An agent's user is
+    /// `stoa:agent:NAME`; join tokens belong to `stoa:joiner:agent` and `stoa:joiner:server`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// With `user`: what was issued later still works. Default: the creation of this object. Tokens
-    /// that do not say when they were issued (static and bootstrap tokens) count as older.
+    /// With `user`: credentials issued after this time stay valid. Defaults to this object's
+    /// creation time. Tokens without an issue time (static and bootstrap tokens) count as older.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "time")]
     pub issued_before: Option<Time>,
-    /// The reason, for people who read the list.
+    /// A human-readable reason for the revocation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024))]
     pub reason: Option<String>,

@@ -1,4 +1,4 @@
-//! `Task`: one thing to run.
+//! `Task`: a command or a set of containers to run on one agent.
 
 mod status;
 
@@ -20,7 +20,7 @@ use super::mesos::MesosTask;
 use crate::duration::Span;
 use crate::resources::ResourceList;
 
-/// One thing to run, once or until it succeeds.
+/// A command or a set of containers to run on one agent, once or until it succeeds.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "stoa.dev",
@@ -39,7 +39,7 @@ use crate::resources::ResourceList;
     selectable = ".status.state",
     validation = kube::core::Rule::new("self.spec.framework == oldSelf.spec.framework")
         .message("framework is immutable; create another task instead"),
-    validation = kube::core::Rule::new(same("executor"))
+    validation = kube::core::Rule::new(immutable_rule("executor"))
         .message("executor is immutable; create another task instead"),
     printcolumn(name = "State", type_ = "string", json_path = ".status.state"),
     printcolumn(name = "Framework", type_ = "string", json_path = ".spec.framework"),
@@ -54,7 +54,7 @@ use crate::resources::ResourceList;
 #[schemars(transform = require_framework)]
 pub struct TaskSpec {
     /// The Framework, in the same namespace, that schedules this task.
-    // Read without it, since a member of a group or of an acceptance may leave it out.
+    // Optional when decoding, because a task in a group or an acceptance may omit it.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schemars(length(min = 1))]
     pub framework: String,
@@ -62,82 +62,86 @@ pub struct TaskSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(min = 1))]
     pub command: Vec<String>,
-    /// The image to run in: a registry's (`busybox:1.36`, `registry.example.org/team/app@sha256:...`), or a
-    /// folder or archive on the agent (`oci:/images/app`, `oci-archive:/app.tar`, `docker-archive:/app.tar`).
-    /// Without one, the command sees the files of the machine.
+    /// The container image: a registry reference (`busybox:1.36`,
+    /// `registry.example.org/team/app@sha256:...`), or a directory or archive on the agent
+    /// (`oci:/images/app`, `oci-archive:/app.tar`, `docker-archive:/app.tar`). Without an image,
+    /// the command sees the host's file system.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1))]
     pub image: Option<String>,
-    /// `Always`, `IfNotPresent` or `Never`. Default: Always for the tag `latest` and for none.
+    /// `Always`, `IfNotPresent` or `Never`. Defaults to Always if the tag is `latest` or missing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image_pull_policy: Option<String>,
-    /// Secrets of the type `kubernetes.io/dockerconfigjson` with the registry's credentials.
+    /// Secrets of type `kubernetes.io/dockerconfigjson` that hold the registry credentials.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub image_pull_secrets: Vec<LocalObjectReference>,
-    /// Arguments after the command, or after the image's own.
+    /// Arguments appended to `command`, or to the image's entrypoint.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub args: Vec<String>,
-    /// Where the command starts. Default: the image's folder, or the sandbox.
+    /// The working directory. Defaults to the image's working directory, or else the sandbox.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub working_dir: Option<String>,
-    /// The user that the command runs as: a name or number, with `:group` or without. Default: the image's, or
-    /// the agent's own.
+    /// The user that the command runs as: a name or uid, optionally followed by `:group`. Defaults
+    /// to the image's user, or else the agent's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// What the processes may do.
+    /// Security settings for the task's processes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub security_context: Option<Box<Security>>,
-    /// False: the users of the task's images are none of the machine's, not even root. Default true.
+    /// If false, the task's images run in a user namespace, so none of their users is a host user,
+    /// not even root. Default true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_users: Option<bool>,
-    /// True: commands without an image run as the unprivileged user that each agent keeps for the task's namespace,
-    /// and cannot gain privileges. The server sets it unless the writer has the permission `agentusers`.
+    /// If true, commands without an image run as the unprivileged user that each agent assigns to
+    /// the task's namespace, and cannot gain privileges. The server sets this unless the writer has
+    /// the `agentusers` permission.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace_user: Option<bool>,
-    /// Where the processes have their network. Default: the machine's own.
+    /// The task's network configuration. Defaults to the host network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<Network>,
-    /// Ports at which the task is reached. `hostPort` 0 asks for any free one; the task finds it in its
-    /// environment as `PORT_NAME`, and everybody in `status.ports`.
+    /// Ports that the task exposes. `hostPort` 0 requests any free port. The assigned port appears
+    /// in the task's environment as `PORT_NAME` and in `status.ports`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "kubernetes::list::<ContainerPort>")]
     pub ports: Vec<ContainerPort>,
-    /// Files from elsewhere, for `volumeMounts`.
+    /// Volumes that `volumeMounts` can refer to.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<Volume>,
-    /// Where volumes appear.
+    /// Where volumes are mounted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "kubernetes::list::<VolumeMount>")]
     pub volume_mounts: Vec<VolumeMount>,
-    /// Environment from ConfigMaps and Secrets, whole. `env` goes before it.
+    /// ConfigMaps and Secrets whose keys all become environment variables. `env` takes precedence.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "kubernetes::list::<EnvFromSource>")]
     pub env_from: Vec<EnvFromSource>,
-    /// Holds back the other checks until it succeeds.
+    /// A probe that must succeed before the other probes start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "kubernetes::one::<Probe>")]
     pub startup_probe: Option<Box<Probe>>,
-    /// Says whether the task is ready for requests: `status.ready`.
+    /// A probe that determines whether the task is ready for requests (`status.ready`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "kubernetes::one::<Probe>")]
     pub readiness_probe: Option<Box<Probe>>,
-    /// Ends a command that does not work any more. The restart policy decides what follows.
+    /// A probe that kills the command when it fails. The restart policy decides what happens next.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "kubernetes::one::<Probe>")]
     pub liveness_probe: Option<Box<Probe>>,
-    /// What runs right after the start, and before the stop.
+    /// Hooks that run right after the command starts and before it is stopped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "kubernetes::one::<Lifecycle>")]
     pub lifecycle: Option<Box<Lifecycle>>,
-    /// The longest time that one run may take.
+    /// The maximum duration of one run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_run_time: Option<Span>,
-    /// Processes that run one after another before the others; those with `restartPolicy: Always` run beside
-    /// them (sidecars).
+    /// Containers that run one after another before the main ones. Those with `restartPolicy:
+    /// Always` keep running as sidecars.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "kubernetes::list::<Container>")]
     pub init_containers: Vec<Container>,
-    /// Several processes in place of `command`. They share network, volumes, start and end.
+    /// Containers to run instead of `command`. They share the network and volumes, and start and
+    /// stop together.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "kubernetes::list::<Container>")]
     pub containers: Vec<Container>,
@@ -147,81 +151,86 @@ pub struct TaskSpec {
     /// Files to fetch into the sandbox before the command starts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub uris: Vec<Uri>,
-    /// The task, on the same agent, whose process runs this one (Mesos: a custom executor). Such a task has
-    /// no command.
+    /// The task on the same agent whose process runs this task (Mesos: a custom executor). A task
+    /// with an executor has no command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub executor: Option<String>,
-    /// What the task asks for and is charged for; absent resources are 0.
+    /// The resources that the task requests and is charged for. Unlisted resources are 0.
     #[serde(default, skip_serializing_if = "ResourceList::is_empty")]
     pub resources: ResourceList,
-    /// Ceilings, which the agent enforces where the machine allows it. Default: `mem` as requested, and 4096 `pids`
-    /// (processes and threads). In an image, the process 1 that Stoa starts there counts, too.
+    /// Resource limits, which the agent enforces where the host allows it. By default `mem` is
+    /// limited to the request and `pids` (processes and threads) to 4096. In an image, Stoa's init
+    /// process (pid 1) counts too.
     #[serde(default, skip_serializing_if = "ResourceList::is_empty")]
     pub limits: ResourceList,
-    /// In pools with the policy Priority, higher goes first. Default 0.
+    /// In pools with the Priority policy, higher goes first. Default 0.
     #[serde(default)]
     pub priority: i32,
-    /// In pools with the policy LimitedPrice: what the task pays for its resources. Default 0.
+    /// In pools with the LimitedPrice policy: the task's bid for its resources. Default 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0.0))]
     pub bid: Option<f64>,
-    /// In pools with the policy ShortestJobFirst: how long a run takes. It ends nothing; `maxRunTime` does.
+    /// In pools with the ShortestJobFirst policy: the expected duration of a run. It is not
+    /// enforced; use `maxRunTime` for that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expected_duration: Option<Span>,
-    /// True: the task uses what others asked for and leave unused, and is the first to be stopped when they want it.
+    /// If true, the task may be preempted for any task that is not revocable, and is preempted
+    /// first. Like any task it runs on unallocated resources; Stoa does not oversubscribe.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub revocable: bool,
     /// Requirements on the agent's attributes. All must hold.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub constraints: Vec<Constraint>,
-    /// Agents, and other tasks, that it should or must be near to or far from, as of a Pod. Keys of topologies are
-    /// agents' attributes; `agent` and `kubernetes.io/hostname` stand for the agent itself.
+    /// Affinity and anti-affinity to agents and other tasks, as in a Kubernetes Pod. Topology keys
+    /// are agent attributes; `agent` and `kubernetes.io/hostname` mean the agent itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "kubernetes::one::<Affinity>")]
     pub affinity: Option<Box<Affinity>>,
-    /// How evenly tasks alike are spread over racks, zones or agents, as of Pods.
+    /// How evenly matching tasks are spread over racks, zones or agents, as in a Kubernetes Pod.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "kubernetes::list::<TopologySpreadConstraint>")]
     pub topology_spread_constraints: Vec<TopologySpreadConstraint>,
-    /// The taints of agents that it puts up with.
+    /// The agent taints that the task tolerates.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "kubernetes::list::<Toleration>")]
     pub tolerations: Vec<Toleration>,
-    /// What happens when the command ends. Default Never.
+    /// Whether the task restarts when the command exits. Default Never.
     #[serde(default)]
     pub restart_policy: RestartPolicy,
-    /// Bounds and pace of restarts.
+    /// The attempt limit and backoff for restarts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry: Option<Retry>,
-    /// What happens while the task's agent is not heard from.
+    /// What happens while the task's agent is unreachable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unreachable: Option<Unreachable>,
-    /// How the task is asked to stop.
+    /// How the task is stopped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kill_policy: Option<KillPolicy>,
-    /// The group this task starts with, if any (set by TaskGroup).
+    /// The TaskGroup that the task belongs to, if any. Set by the TaskGroup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
-    /// The agent the task is bound to. Only accepting an offer sets it.
+    /// The agent that the task is bound to. It is set only by binding: by the scheduler for a
+    /// built-in framework, or by accepting an offer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agent: Option<String>,
-    /// The reservation whose resources the task uses. Only accepting an offer sets it.
+    /// The reservation whose resources the task uses. It is set only by binding the task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reservation: Option<String>,
-    /// The pool that is charged; absent: the framework's first. Only binding the task sets it.
+    /// The pool that is charged; if unset, the framework's `pool`. It is set only by binding the
+    /// task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pool: Option<String>,
-    /// For a task of a framework that speaks Mesos's API: how that described it.
+    /// For a task of a Mesos framework: its Mesos description.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mesos: Option<MesosTask>,
-    /// True asks the agent to stop the task (a delete does the same).
+    /// Set to true to stop the task. Deleting the task also stops it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub killed: bool,
 }
 
 impl TaskSpec {
-    /// True if the task has a command without an image, which sees the files and processes of the host. A task in
-    /// a custom executor has no command.
+    /// Returns true if the task has a command without an image, which sees the host's files and
+    /// processes. A task in a custom executor has no command.
     #[must_use]
     pub fn has_host_command(&self) -> bool {
         let mut containers = self.init_containers.iter().chain(&self.containers);
@@ -229,15 +238,15 @@ impl TaskSpec {
         (is_command && self.image.is_none()) || containers.any(|one| one.image.is_none())
     }
 
-    /// True if some command of the task runs as the user of its namespace.
+    /// Returns true if any command of the task runs as its namespace's user.
     #[must_use]
     pub fn runs_as_namespace_user(&self) -> bool {
         self.namespace_user == Some(true) && self.has_host_command()
     }
 }
 
-/// The rule that an optional field of the spec stays as it is.
-fn same(field: &str) -> String {
+/// Returns the CEL rule that makes an optional spec field immutable.
+fn immutable_rule(field: &str) -> String {
     let (now, before) = (
         format!("self.spec.{field}"),
         format!("oldSelf.spec.{field}"),
@@ -249,7 +258,7 @@ fn require_framework(schema: &mut schemars::Schema) {
     schema.insert("required".to_owned(), serde_json::json!(["framework"]));
 }
 
-/// The schema of a task's spec where the framework is named elsewhere.
+/// Returns the schema of a task spec in which `framework` is optional.
 pub(super) fn member_spec(generator: &mut schemars::SchemaGenerator) -> schemars::Schema {
     let mut schema = TaskSpec::json_schema(generator);
     schema.remove("required");
@@ -260,73 +269,76 @@ pub(super) fn member_spec(generator: &mut schemars::SchemaGenerator) -> schemars
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Uri {
-    /// Where it is: `https://`, `http://` or `file://`, or a path on the agent.
+    /// The source: an `https://`, `http://` or `file://` URL, or a path on the agent.
     #[schemars(length(min = 1))]
     pub value: String,
-    /// Its path in the sandbox. Default: the last part of the address.
+    /// The destination path in the sandbox. Defaults to the last segment of the source.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<String>,
-    /// Marks it executable. It is not unpacked then.
+    /// If true, the file is made executable and is not extracted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub executable: bool,
-    /// Unpacks an archive (tar, tar.gz, tgz, tar.bz2, tar.xz, zip, gz) beside it. Default true, as in Mesos.
+    /// If true, an archive (tar, tar.gz, tgz, tar.bz2, tar.xz, zip, gz) is extracted next to the
+    /// file. Default true, as in Mesos.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub extract: Option<bool>,
-    /// Keeps it on the agent for the next task that asks for it.
+    /// If true, the agent caches the file for later tasks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cache: bool,
-    /// What it must be: `sha256:` and 64 hexadecimal digits. Another file is refused.
+    /// The expected digest: `sha256:` followed by 64 hexadecimal digits. A file that does not match
+    /// is rejected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<String>,
 }
 
-/// What happens when the command ends.
+/// Whether a task restarts when its command exits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum RestartPolicy {
-    /// Never run again.
+    /// Never restart.
     #[default]
     Never,
-    /// Run again after a failure.
+    /// Restart after a failure.
     OnFailure,
-    /// Run again whatever the exit code.
+    /// Restart regardless of the exit code.
     Always,
 }
 
-/// Bounds and pace of restarts.
+/// The attempt limit and backoff for restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Retry {
-    /// Runs in all, the first included; absent: no bound.
+    /// The maximum number of runs, including the first. If unset, there is no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
     pub max_attempts: Option<u32>,
-    /// Pause before the second run; doubles up to `maxBackoff`. Default 1s.
+    /// The delay before the second run. It doubles up to `maxBackoff`. Default 1s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backoff: Option<Span>,
-    /// Longest pause. Default 5m.
+    /// The maximum delay between runs. Default 5m.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_backoff: Option<Span>,
 }
 
-/// What happens while a task's agent is not heard from.
+/// What happens while a task's agent is unreachable.
 ///
-/// A run that is given up so is `Lost`, and the next follows at once. It was no failure of the task:
-/// `retry.maxAttempts` does not count it, and no pause grows by it. The agent ends what is left of it when it
-/// is back. Of a group whose members have to be on one agent, all move together, when the last of them may.
+/// A run that is replaced becomes `Lost`, and the next run starts immediately. This is not a task
+/// failure: it does not count toward `retry.maxAttempts` or increase the backoff. The agent stops
+/// the old run when it returns. The tasks of a `SameAgent` group move together, once all of them
+/// are due.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Unreachable {
-    /// The task runs again elsewhere once its agent has been Unreachable for so long, whatever its
-    /// `restartPolicy`. Default: 5m if `restartPolicy` and `retry` allow another run after a failure, and
-    /// Stoa schedules the task. Any other task waits.
+    /// The task restarts elsewhere after its agent has been Unreachable for this long, regardless
+    /// of `restartPolicy`. Defaults to 5m if Stoa schedules the task and `restartPolicy` and
+    /// `retry` allow a restart after a failure. Other tasks wait for the agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replace_after: Option<Span>,
-    /// True: the task waits for its agent, however long that is silent.
+    /// If true, the task waits indefinitely for its agent to return.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub wait: bool,
 }
 
-/// How a task is asked to stop.
+/// How a task is stopped.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct KillPolicy {

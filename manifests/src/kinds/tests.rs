@@ -1,4 +1,4 @@
-//! Every definition keeps the rules of structural schemas and says what readers need.
+//! Checks that every CRD is a structural schema and is documented.
 
 use super::*;
 use crate::schema::structural;
@@ -80,7 +80,7 @@ fn every_kind_has_its_names_status_and_columns() {
         .iter()
         .map(|definition| {
             let version = &definition.spec.versions[0];
-            // A revocation only says what it says.
+            // A Revocation has no status.
             let status = version
                 .subresources
                 .as_ref()

@@ -1,145 +1,146 @@
-//! What a change to each field of a spec does to what waits, runs, or has ended.
+//! The effect of changing each spec field on waiting, running and ended objects.
 //!
-//! `docs/changes.md` shows this table to people. The tests of the server and of the controllers hold the
-//! cluster to it, row by row.
+//! `docs/changes.md` shows this table. The server and controller tests verify it row by row.
 
-/// What a change to a field does.
+/// The effect of changing one field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Change {
+pub struct SpecChangeRule {
     /// The kind.
     pub kind: &'static str,
-    /// The field, as a path below `spec`; the fields in it are meant too. Empty: every field.
+    /// The field's path below `spec`, including its subfields. Empty means all fields.
     pub field: &'static str,
-    /// While the object waits. For kinds that neither wait nor run: to tasks that wait.
+    /// The effect while the object waits. For kinds that neither wait nor run, the effect on
+    /// waiting tasks.
     pub waiting: Effect,
-    /// While it runs, or to tasks that run.
+    /// The effect while it runs, or on running tasks.
     pub running: Effect,
-    /// After its end, or to tasks that have ended.
+    /// The effect after it has ended, or on ended tasks.
     pub ended: Effect,
-    /// Particulars, in a sentence; may be empty.
+    /// A sentence with details. May be empty.
     pub note: &'static str,
 }
 
-/// What follows from a change.
+/// The effect of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Effect {
-    /// The server refuses it.
+    /// The server rejects the change.
     Refused,
-    /// It holds at once.
-    Holds,
-    /// Another process takes the place of the present one.
+    /// The change applies immediately.
+    Applies,
+    /// The current process is replaced.
     Replaced,
-    /// The task is placed again if its agent does not meet the constraints any more.
+    /// The task is rescheduled if its agent no longer satisfies the constraints.
     Moves,
     /// The task runs again.
     RunsAgain,
-    /// The restart policy judges the end again.
-    Judged,
-    /// It counts from the next run on.
+    /// The restart policy is evaluated again.
+    Reevaluated,
+    /// The change applies from the next run.
     NextRun,
-    /// What is there stays as it is.
+    /// Existing tasks are not affected.
     Stays,
     /// The field has no effect yet.
     Nothing,
 }
 
 impl Effect {
-    /// Every effect, in the order in which the page explains them.
+    /// All effects, in the order in which `docs/changes.md` explains them.
     pub const ALL: [Self; 9] = [
-        Self::Holds,
+        Self::Applies,
         Self::Replaced,
         Self::Moves,
         Self::RunsAgain,
-        Self::Judged,
+        Self::Reevaluated,
         Self::NextRun,
         Self::Stays,
         Self::Refused,
         Self::Nothing,
     ];
 
-    /// The word in the table.
+    /// Returns the label used in the table.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
             Self::Refused => "refused",
-            Self::Holds => "holds",
+            Self::Applies => "holds",
             Self::Replaced => "replaced",
             Self::Moves => "moves",
             Self::RunsAgain => "runs again",
-            Self::Judged => "judged again",
+            Self::Reevaluated => "judged again",
             Self::NextRun => "next run",
             Self::Stays => "stays",
             Self::Nothing => "nothing",
         }
     }
 
-    /// What the word means.
+    /// Returns the explanation of the label.
     #[must_use]
     pub const fn meaning(self) -> &'static str {
         match self {
-            Self::Refused => "The server refuses the change, and says what to do instead.",
-            Self::Holds => "The change holds at once. Nothing is stopped for it.",
+            Self::Refused => "The server rejects the change and says what to do instead.",
+            Self::Applies => "The change applies immediately. Nothing is stopped.",
             Self::Replaced => {
-                "The agent stops the process by its `killPolicy`. The task then starts as a new \
-                 attempt, on an agent that has room."
+                "The agent stops the process according to its `killPolicy`. The task then starts \
+                 as a new attempt on an agent with free capacity."
             }
             Self::Moves => {
-                "If the task's agent does not meet the constraints any more, the task is replaced \
-                 as above. Otherwise it runs on."
+                "If the task's agent no longer satisfies the constraints, the task is replaced as \
+                 above. Otherwise it keeps running."
             }
-            Self::RunsAgain => "The task starts at once, as a new attempt.",
-            Self::Judged => "The task runs again if its restart policy now says so.",
-            Self::NextRun => "The change counts from the next run on, if there is one.",
-            Self::Stays => "What is there stays as it is.",
+            Self::RunsAgain => "The task starts immediately as a new attempt.",
+            Self::Reevaluated => "The task runs again if the new restart policy allows it.",
+            Self::NextRun => "The change applies from the next run, if there is one.",
+            Self::Stays => "Existing tasks are not affected.",
             Self::Nothing => "The field has no effect yet.",
         }
     }
 }
 
-/// What a change to each field does, by kind, in the order in which they are best read.
-pub const CHANGES: &[Change] = &[
-    shape("command"),
-    shape("env"),
-    shape("uris"),
-    Change {
-        note: "A running task is not changed to what no agent could hold: that is refused.",
-        ..shape("resources")
+/// The effect of changing each field, by kind, in reading order.
+pub const CHANGES: &[SpecChangeRule] = &[
+    restarts("command"),
+    restarts("env"),
+    restarts("uris"),
+    SpecChangeRule {
+        note: "For a running task, a request that no agent could fit is rejected.",
+        ..restarts("resources")
     },
-    shape("limits"),
-    shape("image"),
-    shape("args"),
-    shape("workingDir"),
-    shape("user"),
-    shape("securityContext"),
-    shape("hostUsers"),
-    shape("namespaceUser"),
-    shape("network"),
-    shape("ports"),
-    shape("volumes"),
-    shape("volumeMounts"),
-    shape("envFrom"),
-    shape("startupProbe"),
-    shape("readinessProbe"),
-    shape("livenessProbe"),
-    shape("lifecycle"),
-    shape("initContainers"),
-    Change {
-        note: "Where `resources` are the sum of what the containers ask for, they follow.",
-        ..shape("containers")
+    restarts("limits"),
+    restarts("image"),
+    restarts("args"),
+    restarts("workingDir"),
+    restarts("user"),
+    restarts("securityContext"),
+    restarts("hostUsers"),
+    restarts("namespaceUser"),
+    restarts("network"),
+    restarts("ports"),
+    restarts("volumes"),
+    restarts("volumeMounts"),
+    restarts("envFrom"),
+    restarts("startupProbe"),
+    restarts("readinessProbe"),
+    restarts("livenessProbe"),
+    restarts("lifecycle"),
+    restarts("initContainers"),
+    SpecChangeRule {
+        note: "If `resources` is the sum of the containers' requests, it is updated too.",
+        ..restarts("containers")
     },
     next("imagePullPolicy"),
     next("imagePullSecrets"),
     next("maxRunTime"),
-    Change {
+    SpecChangeRule {
         running: Effect::Moves,
         ended: Effect::NextRun,
-        note: "A running task is not given constraints that no agent meets: that is refused.",
+        note: "For a running task, constraints that no agent satisfies are rejected.",
         ..task("constraints")
     },
-    Change {
+    SpecChangeRule {
         running: Effect::Stays,
         ended: Effect::NextRun,
-        note: "Of agents, as `constraints`. Where other tasks are counts when the task is placed.",
+        note: "Agent affinity behaves like `constraints`. Affinity to other tasks is evaluated when \
+             the task is placed.",
         ..task("affinity")
     },
     next("topologySpreadConstraints"),
@@ -148,235 +149,227 @@ pub const CHANGES: &[Change] = &[
     next("bid"),
     next("expectedDuration"),
     next("revocable"),
-    Change {
-        ended: Effect::Judged,
+    SpecChangeRule {
+        ended: Effect::Reevaluated,
         ..task("restartPolicy")
     },
-    Change {
-        ended: Effect::Judged,
-        note: "A shorter pause also ends one that has begun.",
+    SpecChangeRule {
+        ended: Effect::Reevaluated,
+        note: "A shorter backoff also shortens one that is in progress.",
         ..task("retry")
     },
-    Change {
+    SpecChangeRule {
         ended: Effect::NextRun,
         ..task("killPolicy")
     },
-    Change {
+    SpecChangeRule {
         ended: Effect::NextRun,
-        note: "It counts from the beginning of the silence, also if the agent is silent already.",
+        note: "The time counts from when the agent became unreachable, even if that was before the \
+             change.",
         ..task("unreachable")
     },
-    Change {
+    SpecChangeRule {
         ended: Effect::RunsAgain,
         note: "`true` ends the task, whatever its restart policy. `false` lets a task that was killed \
                run again.",
         ..task("killed")
     },
-    Change {
+    SpecChangeRule {
         note: "Create another task.",
         ..refused("Task", "framework")
     },
-    Change {
-        note: "A TaskGroup writes it when it makes the task.",
+    SpecChangeRule {
+        note: "A TaskGroup sets it when it creates the task.",
         ..refused("Task", "group")
     },
     bound("agent"),
     bound("reservation"),
     bound("pool"),
-    Change {
+    SpecChangeRule {
         note: "Create another task.",
         ..refused("Task", "executor")
     },
-    Change {
-        note: "Only the Mesos API writes it, when it makes the task.",
+    SpecChangeRule {
+        note: "Only the Mesos API sets it, when it creates the task.",
         ..refused("Task", "mesos")
     },
-    Change {
+    SpecChangeRule {
         kind: "TaskGroup",
         running: Effect::Replaced,
         ended: Effect::RunsAgain,
-        note: "Each member follows as a task of its own would. New members are made, and those that \
-               are no longer named are deleted.",
+        note: "Each member is updated like a standalone task. New members are created, and removed \
+             ones are deleted.",
         ..task("tasks")
     },
-    Change {
+    SpecChangeRule {
         kind: "TaskGroup",
         running: Effect::Refused,
         ended: Effect::Refused,
         note: "Once members have run: create another group.",
         ..task("placement")
     },
-    Change {
+    SpecChangeRule {
         note: "Create another group.",
         ..refused("TaskGroup", "framework")
     },
-    onward("ResourcePool", "weight", ""),
-    onward("ResourcePool", "priority", ""),
-    onward(
-        "ResourcePool",
-        "policy",
-        "The queue is put in the new order.",
-    ),
-    onward(
-        "ResourcePool",
-        "ageing",
-        "The queue is put in the new order.",
-    ),
-    onward("ResourcePool", "reservePrice", ""),
-    onward("ResourcePool", "placement", ""),
-    onward("ResourcePool", "preemption", ""),
-    onward("ResourcePool", "defragment", ""),
-    onward("ResourcePool", "namespaces", ""),
-    onward(
+    future_only("ResourcePool", "weight", ""),
+    future_only("ResourcePool", "priority", ""),
+    future_only("ResourcePool", "policy", "The queue is reordered."),
+    future_only("ResourcePool", "ageing", "The queue is reordered."),
+    future_only("ResourcePool", "reservePrice", ""),
+    future_only("ResourcePool", "placement", ""),
+    future_only("ResourcePool", "preemption", ""),
+    future_only("ResourcePool", "defragment", ""),
+    future_only("ResourcePool", "namespaces", ""),
+    future_only(
         "ResourcePool",
         "quota.guarantees",
-        "Offers to other pools are withdrawn, so that they cannot be in its way.",
+        "Offers to other pools are withdrawn so that they cannot block the guarantee.",
     ),
-    onward(
+    future_only(
         "ResourcePool",
         "quota.limits",
-        "Under a lowered limit, nothing more starts until enough tasks have ended.",
+        "After a limit is lowered, no more tasks start until enough have ended.",
     ),
-    onward(
+    future_only(
         "ResourcePool",
         "quota.lend",
-        "Once it is false, nobody else starts on what is guaranteed.",
+        "Once it is false, other pools start no more tasks on the guaranteed resources.",
     ),
-    onward("ResourcePool", "quota.force", ""),
-    Change {
+    future_only("ResourcePool", "quota.force", ""),
+    SpecChangeRule {
         note: "Create another framework.",
         ..refused("Framework", "pool")
     },
-    onward("Framework", "scheduler", WITHDRAWN),
-    onward("Framework", "policy", "The queue is put in the new order."),
-    onward("Framework", "offerTimeout", WITHDRAWN),
-    onward("Framework", "demand", WITHDRAWN),
-    onward("Framework", "pools", WITHDRAWN),
-    onward("Framework", "mesos", WITHDRAWN),
-    Change {
-        waiting: Effect::Holds,
-        running: Effect::Holds,
-        ended: Effect::Holds,
-        note: "It counts from the moment at which the scheduler went away. Only frameworks that speak Mesos's API \
-               end by it.",
+    future_only("Framework", "scheduler", WITHDRAWN),
+    future_only("Framework", "policy", "The queue is reordered."),
+    future_only("Framework", "offerTimeout", WITHDRAWN),
+    future_only("Framework", "demand", WITHDRAWN),
+    future_only("Framework", "pools", WITHDRAWN),
+    future_only("Framework", "mesos", WITHDRAWN),
+    SpecChangeRule {
+        waiting: Effect::Applies,
+        running: Effect::Applies,
+        ended: Effect::Applies,
+        note: "The time counts from when the scheduler disconnected. It applies only to Mesos frameworks.",
         ..refused("Framework", "failoverTimeout")
     },
-    Change {
+    SpecChangeRule {
         note: "Create another reservation.",
         ..refused("Reservation", "pool")
     },
-    onward(
+    future_only(
         "Reservation",
         "count",
-        "More agents are chosen, or some are let go, unused ones first.",
+        "More agents are chosen, or some are released, unused ones first.",
     ),
-    onward(
+    future_only(
         "Reservation",
         "exclusive",
-        "Tasks of other pools run on until they end. The reservation is `Degraded` meanwhile, or takes \
-         another agent.",
+        "Tasks of other pools keep running until they end. The reservation is `Degraded` \
+         meanwhile, or takes another agent.",
     ),
-    onward(
+    future_only(
         "Reservation",
         "drain",
-        "`true` stops tasks of other pools on agents that are held exclusively.",
+        "`true` evicts tasks of other pools from exclusively reserved agents.",
     ),
-    onward("Reservation", "from", ""),
-    onward("Reservation", "expiresAt", ""),
-    onward(
+    future_only("Reservation", "from", ""),
+    future_only("Reservation", "expiresAt", ""),
+    future_only(
         "Reservation",
         "agentSelector",
-        "Agents that do not match any more are let go, and others are chosen.",
+        "Agents that no longer match are released, and others are chosen.",
     ),
-    onward(
+    future_only(
         "Reservation",
         "resources",
-        "An agent without the room makes way for one that has it, unless it runs tasks of the \
-         reservation. Then the reservation is `Degraded` until there is room.",
+        "An agent without enough free capacity is replaced, unless it runs tasks of the \
+         reservation. In that case the reservation is `Degraded` until the capacity is free.",
     ),
-    onward("Agent", "unschedulable", ""),
-    onward(
+    future_only("Agent", "unschedulable", ""),
+    future_only(
         "Agent",
         "attributes",
-        "The agent writes its own attributes again when it starts.",
+        "The agent overwrites its attributes when it starts.",
     ),
-    onward(
+    future_only(
         "Agent",
         "taints",
         "`NoExecute` stops the tasks that do not tolerate it.",
     ),
-    onward(
+    future_only(
         "Agent",
         "drain",
         "Its tasks are stopped and run elsewhere, within disruption budgets.",
     ),
-    onward("Agent", "maintenance", ""),
-    onward(
+    future_only("Agent", "maintenance", ""),
+    future_only(
         "Agent",
         "reserved",
-        "The agent writes its own again when it starts.",
+        "The agent overwrites its static reservations when it starts.",
     ),
-    Change {
-        note: "Offers are made by the allocator alone. Accept or decline them.",
+    SpecChangeRule {
+        note: "Only the allocator creates offers. Accept or decline them.",
         ..refused("Offer", "")
     },
-    Change {
+    SpecChangeRule {
         note: "Delete the revocation, and create another.",
         ..refused("Revocation", "")
     },
 ];
 
-/// The fields of a task's spec whose change asks for another process.
-pub fn shaping() -> impl Iterator<Item = &'static str> {
+/// Returns the task spec fields whose change replaces the running process.
+pub fn restarting_fields() -> impl Iterator<Item = &'static str> {
     let shaping = CHANGES
         .iter()
         .filter(|change| change.kind == "Task" && change.running == Effect::Replaced);
     shaping.map(|change| change.field)
 }
 
-/// Note of the fields that shape offers.
-const WITHDRAWN: &str = "Offers that stand are withdrawn, and made as the framework now asks.";
+/// The note for fields that affect offers.
+const WITHDRAWN: &str = "Outstanding offers are withdrawn and made again with the new settings.";
 
-/// A field of a task that holds in every state.
-const fn task(field: &'static str) -> Change {
-    Change {
+/// A task field that applies immediately in every state.
+const fn task(field: &'static str) -> SpecChangeRule {
+    SpecChangeRule {
         kind: "Task",
         field,
-        waiting: Effect::Holds,
-        running: Effect::Holds,
-        ended: Effect::Holds,
+        waiting: Effect::Applies,
+        running: Effect::Applies,
+        ended: Effect::Applies,
         note: "",
     }
 }
 
-/// A field that shapes a task's process.
-const fn shape(field: &'static str) -> Change {
-    Change {
+/// A task field whose change replaces the process.
+const fn restarts(field: &'static str) -> SpecChangeRule {
+    SpecChangeRule {
         running: Effect::Replaced,
         ended: Effect::RunsAgain,
         ..task(field)
     }
 }
 
-/// A field of a task that counts when it starts.
-const fn next(field: &'static str) -> Change {
-    Change {
+/// A task field that is read when a run starts.
+const fn next(field: &'static str) -> SpecChangeRule {
+    SpecChangeRule {
         running: Effect::NextRun,
         ended: Effect::NextRun,
         ..task(field)
     }
 }
 
-/// A field that only binding a task writes.
-const fn bound(field: &'static str) -> Change {
-    Change {
-        note: "Only accepting an offer binds a task.",
+/// A task field that only binding sets.
+const fn bound(field: &'static str) -> SpecChangeRule {
+    SpecChangeRule {
+        note: "Set when the task is bound, by the scheduler or by accepting an offer.",
         ..refused("Task", field)
     }
 }
 
-const fn refused(kind: &'static str, field: &'static str) -> Change {
-    Change {
+const fn refused(kind: &'static str, field: &'static str) -> SpecChangeRule {
+    SpecChangeRule {
         kind,
         waiting: Effect::Refused,
         running: Effect::Refused,
@@ -385,9 +378,13 @@ const fn refused(kind: &'static str, field: &'static str) -> Change {
     }
 }
 
-/// A field that counts for what is placed from now on, and stops nothing.
-const fn onward(kind: &'static str, field: &'static str, note: &'static str) -> Change {
-    Change {
+/// A field that affects only future placements and stops nothing.
+const fn future_only(
+    kind: &'static str,
+    field: &'static str,
+    note: &'static str,
+) -> SpecChangeRule {
+    SpecChangeRule {
         kind,
         running: Effect::Stays,
         ended: Effect::Stays,

@@ -1,6 +1,6 @@
-//! Whether the work of an ended task was done, as its conditions tell it.
+//! The `Complete` and `Failed` conditions of an ended task.
 //!
-//! | end | `Complete` | `Failed` |
+//! | state | `Complete` | `Failed` |
 //! |---|---|---|
 //! | `Finished` | True | |
 //! | `Killed` | False | |
@@ -11,27 +11,27 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use super::TaskState;
 use crate::condition::Condition;
 
-/// Reason of a run that a person has stopped.
+/// Reason for a run that a user stopped.
 pub const KILL_REQUESTED: &str = "KillRequested";
 
-/// Reason of a task whose agent was stopped, and its tasks with it. Nobody asked for its end.
+/// Reason for a task that was stopped because its agent shut down, not on request.
 pub const AGENT_STOPPED: &str = "AgentStopped";
 
-/// Reason of a task whose machine was restarted. Nobody asked for its end.
+/// Reason for a task that was stopped by a host reboot, not on request.
 pub const AGENT_REBOOTED: &str = "AgentRebooted";
 
-/// Reason of a run that made way for another of a changed spec.
+/// Reason for a run that was replaced because its spec changed.
 pub const SPEC_CHANGED: &str = "SpecChanged";
 
-/// True when the task's work was done.
+/// Returns true if the task succeeded.
 #[must_use]
 pub fn is_done(state: TaskState) -> bool {
     state == TaskState::Finished
 }
 
-/// The conditions that an ended run gives its task; none while it has not ended.
+/// Returns the conditions for a terminal state, or none for other states.
 ///
-/// `at` is when it ended.
+/// `at` is when the run ended.
 #[must_use]
 pub fn outcome(
     state: TaskState,
@@ -49,11 +49,11 @@ pub fn outcome(
     if !state.is_terminal() {
         return Vec::new();
     }
-    let mut told = vec![condition("Complete", is_done(state))];
+    let mut conditions = vec![condition("Complete", is_done(state))];
     if !is_done(state) && state != TaskState::Killed {
-        told.push(condition("Failed", true));
+        conditions.push(condition("Failed", true));
     }
-    told
+    conditions
 }
 
 #[cfg(test)]
@@ -63,8 +63,8 @@ mod tests {
     #[test]
     fn only_a_finished_task_is_complete() {
         for state in TaskState::ALL {
-            let told = outcome(state, None, None, None);
-            let told: Vec<_> = told.iter().map(|c| (&*c.kind, &*c.status)).collect();
+            let reported = outcome(state, None, None, None);
+            let reported: Vec<_> = reported.iter().map(|c| (&*c.kind, &*c.status)).collect();
             let expected: &[_] = match state.as_str() {
                 "Finished" => &[("Complete", "True")],
                 "Killed" => &[("Complete", "False")],
@@ -73,7 +73,7 @@ mod tests {
                 }
                 _ => &[],
             };
-            assert_eq!(told, expected, "{state}");
+            assert_eq!(reported, expected, "{state}");
         }
     }
 }

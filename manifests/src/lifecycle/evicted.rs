@@ -1,31 +1,30 @@
-//! Runs that are stopped though nothing is wrong with their task: somebody else needs the room, or the agent is
-//! being emptied.
+//! Eviction: stopping a healthy run because its resources are needed or its agent is being drained.
 //!
-//! The controllers write [`EVICTED`] as the digest of the run. Every agent stops a run whose digest is not that of
-//! its spec, so agents of earlier releases do, too. `spec.killed` stays what a person wishes: it is final, whether
-//! it comes before or after the eviction.
+//! The controllers set the run's digest to [`EVICTED`]. Every agent stops a run whose digest
+//! differs from that of its spec, so this also works with agents of earlier releases. `spec.killed`
+//! is left to users, and is final whether it is set before or after the eviction.
 
 use super::{KILL_REQUESTED, TaskState};
 use crate::kinds::{RestartPolicy, TaskSpec, TaskStatus};
 
-/// The digest of a run that is being evicted. No spec has it.
+/// The digest of a run that is being evicted. No spec has this digest.
 pub const EVICTED: &str = "evicted";
 
-/// True if the run is, or was, to be stopped by an eviction. A changed spec makes that void.
+/// Returns true if the run is being evicted or was evicted. A spec change cancels the eviction.
 #[must_use]
 pub fn is_evicted(status: &TaskStatus) -> bool {
     let process = status.process.as_ref();
     process.is_some_and(|process| process.digest == EVICTED)
 }
 
-/// True if an eviction has ended the run: not the task itself, nor a person.
-pub(super) fn made_room(status: &TaskStatus) -> bool {
+/// Returns true if the run ended because of an eviction, and not on its own or on a user's request.
+pub(super) fn ended_by_eviction(status: &TaskStatus) -> bool {
     let by_person = status.reason.as_deref() == Some(KILL_REQUESTED);
     status.state == TaskState::Killed && is_evicted(status) && !by_person
 }
 
-/// Whether another run follows one that was evicted. One that never began is safe to begin elsewhere, whatever
-/// the policy.
+/// Returns true if an evicted task runs again. A run that never started is safe to start elsewhere
+/// regardless of the restart policy.
 pub(super) fn resumes(spec: &TaskSpec, status: &TaskStatus) -> bool {
     status.started_at.is_none() || spec.restart_policy != RestartPolicy::Never
 }

@@ -1,75 +1,76 @@
-//! How long a task waits for an agent that is silent, and what becomes of a run that was given up.
+//! How long a task waits for an unreachable agent, and how a replaced run is counted.
 
 use super::TaskState;
-use super::evicted::made_room;
+use super::evicted::ended_by_eviction;
 use crate::duration::Span;
 use crate::kinds::{RestartPolicy, TaskSpec, TaskStatus};
 
-/// Reason of a run that was given up because its agent had been silent for too long.
+/// Reason for a run that was replaced because its agent was unreachable for too long.
 pub const AGENT_LOST: &str = "AgentLost";
 
-/// Most machines that come back are back by then: it outlasts a restart, and is what Kubernetes gives its
-/// pods.
-const USUAL: Span = Span::from_secs(300);
+/// Long enough for a reboot, and the same as the Kubernetes default for pods.
+const DEFAULT_REPLACE_AFTER: Span = Span::from_secs(300);
 
-/// How long a task waits for an agent that is silent.
+/// How long a task waits for an unreachable agent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Patience {
-    /// Until the agent is back, however long that takes.
+pub enum UnreachableTimeout {
+    /// Until the agent returns.
     #[default]
-    Endless,
-    /// For the usual time. If the framework has a scheduler of its own, that decides, and the task waits.
-    Usual,
-    /// As long as the task says.
-    Said(Span),
+    Indefinite,
+    /// For the default time. Tasks of an external framework wait indefinitely, because their
+    /// scheduler decides.
+    Standard,
+    /// For the time given in the spec.
+    Explicit(Span),
 }
 
-impl Patience {
-    /// What a task's spec says. Without a word of its own, only a task that may run again after a failure is
-    /// replaced: another might run twice at the same time, which nobody has allowed.
+impl UnreachableTimeout {
+    /// Reads the timeout from a spec. By default, only tasks that may restart after a failure are
+    /// replaced, because a replacement can run at the same time as the original.
     #[must_use]
     pub fn of(spec: &TaskSpec) -> Self {
-        let said = spec.unreachable.as_ref();
-        if spec.killed || said.is_some_and(|said| said.wait) {
-            return Self::Endless;
+        let policy = spec.unreachable.as_ref();
+        if spec.killed || policy.is_some_and(|policy| policy.wait) {
+            return Self::Indefinite;
         }
-        if let Some(span) = said.and_then(|said| said.replace_after) {
-            return Self::Said(span);
+        if let Some(span) = policy.and_then(|policy| policy.replace_after) {
+            return Self::Explicit(span);
         }
         let most = spec.retry.as_ref().and_then(|retry| retry.max_attempts);
         let runs_once = spec.restart_policy == RestartPolicy::Never || most == Some(1);
-        // A Mesos framework is told that the task is unreachable, and launches another if it wants one.
+        // A Mesos framework is notified that the task is unreachable, and launches a replacement
+        // itself.
         let is_theirs = spec.mesos.is_some() || spec.executor.is_some();
         if runs_once || is_theirs {
-            Self::Endless
+            Self::Indefinite
         } else {
-            Self::Usual
+            Self::Standard
         }
     }
 
-    /// The time after which another run takes the place of one whose agent is silent; `None`: there is none.
-    /// `external`: the task's framework has a scheduler of its own.
+    /// Returns how long to wait before replacing the run, or `None` to wait indefinitely.
+    /// `external` is true if the task's framework has its own scheduler.
     #[must_use]
     pub fn span(self, external: bool) -> Option<Span> {
         match self {
-            Self::Endless => None,
-            Self::Usual => (!external).then_some(USUAL),
-            Self::Said(span) => Some(span),
+            Self::Indefinite => None,
+            Self::Standard => (!external).then_some(DEFAULT_REPLACE_AFTER),
+            Self::Explicit(span) => Some(span),
         }
     }
 }
 
-/// True for a run that was given up with its silent agent.
+/// Returns true if the run was replaced because its agent was unreachable.
 pub(super) fn was_given_up(status: &TaskStatus) -> bool {
     status.state == TaskState::Lost && status.reason.as_deref() == Some(AGENT_LOST)
 }
 
-/// The attempt from which `retry` counts after a run that was given up or evicted; `None` after any other. A
-/// machine that was lost, or is needed by others, is no failure of the task: the run is left out of the count.
+/// Returns the attempt from which `retry` counts after a replaced or evicted run, or `None` after
+/// any other run. Such a run is not a task failure, so it is not counted.
 #[must_use]
 pub fn counts_from(status: &TaskStatus) -> Option<u32> {
     let process = status.process.as_ref()?;
-    (was_given_up(status) || made_room(status)).then(|| process.since.saturating_add(1))
+    (was_given_up(status) || ended_by_eviction(status)).then(|| process.since.saturating_add(1))
 }
 
 #[cfg(test)]
@@ -78,38 +79,44 @@ mod tests {
 
     use super::*;
 
-    fn patience(spec: &Value) -> Patience {
-        Patience::of(&serde_json::from_value(spec.clone()).unwrap())
+    fn timeout_of(spec: &Value) -> UnreachableTimeout {
+        UnreachableTimeout::of(&serde_json::from_value(spec.clone()).unwrap())
     }
 
     #[test]
     fn only_a_task_that_may_run_again_is_replaced_unasked() {
-        let minute = Patience::Said(Span::from_secs(60));
+        let minute = UnreachableTimeout::Explicit(Span::from_secs(60));
         let table = [
-            (json!({}), Patience::Endless),
-            (json!({"restartPolicy": "OnFailure"}), Patience::Usual),
-            (json!({"restartPolicy": "Always"}), Patience::Usual),
+            (json!({}), UnreachableTimeout::Indefinite),
+            (
+                json!({"restartPolicy": "OnFailure"}),
+                UnreachableTimeout::Standard,
+            ),
+            (
+                json!({"restartPolicy": "Always"}),
+                UnreachableTimeout::Standard,
+            ),
             (
                 json!({"restartPolicy": "Always", "retry": {"maxAttempts": 1}}),
-                Patience::Endless,
+                UnreachableTimeout::Indefinite,
             ),
             (
                 json!({"restartPolicy": "Always", "retry": {"maxAttempts": 2}}),
-                Patience::Usual,
+                UnreachableTimeout::Standard,
             ),
             (
                 json!({"restartPolicy": "Always", "mesos": {}}),
-                Patience::Endless,
+                UnreachableTimeout::Indefinite,
             ),
             (
                 json!({"restartPolicy": "Always", "killed": true}),
-                Patience::Endless,
+                UnreachableTimeout::Indefinite,
             ),
             (
                 json!({"restartPolicy": "Always", "unreachable": {"wait": true}}),
-                Patience::Endless,
+                UnreachableTimeout::Indefinite,
             ),
-            (json!({"unreachable": {}}), Patience::Endless),
+            (json!({"unreachable": {}}), UnreachableTimeout::Indefinite),
             (json!({"unreachable": {"replaceAfter": "1m"}}), minute),
             (
                 json!({"mesos": {}, "unreachable": {"replaceAfter": "1m"}}),
@@ -117,7 +124,7 @@ mod tests {
             ),
         ];
         for (spec, expected) in table {
-            assert_eq!(patience(&spec), expected, "{spec}");
+            assert_eq!(timeout_of(&spec), expected, "{spec}");
         }
     }
 
@@ -125,12 +132,20 @@ mod tests {
     fn a_scheduler_of_its_own_decides_unless_the_task_says_a_time() {
         let second = Span::from_secs(1);
         let table = [
-            (Patience::Endless, None, None),
-            (Patience::Usual, Some(USUAL), None),
-            (Patience::Said(second), Some(second), Some(second)),
+            (UnreachableTimeout::Indefinite, None, None),
+            (
+                UnreachableTimeout::Standard,
+                Some(DEFAULT_REPLACE_AFTER),
+                None,
+            ),
+            (
+                UnreachableTimeout::Explicit(second),
+                Some(second),
+                Some(second),
+            ),
         ];
-        for (patience, ours, theirs) in table {
-            assert_eq!((patience.span(false), patience.span(true)), (ours, theirs));
+        for (timeout, ours, theirs) in table {
+            assert_eq!((timeout.span(false), timeout.span(true)), (ours, theirs));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Whether a task's spec has changed so that its process no longer fits it.
+//! Detects spec changes that require a task's process to be restarted.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use super::{EVICTED, is_evicted};
 use crate::kinds::{Process, TaskSpec, TaskStatus, Uri};
 use crate::resources::ResourceList;
 
-/// What a run that is bound now is made from. `before` is the status of the task until then.
+/// Returns `status.process` for a run that is being bound. `before` is the task's previous status.
 #[must_use]
 pub fn bound(spec: &TaskSpec, before: &TaskStatus) -> Process {
     let digest = digest(spec);
@@ -23,8 +23,9 @@ pub fn bound(spec: &TaskSpec, before: &TaskStatus) -> Process {
     }
 }
 
-/// The process of a run that is to make way for another, though its spec asks for the same one: its
-/// agent may not run it any more, or a kill was taken back. What it is charged for stays.
+/// Returns a `status.process` that forces a restart although the spec's digest is unchanged, for
+/// example because the agent may no longer run the task or a kill was undone. The charged resources
+/// stay the same.
 #[must_use]
 pub fn outdated(spec: &TaskSpec, status: &TaskStatus) -> Process {
     let process = status.process.clone();
@@ -34,9 +35,9 @@ pub fn outdated(spec: &TaskSpec, status: &TaskStatus) -> Process {
     }
 }
 
-/// True when the present or last run was made from another command, environment or amount than the
-/// spec names now. A run of a release that did not note what it was made from fits. One that is being evicted does
-/// not, until it has ended.
+/// Returns true if the current or last run was started from a different command, environment or
+/// resources than the spec now has. A run from a release that recorded no digest is never outdated.
+/// An evicted run is outdated until it ends.
 #[must_use]
 pub fn is_outdated(spec: &TaskSpec, status: &TaskStatus) -> bool {
     if is_evicted(status) {
@@ -46,8 +47,9 @@ pub fn is_outdated(spec: &TaskSpec, status: &TaskStatus) -> bool {
     process.is_some_and(|process| process.digest != digest(spec))
 }
 
-/// The same for every spelling of the same amounts. A field that is added here later must leave the
-/// digest of tasks without it as it is, or an upgrade starts all of them anew.
+/// Hashes the fields that define the process. Different spellings of the same amount hash equally.
+/// A new field must not change the digest of tasks that lack it, or an upgrade would restart them
+/// all.
 fn digest(spec: &TaskSpec) -> String {
     let mut hash = Fnv::default();
     spec.command.iter().for_each(|word| hash.text(word));
@@ -63,16 +65,16 @@ fn digest(spec: &TaskSpec) -> String {
         spec.uris.iter().for_each(|uri| file(uri, &mut hash));
         hash.end();
     }
-    surroundings(spec, &mut hash);
+    hash_container_fields(spec, &mut hash);
     format!("{:016x}", hash.0)
 }
 
-/// Image, user, network, volumes, checks and further processes. Each field that is there counts under its name,
-/// so that one which is added later changes no digest. When an image is pulled, with which credentials, and how
-/// long a run may take, shapes no process.
-fn surroundings(spec: &TaskSpec, hash: &mut Fnv) {
+/// Hashes the image, user, network, volumes, probes and containers. Each field that is set is
+/// hashed with its name, so adding a field changes no existing digest. The pull policy, pull
+/// secrets and `maxRunTime` do not define the process.
+fn hash_container_fields(spec: &TaskSpec, hash: &mut Fnv) {
     let mut field = |name: &str, value: Result<String, serde_json::Error>| {
-        // All of it was read from JSON, and can be written as such.
+        // These values were parsed from JSON, so serializing them cannot fail.
         let value = value.unwrap_or_default();
         if !matches!(value.as_str(), "" | "null" | "[]" | "{}") {
             hash.text(name);
@@ -99,7 +101,7 @@ fn surroundings(spec: &TaskSpec, hash: &mut Fnv) {
     field("containers", to_string(&spec.containers));
 }
 
-/// Everything that shapes what lies in the sandbox. Whether the agent keeps a copy for others does not.
+/// Hashes the URI fields that affect the sandbox's content. `cache` does not.
 fn file(uri: &Uri, hash: &mut Fnv) {
     hash.text(&uri.value);
     hash.text(uri.output.as_deref().unwrap_or_default());
@@ -135,8 +137,8 @@ fn amounts(list: &ResourceList, hash: &mut Fnv) {
     hash.end();
 }
 
-/// FNV-1a in 64 bits: stays the same in every release, and two specs of one task do not collide by
-/// chance.
+/// 64-bit FNV-1a. It is stable across releases, and an accidental collision between two specs of
+/// one task is negligible.
 struct Fnv(u64);
 
 impl Default for Fnv {
@@ -146,7 +148,8 @@ impl Default for Fnv {
 }
 
 impl Fnv {
-    /// No text has the byte that follows it here, so that no two lists of texts look alike.
+    /// Hashes a string followed by 0xff, which never occurs in UTF-8, so that different lists hash
+    /// differently.
     fn text(&mut self, text: &str) {
         text.bytes().chain([0xff]).for_each(|byte| self.byte(byte));
     }
@@ -267,7 +270,7 @@ mod tests {
         }
     }
 
-    /// A digest that changes between releases would start every task anew.
+    /// If the digest changed between releases, an upgrade would restart every task.
     #[test]
     fn the_digest_is_the_one_that_is_stored() {
         assert_eq!(digest(&spec(&json!({}))), "b269b0ac9ee410e0");

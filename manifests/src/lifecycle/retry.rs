@@ -1,39 +1,39 @@
-//! Whether an ended task runs again, and when.
+//! The restart policy and retry backoff: whether and when an ended task runs again.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 
-use super::evicted::{made_room, resumes};
+use super::evicted::{ended_by_eviction, resumes};
 use super::lost::was_given_up;
 use super::{AGENT_REBOOTED, AGENT_STOPPED, SPEC_CHANGED, TaskState, is_outdated};
 use crate::duration::Span;
 use crate::kinds::{RestartPolicy, TaskSpec, TaskStatus};
 
-/// First pause when the spec names none: long enough to spare a machine, short enough not to annoy.
+/// Default initial backoff: long enough to avoid a hot loop, short enough not to be noticed.
 const BACKOFF_MS: u64 = 1_000;
 
-/// Longest pause when the spec names none, as in Kubernetes.
+/// Default maximum backoff, as in Kubernetes.
 const BACKOFF_MAX_MS: u64 = 300_000;
 
-/// When the next run may begin, in milliseconds since 1970; `None` when there is none.
+/// Returns when the next run may start, in Unix milliseconds, or `None` if there is no next run.
 ///
-/// The pause doubles with each attempt and is counted from the end of the last run; nothing is
-/// random, so every replica reckons the same. A run follows at once if the spec asks for another
-/// process than the one that ended, or if the task ended only because its agent was stopped or lost, or because
-/// others needed its room.
+/// The backoff doubles with each attempt and counts from the end of the last run. There is no
+/// jitter, so every replica computes the same time. There is no backoff after a spec change, an
+/// eviction, or a stopped or lost agent.
 #[must_use]
 pub fn should_retry(spec: &TaskSpec, status: &TaskStatus, now_ms: u64) -> Option<u64> {
     if spec.killed || !status.state.is_terminal() {
         return None;
     }
-    // A Mesos framework is told of the end, and launches another task if it wants one.
+    // A Mesos framework is notified of the end, and launches a replacement itself.
     if spec.mesos.is_some() {
         return None;
     }
-    if made_room(status) {
+    if ended_by_eviction(status) {
         return resumes(spec, status).then(|| ended_ms(status, now_ms));
     }
-    // Whether a run is given up with its agent was decided by the task's own word, or by its policy.
-    if is_outdated(spec, status) || made_way(status) || was_given_up(status) {
+    // The task's `unreachable` setting or restart policy was already applied when the run was given
+    // up.
+    if is_outdated(spec, status) || was_replaced(status) || was_given_up(status) {
         return Some(ended_ms(status, now_ms));
     }
     if was_interrupted(status) {
@@ -50,29 +50,29 @@ pub fn should_retry(spec: &TaskSpec, status: &TaskStatus, now_ms: u64) -> Option
     if most.is_some_and(|most| runs >= u64::from(most)) {
         return None;
     }
-    let pause_ms = pause_ms(spec, earlier);
+    let pause_ms = backoff_ms(spec, earlier);
     Some(ended_ms(status, now_ms).saturating_add(pause_ms))
 }
 
-/// What `notBefore` says of a run that is due at `at_ms`: whole seconds, and no earlier than meant.
-/// `None` when it is due already.
+/// Returns `notBefore` for a run that is due at `at_ms`, rounded up to whole seconds. Returns
+/// `None` if it is already due.
 #[must_use]
 pub fn not_before(at_ms: u64, now_ms: u64) -> Option<u64> {
     (at_ms > now_ms).then(|| at_ms.div_ceil(1_000).saturating_mul(1_000))
 }
 
-/// When the pause of a waiting task should end, if by its status it lasts longer than the spec asks
-/// for: a clock was ahead when it was written, or the task was changed since.
+/// Returns the corrected end of a waiting task's backoff if `notBefore` is later than the spec
+/// allows. That happens if a clock was ahead or the task has changed.
 ///
-/// A task that was mended meanwhile waits no longer.
+/// If the process was changed in the meantime, the task waits no longer.
 #[must_use]
-pub fn overlong_pause(spec: &TaskSpec, status: &TaskStatus, now_ms: u64) -> Option<u64> {
+pub fn overlong_backoff(spec: &TaskSpec, status: &TaskStatus, now_ms: u64) -> Option<u64> {
     let until_ms = status.not_before.as_ref()?.0.as_millisecond();
     let until_ms = u64::try_from(until_ms).ok()?;
     let earlier = status.attempt.checked_sub(since(status).saturating_add(1));
     let due_ms = match earlier {
         Some(earlier) if !is_outdated(spec, status) => {
-            now_ms.saturating_add(pause_ms(spec, earlier))
+            now_ms.saturating_add(backoff_ms(spec, earlier))
         }
         Some(_) | None => now_ms,
     };
@@ -80,35 +80,36 @@ pub fn overlong_pause(spec: &TaskSpec, status: &TaskStatus, now_ms: u64) -> Opti
     (until_ms > latest_ms).then_some(due_ms)
 }
 
-/// The first attempt of the present shape.
+/// Returns the first attempt with the current digest.
 fn since(status: &TaskStatus) -> u32 {
     status.process.as_ref().map_or(0, |process| process.since)
 }
 
-/// True when the run was stopped for a changed spec. Somebody may have taken the change back while it
-/// was being stopped, so that the spec fits it again.
-fn made_way(status: &TaskStatus) -> bool {
+/// Returns true if the run was stopped for a spec change. The change may have been reverted during
+/// the stop, so the digest can match again.
+fn was_replaced(status: &TaskStatus) -> bool {
     status.state == TaskState::Killed && status.reason.as_deref() == Some(SPEC_CHANGED)
 }
 
-/// True when the task was stopped with its agent or machine, not by a person's wish.
+/// Returns true if the task was stopped by an agent shutdown or a host reboot, not by a user.
 fn was_interrupted(status: &TaskStatus) -> bool {
     let is_stopped = matches!(status.state, TaskState::Killed | TaskState::Dropped);
     let reason = status.reason.as_deref();
     is_stopped && matches!(reason, Some(AGENT_STOPPED | AGENT_REBOOTED))
 }
 
-/// When the run ended, as far as the agent's clock is believed: not after `now`, and not before
-/// the run was bound, which is the server's time. A clock that is behind makes no pause void.
+/// Returns when the run ended. The agent's timestamp is clamped between the bind time, which the
+/// server recorded, and `now`, so that a slow agent clock cannot cancel the backoff.
 fn ended_ms(status: &TaskStatus, now_ms: u64) -> u64 {
     let ms = |at: Option<&MicroTime>| at.and_then(|at| u64::try_from(at.0.as_millisecond()).ok());
     let bound_ms = ms(status.bound_at.as_ref()).unwrap_or(0);
-    let told_ms = ms(status.finished_at.as_ref()).unwrap_or(now_ms);
-    told_ms.max(bound_ms).min(now_ms)
+    let reported_ms = ms(status.finished_at.as_ref()).unwrap_or(now_ms);
+    reported_ms.max(bound_ms).min(now_ms)
 }
 
-/// The pause after a run that follows `earlier` others: `backoff` × 2^earlier, at most `maxBackoff`.
-fn pause_ms(spec: &TaskSpec, earlier: u32) -> u64 {
+/// Returns the backoff after a run with `earlier` previous runs: `backoff` × 2^earlier, at most
+/// `maxBackoff`.
+fn backoff_ms(spec: &TaskSpec, earlier: u32) -> u64 {
     let retry = spec.retry.as_ref();
     let base_ms = retry.and_then(|r| r.backoff).map_or(BACKOFF_MS, Span::ms);
     let cap_ms = retry
@@ -118,8 +119,8 @@ fn pause_ms(spec: &TaskSpec, earlier: u32) -> u64 {
     base_ms.saturating_mul(factor).min(cap_ms)
 }
 
-/// A task that never started is started elsewhere whatever its policy: nothing ran twice. One that
-/// may have run counts as failed. What was stopped on request, or cannot run, stays ended.
+/// Applies the restart policy. A task that never started is always retried, because it cannot run
+/// twice. One that may have run counts as failed. Killed and invalid tasks are not retried.
 fn wants_retry(policy: RestartPolicy, state: TaskState) -> bool {
     match state {
         TaskState::Dropped => true,
@@ -197,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pause_doubles_up_to_its_cap() {
+    fn the_backoff_doubles_up_to_its_cap() {
         let spec = spec(RestartPolicy::OnFailure);
         let table = [
             (0, 1_000),
@@ -207,26 +208,26 @@ mod tests {
             (9, 300_000),
             (200, 300_000),
         ];
-        for (attempt, pause) in table {
+        for (attempt, backoff) in table {
             let status = ended(TaskState::Failed, attempt, 10_000);
             assert_eq!(
                 should_retry(&spec, &status, 20_000),
-                Some(10_000 + pause),
+                Some(10_000 + backoff),
                 "{attempt}"
             );
         }
     }
 
     #[test]
-    fn the_pause_doubles_up_to_the_cap_of_the_task() {
+    fn the_backoff_doubles_up_to_the_cap_of_the_task() {
         let mut spec = spec(RestartPolicy::OnFailure);
         spec.retry = Some(Retry {
             max_backoff: Some(Span::from_ms(2_500)),
             ..Default::default()
         });
-        let pause = |attempt| should_retry(&spec, &ended(TaskState::Failed, attempt, 0), 0);
+        let backoff = |attempt| should_retry(&spec, &ended(TaskState::Failed, attempt, 0), 0);
         assert_eq!(
-            [0, 1, 2, 3].map(pause),
+            [0, 1, 2, 3].map(backoff),
             [1_000, 2_000, 2_500, 2_500].map(Some)
         );
     }
@@ -263,7 +264,7 @@ mod tests {
         let mut status = ended(TaskState::Lost, 0, 10_000);
         status.process = Some(bound(&spec, &status));
         assert_eq!(counts_from(&status), None, "lost by an agent that is there");
-        // The next run follows at once, however often that happens.
+        // The next run starts immediately, however often this happens.
         for attempt in 0..5 {
             (status.state, status.attempt) = (TaskState::Lost, attempt);
             status.reason = Some(AGENT_LOST.to_owned());
@@ -272,7 +273,7 @@ mod tests {
             assert_eq!(since, attempt + 1);
             status.process.as_mut().unwrap().since = since;
         }
-        // Two runs that fail are its own.
+        // Two failed runs do count against the task.
         status.reason = None;
         for (attempt, next) in [(5, Some(11_000)), (6, None)] {
             (status.state, status.attempt) = (TaskState::Failed, attempt);
@@ -304,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mended_task_runs_again_and_its_attempts_count_anew() {
+    fn a_fixed_task_runs_again_with_a_new_attempt_count() {
         let mut spec = spec(RestartPolicy::OnFailure);
         spec.retry = Some(Retry {
             max_attempts: Some(2),
@@ -315,7 +316,7 @@ mod tests {
         assert_eq!(should_retry(&spec, &status, 20_000), None);
         spec.command = vec!["true".to_owned()];
         assert_eq!(should_retry(&spec, &status, 20_000), Some(10_000));
-        // The new run, which is attempt 6, fails: it was the first of two.
+        // The new run, attempt 6, fails. It was the first of two allowed.
         status.attempt = 6;
         status.process = Some(bound(&spec, &status));
         status.state = TaskState::Failed;
@@ -334,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_behind_makes_no_pause_void() {
+    fn a_clock_that_is_behind_makes_no_backoff_void() {
         let mut status = ended(TaskState::Failed, 0, 10);
         let bound_at = jiff::Timestamp::from_millisecond(8_000).unwrap();
         status.bound_at = Some(MicroTime(bound_at));
@@ -345,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_is_written_in_whole_seconds_unless_none_is_due() {
+    fn a_backoff_is_written_in_whole_seconds_unless_none_is_due() {
         let table = [
             (1_000, 1_000, None),
             (900, 1_000, None),
@@ -358,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn no_pause_lasts_longer_than_the_spec_asks_for() {
+    fn no_backoff_exceeds_the_spec() {
         const NOW: u64 = 1_000_500;
         let mut spec = spec(RestartPolicy::OnFailure);
         let mut status = TaskStatus {
@@ -369,9 +370,9 @@ mod tests {
         let mut end = |spec: &TaskSpec, until_s: i64| {
             let until = jiff::Timestamp::from_second(until_s).unwrap();
             status.not_before = Some(Time(until));
-            overlong_pause(spec, &status, NOW)
+            overlong_backoff(spec, &status, NOW)
         };
-        // The pause after the third run is 4 s.
+        // The backoff after the third run is 4 s.
         assert_eq!(end(&spec, 1_004), None);
         assert_eq!(end(&spec, 1_005), None);
         assert_eq!(end(&spec, 1_006), Some(NOW + 4_000));
@@ -387,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn attempts_and_wishes_bound_it() {
+    fn max_attempts_and_kills_end_retries() {
         let mut spec = spec(RestartPolicy::OnFailure);
         spec.retry = Some(Retry {
             max_attempts: Some(3),

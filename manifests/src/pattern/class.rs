@@ -1,4 +1,4 @@
-//! Escapes and classes of characters.
+//! Escapes and character classes.
 
 use std::fmt::Write as _;
 
@@ -11,7 +11,7 @@ const ESCAPE: &str = "invalid escape sequence";
 const MISSING_BRACKET: &str = "missing closing ]";
 const TRAILING_BACKSLASH: &str = "trailing backslash at end of expression";
 
-/// Names of `[[:alpha:]]` and the like.
+/// Names of the POSIX classes, such as `[[:alpha:]]`.
 const NAMED: [&str; 14] = [
     "alnum", "alpha", "ascii", "blank", "cntrl", "digit", "graph", "lower", "print", "punct",
     "space", "upper", "word", "xdigit",
@@ -29,7 +29,7 @@ const CATEGORIES: &str = "any ascii assigned \
     separator spaceseparator lineseparator paragraphseparator \
     other control cntrl format privateuse unassigned";
 
-/// Takes the next character.
+/// Consumes the next character.
 pub(super) fn next(rest: &mut &str) -> Option<char> {
     let mut chars = rest.chars();
     let c = chars.next();
@@ -37,7 +37,7 @@ pub(super) fn next(rest: &mut &str) -> Option<char> {
     c
 }
 
-/// Writes a character so that it stands for itself, within classes and outside of them.
+/// Writes a character as a literal that is valid both inside and outside classes.
 pub(super) fn push(out: &mut String, c: char) {
     if c.is_ascii_alphanumeric() || c == '_' {
         out.push(c);
@@ -56,7 +56,7 @@ pub(super) fn bracket(rest: &mut &str, out: &mut String) -> Result<(), Error> {
         out.push('^');
         *rest = after;
     }
-    // A bracket that comes first stands for itself.
+    // A leading `]` is a literal.
     let mut first = true;
     while first || !rest.starts_with(']') {
         first = false;
@@ -69,7 +69,7 @@ pub(super) fn bracket(rest: &mut &str, out: &mut String) -> Result<(), Error> {
     Ok(())
 }
 
-/// Reads `[:alpha:]` or `[:^alpha:]` within a class. False if there is none.
+/// Reads `[:alpha:]` or `[:^alpha:]` inside a class. Returns false if there is none.
 fn named(rest: &mut &str, out: &mut String) -> Result<bool, Error> {
     let start = *rest;
     let found = start.strip_prefix("[:").and_then(|s| s.split_once(":]"));
@@ -85,7 +85,7 @@ fn named(rest: &mut &str, out: &mut String) -> Result<bool, Error> {
     Ok(true)
 }
 
-/// Reads an escape that stands for many characters: `\d`, `\pL`, `\p{Greek}`. False if there is none.
+/// Reads a class escape: `\d`, `\pL`, `\p{Greek}`. Returns false if there is none.
 pub(super) fn group(rest: &mut &str, out: &mut String) -> Result<bool, Error> {
     let start = *rest;
     let Some(mut after) = start.strip_prefix('\\') else {
@@ -117,7 +117,7 @@ pub(super) fn group(rest: &mut &str, out: &mut String) -> Result<bool, Error> {
     Ok(true)
 }
 
-/// The name of a property, which is one letter or stands in braces.
+/// Reads a Unicode property name: one letter, or a name in braces.
 fn property<'a>(start: &str, after: &'a str) -> Result<(&'a str, &'a str), Error> {
     if let Some(inner) = after.strip_prefix('{') {
         return inner
@@ -131,7 +131,8 @@ fn property<'a>(start: &str, after: &'a str) -> Result<(&'a str, &'a str), Error
     }
 }
 
-/// `{gc=L}` or `{sc=Greek}`. Without the first word, the crate would also know properties that Go does not.
+/// Returns `{gc=L}` or `{sc=Greek}`. Without the prefix, the crate would accept properties that Go
+/// rejects.
 fn written(name: &str) -> Option<String> {
     let plain: String = name
         .chars()
@@ -146,7 +147,7 @@ fn written(name: &str) -> Option<String> {
     is_word.then(|| format!("{{{class}={plain}}}"))
 }
 
-/// Finds the property that the crate does not know, in a pattern that is sound otherwise.
+/// Finds an unknown Unicode property in an otherwise valid pattern.
 pub(super) fn unknown(pattern: &str) -> Option<Error> {
     let mut places = pattern.match_indices('\\').map(|(at, _)| &pattern[at..]);
     places.find_map(|start| {
@@ -162,7 +163,7 @@ fn range(rest: &mut &str, whole: &str, out: &mut String) -> Result<(), Error> {
     let start = *rest;
     let low = one(rest, whole)?;
     push(out, low);
-    // A dash that comes last stands for itself.
+    // A trailing dash is a literal.
     let dash = rest.strip_prefix('-');
     if let Some(after) = dash.filter(|after| !after.is_empty() && !after.starts_with(']')) {
         *rest = after;
@@ -183,7 +184,7 @@ fn one(rest: &mut &str, whole: &str) -> Result<char, Error> {
     next(rest).ok_or_else(|| Error::new(MISSING_BRACKET, whole))
 }
 
-/// Reads an escape that stands for one character.
+/// Reads a single-character escape.
 pub(super) fn escape(rest: &mut &str) -> Result<char, Error> {
     let start = *rest;
     next(rest);
@@ -199,14 +200,14 @@ pub(super) fn escape(rest: &mut &str) -> Result<char, Error> {
         'v' => Some('\u{b}'),
         'x' => hexadecimal(rest),
         '0' => octal(c, rest),
-        // One digit alone would be a reference to a group, which RE2 does not have.
+        // A single digit would be a backreference, which RE2 does not support.
         '1'..='7' if rest.starts_with(|c: char| c.is_digit(8)) => octal(c, rest),
         other => (other.is_ascii() && !other.is_ascii_alphanumeric()).then_some(other),
     };
     found.ok_or_else(|| Error::new(ESCAPE, between(start, rest)))
 }
 
-/// Up to two more digits.
+/// Reads up to two more octal digits.
 fn octal(first: char, rest: &mut &str) -> Option<char> {
     let mut value = first.to_digit(8)?;
     for _ in 0..2 {

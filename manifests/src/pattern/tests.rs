@@ -1,10 +1,10 @@
-//! What RE2's syntax page says, as patterns and texts.
+//! Tests based on RE2's syntax reference.
 
 use super::*;
 
 const SIZE: usize = 1 << 20;
 
-/// A pattern, texts that it matches as a whole, and texts that it does not.
+/// Columns: pattern, texts that it fully matches, texts that it does not.
 const TABLE: &[(&str, &[&str], &[&str])] = &[
     // Characters and composites.
     ("a.c", &["abc", "aéc"], &["a\nc", "ac"]),
@@ -30,7 +30,7 @@ const TABLE: &[(&str, &[&str], &[&str])] = &[
     (r"[\d\-x]+", &["1-x"], &["a"]),
     (r"[^\D]", &["5"], &["a", "٣"]),
     (r"[^\d\s]", &["a"], &["5", " "]),
-    // Brackets, and what the crate would take for operations on sets.
+    // Bracket classes, including what the crate would read as set operations.
     ("[a[]+", &["a[", "["], &["b"]),
     ("[[a-c]+", &["[abc"], &["d"]),
     ("[]a]+", &["]a"], &["b"]),
@@ -70,7 +70,7 @@ const TABLE: &[(&str, &[&str], &[&str])] = &[
     (r"(?m)a$\n^b", &["a\nb"], &["ab"]),
     (r".*\bb.*", &["a b", "éb"], &["ab"]),
     (r".*\Bb.*", &["ab"], &["a b", "éb"]),
-    // Repetitions, and braces that are none.
+    // Repetitions, and literal braces.
     ("a{2}b{1,}c{0,1}", &["aab", "aabbc"], &["ab"]),
     ("a{,2}", &["a{,2}"], &["", "aa"]),
     ("a{x}{2", &["a{x}{2"], &[]),

@@ -1,19 +1,19 @@
-//! Amounts in bytes: they are whole, and `m` does not mean mega.
+//! Byte amounts: rounds fractions, and catches mistakes such as `m` for megabytes.
 
 use super::quantity::mega;
 use super::{Amount, MEM, Milli, QuantityError, canonical, in_bytes};
 
-/// Less than this of a resource in bytes is hardly meant.
+/// A byte amount below this is probably a mistake.
 const LEAST: i64 = 1 << 20;
 
-/// Less than this with the suffix `m` is a slip. More is how Kubernetes writes a fraction of a
-/// megabyte: `104857600m`.
+/// A byte amount below this with the suffix `m` is an error. Larger ones are how Kubernetes writes
+/// fractional megabytes: `104857600m`.
 const THOUSANDTHS_LEAST: i64 = 1 << 10;
 
-/// A fraction of bytes, rounded up as Kubernetes does.
+/// Rounds a fractional byte amount up, as Kubernetes does.
 ///
 /// # Errors
-/// It is a slip: `512m`, or `1.5` without a unit.
+/// The amount is a likely mistake: `512m`, or `1.5` without a unit.
 pub(super) fn whole(text: &str, amount: Milli) -> Result<Milli, QuantityError> {
     let bytes = amount.get() / 1_000 + 1;
     if is_thousandths(text) && bytes < THOUSANDTHS_LEAST {
@@ -25,9 +25,10 @@ pub(super) fn whole(text: &str, amount: Milli) -> Result<Milli, QuantityError> {
     Milli::whole(bytes).ok_or_else(|| QuantityError::TooLarge(text.to_owned()))
 }
 
-/// What to ask about an amount that is valid and hardly meant, such as Marathon's `mem: 128`.
+/// Returns a warning for an amount that is valid but probably a mistake, such as Marathon's `mem:
+/// 128`.
 #[must_use]
-pub fn doubt(name: &str, amount: &Amount) -> Option<String> {
+pub fn suspicious_amount_warning(name: &str, amount: &Amount) -> Option<String> {
     let name = canonical(name);
     let text = amount.text().ok().filter(|_| in_bytes(name))?;
     let bytes = text.parse::<Milli>().ok()?.get() / 1_000;

@@ -1,25 +1,25 @@
-//! `Resources`: exact amounts, and the checked arithmetic on them.
+//! `Resources`: exact amounts with checked arithmetic.
 
 use std::borrow::Cow;
 use std::fmt;
 
 use super::{CPUS, DISK, GPUS, MEM, Milli, PORTS, Ranges, Ratio, ResourceList, in_bytes};
 
-/// The name of a scalar. The usual ones take no memory of their own.
-type Scalar = Cow<'static, str>;
+/// The name of a scalar resource. Well-known names are not allocated.
+type ScalarName = Cow<'static, str>;
 
-/// Exact resources. No entry is ever zero, so equal amounts are equal values. There is no order:
-/// of two amounts neither need hold the other.
+/// Exact resource amounts. Zero entries are never stored, so equal amounts compare equal. There is
+/// no `Ord`, because neither of two values need contain the other.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Resources {
-    /// By name. A list, because controllers keep several of these for each agent and task: a map would take
-    /// four times the memory.
-    scalars: Vec<(Scalar, Milli)>,
+    /// Sorted by name. A map would take four times the memory, and controllers keep several of
+    /// these per agent and task.
+    scalars: Vec<(ScalarName, Milli)>,
     ports: Ranges,
 }
 
-/// The name without a copy of its own, if it is one of the usual.
-fn scalar(name: impl AsRef<str> + Into<String>) -> Scalar {
+/// Converts a name, without allocating for well-known ones.
+fn scalar(name: impl AsRef<str> + Into<String>) -> ScalarName {
     let usual = [CPUS, MEM, DISK, GPUS];
     match usual.into_iter().find(|usual| *usual == name.as_ref()) {
         Some(usual) => Cow::Borrowed(usual),
@@ -27,49 +27,49 @@ fn scalar(name: impl AsRef<str> + Into<String>) -> Scalar {
     }
 }
 
-/// Where a name is in a list that is ordered by names, or would be. Such lists are short, and their names too: a call of
-/// the C library for each comparison took a third of the allocator's time.
+/// Binary-searches a list sorted by name. Compares bytes inline: the names are short, and calling
+/// `memcmp` for each took a third of the allocator's time.
 ///
 /// # Errors
-/// The place at which it would be inserted.
+/// Returns the insertion index if the name is not found.
 #[inline]
 pub fn position<N: AsRef<str>, T>(list: &[(N, T)], name: &str) -> Result<usize, usize> {
     list.binary_search_by(|(known, _)| known.as_ref().bytes().cmp(name.bytes()))
 }
 
-/// A resource of which there is not enough.
+/// A resource that is insufficient.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Short {
-    /// Which.
+pub struct ResourceShortfall {
+    /// The resource name.
     pub resource: String,
-    /// How much is asked for, as text.
+    /// The requested amount, formatted.
     pub need: String,
-    /// How much there is, as text.
+    /// The available amount, formatted.
     pub have: String,
 }
 
-/// A sum or difference that does not exist.
+/// An error in resource arithmetic.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Imbalance {
-    /// More than can be counted.
+pub enum ResourceArithmeticError {
+    /// The result overflows.
     #[error("the sum of {resource} is too large")]
     Overflow {
-        /// Which.
+        /// The resource name.
         resource: String,
     },
-    /// More is taken than there is.
+    /// More is subtracted than is available.
     #[error("{0}")]
-    Short(Short),
-    /// Ports that are already in the sum.
+    Insufficient(ResourceShortfall),
+    /// Both operands of a sum contain the same ports.
     #[error("ports {ports} are counted twice")]
     PortsTwice {
-        /// Which.
+        /// The duplicate ports.
         ports: Ranges,
     },
 }
 
 impl Resources {
-    /// Only these scalars, of zero ports.
+    /// Creates resources from scalars, without ports.
     pub fn new<N: AsRef<str> + Into<String>>(
         scalars: impl IntoIterator<Item = (N, Milli)>,
     ) -> Self {
@@ -80,7 +80,7 @@ impl Resources {
         resources
     }
 
-    /// How much of a scalar there is; 0 when it is not named.
+    /// Returns the amount of a scalar, or 0 if it is absent.
     #[must_use]
     pub fn get(&self, name: &str) -> Milli {
         let known = self.find(name).ok().and_then(|at| self.scalars.get(at));
@@ -92,12 +92,12 @@ impl Resources {
         self.put(scalar(name), amount);
     }
 
-    /// Where the scalar is, or would be.
+    /// Returns the index of a scalar, or its insertion index.
     fn find(&self, name: &str) -> Result<usize, usize> {
         position(&self.scalars, name)
     }
 
-    fn put(&mut self, name: Scalar, amount: Milli) {
+    fn put(&mut self, name: ScalarName, amount: Milli) {
         match self.find(&name) {
             Ok(at) if amount.is_zero() => _ = self.scalars.remove(at),
             Ok(at) => {
@@ -110,19 +110,19 @@ impl Resources {
         }
     }
 
-    /// The scalars that are not zero, by name.
+    /// Returns the non-zero scalars, sorted by name.
     pub fn scalars(&self) -> impl Iterator<Item = (&str, Milli)> {
         self.scalars.iter().map(|(name, amount)| (&**name, *amount))
     }
 
-    /// Each scalar with another amount; those of which nothing is left are left out.
-    fn each(&self, amount: impl Fn(&str, Milli) -> Milli) -> Vec<(Scalar, Milli)> {
+    /// Maps each scalar's amount, dropping those that become zero.
+    fn each(&self, amount: impl Fn(&str, Milli) -> Milli) -> Vec<(ScalarName, Milli)> {
         let all = self.scalars.iter();
         let all = all.map(|(name, before)| (name.clone(), amount(name, *before)));
         all.filter(|(_, amount)| !amount.is_zero()).collect()
     }
 
-    /// The ports.
+    /// Returns the ports.
     #[must_use]
     pub fn ports(&self) -> &Ranges {
         &self.ports
@@ -133,8 +133,8 @@ impl Resources {
         self.ports = ports;
     }
 
-    /// The same without ports. Ports of different agents are different things, so totals over
-    /// agents are taken of scalars alone, as in Mesos.
+    /// Returns a copy without ports. Ports on different agents are unrelated, so, as in Mesos,
+    /// totals across agents include only scalars.
     #[must_use]
     pub fn without_ports(&self) -> Self {
         Self {
@@ -143,45 +143,45 @@ impl Resources {
         }
     }
 
-    /// True for nothing at all.
+    /// Returns true if there are no resources.
     #[must_use]
     pub fn is_zero(&self) -> bool {
         self.scalars.is_empty() && self.ports.is_empty()
     }
 
-    /// The sum.
+    /// Returns the sum.
     ///
     /// # Errors
-    /// When a sum is too large, or a port is in both.
-    pub fn checked_add(&self, other: &Self) -> Result<Self, Imbalance> {
+    /// A scalar overflows, or a port is in both operands.
+    pub fn checked_add(&self, other: &Self) -> Result<Self, ResourceArithmeticError> {
         let mut sum = self.clone();
         for (name, amount) in &other.scalars {
             let total = sum.get(name).checked_add(*amount);
-            let total = total.ok_or_else(|| Imbalance::Overflow {
+            let total = total.ok_or_else(|| ResourceArithmeticError::Overflow {
                 resource: name.to_string(),
             })?;
             sum.put(name.clone(), total);
         }
         let twice = self.ports.intersection(&other.ports);
         if !twice.is_empty() {
-            return Err(Imbalance::PortsTwice { ports: twice });
+            return Err(ResourceArithmeticError::PortsTwice { ports: twice });
         }
         sum.ports = self.ports.union(&other.ports);
         Ok(sum)
     }
 
-    /// The difference.
+    /// Returns the difference.
     ///
     /// # Errors
-    /// When `other` holds more of anything.
-    pub fn checked_sub(&self, other: &Self) -> Result<Self, Imbalance> {
+    /// `other` has more of some resource.
+    pub fn checked_sub(&self, other: &Self) -> Result<Self, ResourceArithmeticError> {
         other
             .fits_in(self)
-            .map_err(|mut shorts| Imbalance::Short(shorts.swap_remove(0)))?;
+            .map_err(|mut shorts| ResourceArithmeticError::Insufficient(shorts.swap_remove(0)))?;
         Ok(self.saturating_sub(other))
     }
 
-    /// What is left after taking away as much of `other` as there is.
+    /// Returns the difference, clamping each resource at zero.
     #[must_use]
     pub fn saturating_sub(&self, other: &Self) -> Self {
         Self {
@@ -190,7 +190,7 @@ impl Resources {
         }
     }
 
-    /// Of each the smaller amount, and the common ports.
+    /// Returns the minimum of each scalar and the intersection of the ports.
     #[must_use]
     pub fn min(&self, other: &Self) -> Self {
         Self {
@@ -199,7 +199,7 @@ impl Resources {
         }
     }
 
-    /// Of each the larger amount, and all ports.
+    /// Returns the maximum of each scalar and the union of the ports.
     #[must_use]
     pub fn max(&self, other: &Self) -> Self {
         let mut most = self.clone();
@@ -210,11 +210,11 @@ impl Resources {
         most
     }
 
-    /// Scalars times `count`; ports cannot be had twice, so there are none in the product.
+    /// Multiplies the scalars by `count`. Ports cannot be multiplied and are dropped.
     ///
     /// # Errors
-    /// When a product is too large.
-    pub fn scale(&self, count: u32) -> Result<Self, Imbalance> {
+    /// A scalar overflows.
+    pub fn scale(&self, count: u32) -> Result<Self, ResourceArithmeticError> {
         let mut product = Self::default();
         for (name, amount) in self.scalars() {
             let scaled = amount
@@ -223,7 +223,7 @@ impl Resources {
                 .and_then(Milli::new);
             product.set(
                 name,
-                scaled.ok_or_else(|| Imbalance::Overflow {
+                scaled.ok_or_else(|| ResourceArithmeticError::Overflow {
                     resource: name.to_owned(),
                 })?,
             );
@@ -231,7 +231,7 @@ impl Resources {
         Ok(product)
     }
 
-    /// True when all of `other` is here.
+    /// Returns true if this includes all of `other`.
     #[must_use]
     pub fn contains(&self, other: &Self) -> bool {
         self.ports.contains(&other.ports)
@@ -240,29 +240,29 @@ impl Resources {
                 .all(|(name, amount)| amount <= self.get(name))
     }
 
-    /// Whether all of this is in `room`.
+    /// Checks that these resources fit in `available`.
     ///
     /// # Errors
-    /// Every resource that is short, by name, ports last.
-    pub fn fits_in(&self, room: &Self) -> Result<(), Vec<Short>> {
-        let mut shorts: Vec<Short> = self
+    /// Returns every insufficient resource, sorted by name with ports last.
+    pub fn fits_in(&self, available: &Self) -> Result<(), Vec<ResourceShortfall>> {
+        let mut shorts: Vec<ResourceShortfall> = self
             .scalars()
-            .filter(|(name, need)| *need > room.get(name))
-            .map(|(name, need)| Short {
+            .filter(|(name, need)| *need > available.get(name))
+            .map(|(name, need)| ResourceShortfall {
                 resource: name.to_owned(),
                 need: amount_text(name, need),
-                have: amount_text(name, room.get(name)),
+                have: amount_text(name, available.get(name)),
             })
             .collect();
-        let missing = self.ports.difference(&room.ports);
+        let missing = self.ports.difference(&available.ports);
         if !missing.is_empty() {
-            let have = self.ports.intersection(&room.ports).to_string();
+            let have = self.ports.intersection(&available.ports).to_string();
             let have = if have.is_empty() {
                 "none".to_owned()
             } else {
                 have
             };
-            shorts.push(Short {
+            shorts.push(ResourceShortfall {
                 resource: PORTS.to_owned(),
                 need: self.ports.to_string(),
                 have,
@@ -275,8 +275,8 @@ impl Resources {
         }
     }
 
-    /// The scalar of which this is the largest fraction of `total`, and that fraction; the first
-    /// by name among equals. Resources that `total` has not are left out, as in Mesos.
+    /// Returns the dominant resource (DRF): the scalar with the largest share of `total`, and that
+    /// share. Ties go to the first by name. As in Mesos, resources absent from `total` are ignored.
     #[must_use]
     pub fn dominant_share(&self, total: &Self) -> Option<(&str, Ratio)> {
         let mut dominant: Option<(&str, Ratio)> = None;
@@ -291,7 +291,7 @@ impl Resources {
         dominant
     }
 
-    /// The canonical written form: `{cpus: "0.5", mem: 64Mi}`.
+    /// Returns the canonical written form: `{cpus: "0.5", mem: 64Mi}`.
     #[must_use]
     pub fn to_list(&self) -> ResourceList {
         let mut list: ResourceList = self
@@ -305,7 +305,7 @@ impl Resources {
     }
 }
 
-/// An amount as this resource is best read: bytes with a binary suffix, all else as a decimal.
+/// Formats an amount: bytes with a binary suffix, anything else as a decimal.
 #[must_use]
 pub fn amount_text(name: &str, amount: Milli) -> String {
     if in_bytes(name) {
@@ -336,7 +336,7 @@ impl fmt::Display for Resources {
 }
 
 /// `needs 4 cpus, 1.5 free`.
-impl fmt::Display for Short {
+impl fmt::Display for ResourceShortfall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,

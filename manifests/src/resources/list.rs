@@ -1,4 +1,4 @@
-//! `ResourceList`: resources as they are written in a manifest, text kept as typed.
+//! `ResourceList`: resources as written in a manifest, with the original text preserved.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -13,58 +13,59 @@ use super::{GPUS, Milli, PORTS, QuantityError, Ranges, Resources, bytes, canonic
 
 /// Resources as written: `{cpus: "0.5", mem: 64Mi, ports: 31000-31005}`.
 ///
-/// Reading one never fails, so that no stored object can stop a controller;
-/// [`ResourceList::exact`] is where it is judged.
+/// Deserialization never fails, so that no stored object can break a controller.
+/// [`ResourceList::exact`] does the validation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ResourceList(BTreeMap<String, Amount>);
 
-/// One written amount: a quantity (or ports) as a string or a number.
+/// One written amount: a quantity or port list, as a string or a number.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Amount(Value);
 
-/// What is wrong with one entry of a list.
+/// An invalid entry in a resource list.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Problem {
+pub struct ResourceEntryError {
     /// The name as written.
     pub key: String,
-    /// What is wrong, and what would be right.
+    /// What is wrong and how to fix it.
     pub message: String,
 }
 
 impl ResourceList {
-    /// True when nothing is written.
+    /// Returns true if the list has no entries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The amount written under exactly this name.
+    /// Returns the amount under exactly this name, without resolving aliases.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&Amount> {
         self.0.get(name)
     }
 
-    /// The entries, by name.
+    /// Returns the entries, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &Amount)> {
         self.0.iter().map(|(name, amount)| (name.as_str(), amount))
     }
 
-    /// Writes an entry.
+    /// Inserts an entry.
     pub fn insert(&mut self, name: impl Into<String>, amount: impl Into<Amount>) {
         self.0.insert(name.into(), amount.into());
     }
 
-    /// The exact resources, or everything that is wrong.
+    /// Parses the list into exact resources.
     ///
     /// # Errors
-    /// One [`Problem`] for each entry that is no quantity, and for each said twice (`cpu`, `cpus`).
-    pub fn exact(&self) -> Result<Resources, Vec<Problem>> {
+    /// One [`ResourceEntryError`] for each invalid quantity and each duplicate alias (`cpu`,
+    /// `cpus`).
+    pub fn exact(&self) -> Result<Resources, Vec<ResourceEntryError>> {
         let (mut resources, mut problems) = (Resources::default(), Vec::new());
         for (key, amount) in &self.0 {
             if let Err(message) = self.enter(key, amount, &mut resources) {
-                problems.push(Problem {
+                problems.push(ResourceEntryError {
                     key: key.clone(),
                     message,
                 });
@@ -81,7 +82,7 @@ impl ResourceList {
         name_is_valid(key)?;
         let name = canonical(key);
         if name != key && self.0.contains_key(name) {
-            return Err(format!("says the same as {name:?}; leave one of them out"));
+            return Err(format!("is an alias of {name:?}; set only one of them"));
         }
         if name == PORTS {
             into.set_ports(amount.ports()?);
@@ -92,7 +93,8 @@ impl ResourceList {
     }
 }
 
-/// Names are those Kubernetes allows for a resource, so that any may be added: `example.com/fpga`.
+/// Accepts the resource names that Kubernetes allows, including custom ones such as
+/// `example.com/fpga`.
 fn name_is_valid(name: &str) -> Result<(), String> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | '/');
     let edge = |c: Option<char>| c.is_some_and(|c| c.is_ascii_alphanumeric());
@@ -110,7 +112,7 @@ fn name_is_valid(name: &str) -> Result<(), String> {
 }
 
 impl Amount {
-    /// As a quantity of `name`.
+    /// Parses the amount as a quantity of the resource `name`.
     fn quantity(&self, name: &str) -> Result<Milli, String> {
         let text = self.text()?;
         let milli: Milli = text
@@ -133,7 +135,7 @@ impl Amount {
             .map_err(|error: super::RangeError| error.to_string())
     }
 
-    /// The text as typed; for a number, its shortest spelling.
+    /// Returns the text as written, or the shortest form of a number.
     pub(super) fn text(&self) -> Result<Cow<'_, str>, String> {
         match &self.0 {
             Value::String(text) => Ok(Cow::Borrowed(text)),
@@ -176,26 +178,26 @@ impl<N: Into<String>, A: Into<Amount>> FromIterator<(N, A)> for ResourceList {
     }
 }
 
-impl fmt::Display for Problem {
+impl fmt::Display for ResourceEntryError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.key, self.message)
     }
 }
 
-impl std::error::Error for Problem {}
+impl std::error::Error for ResourceEntryError {}
 
-/// Reads the form of the agent's flag: `cpus=8;mem=16Gi;ports=[31000-32000]`.
+/// Parses the format of the agent's flag: `cpus=8;mem=16Gi;ports=[31000-32000]`.
 impl FromStr for ResourceList {
-    type Err = Problem;
+    type Err = ResourceEntryError;
 
-    fn from_str(text: &str) -> Result<Self, Problem> {
+    fn from_str(text: &str) -> Result<Self, ResourceEntryError> {
         let mut list = Self::default();
         for part in text
             .split(';')
             .map(str::trim)
             .filter(|part| !part.is_empty())
         {
-            let wrong = |message: &str| Problem {
+            let wrong = |message: &str| ResourceEntryError {
                 key: part.to_owned(),
                 message: message.to_owned(),
             };
@@ -221,8 +223,8 @@ impl JsonSchema for ResourceList {
         "ResourceList".into()
     }
 
-    /// Values are left open rather than `int-or-string`, because people write `cpus: 0.5` without
-    /// quotes; `validate` judges them with a better message than a schema could give.
+    /// Values are untyped instead of `int-or-string`, because users write `cpus: 0.5` without
+    /// quotes. `validate` checks them with better messages than a schema could give.
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
         json_schema!({
             "type": "object",

@@ -3,40 +3,40 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// A whole, non-negative number of thousandths.
+/// A non-negative integer number of thousandths.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Milli(i64);
 
-/// Why a text is no quantity.
+/// Why a string is not a valid quantity.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum QuantityError {
-    /// Nothing was written.
+    /// The string is empty.
     #[error("is empty; write for example \"2\", \"500m\" or \"64Mi\"")]
     Empty,
-    /// A minus sign.
-    #[error("{0:?} is negative; the least is 0")]
+    /// The quantity is negative.
+    #[error("{0:?} is negative; the minimum is 0")]
     Negative(String),
     /// Not a number with a suffix.
     #[error("{0:?} is not a quantity; {advice}", advice = advice(.0))]
     Malformed(String),
     /// More than three decimals of the base unit.
-    #[error("{0:?} is finer than 0.001, the smallest amount reckoned with")]
+    #[error("{0:?} is finer than 0.001, the smallest supported amount")]
     TooFine(String),
-    /// More than fits.
-    #[error("{0:?} is too large; the most is {max}", max = Milli::MAX)]
+    /// The quantity overflows.
+    #[error("{0:?} is too large; the maximum is {max}", max = Milli::MAX)]
     TooLarge(String),
-    /// A fraction of something that comes whole.
+    /// A fraction of an indivisible resource.
     #[error("{0:?} is not a whole number")]
     NotWhole(String),
-    /// Bytes with the suffix `m`, which people take for megabytes.
+    /// A byte amount with the suffix `m`, which users mistake for megabytes.
     #[error("{0:?} is thousandths of a byte; for megabytes write {mega:?}", mega = mega(.0))]
     Thousandths(String),
-    /// A fraction without a unit where bytes are counted.
+    /// A fractional byte amount without a unit.
     #[error("{0:?} is a fraction of a byte; write for example \"{0}Gi\"")]
     PartOfByte(String),
 }
 
-/// The number of a quantity with the suffix that most people mean by `m`.
+/// Replaces a quantity's suffix with `Mi`, which is what most users mean by `m`.
 pub(super) fn mega(text: &str) -> String {
     format!(
         "{}Mi",
@@ -51,7 +51,7 @@ fn advice(text: &str) -> String {
     }
 }
 
-/// What `1 GB`, `64mib` or `1K` should have been.
+/// Suggests a correction for quantities such as `1 GB`, `64mib` or `1K`.
 fn meant(text: &str) -> Option<String> {
     let text = text.trim();
     let end = text.find(|c: char| !(c.is_ascii_digit() || c == '.'));
@@ -72,13 +72,13 @@ fn meant(text: &str) -> Option<String> {
 }
 
 impl Milli {
-    /// Nothing.
+    /// Zero.
     pub const ZERO: Self = Self(0);
 
-    /// The most there can be of anything: about 9.2 × 10^15 whole units (8 PiB for bytes).
+    /// The largest amount: about 9.2 × 10^15 whole units (8 PiB for bytes).
     pub const MAX: Self = Self(i64::MAX);
 
-    /// So many thousandths; `None` when negative.
+    /// Creates an amount from thousandths. Returns `None` if it is negative.
     #[must_use]
     pub const fn new(thousandths: i64) -> Option<Self> {
         if thousandths < 0 {
@@ -88,7 +88,7 @@ impl Milli {
         }
     }
 
-    /// So many whole units; `None` when negative or too many.
+    /// Creates an amount from whole units. Returns `None` if it is negative or overflows.
     #[must_use]
     pub const fn whole(units: i64) -> Option<Self> {
         match units.checked_mul(1_000) {
@@ -97,31 +97,31 @@ impl Milli {
         }
     }
 
-    /// Thousandths.
+    /// Returns the number of thousandths.
     #[must_use]
     pub const fn get(self) -> i64 {
         self.0
     }
 
-    /// Thousandths, for reckoning with ratios.
+    /// Returns the number of thousandths as `u128`, for ratio arithmetic.
     #[must_use]
     pub const fn wide(self) -> u128 {
         self.0.unsigned_abs() as u128
     }
 
-    /// Whole units, rounded down; for bytes, the number of bytes.
+    /// Returns the whole units, rounded down. For byte resources, this is the number of bytes.
     #[must_use]
     pub const fn floor(self) -> u64 {
         self.0.unsigned_abs() / 1_000
     }
 
-    /// True for nothing.
+    /// Returns true if the amount is zero.
     #[must_use]
     pub const fn is_zero(self) -> bool {
         self.0 == 0
     }
 
-    /// The sum, unless too large.
+    /// Returns the sum, or `None` on overflow.
     #[must_use]
     pub const fn checked_add(self, other: Self) -> Option<Self> {
         match self.0.checked_add(other.0) {
@@ -130,13 +130,13 @@ impl Milli {
         }
     }
 
-    /// The difference, unless negative.
+    /// Returns the difference, or `None` if it is negative.
     #[must_use]
     pub const fn checked_sub(self, other: Self) -> Option<Self> {
         Self::new(self.0 - other.0)
     }
 
-    /// The difference, zero where it would be negative.
+    /// Returns the difference, clamped at zero.
     #[must_use]
     pub const fn saturating_sub(self, other: Self) -> Self {
         match self.checked_sub(other) {
@@ -145,7 +145,7 @@ impl Milli {
         }
     }
 
-    /// With a binary suffix where that is exact (`64Mi`), as bytes are best read.
+    /// Formats a byte amount, with a binary suffix if that is exact (`64Mi`).
     #[must_use]
     pub fn bytes_text(self) -> String {
         const BINARY: [(&str, i64); 5] = [
@@ -181,8 +181,8 @@ impl fmt::Display for Milli {
     }
 }
 
-/// Reads a Kubernetes quantity. With a binary suffix it counts bytes, so a fraction of one is rounded
-/// up, as Kubernetes does: `0.1Mi` is 104858.
+/// Parses a Kubernetes quantity. A binary suffix implies bytes, so fractions are rounded up as in
+/// Kubernetes: `0.1Mi` is 104858.
 impl FromStr for Milli {
     type Err = QuantityError;
 
@@ -203,10 +203,10 @@ impl FromStr for Milli {
             .unwrap_or(unsigned.len());
         let (number, suffix) = unsigned.split_at(end);
         let number = Decimal::parse(number).ok_or_else(malformed)?;
-        let scale = Scale::parse(suffix).ok_or_else(malformed)?;
+        let scale = QuantitySuffix::parse(suffix).ok_or_else(malformed)?;
         let value = match scale {
-            Scale::Decimal(exponent) => number.thousandths(exponent),
-            Scale::Binary(power) => number.whole(1 << power),
+            QuantitySuffix::Decimal(exponent) => number.thousandths(exponent),
+            QuantitySuffix::Binary(power) => number.whole(1 << power),
         };
         value.map_err(|inexact| match inexact {
             Inexact::TooFine => QuantityError::TooFine(text.to_owned()),
@@ -215,7 +215,7 @@ impl FromStr for Milli {
     }
 }
 
-/// Digits and the number of them behind the point: no value yet, so nothing can overflow.
+/// A decimal number as digits and a count of decimal places, so that parsing cannot overflow.
 struct Decimal {
     digits: String,
     decimals: i64,
@@ -246,7 +246,7 @@ impl Decimal {
         if self.digits.is_empty() {
             return Ok(0);
         }
-        // 10^-40 of anything that fits is finer than a thousandth, and needs no exact reckoning.
+        // A number with too many digits for `u128` is either too large or too precise.
         self.digits
             .parse()
             .map_err(|_too_many| match self.decimals {
@@ -288,16 +288,16 @@ fn ten_to(power: u64) -> Option<u128> {
     10_u128.checked_pow(u32::try_from(power).ok()?)
 }
 
-/// What a suffix multiplies by.
+/// The multiplier of a suffix.
 #[derive(Clone, Copy)]
-enum Scale {
+enum QuantitySuffix {
     /// 10 to this power.
     Decimal(i64),
     /// 2 to this power.
     Binary(u32),
 }
 
-impl Scale {
+impl QuantitySuffix {
     fn parse(suffix: &str) -> Option<Self> {
         Some(match suffix {
             "" => Self::Decimal(0),
@@ -320,7 +320,8 @@ impl Scale {
         })
     }
 
-    /// `e3`, `E-3`: at most three digits, beyond which nothing fits anyway.
+    /// Parses an exponent such as `e3` or `E-3`. More than three digits would be out of range
+    /// anyway.
     fn exponent(suffix: &str) -> Option<i64> {
         let digits = suffix.strip_prefix(['e', 'E'])?;
         let bare = digits.strip_prefix(['-', '+']).unwrap_or(digits);

@@ -3,11 +3,11 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// A set of ports: sorted, disjoint, never adjacent, each inclusive.
+/// A set of ports as sorted, disjoint, non-adjacent, inclusive ranges.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ranges(Vec<(u16, u16)>);
 
-/// Why a text is no set of ports.
+/// The error for an invalid port list.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not a list of ports: {why}; write for example \"31000-31005,32000\"")]
 pub struct RangeError {
@@ -16,7 +16,7 @@ pub struct RangeError {
 }
 
 impl Ranges {
-    /// The set of these inclusive ranges; they may overlap and come in any order.
+    /// Creates a set from inclusive ranges, which may overlap and be in any order.
     #[must_use]
     pub fn new(ranges: impl IntoIterator<Item = (u16, u16)>) -> Self {
         let mut sorted: Vec<_> = ranges
@@ -36,13 +36,13 @@ impl Ranges {
         Self(merged)
     }
 
-    /// True for no port.
+    /// Returns true if the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// How many ports.
+    /// Returns the number of ports.
     #[must_use]
     pub fn count(&self) -> u32 {
         self.0
@@ -51,18 +51,18 @@ impl Ranges {
             .sum()
     }
 
-    /// The ranges, ascending.
+    /// Returns the ranges in ascending order.
     #[must_use]
     pub fn as_slice(&self) -> &[(u16, u16)] {
         &self.0
     }
 
-    /// Every port, ascending.
+    /// Iterates over all ports in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = u16> + '_ {
         self.0.iter().flat_map(|(first, last)| *first..=*last)
     }
 
-    /// Its lowest ports, as many as `count`; all of them if it has fewer.
+    /// Returns the lowest `count` ports, or all if there are fewer.
     #[must_use]
     pub fn lowest(&self, count: u32) -> Self {
         let mut left = count;
@@ -78,13 +78,13 @@ impl Ranges {
         Self(some)
     }
 
-    /// Ports in either.
+    /// Returns the ports that are in either set.
     #[must_use]
     pub fn union(&self, other: &Self) -> Self {
         Self::new(self.0.iter().chain(&other.0).copied())
     }
 
-    /// Ports in both.
+    /// Returns the ports that are in both sets.
     #[must_use]
     pub fn intersection(&self, other: &Self) -> Self {
         let overlap = |a: &(u16, u16), b: &(u16, u16)| (a.0.max(b.0), a.1.min(b.1));
@@ -95,7 +95,7 @@ impl Ranges {
         )
     }
 
-    /// Ports here and not there.
+    /// Returns the ports that are not in `other`.
     #[must_use]
     pub fn difference(&self, other: &Self) -> Self {
         let mut left = self.0.clone();
@@ -108,7 +108,7 @@ impl Ranges {
         Self(left)
     }
 
-    /// True when every port of `other` is here.
+    /// Returns true if this set includes every port of `other`.
     #[must_use]
     pub fn contains(&self, other: &Self) -> bool {
         let held = |b: &(u16, u16)| self.0.iter().any(|a| a.0 <= b.0 && b.1 <= a.1);
@@ -116,7 +116,7 @@ impl Ranges {
     }
 }
 
-/// What is left of `range` below and above `hole`.
+/// Returns the parts of `range` below and above `hole`.
 fn cut(range: (u16, u16), hole: (u16, u16)) -> impl Iterator<Item = (u16, u16)> {
     let below = hole.0.checked_sub(1).map(|end| (range.0, range.1.min(end)));
     let above = hole
@@ -132,7 +132,7 @@ fn cut(range: (u16, u16), hole: (u16, u16)) -> impl Iterator<Item = (u16, u16)> 
 impl FromStr for Ranges {
     type Err = RangeError;
 
-    /// Reads `31000-31005,32000`, in brackets or not.
+    /// Parses `31000-31005,32000`, with optional brackets.
     fn from_str(text: &str) -> Result<Self, RangeError> {
         let wrong = |why| RangeError {
             text: text.to_owned(),
@@ -142,7 +142,7 @@ impl FromStr for Ranges {
         let inner = match (trimmed.strip_prefix('['), trimmed.strip_suffix(']')) {
             (Some(open), Some(_)) => &open[..open.len() - 1],
             (None, None) => trimmed,
-            (Some(_), None) | (None, Some(_)) => return Err(wrong("a bracket has no partner")),
+            (Some(_), None) | (None, Some(_)) => return Err(wrong("a bracket is unmatched")),
         };
         if inner.trim().is_empty() {
             return Ok(Self::default());
@@ -160,7 +160,7 @@ fn range(text: &str) -> Result<(u16, u16), &'static str> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let (first, last) = (port(first)?, port(last)?);
     if first > last {
-        return Err("a range goes from the lower port to the higher");
+        return Err("a range must go from the lower port to the higher");
     }
     Ok((first, last))
 }
@@ -168,10 +168,10 @@ fn range(text: &str) -> Result<(u16, u16), &'static str> {
 fn port(text: &str) -> Result<u16, &'static str> {
     let text = text.trim();
     if text.is_empty() || !text.bytes().all(|b| b.is_ascii_digit()) {
-        return Err("a port is a number");
+        return Err("a port must be a number");
     }
     match text.parse() {
-        Ok(0) | Err(_) => Err("a port is between 1 and 65535"),
+        Ok(0) | Err(_) => Err("a port must be between 1 and 65535"),
         Ok(port) => Ok(port),
     }
 }

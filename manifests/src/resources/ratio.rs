@@ -1,9 +1,9 @@
-//! `Ratio`: a share as an exact fraction, compared without rounding.
+//! `Ratio`: an exact fraction for comparing shares without rounding.
 
 use std::cmp::Ordering;
 use std::fmt;
 
-/// A non-negative fraction. Equal when the values are, whatever the terms.
+/// A non-negative fraction. Fractions compare by value, so 1/2 equals 2/4.
 #[derive(Clone, Copy, Debug)]
 pub struct Ratio {
     numerator: u128,
@@ -11,13 +11,13 @@ pub struct Ratio {
 }
 
 impl Ratio {
-    /// Nothing.
+    /// Zero.
     pub const ZERO: Self = Self {
         numerator: 0,
         denominator: 1,
     };
 
-    /// `numerator / denominator`; `None` when the denominator is 0.
+    /// Returns `numerator / denominator`, or `None` if the denominator is 0.
     #[must_use]
     pub const fn new(numerator: u128, denominator: u128) -> Option<Self> {
         if denominator == 0 {
@@ -30,9 +30,9 @@ impl Ratio {
         }
     }
 
-    /// The share per unit of a weight given in thousandths, as weighted DRF compares pools.
-    /// Weights are at most 10^9 thousandths and shares quotients of `i64`: nothing overflows;
-    /// elsewhere the terms stop at their largest.
+    /// Divides the share by a weight in thousandths, as weighted DRF does. Weights are at most 10^9
+    /// thousandths and shares are quotients of `i64`s, so this cannot overflow. Larger inputs
+    /// saturate.
     #[must_use]
     pub const fn per_weight(self, weight_milli: u64) -> Self {
         let weight = if weight_milli == 0 {
@@ -46,12 +46,9 @@ impl Ratio {
         }
     }
 
-    /// As a float, for metrics and for display alone.
+    /// Converts to a float. Use this only for metrics and display.
     #[must_use]
-    #[expect(
-        clippy::cast_precision_loss,
-        reason = "shown to people, never compared"
-    )]
+    #[expect(clippy::cast_precision_loss, reason = "only displayed, never compared")]
     pub fn to_f64(self) -> f64 {
         self.numerator as f64 / self.denominator as f64
     }
@@ -68,7 +65,8 @@ impl Ord for Ratio {
     }
 }
 
-/// Compares whole parts, then the remainders upside down: Euclid, so never a larger number.
+/// Compares by continued fractions (Euclid's algorithm): integer parts first, then the inverted
+/// remainders. No intermediate value grows.
 fn by_continued_fraction(mut a: Ratio, mut b: Ratio) -> Ordering {
     loop {
         let whole = (a.numerator / a.denominator).cmp(&(b.numerator / b.denominator));
@@ -81,7 +79,7 @@ fn by_continued_fraction(mut a: Ratio, mut b: Ratio) -> Ordering {
             (0, _) => return Ordering::Less,
             (_, 0) => return Ordering::Greater,
             (left, right) => {
-                // a < b exactly when the inverse of b's remainder is below that of a's.
+                // a < b exactly when the inverse of b's remainder is less than that of a's.
                 let next = Ratio {
                     numerator: b.denominator,
                     denominator: right,
@@ -116,7 +114,7 @@ impl fmt::Display for Ratio {
         let whole = self.numerator / self.denominator;
         let rest = self.numerator % self.denominator;
         let thousandths = rest.checked_mul(1_000).map_or_else(
-            // A denominator this large loses nothing visible by dropping its last digits.
+            // With a denominator this large, dropping its last digits does not change the output.
             || rest / (self.denominator / 1_000).max(1),
             |scaled| scaled / self.denominator,
         );

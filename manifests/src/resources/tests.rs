@@ -1,4 +1,4 @@
-//! Tables, and arithmetic held against a wide-integer model.
+//! Table tests, and property tests of the arithmetic against a wide-integer model.
 
 use std::collections::BTreeMap;
 
@@ -176,11 +176,11 @@ fn bytes_are_whole_and_m_is_not_mega() {
     ];
     for (text, expected) in table {
         let list: ResourceList = text.parse().unwrap();
-        let told = match list.exact() {
+        let reported = match list.exact() {
             Ok(resources) => resources.to_string(),
             Err(problems) => problems[0].message.clone(),
         };
-        assert_eq!(told, expected, "{text}");
+        assert_eq!(reported, expected, "{text}");
     }
 }
 
@@ -228,9 +228,9 @@ fn what_is_short_is_said() {
     let shorts = of("cpus=4;mem=1Gi;gpus=1;ports=1-3")
         .fits_in(&of("cpus=1.5;mem=2Gi;ports=2"))
         .unwrap_err();
-    let told: Vec<_> = shorts.iter().map(ToString::to_string).collect();
+    let reported: Vec<_> = shorts.iter().map(ToString::to_string).collect();
     assert_eq!(
-        told,
+        reported,
         [
             "needs 4 cpus, 1.5 free",
             "needs 1 gpus, 0 free",

@@ -1,10 +1,10 @@
-//! Validating an object against a structural schema, with Kubernetes' texts.
+//! Validates an object against a structural schema, with Kubernetes's error messages.
 
 use serde_json::{Map, Value};
 
 use super::{FieldError, child, format, is_true};
 
-/// Everything in an object that its schema does not allow, in the order of the schema.
+/// Returns all violations of the schema, in schema order.
 #[must_use]
 pub fn validate(schema: &Value, object: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
@@ -12,7 +12,7 @@ pub fn validate(schema: &Value, object: &Value) -> Vec<FieldError> {
     errors
 }
 
-/// As [`validate`], of a value that lies at a path.
+/// Like [`validate`], for a value at `path`.
 #[must_use]
 pub fn validate_at(schema: &Value, value: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
@@ -85,12 +85,12 @@ fn string(schema: &Value, value: &Value, text: &str, path: &str, errors: &mut Er
     }
     if let Some(least) = under(schema, "minLength", length) {
         let rule = format!("should be at least {least} chars long");
-        errors.push(FieldError::breaks(path, value, &rule));
+        errors.push(FieldError::violates(path, value, &rule));
     }
     if let Some(pattern) = schema.get("pattern").and_then(Value::as_str)
         && !format::matches(pattern, text)
     {
-        errors.push(FieldError::breaks(
+        errors.push(FieldError::violates(
             path,
             value,
             &format!("should match '{pattern}'"),
@@ -100,7 +100,7 @@ fn string(schema: &Value, value: &Value, text: &str, path: &str, errors: &mut Er
         && !format::string_has(name, text)
     {
         let rule = format!("must be of type {name}: {value}");
-        errors.push(FieldError::breaks(path, value, &rule));
+        errors.push(FieldError::violates(path, value, &rule));
     }
 }
 
@@ -109,12 +109,12 @@ fn number(schema: &Value, value: &Value, path: &str, errors: &mut Errors) {
         && !format::number_has(name, value)
     {
         let rule = format!("must be of type {name}: {value}");
-        errors.push(FieldError::breaks(path, value, &rule));
+        errors.push(FieldError::violates(path, value, &rule));
     }
     let Some(number) = value.as_f64() else { return };
     let bound = |keyword: &str| schema.get(keyword).and_then(Value::as_f64);
     let mut refuse = |rule: &str, bound: f64| {
-        errors.push(FieldError::breaks(
+        errors.push(FieldError::violates(
             path,
             value,
             &format!("should be {rule} {bound}"),
@@ -147,7 +147,7 @@ fn array(schema: &Value, value: &Value, items: &[Value], path: &str, errors: &mu
     }
     if let Some(least) = under(schema, "minItems", items.len()) {
         let rule = format!("should have at least {least} items");
-        errors.push(FieldError::breaks(path, value, &rule));
+        errors.push(FieldError::violates(path, value, &rule));
     }
     if let Some(schema) = schema.get("items") {
         for (index, item) in items.iter().enumerate() {
@@ -157,7 +157,7 @@ fn array(schema: &Value, value: &Value, items: &[Value], path: &str, errors: &mu
     duplicates(schema, items, path, errors);
 }
 
-/// Entries of a set, and keys of a list that is a map, occur once.
+/// Reports duplicate items in a `set` list and duplicate keys in a `map` list.
 fn duplicates(schema: &Value, items: &[Value], path: &str, errors: &mut Errors) {
     let keys: Vec<Value> = match schema.get("x-kubernetes-list-type").and_then(Value::as_str) {
         Some("set") => items.to_vec(),
@@ -193,7 +193,7 @@ fn object(
     }
     if let Some(least) = under(schema, "minProperties", fields.len()) {
         let rule = format!("should have at least {least} properties");
-        errors.push(FieldError::breaks(path, value, &rule));
+        errors.push(FieldError::violates(path, value, &rule));
     }
     let embedded = is_true(schema, "x-kubernetes-embedded-resource");
     let extra: &[&str] = if embedded {
@@ -220,7 +220,8 @@ fn object(
     }
 }
 
-/// `allOf`, `anyOf`, `oneOf` and `not`, which in a structural schema only add to what is said above.
+/// Validates `allOf`, `anyOf`, `oneOf` and `not`, which in a structural schema only add
+/// constraints.
 fn combined(schema: &Value, value: &Value, path: &str, errors: &mut Errors) {
     let branches = |keyword: &str| schema.get(keyword).and_then(Value::as_array);
     let holds = |branch: &Value| {
@@ -234,7 +235,7 @@ fn combined(schema: &Value, value: &Value, path: &str, errors: &mut Errors) {
     if let Some(any) = branches("anyOf")
         && !any.iter().any(holds)
     {
-        errors.push(FieldError::breaks(
+        errors.push(FieldError::violates(
             path,
             value,
             "must validate at least one schema (anyOf)",
@@ -249,11 +250,11 @@ fn combined(schema: &Value, value: &Value, path: &str, errors: &mut Errors) {
                 format!("{found} valid alternatives")
             };
             let rule = format!("must validate one and only one schema (oneOf). Found {found}");
-            errors.push(FieldError::breaks(path, value, &rule));
+            errors.push(FieldError::violates(path, value, &rule));
         }
     }
     if schema.get("not").is_some_and(holds) {
-        errors.push(FieldError::breaks(
+        errors.push(FieldError::violates(
             path,
             value,
             "must not validate the schema (not)",

@@ -1,10 +1,10 @@
-//! Filling in defaults, as Kubernetes does on every write and when reading what is stored.
+//! Schema defaulting, which Kubernetes applies on every write and when reading from storage.
 
 use serde_json::{Map, Value};
 
 use super::is_stray_null;
 
-/// Fills in the defaults of a schema, and takes away nulls that stand for "not given".
+/// Applies a schema's defaults and removes nulls from non-nullable fields.
 pub fn apply_defaults(schema: &Value, object: &mut Value) {
     match object {
         Value::Object(fields) => {
@@ -54,7 +54,7 @@ fn fill_rest(schema: &Value, rest: &Value, fields: &mut Map<String, Value>) {
     }
 }
 
-/// An entry that is null is there, so it can only be replaced by a default, never removed.
+/// Defaults a null list item or map value. It cannot be removed like a null field.
 fn fill_null(schema: &Value, value: &mut Value) {
     if is_stray_null(schema, value)
         && let Some(default) = schema.get("default")

@@ -1,30 +1,30 @@
-//! One field's error: where, of which kind, and Kubernetes' words for it.
+//! `FieldError`: a validation error with its path, reason and Kubernetes-style message.
 
 use std::fmt;
 
 use serde_json::Value;
 
-/// What is wrong with one field.
+/// A validation error for one field.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FieldError {
     /// Path from the root of the object, e.g. `spec.tasks[0].name`.
     pub path: String,
     /// The kind of error, for `details.causes[].reason`.
-    pub reason: Reason,
+    pub reason: FieldErrorReason,
     /// What is wrong, e.g. `Required value`.
     pub message: String,
 }
 
 /// Kinds of field error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reason {
+pub enum FieldErrorReason {
     /// The field is missing.
     Required,
     /// The value breaks a rule.
     Invalid,
-    /// The value is of another type.
+    /// The value has the wrong type.
     TypeInvalid,
-    /// The value is none of an enumeration.
+    /// The value is not one of the enum values.
     NotSupported,
     /// The value occurs twice.
     Duplicate,
@@ -32,15 +32,15 @@ pub enum Reason {
     TooLong,
     /// There are too many entries.
     TooMany,
-    /// The field may not be given here.
+    /// The field may not be set here.
     Forbidden,
 }
 
-impl Reason {
-    /// True when rules (`x-kubernetes-validations`) cannot be relied on to have what they read, so
-    /// that Kubernetes does not evaluate them.
+impl FieldErrorReason {
+    /// Returns true if this error prevents evaluating CEL rules (`x-kubernetes-validations`). As in
+    /// Kubernetes, they are skipped because their inputs may be invalid.
     #[must_use]
-    pub const fn hides_rules(self) -> bool {
+    pub const fn blocks_cel_rules(self) -> bool {
         match self {
             Self::Required
             | Self::TypeInvalid
@@ -51,7 +51,7 @@ impl Reason {
         }
     }
 
-    /// The word in `details.causes[].reason`.
+    /// Returns the value for `details.causes[].reason`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -68,7 +68,7 @@ impl Reason {
 }
 
 impl FieldError {
-    fn new(path: impl Into<String>, reason: Reason, message: impl Into<String>) -> Self {
+    fn new(path: impl Into<String>, reason: FieldErrorReason, message: impl Into<String>) -> Self {
         Self {
             path: path.into(),
             reason,
@@ -76,10 +76,14 @@ impl FieldError {
         }
     }
 
-    /// `Required value`, and why it is, unless empty.
+    /// `Required value: WHY`. The detail is omitted if `why` is empty.
     #[must_use]
     pub fn required(path: impl Into<String>, why: &str) -> Self {
-        Self::new(path, Reason::Required, with("Required value", why))
+        Self::new(
+            path,
+            FieldErrorReason::Required,
+            with("Required value", why),
+        )
     }
 
     /// `Invalid value: VALUE: WHY`.
@@ -87,7 +91,7 @@ impl FieldError {
     pub fn invalid(path: impl Into<String>, value: &Value, why: &str) -> Self {
         Self::new(
             path,
-            Reason::Invalid,
+            FieldErrorReason::Invalid,
             with(&format!("Invalid value: {value}"), why),
         )
     }
@@ -95,13 +99,17 @@ impl FieldError {
     /// `Duplicate value: VALUE`.
     #[must_use]
     pub fn duplicate(path: impl Into<String>, value: &Value) -> Self {
-        Self::new(path, Reason::Duplicate, format!("Duplicate value: {value}"))
+        Self::new(
+            path,
+            FieldErrorReason::Duplicate,
+            format!("Duplicate value: {value}"),
+        )
     }
 
     /// `Forbidden: WHY`.
     #[must_use]
     pub fn forbidden(path: impl Into<String>, why: &str) -> Self {
-        Self::new(path, Reason::Forbidden, with("Forbidden", why))
+        Self::new(path, FieldErrorReason::Forbidden, with("Forbidden", why))
     }
 
     /// `Unsupported value: VALUE: supported values: ...`.
@@ -110,33 +118,33 @@ impl FieldError {
         let supported: Vec<String> = supported.iter().map(quoted).collect();
         let values = supported.join(", ");
         let message = format!("Unsupported value: {value}: supported values: {values}");
-        Self::new(path, Reason::NotSupported, message)
+        Self::new(path, FieldErrorReason::NotSupported, message)
     }
 
-    /// A value of type `found` where `wanted` is asked for.
+    /// A value of type `found` where `wanted` is expected.
     pub(super) fn mistyped(path: &str, wanted: &str, found: &str) -> Self {
         let message = format!(
             "Invalid value: \"{found}\": {path} in body must be of type {wanted}: \"{found}\""
         );
-        Self::new(path, Reason::TypeInvalid, message)
+        Self::new(path, FieldErrorReason::TypeInvalid, message)
     }
 
-    /// A value that breaks a keyword of the schema.
-    pub(super) fn breaks(path: &str, value: &Value, rule: &str) -> Self {
+    /// A value that violates a schema keyword.
+    pub(super) fn violates(path: &str, value: &Value, rule: &str) -> Self {
         Self::invalid(path, value, &format!("{path} in body {rule}"))
     }
 
     pub(super) fn too_long(path: &str, most: u64) -> Self {
         Self::new(
             path,
-            Reason::TooLong,
+            FieldErrorReason::TooLong,
             format!("Too long: may not be more than {most} bytes"),
         )
     }
 
     pub(super) fn too_many(path: &str, count: usize, most: u64) -> Self {
         let message = format!("Too many: {count}: must have at most {most} items");
-        Self::new(path, Reason::TooMany, message)
+        Self::new(path, FieldErrorReason::TooMany, message)
     }
 }
 
@@ -148,7 +156,7 @@ fn with(head: &str, detail: &str) -> String {
     }
 }
 
-/// Kubernetes quotes the members of an enumeration whatever their type.
+/// Kubernetes quotes enum values regardless of their type.
 fn quoted(value: &Value) -> String {
     if value.is_string() {
         value.to_string()

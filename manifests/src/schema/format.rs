@@ -13,10 +13,10 @@ use serde_json::Value;
 
 use crate::{pattern, url};
 
-/// True when a string has the format: those of `kube-openapi/pkg/validation/strfmt`, as they are
-/// checked there. Formats that are not known promise nothing.
+/// Returns true if a string has the format, as checked by `kube-openapi/pkg/validation/strfmt`.
+/// Unknown formats accept everything.
 pub(super) fn string_has(format: &str, text: &str) -> bool {
-    // A dash within the name does not count, as upstream.
+    // As in Kubernetes, dashes in the format name are ignored.
     match format.replace('-', "").as_str() {
         "datetime" => times::is_date_time(text),
         "date" => times::is_date(text),
@@ -33,13 +33,13 @@ pub(super) fn string_has(format: &str, text: &str) -> bool {
         "isbn" => numbers::is_isbn10(text) || numbers::is_isbn13(text),
         "isbn10" => numbers::is_isbn10(text),
         "isbn13" => numbers::is_isbn13(text),
-        "creditcard" => numbers::is_credit_card(text),
-        other => spelled(other).is_none_or(|pattern| matches(pattern, text)),
+        "creditcard" => numbers::is_credit_summary(text),
+        other => format_pattern(other).is_none_or(|pattern| matches(pattern, text)),
     }
 }
 
-/// Formats that are a pattern.
-fn spelled(format: &str) -> Option<&'static str> {
+/// Returns the regular expression for formats that are defined by one.
+fn format_pattern(format: &str) -> Option<&'static str> {
     Some(match format {
         "uuid" => r"(?i)^[0-9a-f]{8}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{12}$",
         "uuid3" => r"(?i)^[0-9a-f]{8}-?[0-9a-f]{4}-?3[0-9a-f]{3}-?[0-9a-f]{4}-?[0-9a-f]{12}$",
@@ -61,8 +61,8 @@ fn is_base64(text: &str) -> bool {
     text.len().is_multiple_of(4) && text.len() - body.len() <= 2 && body.bytes().all(plain)
 }
 
-/// True when a whole number fits its format. Kubernetes checks the signed ones alone; the unsigned
-/// ones are checked as well, because a number that fits no field would stop every typed reader.
+/// Returns true if an integer is in the range of its format. Kubernetes checks only signed formats.
+/// Unsigned ones are checked too, because an out-of-range number would break every typed client.
 pub(super) fn number_has(format: &str, value: &Value) -> bool {
     let Some(number) = whole(value) else {
         return true;
@@ -81,7 +81,7 @@ pub(super) fn number_has(format: &str, value: &Value) -> bool {
     }
 }
 
-/// The whole number a value is, if it is one; `2.0` is.
+/// Returns the value as an integer if it is one, including floats such as `2.0`.
 pub(super) fn whole(value: &Value) -> Option<i128> {
     let integer = value
         .as_i64()
@@ -98,15 +98,16 @@ fn whole_float(number: f64) -> Option<i128> {
     (number.fract() == 0.0 && number.abs() < 1e30).then_some(number as i128)
 }
 
-/// A thread's compiled patterns: compiling one costs a hundred times what matching does.
+/// Maximum compiled patterns cached per thread. Compiling costs a hundred times as much as
+/// matching.
 const PATTERNS_MAX: usize = 256;
 
 thread_local! {
     static PATTERNS: RefCell<BTreeMap<String, Option<Regex>>> = const { RefCell::new(BTreeMap::new()) };
 }
 
-/// True when the text matches. A pattern that cannot be compiled matches everything: the
-/// definition should have been refused, the object is not to blame.
+/// Returns true if the text matches. An invalid pattern matches everything, because the fault lies
+/// with the CRD and not with the object.
 pub(super) fn matches(pattern: &str, text: &str) -> bool {
     PATTERNS.with_borrow_mut(|patterns| {
         if !patterns.contains_key(pattern) {
@@ -114,7 +115,7 @@ pub(super) fn matches(pattern: &str, text: &str) -> bool {
                 patterns.clear();
             }
             let compiled = pattern::compile(pattern, pattern::BYTES_MAX).ok();
-            // Definitions of earlier releases may have patterns in the crate's own syntax.
+            // CRDs stored by earlier releases may use the `regex` crate's syntax.
             let compiled = compiled.or_else(|| Regex::new(pattern).ok());
             patterns.insert(pattern.to_owned(), compiled);
         }

@@ -1,4 +1,4 @@
-//! Which fields a schema knows: reporting the others, and taking them away.
+//! Reports and prunes fields that are unknown to a schema.
 
 use serde_json::{Map, Value};
 
@@ -23,39 +23,39 @@ const METADATA: [&str; 15] = [
     "uid",
 ];
 
-/// Paths of the fields that the schema does not know.
+/// Returns the paths of all unknown fields.
 #[must_use]
 pub fn unknown_fields(schema: &Value, object: &Value) -> Vec<String> {
     let mut found = Vec::new();
-    report(&Place::root(schema), object, "", &mut found);
+    report(&PruneScope::root(schema), object, "", &mut found);
     found
 }
 
-/// Takes away the fields that the schema does not know, and returns their paths.
+/// Removes unknown fields and returns their paths.
 pub fn prune(schema: &Value, object: &mut Value) -> Vec<String> {
     let found = unknown_fields(schema, object);
     if !found.is_empty() {
-        drop_unknown(&Place::root(schema), object);
+        drop_unknown(&PruneScope::root(schema), object);
     }
     found
 }
 
-/// Takes away the fields that the schema does not know. Cheaper than [`prune`], which also names them.
+/// Removes unknown fields. Cheaper than [`prune`], because it builds no paths.
 pub fn strip(schema: &Value, object: &mut Value) {
-    drop_unknown(&Place::root(schema), object);
+    drop_unknown(&PruneScope::root(schema), object);
 }
 
-/// What is known of the node at hand.
-enum Place<'a> {
-    /// A schema; `object` for the root and for embedded resources.
+/// The schema that applies to the current node.
+enum PruneScope<'a> {
+    /// A schema. `object` is true for the root and for embedded resources.
     Schema { schema: &'a Value, object: bool },
     /// The metadata of an object.
     Metadata,
-    /// Everything below is kept.
-    Kept,
+    /// Everything below is preserved.
+    Preserved,
 }
 
-impl<'a> Place<'a> {
+impl<'a> PruneScope<'a> {
     fn root(schema: &'a Value) -> Self {
         Self::Schema {
             schema,
@@ -70,7 +70,7 @@ impl<'a> Place<'a> {
         }
     }
 
-    /// What is known of a field; `None` when it is unknown.
+    /// Returns the scope of a field, or `None` if the field is unknown.
     fn field(&self, name: &str) -> Option<Self> {
         match self {
             Self::Schema { schema, object } => {
@@ -78,34 +78,34 @@ impl<'a> Place<'a> {
                     return Some(Self::Metadata);
                 }
                 if *object && matches!(name, "apiVersion" | "kind") {
-                    return Some(Self::Kept);
+                    return Some(Self::Preserved);
                 }
                 declared(schema, name)
             }
-            Self::Metadata => METADATA.contains(&name).then_some(Self::Kept),
-            Self::Kept => Some(Self::Kept),
+            Self::Metadata => METADATA.contains(&name).then_some(Self::Preserved),
+            Self::Preserved => Some(Self::Preserved),
         }
     }
 
     fn item(&self) -> Self {
         match self {
-            Self::Schema { schema, .. } => schema.get("items").map_or(Self::Kept, Self::of),
-            Self::Metadata | Self::Kept => Self::Kept,
+            Self::Schema { schema, .. } => schema.get("items").map_or(Self::Preserved, Self::of),
+            Self::Metadata | Self::Preserved => Self::Preserved,
         }
     }
 
-    fn is_kept(&self) -> bool {
-        matches!(self, Self::Kept)
+    fn is_preserved(&self) -> bool {
+        matches!(self, Self::Preserved)
     }
 }
 
-fn declared<'a>(schema: &'a Value, name: &str) -> Option<Place<'a>> {
+fn declared<'a>(schema: &'a Value, name: &str) -> Option<PruneScope<'a>> {
     if let Some(property) = schema.get("properties").and_then(|all| all.get(name)) {
-        return Some(Place::of(property));
+        return Some(PruneScope::of(property));
     }
     match schema.get("additionalProperties") {
-        Some(Value::Bool(true)) => Some(Place::Kept),
-        Some(inner @ Value::Object(_)) => Some(Place::of(inner)),
+        Some(Value::Bool(true)) => Some(PruneScope::Preserved),
+        Some(inner @ Value::Object(_)) => Some(PruneScope::of(inner)),
         Some(
             Value::Null
             | Value::Bool(false)
@@ -113,18 +113,20 @@ fn declared<'a>(schema: &'a Value, name: &str) -> Option<Place<'a>> {
             | Value::String(_)
             | Value::Array(_),
         )
-        | None => is_true(schema, "x-kubernetes-preserve-unknown-fields").then_some(Place::Kept),
+        | None => {
+            is_true(schema, "x-kubernetes-preserve-unknown-fields").then_some(PruneScope::Preserved)
+        }
     }
 }
 
-fn report(place: &Place<'_>, value: &Value, path: &str, found: &mut Vec<String>) {
-    if place.is_kept() {
+fn report(scope: &PruneScope<'_>, value: &Value, path: &str, found: &mut Vec<String>) {
+    if scope.is_preserved() {
         return;
     }
     if let Value::Object(fields) = value {
         for (name, inner) in fields {
             let path = child(path, name);
-            match place.field(name) {
+            match scope.field(name) {
                 Some(known) => report(&known, inner, &path, found),
                 None => found.push(path),
             }
@@ -132,28 +134,28 @@ fn report(place: &Place<'_>, value: &Value, path: &str, found: &mut Vec<String>)
     }
     if let Value::Array(items) = value {
         for (index, inner) in items.iter().enumerate() {
-            report(&place.item(), inner, &format!("{path}[{index}]"), found);
+            report(&scope.item(), inner, &format!("{path}[{index}]"), found);
         }
     }
 }
 
-fn drop_unknown(place: &Place<'_>, value: &mut Value) {
-    if place.is_kept() {
+fn drop_unknown(scope: &PruneScope<'_>, value: &mut Value) {
+    if scope.is_preserved() {
         return;
     }
     if let Value::Object(fields) = value {
-        retain_known(place, fields);
+        retain_known(scope, fields);
     }
     if let Value::Array(items) = value {
         items
             .iter_mut()
-            .for_each(|item| drop_unknown(&place.item(), item));
+            .for_each(|item| drop_unknown(&scope.item(), item));
     }
 }
 
-fn retain_known(place: &Place<'_>, fields: &mut Map<String, Value>) {
+fn retain_known(scope: &PruneScope<'_>, fields: &mut Map<String, Value>) {
     fields.retain(|name, inner| {
-        let known = place.field(name);
+        let known = scope.field(name);
         if let Some(known) = &known {
             drop_unknown(known, inner);
         }
@@ -180,7 +182,7 @@ mod tests {
         let mut object = json!({
             "apiVersion": "v1", "kind": "X", "metadata": {"name": "a", "labels": {"x": "y"}, "nmae": 1},
             "spec": {"n": 1, "m": 2, "env": {"A": "b"}, "list": [{"a": "x"}, {"a": "y", "b": 1}],
-                     "open": {"any": {"thing": 1}, "shut": {"no": 1}},
+                     "open": {"any": {"field": 1}, "shut": {"no": 1}},
                      "pod": {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": {}}},
             "extra": {}
         });
@@ -197,7 +199,7 @@ mod tests {
         assert!(unknown_fields(&schema, &object).is_empty());
         assert_eq!(
             object["spec"]["open"],
-            json!({"any": {"thing": 1}, "shut": {}})
+            json!({"any": {"field": 1}, "shut": {}})
         );
         assert_eq!(object["spec"]["list"], json!([{"a": "x"}, {"a": "y"}]));
         assert_eq!(

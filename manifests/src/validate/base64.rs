@@ -1,8 +1,8 @@
-//! Base64 as Go's `encoding/base64` takes it: line ends count for nothing, so that what the command
-//! `base64` prints can be pasted as it is; padding is needed.
+//! Base64 validation compatible with Go's `encoding/base64`. Line breaks are ignored, so the output
+//! of `base64` can be pasted as is. Padding is required.
 
-/// Why a text is no Base64, and where; `None` if it is. The text itself is never quoted: it may be a
-/// secret, or the password that somebody forgot to encode.
+/// Returns the error and its offset if the text is not valid Base64. The text is never quoted,
+/// because it may be a secret or an unencoded password.
 #[must_use]
 pub fn problem(text: &str) -> Option<String> {
     let (mut digits, mut padding) = (0, 0);
@@ -11,15 +11,15 @@ pub fn problem(text: &str) -> Option<String> {
             b'\r' | b'\n' => {}
             b'=' if padding < missing(digits) => padding += 1,
             _ if padding == 0 && is_digit(byte) => digits += 1,
-            _ if padding > 0 => return Some(told(at, PADDING)),
-            _ => return Some(told(at, cause(byte))),
+            _ if padding > 0 => return Some(error_message(at, PADDING)),
+            _ => return Some(error_message(at, cause(byte))),
         }
     }
     let complete = padding == missing(digits) && digits % 4 != 1;
-    (!complete).then(|| told(text.len(), "its end is missing"))
+    (!complete).then(|| error_message(text.len(), "the data is truncated"))
 }
 
-/// The text without line ends.
+/// Returns the text without line breaks.
 #[must_use]
 pub fn joined(text: &str) -> String {
     text.replace(['\r', '\n'], "")
@@ -29,7 +29,7 @@ fn is_digit(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'/')
 }
 
-/// How many `=` follow so many digits.
+/// Returns the number of `=` that must follow this many digits.
 fn missing(digits: usize) -> usize {
     match digits % 4 {
         2 => 2,
@@ -38,17 +38,17 @@ fn missing(digits: usize) -> usize {
     }
 }
 
-const PADDING: &str = "padding ends the text";
+const PADDING: &str = "padding is only allowed at the end";
 
-/// Go's words, on which scripts may rely, and ours.
-fn told(at: usize, cause: &str) -> String {
+/// Formats Go's message, which scripts may rely on, followed by the cause.
+fn error_message(at: usize, cause: &str) -> String {
     format!("illegal base64 data at input byte {at}: {cause}")
 }
 
 fn cause(byte: u8) -> &'static str {
     match byte {
-        b' ' | b'\t' => "a space; write it in one line, or its lines below `|`",
-        b'-' | b'_' => "this is the Base64 of URLs; the usual one has + and / instead",
+        b' ' | b'\t' => "unexpected space; write the value on one line, or as a `|` block",
+        b'-' | b'_' => "this is URL-safe Base64; use the standard alphabet with + and /",
         b'=' => PADDING,
         _ => "plain text goes into stringData of a Secret, or data of a ConfigMap",
     }
@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn line_ends_count_for_nothing_and_all_else_is_told() {
+    fn line_breaks_are_ignored_and_other_errors_are_reported() {
         let table = [
             ("", None),
             ("Zg==", None),
@@ -69,15 +69,15 @@ mod tests {
             ("Zm\r\n8=\r\n", None),
             ("Zg=\n=\n", None),
             ("\n", None),
-            ("Zm9v YmFy", Some("4: a space")),
-            ("Zm9v\n YmFy", Some("5: a space")),
-            ("Zm9", Some("3: its end")),
-            ("Z", Some("1: its end")),
-            ("Zg=", Some("3: its end")),
+            ("Zm9v YmFy", Some("4: unexpected space")),
+            ("Zm9v\n YmFy", Some("5: unexpected space")),
+            ("Zm9", Some("3: the data is truncated")),
+            ("Z", Some("1: the data is truncated")),
+            ("Zg=", Some("3: the data is truncated")),
             ("Zg===", Some("4: padding")),
             ("=", Some("0: padding")),
             ("Zg==Zg==", Some("4: padding")),
-            ("ab-_", Some("2: this is the Base64 of URLs")),
+            ("ab-_", Some("2: this is URL-safe Base64")),
             ("hunter2!", Some("7: plain text")),
             ("Grüße", Some("2: plain text")),
         ];

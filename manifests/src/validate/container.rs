@@ -1,14 +1,15 @@
-//! What an image, and containers in place of a command, must mean.
+//! Validates a task's command, image, containers and security settings.
 
 use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::{At, Check};
+use super::{SemanticValidator, ValueAtPath};
 use crate::schema::FieldError;
 
-/// Fields of a task about its one process. With containers, each of them has its own.
-const OF_ONE: [&str; 12] = [
+/// Task fields that describe its single process. With `containers`, they are set per container
+/// instead.
+const SINGLE_PROCESS_FIELDS: [&str; 12] = [
     "command",
     "args",
     "image",
@@ -23,32 +24,32 @@ const OF_ONE: [&str; 12] = [
     "lifecycle",
 ];
 
-/// Fields that Kubernetes has in a container and Stoa does not act on, and what to do instead. They are refused,
-/// so that nobody relies on them.
-const UNKNOWN: [(&str, &str); 9] = [
+/// Kubernetes container fields that Stoa does not support, each with advice. They are rejected so
+/// that they are not silently ignored.
+const UNSUPPORTED: [(&str, &str); 9] = [
     (
         "volumeDevices",
-        "Stoa passes no block devices on; mount a volume",
+        "block devices are not supported; mount a volume",
     ),
     (
         "resizePolicy",
-        "a change of resources starts the task anew; leave it out",
+        "not supported, because changing resources always restarts the task; leave it out",
     ),
     (
         "restartPolicyRules",
-        "write restartPolicy, which counts for every exit code",
+        "not supported; use restartPolicy, which applies to every exit code",
     ),
     (
         "resources.claims",
-        "Stoa has no claims; ask for devices by resources.limits",
+        "resource claims are not supported; request devices in resources.limits",
     ),
     (
         "securityContext.seLinuxOptions",
-        "Stoa sets no SELinux labels; leave it out",
+        "SELinux labels are not supported; leave it out",
     ),
     (
         "securityContext.appArmorProfile",
-        "Stoa sets no AppArmor profiles; write seccompProfile",
+        "AppArmor profiles are not supported; use seccompProfile",
     ),
     (
         "securityContext.windowsOptions",
@@ -60,15 +61,15 @@ const UNKNOWN: [(&str, &str); 9] = [
     ),
     (
         "stdinOnce",
-        "input stays open as long as the process runs; leave it out",
+        "stdin always stays open while the process runs; leave it out",
     ),
 ];
 
-/// The name of the one process of a task with a command.
+/// The container name of a task's single process.
 const MAIN: &str = "main";
 
-/// What is wrong with `runAsNonRoot` beside such a user.
-const ROOT: &str = "the task asks for root at the same time";
+/// The error for `runAsNonRoot` combined with the root user.
+const ROOT: &str = "conflicts with running as root";
 
 /// Fields of a `securityContext` that choose a user or a group, or grant privileges.
 const PRIVILEGES: [&str; 6] = [
@@ -80,16 +81,16 @@ const PRIVILEGES: [&str; 6] = [
     "allowPrivilegeEscalation",
 ];
 
-/// Why those cannot be combined with `namespaceUser`.
+/// The error for combining those fields with `namespaceUser`.
 const NAMESPACE_USER: &str = "a command without an image runs as the unprivileged user of its namespace \
                               (spec.namespaceUser); leave this out, or set it on a container with an image";
 
-/// When an image is pulled.
+/// The image pull policies.
 const PULL: [&str; 3] = ["Always", "IfNotPresent", "Never"];
 
-impl Check {
-    /// A task has a command or an image, or containers, or an executor that runs it.
-    pub(super) fn program(&mut self, spec: &At<'_>) {
+impl SemanticValidator {
+    /// Validates that a task has a command or image, or containers, or an executor.
+    pub(super) fn program(&mut self, spec: &ValueAtPath<'_>) {
         let several = is_given(&spec.field("containers"));
         if spec.field("executor").text().is_some() {
             for name in ["command", "image", "containers"] {
@@ -100,9 +101,10 @@ impl Check {
                 }
             }
         } else if several {
-            for field in OF_ONE.map(|name| spec.field(name)) {
+            for field in SINGLE_PROCESS_FIELDS.map(|name| spec.field(name)) {
                 if is_given(&field) {
-                    let why = "each of spec.containers has its own; write it there";
+                    let why =
+                        "may not be set together with spec.containers; set it on each container";
                     self.errors.push(FieldError::forbidden(field.path, why));
                 }
             }
@@ -113,17 +115,17 @@ impl Check {
         self.containers(spec, several);
         self.security(&spec.field("securityContext"));
         self.user(spec);
-        self.own_users(spec, several);
+        self.user_namespace(spec, several);
         self.namespace_user(spec, several);
         self.ports(spec);
     }
 
-    /// `has_image`: it may bring a command of its own.
-    fn command(&mut self, command: &At<'_>, has_image: bool) {
+    /// Validates a command. It is optional if `has_image`, because the image may provide one.
+    fn command(&mut self, command: &ValueAtPath<'_>, has_image: bool) {
         if command.items().next().is_none() {
             let absent = command.value.is_null() || command.value.is_array();
             if absent && !has_image {
-                let why = r#"a task runs something, e.g. ["/bin/sh", "-c", "echo hello"]"#;
+                let why = r#"the command to run, e.g. ["/bin/sh", "-c", "echo hello"]"#;
                 self.errors
                     .push(FieldError::required(command.path.clone(), why));
             }
@@ -131,44 +133,47 @@ impl Check {
         }
         let first = command.items().next();
         if let Some(first) = first.filter(|word| word.text() == Some("")) {
-            self.invalid(&first, "the program has no name");
+            self.invalid(&first, "the program name must not be empty");
         }
         self.words(command);
     }
 
-    fn words(&mut self, words: &At<'_>) {
+    fn words(&mut self, words: &ValueAtPath<'_>) {
         for word in words.items() {
             if word.text().is_some_and(|text| text.contains('\0')) {
-                self.invalid(&word, "no system passes a NUL character to a program");
+                self.invalid(&word, "must not contain a NUL character");
             }
         }
     }
 
-    /// What the one process of a task and a container have in common.
-    fn process(&mut self, spec: &At<'_>, process: &At<'_>) {
+    /// Validates the fields that a single-process task and a container have in common.
+    fn process(&mut self, spec: &ValueAtPath<'_>, process: &ValueAtPath<'_>) {
         self.words(&process.field("args"));
         self.image(process);
-        let folder = process.field("workingDir");
-        if folder.text().is_some_and(leads_back) {
-            self.invalid(&folder, "leads back by '..'; write a path such as /srv/app");
+        let dir = process.field("workingDir");
+        if dir.text().is_some_and(has_dotdot_or_nul) {
+            self.invalid(&dir, "must not contain '..'; write a path such as /srv/app");
         }
         for source in process.field("envFrom").items() {
             self.one_of(&source, &["configMapRef", "secretRef"], "an entry");
         }
         self.mounts(&process.field("volumeMounts"), &spec.field("volumes"));
-        self.checks(spec, process);
+        self.probes_and_hooks(spec, process);
     }
 
-    fn image(&mut self, process: &At<'_>) {
+    fn image(&mut self, process: &ValueAtPath<'_>) {
         let image = process.field("image");
         let odd = |c: char| c.is_whitespace() || c.is_control();
         if image.text().is_some_and(|text| text.contains(odd)) {
-            self.invalid(&image, "an image's name has no spaces, e.g. busybox:1.36");
+            self.invalid(
+                &image,
+                "an image name must not contain spaces, e.g. busybox:1.36",
+            );
         }
-        self.word_of(&process.field("imagePullPolicy"), &PULL);
+        self.enum_value(&process.field("imagePullPolicy"), &PULL);
     }
 
-    fn containers(&mut self, spec: &At<'_>, several: bool) {
+    fn containers(&mut self, spec: &ValueAtPath<'_>, several: bool) {
         let mut names = BTreeSet::new();
         if !several {
             names.insert(MAIN);
@@ -178,7 +183,7 @@ impl Check {
                 let name = container.field("name");
                 match name.text() {
                     Some("") => {
-                        let why = "by this name its log is read, e.g. \"web\"";
+                        let why = "the container's name, e.g. \"web\"";
                         self.errors.push(FieldError::required(name.path, why));
                     }
                     Some(text) if !names.insert(text) => self
@@ -192,12 +197,12 @@ impl Check {
         }
     }
 
-    fn container(&mut self, spec: &At<'_>, container: &At<'_>) {
-        for (path, instead) in UNKNOWN {
+    fn container(&mut self, spec: &ValueAtPath<'_>, container: &ValueAtPath<'_>) {
+        for (path, instead) in UNSUPPORTED {
             let mut fields = path.split('.');
             let outer = container.field(fields.next().unwrap_or_default());
             let field = fields.fold(outer, |at, name| at.field(name));
-            // As the API server of Kubernetes writes it into every Pod.
+            // The Kubernetes API server writes these default values into every Pod.
             let is_usual = matches!(field.text(), Some("" | "Default"));
             if is_given(&field) && !is_usual && field.value != false {
                 self.errors.push(FieldError::forbidden(field.path, instead));
@@ -210,19 +215,19 @@ impl Check {
         self.process(spec, container);
         self.variables(&container.field("env"));
         let again = container.field("restartPolicy");
-        self.word_of(&again, &["Always", "OnFailure", "Never"]);
+        self.enum_value(&again, &["Always", "OnFailure", "Never"]);
         let size = container.field("resources");
         let limits = size.field("limits");
-        let asked = self.resources(&size.field("requests"));
+        let requested = self.resources(&size.field("requests"));
         let ceiling = self.resources(&limits);
-        if let (Some(asked), Some(ceiling)) = (asked, ceiling) {
-            self.at_least(&limits, &ceiling, &asked, "what is asked for in requests");
+        if let (Some(requested), Some(ceiling)) = (requested, ceiling) {
+            self.at_least(&limits, &ceiling, &requested, "the request");
         }
         self.security(&container.field("securityContext"));
     }
 
-    /// A container's environment: a list, whose values may come from elsewhere.
-    fn variables(&mut self, env: &At<'_>) {
+    /// Validates a container's `env` list, whose values may come from `valueFrom`.
+    fn variables(&mut self, env: &ValueAtPath<'_>) {
         for variable in env.items() {
             let (name, value) = (variable.field("name"), variable.field("value"));
             let plain = |b: u8| (b' '..=b'~').contains(&b) && b != b'=';
@@ -230,10 +235,10 @@ impl Check {
                 .text()
                 .is_some_and(|text| text.is_empty() || !text.bytes().all(plain))
             {
-                self.invalid(&name, "a variable's name is printable ASCII without '='");
+                self.invalid(&name, "a variable name must be printable ASCII without '='");
             }
             if value.text().is_some_and(|text| text.contains('\0')) {
-                let why = "no system passes a NUL character to a program";
+                let why = "must not contain a NUL character";
                 let error = FieldError::invalid(value.path.clone(), &"<hidden>".into(), why);
                 self.errors.push(error);
             }
@@ -242,7 +247,7 @@ impl Check {
                 continue;
             }
             if value.text().is_some_and(|text| !text.is_empty()) {
-                let why = "value says it already; leave out one of the two";
+                let why = "may not be set together with value";
                 self.errors
                     .push(FieldError::forbidden(from.path.clone(), why));
             }
@@ -256,20 +261,20 @@ impl Check {
         }
     }
 
-    /// `user` names the user for the task as a whole; its number may stand in `securityContext` instead.
-    fn user(&mut self, spec: &At<'_>) {
+    /// Validates `user`, which applies to the whole task and excludes `runAsUser` and `runAsGroup`.
+    fn user(&mut self, spec: &ValueAtPath<'_>) {
         let user = spec.field("user");
         let Some(text) = user.text() else {
             return;
         };
         if !is_user(text) {
-            let why = "is no user; write a name or number, e.g. app or 1000:1000";
+            let why = "is not a valid user; write a name or uid, e.g. app or 1000:1000";
             self.invalid(&user, why);
         }
         let context = spec.field("securityContext");
         for field in ["runAsUser", "runAsGroup"].map(|name| context.field(name)) {
             if !field.value.is_null() {
-                let why = "spec.user says it already; leave out one of the two";
+                let why = "may not be set together with spec.user";
                 self.errors.push(FieldError::forbidden(field.path, why));
             }
         }
@@ -280,15 +285,16 @@ impl Check {
         }
     }
 
-    /// Users of its own are for a task whose processes all run in images, and without the rights of the machine's root.
-    fn own_users(&mut self, spec: &At<'_>, several: bool) {
+    /// A user namespace (`hostUsers: false`) requires that every process has an image and that none
+    /// is privileged.
+    fn user_namespace(&mut self, spec: &ValueAtPath<'_>, several: bool) {
         let host_users = spec.field("hostUsers");
         if host_users.value != false {
             return;
         }
         let lists = ["initContainers", "containers"].map(|name| spec.field(name));
-        let containers: Vec<At<'_>> = lists.iter().flat_map(At::items).collect();
-        let lacks_image = |process: &At<'_>| !is_given(&process.field("image"));
+        let containers: Vec<ValueAtPath<'_>> = lists.iter().flat_map(ValueAtPath::items).collect();
+        let lacks_image = |process: &ValueAtPath<'_>| !is_given(&process.field("image"));
         if !several && lacks_image(spec) || containers.iter().any(lacks_image) {
             self.invalid(
                 &host_users,
@@ -305,16 +311,17 @@ impl Check {
         }
     }
 
-    /// The user of a namespace has one group and no privileges. Containers with an image may still ask for their own.
-    fn namespace_user(&mut self, spec: &At<'_>, several: bool) {
+    /// The namespace's user has one group and no privileges. Containers with an image may still set
+    /// their own.
+    fn namespace_user(&mut self, spec: &ValueAtPath<'_>, several: bool) {
         if spec.field("namespaceUser").value != true {
             return;
         }
-        let lacks_image = |process: &At<'_>| !is_given(&process.field("image"));
+        let lacks_image = |process: &ValueAtPath<'_>| !is_given(&process.field("image"));
         let lists = ["initContainers", "containers"].map(|name| spec.field(name));
-        let on_host: Vec<At<'_>> = lists
+        let on_host: Vec<ValueAtPath<'_>> = lists
             .iter()
-            .flat_map(At::items)
+            .flat_map(ValueAtPath::items)
             .filter(lacks_image)
             .collect();
         let is_command = !several && spec.field("executor").text().is_none();
@@ -335,7 +342,7 @@ impl Check {
         }
     }
 
-    fn security(&mut self, context: &At<'_>) {
+    fn security(&mut self, context: &ValueAtPath<'_>) {
         let ordinary = context.field("runAsNonRoot");
         if ordinary.value == true && context.field("runAsUser").value == 0 {
             self.invalid(&ordinary, ROOT);
@@ -345,28 +352,28 @@ impl Check {
             context.field("allowPrivilegeEscalation"),
         );
         if all.value == true && gains.value == false {
-            self.invalid(&gains, "a privileged process has all rights already");
+            self.invalid(&gains, "may not be false when privileged is true");
         }
         let profile = context.field("seccompProfile");
         let (form, file) = (profile.field("type"), profile.field("localhostProfile"));
-        self.word_of(&form, &["RuntimeDefault", "Unconfined", "Localhost"]);
+        self.enum_value(&form, &["RuntimeDefault", "Unconfined", "Localhost"]);
         if form.text() == Some("Localhost") && file.text().is_none_or(str::is_empty) {
-            let why = "the file of the profile on the agent";
+            let why = "the path of the profile on the agent";
             self.errors.push(FieldError::required(file.path, why));
         }
     }
 
-    /// Exactly one of these fields is given.
-    pub(super) fn one_of(&mut self, of: &At<'_>, names: &[&str], what: &str) {
+    /// Validates that exactly one of these fields is set.
+    pub(super) fn one_of(&mut self, of: &ValueAtPath<'_>, names: &[&str], what: &str) {
         let given = names.iter().filter(|name| !of.field(name).value.is_null());
         if given.count() != 1 {
-            let why = format!("{what} has exactly one of {}", names.join(", "));
+            let why = format!("{what} must have exactly one of {}", names.join(", "));
             self.invalid(of, &why);
         }
     }
 
-    /// One of these words, if there is any.
-    pub(super) fn word_of(&mut self, at: &At<'_>, words: &[&str]) {
+    /// Validates that the value, if set, is one of `words`.
+    pub(super) fn enum_value(&mut self, at: &ValueAtPath<'_>, words: &[&str]) {
         if at
             .text()
             .is_some_and(|text| !text.is_empty() && !words.contains(&text))
@@ -378,25 +385,25 @@ impl Check {
     }
 }
 
-/// False for what says nothing: null, and empty lists and maps.
-pub(super) fn is_given(at: &At<'_>) -> bool {
+/// Returns false for null and for empty lists and maps.
+pub(super) fn is_given(at: &ValueAtPath<'_>) -> bool {
     let list = at.value.as_array().map(Vec::is_empty);
     let map = at.value.as_object().map(serde_json::Map::is_empty);
     !at.value.is_null() && list != Some(true) && map != Some(true)
 }
 
-/// True for a name or number, with a group or without.
+/// Returns true for a user name or uid with an optional group.
 fn is_user(text: &str) -> bool {
     let is_word = |part: &str| !part.is_empty() && !part.contains(|c: char| c.is_whitespace());
     text.split(':').count() <= 2 && text.split(':').all(is_word)
 }
 
-/// True for `/a/b`: it begins at the root, and never leads back.
-pub(super) fn is_full_path(path: &str) -> bool {
-    path.starts_with('/') && !leads_back(path)
+/// Returns true for an absolute path without `..`.
+pub(super) fn is_clean_absolute_path(path: &str) -> bool {
+    path.starts_with('/') && !has_dotdot_or_nul(path)
 }
 
-/// True for a path with `..` in it, or with a character that no path has.
-pub(super) fn leads_back(path: &str) -> bool {
+/// Returns true if a path contains `..` or a NUL character.
+pub(super) fn has_dotdot_or_nul(path: &str) -> bool {
     path.contains('\0') || path.split('/').any(|part| part == "..")
 }

@@ -1,26 +1,26 @@
-//! What ports, the network and checks must mean.
+//! Validates ports, the network mode, probes and lifecycle hooks.
 
 use std::collections::BTreeSet;
 
 use super::container::is_given;
-use super::{At, Check};
+use super::{SemanticValidator, ValueAtPath};
 use crate::schema::FieldError;
 
-/// How a check asks.
+/// The probe handler types.
 const HANDLERS: [&str; 4] = ["exec", "httpGet", "tcpSocket", "grpc"];
 
-/// Handlers of hooks that Kubernetes has and Stoa has not.
+/// Kubernetes hook handlers that Stoa does not support.
 const OTHER_HOOKS: [&str; 3] = ["httpGet", "tcpSocket", "sleep"];
 
-/// Network modes that are no CNI configuration.
+/// The built-in network modes. Any other value names a CNI configuration.
 const MODES: [&str; 3] = ["Host", "None", "Bridge"];
 
-/// Where a port is wanted: its range.
-const RANGE: &str = "a port is between 1 and 65535";
+/// The error for a port that is out of range.
+const RANGE: &str = "a port must be between 1 and 65535";
 
-impl Check {
-    /// The ports of a task and of its containers: no two of them are one port of the machine.
-    pub(super) fn ports(&mut self, spec: &At<'_>) {
+impl SemanticValidator {
+    /// Validates the ports of a task and its containers. No two may use the same host port.
+    pub(super) fn ports(&mut self, spec: &ValueAtPath<'_>) {
         let network = spec.field("network");
         self.network(&network);
         let on_host = matches!(network.field("mode").text(), None | Some("" | "Host"));
@@ -40,77 +40,77 @@ impl Check {
                 }
             }
             let protocol = port.field("protocol");
-            self.word_of(&protocol, &["TCP", "UDP"]);
+            self.enum_value(&protocol, &["TCP", "UDP"]);
             let number = self.port(&port, on_host);
             let protocol = protocol.text().filter(|text| !text.is_empty());
             let place = number.map(|number| (number, protocol.unwrap_or("TCP")));
             if place.is_some_and(|place| !taken.insert(place)) {
-                let why = "another port of this task is the same one on the machine";
+                let why = "another port of this task uses the same host port";
                 self.invalid(&port, why);
             }
         }
     }
 
-    /// The port of the machine that is named, if one is.
-    fn port(&mut self, port: &At<'_>, on_host: bool) -> Option<i64> {
+    /// Validates one port and returns its fixed host port, if it has one.
+    fn port(&mut self, port: &ValueAtPath<'_>, on_host: bool) -> Option<i64> {
         let (inner, outer) = (port.field("containerPort"), port.field("hostPort"));
-        let (of_task, of_machine) = (inner.value.as_i64(), outer.value.as_i64());
-        if of_task.is_some_and(|number| !(i64::from(!on_host)..=65_535).contains(&number)) {
+        let (container_port, host_port) = (inner.value.as_i64(), outer.value.as_i64());
+        if container_port.is_some_and(|number| !(i64::from(!on_host)..=65_535).contains(&number)) {
             self.invalid(&inner, RANGE);
         }
-        if of_machine.is_some_and(|number| !(0..=65_535).contains(&number)) {
+        if host_port.is_some_and(|number| !(0..=65_535).contains(&number)) {
             self.invalid(
                 &outer,
-                "a port is between 1 and 65535, or 0 for any that is free",
+                "a port must be between 1 and 65535, or 0 for any free port",
             );
         }
         let address = port.field("hostIP");
         let text = address.text().filter(|text| !text.is_empty());
         if text.is_some_and(|text| text.parse::<std::net::IpAddr>().is_err()) {
-            self.invalid(&address, "is no IP address");
+            self.invalid(&address, "is not an IP address");
         }
-        let differ = of_task
-            .zip(of_machine)
+        let differ = container_port
+            .zip(host_port)
             .is_some_and(|(inner, outer)| on_host && inner != 0 && outer != 0 && inner != outer);
         if differ {
-            let why = "on the machine's own network nothing is forwarded: write the same as in containerPort, \
-                       or network: {mode: Bridge}";
+            let why = "ports are not forwarded on the host network: use the same number as \
+                 containerPort, or network: {mode: Bridge}";
             self.invalid(&outer, why);
         }
-        let named = of_machine.or(of_task.filter(|_| on_host));
+        let named = host_port.or(container_port.filter(|_| on_host));
         named.filter(|number| *number != 0)
     }
 
-    /// As IANA has it for services: the name becomes part of a variable's.
-    fn port_name(&mut self, name: &At<'_>, text: &str) {
+    /// Validates a port name as an IANA service name. It becomes part of an environment variable
+    /// name.
+    fn port_name(&mut self, name: &ValueAtPath<'_>, text: &str) {
         let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
         let has_letter = text.bytes().any(|b| b.is_ascii_lowercase());
         let is_edged = text.starts_with('-') || text.ends_with('-') || text.contains("--");
         if text.len() > 15 || !text.bytes().all(plain) || !has_letter || is_edged {
-            let why =
-                "a port's name has at most 15 lower case letters, digits and '-', e.g. \"http\"";
+            let why = "a port name must have at most 15 lower case letters, digits and '-', e.g. \"http\"";
             self.invalid(name, why);
         }
     }
 
-    fn network(&mut self, network: &At<'_>) {
+    fn network(&mut self, network: &ValueAtPath<'_>) {
         let (mode, host) = (network.field("mode"), network.field("hostname"));
         let text = mode.text().unwrap_or_default();
         let mut modes = MODES.into_iter();
         let meant = modes.find(|known| known.eq_ignore_ascii_case(text));
         if let Some(known) = meant.filter(|known| *known != text) {
-            self.invalid(&mode, &format!("is written {known}"));
+            self.invalid(&mode, &format!("must be spelled {known}"));
         }
         let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.');
         if !text.bytes().all(plain) || text.starts_with('.') {
-            let why = "is Host, None, Bridge, or the name of a CNI configuration on the agent";
+            let why = "must be Host, None, Bridge, or the name of a CNI configuration on the agent";
             self.invalid(&mode, why);
         }
         self.label(&host);
     }
 
-    /// The checks and hooks of a process.
-    pub(super) fn checks(&mut self, spec: &At<'_>, process: &At<'_>) {
+    /// Validates the probes and lifecycle hooks of a process.
+    pub(super) fn probes_and_hooks(&mut self, spec: &ValueAtPath<'_>, process: &ValueAtPath<'_>) {
         for name in ["startupProbe", "readinessProbe", "livenessProbe"] {
             let probe = process.field(name);
             if !probe.value.is_null() {
@@ -124,7 +124,7 @@ impl Check {
             }
             for other in OTHER_HOOKS.map(|name| hook.field(name)) {
                 if !other.value.is_null() {
-                    let why = "a hook is a command in the task: write exec";
+                    let why = "only exec hooks are supported";
                     self.errors.push(FieldError::forbidden(other.path, why));
                 }
             }
@@ -133,19 +133,26 @@ impl Check {
                 .iter()
                 .any(|name| !hook.field(name).value.is_null());
             if !is_given(&command) && !is_other {
-                let why = r#"what the hook runs, e.g. ["/bin/app", "drain"]"#;
+                let why = r#"the command that the hook runs, e.g. ["/bin/app", "drain"]"#;
                 self.errors.push(FieldError::required(command.path, why));
             }
         }
     }
 
-    /// `once`: it decides about a start or an end, for which one success is enough.
-    fn probe(&mut self, spec: &At<'_>, process: &At<'_>, probe: &At<'_>, once: bool) {
-        self.one_of(probe, &HANDLERS, "a check");
+    /// Validates a probe. `once` is true for startup and liveness probes, whose `successThreshold`
+    /// must be 1.
+    fn probe(
+        &mut self,
+        spec: &ValueAtPath<'_>,
+        process: &ValueAtPath<'_>,
+        probe: &ValueAtPath<'_>,
+        once: bool,
+    ) {
+        self.one_of(probe, &HANDLERS, "a probe");
         let command = probe.field("exec");
         if !command.value.is_null() && !is_given(&command.field("command")) {
             let path = command.field("command").path;
-            let why = r#"what the check runs, e.g. ["/bin/app", "ping"]"#;
+            let why = r#"the command that the probe runs, e.g. ["/bin/app", "ping"]"#;
             self.errors.push(FieldError::required(path, why));
         }
         for handler in ["httpGet", "tcpSocket", "grpc"] {
@@ -157,7 +164,10 @@ impl Check {
             let host = probe.field(handler).field("host");
             let own = ["", "localhost", "127.0.0.1", "::1"];
             if host.text().is_some_and(|host| !own.contains(&host)) {
-                self.invalid(&host, "a check asks its own task; leave it out");
+                self.invalid(
+                    &host,
+                    "a probe can only connect to its own task; leave it out",
+                );
             }
             let known = |name: &str| {
                 let mut lists = [process, spec].into_iter();
@@ -168,10 +178,10 @@ impl Check {
                 })
             };
             if port.text().is_some_and(|name| !known(name)) {
-                self.invalid(&port, "is the name of none of its ports");
+                self.invalid(&port, "does not match the name of any port");
             }
         }
-        self.word_of(&probe.field("httpGet").field("scheme"), &["HTTP", "HTTPS"]);
+        self.enum_value(&probe.field("httpGet").field("scheme"), &["HTTP", "HTTPS"]);
         for field in [
             "initialDelaySeconds",
             "periodSeconds",
@@ -182,12 +192,12 @@ impl Check {
         ] {
             let field = probe.field(field);
             if field.value.as_i64().is_some_and(|number| number < 0) {
-                self.invalid(&field, "is less than 0");
+                self.invalid(&field, "must not be negative");
             }
         }
         let needed = probe.field("successThreshold");
         if once && needed.value.as_i64().is_some_and(|number| number > 1) {
-            self.invalid(&needed, "one success is enough here; leave it out");
+            self.invalid(&needed, "must be 1 for startup and liveness probes");
         }
     }
 }

@@ -1,20 +1,20 @@
-//! What a revocation must mean: exactly one thing that is revoked.
+//! Validates a Revocation, which must name exactly one credential or user.
 
-use super::{At, Check};
+use super::{SemanticValidator, ValueAtPath};
 use crate::schema::FieldError;
 
-/// Digits of a certificate's serial number, colons included.
+/// Maximum length of a certificate serial number, including colons.
 const SERIAL_MAX: usize = 128;
 
-/// Characters of a token's or user's name.
+/// Maximum length of a token id or user name.
 const NAME_MAX: usize = 1024;
 
-impl Check {
-    pub(super) fn revocation(&mut self, spec: &At<'_>) {
+impl SemanticValidator {
+    pub(super) fn revocation(&mut self, spec: &ValueAtPath<'_>) {
         let kinds = ["serial", "token", "user"].map(|name| spec.field(name));
         let said: Vec<_> = kinds.iter().filter(|at| !at.value.is_null()).collect();
         if said.len() != 1 {
-            let why = "name one of serial, token and user, and only one";
+            let why = "set exactly one of serial, token and user";
             self.errors
                 .push(FieldError::required(spec.path.clone(), why));
         }
@@ -23,17 +23,18 @@ impl Check {
         }
         let before = spec.field("issuedBefore");
         if !before.value.is_null() && spec.field("user").value.is_null() {
-            let why = "goes with user: a single credential is revoked for good";
+            let why = "may only be set together with spec.user";
             self.errors.push(FieldError::forbidden(before.path, why));
         }
     }
 
-    fn named(&mut self, at: &At<'_>) {
+    fn named(&mut self, at: &ValueAtPath<'_>) {
         let Some(text) = at.text() else { return };
         if text.is_empty() || text.len() > NAME_MAX || text.chars().any(char::is_control) {
             self.invalid(at, "must be 1 to 1024 printable characters");
         } else if at.path.ends_with("serial") && !is_serial(text) {
-            let why = "a serial number is hexadecimal, as `openssl x509 -noout -serial` shows it";
+            let why =
+                "a serial number must be hexadecimal, as `openssl x509 -noout -serial` shows it";
             self.invalid(at, why);
         }
     }

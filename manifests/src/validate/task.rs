@@ -1,12 +1,12 @@
-//! What a task's spec must mean, in a Task or as a member of a TaskGroup.
+//! Validates a task spec, in a Task or in a TaskGroup.
 
-use super::{At, Check};
+use super::{SemanticValidator, ValueAtPath};
 use crate::duration::Span;
 use crate::resources::GPUS;
 use crate::schema::FieldError;
 
-impl Check {
-    pub(super) fn task(&mut self, spec: &At<'_>) {
+impl SemanticValidator {
+    pub(super) fn task(&mut self, spec: &ValueAtPath<'_>) {
         self.program(spec);
         self.volumes(&spec.field("volumes"));
         self.env(&spec.field("env"));
@@ -19,7 +19,7 @@ impl Check {
         self.unreachable(&spec.field("unreachable"));
         let longest = spec.field("maxRunTime");
         if self.span(&longest) == Some(Span::default()) {
-            self.invalid(&longest, "a run takes some time, e.g. \"1h\"");
+            self.invalid(&longest, "must be a positive duration, e.g. \"1h\"");
         }
         let (first, longest) = (
             spec.field("retry").field("backoff"),
@@ -32,19 +32,19 @@ impl Check {
         }
     }
 
-    /// A task waits for its agent, or is replaced.
-    fn unreachable(&mut self, unreachable: &At<'_>) {
+    /// `wait` and `replaceAfter` are mutually exclusive.
+    fn unreachable(&mut self, unreachable: &ValueAtPath<'_>) {
         let after = unreachable.field("replaceAfter");
         let waits = unreachable.field("wait").value.as_bool() == Some(true);
         if self.span(&after).is_some() && waits {
-            let why = "wait keeps the task for its agent; leave out one of the two";
+            let why = "may not be set together with wait";
             self.errors.push(FieldError::forbidden(after.path, why));
         }
     }
 
-    /// As in Kubernetes: anything printable but `=`. No message quotes a value, which is often a
-    /// password.
-    fn env(&mut self, env: &At<'_>) {
+    /// As in Kubernetes, a name may contain any printable character except `=`. Errors never quote
+    /// values, which are often passwords.
+    fn env(&mut self, env: &ValueAtPath<'_>) {
         for (name, value) in env.fields() {
             let good = !name.is_empty()
                 && name
@@ -56,32 +56,32 @@ impl Check {
                     .push(FieldError::invalid(path, &shown.into(), why));
             };
             if !good {
-                refuse(name, "a variable's name is printable ASCII without '='");
+                refuse(name, "a variable name must be printable ASCII without '='");
             }
             if value.text().is_some_and(|text| text.contains('\0')) {
-                refuse("<hidden>", "no system passes a NUL character to a program");
+                refuse("<hidden>", "must not contain a NUL character");
             }
         }
     }
 
-    fn amounts(&mut self, spec: &At<'_>) {
+    fn amounts(&mut self, spec: &ValueAtPath<'_>) {
         let limits = spec.field("limits");
-        let asked = self.resources(&spec.field("resources"));
+        let requested = self.resources(&spec.field("resources"));
         let ceiling = self.resources(&limits);
-        let why = "a limit is an amount; ports are asked for in resources";
+        let why = "ports cannot have a limit; request them in resources";
         self.no_ports(&limits, why);
         if let Some(gpus) = limits.value.get(GPUS).map(|_| limits.field(GPUS)) {
             self.errors.push(FieldError::forbidden(
                 gpus.path,
-                "gpus are whole; ask for them in resources",
+                "gpus cannot have a limit; request them in resources",
             ));
         }
-        if let (Some(asked), Some(ceiling)) = (asked, ceiling) {
-            self.at_least(&limits, &ceiling, &asked, "what is asked for in resources");
+        if let (Some(requested), Some(ceiling)) = (requested, ceiling) {
+            self.at_least(&limits, &ceiling, &requested, "the request");
         }
     }
 
-    fn constraint(&mut self, constraint: &At<'_>) {
+    fn constraint(&mut self, constraint: &ValueAtPath<'_>) {
         let values = constraint.field("values");
         let any = values.items().next().is_some();
         match constraint.field("operator").text() {

@@ -1,4 +1,4 @@
-//! One row for each rule: kind, what is laid over a good object, expected texts.
+//! One row per rule: the kind, a patch for a valid object, and the expected messages.
 
 mod pods;
 
@@ -62,30 +62,30 @@ fn good_objects_have_no_problems() {
         "retry": {"backoff": "1s", "maxBackoff": "1s"},
         "constraints": [{"attribute": "r", "operator": "In", "values": ["1"]}, {"attribute": "r", "operator": "Exists"}]}});
     assert_eq!(texts("Task", &full), [""; 0]);
-    let guest = json!({"spec": {"command": null, "executor": "e"}});
-    assert_eq!(texts("Task", &guest), [""; 0]);
+    let in_executor = json!({"spec": {"command": null, "executor": "e"}});
+    assert_eq!(texts("Task", &in_executor), [""; 0]);
 }
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "one table, one row for each rule")]
 fn each_rule_has_its_text() {
-    let no_command =
-        r#"Required value: a task runs something, e.g. ["/bin/sh", "-c", "echo hello"]"#;
+    let no_command = r#"Required value: the command to run, e.g. ["/bin/sh", "-c", "echo hello"]"#;
     let table = [
         (
             "ResourcePool",
             json!({"metadata": {"name": "eng..x"}}),
-            "metadata.name: Invalid value: \"eng..x\": a pool's name is made of lower case letters, digits and '-', with dots between the levels, e.g. \"eng.batch\"",
+            "metadata.name: Invalid value: \"eng..x\": a pool name must consist of lower case \
+             letters, digits and '-', with dots between the levels, e.g. \"eng.batch\"",
         ),
         (
             "ResourcePool",
             json!({"spec": {"weight": 0}}),
-            "spec.weight: Invalid value: 0: a weight is greater than 0",
+            "spec.weight: Invalid value: 0: must be greater than 0",
         ),
         (
             "ResourcePool",
             json!({"spec": {"quota": {"limits": {"ports": "1-2"}}}}),
-            "spec.quota.limits.ports: Forbidden: a quota counts amounts, and ports are not counted",
+            "spec.quota.limits.ports: Forbidden: a quota cannot include ports",
         ),
         (
             "ResourcePool",
@@ -100,12 +100,12 @@ fn each_rule_has_its_text() {
         (
             "Framework",
             json!({"spec": {"offerTimeout": 0}}),
-            "spec.offerTimeout: Invalid value: 0: an offer has to stand for some time, e.g. \"30s\"",
+            "spec.offerTimeout: Invalid value: 0: must be a positive duration, e.g. \"30s\"",
         ),
         (
             "Framework",
             json!({"spec": {"demand": {"total": {"cpus": "-1"}}}}),
-            "spec.demand.total.cpus: Invalid value: \"-1\": \"-1\" is negative; the least is 0",
+            "spec.demand.total.cpus: Invalid value: \"-1\": \"-1\" is negative; the minimum is 0",
         ),
         (
             "Task",
@@ -125,57 +125,62 @@ fn each_rule_has_its_text() {
         (
             "Task",
             json!({"spec": {"command": [""]}}),
-            "spec.command[0]: Invalid value: \"\": the program has no name",
+            "spec.command[0]: Invalid value: \"\": the program name must not be empty",
         ),
         (
             "Task",
             json!({"spec": {"command": ["a", "b\u{0}"]}}),
-            "spec.command[1]: Invalid value: \"b\\u0000\": no system passes a NUL character to a program",
+            "spec.command[1]: Invalid value: \"b\\u0000\": must not contain a NUL character",
         ),
         (
             "Task",
             json!({"spec": {"env": {"A=B": "x"}}}),
-            "spec.env.A=B: Invalid value: \"A=B\": a variable's name is printable ASCII without '='",
+            "spec.env.A=B: Invalid value: \"A=B\": a variable name must be printable ASCII without '='",
         ),
         (
             "Task",
             json!({"spec": {"env": {"KEY": "hunter2\u{0}"}}}),
-            "spec.env.KEY: Invalid value: \"<hidden>\": no system passes a NUL character to a program",
+            "spec.env.KEY: Invalid value: \"<hidden>\": must not contain a NUL character",
         ),
         (
             "Task",
             json!({"spec": {"uris": [{"value": "/a"}, {"value": "ftp://u:hunter2@h/a"}]}}),
-            "spec.uris[1].value: Invalid value: \"ftp://h/a\": ftp is not fetched; https, http, file and paths on the agent are",
+            "spec.uris[1].value: Invalid value: \"ftp://h/a\": ftp is not supported; use https, \
+             http, file or a path on the agent",
         ),
         (
             "Task",
             json!({"spec": {"uris": [{"value": "https://h/"}]}}),
-            "spec.uris[0].output: Required value: the address ends with no name for a file; write under which name it is kept",
+            "spec.uris[0].output: Required value: the URL does not end in a file name; set the \
+             name to store it under",
         ),
         (
             "Task",
             json!({"spec": {"uris": [{"value": "https://h/a", "output": "../a"}]}}),
-            "spec.uris[0].output: Invalid value: \"../a\": leads out of the sandbox",
+            "spec.uris[0].output: Invalid value: \"../a\": must not leave the sandbox with '..'",
         ),
         (
             "Task",
             json!({"spec": {"uris": [{"value": "https://h/a", "digest": "md5:00"}]}}),
-            "spec.uris[0].digest: Invalid value: \"md5:00\": a digest is sha256: and the 64 hexadecimal digits that sha256sum prints",
+            "spec.uris[0].digest: Invalid value: \"md5:00\": a digest must be sha256: followed by \
+             the 64 hexadecimal digits that sha256sum prints",
         ),
         (
             "Task",
             json!({"spec": {"resources": {"cpus": "1.0001"}}}),
-            "spec.resources.cpus: Invalid value: \"1.0001\": \"1.0001\" is finer than 0.001, the smallest amount reckoned with",
+            "spec.resources.cpus: Invalid value: \"1.0001\": \"1.0001\" is finer than 0.001, the \
+             smallest supported amount",
         ),
         (
             "Task",
             json!({"spec": {"resources": {"mem": "9Ei"}}}),
-            "spec.resources.mem: Invalid value: \"9Ei\": \"9Ei\" is too large; the most is 9223372036854775.807",
+            "spec.resources.mem: Invalid value: \"9Ei\": \"9Ei\" is too large; the maximum is \
+             9223372036854775.807",
         ),
         (
             "Task",
             json!({"spec": {"resources": {"cpu": 1, "cpus": 1}}}),
-            "spec.resources.cpu: Invalid value: 1: says the same as \"cpus\"; leave one of them out",
+            "spec.resources.cpu: Invalid value: 1: is an alias of \"cpus\"; set only one of them",
         ),
         (
             "Task",
@@ -185,7 +190,8 @@ fn each_rule_has_its_text() {
         (
             "Task",
             json!({"spec": {"resources": {"ports": "70000"}}}),
-            "spec.resources.ports: Invalid value: \"70000\": \"70000\" is not a list of ports: a port is between 1 and 65535; write for example \"31000-31005,32000\"",
+            "spec.resources.ports: Invalid value: \"70000\": \"70000\" is not a list of ports: a \
+             port must be between 1 and 65535; write for example \"31000-31005,32000\"",
         ),
         (
             "Task",
@@ -195,12 +201,12 @@ fn each_rule_has_its_text() {
         (
             "Task",
             json!({"spec": {"resources": {"cpus": "2"}, "limits": {"cpus": "1"}}}),
-            "spec.limits.cpus: Invalid value: \"1\": is less than what is asked for in resources, 2",
+            "spec.limits.cpus: Invalid value: \"1\": is less than the request, 2",
         ),
         (
             "Task",
             json!({"spec": {"limits": {"ports": "1"}}}),
-            "spec.limits.ports: Forbidden: a limit is an amount; ports are asked for in resources",
+            "spec.limits.ports: Forbidden: ports cannot have a limit; request them in resources",
         ),
         (
             "Task",
@@ -210,7 +216,7 @@ fn each_rule_has_its_text() {
         (
             "Task",
             json!({"spec": {"unreachable": {"replaceAfter": "1m", "wait": true}}}),
-            "spec.unreachable.replaceAfter: Forbidden: wait keeps the task for its agent; leave out one of the two",
+            "spec.unreachable.replaceAfter: Forbidden: may not be set together with wait",
         ),
         (
             "Task",
@@ -230,12 +236,14 @@ fn each_rule_has_its_text() {
         (
             "TaskGroup",
             json!({"spec": {"tasks": [{"name": "A", "spec": {"command": ["x"]}}]}}),
-            "spec.tasks[0].name: Invalid value: \"A\": a name is made of lower case letters, digits and '-', at most 63, e.g. \"worker-1\"",
+            "spec.tasks[0].name: Invalid value: \"A\": a name must consist of at most 63 lower \
+             case letters, digits and '-', e.g. \"worker-1\"",
         ),
         (
             "TaskGroup",
             json!({"spec": {"tasks": [{"name": "a", "spec": {"framework": "g", "command": ["x"]}}]}}),
-            "spec.tasks[0].spec.framework: Invalid value: \"g\": leave it out, or write the group's, \"f\"",
+            "spec.tasks[0].spec.framework: Invalid value: \"g\": must be unset or equal to the \
+             group's framework, \"f\"",
         ),
         (
             "TaskGroup",
@@ -245,7 +253,8 @@ fn each_rule_has_its_text() {
         (
             "Reservation",
             json!({"spec": {"resources": {"cpus": 0}}}),
-            "spec.resources: Required value: what is held on each agent, e.g. {cpus: \"2\", mem: 4Gi}",
+            "spec.resources: Required value: the resources to reserve on each agent, e.g. {cpus: \
+             \"2\", mem: 4Gi}",
         ),
         (
             "Offer",
@@ -255,7 +264,8 @@ fn each_rule_has_its_text() {
         (
             "Reservation",
             json!({"spec": {"drain": true}}),
-            "spec.drain: Invalid value: true: others are moved away only from agents that are held whole: add exclusive: true",
+            "spec.drain: Invalid value: true: only an exclusive reservation can drain other \
+             tasks: add exclusive: true",
         ),
         (
             "Reservation",
@@ -270,7 +280,8 @@ fn each_rule_has_its_text() {
         (
             "Agent",
             json!({"spec": {"maintenance": [{"from": "2026-01-02T00:00:00Z", "until": "2026-01-01T00:00:00Z"}]}}),
-            "spec.maintenance[0].until: Invalid value: \"2026-01-01T00:00:00Z\": maintenance ends after it begins",
+            "spec.maintenance[0].until: Invalid value: \"2026-01-01T00:00:00Z\": must be later \
+             than from",
         ),
         (
             "Agent",
@@ -314,7 +325,7 @@ fn nothing_the_schema_objects_to_makes_it_stumble() {
 }
 
 #[test]
-fn a_revocation_names_one_thing() {
+fn a_revocation_names_one_target() {
     for (spec, wrong) in [
         (json!({"serial": "00", "user": null}), None),
         (json!({"serial": null, "token": "t"}), None),

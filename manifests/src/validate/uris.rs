@@ -1,146 +1,144 @@
-//! What a task's `uris` must mean. The agent asks the same before it fetches them.
+//! Validates a task's `uris`. The agent runs the same checks before fetching them.
 
-use super::{At, Check};
+use super::{SemanticValidator, ValueAtPath};
 use crate::schema::FieldError;
 
-/// Where a file comes from.
+/// The source of a file to fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place<'a> {
-    /// An address with the scheme `http` or `https`.
+pub enum UriSource<'a> {
+    /// An `http` or `https` URL.
     Web(&'a str),
-    /// The full path of a file on the agent.
+    /// An absolute path on the agent.
     Local(&'a str),
 }
 
-impl Check {
-    pub(super) fn uris(&mut self, uris: &At<'_>) {
+impl SemanticValidator {
+    pub(super) fn uris(&mut self, uris: &ValueAtPath<'_>) {
         for uri in uris.items() {
             let (value, output) = (uri.field("value"), uri.field("output"));
             let address = value.text().unwrap_or("/-");
-            if let Err(why) = place(address) {
-                // An address may hold a password.
-                let told = shown(address).into();
+            if let Err(why) = parse_source(address) {
+                // A URL may contain a password.
+                let redacted_address = redacted(address).into();
                 self.errors
-                    .push(FieldError::invalid(value.path, &told, &why));
-            } else if output.value.is_null() && misplaced(name(address)).is_some() {
-                let why =
-                    "the address ends with no name for a file; write under which name it is kept";
+                    .push(FieldError::invalid(value.path, &redacted_address, &why));
+            } else if output.value.is_null() && output_path_error(name(address)).is_some() {
+                let why = "the URL does not end in a file name; set the name to store it under";
                 self.errors
                     .push(FieldError::required(output.path.clone(), why));
             }
-            if let Some(why) = output.text().and_then(misplaced) {
+            if let Some(why) = output.text().and_then(output_path_error) {
                 self.invalid(&output, why);
             }
             let digest = uri.field("digest");
             if digest.text().is_some_and(|text| sha256(text).is_none()) {
-                let why = "a digest is sha256: and the 64 hexadecimal digits that sha256sum prints";
+                let why = "a digest must be sha256: followed by the 64 hexadecimal digits that \
+                     sha256sum prints";
                 self.invalid(&digest, why);
             }
         }
     }
 }
 
-/// Where the file of this address is.
+/// Parses an address into its source.
 ///
 /// # Errors
-/// What is wrong with the address, and what works.
-pub fn place(address: &str) -> Result<Place<'_>, String> {
-    // Mesos takes off leading spaces, too.
+/// The address is invalid or unsupported. The message says what is supported.
+pub fn parse_source(address: &str) -> Result<UriSource<'_>, String> {
+    // Mesos also strips leading spaces.
     let address = address.trim_start();
     // Java writes `file:/path`.
     let of_java = address.strip_prefix("file:");
     if let Some(path) = of_java.filter(|path| path.starts_with('/') && !path.starts_with("//")) {
-        return Ok(Place::Local(path));
+        return Ok(UriSource::Local(path));
     }
     let Some((scheme, rest)) = scheme(address) else {
-        let why =
-            "is neither an address nor the full path of a file on the agent, such as /opt/app.tgz";
+        let why = "is neither a URL nor an absolute path on the agent, such as /opt/app.tgz";
         let is_path = address.starts_with('/');
         return if is_path {
-            Ok(Place::Local(address))
+            Ok(UriSource::Local(address))
         } else {
             Err(why.to_owned())
         };
     };
     let scheme = scheme.to_ascii_lowercase();
     match scheme.as_str() {
-        "http" | "https" if authority(rest).is_empty() => Err("names no server".to_owned()),
-        "http" | "https" => Ok(Place::Web(address)),
+        "http" | "https" if netloc(rest).is_empty() => Err("has no host".to_owned()),
+        "http" | "https" => Ok(UriSource::Web(address)),
         "file" => {
             let path = rest.strip_prefix("localhost").unwrap_or(rest);
-            let is_full = path.starts_with('/').then_some(Place::Local(path));
-            is_full.ok_or_else(|| "a file on the agent is written file:///FULL/PATH".to_owned())
+            let is_full = path.starts_with('/').then_some(UriSource::Local(path));
+            is_full.ok_or_else(|| "a file URL must have the form file:///FULL/PATH".to_owned())
         }
         _ => Err(format!(
-            "{scheme} is not fetched; https, http, file and paths on the agent are{}",
+            "{scheme} is not supported; use https, http, file or a path on the agent{}",
             instead(&scheme)
         )),
     }
 }
 
-/// How else the files of such an address can be had.
+/// Suggests an alternative for an unsupported scheme.
 fn instead(scheme: &str) -> &'static str {
     match scheme {
         "hdfs" | "viewfs" | "webhdfs" | "swebhdfs" => {
             ". HDFS serves files over http: http://NAMENODE:9870/webhdfs/v1/PATH?op=OPEN"
         }
         "s3" | "s3a" | "s3n" | "gs" | "abfs" | "abfss" | "wasb" | "wasbs" | "oss" => {
-            ". Such a store also serves files over https, for instance at a presigned address"
+            ". Object stores also serve files over https, for example with a presigned URL"
         }
         _ => "",
     }
 }
 
-/// Splits `https://host/path` behind its scheme. What begins otherwise has no scheme.
+/// Splits `https://host/path` after its scheme. Returns `None` if there is no scheme.
 fn scheme(address: &str) -> Option<(&str, &str)> {
     let inner = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'+' | b'-' | b'.');
     let split = address.split_once("://");
     split.filter(|(scheme, _)| !scheme.is_empty() && scheme.bytes().all(inner))
 }
 
-/// Server and port, with the user.
-fn authority(rest: &str) -> &str {
+/// Returns the `user@host:port` part.
+fn netloc(rest: &str) -> &str {
     rest.split(['/', '?', '#']).next().unwrap_or_default()
 }
 
-/// The name of a file that has no `output`: the last part of its address, without the query. Empty if it ends
-/// with none.
+/// Returns the default file name: the last path segment, without the query. It may be empty.
 #[must_use]
 pub fn name(address: &str) -> &str {
-    let path = match place(address) {
-        Ok(Place::Local(path)) => path,
-        Ok(Place::Web(address)) => {
+    let path = match parse_source(address) {
+        Ok(UriSource::Local(path)) => path,
+        Ok(UriSource::Web(address)) => {
             let rest = scheme(address).map_or(address, |(_, rest)| rest);
             let path = rest.split(['?', '#']).next().unwrap_or_default();
-            path.strip_prefix(authority(rest)).unwrap_or_default()
+            path.strip_prefix(netloc(rest)).unwrap_or_default()
         }
         Err(_) => "",
     };
     path.rsplit('/').next().unwrap_or_default()
 }
 
-/// What is wrong with a path in the sandbox, if anything is.
+/// Validates a destination path in the sandbox. Returns the error, if any.
 #[must_use]
-pub fn misplaced(output: &str) -> Option<&'static str> {
+pub fn output_path_error(output: &str) -> Option<&'static str> {
     let last = output.rsplit('/').next().unwrap_or_default();
     let top = output.split('/').find(|part| !matches!(*part, "" | "."));
     if output.starts_with('/') {
-        Some("is a path in the sandbox, and those do not begin with '/'")
+        Some("must be a relative path in the sandbox")
     } else if output.split('/').any(|part| part == "..") {
-        Some("leads out of the sandbox")
+        Some("must not leave the sandbox with '..'")
     } else if last.is_empty() || last == "." {
-        Some("names no file")
+        Some("must name a file")
     } else if output.contains('\0') {
-        Some("holds a NUL character, which no system takes in a name")
+        Some("must not contain a NUL character")
     } else if top.is_some_and(is_output) {
-        Some("is where the task's own output goes")
+        Some("is reserved for the task's output")
     } else {
         None
     }
 }
 
-/// True for names at the top of the sandbox that belong to the output of the task: `stdout`, `stderr`, and the
-/// pieces of both.
+/// Returns true for top-level sandbox names that hold the task's output: `stdout`, `stderr` and
+/// their rotated files.
 #[must_use]
 pub fn is_output(name: &str) -> bool {
     let (stem, rest) = name.split_once('.').unwrap_or((name, ""));
@@ -148,7 +146,7 @@ pub fn is_output(name: &str) -> bool {
     matches!(stem, "stdout" | "stderr") && is_piece
 }
 
-/// The digits of a digest; none if it is not one of SHA-256.
+/// Returns the hex digits of a `sha256:` digest, or `None` if it is invalid.
 #[must_use]
 pub fn sha256(digest: &str) -> Option<&str> {
     let digits = digest.strip_prefix("sha256:")?;
@@ -156,14 +154,14 @@ pub fn sha256(digest: &str) -> Option<&str> {
     is_whole.then_some(digits)
 }
 
-/// The address as messages show it: without user and password, and without the query, which often holds a
+/// Returns the address for messages, without user, password and query. The query often contains a
 /// signature.
 #[must_use]
-pub fn shown(address: &str) -> String {
+pub fn redacted(address: &str) -> String {
     let Some((scheme, rest)) = scheme(address) else {
         return address.to_owned();
     };
-    let (place, path) = rest.split_at(authority(rest).len());
+    let (place, path) = rest.split_at(netloc(rest).len());
     let host = place.rsplit_once('@').map_or(place, |(_, host)| host);
     let (path, query) = path.split_at(path.find(['?', '#']).unwrap_or(path.len()));
     let rest = if query.starts_with('?') { "?..." } else { "" };
@@ -179,34 +177,34 @@ mod tests {
         for (address, expected, called) in [
             (
                 "https://h/a/b.tgz",
-                Ok(Place::Web("https://h/a/b.tgz")),
+                Ok(UriSource::Web("https://h/a/b.tgz")),
                 "b.tgz",
             ),
             (
                 "  http://h:1/b?x=/y#z",
-                Ok(Place::Web("http://h:1/b?x=/y#z")),
+                Ok(UriSource::Web("http://h:1/b?x=/y#z")),
                 "b",
             ),
-            ("HTTP://h/", Ok(Place::Web("HTTP://h/")), ""),
-            ("http://h", Ok(Place::Web("http://h")), ""),
-            ("http://h?a=/b", Ok(Place::Web("http://h?a=/b")), ""),
-            ("/opt/a?b", Ok(Place::Local("/opt/a?b")), "a?b"),
-            ("file:///opt/a", Ok(Place::Local("/opt/a")), "a"),
-            ("file://localhost/a", Ok(Place::Local("/a")), "a"),
-            ("file:/opt/a", Ok(Place::Local("/opt/a")), "a"),
+            ("HTTP://h/", Ok(UriSource::Web("HTTP://h/")), ""),
+            ("http://h", Ok(UriSource::Web("http://h")), ""),
+            ("http://h?a=/b", Ok(UriSource::Web("http://h?a=/b")), ""),
+            ("/opt/a?b", Ok(UriSource::Local("/opt/a?b")), "a?b"),
+            ("file:///opt/a", Ok(UriSource::Local("/opt/a")), "a"),
+            ("file://localhost/a", Ok(UriSource::Local("/a")), "a"),
+            ("file:/opt/a", Ok(UriSource::Local("/opt/a")), "a"),
             ("file://a/b", Err("file:///FULL/PATH"), ""),
-            ("http:///a", Err("names no server"), ""),
-            ("a/b", Err("neither an address nor the full path"), ""),
-            ("", Err("neither an address nor the full path"), ""),
+            ("http:///a", Err("has no host"), ""),
+            ("a/b", Err("neither a URL nor an absolute path"), ""),
+            ("", Err("neither a URL nor an absolute path"), ""),
             (
                 "ftp://h/a",
-                Err("ftp is not fetched; https, http, file"),
+                Err("ftp is not supported; use https, http, file"),
                 "",
             ),
             ("hdfs://h/a", Err("webhdfs/v1/PATH?op=OPEN"), ""),
             ("s3a://b/a", Err("presigned"), ""),
         ] {
-            match (place(address), expected) {
+            match (parse_source(address), expected) {
                 (Err(why), Err(part)) => assert!(why.contains(part), "{address}: {why}"),
                 (found, expected) => {
                     assert_eq!(found, expected.map_err(str::to_owned), "{address}");
@@ -225,20 +223,20 @@ mod tests {
             ("logs/stdout", None),
             ("logs/stdout/a", None),
             ("..a/b..", None),
-            ("", Some("names no file")),
-            ("a/", Some("names no file")),
-            ("a/.", Some("names no file")),
-            ("/a", Some("do not begin")),
-            ("a/../b", Some("leads out")),
-            ("..", Some("leads out")),
+            ("", Some("must name a file")),
+            ("a/", Some("must name a file")),
+            ("a/.", Some("must name a file")),
+            ("/a", Some("must be a relative path")),
+            ("a/../b", Some("must not leave")),
+            ("..", Some("must not leave")),
             ("a\0", Some("NUL")),
-            ("stdout", Some("own output")),
-            ("./stderr.12", Some("own output")),
-            ("stdout.next", Some("own output")),
-            (".//stdout", Some("own output")),
-            ("stdout/a", Some("own output")),
+            ("stdout", Some("task's output")),
+            ("./stderr.12", Some("task's output")),
+            ("stdout.next", Some("task's output")),
+            (".//stdout", Some("task's output")),
+            ("stdout/a", Some("task's output")),
         ] {
-            let found = misplaced(output);
+            let found = output_path_error(output);
             let is_so = match (found, problem) {
                 (Some(found), Some(part)) => found.contains(part),
                 (found, problem) => found == problem,
@@ -256,7 +254,7 @@ mod tests {
             ("http://h?k=a@b", "http://h?..."),
             ("/opt/a@b?c", "/opt/a@b?c"),
         ] {
-            assert_eq!(shown(address), expected);
+            assert_eq!(redacted(address), expected);
         }
     }
 

@@ -1,13 +1,13 @@
-//! What volumes, and the places where they appear, must mean.
+//! Validates volumes and volume mounts.
 
 use std::collections::BTreeSet;
 
-use super::container::{is_full_path, leads_back};
-use super::{At, Check};
+use super::container::{has_dotdot_or_nul, is_clean_absolute_path};
+use super::{SemanticValidator, ValueAtPath};
 use crate::resources::Milli;
 use crate::schema::FieldError;
 
-/// Where the files of a volume come from.
+/// The volume source types.
 const SOURCES: [&str; 6] = [
     "configMap",
     "secret",
@@ -17,10 +17,10 @@ const SOURCES: [&str; 6] = [
     "projected",
 ];
 
-/// What may be joined in one folder.
-const JOINED: [&str; 3] = ["configMap", "secret", "downwardAPI"];
+/// The sources allowed in a projected volume.
+const PROJECTED_SOURCES: [&str; 3] = ["configMap", "secret", "downwardAPI"];
 
-/// What may be at a host path, as in Kubernetes.
+/// The `hostPath` types, as in Kubernetes.
 const HOST_TYPES: [&str; 7] = [
     "DirectoryOrCreate",
     "Directory",
@@ -31,8 +31,8 @@ const HOST_TYPES: [&str; 7] = [
     "BlockDevice",
 ];
 
-impl Check {
-    pub(super) fn volumes(&mut self, volumes: &At<'_>) {
+impl SemanticValidator {
+    pub(super) fn volumes(&mut self, volumes: &ValueAtPath<'_>) {
         let mut names = BTreeSet::new();
         for volume in volumes.items() {
             let name = volume.field("name");
@@ -45,7 +45,7 @@ impl Check {
             }
             let given = SOURCES.map(|source| volume.field(source));
             if given.iter().filter(|at| !at.value.is_null()).count() > 1 {
-                let why = format!("a volume has one of {}", SOURCES.join(", "));
+                let why = format!("a volume may have only one of {}", SOURCES.join(", "));
                 self.errors
                     .push(FieldError::forbidden(volume.path.clone(), &why));
             }
@@ -53,14 +53,14 @@ impl Check {
         }
     }
 
-    fn source(&mut self, volume: &At<'_>) {
+    fn source(&mut self, volume: &ValueAtPath<'_>) {
         self.keys(&volume.field("configMap"), "name");
         self.keys(&volume.field("secret"), "secretName");
         self.modes(&volume.field("downwardAPI"));
         let joined = volume.field("projected");
         self.modes(&joined);
         for source in joined.field("sources").items() {
-            self.one_of(&source, &JOINED, "a source");
+            self.one_of(&source, &PROJECTED_SOURCES, "a source");
             for name in ["configMap", "secret"] {
                 self.keys(&source.field(name), "name");
             }
@@ -68,43 +68,50 @@ impl Check {
         }
         let host = volume.field("hostPath");
         let path = host.field("path");
-        if path.text().is_some_and(|text| !is_full_path(text)) {
-            self.invalid(&path, "is no full path without '..', such as /srv/data");
+        if path
+            .text()
+            .is_some_and(|text| !is_clean_absolute_path(text))
+        {
+            self.invalid(
+                &path,
+                "must be an absolute path without '..', such as /srv/data",
+            );
         }
-        self.word_of(&host.field("type"), &HOST_TYPES);
+        self.enum_value(&host.field("type"), &HOST_TYPES);
         let empty = volume.field("emptyDir");
-        self.word_of(&empty.field("medium"), &["Memory"]);
+        self.enum_value(&empty.field("medium"), &["Memory"]);
         let size = empty.field("sizeLimit");
         let text = size.value.as_str().map(str::to_owned);
         let text = text.or_else(|| size.value.as_number().map(ToString::to_string));
         match text.map(|text| text.parse::<Milli>()) {
             Some(Ok(amount)) if amount.is_zero() => {
-                self.invalid(&size, "nothing fits into a volume of this size");
+                self.invalid(&size, "must be greater than 0");
             }
             Some(Err(error)) => self.invalid(&size, &error.to_string()),
             Some(Ok(_)) | None => {}
         }
     }
 
-    /// The source names its object.
-    fn keys(&mut self, source: &At<'_>, named_by: &str) {
+    /// Validates a ConfigMap or Secret source, which must name its object.
+    fn keys(&mut self, source: &ValueAtPath<'_>, named_by: &str) {
         if source.value.is_null() {
             return;
         }
         let name = source.field(named_by);
         if name.text().is_none_or(str::is_empty) {
-            let why = "whose keys are the files";
+            let why = "the name of the object to mount";
             self.errors.push(FieldError::required(name.path, why));
         }
         self.modes(source);
     }
 
-    /// The files of a source have paths within the volume, and bits for permissions alone.
-    fn modes(&mut self, source: &At<'_>) {
+    /// Validates that a source's paths stay inside the volume and that its modes have only
+    /// permission bits.
+    fn modes(&mut self, source: &ValueAtPath<'_>) {
         let of_items = source.field("items").items().collect::<Vec<_>>();
         for item in &of_items {
             let path = item.field("path");
-            if let Some(why) = path.text().and_then(outside) {
+            if let Some(why) = path.text().and_then(volume_path_error) {
                 self.invalid(&path, why);
             }
         }
@@ -112,13 +119,13 @@ impl Check {
         for mode in modes.chain([source.field("defaultMode")]) {
             let bits = mode.value.as_i64();
             if bits.is_some_and(|bits| !(0..=0o777).contains(&bits)) {
-                self.invalid(&mode, "permissions are 0 to 0777, which is 511 in JSON");
+                self.invalid(&mode, "must be between 0 and 0777 (511 in JSON)");
             }
         }
     }
 
-    /// Where the volumes of a task appear in one of its processes.
-    pub(super) fn mounts(&mut self, mounts: &At<'_>, volumes: &At<'_>) {
+    /// Validates the volume mounts of one process.
+    pub(super) fn mounts(&mut self, mounts: &ValueAtPath<'_>, volumes: &ValueAtPath<'_>) {
         let known: BTreeSet<String> = volumes
             .items()
             .filter_map(|volume| volume.field("name").text().map(str::to_owned))
@@ -131,8 +138,8 @@ impl Check {
             }
             if let Some(text) = place.text() {
                 let path = text.trim_end_matches('/');
-                if path.is_empty() || leads_back(text) {
-                    let why = "is no path below the root without '..', such as /data";
+                if path.is_empty() || has_dotdot_or_nul(text) {
+                    let why = "must be a path below the root without '..', such as /data";
                     self.invalid(&place, why);
                 } else if !places.insert(path) {
                     self.errors
@@ -143,36 +150,38 @@ impl Check {
         }
     }
 
-    fn mount(&mut self, mount: &At<'_>) {
+    fn mount(&mut self, mount: &ValueAtPath<'_>) {
         let part = mount.field("subPath");
         let text = part.text().filter(|text| !text.is_empty());
-        if let Some(why) = text.and_then(outside) {
+        if let Some(why) = text.and_then(volume_path_error) {
             self.invalid(&part, why);
         }
         let spread = mount.field("mountPropagation");
-        self.word_of(&spread, &["None", "HostToContainer"]);
+        self.enum_value(&spread, &["None", "HostToContainer"]);
         let expression = mount.field("subPathExpr");
         if text.is_some() && expression.text().is_some_and(|text| !text.is_empty()) {
-            let why = "subPath says it already; leave out one of the two";
+            let why = "may not be set together with subPath";
             self.errors
                 .push(FieldError::forbidden(expression.path, why));
         }
         let depth = mount.field("recursiveReadOnly");
         if !matches!(depth.text(), None | Some("" | "Disabled")) {
-            self.errors
-                .push(FieldError::forbidden(depth.path, "write readOnly"));
+            self.errors.push(FieldError::forbidden(
+                depth.path,
+                "not supported; use readOnly",
+            ));
         }
     }
 }
 
-/// What is wrong with a path in a volume, if anything is.
-fn outside(path: &str) -> Option<&'static str> {
+/// Validates a path inside a volume. Returns the error, if any.
+fn volume_path_error(path: &str) -> Option<&'static str> {
     if path.starts_with('/') {
-        Some("is a path in the volume, and those do not begin with '/'")
-    } else if leads_back(path) {
-        Some("leads out of the volume")
+        Some("must be a relative path in the volume")
+    } else if has_dotdot_or_nul(path) {
+        Some("must not leave the volume with '..'")
     } else if path.is_empty() {
-        Some("names no file")
+        Some("must name a file")
     } else {
         None
     }

@@ -1,5 +1,5 @@
-//! `POST /apis/stoa.dev/v1/agents/NAME/config`: how an agent learns the content of the ConfigMaps and Secrets that its
-//! tasks name. One request serves many tasks, and what has not changed is not sent again.
+//! `POST /apis/stoa.dev/v1/agents/NAME/config`: how an agent fetches the ConfigMaps and Secrets
+//! that its tasks reference. One request covers many tasks, and unchanged data is not sent again.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,7 +7,7 @@ use std::fmt;
 use k8s_openapi::ByteString;
 use serde::{Deserialize, Serialize};
 
-/// The request.
+/// The request body.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ConfigRequest {
@@ -15,7 +15,7 @@ pub struct ConfigRequest {
     pub tasks: Vec<ConfigTask>,
 }
 
-/// A task whose ConfigMaps and Secrets are wanted.
+/// A task whose ConfigMaps and Secrets are requested.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ConfigTask {
@@ -23,47 +23,48 @@ pub struct ConfigTask {
     pub namespace: String,
     /// Its name.
     pub name: String,
-    /// Its uid. Another task of the same name is another matter.
+    /// Its uid, which distinguishes it from other tasks with the same name.
     pub uid: String,
-    /// `version` of the last answer for it; empty: none.
+    /// The `version` from the last response for this task, or empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub seen: String,
 }
 
-/// The answer.
+/// The response body.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct ConfigAnswer {
-    /// News of each task, in the order of the request.
-    pub tasks: Vec<ConfigNews>,
-    /// What the changed tasks name, by [`config_key`]. An object that is not here does not exist.
+pub struct ConfigResponse {
+    /// The result for each task, in request order.
+    pub tasks: Vec<TaskConfigResult>,
+    /// The objects that the changed tasks reference, keyed by [`config_key`]. A referenced object
+    /// that is missing here does not exist.
     pub objects: BTreeMap<String, ConfigData>,
 }
 
-/// News of one task.
+/// The result for one task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(
     tag = "type",
     rename_all = "camelCase",
     rename_all_fields = "camelCase"
 )]
-pub enum ConfigNews {
+pub enum TaskConfigResult {
     /// Nothing has changed since the version that the agent has seen.
     Unchanged,
-    /// Everything that the task names is among the answer's objects.
+    /// Something has changed. All objects that the task references are in the response.
     Changed {
-        /// Changes whenever any of it does.
+        /// Changes whenever any of the task's data changes.
         version: String,
         /// The task's labels.
         labels: BTreeMap<String, String>,
         /// The task's annotations.
         annotations: BTreeMap<String, String>,
     },
-    /// The answer is full: ask again for this task.
+    /// The response is full. Request this task again.
     Later,
-    /// The task names more than one answer can hold.
+    /// The task references more data than one response can hold.
     TooMuch,
-    /// The agent has no such task.
+    /// No such task is bound to the agent.
     NotYours,
 }
 
@@ -79,7 +80,7 @@ pub struct ConfigData {
     pub bytes: BTreeMap<String, ByteString>,
 }
 
-/// Shows the keys alone, so that no log ever has a Secret.
+/// Shows only the keys, so that Secret values never reach a log.
 impl fmt::Debug for ConfigData {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let keys = self.text.keys().chain(self.bytes.keys());
@@ -87,7 +88,7 @@ impl fmt::Debug for ConfigData {
     }
 }
 
-/// The name of an object in an answer. `plural` is `configmaps` or `secrets`.
+/// Returns the key of an object in a response. `plural` is `configmaps` or `secrets`.
 #[must_use]
 pub fn config_key(plural: &str, namespace: &str, name: &str) -> String {
     format!("{plural}/{namespace}/{name}")

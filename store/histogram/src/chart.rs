@@ -1,4 +1,4 @@
-//! Several histograms below one another, one column per power of two.
+//! Text chart of several histograms: one row each, with one column per power of two.
 
 use std::fmt;
 
@@ -13,12 +13,12 @@ pub struct AsciiChart {
 }
 
 impl AsciiChart {
-    /// Without rows.
+    /// Creates an empty chart.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// With one more row.
+    /// Adds a row.
     #[must_use]
     pub fn add(mut self, name: &str, histogram: Histogram) -> Self {
         self.rows.push((name.to_owned(), histogram));

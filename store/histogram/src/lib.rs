@@ -1,11 +1,11 @@
-//! Histograms of `u64` samples for the metrics of openraft: counts in four buckets per
-//! power of two, so a percentile is off by an eighth at most, in two kilobytes at most.
+//! Histograms of `u64` samples for openraft's metrics. Four buckets per power of two keep a
+//! percentile's error within an eighth, in at most two kilobytes.
 //!
-//! It offers only what those crates call, under the name they call it by (`[patch]` in the root
-//! manifest), and keeps no tables: the original computes lookup tables for every scale it knows at
-//! first use, and they stay resident, 26 MB in a server that may take 40.
+//! This crate replaces a dependency (`[patch]` in the root manifest) and implements only what
+//! openraft's crates call. The original builds lookup tables for every scale on first use, which
+//! keep 26 MB resident in a server with a budget of 40 MB.
 //!
-//! Start with `bucket`, the one idea; `Histogram` counts, `chart.rs` prints.
+//! Start with `bucket`. `Histogram` counts samples and `chart.rs` prints them.
 //!
 //! Tested against exact percentiles of samples over the whole range of `u64`.
 
@@ -17,14 +17,14 @@ use std::marker::PhantomData;
 pub use chart::AsciiChart;
 pub use stats::PercentileStats;
 
-/// Two bits below the leading one choose among four buckets per power of two.
+/// The two bits after the leading one select one of four buckets per power of two.
 const PRECISION_BITS: u32 = 2;
 const PER_POWER: usize = 1 << PRECISION_BITS;
 
-/// Counts of samples by magnitude. `T` is what the callers' type has; nothing of it is stored.
+/// Sample counts by magnitude. `T` exists only for API compatibility.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Histogram<T = ()> {
-    /// Up to the highest bucket used, so that an idle histogram costs nothing.
+    /// Grows up to the highest bucket used, so that an empty histogram allocates nothing.
     counts: Vec<u64>,
     total: u64,
     kind: PhantomData<T>,
@@ -37,7 +37,7 @@ impl<T> Default for Histogram<T> {
 }
 
 impl<T> Histogram<T> {
-    /// Without samples.
+    /// Creates an empty histogram.
     pub fn new() -> Self {
         Self {
             counts: Vec::new(),
@@ -64,13 +64,13 @@ impl<T> Histogram<T> {
         self.total = self.total.saturating_add(count);
     }
 
-    /// Number of samples.
+    /// Returns the number of samples.
     pub fn total(&self) -> u64 {
         self.total
     }
 
-    /// The value below or at which the fraction `p` (0 to 1) of the samples lies: the middle of the
-    /// bucket it is in. 0 without samples.
+    /// Returns the midpoint of the bucket that contains the quantile `p` (0 to 1), or 0 without
+    /// samples.
     pub fn percentile(&self, p: f64) -> u64 {
         #[expect(
             clippy::cast_possible_truncation,
@@ -87,7 +87,7 @@ impl<T> Histogram<T> {
         reached.map_or(0, middle)
     }
 
-    /// The percentiles that are usually looked at.
+    /// Returns the commonly used percentiles.
     pub fn percentile_stats(&self) -> PercentileStats {
         PercentileStats {
             samples: self.total,
@@ -102,7 +102,7 @@ impl<T> Histogram<T> {
         }
     }
 
-    /// Samples by power of two; 0 counts with 1.
+    /// Returns the sample count for each power of two. 0 is counted with 1.
     pub(crate) fn powers(&self) -> Vec<u64> {
         let mut powers = Vec::new();
         for (index, count) in self.counts.iter().enumerate() {
@@ -114,8 +114,8 @@ impl<T> Histogram<T> {
     }
 }
 
-/// The bucket of a value: its leading one and the bits after it. Values below `PER_POWER` have
-/// buckets of their own.
+/// Returns a value's bucket, from its leading one and the next bits. Each value below `PER_POWER`
+/// has its own bucket.
 fn bucket(value: u64) -> usize {
     if value < PER_POWER as u64 {
         return usize::try_from(value).unwrap_or(0);
@@ -125,7 +125,7 @@ fn bucket(value: u64) -> usize {
     (power - PRECISION_BITS + 1) as usize * PER_POWER + usize::try_from(below).unwrap_or(0)
 }
 
-/// The lowest value of a bucket.
+/// Returns the lowest value of a bucket.
 fn lowest(index: usize) -> u64 {
     let (group, below) = (index / PER_POWER, (index % PER_POWER) as u64);
     if group == 0 {
@@ -135,7 +135,7 @@ fn lowest(index: usize) -> u64 {
     }
 }
 
-/// The middle of a bucket.
+/// Returns the midpoint of a bucket.
 fn middle(index: usize) -> u64 {
     let width = 1_u64 << (index / PER_POWER).saturating_sub(1);
     lowest(index) + (width - 1) / 2

@@ -1,4 +1,4 @@
-//! What is said of a distribution in one line.
+//! A one-line percentile summary of a histogram.
 
 use std::fmt;
 
@@ -7,21 +7,21 @@ use std::fmt;
 pub struct PercentileStats {
     /// Number of samples.
     pub samples: u64,
-    /// One in a thousand lies at or below.
+    /// The 0.1th percentile.
     pub p0_1: u64,
-    /// One in a hundred lies at or below.
+    /// The 1st percentile.
     pub p1: u64,
-    /// One in twenty lies at or below.
+    /// The 5th percentile.
     pub p5: u64,
-    /// One in ten lies at or below.
+    /// The 10th percentile.
     pub p10: u64,
     /// The median.
     pub p50: u64,
-    /// Nine in ten lie at or below.
+    /// The 90th percentile.
     pub p90: u64,
-    /// All but one in a hundred lie at or below.
+    /// The 99th percentile.
     pub p99: u64,
-    /// All but one in a thousand lie at or below.
+    /// The 99.9th percentile.
     pub p99_9: u64,
 }
 

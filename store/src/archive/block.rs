@@ -1,6 +1,6 @@
-//! The frame: prologue, block heads and their checksums.
+//! Archive framing: the prologue, block headers and their checksums.
 
-use crate::archive::Flaw;
+use crate::archive::ArchiveDefect;
 
 pub(crate) const PROLOGUE_BYTES: usize = 16;
 pub(crate) const HEAD_BYTES: usize = 16;
@@ -8,22 +8,22 @@ pub(crate) const HEAD_BYTES: usize = 16;
 const MAGIC: &[u8; 8] = b"stoa-img";
 const VERSION: u32 = 1;
 
-/// What a block holds. In a file the kinds come in this order.
+/// The type of a block. Blocks appear in this order in a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Kind {
+pub(crate) enum ArchiveBlockKind {
     Items = 1,
     Deleted = 2,
     Requests = 3,
     End = 4,
 }
 
-/// What precedes a block's payload. Trust nothing in it before `check`.
+/// A block header. Its fields must not be trusted before `check`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Head {
+pub(crate) struct ArchiveBlockHeader {
     raw: [u8; HEAD_BYTES],
 }
 
-/// The first bytes of every file.
+/// Returns the first bytes of every file.
 pub(super) fn prologue() -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
     bytes.extend_from_slice(&VERSION.to_le_bytes());
@@ -31,28 +31,28 @@ pub(super) fn prologue() -> Vec<u8> {
     bytes
 }
 
-pub(crate) fn check_prologue(bytes: &[u8; PROLOGUE_BYTES]) -> Result<(), Flaw> {
+pub(crate) fn check_prologue(bytes: &[u8; PROLOGUE_BYTES]) -> Result<(), ArchiveDefect> {
     if !bytes.starts_with(MAGIC) {
-        return Err(Flaw::Foreign);
+        return Err(ArchiveDefect::Foreign);
     }
     if crc32fast::hash(&bytes[..12]) != number(&bytes[12..]) {
-        return Err(Flaw::Checksum);
+        return Err(ArchiveDefect::Checksum);
     }
     match number(&bytes[8..12]) {
         VERSION => Ok(()),
-        other => Err(Flaw::Version(other)),
+        other => Err(ArchiveDefect::Version(other)),
     }
 }
 
-/// Reserves room for a head. `seal` fills it in when the payload is complete.
+/// Starts a block, with space for the header. `seal` fills it in when the payload is complete.
 pub(super) fn begin(payload_bytes: usize) -> Vec<u8> {
     let mut block = Vec::with_capacity(HEAD_BYTES + payload_bytes);
     block.resize(HEAD_BYTES, 0);
     block
 }
 
-/// Fills in the head of a block whose payload is complete.
-pub(super) fn seal(block: &mut [u8], ordinal: u64, kind: Kind, count: u32) {
+/// Fills in the header of a block whose payload is complete.
+pub(super) fn seal(block: &mut [u8], ordinal: u64, kind: ArchiveBlockKind, count: u32) {
     let (head, payload) = block.split_at_mut(HEAD_BYTES);
     // An item arrives in one log entry, and those are smaller by orders of magnitude.
     let len = u32::try_from(payload.len()).expect("a block holds no item of 4 GiB");
@@ -63,7 +63,7 @@ pub(super) fn seal(block: &mut [u8], ordinal: u64, kind: Kind, count: u32) {
     head[..4].copy_from_slice(&crc.to_le_bytes());
 }
 
-impl Head {
+impl ArchiveBlockHeader {
     pub(crate) fn new(raw: [u8; HEAD_BYTES]) -> Self {
         Self { raw }
     }
@@ -77,14 +77,23 @@ impl Head {
         number(&self.raw[8..12])
     }
 
-    /// The block's kind, if this is the block that was written at this place.
-    pub(super) fn check(&self, ordinal: u64, payload: &[u8]) -> Result<Kind, Flaw> {
+    /// Verifies the checksum for this ordinal, and returns the block's kind.
+    pub(super) fn check(
+        &self,
+        ordinal: u64,
+        payload: &[u8],
+    ) -> Result<ArchiveBlockKind, ArchiveDefect> {
         if number(&self.raw) != checksum(ordinal, &self.raw[4..], payload) {
-            return Err(Flaw::Checksum);
+            return Err(ArchiveDefect::Checksum);
         }
-        let kinds = [Kind::Items, Kind::Deleted, Kind::Requests, Kind::End];
+        let kinds = [
+            ArchiveBlockKind::Items,
+            ArchiveBlockKind::Deleted,
+            ArchiveBlockKind::Requests,
+            ArchiveBlockKind::End,
+        ];
         let kind = kinds.into_iter().find(|kind| *kind as u8 == self.raw[12]);
-        kind.ok_or(Flaw::Undecodable)
+        kind.ok_or(ArchiveDefect::Undecodable)
     }
 }
 
@@ -96,7 +105,7 @@ fn checksum(ordinal: u64, head: &[u8], payload: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// The number in the first four bytes.
+/// Decodes the first four bytes as a little-endian `u32`.
 fn number(bytes: &[u8]) -> u32 {
     let four = bytes.first_chunk().expect("the caller gives four bytes");
     u32::from_le_bytes(*four)

@@ -1,20 +1,20 @@
-//! How items, keys and requests are laid out in a block's payload.
+//! The layout of items, keys and requests in a block's payload.
 
 use bytes::Bytes;
 use serde::Deserialize;
 
-use crate::archive::Flaw;
-use crate::dedupe::Request;
-use crate::item::Item;
-use crate::slot::Slot;
-use crate::values::Unread;
+use crate::archive::ArchiveDefect;
+use crate::dedupe::DedupeRecord;
+use crate::item::KvItem;
+use crate::slot::ItemSlot;
+use crate::values::ValueReadError;
 
-/// Bytes of an item beside key and value.
+/// Per-item overhead in bytes, excluding key and value.
 pub(super) const ITEM_BYTES: usize = 32;
 pub(super) const KEY_BYTES: usize = 4;
 
-/// Blocks when the value is on disk.
-pub(super) fn put_item(payload: &mut Vec<u8>, slot: &Slot) -> Result<(), Unread> {
+/// Appends an item. Blocks if its value is on disk.
+pub(super) fn put_item(payload: &mut Vec<u8>, slot: &ItemSlot) -> Result<(), ValueReadError> {
     let (key, numbers) = (slot.key(), slot.numbers());
     put_len(payload, key.len());
     put_len(payload, slot.value_len());
@@ -39,8 +39,8 @@ fn put_len(payload: &mut Vec<u8>, len: usize) {
     payload.extend_from_slice(&len.to_le_bytes());
 }
 
-/// Items, each with the offset of its value in the payload.
-pub(super) fn items(payload: &[u8], count: u32) -> Result<Vec<(Item, usize)>, Flaw> {
+/// Decodes items, each with the offset of its value in the payload.
+pub(super) fn items(payload: &[u8], count: u32) -> Result<Vec<(KvItem, usize)>, ArchiveDefect> {
     all(payload, count, |fields| {
         let item = fields.item()?;
         let end = payload.len() - fields.0.len();
@@ -49,36 +49,36 @@ pub(super) fn items(payload: &[u8], count: u32) -> Result<Vec<(Item, usize)>, Fl
     })
 }
 
-pub(super) fn keys(payload: &[u8], count: u32) -> Result<Vec<Bytes>, Flaw> {
+pub(super) fn keys(payload: &[u8], count: u32) -> Result<Vec<Bytes>, ArchiveDefect> {
     all(payload, count, |fields| {
         let len = fields.len()?;
         fields.bytes(len)
     })
 }
 
-pub(super) fn requests(payload: &[u8], count: u32) -> Result<Vec<Request>, Flaw> {
-    let requests: Vec<Request> = value(payload)?;
+pub(super) fn requests(payload: &[u8], count: u32) -> Result<Vec<DedupeRecord>, ArchiveDefect> {
+    let requests: Vec<DedupeRecord> = value(payload)?;
     if requests.len() == count as usize {
         Ok(requests)
     } else {
-        Err(Flaw::Undecodable)
+        Err(ArchiveDefect::Undecodable)
     }
 }
 
-/// The one value that fills the payload.
-pub(super) fn value<'a, T: Deserialize<'a>>(payload: &'a [u8]) -> Result<T, Flaw> {
+/// Decodes a value that fills the whole payload.
+pub(super) fn value<'a, T: Deserialize<'a>>(payload: &'a [u8]) -> Result<T, ArchiveDefect> {
     match postcard::take_from_bytes(payload) {
         Ok((value, [])) => Ok(value),
-        Ok(_) | Err(_) => Err(Flaw::Undecodable),
+        Ok(_) | Err(_) => Err(ArchiveDefect::Undecodable),
     }
 }
 
 fn all<'a, T>(
     payload: &'a [u8],
     count: u32,
-    record: impl Fn(&mut Fields<'a>) -> Result<T, Flaw>,
-) -> Result<Vec<T>, Flaw> {
-    let mut fields = Fields(payload);
+    record: impl Fn(&mut PayloadReader<'a>) -> Result<T, ArchiveDefect>,
+) -> Result<Vec<T>, ArchiveDefect> {
+    let mut fields = PayloadReader(payload);
     // The count may be damaged. Each record has at least a length, so the payload bounds the
     // capacity.
     let mut records = Vec::with_capacity(payload.len().min(count as usize));
@@ -86,20 +86,20 @@ fn all<'a, T>(
         records.push(record(&mut fields)?);
     }
     match fields {
-        Fields([]) => Ok(records),
-        Fields(_) => Err(Flaw::Undecodable),
+        PayloadReader([]) => Ok(records),
+        PayloadReader(_) => Err(ArchiveDefect::Undecodable),
     }
 }
 
-/// The unread rest of a payload.
-struct Fields<'a>(&'a [u8]);
+/// The unread remainder of a payload.
+struct PayloadReader<'a>(&'a [u8]);
 
-impl<'a> Fields<'a> {
-    fn item(&mut self) -> Result<Item, Flaw> {
+impl<'a> PayloadReader<'a> {
+    fn item(&mut self) -> Result<KvItem, ArchiveDefect> {
         let (key_len, value_len) = (self.len()?, self.len()?);
         let [create_revision, mod_revision, version] =
             [self.number()?, self.number()?, self.number()?];
-        Ok(Item {
+        Ok(KvItem {
             key: self.bytes(key_len)?,
             value: self.bytes(value_len)?,
             create_revision,
@@ -108,25 +108,35 @@ impl<'a> Fields<'a> {
         })
     }
 
-    /// A copy: a slice would keep the whole block in memory as long as one of its items lives.
-    fn bytes(&mut self, len: usize) -> Result<Bytes, Flaw> {
+    /// Copies the bytes, because a slice would keep the whole block in memory as long as any of its
+    /// items.
+    fn bytes(&mut self, len: usize) -> Result<Bytes, ArchiveDefect> {
         self.take(len).map(Bytes::copy_from_slice)
     }
 
-    fn take(&mut self, len: usize) -> Result<&'a [u8], Flaw> {
-        let (taken, rest) = self.0.split_at_checked(len).ok_or(Flaw::Undecodable)?;
+    fn take(&mut self, len: usize) -> Result<&'a [u8], ArchiveDefect> {
+        let (taken, rest) = self
+            .0
+            .split_at_checked(len)
+            .ok_or(ArchiveDefect::Undecodable)?;
         self.0 = rest;
         Ok(taken)
     }
 
-    fn len(&mut self) -> Result<usize, Flaw> {
-        let (four, rest) = self.0.split_first_chunk().ok_or(Flaw::Undecodable)?;
+    fn len(&mut self) -> Result<usize, ArchiveDefect> {
+        let (four, rest) = self
+            .0
+            .split_first_chunk()
+            .ok_or(ArchiveDefect::Undecodable)?;
         self.0 = rest;
         Ok(u32::from_le_bytes(*four) as usize)
     }
 
-    fn number(&mut self) -> Result<u64, Flaw> {
-        let (eight, rest) = self.0.split_first_chunk().ok_or(Flaw::Undecodable)?;
+    fn number(&mut self) -> Result<u64, ArchiveDefect> {
+        let (eight, rest) = self
+            .0
+            .split_first_chunk()
+            .ok_or(ArchiveDefect::Undecodable)?;
         self.0 = rest;
         Ok(u64::from_le_bytes(*eight))
     }

@@ -1,39 +1,39 @@
-//! Reads the blocks of one file in order, and finds whatever is wrong with them.
+//! Verifies and decodes the blocks of an archive file in order.
 
 use bytes::Bytes;
 
-use crate::archive::block::{HEAD_BYTES, Head, Kind, PROLOGUE_BYTES};
-use crate::archive::{Flaw, Totals, Trailer, record};
-use crate::dedupe::Request;
-use crate::item::Item;
+use crate::archive::block::{ArchiveBlockHeader, ArchiveBlockKind, HEAD_BYTES, PROLOGUE_BYTES};
+use crate::archive::{ArchiveDefect, Totals, Trailer, record};
+use crate::dedupe::DedupeRecord;
+use crate::item::KvItem;
 
 /// An item, and the offset of its value in the file.
 #[derive(Debug)]
-pub(crate) struct Placed {
-    pub(crate) item: Item,
+pub(crate) struct ItemWithOffset {
+    pub(crate) item: KvItem,
     pub(crate) offset: u64,
 }
 
-/// One block's content.
+/// A decoded block.
 #[derive(Debug)]
-pub(crate) enum Block {
+pub(crate) enum DecodedBlock {
     /// In ascending order of keys, across all blocks of the file.
-    Items(Vec<Placed>),
+    Items(Vec<ItemWithOffset>),
     Deleted(Vec<Bytes>),
-    Requests(Vec<Request>),
+    Requests(Vec<DedupeRecord>),
     End(Box<Trailer>),
 }
 
-/// A file that is being read.
+/// The state of reading one file.
 #[derive(Debug)]
 pub(crate) struct Scan {
     seen: Totals,
-    kind: Kind,
+    kind: ArchiveBlockKind,
     last: Option<Bytes>,
 }
 
 impl Scan {
-    /// A scan after the prologue.
+    /// Creates a scan positioned after the prologue.
     pub(crate) fn new() -> Self {
         let seen = Totals {
             bytes: PROLOGUE_BYTES as u64,
@@ -41,34 +41,40 @@ impl Scan {
         };
         Self {
             seen,
-            kind: Kind::Items,
+            kind: ArchiveBlockKind::Items,
             last: None,
         }
     }
 
-    /// The next block's number.
+    /// Returns the next block's ordinal.
     pub(crate) fn ordinal(&self) -> u64 {
         self.seen.blocks
     }
 
-    /// Where the next block begins.
+    /// Returns the next block's offset.
     pub(crate) fn offset(&self) -> u64 {
         self.seen.bytes
     }
 
     /// Checks the next block and decodes it.
-    pub(crate) fn block(&mut self, head: Head, payload: &[u8]) -> Result<Block, Flaw> {
+    pub(crate) fn block(
+        &mut self,
+        head: ArchiveBlockHeader,
+        payload: &[u8],
+    ) -> Result<DecodedBlock, ArchiveDefect> {
         let kind = head.check(self.seen.blocks, payload)?;
         if kind < self.kind {
-            return Err(Flaw::Misplaced("a block follows one of a later kind"));
+            return Err(ArchiveDefect::Misplaced(
+                "a block follows one of a later kind",
+            ));
         }
         self.kind = kind;
         let count = head.count();
         let block = match kind {
-            Kind::Items => Block::Items(self.items(payload, count)?),
-            Kind::Deleted => Block::Deleted(record::keys(payload, count)?),
-            Kind::Requests => Block::Requests(record::requests(payload, count)?),
-            Kind::End => Block::End(Box::new(self.trailer(payload)?)),
+            ArchiveBlockKind::Items => DecodedBlock::Items(self.items(payload, count)?),
+            ArchiveBlockKind::Deleted => DecodedBlock::Deleted(record::keys(payload, count)?),
+            ArchiveBlockKind::Requests => DecodedBlock::Requests(record::requests(payload, count)?),
+            ArchiveBlockKind::End => DecodedBlock::End(Box::new(self.trailer(payload)?)),
         };
         self.count(&block);
         self.seen.blocks += 1;
@@ -76,18 +82,18 @@ impl Scan {
         Ok(block)
     }
 
-    fn items(&mut self, payload: &[u8], count: u32) -> Result<Vec<Placed>, Flaw> {
+    fn items(&mut self, payload: &[u8], count: u32) -> Result<Vec<ItemWithOffset>, ArchiveDefect> {
         let begin = self.offset() + HEAD_BYTES as u64;
         let items = record::items(payload, count)?.into_iter();
-        let placed = |(item, at)| Placed {
+        let placed = |(item, at)| ItemWithOffset {
             item,
             offset: begin + at as u64,
         };
-        let items: Vec<Placed> = items.map(placed).collect();
+        let items: Vec<ItemWithOffset> = items.map(placed).collect();
         let before = self.last.as_ref().into_iter();
         let keys = before.chain(items.iter().map(|placed| &placed.item.key));
         if !keys.is_sorted_by(|low, high| low < high) {
-            return Err(Flaw::Misplaced("keys are not in order"));
+            return Err(ArchiveDefect::Misplaced("keys are not in order"));
         }
         if let Some(placed) = items.last() {
             self.last = Some(placed.item.key.clone());
@@ -95,24 +101,24 @@ impl Scan {
         Ok(items)
     }
 
-    fn trailer(&self, payload: &[u8]) -> Result<Trailer, Flaw> {
+    fn trailer(&self, payload: &[u8]) -> Result<Trailer, ArchiveDefect> {
         let trailer: Trailer = record::value(payload)?;
         if trailer.totals == self.seen {
             Ok(trailer)
         } else {
-            Err(Flaw::Contents(format!(
+            Err(ArchiveDefect::Contents(format!(
                 "expected {:?}, found {:?}",
                 trailer.totals, self.seen
             )))
         }
     }
 
-    fn count(&mut self, block: &Block) {
+    fn count(&mut self, block: &DecodedBlock) {
         match block {
-            Block::Items(items) => self.seen.items += items.len() as u64,
-            Block::Deleted(keys) => self.seen.deleted += keys.len() as u64,
-            Block::Requests(requests) => self.seen.requests += requests.len() as u64,
-            Block::End(_) => {}
+            DecodedBlock::Items(items) => self.seen.items += items.len() as u64,
+            DecodedBlock::Deleted(keys) => self.seen.deleted += keys.len() as u64,
+            DecodedBlock::Requests(requests) => self.seen.requests += requests.len() as u64,
+            DecodedBlock::End(_) => {}
         }
     }
 }

@@ -1,22 +1,23 @@
-//! Files are flipped, cut, extended and reordered. Reading gives what was written, or an error.
+//! Corruption tests: files are bit-flipped, truncated, extended and reordered. Reading must return
+//! what was written, or an error.
 
 use bytes::Bytes;
 
 use super::*;
-use crate::dedupe::{Remembered, Request};
-use crate::image::Image;
-use crate::item::Item;
+use crate::dedupe::{DedupeRecord, RememberedOutcome};
+use crate::image::StateImage;
+use crate::item::KvItem;
 use crate::raft::log_id;
 use crate::state::Counters;
 
-fn image() -> Image {
-    let mut image = Image {
+fn image() -> StateImage {
+    let mut image = StateImage {
         applied: Some(log_id(3, 77)),
-        ..Image::default()
+        ..StateImage::default()
     };
     let sizes = [0, 1, 100, 300_000, 5, 250_000, 40];
     for (n, size) in (0..).zip(sizes) {
-        image.state.restore_item(&Item {
+        image.state.restore_item(&KvItem {
             key: format!("key-{n}").into(),
             value: vec![n; size].into(),
             create_revision: u64::from(n) + 1,
@@ -25,10 +26,10 @@ fn image() -> Image {
         });
     }
     for id in 1..=5_000 {
-        image.state.restore_request(Request {
+        image.state.restore_request(DedupeRecord {
             id,
             stamp_ms: 1,
-            outcome: Remembered::Refused {
+            outcome: RememberedOutcome::Refused {
                 guard: 0,
                 revision: 1,
             },
@@ -42,10 +43,10 @@ fn image() -> Image {
     image
 }
 
-fn small() -> Image {
+fn small() -> StateImage {
     let mut image = image();
     image.state = image.state.clone();
-    let mut state = crate::state::State::default();
+    let mut state = crate::state::KvState::default();
     for item in image
         .state
         .view()
@@ -54,10 +55,10 @@ fn small() -> Image {
     {
         state.restore_item(&item);
     }
-    state.restore_request(Request {
+    state.restore_request(DedupeRecord {
         id: 7,
         stamp_ms: 3,
-        outcome: Remembered::Applied {
+        outcome: RememberedOutcome::Applied {
             revision: 2,
             revisions: vec![1, 2],
         },
@@ -70,45 +71,49 @@ fn key(text: &str) -> Box<[u8]> {
     text.as_bytes().into()
 }
 
-fn blocks(image: &Image, changed: Option<&Keys>) -> Vec<Vec<u8>> {
+fn blocks(image: &StateImage, changed: Option<&DirtyKeys>) -> Vec<Vec<u8>> {
     let blocks = Blocks::new(image.clone(), 5, changed);
     blocks.map(Result::unwrap).collect()
 }
 
 #[derive(Debug, Default)]
-struct Found {
-    items: Vec<Item>,
+struct DecodedArchive {
+    items: Vec<KvItem>,
     places: Vec<u64>,
     deleted: Vec<Bytes>,
     requests: usize,
     trailer: Option<Trailer>,
 }
 
-/// Reads as the edge does, from memory.
-fn read(mut bytes: &[u8]) -> Result<Found, Flaw> {
-    let prologue = bytes.split_off(..PROLOGUE_BYTES).ok_or(Flaw::Truncated)?;
+/// Reads a file from memory, the same way as `edge` reads it from disk.
+fn read(mut bytes: &[u8]) -> Result<DecodedArchive, ArchiveDefect> {
+    let prologue = bytes
+        .split_off(..PROLOGUE_BYTES)
+        .ok_or(ArchiveDefect::Truncated)?;
     check_prologue(prologue.try_into().unwrap())?;
-    let (mut scan, mut found) = (Scan::new(), Found::default());
+    let (mut scan, mut found) = (Scan::new(), DecodedArchive::default());
     while found.trailer.is_none() {
-        let head = bytes.split_off(..HEAD_BYTES).ok_or(Flaw::Truncated)?;
-        let head = Head::new(head.try_into().unwrap());
+        let head = bytes
+            .split_off(..HEAD_BYTES)
+            .ok_or(ArchiveDefect::Truncated)?;
+        let head = ArchiveBlockHeader::new(head.try_into().unwrap());
         let payload = bytes.split_off(..head.len() as usize);
-        match scan.block(head, payload.ok_or(Flaw::Truncated)?)? {
-            Block::Items(items) => {
-                for Placed { item, offset } in items {
+        match scan.block(head, payload.ok_or(ArchiveDefect::Truncated)?)? {
+            DecodedBlock::Items(items) => {
+                for ItemWithOffset { item, offset } in items {
                     found.places.push(offset);
                     found.items.push(item);
                 }
             }
-            Block::Deleted(keys) => found.deleted.extend(keys),
-            Block::Requests(requests) => found.requests += requests.len(),
-            Block::End(trailer) => found.trailer = Some(*trailer),
+            DecodedBlock::Deleted(keys) => found.deleted.extend(keys),
+            DecodedBlock::Requests(requests) => found.requests += requests.len(),
+            DecodedBlock::End(trailer) => found.trailer = Some(*trailer),
         }
     }
     if bytes.is_empty() {
         Ok(found)
     } else {
-        Err(Flaw::Trailing)
+        Err(ArchiveDefect::Trailing)
     }
 }
 
@@ -116,7 +121,7 @@ fn read(mut bytes: &[u8]) -> Result<Found, Flaw> {
 fn a_whole_image_reads_back() {
     let image = image();
     let found = read(&blocks(&image, None).concat()).unwrap();
-    let items: Vec<Item> = image.state.view().prefix(b"").collect();
+    let items: Vec<KvItem> = image.state.view().prefix(b"").collect();
     assert_eq!(found.items, items);
     assert_eq!((found.deleted.len(), found.requests), (0, 5_000));
     let trailer = found.trailer.unwrap();
@@ -141,7 +146,7 @@ fn values_are_where_they_are_said_to_be() {
     for changed in [None, Some(&changed)] {
         let file = blocks(&image, changed).concat();
         let found = read(&file).unwrap();
-        let places: Vec<u64> = places(image.state.view(), changed)
+        let places: Vec<u64> = value_offsets(image.state.view(), changed)
             .map(|(_, at)| at)
             .collect();
         assert_eq!(places, found.places);
@@ -157,8 +162,11 @@ fn values_are_where_they_are_said_to_be() {
 
 #[test]
 fn an_empty_image_reads_back() {
-    let found = read(&blocks(&Image::default(), None).concat()).unwrap();
-    assert_eq!(found.trailer.unwrap().header, Image::default().header(5));
+    let found = read(&blocks(&StateImage::default(), None).concat()).unwrap();
+    assert_eq!(
+        found.trailer.unwrap().header,
+        StateImage::default().header(5)
+    );
 }
 
 #[test]
@@ -198,7 +206,7 @@ fn cut_or_extended_files_are_refused() {
     }
     for garbage in [&b"\0"[..], b"stoa-img", &bytes] {
         let extended = [&bytes[..], garbage].concat();
-        assert_eq!(read(&extended).unwrap_err(), Flaw::Trailing);
+        assert_eq!(read(&extended).unwrap_err(), ArchiveDefect::Trailing);
     }
 }
 
@@ -209,7 +217,10 @@ fn blocks_out_of_place_are_refused() {
     for other in 2..whole.len() {
         let mut swapped = whole.clone();
         swapped.swap(1, other);
-        assert_eq!(read(&swapped.concat()).unwrap_err(), Flaw::Checksum);
+        assert_eq!(
+            read(&swapped.concat()).unwrap_err(),
+            ArchiveDefect::Checksum
+        );
     }
     for gone in 1..whole.len() {
         let mut without = whole.clone();
@@ -219,16 +230,19 @@ fn blocks_out_of_place_are_refused() {
     for twice in 1..whole.len() - 1 {
         let mut repeated = whole.clone();
         repeated.insert(twice, whole[twice].clone());
-        assert_eq!(read(&repeated.concat()).unwrap_err(), Flaw::Checksum);
+        assert_eq!(
+            read(&repeated.concat()).unwrap_err(),
+            ArchiveDefect::Checksum
+        );
     }
 }
 
 #[test]
 fn foreign_and_later_files_are_named() {
-    assert_eq!(read(&[b'x'; 100]).unwrap_err(), Flaw::Foreign);
+    assert_eq!(read(&[b'x'; 100]).unwrap_err(), ArchiveDefect::Foreign);
     let mut later = blocks(&small(), None).concat();
     later[8] = 2;
     let sum = crc32fast::hash(&later[..12]).to_le_bytes();
     later[12..16].copy_from_slice(&sum);
-    assert_eq!(read(&later).unwrap_err(), Flaw::Version(2));
+    assert_eq!(read(&later).unwrap_err(), ArchiveDefect::Version(2));
 }

@@ -1,5 +1,6 @@
-//! Replicas compare the digests of their states. A replica that a majority contradicts stops for
-//! good: it serves wrong data, and neither a restart nor more log would repair that.
+//! Divergence detection: replicas compare their state digests. A replica that disagrees with a
+//! majority stops permanently, because its data is wrong and neither a restart nor more log would
+//! repair it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -8,140 +9,147 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::future::join_all;
-use lasting::Lasting;
+use log_throttle::LogThrottle;
 use tokio::time::Instant;
 
-use crate::edge::core::Core;
+use crate::divergence::{DigestComparison, DigestMismatch, DigestSample, compare_samples};
+use crate::edge::core::ReplicaCore;
 use crate::edge::files;
 use crate::error::{StartError, TxnError};
 use crate::item::NodeId;
-use crate::marks::{Difference, Mark, Verdict, verdict};
-use crate::wire::{Answer, Ask};
+use crate::wire::{PeerRequest, PeerResponse};
 
-/// Pause between two rounds. In each, a replica asks every other member once, for a few kilobytes.
-const PAUSE: Duration = Duration::from_secs(2);
-const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// This file keeps a replica that stopped from starting again.
+/// Interval between rounds. In each round, a replica fetches a few kilobytes from every other
+/// member.
+const INTERVAL: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Marker file that prevents a diverged replica from starting again.
 const DIVERGED: &str = "diverged";
 
-/// How the replicas differ, while nobody knows which is right.
+/// A divergence for which no majority shows which replica is right.
 #[derive(Debug, Default)]
-pub(crate) struct Alarm {
-    difference: Mutex<Option<Difference>>,
-    /// What the log has said of it. Rounds follow each other every two seconds.
-    said: Mutex<Lasting>,
+pub(crate) struct DivergenceAlarm {
+    difference: Mutex<Option<DigestMismatch>>,
+    /// Throttles the log record, since rounds are two seconds apart.
+    throttle: Mutex<LogThrottle>,
 }
 
-impl Alarm {
-    pub(crate) fn get(&self) -> Option<Difference> {
+impl DivergenceAlarm {
+    pub(crate) fn get(&self) -> Option<DigestMismatch> {
         self.difference
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone()
     }
 
-    fn set(&self, difference: Option<Difference>) {
+    fn set(&self, difference: Option<DigestMismatch>) {
         *self
             .difference
             .lock()
             .unwrap_or_else(PoisonError::into_inner) = difference;
     }
 
-    /// True if the log is to say now that replicas differ.
-    fn is_news(&self) -> bool {
+    /// Returns true if the divergence should be logged now.
+    fn should_log(&self) -> bool {
         let now = Instant::now().into_std();
-        let mut said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
-        said.holds((), now).is_some()
+        let mut throttle = self.throttle.lock().unwrap_or_else(PoisonError::into_inner);
+        throttle.observe((), now).is_some()
     }
 
-    fn ends(&self) {
+    fn clear(&self) {
         self.set(None);
         let now = Instant::now().into_std();
-        let mut said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(lasted) = said.ends(now) {
+        let mut throttle = self.throttle.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(lasted) = throttle.clear(now) {
             let lasted_s = lasted.as_secs();
             tracing::info!(lasted_s, "all replicas hold the same state again");
         }
     }
 }
 
-/// Compares round after round, until this replica has to stop.
-pub(crate) async fn run(core: Arc<Core>) {
-    let mut tick = tokio::time::interval(PAUSE);
+/// Compares digests periodically until this replica stops.
+pub(crate) async fn run(core: Arc<ReplicaCore>) {
+    let mut tick = tokio::time::interval(INTERVAL);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while core.fault.get().is_none() {
         tick.tick().await;
         let found = core.compare().await;
-        core.heed(found);
+        core.handle_comparison(found);
     }
 }
 
-impl Core {
-    async fn compare(&self) -> Verdict {
+impl ReplicaCore {
+    async fn compare(&self) -> DigestComparison {
         let membership = self.membership();
         let others = membership.nodes().filter(|(id, _)| **id != self.id);
-        let asked = others.map(async |(id, _)| Some((*id, self.ask_marks(*id).await?)));
-        let others: BTreeMap<NodeId, Vec<Mark>> =
-            join_all(asked).await.into_iter().flatten().collect();
+        let requests = others.map(async |(id, _)| Some((*id, self.fetch_marks(*id).await?)));
+        let others: BTreeMap<NodeId, Vec<DigestSample>> =
+            join_all(requests).await.into_iter().flatten().collect();
         let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
-        // Read after the answers came. By then a follower has applied what they show.
-        verdict(self.id, &self.published.marks(), &others, &voters)
+        // Read the local digests after the responses, so that a follower has applied the entries
+        // that they cover.
+        compare_samples(self.id, &self.published.marks(), &others, &voters)
     }
 
-    async fn ask_marks(&self, id: NodeId) -> Option<Vec<Mark>> {
-        match self.control(id)?.ask(Ask::Marks, ANSWER_MAX).await {
-            Ok(Answer::Marks(marks)) => Some(marks),
+    async fn fetch_marks(&self, id: NodeId) -> Option<Vec<DigestSample>> {
+        match self
+            .control(id)?
+            .request(PeerRequest::Marks, RESPONSE_TIMEOUT)
+            .await
+        {
+            Ok(PeerResponse::Marks(marks)) => Some(marks),
             Ok(_) | Err(_) => None,
         }
     }
 
-    fn heed(&self, found: Verdict) {
+    fn handle_comparison(&self, found: DigestComparison) {
         match found {
-            // A known difference stays.
-            Verdict::Unknown => {}
-            Verdict::Agree => self.alarm.ends(),
-            Verdict::OthersDiffer(difference) => {
-                if self.alarm.is_news() {
+            // Keep any known divergence.
+            DigestComparison::Unknown => {}
+            DigestComparison::Agree => self.alarm.clear(),
+            DigestComparison::OthersDiffer(difference) => {
+                if self.alarm.should_log() {
                     tracing::error!(%difference, "a replica differs from the majority and will stop");
                 }
                 self.metrics.alarmed();
                 self.alarm.set(None);
             }
-            Verdict::Alarm(difference) => {
-                if self.alarm.is_news() {
+            DigestComparison::Alarm(difference) => {
+                if self.alarm.should_log() {
                     tracing::error!(
                         %difference,
-                        "replicas differ and no majority says who is right: compare their data before writing more"
+                        "replicas have diverged and no majority agrees on a state: compare their \
+                         data before writing more"
                     );
                 }
                 self.metrics.alarmed();
                 self.alarm.set(Some(difference));
             }
-            Verdict::OddOneOut {
+            DigestComparison::Diverged {
                 index,
                 own,
                 majority,
-            } => self.stop_as_odd(index, own, majority),
+            } => self.stop_as_diverged(index, own, majority),
         }
     }
 
-    fn stop_as_odd(&self, index: u64, own: u128, majority: u128) {
+    fn stop_as_diverged(&self, index: u64, own: u128, majority: u128) {
         let detail = format!(
             "after log entry {index} its state has digest {own:032x}, but a majority of the voters has {majority:032x}"
         );
         self.metrics.alarmed();
-        // Before anything else: whatever happens next, this replica must not serve again.
+        // Write the marker first, so that this replica never serves again, whatever happens next.
         if let Err(error) = files::replace(&self.data_dir.join(DIVERGED), detail.as_bytes()) {
-            tracing::error!(%error, "it cannot be recorded that this replica's state is wrong");
+            tracing::error!(%error, "cannot record that this replica has diverged");
         }
         let error = TxnError::Diverged(detail);
-        tracing::error!(%error, "this replica's state is wrong; it stops");
+        tracing::error!(%error, "this replica has diverged; stopping");
         self.fault.halt(error);
     }
 }
 
-/// Refuses a data directory whose replica stopped because its state was wrong.
-pub(crate) fn ensure_agreed(dir: &Path) -> Result<(), StartError> {
+/// Refuses a data directory whose replica has diverged.
+pub(crate) fn ensure_not_diverged(dir: &Path) -> Result<(), StartError> {
     let detail = files::read(&dir.join(DIVERGED)).or_else(unreadable);
     match detail {
         Ok(None) => Ok(()),
@@ -156,10 +164,10 @@ pub(crate) fn ensure_agreed(dir: &Path) -> Result<(), StartError> {
     }
 }
 
-/// The file exists, and that is enough.
+/// Treats a corrupt marker file as present.
 fn unreadable(error: io::Error) -> io::Result<Option<String>> {
     if error.kind() == io::ErrorKind::InvalidData {
-        Ok(Some("what differed can no longer be read".to_owned()))
+        Ok(Some("the details can no longer be read".to_owned()))
     } else {
         Err(error)
     }

@@ -1,5 +1,5 @@
-//! Transactions that this replica forwarded to the leader. It learns their outcome when it applies
-//! their entries, whatever the leader answers.
+//! Transactions that this replica forwarded to the leader. It learns their outcomes by applying
+//! their entries, independently of the leader's response.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -12,29 +12,29 @@ use tokio::sync::oneshot;
 
 use crate::txn::TxnOutcome;
 
-type Asker = oneshot::Sender<TxnOutcome>;
+type OutcomeSender = oneshot::Sender<TxnOutcome>;
 
 /// The waiting callers, by request id. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Awaited(Arc<Shared>);
+pub(crate) struct AwaitedTxns(Arc<AwaitedTxnsInner>);
 
 #[derive(Debug, Default)]
-struct Shared {
-    askers: Mutex<HashMap<u128, Asker>>,
+struct AwaitedTxnsInner {
+    waiters: Mutex<HashMap<u128, OutcomeSender>>,
     /// Lets `apply` skip the lock when nobody waits.
     count: AtomicUsize,
 }
 
-impl Awaited {
+impl AwaitedTxns {
     /// Waits for the outcome of this transaction. Replaces an earlier attempt under the same id.
-    pub(crate) fn expect(&self, id: u128) -> Expected {
-        let (asker, outcome) = oneshot::channel();
-        self.change(|askers| askers.insert(id, asker));
-        Expected {
+    pub(crate) fn expect(&self, id: u128) -> AwaitedOutcome {
+        let (waiter, outcome) = oneshot::channel();
+        self.change(|waiters| waiters.insert(id, waiter));
+        AwaitedOutcome {
             awaited: self.clone(),
             id,
             outcome,
-            told: false,
+            received: false,
         }
     }
 
@@ -43,44 +43,47 @@ impl Awaited {
         self.0.count.load(Ordering::Acquire) == 0
     }
 
-    /// The caller that waits for this transaction, if there is one.
-    pub(crate) fn take(&self, id: u128) -> Option<Asker> {
+    /// Removes and returns the waiter for this transaction, if any.
+    pub(crate) fn take(&self, id: u128) -> Option<OutcomeSender> {
         if self.is_empty() {
             return None;
         }
-        self.change(|askers| askers.remove(&id))
+        self.change(|waiters| waiters.remove(&id))
     }
 
-    fn change<T>(&self, change: impl FnOnce(&mut HashMap<u128, Asker>) -> T) -> T {
-        let mut askers = self.lock();
-        let changed = change(&mut askers);
-        self.0.count.store(askers.len(), Ordering::Release);
+    fn change<T>(&self, change: impl FnOnce(&mut HashMap<u128, OutcomeSender>) -> T) -> T {
+        let mut waiters = self.lock();
+        let changed = change(&mut waiters);
+        self.0.count.store(waiters.len(), Ordering::Release);
         changed
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<u128, Asker>> {
-        self.0.askers.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, HashMap<u128, OutcomeSender>> {
+        self.0
+            .waiters
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The outcome, once this replica has applied the transaction. It never comes if a later attempt
-/// replaced this one.
+/// A future that resolves once this replica has applied the transaction. Never resolves if a later
+/// attempt has replaced this one.
 #[derive(Debug)]
-pub(crate) struct Expected {
-    awaited: Awaited,
+pub(crate) struct AwaitedOutcome {
+    awaited: AwaitedTxns,
     id: u128,
     outcome: oneshot::Receiver<TxnOutcome>,
     /// True once the outcome was received.
-    told: bool,
+    received: bool,
 }
 
-impl Future for Expected {
+impl Future for AwaitedOutcome {
     type Output = TxnOutcome;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<TxnOutcome> {
         match Pin::new(&mut self.outcome).poll(context) {
             Poll::Ready(Ok(outcome)) => {
-                self.told = true;
+                self.received = true;
                 Poll::Ready(outcome)
             }
             // A later attempt replaced this one.
@@ -89,16 +92,16 @@ impl Future for Expected {
     }
 }
 
-impl Drop for Expected {
+impl Drop for AwaitedOutcome {
     fn drop(&mut self) {
-        if self.told {
+        if self.received {
             return;
         }
         self.outcome.close();
-        // A later attempt's is not closed.
-        self.awaited.change(|askers| {
-            if askers.get(&self.id).is_some_and(Asker::is_closed) {
-                askers.remove(&self.id);
+        // Keep the sender of a later attempt, which is not closed.
+        self.awaited.change(|waiters| {
+            if waiters.get(&self.id).is_some_and(OutcomeSender::is_closed) {
+                waiters.remove(&self.id);
             }
         });
     }
@@ -118,8 +121,8 @@ mod tests {
     }
 
     #[test]
-    fn whoever_waits_is_told_and_nobody_stays_behind() {
-        let awaited = Awaited::default();
+    fn waiters_are_notified_and_removed() {
+        let awaited = AwaitedTxns::default();
         assert!(awaited.take(7).is_none());
         let mut first = awaited.expect(7);
         let given_up = awaited.expect(8);
@@ -132,8 +135,8 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_attempt_is_told() {
-        let awaited = Awaited::default();
+    fn the_latest_attempt_is_notified() {
+        let awaited = AwaitedTxns::default();
         let mut first = awaited.expect(7);
         let second = awaited.expect(7);
         assert!((&mut first).now_or_never().is_none());

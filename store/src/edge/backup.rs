@@ -1,6 +1,6 @@
-//! Backups: one file with the whole state at one revision. A replica makes it while it works.
-//! Anybody can check it, and restore it into a new cluster of any size. In the same way, the data of
-//! one member becomes a new cluster when the others are lost.
+//! Backup and restore. A backup is one file with the whole state at one revision, taken from a
+//! running replica. It can be verified offline and restored into a new cluster of any size.
+//! Recovery from quorum loss works the same way, from one member's data.
 
 mod recover;
 mod restore;
@@ -14,16 +14,16 @@ use crate::archive::{Blocks, Trailer};
 use crate::digest;
 use crate::edge::state::load_file;
 use crate::faults::Faults;
-use crate::image::Image;
+use crate::image::StateImage;
 use crate::item::Revision;
 
-pub use crate::archive::{Damage, Flaw};
-pub use crate::values::Unread;
-pub use recover::{RecoverError, Recovered, Survivor, settle};
+pub use crate::archive::{ArchiveCorruption, ArchiveDefect};
+pub use crate::values::ValueReadError;
+pub use recover::{RecoverError, RecoveredCluster, SurvivingMember, complete_interrupted};
 pub use restore::{REVISION_BUMP, RestoreError, RestoreOptions, restore};
 
-/// The file in chunks of about 256 KiB, each made when it is asked for. It shows the state as of
-/// its beginning; writes go on meanwhile.
+/// A backup file as lazily generated chunks of about 256 KiB. It holds the state as of its
+/// creation, and does not block writes.
 #[derive(Debug)]
 pub struct Backup {
     blocks: Blocks<'static>,
@@ -31,7 +31,7 @@ pub struct Backup {
 }
 
 impl Backup {
-    pub(crate) fn new(image: Image, cluster_id: u128) -> Self {
+    pub(crate) fn new(image: StateImage, cluster_id: u128) -> Self {
         let revision = image.state.view().revision();
         Self {
             blocks: Blocks::new(image, cluster_id, None),
@@ -46,7 +46,7 @@ impl Backup {
 }
 
 impl Iterator for Backup {
-    type Item = Result<Bytes, Unread>;
+    type Item = Result<Bytes, ValueReadError>;
 
     /// Ends with an error when a value on disk cannot be read.
     fn next(&mut self) -> Option<Self::Item> {
@@ -54,9 +54,9 @@ impl Iterator for Backup {
     }
 }
 
-/// What a backup file holds.
+/// A summary of a backup file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Summary {
+pub struct BackupSummary {
     /// The cluster that it comes from.
     pub cluster_id: u128,
     /// The store's revision.
@@ -75,16 +75,16 @@ pub struct Summary {
 /// Blocks.
 ///
 /// # Errors
-/// The first place that is not as it was written.
-pub fn verify(path: &Path) -> Result<Summary, Damage> {
+/// Returns the location of the first corruption.
+pub fn verify(path: &Path) -> Result<BackupSummary, ArchiveCorruption> {
     read(path).map(|(_, summary)| summary)
 }
 
-/// The id of a restored cluster. All its members compute the same one from the same arguments.
+/// Returns the id of a restored cluster. All members compute the same id from the same arguments.
 ///
-/// `digest` is the backup's, and `members` are those of the new cluster. `token` tells this restore
-/// from another one of the same file into the same members, because two clusters must never have
-/// the same id.
+/// `digest` is the backup's, and `members` are those of the new cluster. `token` distinguishes
+/// repeated restores of the same file to the same members, because two clusters must never share an
+/// id.
 #[must_use]
 pub fn cluster_id(digest: u128, members: &[(String, String, String)], token: &str) -> u128 {
     let members = members.iter();
@@ -92,22 +92,22 @@ pub fn cluster_id(digest: u128, members: &[(String, String, String)], token: &st
     digest::words(digest, words.chain([token]))
 }
 
-fn read(path: &Path) -> Result<(Image, Summary), Damage> {
+fn read(path: &Path) -> Result<(StateImage, BackupSummary), ArchiveCorruption> {
     let (image, trailer) = load_file(path, &Faults::default())?;
     let bytes = fs::metadata(path).map(|file| file.len());
-    let bytes = bytes.map_err(|error| Damage {
+    let bytes = bytes.map_err(|error| ArchiveCorruption {
         file: path.to_owned(),
         offset: 0,
         block: 0,
-        flaw: Flaw::Unreadable(error.to_string()),
+        flaw: ArchiveDefect::Unreadable(error.to_string()),
     })?;
     let summary = summary(&trailer, bytes);
     Ok((image, summary))
 }
 
-fn summary(trailer: &Trailer, bytes: u64) -> Summary {
+fn summary(trailer: &Trailer, bytes: u64) -> BackupSummary {
     let header = &trailer.header;
-    Summary {
+    BackupSummary {
         cluster_id: header.cluster_id,
         revision: header.counters.revision,
         items: header.items,

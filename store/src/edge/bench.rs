@@ -1,5 +1,5 @@
-//! Measures one durable write beside a bare write to the same disk, which is the floor under every
-//! latency that the benchmarks print.
+//! Benchmarks one durable log write against a bare write to the same disk, which is the lower bound
+//! for every latency that the benchmarks print.
 
 use std::fs::File;
 use std::io;
@@ -13,11 +13,11 @@ use tokio::sync::oneshot;
 
 use crate::edge::log::LogStore;
 use crate::edge::metrics::Metrics;
-use crate::edge::wal::{self, waiter::Waiter};
+use crate::edge::wal::{self, waiter::DurabilityWaiter};
 use crate::faults::Faults;
 
 const SEGMENT_BYTES: u64 = 16 << 20;
-/// Length of the bare file. Writes go round in it.
+/// Length of the baseline file. Writes wrap around in it.
 const FLOOR_BYTES: u64 = 16 << 20;
 /// The first writes find cold caches and do not count.
 const WARM_UP: usize = 20;
@@ -26,7 +26,7 @@ const KEPT: u64 = 1000;
 
 /// One measurement.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Row {
+pub struct LogBenchResult {
     /// Entries that share one sync, as with this number of concurrent writers.
     pub writers: usize,
     /// Bytes of each entry.
@@ -38,12 +38,16 @@ pub struct Row {
     pub log_p50_us: f64,
 }
 
-/// Measures floor and log in turns, in this directory, and leaves it empty. Blocks; every row takes
-/// `rounds` pairs of writes.
+/// Measures the baseline and the log alternately in this directory, and leaves it empty. Blocks.
+/// Each row takes `rounds` pairs of writes.
 ///
 /// # Errors
 /// The directory cannot be written.
-pub fn log_floor(dir: &Path, sizes: &[(usize, usize)], rounds: usize) -> io::Result<Vec<Row>> {
+pub fn log_floor(
+    dir: &Path,
+    sizes: &[(usize, usize)],
+    rounds: usize,
+) -> io::Result<Vec<LogBenchResult>> {
     let (path, bare_path) = (dir.join("bench-log"), dir.join("bench-floor"));
     wal::ensure(&path, SEGMENT_BYTES, None)?;
     let log = LogStore::new(
@@ -51,9 +55,9 @@ pub fn log_floor(dir: &Path, sizes: &[(usize, usize)], rounds: usize) -> io::Res
         Arc::new(|_| {}),
         Metrics::default(),
     )?;
-    let mut bench = Bench {
-        floor: Floor::new(&bare_path)?,
-        log: Log { log, next: 0 },
+    let mut bench = LogBench {
+        floor: BaselineFile::new(&bare_path)?,
+        log: BenchLog { log, next: 0 },
     };
     let rows = sizes
         .iter()
@@ -66,23 +70,23 @@ pub fn log_floor(dir: &Path, sizes: &[(usize, usize)], rounds: usize) -> io::Res
     rows
 }
 
-struct Bench {
-    floor: Floor,
-    log: Log,
+struct LogBench {
+    floor: BaselineFile,
+    log: BenchLog,
 }
 
-struct Floor {
+struct BaselineFile {
     file: File,
     offset: u64,
 }
 
-struct Log {
+struct BenchLog {
     log: LogStore,
     next: u64,
 }
 
-impl Bench {
-    fn row(&mut self, writers: usize, bytes: usize, rounds: usize) -> io::Result<Row> {
+impl LogBench {
+    fn row(&mut self, writers: usize, bytes: usize, rounds: usize) -> io::Result<LogBenchResult> {
         let (mut floor, mut log) = (Vec::new(), Vec::new());
         let payload = Bytes::from(vec![0x5a; bytes]);
         let bare = vec![0x5a; bytes * writers];
@@ -91,7 +95,7 @@ impl Bench {
             log.push(timed(|| self.log.write(&payload, writers))?);
             self.log.purge()?;
         }
-        Ok(Row {
+        Ok(LogBenchResult {
             writers,
             bytes,
             floor_p50_us: median_us(floor.split_off(WARM_UP)),
@@ -100,7 +104,7 @@ impl Bench {
     }
 }
 
-impl Floor {
+impl BaselineFile {
     fn new(path: &Path) -> io::Result<Self> {
         let file = File::create(path)?;
         for offset in (0..FLOOR_BYTES).step_by(1 << 20) {
@@ -120,13 +124,14 @@ impl Floor {
     }
 }
 
-impl Log {
+impl BenchLog {
     fn write(&mut self, payload: &Bytes, count: usize) -> io::Result<()> {
         let indexes = self.next..self.next + count as u64;
         let entries: Vec<_> = indexes.map(|index| ((1, index), payload.clone())).collect();
         self.next += count as u64;
         let (done, wait) = oneshot::channel();
-        self.log.append_then(&entries, Waiter::Caller(done))?;
+        self.log
+            .append_then(&entries, DurabilityWaiter::Caller(done))?;
         wait.blocking_recv().map_err(io::Error::other)?
     }
 
@@ -140,7 +145,7 @@ impl Log {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "this is a stop watch")]
+#[expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 fn timed(work: impl FnOnce() -> io::Result<()>) -> io::Result<Duration> {
     let start = std::time::Instant::now();
     work()?;

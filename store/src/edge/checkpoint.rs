@@ -1,10 +1,10 @@
-//! Checkpoints: the state, written in the background to two generations by turns.
+//! Checkpoints: the state is written in the background, alternating between two generations.
 //!
-//! While one generation is written, the other stays whole on disk, and the log goes back to the
-//! older of the two. A crash, a torn write or damage in one of them thus costs a longer replay, and
-//! never state.
+//! While one generation is written, the other stays intact on disk, and the log reaches back to the
+//! older of the two. A crash, torn write or corruption in one of them therefore costs a longer
+//! replay, but loses no state.
 
-mod room;
+mod full_disk;
 
 use std::collections::HashSet;
 use std::io;
@@ -13,48 +13,51 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
-use crate::archive::Keys;
+use crate::archive::DirtyKeys;
 use crate::edge::files;
-use crate::edge::reserve::Reserve;
-use crate::edge::state::{Doubt, Materialised, Pace, Residence, StateDir};
+use crate::edge::reserve::DiskReserve;
+use crate::edge::state::{
+    CheckpointThrottle, GenerationError, GenerationStorage, StateDir, ValueMemoryPolicy,
+};
 use crate::faults::Faults;
-use crate::history::Step;
-use crate::image::Image;
+use crate::history::HistoryRecord;
+use crate::image::StateImage;
 use crate::raft::LogId;
 
-use room::Written;
+use full_disk::CheckpointWriteResult;
 
 /// The directories of the generations, in the data directory.
 pub(crate) const GENERATIONS: [&str; 2] = ["state-a", "state-b"];
 
-/// If more bytes of log than this are in no checkpoint, the next one is written at full speed.
-/// Writing gently must not let the log grow without end.
+/// If more log bytes than this are not checkpointed, the next checkpoint is written unthrottled, so
+/// that the log cannot grow without bound.
 const HURRY_BYTES: u64 = 64 << 20;
 
-/// Writes checkpoints and knows the latest durable one.
+/// Writes checkpoints and tracks the latest durable one.
 pub(crate) struct Checkpointer {
     dir: PathBuf,
-    generations: [Arc<dyn Materialised>; 2],
-    pace: Pace,
+    generations: [Arc<dyn GenerationStorage>; 2],
+    pace: CheckpointThrottle,
     /// Held while a generation is written. The writing thread holds it itself, because it cannot be
     /// cancelled.
     writing: Arc<AsyncMutex<()>>,
-    tracked: Arc<Mutex<Tracked>>,
+    tracked: Arc<Mutex<CheckpointTracker>>,
     /// Only the holder of `writing` touches this.
-    owed: Arc<Mutex<Owed>>,
-    reserve: Option<Arc<Reserve>>,
+    missing_keys: Arc<Mutex<MissingKeys>>,
+    reserve: Option<Arc<DiskReserve>>,
 }
 
-/// For each generation, the keys it lacks besides the recent ones. None: write it in full.
+/// For each generation, the keys that it lacks besides the recent ones. `None` means that it needs
+/// a full write.
 #[derive(Default)]
-struct Owed([Option<Keys>; 2]);
+struct MissingKeys([Option<DirtyKeys>; 2]);
 
-/// Recent changes. The state machine notes them as it applies, so that must cost little.
+/// Changes since the last checkpoint. Updated on the apply path, so it must be cheap.
 #[derive(Default)]
-struct Tracked {
-    latest: Option<Image>,
-    /// The position of the latest durable checkpoint. Its image would keep every value alive that
-    /// was replaced since.
+struct CheckpointTracker {
+    latest: Option<StateImage>,
+    /// The position of the latest durable checkpoint. Keeping its image instead would pin every
+    /// value replaced since.
     durable: Option<LogId>,
     entries: u64,
     bytes: u64,
@@ -63,16 +66,16 @@ struct Tracked {
     /// The applied index that each generation holds durably.
     holds: [Option<u64>; 2],
     /// The next build returns this checkpoint instead of making one.
-    announced: Option<Arc<Image>>,
+    announced: Option<Arc<StateImage>>,
 }
 
 /// What one checkpoint has to write.
-struct Batch {
+struct CheckpointBatch {
     target: usize,
     recent: HashSet<Box<[u8]>>,
     entries: u64,
     bytes: u64,
-    /// The other generation can be relied on, so this one may give way.
+    /// The other generation is reliable, so this one may be deleted to free space.
     expendable: bool,
 }
 
@@ -85,9 +88,14 @@ impl std::fmt::Debug for Checkpointer {
 impl Checkpointer {
     /// Checkpoints in two directories below `dir`. Values that are not in memory are read from
     /// their files.
-    pub(crate) fn in_dir(dir: &Path, cluster_id: u128, faults: &Faults, held: &Residence) -> Self {
-        let pace = Pace::default();
-        let place = |name: &str| -> Arc<dyn Materialised> {
+    pub(crate) fn in_dir(
+        dir: &Path,
+        cluster_id: u128,
+        faults: &Faults,
+        held: &ValueMemoryPolicy,
+    ) -> Self {
+        let pace = CheckpointThrottle::default();
+        let place = |name: &str| -> Arc<dyn GenerationStorage> {
             let (dir, faults) = (dir.join(name), faults.clone());
             let place = StateDir::new(dir, cluster_id, faults, held.clone());
             Arc::new(place.paced(pace.clone()))
@@ -99,20 +107,20 @@ impl Checkpointer {
             pace,
             writing: Arc::default(),
             tracked: Arc::default(),
-            owed: Arc::default(),
+            missing_keys: Arc::default(),
             reserve: None,
         }
     }
 
-    /// Allows it to use the reserve when there is no other space.
-    pub(crate) fn with_reserve(self, reserve: Reserve) -> Self {
+    /// Lets checkpoints use the reserved disk space when the disk is full.
+    pub(crate) fn with_reserve(self, reserve: DiskReserve) -> Self {
         Self {
             reserve: Some(Arc::new(reserve)),
             ..self
         }
     }
 
-    /// Takes the reserve if there is space and it is not taken yet, but not while a write may need
+    /// Allocates the reserve if it is missing and there is space, unless a running write may need
     /// that space. Blocks.
     pub(crate) fn take_reserve(&self) {
         if let (Some(reserve), Ok(_writing)) = (&self.reserve, self.writing.try_lock()) {
@@ -122,12 +130,12 @@ impl Checkpointer {
 
     /// True if there was no space for the reserve.
     pub(crate) fn wants_reserve(&self) -> bool {
-        self.reserve.as_ref().is_some_and(|it| it.is_wanting())
+        self.reserve.as_ref().is_some_and(|it| it.is_missing())
     }
 
-    /// The newest image that passes its checks and reaches the log: it holds everything up to
-    /// `purged`. Sets doubtful generations aside. Blocks.
-    pub(crate) fn load(&self, purged: Option<u64>) -> Result<Option<Image>, Doubt> {
+    /// Loads the newest valid image that covers everything up to `purged`. Sets corrupt generations
+    /// aside. Blocks.
+    pub(crate) fn load(&self, purged: Option<u64>) -> Result<Option<StateImage>, GenerationError> {
         let mut found = Vec::new();
         for (n, generation) in self.generations.iter().enumerate() {
             match generation.peek() {
@@ -152,8 +160,14 @@ impl Checkpointer {
         Ok(None)
     }
 
-    /// Notes what `apply` changed.
-    pub(crate) fn note(&self, image: &Image, steps: &[Step], entries: u64, bytes: u64) {
+    /// Records what `apply` changed.
+    pub(crate) fn note(
+        &self,
+        image: &StateImage,
+        steps: &[HistoryRecord],
+        entries: u64,
+        bytes: u64,
+    ) {
         let mut tracked = self.tracked();
         tracked.latest = Some(image.clone());
         tracked.entries += entries;
@@ -172,23 +186,23 @@ impl Checkpointer {
         (tracked.entries, tracked.bytes)
     }
 
-    /// The image for a lagging follower: the latest, once any checkpoint is durable. What is
-    /// applied is committed, and from the latest there is least to catch up.
-    pub(crate) fn current(&self) -> Option<Arc<Image>> {
+    /// Returns the image to send to a lagging follower: the latest, once any checkpoint is durable.
+    /// Applied entries are committed, and the latest image leaves the least to catch up on.
+    pub(crate) fn current(&self) -> Option<Arc<StateImage>> {
         let tracked = self.tracked();
         tracked.durable?;
         tracked.latest.clone().map(Arc::new)
     }
 
-    /// The latest applied image, durable or not. For replicas that lost theirs.
-    pub(crate) fn latest(&self) -> Option<Image> {
+    /// Returns the latest applied image, durable or not, for replicas that lost their state.
+    pub(crate) fn latest(&self) -> Option<StateImage> {
         self.tracked().latest.clone()
     }
 
-    /// Keys that one generation or the other lacks, besides the recent ones.
-    pub(crate) fn owed(&self) -> usize {
-        let owed = lock(&self.owed);
-        owed.0.iter().flatten().map(Keys::len).sum()
+    /// Returns the number of keys that the generations lack, besides the recent ones.
+    pub(crate) fn missing_keys(&self) -> usize {
+        let missing_keys = lock(&self.missing_keys);
+        missing_keys.0.iter().flatten().map(DirtyKeys::len).sum()
     }
 
     /// Bytes of values in memory.
@@ -198,24 +212,24 @@ impl Checkpointer {
         latest.map_or(0, |image| image.state.resident().bytes())
     }
 
-    /// Both generations hold the log up to this index.
+    /// Returns the index up to which both generations cover the log.
     pub(crate) fn purgeable(&self) -> Option<u64> {
         let holds = self.tracked().holds;
         Some(holds[0]?.min(holds[1]?))
     }
 
-    /// True if writing the older generation again would let the log forget more.
+    /// Returns true if rewriting the older generation would allow more of the log to be purged.
     pub(crate) fn lags(&self) -> bool {
         self.tracked().lags()
     }
 
     /// Makes the next `build` return this checkpoint.
-    pub(crate) fn announce(&self, written: Arc<Image>) {
+    pub(crate) fn announce(&self, written: Arc<StateImage>) {
         self.tracked().announced = Some(written);
     }
 
     /// A checkpoint for openraft: the announced one, else a new one, else the last one.
-    pub(crate) async fn build(&self, image: Image) -> io::Result<Arc<Image>> {
+    pub(crate) async fn build(&self, image: StateImage) -> io::Result<Arc<StateImage>> {
         let announced = self.tracked().announced.take();
         if let Some(announced) = announced {
             return Ok(announced);
@@ -228,7 +242,7 @@ impl Checkpointer {
 
     /// Writes the latest noted image, or `fallback` if there is none, durably into the older
     /// generation.
-    pub(crate) async fn checkpoint(&self, fallback: Image) -> io::Result<Arc<Image>> {
+    pub(crate) async fn checkpoint(&self, fallback: StateImage) -> io::Result<Arc<StateImage>> {
         let writing = Arc::clone(&self.writing).lock_owned().await;
         let (image, batch) = {
             let mut tracked = self.tracked();
@@ -241,14 +255,14 @@ impl Checkpointer {
         self.write(writing, image, batch, None).await
     }
 
-    /// Waits until nothing is being written, and makes a running write hurry.
+    /// Waits until no write is running. Unthrottles a running one.
     pub(crate) async fn idle(&self) {
         self.pace.hurry(true);
         drop(self.writing.lock().await);
     }
 
     /// Replaces the state by this image, which did not come from the log. It is durable on return.
-    pub(crate) async fn replace(&self, image: Image) -> io::Result<()> {
+    pub(crate) async fn replace(&self, image: StateImage) -> io::Result<()> {
         let writing = Arc::clone(&self.writing).lock_owned().await;
         let (batch, before) = {
             let mut tracked = self.tracked();
@@ -257,12 +271,13 @@ impl Checkpointer {
             tracked.holds = [None, None];
             (batch, before)
         };
-        *lock(&self.owed) = Owed::default();
+        *lock(&self.missing_keys) = MissingKeys::default();
         self.write(writing, image, batch, before).await.map(drop)
     }
 
-    /// Fails when the disk has no room for this image, whatever gives way for it. Blocks.
-    pub(crate) fn require_room(&self, image: &Image) -> io::Result<()> {
+    /// Fails if the image does not fit on disk, even after freeing the reserve and the older
+    /// generation. Blocks.
+    pub(crate) fn require_space(&self, image: &StateImage) -> io::Result<()> {
         let needed = image.bytes();
         let target = self.tracked().older();
         let given_up = self.generations[target].bytes();
@@ -273,19 +288,19 @@ impl Checkpointer {
     async fn write(
         &self,
         writing: OwnedMutexGuard<()>,
-        image: Image,
-        batch: Batch,
-        before: Option<Image>,
-    ) -> io::Result<Arc<Image>> {
+        image: StateImage,
+        batch: CheckpointBatch,
+        before: Option<StateImage>,
+    ) -> io::Result<Arc<StateImage>> {
         let image = Arc::new(image);
         let generation = Arc::clone(&self.generations[batch.target]);
         let other = Arc::clone(&self.generations[1 - batch.target]);
         let tracked = Arc::clone(&self.tracked);
-        let owed = Arc::clone(&self.owed);
+        let missing_keys = Arc::clone(&self.missing_keys);
         let reserve = self.reserve.clone();
         let written = tokio::task::spawn_blocking(move || {
-            let changed = lock(&owed).take(batch.target, &batch.recent);
-            let Written { result, cleared } = room::write(
+            let changed = lock(&missing_keys).take(batch.target, &batch.recent);
+            let CheckpointWriteResult { result, cleared } = full_disk::write(
                 &*generation,
                 &image,
                 changed.as_ref(),
@@ -293,39 +308,39 @@ impl Checkpointer {
                 batch.expendable.then_some(&*other),
                 before.as_ref(),
             );
-            // Recorded before the next write can begin, even if nobody waits any more.
+            // Record the result before the next write can start, even if the caller was cancelled.
             match &result {
                 Ok(()) => lock(&tracked).written(batch.target, &image),
                 Err(_) => lock(&tracked).failed(&batch, cleared),
             }
-            // A generation that could not be written still holds its old image, unless that gave
-            // way.
+            // After a failed write, the generation still holds its old image, unless that was
+            // deleted for space.
             let held = if result.is_ok() {
-                Some(Keys::new())
+                Some(DirtyKeys::new())
             } else {
                 changed.filter(|_| !cleared)
             };
-            lock(&owed).0[batch.target] = held;
+            lock(&missing_keys).0[batch.target] = held;
             drop(writing);
             result.map(|()| image)
         });
         written.await.map_err(io::Error::other)?
     }
 
-    fn loaded(&self, n: usize, image: &Image) {
-        lock(&self.owed).0[n] = Some(Keys::new());
+    fn loaded(&self, n: usize, image: &StateImage) {
+        lock(&self.missing_keys).0[n] = Some(DirtyKeys::new());
         let mut tracked = self.tracked();
         tracked.holds[n] = image.applied_index();
         tracked.latest = Some(image.clone());
         tracked.durable = image.applied;
     }
 
-    fn discard(&self, n: usize, doubt: &Doubt) -> Result<(), Doubt> {
+    fn discard(&self, n: usize, doubt: &GenerationError) -> Result<(), GenerationError> {
         tracing::warn!(generation = n, %doubt, "a state directory is set aside and will be rebuilt");
         self.generations[n].set_aside()
     }
 
-    fn tracked(&self) -> MutexGuard<'_, Tracked> {
+    fn tracked(&self) -> MutexGuard<'_, CheckpointTracker> {
         lock(&self.tracked)
     }
 }
@@ -334,10 +349,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Owed {
+impl MissingKeys {
     /// Takes all keys that this generation lacks. From now on, the other one lacks the recent keys
     /// too.
-    fn take(&mut self, target: usize, recent: &HashSet<Box<[u8]>>) -> Option<Keys> {
+    fn take(&mut self, target: usize, recent: &HashSet<Box<[u8]>>) -> Option<DirtyKeys> {
         if let Some(other) = &mut self.0[1 - target] {
             other.extend(recent.iter().cloned());
         }
@@ -349,11 +364,11 @@ impl Owed {
     }
 }
 
-impl Tracked {
-    /// Takes what the next write has to bring to the older generation.
-    fn begin(&mut self) -> Batch {
+impl CheckpointTracker {
+    /// Takes the changes for the next write to the older generation.
+    fn begin(&mut self) -> CheckpointBatch {
         let target = self.older();
-        Batch {
+        CheckpointBatch {
             target,
             recent: std::mem::take(&mut self.recent),
             entries: std::mem::take(&mut self.entries),
@@ -362,12 +377,12 @@ impl Tracked {
         }
     }
 
-    fn written(&mut self, target: usize, image: &Image) {
+    fn written(&mut self, target: usize, image: &StateImage) {
         self.holds[target] = image.applied_index();
         self.durable = image.applied;
     }
 
-    fn failed(&mut self, batch: &Batch, cleared: bool) {
+    fn failed(&mut self, batch: &CheckpointBatch, cleared: bool) {
         self.entries += batch.entries;
         self.bytes += batch.bytes;
         if cleared {

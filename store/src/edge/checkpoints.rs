@@ -1,40 +1,40 @@
-//! When checkpoints are written, and which part of the log is purged behind them.
+//! Schedules checkpoints, and log compaction after them.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lasting::Lasting;
+use log_throttle::LogThrottle;
 use tokio::time::Instant;
 use tracing::Instrument;
 
-use crate::edge::core::Core;
-use crate::edge::wal::pool::Space;
+use crate::edge::core::ReplicaCore;
+use crate::edge::wal::pool::LogSpace;
 use crate::values::allowed;
 
-/// Pause after a checkpoint failed, for lack of space for example.
+/// Backoff after a failed checkpoint, e.g. for lack of space.
 const RETRY: Duration = Duration::from_secs(10);
 /// How often the task checks whether a checkpoint is due. Checking after every batch would wake it
 /// as often as the state machine.
-const LOOK: Duration = Duration::from_millis(100);
-/// Pause between two checkpoints while the log is almost out of space.
-const LOW_PAUSE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval between checkpoints while the log is almost out of space.
+const LOW_SPACE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// After this long without a write, checkpoints free memory: that of values beyond the budget, and
-/// that of keys that only one generation lacks.
-const QUIET: Duration = Duration::from_secs(2);
-const OWED_MAX: usize = 20_000;
+/// After this long without a write, a checkpoint is written to free memory: values over the budget,
+/// and keys that only one generation lacks.
+const IDLE_AFTER: Duration = Duration::from_secs(2);
+const MISSING_KEYS_MAX: usize = 20_000;
 
-/// Writes checkpoints by entries and bytes, whenever the log is short of space, and in a pause that
-/// can free memory.
-pub(crate) async fn run(core: Arc<Core>) {
+/// Writes a checkpoint after enough entries or bytes, when the log is short of space, and when idle
+/// if that frees memory.
+pub(crate) async fn run(core: Arc<ReplicaCore>) {
     take_reserve(&core).await;
     let mut last = None;
-    let mut pause = Pause::new(Instant::now());
-    let mut fails = Lasting::new();
+    let mut idle = IdleTimer::new(Instant::now());
+    let mut fails = LogThrottle::new();
     loop {
-        while !is_due(&core, last, &mut pause) {
-            tokio::time::sleep(LOOK).await;
+        while !is_due(&core, last, &mut idle) {
+            tokio::time::sleep(POLL_INTERVAL).await;
             take_wanted(&core).await;
         }
         last = Some(Instant::now());
@@ -42,39 +42,39 @@ pub(crate) async fn run(core: Arc<Core>) {
         let now = Instant::now().into_std();
         match written {
             Ok(()) => {
-                if let Some(lasted) = fails.ends(now) {
+                if let Some(lasted) = fails.clear(now) {
                     tracing::info!(lasted_s = lasted.as_secs(), "checkpoints succeed again");
                 }
                 take_reserve(&core).await;
             }
             Err(error) => {
-                if let Some(lasts) = fails.holds((), now) {
+                if let Some(lasts) = fails.observe((), now) {
                     let lasts_s = lasts.as_secs();
-                    tracing::error!(%error, lasts_s, "no checkpoint; the log keeps growing until one succeeds");
+                    tracing::error!(%error, lasts_s, "checkpoint failed; the log keeps growing until one succeeds");
                 }
-                retreat(&core).await;
+                back_off(&core).await;
             }
         }
     }
 }
 
-/// Waits until another attempt makes sense: after a while, or when there is space again.
-async fn retreat(core: &Core) {
+/// Waits before retrying: for the backoff, or until there is space again.
+async fn back_off(core: &ReplicaCore) {
     let wanting = core.checkpointer.wants_reserve();
     let until = Instant::now() + RETRY;
     while Instant::now() < until && core.checkpointer.wants_reserve() == wanting {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         take_wanted(core).await;
     }
 }
 
-/// The time since the last write.
-struct Pause {
+/// Tracks the time since the last write.
+struct IdleTimer {
     entries: u64,
     since: Instant,
 }
 
-impl Pause {
+impl IdleTimer {
     fn new(now: Instant) -> Self {
         Self {
             entries: 0,
@@ -82,40 +82,40 @@ impl Pause {
         }
     }
 
-    /// True if the pause is long by now. `entries` are those that no checkpoint holds yet.
+    /// Returns true if the store has been idle long enough. `entries` is the number of entries not
+    /// yet checkpointed.
     fn is_long(&mut self, entries: u64, now: Instant) -> bool {
         if std::mem::replace(&mut self.entries, entries) != entries {
             self.since = now;
         }
-        now.duration_since(self.since) >= QUIET
+        now.duration_since(self.since) >= IDLE_AFTER
     }
 }
 
-fn is_due(core: &Core, last: Option<Instant>, pause: &mut Pause) -> bool {
+fn is_due(core: &ReplicaCore, last: Option<Instant>, idle: &mut IdleTimer) -> bool {
     let (entries, bytes) = core.checkpointer.pending();
     let allowed = allowed(core.limits.resident_bytes, core.published.items());
     // An eighth above the budget, so that not every small write causes a checkpoint.
     let too_many = core.checkpointer.resident_bytes() > allowed + allowed / 8;
-    let frees = too_many && entries > 0 || core.checkpointer.owed() > OWED_MAX;
-    pause.is_long(entries, Instant::now()) && frees
+    let frees = too_many && entries > 0 || core.checkpointer.missing_keys() > MISSING_KEYS_MAX;
+    idle.is_long(entries, Instant::now()) && frees
         || entries >= core.limits.checkpoint_entries
         || bytes >= core.limits.checkpoint_bytes
         || is_urgent(*core.space.borrow(), last.map(|last| last.elapsed()))
             && (entries > 0 || core.checkpointer.lags())
 }
 
-/// True if the log is so short of space that the next checkpoint is due, this long after the last
-/// one.
-fn is_urgent(space: Space, rested: Option<Duration>) -> bool {
+/// Returns true if low log space makes a checkpoint due. `rested` is the time since the last one.
+fn is_urgent(space: LogSpace, rested: Option<Duration>) -> bool {
     match space {
-        Space::Ample | Space::Tight => false,
+        LogSpace::Ample | LogSpace::Tight => false,
         // Many small checkpoints would soon take more space than the disk has.
-        Space::Low => rested.is_none_or(|rested| rested >= LOW_PAUSE),
-        Space::Exhausted => true,
+        LogSpace::Low => rested.is_none_or(|rested| rested >= LOW_SPACE_INTERVAL),
+        LogSpace::Exhausted => true,
     }
 }
 
-async fn measured(core: &Core) -> io::Result<()> {
+async fn measured(core: &ReplicaCore) -> io::Result<()> {
     let started = Instant::now();
     let (entries, bytes) = core.checkpointer.pending();
     let span = tracing::debug_span!("checkpoint", entries, bytes);
@@ -125,7 +125,7 @@ async fn measured(core: &Core) -> io::Result<()> {
     written
 }
 
-async fn checkpoint(core: &Core) -> io::Result<()> {
+async fn checkpoint(core: &ReplicaCore) -> io::Result<()> {
     let Some(latest) = core.checkpointer.latest() else {
         return Ok(());
     };
@@ -139,11 +139,11 @@ async fn checkpoint(core: &Core) -> io::Result<()> {
     }
 }
 
-/// The last entry that the log can do without, when checkpoints hold everything up to `at`.
-fn spare(core: &Core, at: u64) -> Option<u64> {
+/// Returns the last entry that can be purged, given checkpoints up to `at`.
+fn spare(core: &ReplicaCore, at: u64) -> Option<u64> {
     // Short of space, it is better to send lagging followers the state than to keep the log for
     // them.
-    if *core.space.borrow() != Space::Ample {
+    if *core.space.borrow() != LogSpace::Ample {
         return Some(at);
     }
     let many = at.checked_sub(core.limits.keep_entries);
@@ -153,21 +153,21 @@ fn spare(core: &Core, at: u64) -> Option<u64> {
     Some(unheld(spare, core.holds.free(Instant::now()), too_far))
 }
 
-/// The last entry to purge, out of those up to `spare`. Snapshots hold the entries after `free`,
-/// but none up to `too_far`.
+/// Returns the last entry to purge, at most `spare`. Snapshots in transfer pin the entries after
+/// `free`, but none up to `too_far`.
 fn unheld(spare: u64, free: Option<u64>, too_far: Option<u64>) -> u64 {
     free.map_or(spare, |free| spare.min(free.max(too_far.unwrap_or(0))))
 }
 
-/// Takes the reserve while there is space.
-async fn take_reserve(core: &Core) {
+/// Allocates the reserve, if there is space.
+async fn take_reserve(core: &ReplicaCore) {
     let checkpointer = Arc::clone(&core.checkpointer);
     if let Err(error) = tokio::task::spawn_blocking(move || checkpointer.take_reserve()).await {
-        tracing::warn!(%error, "no disk space can be kept in reserve");
+        tracing::warn!(%error, "cannot reserve disk space");
     }
 }
 
-async fn take_wanted(core: &Core) {
+async fn take_wanted(core: &ReplicaCore) {
     if core.checkpointer.wants_reserve() {
         take_reserve(core).await;
     }
@@ -179,14 +179,14 @@ mod tests {
 
     #[test]
     fn space_makes_a_checkpoint_urgent() {
-        let soon = LOW_PAUSE / 2;
+        let soon = LOW_SPACE_INTERVAL / 2;
         let table = [
-            (Space::Ample, None, false),
-            (Space::Tight, None, false),
-            (Space::Low, None, true),
-            (Space::Low, Some(soon), false),
-            (Space::Low, Some(LOW_PAUSE), true),
-            (Space::Exhausted, Some(soon), true),
+            (LogSpace::Ample, None, false),
+            (LogSpace::Tight, None, false),
+            (LogSpace::Low, None, true),
+            (LogSpace::Low, Some(soon), false),
+            (LogSpace::Low, Some(LOW_SPACE_INTERVAL), true),
+            (LogSpace::Exhausted, Some(soon), true),
         ];
         for (space, rested, expected) in table {
             assert_eq!(is_urgent(space, rested), expected, "{space:?} {rested:?}");
@@ -196,7 +196,7 @@ mod tests {
     #[tokio::test]
     async fn a_pause_is_long_after_a_while_without_writes() {
         let start = Instant::now();
-        let mut pause = Pause::new(start);
+        let mut pause = IdleTimer::new(start);
         let table = [
             (0, 0, false),
             (5, 1, false),
@@ -220,7 +220,7 @@ mod tests {
             (50, Some(30), Some(20), 30),
             (50, Some(30), Some(40), 40),
             (50, Some(70), Some(20), 50),
-            // Snapshots hold more than they may.
+            // Snapshots pin more of the log than allowed.
             (50, Some(30), Some(60), 50),
         ];
         for (spare, free, too_far, expected) in table {

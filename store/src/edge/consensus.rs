@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use openraft::{Config, SnapshotPolicy};
 
-use crate::edge::options::Limits;
+use crate::edge::options::StoreLimits;
 use crate::error::StartError;
 use crate::item::NodeId;
-use crate::member::Node;
+use crate::member::RaftNode;
 use crate::raft::RaftHandle;
 use crate::wire::Founder;
 
@@ -21,7 +21,7 @@ pub(crate) async fn ensure_initialized(
     if initialized || founders.is_empty() {
         return Ok(());
     }
-    let members: BTreeMap<NodeId, Node> = founders
+    let members: BTreeMap<NodeId, RaftNode> = founders
         .iter()
         .map(|founder| (founder.id, founder.node.clone()))
         .collect();
@@ -35,7 +35,7 @@ pub(crate) async fn ensure_initialized(
     }
 }
 
-pub(crate) fn config(limits: &Limits) -> Config {
+pub(crate) fn config(limits: &StoreLimits) -> Config {
     Config {
         cluster_name: "stoa".into(),
         heartbeat_interval: limits.heartbeat_ms,
@@ -46,10 +46,9 @@ pub(crate) fn config(limits: &Limits) -> Config {
         max_in_snapshot_log_to_keep: u64::MAX,
         broadcast_submitted_on_append: Some(true),
         enable_pre_vote: Some(true),
-        // A leader sends entries while it writes them, so after a power failure its followers may
-        // hold some that it lost. If it led on in the same epoch, it would give their indexes away
-        // again, and nobody would notice: two entries with one log id. After a new election,
-        // everybody notices.
+        // A leader replicates entries while it writes them, so after a power failure its followers
+        // may have entries that it lost. If it resumed in the same term, it would reuse their
+        // indexes undetected, giving two entries the same log id. A new election prevents that.
         enable_leader_restore: Some(false),
         ..Config::default()
     }

@@ -1,4 +1,4 @@
-//! What the parts of a running replica share.
+//! The state shared by all parts of a running replica.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -9,63 +9,63 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::edge::alarm::Alarm;
+use crate::edge::alarm::DivergenceAlarm;
 use crate::edge::checkpoint::Checkpointer;
+use crate::edge::fast_path::QuorumFastPath;
+use crate::edge::follower_commit::LatestLeaderNotice;
 use crate::edge::handle::LeaderHandler;
-use crate::edge::haste::Haste;
-use crate::edge::holds::Holds;
+use crate::edge::holds::LogPins;
 use crate::edge::idle_poll::IdlePoll;
-use crate::edge::link::Link;
+use crate::edge::link::PeerLink;
 use crate::edge::log::LogStore;
 use crate::edge::metrics::Metrics;
-use crate::edge::options::Limits;
-use crate::edge::pair::Told;
-use crate::edge::peers::{Lane, Peers};
-use crate::edge::propose::Proposed;
-use crate::edge::published::Published;
+use crate::edge::options::StoreLimits;
+use crate::edge::peers::{LinkPurpose, PeerDialer};
+use crate::edge::propose::QueuedTxn;
+use crate::edge::published::PublishedState;
 use crate::edge::reads::ReadIndex;
-use crate::edge::state::Residence;
-use crate::edge::wal::pool::Space;
+use crate::edge::state::ValueMemoryPolicy;
+use crate::edge::wal::pool::LogSpace;
 use crate::error::TxnError;
 use crate::faults::Faults;
-use crate::health::{Condition, Health};
+use crate::health::{HealthInputs, StoreHealth};
 use crate::item::NodeId;
-use crate::member::{Leadership, Node, Role, Status};
+use crate::member::{RaftLeadership, RaftNode, RaftRole, ReplicaStatus};
 use crate::raft::{Membership, RaftHandle};
-use crate::slot::Resident;
+use crate::slot::ResidentValue;
 
 /// One running replica.
-pub(crate) struct Core {
+pub(crate) struct ReplicaCore {
     pub(crate) id: NodeId,
-    pub(crate) me: Node,
+    pub(crate) me: RaftNode,
     pub(crate) cluster_id: u128,
     pub(crate) data_dir: PathBuf,
-    pub(crate) limits: Limits,
+    pub(crate) limits: StoreLimits,
     pub(crate) raft: RaftHandle,
     pub(crate) log: LogStore,
-    /// Whether the log has room.
-    pub(crate) space: watch::Receiver<Space>,
-    pub(crate) peers: Peers,
-    pub(crate) published: Arc<Published>,
+    /// How much disk space the log has.
+    pub(crate) space: watch::Receiver<LogSpace>,
+    pub(crate) peers: PeerDialer,
+    pub(crate) published: Arc<PublishedState>,
     pub(crate) checkpointer: Arc<Checkpointer>,
-    pub(crate) proposals: mpsc::Sender<Proposed>,
+    pub(crate) proposals: mpsc::Sender<QueuedTxn>,
     pub(crate) reads: mpsc::Sender<ReadIndex>,
-    pub(crate) leadership: watch::Receiver<Leadership>,
+    pub(crate) leadership: watch::Receiver<RaftLeadership>,
     pub(crate) handler: RwLock<Option<LeaderHandler>>,
-    pub(crate) fault: Arc<Fault>,
+    pub(crate) fault: Arc<StopCause>,
     pub(crate) faults: Faults,
-    pub(crate) alarm: Alarm,
+    pub(crate) alarm: DivergenceAlarm,
     pub(crate) metrics: Metrics,
-    pub(crate) haste: Haste,
-    pub(crate) holds: Holds,
+    pub(crate) fast_path: QuorumFastPath,
+    pub(crate) holds: LogPins,
     pub(crate) idle_poll: IdlePoll,
-    pub(crate) told: Told,
+    pub(crate) leader_notice: LatestLeaderNotice,
 }
 
-/// Values dropped before other tasks get a turn.
+/// Values to drop before yielding to other tasks.
 const DROPPED_AT_ONCE: usize = 64;
 
-async fn drop_by_turns(mut freed: Vec<Resident>) {
+async fn drop_in_batches(mut freed: Vec<ResidentValue>) {
     while !freed.is_empty() {
         freed.truncate(freed.len().saturating_sub(DROPPED_AT_ONCE));
         tokio::task::yield_now().await;
@@ -74,28 +74,28 @@ async fn drop_by_turns(mut freed: Vec<Resident>) {
 
 /// Why the replica stopped, once it has.
 #[derive(Debug, Default)]
-pub(crate) struct Fault {
+pub(crate) struct StopCause {
     cause: Mutex<Option<TxnError>>,
     halted: CancellationToken,
 }
 
-impl Fault {
+impl StopCause {
     pub(crate) fn set(&self, error: TxnError) {
         let mut fault = self.cause.lock().unwrap_or_else(PoisonError::into_inner);
-        // The first cause counts, with one exception: the log's writer may first learn that its
-        // other half failed, and only then why.
+        // The first cause wins, with one exception: the log writer may learn that its other half
+        // failed before it learns why.
         if fault.is_none() || error == TxnError::DiskFull {
             *fault = Some(error);
         }
     }
 
-    /// Stops the replica for a cause for which consensus itself would not stop.
+    /// Stops the replica for a reason that Raft itself would not stop for.
     pub(crate) fn halt(&self, error: TxnError) {
         self.set(error);
         self.halted.cancel();
     }
 
-    /// Returns once the replica was told to halt.
+    /// Completes once `halt` has been called.
     pub(crate) async fn halted(&self) {
         self.halted.cancelled().await;
     }
@@ -107,16 +107,16 @@ impl Fault {
             .clone()
     }
 
-    /// Budget and rules for values in memory. A value that cannot be read from disk stops the
-    /// replica. Values are dropped on the engine, which made them: an allocator returns memory on
-    /// the thread that took it.
-    pub(crate) fn residence(self: &Arc<Self>, bytes_max: u64) -> Residence {
+    /// Returns the budget and callbacks for in-memory values. An unreadable value on disk stops the
+    /// replica. Values are dropped on the store's runtime, which allocated them, because the
+    /// allocator frees memory on the allocating thread.
+    pub(crate) fn residence(self: &Arc<Self>, bytes_max: u64) -> ValueMemoryPolicy {
         let (fault, engine) = (Arc::clone(self), Handle::current());
-        Residence {
+        ValueMemoryPolicy {
             bytes_max,
-            drop_freed: Arc::new(move |freed| drop(engine.spawn(drop_by_turns(freed)))),
+            drop_freed: Arc::new(move |freed| drop(engine.spawn(drop_in_batches(freed)))),
             on_unread: Arc::new(move |unread| {
-                tracing::error!(%unread, "this replica stops");
+                tracing::error!(%unread, "cannot read a value; stopping this replica");
                 fault.halt(TxnError::Stopped(unread.to_string()));
             }),
         }
@@ -131,7 +131,7 @@ impl Fault {
     }
 }
 
-impl std::fmt::Debug for Core {
+impl std::fmt::Debug for ReplicaCore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Core")
             .field("id", &self.id)
@@ -140,7 +140,7 @@ impl std::fmt::Debug for Core {
     }
 }
 
-impl Core {
+impl ReplicaCore {
     /// The current membership, committed or not.
     pub(crate) fn membership(&self) -> Arc<Membership> {
         self.raft
@@ -150,23 +150,23 @@ impl Core {
             .clone()
     }
 
-    /// A link for questions to another member, when its address is known.
-    pub(crate) fn control(&self, id: NodeId) -> Option<Link> {
+    /// Returns the control link to another member, if its address is known.
+    pub(crate) fn control(&self, id: NodeId) -> Option<PeerLink> {
         let membership = self.membership();
         let node = membership.get_node(&id)?;
-        Some(self.peers.link(Lane::Control, id, &node.peer_addr))
+        Some(self.peers.link(LinkPurpose::Control, id, &node.peer_addr))
     }
 
-    /// What this replica reports of itself.
-    pub(crate) fn status(&self) -> Status {
+    /// Returns this replica's status.
+    pub(crate) fn status(&self) -> ReplicaStatus {
         let progress = self.published.progress();
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
-        Status {
+        ReplicaStatus {
             id: self.id,
             name: self.me.name.clone(),
             role: match self.fault.get() {
-                Some(_) => Role::Stopped,
+                Some(_) => RaftRole::Stopped,
                 None => role(metrics.state),
             },
             applied_index: progress.applied_next.checked_sub(1),
@@ -174,29 +174,29 @@ impl Core {
             digest: progress.digest,
             epoch: metrics.vote.leader_id.term,
             leader: metrics.current_leader,
-            has_room: *self.space.borrow() == Space::Ample,
+            has_space: *self.space.borrow() == LogSpace::Ample,
         }
     }
 
-    /// This replica's named checks.
-    pub(crate) fn health(&self) -> Health {
+    /// Returns this replica's health checks.
+    pub(crate) fn health(&self) -> StoreHealth {
         let metrics = self.raft.metrics();
         let committed = {
             let now = metrics.borrow_watched();
             now.cluster_committed.max(now.local_committed)
         };
-        Health::of(&Condition {
+        StoreHealth::of(&HealthInputs {
             stopped: self.fault.get().map(|fault| fault.to_string()),
             has_leader: self.leadership.borrow().leader.is_some(),
             cut_off: self.cut_off().map(|cut_off| cut_off.to_string()),
             applied: self.published.progress().applied_next.saturating_sub(1),
             committed: committed.map_or(0, |at| at.index),
             differs: self.alarm.get().map(|difference| difference.to_string()),
-            log_space_exhausted: *self.space.borrow() == Space::Exhausted,
+            log_space_exhausted: *self.space.borrow() == LogSpace::Exhausted,
         })
     }
 
-    /// The error for callers after consensus itself has failed.
+    /// Returns the error to give callers after Raft has failed.
     pub(crate) fn stopped(&self, reason: &impl std::fmt::Display) -> TxnError {
         self.fault
             .get()
@@ -204,12 +204,12 @@ impl Core {
     }
 }
 
-fn role(state: ServerState) -> Role {
+fn role(state: ServerState) -> RaftRole {
     match state {
-        ServerState::Learner => Role::Learner,
-        ServerState::Follower => Role::Follower,
-        ServerState::Candidate => Role::Candidate,
-        ServerState::Leader => Role::Leader,
-        ServerState::Shutdown => Role::Stopped,
+        ServerState::Learner => RaftRole::Learner,
+        ServerState::Follower => RaftRole::Follower,
+        ServerState::Candidate => RaftRole::Candidate,
+        ServerState::Leader => RaftRole::Leader,
+        ServerState::Shutdown => RaftRole::Stopped,
     }
 }

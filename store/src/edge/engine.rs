@@ -1,16 +1,15 @@
-//! The threads on which the replica runs. They are its own, so that none of its callers can delay a
-//! heartbeat.
+//! The store's dedicated Tokio runtime, so that no caller can delay a heartbeat.
 //!
-//! A caller that computes for long, or blocks, keeps other tasks on the process's main runtime
-//! waiting. Raft must not be among them: a leader whose heartbeats are late is replaced.
+//! A caller that blocks or computes for long delays other tasks on the process's main runtime. Raft
+//! must not be among them, because a leader with late heartbeats is replaced.
 
 use std::io;
 
 use tokio::runtime::{Builder, Handle, Runtime};
 
-/// Consensus is one task; a second thread encrypts and decodes beside it. Two processors also serve
-/// the API, the clients and other replicas, and there more threads cost more than they gain: 50 µs
-/// of processor time for a write instead of 42, and a longer wait for a single writer.
+/// Raft is one task, and a second thread encrypts and decodes. With only two CPUs, which also serve
+/// the API and other replicas, a second thread costs more than it gains: 50 µs of CPU time per
+/// write instead of 42, and higher latency for a single writer.
 fn threads() -> usize {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     if cores > 2 { 2 } else { 1 }
@@ -21,9 +20,9 @@ const BLOCKING_THREADS_MAX: usize = 4;
 
 /// A runtime. Dropping it ends its tasks at their next await, and does not wait for them.
 #[derive(Debug)]
-pub(crate) struct Engine(Option<Runtime>);
+pub(crate) struct StoreRuntime(Option<Runtime>);
 
-impl Engine {
+impl StoreRuntime {
     pub(crate) fn start() -> io::Result<Self> {
         Builder::new_multi_thread()
             .worker_threads(threads())
@@ -48,7 +47,7 @@ impl Engine {
     }
 }
 
-impl Drop for Engine {
+impl Drop for StoreRuntime {
     fn drop(&mut self) {
         // Async code may drop the runtime, and must not block.
         if let Some(runtime) = self.0.take() {

@@ -1,4 +1,4 @@
-//! Small durable file operations: replace a file atomically, make a directory, set damaged files
+//! Small durable file operations: atomic replace, directory creation, and setting corrupt files
 //! aside.
 
 use std::fs::{self, File, OpenOptions};
@@ -12,10 +12,10 @@ use tokio::time::Instant;
 /// disk.
 const ASIDE_MAX: u32 = 2;
 
-/// Bytes of a file that are removed at a time.
+/// Bytes to truncate from a file at a time.
 const REMOVED_BYTES: u64 = 8 << 20;
 
-/// What precedes the checksum of a sealed text.
+/// The prefix of a sealed file's checksum line.
 const SEAL: &str = "crc32 = ";
 
 /// Replaces the file so that a crash leaves either the old or the new content.
@@ -28,7 +28,7 @@ pub(crate) fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     sync_dir(parent(path))
 }
 
-/// The file's content, or none when there is no such file.
+/// Returns the file's content, or `None` if it does not exist.
 pub(crate) fn read(path: &Path) -> io::Result<Option<String>> {
     match fs::read_to_string(path) {
         Ok(content) => Ok(Some(content)),
@@ -43,7 +43,7 @@ pub(crate) fn replace_sealed(path: &Path, text: &str) -> io::Result<()> {
     replace(path, format!("{text}{SEAL}{sum:08x}\n").as_bytes())
 }
 
-/// The text that `replace_sealed` wrote; none when there is no such file.
+/// Returns the text that `replace_sealed` wrote, or `None` if the file does not exist.
 pub(crate) fn read_sealed(path: &Path) -> io::Result<Option<String>> {
     let Some(sealed) = read(path)? else {
         return Ok(None);
@@ -55,14 +55,14 @@ pub(crate) fn read_sealed(path: &Path) -> io::Result<Option<String>> {
     });
     whole.map(Some).ok_or_else(|| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let told = format!(
+        let message = format!(
             "{name} does not match its checksum: it is damaged or was edited. Start this replica on an empty data directory with --join"
         );
-        io::Error::new(io::ErrorKind::InvalidData, told)
+        io::Error::new(io::ErrorKind::InvalidData, message)
     })
 }
 
-/// Makes the directory if it is missing, so that it survives a crash.
+/// Durably creates the directory if it is missing.
 pub(crate) fn ensure_dir(dir: &Path) -> io::Result<()> {
     if dir.is_dir() {
         return Ok(());
@@ -79,18 +79,18 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Removes a file from its end, a part at a time, and calls `rest` after each with the time it
-/// took. Removing a gigabyte at once holds up the file system's journal, and with it all syncs, for
-/// 50 ms and more.
+/// Removes a file by truncating it in steps, and calls `rest` with the duration of each. Removing a
+/// gigabyte at once blocks the file system's journal, and so every fsync, for 50 ms or more.
 pub(crate) fn remove_gently(path: &Path, rest: impl Fn(Duration)) -> io::Result<()> {
-    // Some file systems cannot shorten a file on a full disk. Then it goes at once.
+    // Some file systems cannot truncate on a full disk. Then remove the file in one step.
     if let Err(error) = shorten(path, rest) {
-        tracing::debug!(%error, path = %path.display(), "a file cannot be removed part by part");
+        tracing::debug!(%error, path = %path.display(), "cannot truncate a file in steps");
     }
     fs::remove_file(path)
 }
 
-/// Leaves at most one part. Cuts fall on multiples of a part, so that no block has to be rewritten.
+/// Truncates the file to at most one step. Each cut is at a multiple of the step size, so that no
+/// block is rewritten.
 fn shorten(path: &Path, rest: impl Fn(Duration)) -> io::Result<()> {
     let file = OpenOptions::new().write(true).open(path)?;
     let parts = file.metadata()?.len().div_ceil(REMOVED_BYTES);
@@ -129,22 +129,22 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
     )
 }
 
-/// Fails as a write would, if the directory's file system reports too little room for these bytes.
+/// Fails with `StorageFull` if the directory's file system has fewer than `bytes` available.
 pub(crate) fn require(dir: &Path, bytes: u64) -> io::Result<()> {
     match available(dir) {
-        Some(room) if room < bytes => {
-            let told = format!("{bytes} bytes are needed and {room} are available");
-            Err(io::Error::new(io::ErrorKind::StorageFull, told))
+        Some(space) if space < bytes => {
+            let message = format!("{bytes} bytes are needed and {space} are available");
+            Err(io::Error::new(io::ErrorKind::StorageFull, message))
         }
         Some(_) | None => Ok(()),
     }
 }
 
-/// Bytes that the directory's file system still takes. None when it does not tell, as some in user
-/// space.
+/// Returns the available bytes on the directory's file system, or `None` if it does not report
+/// them, like some FUSE file systems.
 fn available(dir: &Path) -> Option<u64> {
-    let told = rustix::fs::statvfs(dir).ok()?;
-    (told.f_blocks > 0).then(|| told.f_bavail.saturating_mul(told.f_frsize))
+    let stats = rustix::fs::statvfs(dir).ok()?;
+    (stats.f_blocks > 0).then(|| stats.f_bavail.saturating_mul(stats.f_frsize))
 }
 
 /// Makes the directory's entries durable.
@@ -167,18 +167,18 @@ mod tests {
 
     #[test]
     fn only_a_disk_that_says_it_is_full_is() {
-        let folder = tempfile::tempdir().unwrap();
-        require(folder.path(), 1).unwrap();
-        assert!(is_full(&require(folder.path(), u64::MAX).unwrap_err()));
-        // These report nothing: a missing folder, and a file system without blocks.
-        require(&folder.path().join("gone"), u64::MAX).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        require(dir.path(), 1).unwrap();
+        assert!(is_full(&require(dir.path(), u64::MAX).unwrap_err()));
+        // These report no size: a missing directory, and a file system without blocks.
+        require(&dir.path().join("gone"), u64::MAX).unwrap();
         require(Path::new("/proc"), u64::MAX).unwrap();
     }
 
     #[test]
     fn a_file_goes_part_by_part() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("large");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("large");
         for (bytes, rests) in [
             (0, 0),
             (REMOVED_BYTES, 0),

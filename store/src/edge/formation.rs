@@ -1,11 +1,13 @@
-//! How the first members of a static cluster find each other, exactly once.
+//! Static bootstrap: how the initial members find each other and form a cluster, exactly once.
 //!
 //! A member whose data directory was wiped must not return under its old id, because it has
-//! forgotten its votes. So every empty directory draws a nonce, and the members exchange nonces
-//! before they form the cluster. By the nonce, a formed member knows whether another one was there.
+//! forgotten its votes. So every empty directory gets a random nonce, and the members exchange
+//! nonces before they form the cluster. The nonce shows whether a member took part in the
+//! formation.
 //!
-//! A cluster may also have members that are not in this member's list, or the list may name nobody
-//! else. They look for the replica that was at this address, and by that they are noticed.
+//! An existing cluster may also have members that are not in this member's list, or the list may
+//! name no others. Such members are detected when they try to connect to the replica that used to
+//! be at this address.
 
 use std::io;
 use std::net::IpAddr;
@@ -17,82 +19,85 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::edge::files;
-use crate::edge::identity::{self, Identity};
-use crate::edge::link::{Link, Target};
-use crate::edge::options::{Bootstrap, PeerTls};
+use crate::edge::identity::{self, ReplicaIdentity};
+use crate::edge::link::{LinkTarget, PeerLink};
+use crate::edge::options::{PeerTls, StoreBootstrap};
 use crate::edge::start::{at, log_dir};
 use crate::edge::wal;
 use crate::error::StartError;
 use crate::faults::{Faults, Point};
 use crate::item::NodeId;
-use crate::member::Node;
-use crate::wire::{Answer, Ask, Formed, Founder, Probe, Probed};
+use crate::member::RaftNode;
+use crate::wire::{
+    FormationProbe, FormationProbeResponse, FormedCluster, Founder, PeerRequest, PeerResponse,
+};
 
 const FILE: &str = "founders";
-const ASK_MAX: Duration = Duration::from_secs(3);
-const PAUSE: Duration = Duration::from_millis(150);
-/// How often a member says for whom it waits.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+const PROBE_INTERVAL: Duration = Duration::from_millis(150);
+/// How often a member logs which members it is waiting for.
 const REMIND: Duration = Duration::from_secs(10);
-/// Members of a cluster without a leader look for each other at least this often. Those with a
-/// leader do so ten times a second.
-const KNOCK_MAX: Duration = Duration::from_millis(2500);
+/// Members of a leaderless cluster contact each other at least this often. With a leader, they do
+/// so ten times a second.
+const CONTACT_INTERVAL_MAX: Duration = Duration::from_millis(2500);
 
-/// Answers probes, before and after the cluster is formed.
+/// Responds to formation probes, before and after the cluster is formed.
 #[derive(Debug)]
-pub(crate) struct Door {
-    node: Node,
+pub(crate) struct FormationResponder {
+    node: RaftNode,
     nonce: u128,
     faults: Faults,
-    formed: Mutex<Option<Formed>>,
-    /// Who looked for a member at this address.
-    knocked: watch::Sender<Option<Knock>>,
+    formed: Mutex<Option<FormedCluster>>,
+    /// The last peer that expected a member at this address.
+    contact: watch::Sender<Option<PeerContact>>,
 }
 
-/// Who looks for a member at this address, before this one is any.
+/// A peer that expects a member at this address, before this replica has become one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Knock {
-    /// A replica of this cluster.
+enum PeerContact {
+    /// A replica of the cluster with this id.
     Member(u128),
-    /// Somebody who does not trust this server's certificate. A server that lost its whole data
-    /// directory has a new authority, which the others do not know.
+    /// A peer that does not trust this server's certificate. A server that lost its whole data
+    /// directory has a new CA, which its former peers do not know.
     Distrust,
 }
 
-impl Door {
-    pub(crate) fn new(node: Node, nonce: u128, faults: Faults) -> Self {
+impl FormationResponder {
+    pub(crate) fn new(node: RaftNode, nonce: u128, faults: Faults) -> Self {
         Self {
             node,
             nonce,
             faults,
             formed: Mutex::default(),
-            knocked: watch::Sender::default(),
+            contact: watch::Sender::default(),
         }
     }
 
-    /// Notes that a replica of this cluster looks for a member here.
-    pub(crate) fn knock(&self, cluster_id: u128) {
-        self.knocked.send_replace(Some(Knock::Member(cluster_id)));
+    /// Records that a replica of this cluster expects a member here.
+    pub(crate) fn record_contact(&self, cluster_id: u128) {
+        self.contact
+            .send_replace(Some(PeerContact::Member(cluster_id)));
     }
 
-    /// How long to wait for others that look for a member here. Who still does knocks again in that time, so what
-    /// was heard before is forgotten: it may be of a process that was stopped since.
-    fn patience(&self) -> Duration {
+    /// Returns how long to wait for peers that expect a member here. Forgets earlier contacts,
+    /// which may be from stopped processes; a live peer connects again within that time.
+    fn contact_wait(&self) -> Duration {
         if is_loopback(&self.node.peer_addr) {
             return Duration::ZERO;
         }
-        self.knocked.send_replace(None);
-        KNOCK_MAX
+        self.contact.send_replace(None);
+        CONTACT_INTERVAL_MAX
     }
 
-    /// Notes a failed handshake if the other side refused this server's certificate. On loopback,
-    /// clusters come and go, and ports change hands.
-    pub(crate) fn spurned(&self, error: &io::Error) {
+    /// Records a handshake in which the peer rejected this server's certificate. Ignored on
+    /// loopback, where clusters are short-lived and ports are reused.
+    pub(crate) fn record_handshake_failure(&self, error: &io::Error) {
         let cause = error.get_ref();
         let cause = cause.and_then(|cause| cause.downcast_ref::<rustls::Error>());
         if matches!(cause, Some(rustls::Error::AlertReceived(_)))
             && !is_loopback(&self.node.peer_addr)
         {
-            self.knocked.send_replace(Some(Knock::Distrust));
+            self.contact.send_replace(Some(PeerContact::Distrust));
         }
     }
 
@@ -104,13 +109,16 @@ impl Door {
         &self.faults
     }
 
-    pub(crate) fn set_formed(&self, formed: Formed) {
+    pub(crate) fn set_formed(&self, formed: FormedCluster) {
         *self.formed.lock().unwrap_or_else(PoisonError::into_inner) = Some(formed);
     }
 
-    pub(crate) fn answer(&self, probe: &Probe) -> Probed {
-        tracing::debug!(name = probe.name, "a member of the initial cluster asks");
-        Probed {
+    pub(crate) fn respond(&self, probe: &FormationProbe) -> FormationProbeResponse {
+        tracing::debug!(
+            name = probe.name,
+            "probed by a member of the initial cluster"
+        );
+        FormationProbeResponse {
             node: self.node.clone(),
             nonce: self.nonce,
             formed: self
@@ -132,7 +140,7 @@ pub(crate) fn read_founders(dir: &Path) -> std::io::Result<Vec<Founder>> {
         Some(Founder {
             id: words.next()?.parse().ok()?,
             nonce: u128::from_str_radix(words.next()?, 16).ok()?,
-            node: Node {
+            node: RaftNode {
                 name: words.next()?.into(),
                 peer_addr: words.next()?.into(),
                 api_addr: words.next()?.into(),
@@ -161,17 +169,16 @@ pub(crate) fn write_founders(
     files::replace_sealed(&dir.join(FILE), &text)
 }
 
-/// The identity on disk, or the one that the bootstrap gives. It is written last, which completes
-/// the bootstrap.
+/// Returns the identity on disk, or bootstraps one. Writing it is the last step of the bootstrap.
 pub(crate) async fn ensure_identity(
     dir: &Path,
-    bootstrap: &Bootstrap,
+    bootstrap: &StoreBootstrap,
     tls: &PeerTls,
     segment_bytes: u64,
-    door: &Door,
-) -> Result<Identity, StartError> {
-    let name = door.name().to_owned();
-    if let Some(identity) = Identity::read(dir).map_err(at(dir))? {
+    responder: &FormationResponder,
+) -> Result<ReplicaIdentity, StartError> {
+    let name = responder.name().to_owned();
+    if let Some(identity) = ReplicaIdentity::read(dir).map_err(at(dir))? {
         if identity.name != name {
             return Err(StartError::Invalid(format!(
                 "{} belongs to replica `{}`, not to `{name}`: check --name and --data-dir",
@@ -183,23 +190,23 @@ pub(crate) async fn ensure_identity(
     }
     if identity::is_restoring(dir) {
         return Err(StartError::Invalid(format!(
-            "{} holds an unfinished restore: restore again, or empty it to begin without",
+            "{} contains an unfinished restore: restore again, or empty it to start without the backup",
             dir.display()
         )));
     }
     let identity = match bootstrap {
-        Bootstrap::Static { initial } => {
-            let (identity, founders) = form(door, initial, tls).await?;
-            write_founders(dir, &founders, door.faults()).map_err(at(dir))?;
+        StoreBootstrap::Static { initial } => {
+            let (identity, founders) = form(responder, initial, tls).await?;
+            write_founders(dir, &founders, responder.faults()).map_err(at(dir))?;
             identity
         }
-        Bootstrap::Join {
+        StoreBootstrap::Join {
             node_id,
             cluster_id,
             peers,
         } => {
-            identity::write_peers(dir, peers, door.faults()).map_err(at(dir))?;
-            Identity {
+            identity::write_peers(dir, peers, responder.faults()).map_err(at(dir))?;
+            ReplicaIdentity {
                 cluster_id: *cluster_id,
                 node_id: *node_id,
                 name,
@@ -214,17 +221,17 @@ pub(crate) async fn ensure_identity(
         .map_err(io::Error::other)
         .flatten()
         .map_err(at(dir))?;
-    identity.write(dir, door.faults()).map_err(at(dir))?;
+    identity.write(dir, responder.faults()).map_err(at(dir))?;
     Ok(identity)
 }
 
-/// Asks all listed members until each has answered once, or one reports that the cluster exists.
+/// Probes all listed members until each has responded once, or one reports that the cluster exists.
 async fn form(
-    door: &Door,
+    responder: &FormationResponder,
     initial: &[(String, String)],
     tls: &PeerTls,
-) -> Result<(Identity, Vec<Founder>), StartError> {
-    let name = door.node.name.as_str();
+) -> Result<(ReplicaIdentity, Vec<Founder>), StartError> {
+    let name = responder.node.name.as_str();
     let own = initial
         .iter()
         .position(|(listed, _)| listed == name)
@@ -233,8 +240,8 @@ async fn form(
                 "`{name}` is not in the initial cluster: list this replica under its own name"
             ))
         })?;
-    let mut met: Vec<Option<(Node, u128)>> = vec![None; initial.len()];
-    met[own] = Some((door.node.clone(), door.nonce));
+    let mut met: Vec<Option<(RaftNode, u128)>> = vec![None; initial.len()];
+    met[own] = Some((responder.node.clone(), responder.nonce));
     let mut remind = Instant::now();
     while met.iter().any(Option::is_none) {
         for ((listed, addr), met) in initial
@@ -242,11 +249,11 @@ async fn form(
             .zip(&mut met)
             .filter(|(_, met)| met.is_none())
         {
-            let Some(probed) = ask(door, addr, tls).await else {
+            let Some(probed) = send_probe(responder, addr, tls).await else {
                 continue;
             };
             if let Some(formed) = probed.formed {
-                return adopt(door, addr, &probed.node.api_addr, formed);
+                return adopt(responder, addr, &probed.node.api_addr, formed);
             }
             if probed.node.name != *listed {
                 let found = probed.node.name;
@@ -258,21 +265,23 @@ async fn form(
         }
         if Instant::now() >= remind {
             remind = Instant::now() + REMIND;
-            remind_of(initial, &met);
+            log_missing(initial, &met);
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(PROBE_INTERVAL).await;
     }
     let founders: Vec<Founder> = (1..)
         .zip(met.into_iter().flatten())
         .map(|(id, (node, nonce))| Founder { id, node, nonce })
         .collect();
-    let cluster_id = founders.first().map_or(door.nonce, |first| first.nonce);
-    ensure_unknown(door, cluster_id, door.patience()).await?;
-    Ok((identity(door, cluster_id, own as NodeId + 1), founders))
+    let cluster_id = founders
+        .first()
+        .map_or(responder.nonce, |first| first.nonce);
+    ensure_unknown(responder, cluster_id, responder.contact_wait()).await?;
+    Ok((identity(responder, cluster_id, own as NodeId + 1), founders))
 }
 
-/// Says who has not answered yet.
-fn remind_of(initial: &[(String, String)], met: &[Option<(Node, u128)>]) {
+/// Logs the members that have not responded yet.
+fn log_missing(initial: &[(String, String)], met: &[Option<(RaftNode, u128)>]) {
     let missing = initial.iter().zip(met).filter(|(_, met)| met.is_none());
     let missing: Vec<String> = missing
         .map(|((name, addr), _)| format!("{name} at {addr}"))
@@ -280,87 +289,94 @@ fn remind_of(initial: &[(String, String)], met: &[Option<(Node, u128)>]) {
     if !missing.is_empty() {
         tracing::info!(
             missing = missing.join(", "),
-            "a new cluster begins once all its members have answered: start those that are missing. If this server \
-             was in a cluster before, start it with --join instead"
+            "waiting for all initial members before forming a new cluster: start the missing \
+             ones. If this server was in a cluster before, start it with --join instead"
         );
     }
 }
 
-/// Refuses to form a cluster if another one has, or had, a member at this address. The first
-/// members may have formed this very cluster already, and look for this one.
+/// Refuses to form a cluster if another cluster has or had a member at this address. Contacts from
+/// this same cluster are fine, since the other founders may have formed it already.
 async fn ensure_unknown(
-    door: &Door,
+    responder: &FormationResponder,
     cluster_id: u128,
-    patience: Duration,
+    wait: Duration,
 ) -> Result<(), StartError> {
-    let mut knocked = door.knocked.subscribe();
-    let other = knocked.wait_for(|knock| knock.is_some_and(|it| it != Knock::Member(cluster_id)));
-    let found = tokio::time::timeout(patience, other).await;
+    let mut knocked = responder.contact.subscribe();
+    let other =
+        knocked.wait_for(|knock| knock.is_some_and(|it| it != PeerContact::Member(cluster_id)));
+    let found = tokio::time::timeout(wait, other).await;
     match found.ok().and_then(Result::ok).and_then(|knock| *knock) {
         None => Ok(()),
-        Some(Knock::Member(cluster_id)) => Err(StartError::ClusterExists {
-            peer: "a replica that looks for a member at this address".into(),
+        Some(PeerContact::Member(cluster_id)) => Err(StartError::ClusterExists {
+            peer: "a replica that expects a member at this address".into(),
             api: "SERVER:7443".into(),
             cluster_id,
-            name: door.node.name.clone(),
+            name: responder.node.name.clone(),
         }),
-        Some(Knock::Distrust) => Err(StartError::Invalid(format!(
-            "somebody connects to {} who does not trust this server's certificate authority, as members of a cluster \
-             do whose member at this address lost its disk. Start `{}` with --join https://SERVER:7443 --token T (T is \
-             in tokens/server of a running server). For a new cluster, choose another --peer-listen, or stop them",
-            door.node.peer_addr, door.node.name
+        Some(PeerContact::Distrust) => Err(StartError::Invalid(format!(
+            "a peer that does not trust this server's CA is connecting to {}, which suggests that \
+             an existing cluster had a member here that lost its disk. Start `{}` with --join \
+             https://SERVER:7443 --token T (T is in tokens/server of a running server). For a new \
+             cluster, choose another --peer-listen, or stop the old members",
+            responder.node.peer_addr, responder.node.name
         ))),
     }
 }
 
-/// True for an address that no other machine can know.
+/// Returns true for a loopback address, which no other host can use.
 fn is_loopback(addr: &str) -> bool {
     let host = addr.rsplit_once(':').map_or(addr, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');
     host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
-/// Takes over a formed cluster: either the others formed it with this member while it was still
-/// asking, or it existed before.
+/// Handles a cluster that is already formed: either the others formed it with this member while it
+/// was still probing, or it existed before.
 fn adopt(
-    door: &Door,
+    responder: &FormationResponder,
     addr: &str,
     api: &str,
-    formed: Formed,
-) -> Result<(Identity, Vec<Founder>), StartError> {
-    let me =
-        |founder: &&Founder| founder.node.name == door.node.name && founder.nonce == door.nonce;
+    formed: FormedCluster,
+) -> Result<(ReplicaIdentity, Vec<Founder>), StartError> {
+    let me = |founder: &&Founder| {
+        founder.node.name == responder.node.name && founder.nonce == responder.nonce
+    };
     match formed.founders.iter().find(me).map(|founder| founder.id) {
-        Some(id) => Ok((identity(door, formed.cluster_id, id), formed.founders)),
+        Some(id) => Ok((identity(responder, formed.cluster_id, id), formed.founders)),
         None => Err(StartError::ClusterExists {
             peer: addr.to_owned(),
             api: api.to_owned(),
             cluster_id: formed.cluster_id,
-            name: door.node.name.clone(),
+            name: responder.node.name.clone(),
         }),
     }
 }
 
-fn identity(door: &Door, cluster_id: u128, node_id: NodeId) -> Identity {
-    Identity {
+fn identity(responder: &FormationResponder, cluster_id: u128, node_id: NodeId) -> ReplicaIdentity {
+    ReplicaIdentity {
         cluster_id,
         node_id,
-        name: door.node.name.clone(),
+        name: responder.node.name.clone(),
     }
 }
 
-async fn ask(door: &Door, addr: &str, tls: &PeerTls) -> Option<Probed> {
-    let link = Link::open(Target {
+async fn send_probe(
+    responder: &FormationResponder,
+    addr: &str,
+    tls: &PeerTls,
+) -> Option<FormationProbeResponse> {
+    let link = PeerLink::open(LinkTarget {
         addr: addr.to_owned(),
         to: None,
         tls: tls.client.clone(),
-        faults: door.faults.clone(),
+        faults: responder.faults.clone(),
     });
-    let probe = Probe {
-        name: door.node.name.clone(),
+    let probe = FormationProbe {
+        name: responder.node.name.clone(),
     };
-    match link.ask(Ask::Probe(probe), ASK_MAX).await {
-        Ok(Answer::Probed(probed)) => Some(probed),
+    match link.request(PeerRequest::Probe(probe), PROBE_TIMEOUT).await {
+        Ok(PeerResponse::Probed(probed)) => Some(probed),
         Ok(_) | Err(_) => None,
     }
 }
@@ -371,28 +387,32 @@ mod tests {
 
     #[tokio::test]
     async fn a_member_that_others_look_for_founds_no_cluster() {
-        let node = Node {
+        let node = RaftNode {
             name: "a".into(),
             peer_addr: "10.0.0.1:7444".into(),
             api_addr: "10.0.0.1:7443".into(),
         };
-        let door = Door::new(node, 5, Faults::default());
-        ensure_unknown(&door, 5, Duration::ZERO).await.unwrap();
-        door.knock(5);
-        let same = ensure_unknown(&door, 5, Duration::ZERO).await;
+        let responder = FormationResponder::new(node, 5, Faults::default());
+        ensure_unknown(&responder, 5, Duration::ZERO).await.unwrap();
+        responder.record_contact(5);
+        let same = ensure_unknown(&responder, 5, Duration::ZERO).await;
         same.unwrap();
-        door.knock(6);
-        let refused = ensure_unknown(&door, 5, KNOCK_MAX).await.unwrap_err();
+        responder.record_contact(6);
+        let refused = ensure_unknown(&responder, 5, CONTACT_INTERVAL_MAX)
+            .await
+            .unwrap_err();
         assert!(
             matches!(refused, StartError::ClusterExists { cluster_id: 6, .. }),
             "{refused}"
         );
         let alert = rustls::Error::AlertReceived(rustls::AlertDescription::UnknownCA);
-        door.spurned(&io::Error::new(io::ErrorKind::InvalidData, alert));
-        let refused = ensure_unknown(&door, 5, KNOCK_MAX).await.unwrap_err();
+        responder.record_handshake_failure(&io::Error::new(io::ErrorKind::InvalidData, alert));
+        let refused = ensure_unknown(&responder, 5, CONTACT_INTERVAL_MAX)
+            .await
+            .unwrap_err();
         assert!(refused.to_string().contains("does not trust"), "{refused}");
-        assert_eq!(door.patience(), KNOCK_MAX);
-        let forgotten = ensure_unknown(&door, 5, Duration::ZERO).await;
+        assert_eq!(responder.contact_wait(), CONTACT_INTERVAL_MAX);
+        let forgotten = ensure_unknown(&responder, 5, Duration::ZERO).await;
         forgotten.unwrap();
     }
 

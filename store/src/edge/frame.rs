@@ -1,5 +1,5 @@
-//! Frames on a connection: a length, a request id, a message. The length is bounded, so that no
-//! peer can make this process allocate as much as it likes.
+//! Framing of peer connections: a length, a request id and a message. The length is bounded, so
+//! that a peer cannot force large allocations.
 
 use std::io;
 
@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// Room for one log entry (at most 8 MiB by default) and its neighbours.
+/// Enough for one log entry (at most 8 MiB by default) and others in the same batch.
 pub(crate) const FRAME_MAX: usize = 64 << 20;
 const HEAD: usize = 12;
 
@@ -40,7 +40,7 @@ pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(u
         ));
     }
     let id = id.iter().fold(0, |id, byte| id << 8 | u64::from(*byte));
-    // Grows with what arrives, not with what was announced.
+    // Grow the buffer with the received bytes, not the announced length.
     let mut body = Vec::with_capacity(len.min(64 << 10));
     let read = stream.take(len as u64).read_to_end(&mut body).await?;
     if read == len {

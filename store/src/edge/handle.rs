@@ -10,57 +10,59 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::command;
-use crate::edge::attempt::Repeat;
 use crate::edge::backup::Backup;
-use crate::edge::core::Core;
+use crate::edge::core::ReplicaCore;
 use crate::edge::identity;
-use crate::edge::link::{Link, LinkError, Pending, received};
+use crate::edge::link::{LinkError, PeerLink, PendingPeerResponse, received};
 use crate::edge::metrics;
 use crate::edge::options::Options;
+use crate::edge::retry::RetrySafety;
 use crate::edge::start::start;
 use crate::error::{StartError, TooNew, TxnError};
-use crate::health::Health;
+use crate::health::StoreHealth;
 use crate::history::Compacted;
 use crate::item::{NodeId, Revision};
-use crate::member::{Leadership, Member, NewMember, Node, Reach, Role, Status};
-use crate::snapshot::View;
+use crate::member::{
+    NewMember, RaftLeadership, RaftMember, RaftNode, RaftRole, Reachability, ReplicaStatus,
+};
+use crate::snapshot::StoreView;
 use crate::txn::{Txn, TxnOutcome};
-use crate::wire::{Answer, Ask, Forwarded, MemberChange, Refusal};
+use crate::wire::{ForwardedTxn, LeaderRefusal, MemberChange, PeerRequest, PeerResponse};
 
-pub use crate::edge::published::Cursor;
+pub use crate::edge::published::ChangeCursor;
 pub use crate::edge::service::Service;
 
-/// Answers opaque calls while this replica leads.
+/// Handles opaque calls while this replica is the leader.
 pub type LeaderHandler = Arc<dyn Fn(Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>;
 
 const STATUS_MAX: Duration = Duration::from_secs(1);
 
 /// A handle to the replicated store. Cloning is cheap.
 #[derive(Clone)]
-pub struct Store {
-    core: Arc<Core>,
+pub struct ReplicatedStore {
+    core: Arc<ReplicaCore>,
 }
 
-impl fmt::Debug for Store {
+impl fmt::Debug for ReplicatedStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Store").field(&self.core).finish()
     }
 }
 
-impl Store {
-    pub(crate) fn new(core: Arc<Core>) -> Self {
+impl ReplicatedStore {
+    pub(crate) fn new(core: Arc<ReplicaCore>) -> Self {
         Self { core }
     }
 
     /// Starts a replica on the data directory, or bootstraps an empty one. A static bootstrap of
     /// several members returns once all of them were reached. Spawn the service: dropping it stops
     /// the replica.
-    pub async fn start(options: Options) -> Result<(Store, Service), StartError> {
+    pub async fn start(options: Options) -> Result<(ReplicatedStore, Service), StartError> {
         Box::pin(start(options)).await
     }
 
     /// Applies the transaction on the leader, and waits until this replica shows the result.
-    /// Retries across changes of leader under one request id, for up to `Limits::request`.
+    /// Retries across changes of leader under one request id, for up to `StoreLimits::request`.
     pub async fn txn(&self, mut txn: Txn) -> Result<TxnOutcome, TxnError> {
         if txn.request_id == 0 {
             txn.request_id = identity::random();
@@ -76,7 +78,10 @@ impl Store {
         }
         let deadline = self.deadline();
         let attempt = |leader| self.core.try_txn(leader, id, bytes.clone());
-        let outcome = self.core.retried(deadline, Repeat::Always, attempt).await?;
+        let outcome = self
+            .core
+            .retried(deadline, RetrySafety::Always, attempt)
+            .await?;
         let rest = deadline.saturating_duration_since(Instant::now());
         let published = &self.core.published;
         if published.wait_revision(outcome.revision(), rest).await {
@@ -91,9 +96,12 @@ impl Store {
     pub async fn barrier(&self) -> Result<Revision, TxnError> {
         let deadline = self.deadline();
         let attempt = |_leader| self.core.read_index();
-        let asked = self.core.retried(deadline, Repeat::Always, attempt).await;
-        // A read changes nothing, so nothing is unknown when a cut interrupts it.
-        let index = asked.map_err(|error| match self.core.cut_off() {
+        let result = self
+            .core
+            .retried(deadline, RetrySafety::Always, attempt)
+            .await;
+        // A read has no side effects, so report a partition instead of an unknown outcome.
+        let index = result.map_err(|error| match self.core.cut_off() {
             Some(cut_off) if error == TxnError::Timeout => cut_off,
             Some(_) | None => error,
         })?;
@@ -106,13 +114,13 @@ impl Store {
     }
 
     /// The latest state of this replica.
-    pub fn view(&self) -> View {
+    pub fn view(&self) -> StoreView {
         self.core.published.view()
     }
 
     /// The state exactly at this revision. If this replica has not reached it yet, the latest view
     /// (see its `revision()`). `wait_revision` waits instead.
-    pub fn view_at(&self, revision: Revision) -> Result<View, Compacted> {
+    pub fn view_at(&self, revision: Revision) -> Result<StoreView, Compacted> {
         self.core.published.view_at(revision)
     }
 
@@ -122,7 +130,11 @@ impl Store {
     }
 
     /// Waits until this replica has reached the revision.
-    pub async fn wait_revision(&self, at_least: Revision, limit: Duration) -> Result<View, TooNew> {
+    pub async fn wait_revision(
+        &self,
+        at_least: Revision,
+        limit: Duration,
+    ) -> Result<StoreView, TooNew> {
         let reached = self.core.published.wait_revision(at_least, limit).await;
         let view = self.view();
         if reached {
@@ -135,40 +147,40 @@ impl Store {
     }
 
     /// All changes after this revision, as they happen.
-    pub fn changes(&self, after: Revision) -> Result<Cursor, Compacted> {
+    pub fn changes(&self, after: Revision) -> Result<ChangeCursor, Compacted> {
         self.core.published.changes(after)
     }
 
-    /// The leader, now and at every change.
-    pub fn leadership(&self) -> watch::Receiver<Leadership> {
+    /// Watches the leader.
+    pub fn leadership(&self) -> watch::Receiver<RaftLeadership> {
         self.core.leadership.clone()
     }
 
-    /// Whom this replica reaches, now and at every change.
-    pub fn reach(&self) -> watch::Receiver<Reach> {
+    /// Watches which members this replica can reach.
+    pub fn reach(&self) -> watch::Receiver<Reachability> {
         self.core.published.reach.subscribe()
     }
 
-    /// The API addresses of all members, now and at every change. Empty until the first is known.
+    /// Watches the API addresses of all members. Empty until the first is known.
     pub fn servers(&self) -> watch::Receiver<Vec<String>> {
         self.core.published.servers.subscribe()
     }
 
-    /// Whether the log has room.
+    /// Watches how much disk space the log has.
     #[cfg(test)]
-    pub(crate) fn space(&self) -> watch::Receiver<crate::edge::wal::pool::Space> {
+    pub(crate) fn space(&self) -> watch::Receiver<crate::edge::wal::pool::LogSpace> {
         self.core.log.space()
     }
 
-    /// Asks the leader's handler. Sent again only if it certainly did not arrive.
+    /// Calls the leader's handler. Retries only if the call certainly did not arrive.
     pub async fn call_leader(&self, payload: Bytes) -> Result<Bytes, TxnError> {
         let attempt = |leader| self.core.try_call(leader, payload.clone());
         self.core
-            .retried(self.deadline(), Repeat::Unsent, attempt)
+            .retried(self.deadline(), RetrySafety::Unsent, attempt)
             .await
     }
 
-    /// Sets the handler that answers `call_leader` while this replica leads.
+    /// Sets the handler for `call_leader`, used while this replica is the leader.
     pub fn set_leader_handler(&self, handler: LeaderHandler) {
         *self
             .core
@@ -177,8 +189,8 @@ impl Store {
             .unwrap_or_else(PoisonError::into_inner) = Some(handler);
     }
 
-    /// All members, each asked for its status.
-    pub async fn members(&self) -> Result<Vec<Member>, TxnError> {
+    /// Returns all members, querying each for its status.
+    pub async fn members(&self) -> Result<Vec<RaftMember>, TxnError> {
         if let Some(fault) = self.core.fault.get() {
             return Err(fault);
         }
@@ -197,7 +209,7 @@ impl Store {
         self.core.change_anywhere(MemberChange::Add(member)).await
     }
 
-    /// Gives a learner a vote; waits a while for it to catch up.
+    /// Promotes a learner to voter, waiting a while for it to catch up.
     pub async fn promote(&self, id: NodeId) -> Result<(), TxnError> {
         self.core
             .change_anywhere(MemberChange::Promote(id))
@@ -205,7 +217,7 @@ impl Store {
             .map(drop)
     }
 
-    /// Removes a member for good; its id is never used again.
+    /// Removes a member permanently. Its id is never reused.
     pub async fn remove(&self, id: NodeId) -> Result<(), TxnError> {
         self.core
             .change_anywhere(MemberChange::Remove(id))
@@ -213,7 +225,7 @@ impl Store {
             .map(drop)
     }
 
-    /// Hands leadership to this voter and waits until somebody else leads.
+    /// Transfers leadership to this voter, and waits until the leader has changed.
     pub async fn transfer(&self, id: NodeId) -> Result<(), TxnError> {
         self.core
             .change_anywhere(MemberChange::Transfer(id))
@@ -221,18 +233,18 @@ impl Store {
             .map(drop)
     }
 
-    /// What this replica reports of itself.
-    pub fn status(&self) -> Status {
+    /// Returns this replica's status.
+    pub fn status(&self) -> ReplicaStatus {
         self.core.status()
     }
 
-    /// This replica's named checks.
-    pub fn health(&self) -> Health {
+    /// Returns this replica's health checks.
+    pub fn health(&self) -> StoreHealth {
         self.core.health()
     }
 
-    /// Adds the store's current figures to the registry. Use a new registry for each scrape: a kept
-    /// one would show old positions.
+    /// Adds the store's current metrics to the registry. Use a new registry for each scrape,
+    /// because gauges are sampled here.
     pub fn register(&self, registry: &mut prometheus_client::registry::Registry) {
         metrics::register(&self.core, registry);
     }
@@ -254,53 +266,59 @@ impl Store {
     }
 }
 
-impl Core {
-    async fn try_txn(&self, at: Leadership, id: u128, txn: Bytes) -> Result<TxnOutcome, Refusal> {
+impl ReplicaCore {
+    async fn try_txn(
+        &self,
+        at: RaftLeadership,
+        id: u128,
+        txn: Bytes,
+    ) -> Result<TxnOutcome, LeaderRefusal> {
         if at.is_local {
             return self.propose(txn).await;
         }
         let (link, awaited) = (self.leader(at)?, &self.published.awaited);
         let watches = awaited.is_empty();
-        let ask = Ask::Propose(Forwarded {
+        let request = PeerRequest::Propose(ForwardedTxn {
             member: self.id,
             txn,
             watches,
         });
-        let answer = if watches {
-            let asked = async { heard(link.send_at_once(ask).await).await };
-            // This replica applies the entry, or the leader answers, whichever comes first.
+        let response = if watches {
+            let request_future = async { await_response(link.send_at_once(request).await).await };
+            // Finish when this replica applies the entry or the leader responds, whichever comes
+            // first.
             tokio::select! {
                 biased;
                 outcome = awaited.expect(id) => return Ok(outcome),
-                answer = asked => answer?,
+                response = request_future => response?,
             }
         } else {
-            // A thread that is awake writes many at once.
-            heard(link.send(ask).await).await?
+            // Under load, let the link's task batch the writes.
+            await_response(link.send(request).await).await?
         };
-        if let Answer::Outcome(outcome) = answer {
-            outcome.map_err(Refusal::heard_afar)
+        if let PeerResponse::Outcome(outcome) = response {
+            outcome.map_err(LeaderRefusal::for_forwarder)
         } else {
-            Err(unfit(&answer))
+            Err(unexpected_response(&response))
         }
     }
 
-    async fn try_call(&self, at: Leadership, payload: Bytes) -> Result<Bytes, Refusal> {
+    async fn try_call(&self, at: RaftLeadership, payload: Bytes) -> Result<Bytes, LeaderRefusal> {
         if at.is_local {
             return self.call_here(payload).await;
         }
-        let answer = self.ask_leader(at, Ask::Call(payload)).await?;
-        if let Answer::Called(called) = answer {
-            called.map_err(Refusal::heard_afar)
+        let response = self.request_leader(at, PeerRequest::Call(payload)).await?;
+        if let PeerResponse::Called(called) = response {
+            called.map_err(LeaderRefusal::for_forwarder)
         } else {
-            Err(unfit(&answer))
+            Err(unexpected_response(&response))
         }
     }
 
-    /// Answers the call if this replica leads.
-    pub(crate) async fn call_here(&self, payload: Bytes) -> Result<Bytes, Refusal> {
+    /// Handles the call if this replica is the leader.
+    pub(crate) async fn call_here(&self, payload: Bytes) -> Result<Bytes, LeaderRefusal> {
         if !self.leadership.borrow().is_local {
-            return Err(Refusal::NotLeader);
+            return Err(LeaderRefusal::NotLeader);
         }
         let handler = self
             .handler
@@ -309,51 +327,59 @@ impl Core {
             .clone();
         match handler {
             Some(handler) => Ok(handler(payload).await),
-            // It was just elected, and is not ready to answer yet.
-            None => Err(Refusal::NotLeader),
+            // This replica was just elected and has no handler yet.
+            None => Err(LeaderRefusal::NotLeader),
         }
     }
 
-    /// Has the leader change the membership.
+    /// Sends a membership change to the leader.
     pub(crate) async fn change_anywhere(&self, change: MemberChange) -> Result<NodeId, TxnError> {
         let deadline = Instant::now() + self.limits.request;
         let attempt = |leader| self.try_change(leader, change.clone());
-        self.retried(deadline, Repeat::Unsent, attempt).await
+        self.retried(deadline, RetrySafety::Unsent, attempt).await
     }
 
-    async fn try_change(&self, at: Leadership, change: MemberChange) -> Result<NodeId, Refusal> {
+    async fn try_change(
+        &self,
+        at: RaftLeadership,
+        change: MemberChange,
+    ) -> Result<NodeId, LeaderRefusal> {
         if at.is_local {
             return self.change(change).await;
         }
-        let answer = self.ask_leader(at, Ask::Change(change)).await?;
-        if let Answer::Changed(changed) = answer {
-            changed.map_err(Refusal::heard_afar)
+        let response = self.request_leader(at, PeerRequest::Change(change)).await?;
+        if let PeerResponse::Changed(changed) = response {
+            changed.map_err(LeaderRefusal::for_forwarder)
         } else {
-            Err(unfit(&answer))
+            Err(unexpected_response(&response))
         }
     }
 
     /// `retried` limits every attempt, so there is no limit here.
-    async fn ask_leader(&self, at: Leadership, ask: Ask) -> Result<Answer, Refusal> {
-        heard(self.leader(at)?.send(ask).await).await
+    async fn request_leader(
+        &self,
+        at: RaftLeadership,
+        request: PeerRequest,
+    ) -> Result<PeerResponse, LeaderRefusal> {
+        await_response(self.leader(at)?.send(request).await).await
     }
 
-    fn leader(&self, at: Leadership) -> Result<Link, Refusal> {
+    fn leader(&self, at: RaftLeadership) -> Result<PeerLink, LeaderRefusal> {
         let link = at.leader.and_then(|leader| self.control(leader));
-        link.ok_or(Refusal::NotLeader)
+        link.ok_or(LeaderRefusal::NotLeader)
     }
 
-    async fn member(&self, id: NodeId, node: &Node) -> Member {
-        let answer = if id == self.id {
+    async fn member(&self, id: NodeId, node: &RaftNode) -> RaftMember {
+        let response = if id == self.id {
             Some((self.status(), std::process::id()))
         } else {
-            self.ask_status(id).await
+            self.fetch_status(id).await
         };
-        let status = answer.as_ref().map(|(status, _)| status);
-        Member {
+        let status = response.as_ref().map(|(status, _)| status);
+        RaftMember {
             id,
             name: node.name.clone(),
-            role: status.map_or(Role::Unreachable, |status| status.role),
+            role: status.map_or(RaftRole::Unreachable, |status| status.role),
             votes: self.membership().voter_ids().any(|voter| voter == id),
             peer_addr: node.peer_addr.clone(),
             api_addr: node.api_addr.clone(),
@@ -361,27 +387,33 @@ impl Core {
             applied_index: status.and_then(|status| status.applied_index),
             revision: status.map(|status| status.revision),
             digest: status.map(|status| format!("{:032x}", status.digest)),
-            pid: answer.as_ref().map(|(_, pid)| *pid),
+            pid: response.as_ref().map(|(_, pid)| *pid),
         }
     }
 
-    pub(crate) async fn ask_status(&self, id: NodeId) -> Option<(Status, u32)> {
-        match self.control(id)?.ask(Ask::Status, STATUS_MAX).await {
-            Ok(Answer::Status(status, pid)) => Some((status, pid)),
+    pub(crate) async fn fetch_status(&self, id: NodeId) -> Option<(ReplicaStatus, u32)> {
+        match self
+            .control(id)?
+            .request(PeerRequest::Status, STATUS_MAX)
+            .await
+        {
+            Ok(PeerResponse::Status(status, pid)) => Some((status, pid)),
             Ok(_) | Err(_) => None,
         }
     }
 }
 
-/// The leader's answer, or why there is none.
-async fn heard(sent: Result<Pending, LinkError>) -> Result<Answer, Refusal> {
-    let answered = match sent {
+/// Awaits the leader's response, and maps link errors to refusals.
+async fn await_response(
+    sent: Result<PendingPeerResponse, LinkError>,
+) -> Result<PeerResponse, LeaderRefusal> {
+    let result = match sent {
         Ok(pending) => received(pending.await),
         Err(unsent) => Err(unsent),
     };
-    answered.map_err(|error| match error {
-        LinkError::Unreachable => Refusal::NotLeader,
-        LinkError::Broken | LinkError::Timeout => Refusal::Unknown,
+    result.map_err(|error| match error {
+        LinkError::Unreachable => LeaderRefusal::NotLeader,
+        LinkError::Broken | LinkError::Timeout => LeaderRefusal::Unknown,
     })
 }
 
@@ -389,8 +421,8 @@ fn encode(txn: &Txn) -> Result<Bytes, TxnError> {
     command::encode(txn).map_err(|error| TxnError::Stopped(error.to_string()))
 }
 
-/// The leader's replica could not process the question, while it starts for example.
-fn unfit(answer: &Answer) -> Refusal {
-    tracing::debug!(?answer, "an answer that does not fit");
-    Refusal::Unknown
+/// Handles an unexpected response, e.g. from a leader that is still starting.
+fn unexpected_response(response: &PeerResponse) -> LeaderRefusal {
+    tracing::debug!(?response, "unexpected response from the leader");
+    LeaderRefusal::Unknown
 }

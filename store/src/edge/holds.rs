@@ -1,5 +1,5 @@
-//! Holds the log for followers that receive a snapshot. They need the entries behind it next. If
-//! the log forgot them meanwhile, the followers would need another snapshot, and so on without end.
+//! Pins the log while followers receive a snapshot. They need the entries after it next. If those
+//! were purged meanwhile, they would need another snapshot, indefinitely.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,63 +7,63 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Time between the end of a snapshot and the first entries behind it. From then on, consensus
-/// keeps what it is sending until the stream breaks.
+/// How long the pin outlives the snapshot transfer. After that, Raft itself keeps the entries that
+/// it is sending until the stream breaks.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// The part of the log that is held. Clones share it.
+/// The pinned part of the log. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Holds(Arc<Mutex<Table>>);
+pub(crate) struct LogPins(Arc<Mutex<LogPinTable>>);
 
 #[derive(Debug, Default)]
-struct Table {
+struct LogPinTable {
     next: u64,
-    held: BTreeMap<u64, Hold>,
+    held: BTreeMap<u64, LogPin>,
 }
 
 #[derive(Debug)]
-struct Hold {
+struct LogPin {
     /// The last entry that is in the snapshot.
     upto: u64,
-    /// Known once the snapshot has arrived.
+    /// When the pin expires. Set once the snapshot has arrived.
     ends: Option<Instant>,
 }
 
-/// A snapshot that is being sent.
+/// A guard for a snapshot that is being sent.
 #[derive(Debug)]
-pub(crate) struct Held {
-    holds: Holds,
+pub(crate) struct LogPinGuard {
+    holds: LogPins,
     number: u64,
 }
 
-impl Holds {
-    /// Holds the entries after this one until the result is dropped, or until a moment after the
-    /// snapshot arrived.
-    pub(crate) fn hold(&self, upto: u64) -> Held {
+impl LogPins {
+    /// Pins the entries after `upto` until the guard is dropped, or until shortly after the
+    /// snapshot has arrived.
+    pub(crate) fn hold(&self, upto: u64) -> LogPinGuard {
         let mut table = self.table();
         let number = table.next;
         table.next += 1;
-        table.held.insert(number, Hold { upto, ends: None });
-        Held {
+        table.held.insert(number, LogPin { upto, ends: None });
+        LogPinGuard {
             holds: self.clone(),
             number,
         }
     }
 
-    /// The last entry that no snapshot holds. None: nothing is held.
+    /// Returns the last entry that is not pinned, or `None` if there are no pins.
     pub(crate) fn free(&self, now: Instant) -> Option<u64> {
         let held = &mut self.table().held;
         held.retain(|_, hold| hold.ends.is_none_or(|ends| now < ends));
         held.values().map(|hold| hold.upto).min()
     }
 
-    fn table(&self) -> MutexGuard<'_, Table> {
+    fn table(&self) -> MutexGuard<'_, LogPinTable> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Held {
-    /// The follower has the snapshot, and receives the entries behind it next.
+impl LogPinGuard {
+    /// Records that the follower has the snapshot and will receive the following entries next.
     pub(crate) fn arrived(self, now: Instant) {
         if let Some(hold) = self.holds.table().held.get_mut(&self.number) {
             hold.ends = Some(now + GRACE);
@@ -71,7 +71,7 @@ impl Held {
     }
 }
 
-impl Drop for Held {
+impl Drop for LogPinGuard {
     fn drop(&mut self) {
         let held = &mut self.holds.table().held;
         if held
@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn entries_are_held_until_a_moment_after_the_snapshot() {
-        let holds = Holds::default();
+        let holds = LogPins::default();
         let now = Instant::now();
         assert_eq!(holds.free(now), None);
         let late = holds.hold(20);

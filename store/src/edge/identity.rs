@@ -17,15 +17,15 @@ const PEERS: &str = "peers";
 const RESTORING: &str = "restoring";
 const FORMER: &str = "former";
 
-/// The replica's place in its cluster.
+/// The cluster id, node id and name of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Identity {
+pub(crate) struct ReplicaIdentity {
     pub(crate) cluster_id: u128,
     pub(crate) node_id: NodeId,
     pub(crate) name: String,
 }
 
-impl Identity {
+impl ReplicaIdentity {
     pub(crate) fn read(dir: &Path) -> io::Result<Option<Self>> {
         let Some(text) = files::read_sealed(&dir.join(IDENTITY))? else {
             return Ok(None);
@@ -53,8 +53,8 @@ impl Identity {
     }
 }
 
-/// A random number for this data directory, while the first members look for each other. A wiped
-/// directory gets another one, which tells a wiped member from one that merely starts late.
+/// Returns this data directory's random nonce for cluster formation. A wiped directory gets a new
+/// one, which distinguishes a wiped member from one that merely starts late.
 pub(crate) fn nonce(dir: &Path, faults: &Faults) -> io::Result<u128> {
     let path = dir.join(FORMATION);
     if let Some(text) = files::read_sealed(&path)? {
@@ -83,7 +83,7 @@ pub(crate) fn begin_restore(dir: &Path) -> io::Result<()> {
         for entry in fs::read_dir(dir)?.collect::<io::Result<Vec<_>>>()? {
             match entry.file_type()?.is_dir() {
                 true => fs::remove_dir_all(entry.path())?,
-                // The mark goes last.
+                // The marker file is removed last.
                 false if entry.file_name() == RESTORING => {}
                 false => fs::remove_file(entry.path())?,
             }
@@ -107,16 +107,16 @@ pub(crate) fn is_restoring(dir: &Path) -> bool {
     dir.join(RESTORING).exists() && !dir.join(IDENTITY).exists()
 }
 
-/// What this replica was before `backup/recover.rs` made a cluster of it.
+/// This replica's history before a recovery (`backup/recover.rs`).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Former {
-    /// The clusters that this one continues. Their members have to stop.
+pub(crate) struct FormerClusters {
+    /// The predecessors of this cluster. Their members must stop.
     pub(crate) clusters: Vec<u128>,
-    /// The folder beside the data directory that keeps the data from before.
+    /// The sibling directory that holds the pre-recovery data.
     pub(crate) kept: String,
 }
 
-impl Former {
+impl FormerClusters {
     pub(crate) fn read(dir: &Path) -> io::Result<Option<Self>> {
         let Some(text) = files::read_sealed(&dir.join(FORMER))? else {
             return Ok(None);
@@ -129,7 +129,10 @@ impl Former {
             })
         })();
         parsed.map(Some).ok_or_else(|| {
-            io::Error::new(io::ErrorKind::InvalidData, "not a file of former clusters")
+            io::Error::new(
+                io::ErrorKind::InvalidData,
+                "not a valid list of former clusters",
+            )
         })
     }
 
@@ -144,7 +147,7 @@ impl Former {
     }
 }
 
-/// A random number for nonces and request ids. Nobody else has the same.
+/// Returns a random, effectively unique number for nonces and request ids.
 pub(crate) fn random() -> u128 {
     rand::rng().random()
 }

@@ -1,10 +1,9 @@
-//! Keeps processors from halting between the steps of lone writes and reads.
+//! Idle polling: keeps CPUs from halting between the steps of lone (unbatched) writes and reads.
 //!
-//! Such a request is a chain of threads that wake one another, and between them the processors have
-//! nothing else to do. They halt, and waking a halted virtual processor takes some 50 µs, half a
-//! dozen times for each write. While lone requests follow one another closely, one thread of the
-//! scheduler's idle class therefore spins on each processor. It keeps the processor awake, and any
-//! thread with work there goes first.
+//! Such a request is a chain of threads that wake each other, and the CPUs are idle in between.
+//! They halt, and waking a halted vCPU takes about 50 µs, half a dozen times per write. While lone
+//! requests arrive in quick succession, one `SCHED_IDLE` thread therefore spins on each CPU. It
+//! keeps the CPU awake, and any runnable thread preempts it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -22,11 +21,11 @@ use crate::edge::metrics::Metrics;
 
 /// If two lone requests are no further apart than this, a third is expected within the same time.
 const CLOSE: Duration = Duration::from_millis(2);
-/// With more processors than this, the next step would find another one that is halted.
-const PROCESSORS_MAX: usize = 4;
+/// With more CPUs than this, the next step would land on another halted one.
+const CPUS_MAX: usize = 4;
 
-/// A thread that was off the processor for longer than AWAY nanoseconds yields, and then not again
-/// for APART nanoseconds. Otherwise two pollers would pass a processor back and forth.
+/// A poller that was descheduled for more than AWAY nanoseconds yields, at most once per APART
+/// nanoseconds. Otherwise two pollers would pass a CPU back and forth.
 const AWAY: u64 = 2_000;
 const APART: u64 = 20_000;
 
@@ -36,22 +35,22 @@ pub(crate) struct IdlePoll(Option<Arc<Pollers>>);
 
 #[derive(Debug)]
 struct Pollers {
-    shared: Arc<Shared>,
+    shared: Arc<IdlePollState>,
     threads: Vec<Thread>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct IdlePollState {
     began: Instant,
-    rhythm: Rhythm,
+    rhythm: ArrivalTracker,
     /// Number of threads that sleep, or are about to.
     resting: AtomicUsize,
     ended: AtomicBool,
 }
 
-/// How closely lone requests follow one another. Times are nanoseconds of any clock.
+/// Tracks how closely lone requests follow each other. Times are nanoseconds on any clock.
 #[derive(Debug, Default)]
-struct Rhythm {
+struct ArrivalTracker {
     /// The time of the last lone request; 0 if several shared an entry or read since.
     last: AtomicU64,
     until: AtomicU64,
@@ -60,17 +59,17 @@ struct Rhythm {
 impl IdlePoll {
     /// Starts the threads where they can help.
     pub(crate) fn start(metrics: &Metrics) -> Self {
-        Self::start_on(processors_of_use(), metrics)
+        Self::start_on(cpus_to_poll(), metrics)
     }
 
-    fn start_on(processors: usize, metrics: &Metrics) -> Self {
-        let shared = Arc::new(Shared {
+    fn start_on(cpus: usize, metrics: &Metrics) -> Self {
+        let shared = Arc::new(IdlePollState {
             began: Instant::now(),
-            rhythm: Rhythm::default(),
+            rhythm: ArrivalTracker::default(),
             resting: AtomicUsize::new(0),
             ended: AtomicBool::new(false),
         });
-        let spawn = |_processor| {
+        let spawn = |_cpu| {
             let (turning, metrics) = (Arc::clone(&shared), metrics.clone());
             let spawned = thread::Builder::new()
                 .name("stoa-idle-poll".into())
@@ -78,12 +77,12 @@ impl IdlePoll {
             let refused = |error: &_| tracing::debug!(%error, "no thread for idle polling");
             spawned.inspect_err(refused).ok()
         };
-        let handles = (0..processors).filter_map(spawn);
+        let handles = (0..cpus).filter_map(spawn);
         let threads: Vec<Thread> = handles.map(|handle| handle.thread().clone()).collect();
         Self((!threads.is_empty()).then(|| Arc::new(Pollers { shared, threads })))
     }
 
-    /// A lone request is under way.
+    /// Records a lone request.
     pub(crate) fn lone(&self) {
         let Some(Pollers { shared, threads }) = self.0.as_deref() else {
             return;
@@ -93,21 +92,22 @@ impl IdlePoll {
         }
     }
 
-    /// Several requests share an entry or a read, so the processors have enough to do.
-    pub(crate) fn crowd(&self) {
+    /// Records a batched request, which means that the CPUs are busy anyway.
+    pub(crate) fn batched(&self) {
         if let Some(pollers) = &self.0 {
-            pollers.shared.rhythm.crowd();
+            pollers.shared.rhythm.batched();
         }
     }
 }
 
-/// All processors, or none: a process with a CPU quota needs its time for work.
-fn processors_of_use() -> usize {
+/// Returns the number of CPUs to poll on: all or none. A process with a CPU quota needs its time
+/// for work.
+fn cpus_to_poll() -> usize {
     let affinity = rustix::thread::sched_getaffinity(None);
-    let processors = affinity.map_or(0, |set| set.count() as usize);
+    let cpus = affinity.map_or(0, |set| set.count() as usize);
     let granted = thread::available_parallelism().map_or(0, usize::from);
-    match processors <= PROCESSORS_MAX && granted == processors {
-        true => processors,
+    match cpus <= CPUS_MAX && granted == cpus {
+        true => cpus,
         false => 0,
     }
 }
@@ -119,7 +119,7 @@ impl Drop for Pollers {
     }
 }
 
-impl Shared {
+impl IdlePollState {
     fn run(&self, metrics: &Metrics) {
         let idle = ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Idle);
         let set = set_thread_priority_and_policy(thread_native_id(), ThreadPriority::Min, idle);
@@ -128,9 +128,9 @@ impl Shared {
             return;
         }
         while !self.ended.load(Ordering::SeqCst) {
-            metrics.idle_polled(self.turn());
+            metrics.idle_polled(self.spin());
             self.resting.fetch_add(1, Ordering::SeqCst);
-            // Checks again after it said that it rests. Either side thus sees the other.
+            // Re-check after incrementing `resting`, so that a wake-up cannot be missed.
             while !self.rhythm.lasts(self.now()) && !self.ended.load(Ordering::SeqCst) {
                 thread::park();
             }
@@ -138,15 +138,15 @@ impl Shared {
         }
     }
 
-    /// Spins while lone requests are expected. Returns how long.
+    /// Spins while lone requests are expected, and returns for how long.
     ///
-    /// The idle class has little weight, but not the lowest rank: the scheduler owes it a turn now
-    /// and then, and other threads would have to wait for that. So it yields whenever it finds that
-    /// it was off the processor. Then it is owed nothing for a long time.
+    /// `SCHED_IDLE` has a low weight, not strictly the lowest priority: the scheduler occasionally
+    /// owes it a time slice, which would delay other threads. So it yields whenever it finds that
+    /// it was descheduled, after which it is owed nothing for a long time.
     ///
-    /// It does not use the processor's pause instruction. A hypervisor takes a loop of those for a
-    /// lock that another virtual processor holds, and runs that one instead.
-    fn turn(&self) -> Duration {
+    /// It avoids the PAUSE instruction, because a hypervisor treats a PAUSE loop as a contended
+    /// spinlock and runs another vCPU instead.
+    fn spin(&self) -> Duration {
         let began = self.now();
         let (mut seen, mut gave_way) = (0, 0);
         let mut now = began;
@@ -166,7 +166,7 @@ impl Shared {
     }
 }
 
-impl Rhythm {
+impl ArrivalTracker {
     /// True if another lone request is expected soon.
     fn lone(&self, now: u64) -> bool {
         let close = CLOSE.as_nanos() as u64;
@@ -178,9 +178,9 @@ impl Rhythm {
         expected
     }
 
-    fn crowd(&self) {
-        // Mostly there is nothing to clear, and writing would take the cache line from other
-        // processors.
+    fn batched(&self) {
+        // Usually there is nothing to clear, and a write would invalidate the cache line on other
+        // CPUs.
         for known in [&self.last, &self.until] {
             if known.load(Ordering::Relaxed) > 0 {
                 known.store(0, Ordering::Relaxed);
@@ -199,34 +199,34 @@ mod tests {
 
     const MS: u64 = 1_000_000;
 
-    enum Came {
+    enum Arrival {
         Lone,
         Crowd,
     }
 
     #[test]
-    fn close_lone_requests_keep_the_processor_awake() {
-        use Came::{Crowd, Lone};
-        // What came when, and how long the processor then stays awake.
+    fn close_lone_requests_keep_the_cpu_awake() {
+        use Arrival::{Crowd, Lone};
+        // The arrivals, and how long the CPU then stays awake.
         let table = [
             (10 * MS, Lone, 0),
             (12 * MS, Lone, 14 * MS),
             (13 * MS, Lone, 15 * MS),
-            // Too late for the old rhythm: the first of a new one.
+            // Too late to continue the old sequence, so it starts a new one.
             (16 * MS, Lone, 15 * MS),
             (17 * MS, Lone, 19 * MS),
             (18 * MS, Crowd, 0),
-            // The last request was a shared one.
+            // The last request was batched.
             (19 * MS, Lone, 0),
             (20 * MS, Lone, 22 * MS),
-            // Another processor's clock may be slightly behind.
+            // Another CPU's clock may be slightly behind.
             (20 * MS - 1, Lone, 22 * MS - 1),
         ];
-        let rhythm = Rhythm::default();
+        let rhythm = ArrivalTracker::default();
         for (now, came, until) in table {
             match came {
                 Lone => assert_eq!(rhythm.lone(now), until > now, "at {now}"),
-                Crowd => rhythm.crowd(),
+                Crowd => rhythm.batched(),
             }
             assert_eq!(rhythm.until.load(Ordering::SeqCst), until, "at {now}");
             assert_eq!(rhythm.lasts(now), until > now, "at {now}");
@@ -236,13 +236,13 @@ mod tests {
     #[test]
     fn the_threads_turn_rest_and_end() {
         let metrics = Metrics::default();
-        // As many threads as a small machine gets, whatever this one has.
+        // Use as many threads as a small host gets, regardless of this one.
         let poll = IdlePoll::start_on(2, &metrics);
         let pollers = poll.0.clone().expect("threads can be started");
         let Pollers { shared, threads } = &*pollers;
         let bound = Instant::now() + Duration::from_secs(20);
         let rest = || shared.resting.load(Ordering::SeqCst) == threads.len();
-        // Other tests may need the processors for a while.
+        // Other tests may occupy the CPUs for a while.
         while metrics.idle_poll_seconds() < CLOSE.as_secs_f64() / 4.0 {
             assert!(Instant::now() < bound, "they never turned");
             poll.lone();

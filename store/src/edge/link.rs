@@ -1,7 +1,7 @@
-//! A connection to one peer. Questions go out in order, and answers come back by id.
+//! A connection to one peer. Requests are sent in order, and responses are matched by id.
 //!
-//! A link connects when it is first needed, and again after it broke. While the peer cannot be
-//! reached, questions fail at once, and the caller decides about retries.
+//! A link connects on first use and reconnects after a failure. While the peer is unreachable,
+//! requests fail immediately and the caller decides whether to retry.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,168 +20,184 @@ use crate::edge::frame;
 use crate::edge::options::PEER_SERVER_NAME;
 use crate::faults::{Faults, Point};
 use crate::item::NodeId;
-use crate::wire::{Answer, Ask, Hello, PROTOCOL};
+use crate::wire::{Hello, PROTOCOL, PeerRequest, PeerResponse};
 
 const CONNECT_MAX: Duration = Duration::from_secs(2);
-/// Limit for TCP alone. It asks again only after a second, and a new attempt asks at once. So a peer
-/// that comes back is found within half a second.
+/// Timeout for the TCP connect. TCP retransmits a SYN only after a second, while a new attempt
+/// sends one immediately, so a returning peer is found within half a second.
 const DIAL_MAX: Duration = Duration::from_millis(500);
-/// Data that is unacknowledged for longer breaks the connection. Otherwise a peer that vanished
-/// silently would hold up the retry for minutes, as TCP does. Even after a short cut, TCP stays
-/// silent for as long again as the cut took.
+/// `TCP_USER_TIMEOUT`: unacknowledged data closes the connection after this long. Otherwise a peer
+/// that vanished silently would delay the retry for minutes. Even after a short partition, TCP's
+/// backoff lasts as long again as the partition.
 const UNACKED_MAX_MS: u32 = 2_000;
-/// How long a caller may keep the connection for itself.
+/// How long a caller may hold the connection's lock to flush.
 const FLUSH_MAX: Duration = Duration::from_millis(100);
 const QUEUE: usize = 1024;
 const WRITE_BUFFER: usize = 32 << 10;
 
-/// Why there is no answer.
+/// Why a request got no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LinkError {
-    /// The question was not sent: the peer cannot be reached.
+    /// The request was not sent, because the peer is unreachable.
     #[error("the peer cannot be reached")]
     Unreachable,
-    /// The question may have been sent, and then the connection broke.
+    /// The connection broke, and the request may have been sent.
     #[error("the connection broke")]
     Broken,
-    /// The question was sent, but no answer came in time.
-    #[error("no answer in time")]
+    /// The request was sent, but timed out.
+    #[error("no response in time")]
     Timeout,
 }
 
-/// Where and to whom a link goes.
+/// The address and expected identity of a peer.
 #[derive(Clone)]
-pub(crate) struct Target {
+pub(crate) struct LinkTarget {
     pub(crate) addr: String,
     pub(crate) to: Option<(u128, NodeId)>,
     pub(crate) tls: Arc<rustls::ClientConfig>,
     pub(crate) faults: Faults,
 }
 
-/// A handle. The link ends with the last one.
+/// A handle to a peer connection, which closes when the last handle is dropped.
 #[derive(Clone, Debug)]
-pub(crate) struct Link {
-    calls: mpsc::Sender<Call>,
-    line: Line,
+pub(crate) struct PeerLink {
+    calls: mpsc::Sender<LinkCall>,
+    writer: SharedLinkWriter,
 }
 
-/// The connection's sending half, while there is one.
-type Line = Arc<AsyncMutex<Option<Sending>>>;
+/// The connection's write half, while connected.
+type SharedLinkWriter = Arc<AsyncMutex<Option<LinkWriter>>>;
 
 #[derive(Debug)]
-struct Sending {
+struct LinkWriter {
     writer: BufWriter<WriteHalf<TlsStream<TcpStream>>>,
-    waiting: Waiting,
+    waiting: InFlightCalls,
     next: u64,
     faults: Faults,
 }
 
-struct Call {
-    ask: Ask,
-    /// None when no answer is expected.
-    answer: Option<oneshot::Sender<Result<Answer, LinkError>>>,
+struct LinkCall {
+    request: PeerRequest,
+    /// `None` for a one-way message.
+    reply: Option<oneshot::Sender<Result<PeerResponse, LinkError>>>,
 }
 
-impl Call {
-    fn answer(self, answer: Result<Answer, LinkError>) {
-        if let Some(asker) = self.answer {
-            asker.send(answer).ok();
+impl LinkCall {
+    fn respond(self, response: Result<PeerResponse, LinkError>) {
+        if let Some(sender) = self.reply {
+            sender.send(response).ok();
         }
     }
 
-    /// True if the asker gave up.
-    fn is_idle(&self) -> bool {
-        self.answer.as_ref().is_some_and(oneshot::Sender::is_closed)
+    /// Returns true if the caller has given up.
+    fn is_cancelled(&self) -> bool {
+        self.reply.as_ref().is_some_and(oneshot::Sender::is_closed)
     }
 }
 
-/// An answer that has not arrived yet.
-pub(crate) type Pending = oneshot::Receiver<Result<Answer, LinkError>>;
+/// A response that has not arrived yet.
+pub(crate) type PendingPeerResponse = oneshot::Receiver<Result<PeerResponse, LinkError>>;
 
-type Waiting = Arc<Mutex<BTreeMap<u64, oneshot::Sender<Result<Answer, LinkError>>>>>;
+type InFlightCalls = Arc<Mutex<BTreeMap<u64, oneshot::Sender<Result<PeerResponse, LinkError>>>>>;
 
-impl Link {
-    pub(crate) fn open(target: Target) -> Self {
-        let (calls, asked) = mpsc::channel(QUEUE);
-        let line = Line::default();
-        tokio::spawn(run(target, asked, Arc::clone(&line)));
-        Self { calls, line }
+impl PeerLink {
+    pub(crate) fn open(target: LinkTarget) -> Self {
+        let (calls, queue) = mpsc::channel(QUEUE);
+        let writer = SharedLinkWriter::default();
+        tokio::spawn(run(target, queue, Arc::clone(&writer)));
+        Self { calls, writer }
     }
 
-    /// Queues a question. Questions of one caller go out in the order of these calls.
-    pub(crate) async fn send(&self, ask: Ask) -> Result<Pending, LinkError> {
-        let (answer, pending) = oneshot::channel();
-        let answer = Some(answer);
-        match self.calls.send(Call { ask, answer }).await {
+    /// Queues a request. One caller's requests are sent in order.
+    pub(crate) async fn send(
+        &self,
+        request: PeerRequest,
+    ) -> Result<PendingPeerResponse, LinkError> {
+        let (reply, pending) = oneshot::channel();
+        let reply = Some(reply);
+        match self.calls.send(LinkCall { request, reply }).await {
             Ok(()) => Ok(pending),
             Err(_stopped) => Err(LinkError::Unreachable),
         }
     }
 
-    /// Like `send`, but the caller writes the question itself if nobody else is writing, and so
-    /// wakes no thread. Questions that are being queued may go out before or after it.
-    pub(crate) async fn send_at_once(&self, ask: Ask) -> Result<Pending, LinkError> {
+    /// Like `send`, but writes the request directly if the connection is idle, which avoids a
+    /// thread wake-up. It may be reordered with queued requests.
+    pub(crate) async fn send_at_once(
+        &self,
+        request: PeerRequest,
+    ) -> Result<PendingPeerResponse, LinkError> {
         let idle = self.calls.capacity() == self.calls.max_capacity();
-        if let Ok(mut line) = self.line.try_lock()
-            && let Some(sending) = line.as_mut().filter(|_| idle)
-            && let Some(pending) = sending.put_at_once(&ask)
+        if let Ok(mut shared_writer) = self.writer.try_lock()
+            && let Some(sending) = shared_writer.as_mut().filter(|_| idle)
+            && let Some(pending) = sending.put_at_once(&request)
         {
-            // If the connection broke, the reading half finds out too, and needs the line. What is
-            // not written in time goes out with the next question.
+            // If the connection broke, the read half notices too and needs the lock. Anything not
+            // flushed in time is sent with the next request.
             let flushed = tokio::time::timeout(FLUSH_MAX, sending.writer.flush()).await;
             return match flushed {
                 Ok(Err(_broken)) => Err(LinkError::Broken),
                 Ok(Ok(())) | Err(_) => Ok(pending),
             };
         }
-        self.send(ask).await
+        self.send(request).await
     }
 
-    /// Sends a message that has no answer, if there is room at once. False if there is none.
-    pub(crate) fn tell(&self, ask: Ask) -> bool {
-        let answer = None;
-        self.calls.try_send(Call { ask, answer }).is_ok()
+    /// Queues a one-way message without waiting. Returns false if the queue is full.
+    pub(crate) fn notify(&self, request: PeerRequest) -> bool {
+        let reply = None;
+        self.calls.try_send(LinkCall { request, reply }).is_ok()
     }
 
-    /// Asks and waits for the answer.
-    pub(crate) async fn ask(&self, ask: Ask, limit: Duration) -> Result<Answer, LinkError> {
-        let asked = async { received(self.send(ask).await?.await) };
-        tokio::time::timeout(limit, asked)
+    /// Sends a request and waits for the response.
+    pub(crate) async fn request(
+        &self,
+        request: PeerRequest,
+        limit: Duration,
+    ) -> Result<PeerResponse, LinkError> {
+        let exchange = async { received(self.send(request).await?.await) };
+        tokio::time::timeout(limit, exchange)
             .await
             .unwrap_or(Err(LinkError::Timeout))
     }
 }
 
-/// Flattens what a pending answer became.
+/// Flattens the result of a pending response.
 pub(crate) fn received(
-    result: Result<Result<Answer, LinkError>, oneshot::error::RecvError>,
-) -> Result<Answer, LinkError> {
+    result: Result<Result<PeerResponse, LinkError>, oneshot::error::RecvError>,
+) -> Result<PeerResponse, LinkError> {
     result.unwrap_or(Err(LinkError::Broken))
 }
 
-async fn run(target: Target, mut asked: mpsc::Receiver<Call>, line: Line) {
-    while let Some(first) = asked.recv().await {
+async fn run(
+    target: LinkTarget,
+    mut queue: mpsc::Receiver<LinkCall>,
+    shared_writer: SharedLinkWriter,
+) {
+    while let Some(first) = queue.recv().await {
         match tokio::time::timeout(CONNECT_MAX, connect(&target)).await {
-            Ok(Ok(stream)) => converse(stream, first, &mut asked, &target.faults, &line).await,
+            Ok(Ok(stream)) => {
+                serve_connection(stream, first, &mut queue, &target.faults, &shared_writer).await
+            }
             Ok(Err(error)) => {
                 tracing::debug!(addr = target.addr, %error, "cannot connect to a peer");
-                refuse(first, &mut asked);
+                refuse(first, &mut queue);
             }
-            Err(_elapsed) => refuse(first, &mut asked),
+            Err(_elapsed) => refuse(first, &mut queue),
         }
     }
 }
 
-fn refuse(first: Call, asked: &mut mpsc::Receiver<Call>) {
-    let queued = std::iter::from_fn(|| asked.try_recv().ok());
+fn refuse(first: LinkCall, queue: &mut mpsc::Receiver<LinkCall>) {
+    let queued = std::iter::from_fn(|| queue.try_recv().ok());
     for call in std::iter::once(first).chain(queued) {
-        call.answer(Err(LinkError::Unreachable));
+        call.respond(Err(LinkError::Unreachable));
     }
 }
 
-/// Connects to the target, and tells it which replica this one means to reach.
-pub(crate) async fn connect(target: &Target) -> io::Result<TlsStream<TcpStream>> {
-    target.faults.meet(Point::PeerConnect).await?;
+/// Connects to the target and sends the `Hello` that names the expected replica.
+pub(crate) async fn connect(target: &LinkTarget) -> io::Result<TlsStream<TcpStream>> {
+    target.faults.hit_async(Point::PeerConnect).await?;
     let tcp = dial(&target.addr).await?;
     tune(&tcp)?;
     let name = ServerName::try_from(PEER_SERVER_NAME).map_err(io::Error::other)?;
@@ -196,8 +212,8 @@ pub(crate) async fn connect(target: &Target) -> io::Result<TlsStream<TcpStream>>
     Ok(stream)
 }
 
-/// Connects to the first address of the peer that answers. Looking up its name may take longer than
-/// connecting.
+/// Connects to the first of the peer's addresses that accepts. The timeout excludes DNS resolution,
+/// which may be slower.
 async fn dial(addr: &str) -> io::Result<TcpStream> {
     let mut refused = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     for found in tokio::net::lookup_host(addr).await? {
@@ -218,108 +234,111 @@ pub(crate) fn tune(tcp: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// Serves questions until the connection breaks, or nobody asks any more.
-async fn converse(
+/// Sends requests and reads responses until the connection breaks or all handles are dropped.
+async fn serve_connection(
     stream: TlsStream<TcpStream>,
-    first: Call,
-    asked: &mut mpsc::Receiver<Call>,
+    first: LinkCall,
+    queue: &mut mpsc::Receiver<LinkCall>,
     faults: &Faults,
-    line: &Line,
+    shared_writer: &SharedLinkWriter,
 ) {
     let (reader, writer) = tokio::io::split(stream);
-    let waiting = Waiting::default();
-    *line.lock().await = Some(Sending {
+    let waiting = InFlightCalls::default();
+    *shared_writer.lock().await = Some(LinkWriter {
         writer: BufWriter::with_capacity(WRITE_BUFFER, writer),
         waiting: Arc::clone(&waiting),
         next: 1,
         faults: faults.clone(),
     });
-    let reading = read_answers(reader, Arc::clone(&waiting));
-    let writing = write_questions(line, first, asked);
+    let reading = read_responses(reader, Arc::clone(&waiting));
+    let writing = write_requests(shared_writer, first, queue);
     let ended = tokio::select! {
         ended = reading => ended,
         ended = writing => ended,
     };
-    *line.lock().await = None;
+    *shared_writer.lock().await = None;
     if let Err(error) = ended {
         tracing::debug!(%error, "a peer connection broke");
     }
     let mut waiting = waiting.lock().unwrap_or_else(PoisonError::into_inner);
-    for (_, answer) in std::mem::take(&mut *waiting) {
-        answer.send(Err(LinkError::Broken)).ok();
+    for (_, response) in std::mem::take(&mut *waiting) {
+        response.send(Err(LinkError::Broken)).ok();
     }
 }
 
-async fn read_answers(reader: ReadHalf<TlsStream<TcpStream>>, waiting: Waiting) -> io::Result<()> {
+async fn read_responses(
+    reader: ReadHalf<TlsStream<TcpStream>>,
+    waiting: InFlightCalls,
+) -> io::Result<()> {
     let mut reader = tokio::io::BufReader::new(reader);
     loop {
         let (id, body) = frame::read(&mut reader).await?;
-        let answer = frame::decode(&body)?;
-        let asker = waiting
+        let response = frame::decode(&body)?;
+        let requester = waiting
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .remove(&id);
-        if let Some(asker) = asker {
-            // The asker may have given up. Then the answer is dropped.
-            asker.send(Ok(answer)).ok();
+        if let Some(requester) = requester {
+            // If the caller has given up, the response is dropped.
+            requester.send(Ok(response)).ok();
         }
     }
 }
 
-async fn write_questions(
-    line: &Line,
-    first: Call,
-    asked: &mut mpsc::Receiver<Call>,
+async fn write_requests(
+    shared_writer: &SharedLinkWriter,
+    first: LinkCall,
+    queue: &mut mpsc::Receiver<LinkCall>,
 ) -> io::Result<()> {
     let mut next = Some(first);
     loop {
-        let mut held = line.lock().await;
+        let mut held = shared_writer.lock().await;
         let sending = held.as_mut().ok_or(io::ErrorKind::NotConnected)?;
         while let Some(call) = next {
             sending.put(call).await?;
-            next = asked.try_recv().ok();
+            next = queue.try_recv().ok();
         }
-        // Flushed only when nothing else waits, so that questions share packets.
+        // Flush only when the queue is empty, so that requests share packets.
         sending.writer.flush().await?;
         drop(held);
-        next = asked.recv().await;
+        next = queue.recv().await;
         if next.is_none() {
-            return hang_up(line).await;
+            return hang_up(shared_writer).await;
         }
     }
 }
 
-async fn hang_up(line: &Line) -> io::Result<()> {
-    match line.lock().await.as_mut() {
+async fn hang_up(shared_writer: &SharedLinkWriter) -> io::Result<()> {
+    match shared_writer.lock().await.as_mut() {
         Some(sending) => sending.writer.shutdown().await,
         None => Ok(()),
     }
 }
 
-impl Sending {
-    async fn put(&mut self, call: Call) -> io::Result<()> {
-        if call.is_idle() {
-            // The asker gave up while the connection was being made.
+impl LinkWriter {
+    async fn put(&mut self, call: LinkCall) -> io::Result<()> {
+        if call.is_cancelled() {
+            // The caller gave up while connecting.
             return Ok(());
         }
-        let frame = match frame::encode(self.next, &call.ask) {
+        let frame = match frame::encode(self.next, &call.request) {
             Ok(frame) => frame,
             Err(error) => {
-                call.answer(Ok(Answer::Failed(error.to_string())));
+                call.respond(Ok(PeerResponse::Failed(error.to_string())));
                 return Ok(());
             }
         };
-        if let Some(asker) = call.answer {
-            self.expect(asker);
+        if let Some(requester) = call.reply {
+            self.expect(requester);
         }
         self.next += 1;
-        self.faults.meet(Point::PeerSend).await?;
+        self.faults.hit_async(Point::PeerSend).await?;
         self.writer.write_all(&frame).await
     }
 
-    /// Puts the question into the buffer, if it fits and no failpoint is armed.
-    fn put_at_once(&mut self, ask: &Ask) -> Option<Pending> {
-        let frame = frame::encode(self.next, ask).ok()?;
+    /// Buffers the request, if it fits and no failpoint is armed.
+    fn put_at_once(&mut self, request: &PeerRequest) -> Option<PendingPeerResponse> {
+        let frame = frame::encode(self.next, request).ok()?;
         // A frame that fills the buffer would bypass it.
         let fits = self.writer.buffer().len() + frame.len() < WRITE_BUFFER;
         if !fits || self.faults.is_armed(Point::PeerSend) {
@@ -328,14 +347,14 @@ impl Sending {
         // The frame fits into the buffer, so nothing is written yet, and nothing can be cut short.
         let buffered = self.writer.write_all(&frame).now_or_never();
         debug_assert!(matches!(buffered, Some(Ok(()))), "{buffered:?}");
-        let (answer, pending) = oneshot::channel();
-        self.expect(answer);
+        let (response, pending) = oneshot::channel();
+        self.expect(response);
         self.next += 1;
         Some(pending)
     }
 
-    fn expect(&self, asker: oneshot::Sender<Result<Answer, LinkError>>) {
+    fn expect(&self, requester: oneshot::Sender<Result<PeerResponse, LinkError>>) {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
-        waiting.insert(self.next, asker);
+        waiting.insert(self.next, requester);
     }
 }

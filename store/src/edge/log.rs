@@ -15,14 +15,14 @@ use tokio::sync::{oneshot, watch};
 use crate::edge::idle_poll::IdlePoll;
 use crate::edge::metrics::Metrics;
 use crate::edge::outbox::{HELD_MAX, is_lone};
-use crate::edge::wal::Opened;
-use crate::edge::wal::group::{Group, OnFault};
-use crate::edge::wal::pool::{Claim, Space};
-use crate::edge::wal::waiter::Waiter;
-use crate::faults::{Point, Verdict};
+use crate::edge::wal::OpenedWal;
+use crate::edge::wal::group::{GroupCommit, OnFault};
+use crate::edge::wal::pool::{DiskSpaceClaim, LogSpace};
+use crate::edge::wal::waiter::DurabilityWaiter;
+use crate::faults::{FailpointBehavior, Point};
 use crate::raft::{self, Entry, EntryPayload, LogId, Types, Vote};
-use crate::wal::writer::{Source, Writer};
-use crate::wal::{self, Position, State};
+use crate::wal::writer::{PayloadSource, WalWriter};
+use crate::wal::{self, Position, WalState};
 
 /// One AppendEntries carries about this much. The first entry is always sent whole.
 const READ_BYTES_MAX: usize = 1 << 20;
@@ -30,12 +30,12 @@ const READ_BYTES_MAX: usize = 1 << 20;
 /// Clones share one log.
 #[derive(Clone)]
 pub(crate) struct LogStore {
-    group: Arc<Group>,
+    group: Arc<GroupCommit>,
     idle_poll: IdlePoll,
 }
 
 /// Closes the log when it is dropped, unless `keep_open` was called.
-pub(crate) struct Closing(Option<LogStore>);
+pub(crate) struct CloseLogOnDrop(Option<LogStore>);
 
 impl Debug for LogStore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -43,13 +43,13 @@ impl Debug for LogStore {
     }
 }
 
-impl Closing {
+impl CloseLogOnDrop {
     pub(crate) fn keep_open(mut self) {
         self.0 = None;
     }
 }
 
-impl Drop for Closing {
+impl Drop for CloseLogOnDrop {
     fn drop(&mut self) {
         if let Some(log) = &self.0 {
             log.close();
@@ -59,14 +59,14 @@ impl Drop for Closing {
 
 impl LogStore {
     /// Takes the log and starts its threads. They end after `close`.
-    pub(crate) fn new(opened: Opened, on_fault: OnFault, metrics: Metrics) -> io::Result<Self> {
-        Group::start(opened, on_fault, metrics).map(|group| Self {
+    pub(crate) fn new(opened: OpenedWal, on_fault: OnFault, metrics: Metrics) -> io::Result<Self> {
+        GroupCommit::start(opened, on_fault, metrics).map(|group| Self {
             group,
             idle_poll: IdlePoll::default(),
         })
     }
 
-    /// The same log, which tells `idle_poll` about lone entries.
+    /// Returns the same log, reporting lone entries to `idle_poll`.
     pub(crate) fn polling(self, idle_poll: IdlePoll) -> Self {
         Self { idle_poll, ..self }
     }
@@ -82,12 +82,12 @@ impl LogStore {
         self.group.closed().await;
     }
 
-    pub(crate) fn closing(&self) -> Closing {
-        Closing(Some(self.clone()))
+    pub(crate) fn closing(&self) -> CloseLogOnDrop {
+        CloseLogOnDrop(Some(self.clone()))
     }
 
-    /// The ends of the log, the vote and the commit.
-    pub(crate) fn state(&self) -> State {
+    /// Returns the log's bounds, the vote and the commit position.
+    pub(crate) fn state(&self) -> WalState {
         self.group.state()
     }
 
@@ -96,12 +96,12 @@ impl LogStore {
         self.group.behind(at, bytes)
     }
 
-    /// Whether the log has room. A log without room waits, which is no fault.
-    pub(crate) fn space(&self) -> watch::Receiver<Space> {
+    /// Watches how much disk space the log has. Without space it blocks, which is not an error.
+    pub(crate) fn space(&self) -> watch::Receiver<LogSpace> {
         self.group.space()
     }
 
-    /// True: an entry is replicated before it is synced here.
+    /// Sets leader mode, in which an entry is replicated before it is synced locally.
     pub(crate) fn lead(&self, leads: bool) {
         self.group.lead(leads);
     }
@@ -111,13 +111,13 @@ impl LogStore {
         self.group.durable()
     }
 
-    /// Lets others use the disk's space.
-    pub(crate) fn leave(&self, claim: Claim) {
+    /// Releases disk space for other users.
+    pub(crate) fn leave(&self, claim: DiskSpaceClaim) {
         self.group.leave(claim);
     }
 
-    /// Makes the log fit a state that came from a peer: drops entries that contradict it or are
-    /// part of it.
+    /// Aligns the log with a state received from a peer: drops entries that conflict with it or
+    /// that it covers.
     pub(crate) async fn align(&self, applied: Option<LogId>) -> io::Result<()> {
         let Some(applied) = applied.map(position) else {
             return Ok(());
@@ -135,11 +135,11 @@ impl LogStore {
         .await
     }
 
-    /// Appends the entries. The waiter hears when they are durable.
+    /// Appends the entries, and notifies the waiter when they are durable.
     pub(crate) fn append_then(
         &self,
         entries: &[(Position, Bytes)],
-        waiter: Waiter,
+        waiter: DurabilityWaiter,
     ) -> io::Result<()> {
         self.group
             .write(Some(waiter), |log| log.append(entries).map_err(refused))
@@ -153,19 +153,21 @@ impl LogStore {
 
     async fn write_durably(
         &self,
-        write: impl FnOnce(&mut Writer) -> io::Result<()>,
+        write: impl FnOnce(&mut WalWriter) -> io::Result<()>,
     ) -> io::Result<()> {
         let (done, wait) = oneshot::channel();
-        self.group.write(Some(Waiter::Caller(done)), write)?;
+        self.group
+            .write(Some(DurabilityWaiter::Caller(done)), write)?;
         wait.await.map_err(io::Error::other)?
     }
 
     async fn read(&self, range: impl RangeBounds<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let (from, to) = half_open(&range);
         drop(range);
-        self.group.faults().meet(Point::WalRead).await?;
+        self.group.faults().hit_async(Point::WalRead).await?;
         let found = self.group.find(from, to, bytes_max);
-        let in_memory = |(_, source): &(_, Source)| matches!(source, Source::Memory(_));
+        let in_memory =
+            |(_, source): &(_, PayloadSource)| matches!(source, PayloadSource::Memory(_));
         if found.iter().all(in_memory) {
             return load(&self.group, found);
         }
@@ -176,7 +178,7 @@ impl LogStore {
     }
 }
 
-fn load(group: &Group, found: Vec<(Position, Source)>) -> io::Result<Vec<Entry>> {
+fn load(group: &GroupCommit, found: Vec<(Position, PayloadSource)>) -> io::Result<Vec<Entry>> {
     let entry = |(at, source)| decode(at, &group.load(at, source)?);
     found.into_iter().map(entry).collect()
 }
@@ -260,14 +262,14 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        let vote = wal::Vote {
+        let vote = wal::WalVote {
             term: vote.leader_id.term,
             committed: vote.committed,
             node: vote.leader_id.voted_for,
         };
-        match self.group.faults().meet(Point::WalVote).await {
-            Ok(Verdict::Honest) => {}
-            Ok(Verdict::Lie) => {
+        match self.group.faults().hit_async(Point::WalVote).await {
+            Ok(FailpointBehavior::Honest) => {}
+            Ok(FailpointBehavior::Lie) => {
                 self.group.lie(vote);
                 return Ok(());
             }
@@ -308,14 +310,14 @@ impl RaftLogStorage<Types> for LogStore {
             callback.io_completed(Ok(()));
             return Ok(());
         };
-        let waiter = Waiter::Raft(callback, last);
+        let waiter = DurabilityWaiter::Raft(callback, last);
         if lone {
             self.idle_poll.lone();
             let bytes = encoded.iter().map(|(_, payload)| payload.len()).sum();
-            let append = |log: &mut Writer| log.append(&encoded).map_err(refused);
+            let append = |log: &mut WalWriter| log.append(&encoded).map_err(refused);
             self.group.write_lone(waiter, bytes, append)
         } else {
-            self.idle_poll.crowd();
+            self.idle_poll.batched();
             self.append_then(&encoded, waiter)
         }
     }

@@ -5,33 +5,33 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use lasting::Lasting;
+use log_throttle::LogThrottle;
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::command::{Proposal, Response};
-use crate::edge::core::Core;
+use crate::command::{ApplyResponse, Proposal};
+use crate::edge::core::ReplicaCore;
 use crate::edge::propose::{refusal, write};
 use crate::error::TxnError;
 use crate::item::NodeId;
-use crate::member::{NewMember, Node, Role};
+use crate::member::{NewMember, RaftNode, RaftRole};
 use crate::raft::Types;
-use crate::wire::{MemberChange, Refusal};
+use crate::wire::{LeaderRefusal, MemberChange};
 
 /// A learner this close to the end of the log can vote without delaying commits.
 const LAG_MAX: u64 = 256;
 const TICK: Duration = Duration::from_millis(100);
 
-type Changed = Result<NodeId, Refusal>;
+type MemberChangeResult = Result<NodeId, LeaderRefusal>;
 
-impl Core {
+impl ReplicaCore {
     /// Carries out the change; refused unless this replica leads.
-    pub(crate) async fn change(&self, change: MemberChange) -> Changed {
+    pub(crate) async fn change(&self, change: MemberChange) -> MemberChangeResult {
         if !self.leadership.borrow().is_local {
-            return Err(Refusal::NotLeader);
+            return Err(LeaderRefusal::NotLeader);
         }
         match change {
             MemberChange::Add(member) => self.add(member).await,
@@ -42,11 +42,11 @@ impl Core {
         }
     }
 
-    /// Adds a learner under a fresh id. Learners of the same name, left over from earlier attempts,
-    /// go at once. A voter of the same name stays until its replacement has caught up (see
-    /// `steward`). Members that run keep their names: a second server that was started without a name
-    /// of its own must not throw out the first.
-    async fn add(&self, member: NewMember) -> Changed {
+    /// Adds a learner under a new id. Learners with the same name, left over from earlier attempts,
+    /// are removed immediately. A voter with the same name stays until its replacement has caught
+    /// up (see `run_controller`). The name of a running member is refused, so that a second server
+    /// started with the default name does not evict the first.
+    async fn add(&self, member: NewMember) -> MemberChangeResult {
         if member.name == self.me.name || self.is_running(&member.name).await {
             return refuse(
                 "a server of this name is running: choose another --name, or stop that server first if the new one is \
@@ -60,10 +60,10 @@ impl Core {
         }
         let written = write(&self.raft, &self.fault, Proposal::allocate_node()).await?;
         let id = match written.data {
-            Response::Node(id) => id,
-            Response::None | Response::Txns(_) => return Err(Refusal::Unknown),
+            ApplyResponse::Node(id) => id,
+            ApplyResponse::None | ApplyResponse::Txns(_) => return Err(LeaderRefusal::Unknown),
         };
-        let node = Node {
+        let node = RaftNode {
             name: member.name,
             peer_addr: member.peer_addr,
             api_addr: member.api_addr,
@@ -73,7 +73,7 @@ impl Core {
         Ok(id)
     }
 
-    /// True if a member of this name answers.
+    /// Returns true if a member with this name responds.
     async fn is_running(&self, name: &str) -> bool {
         let is_silent = self
             .published
@@ -87,17 +87,17 @@ impl Core {
         }
         let membership = self.membership();
         let named = membership.nodes().filter(|(_, node)| node.name == name);
-        let asked = named.map(|(id, _)| self.ask_status(*id));
-        let answers = join_all(asked).await;
-        let mut answers = answers.iter().flatten();
-        answers.any(|(status, _)| status.role != Role::Stopped)
+        let requests = named.map(|(id, _)| self.fetch_status(*id));
+        let statuses = join_all(requests).await;
+        let mut statuses = statuses.iter().flatten();
+        statuses.any(|(status, _)| status.role != RaftRole::Stopped)
     }
 
-    /// Gives a learner a vote once it has caught up.
-    async fn promote(&self, id: NodeId) -> Changed {
+    /// Promotes a learner to voter once it has caught up.
+    async fn promote(&self, id: NodeId) -> MemberChangeResult {
         let membership = self.membership();
         if membership.get_node(&id).is_none() {
-            return Err(Refusal::Error(TxnError::UnknownMember(id)));
+            return Err(LeaderRefusal::Error(TxnError::UnknownMember(id)));
         }
         if membership.voter_ids().any(|voter| voter == id) {
             return Ok(id);
@@ -118,9 +118,9 @@ impl Core {
             .await
     }
 
-    /// Gives the new member the vote of the old one, in one joint change, so that the group never has
-    /// fewer voters than before.
-    async fn swap(&self, old: NodeId, new: NodeId) -> Changed {
+    /// Replaces the old voter with the new member in one joint change, so that the number of voters
+    /// never drops.
+    async fn swap(&self, old: NodeId, new: NodeId) -> MemberChangeResult {
         self.change_members(ChangeMembers::Batch(vec![
             ChangeMembers::AddVoterIds(BTreeSet::from([new])),
             ChangeMembers::RemoveVoters(BTreeSet::from([old])),
@@ -128,10 +128,10 @@ impl Core {
         .await
     }
 
-    async fn remove(&self, id: NodeId) -> Changed {
+    async fn remove(&self, id: NodeId) -> MemberChangeResult {
         let membership = self.membership();
         if membership.get_node(&id).is_none() {
-            return Err(Refusal::Error(TxnError::UnknownMember(id)));
+            return Err(LeaderRefusal::Error(TxnError::UnknownMember(id)));
         }
         if membership.voter_ids().any(|voter| voter == id) {
             if membership.voter_ids().count() == 1 {
@@ -146,7 +146,7 @@ impl Core {
     }
 
     /// Hands leadership over, and waits until another replica leads.
-    async fn transfer(&self, id: NodeId) -> Changed {
+    async fn transfer(&self, id: NodeId) -> MemberChangeResult {
         if id == self.id {
             return Ok(id);
         }
@@ -155,7 +155,7 @@ impl Core {
         }
         let epoch = self.leadership.borrow().epoch;
         let triggered = self.raft.trigger().transfer_leader(id).await;
-        triggered.map_err(|fatal| Refusal::Error(self.stopped(&fatal)))?;
+        triggered.map_err(|fatal| LeaderRefusal::Error(self.stopped(&fatal)))?;
         let mut leadership = self.leadership.clone();
         let moved = leadership.wait_for(|now| now.epoch > epoch && now.leader.is_some());
         match tokio::time::timeout(Duration::from_secs(3), moved).await {
@@ -166,9 +166,9 @@ impl Core {
         }
     }
 
-    async fn announce(&self, id: NodeId, node: Node) -> Changed {
+    async fn announce(&self, id: NodeId, node: RaftNode) -> MemberChangeResult {
         match self.membership().get_node(&id) {
-            None => Err(Refusal::Error(TxnError::UnknownMember(id))),
+            None => Err(LeaderRefusal::Error(TxnError::UnknownMember(id))),
             Some(known) if *known == node => Ok(id),
             Some(_) => {
                 self.change_members(ChangeMembers::SetNodes(BTreeMap::from([(id, node)])))
@@ -177,14 +177,14 @@ impl Core {
         }
     }
 
-    /// Makes one membership change, once the one before it is through: a replica announces its
-    /// addresses whenever it starts. Removed voters leave entirely.
-    async fn change_members(&self, change: ChangeMembers<NodeId, Node>) -> Changed {
+    /// Makes one membership change, waiting for any earlier one to commit, since replicas announce
+    /// their addresses on every start. Removed voters do not stay as learners.
+    async fn change_members(&self, change: ChangeMembers<NodeId, RaftNode>) -> MemberChangeResult {
         let deadline = tokio::time::Instant::now() + self.limits.request * 3 / 4;
         loop {
             match self.raft.change_membership(change.clone(), false).await {
                 Ok(_) => return Ok(self.id),
-                Err(error) if passes(&error) && tokio::time::Instant::now() < deadline => {
+                Err(error) if is_transient(&error) && tokio::time::Instant::now() < deadline => {
                     tokio::time::sleep(TICK).await;
                 }
                 Err(error) => return Err(refusal(error, &self.fault)),
@@ -212,7 +212,7 @@ impl Core {
         matched.is_some_and(|at| at.index + LAG_MAX >= metrics.last_log_index.unwrap_or(0))
     }
 
-    /// A learner that has caught up and replaces a voter of the same name, with that voter.
+    /// Returns a voter and the caught-up learner with the same name that replaces it.
     fn replacement(&self) -> Option<(NodeId, NodeId)> {
         let membership = self.membership();
         let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
@@ -223,7 +223,7 @@ impl Core {
             .find(|(_, new)| self.caught_up(*new))
     }
 
-    /// Another voter that has the name of this member.
+    /// Returns another voter with the same name as this member.
     fn namesake(&self, id: NodeId) -> Option<NodeId> {
         let membership = self.membership();
         let name = |id: &NodeId| membership.get_node(id).map(|node| node.name.as_str());
@@ -234,10 +234,10 @@ impl Core {
     }
 }
 
-/// While this replica leads, swaps each replacement that has caught up for its voter.
-pub(crate) async fn steward(core: Arc<Core>, stop: CancellationToken) {
+/// The membership controller: on the leader, swaps in each replacement that has caught up.
+pub(crate) async fn run_controller(core: Arc<ReplicaCore>, stop: CancellationToken) {
     let mut tick = tokio::time::interval(TICK * 2);
-    let mut fails = Lasting::new();
+    let mut fails = LogThrottle::new();
     while stop.run_until_cancelled(tick.tick()).await.is_some() {
         if !core.leadership.borrow().is_local {
             continue;
@@ -254,7 +254,7 @@ pub(crate) async fn steward(core: Arc<Core>, stop: CancellationToken) {
                 "a replaced member votes again under its new id"
             ),
             Err(refusal) => {
-                if fails.holds(new, Instant::now().into_std()).is_some() {
+                if fails.observe(new, Instant::now().into_std()).is_some() {
                     tracing::warn!(
                         name,
                         old,
@@ -268,8 +268,9 @@ pub(crate) async fn steward(core: Arc<Core>, stop: CancellationToken) {
     }
 }
 
-/// Whether the change is only too early: after another one, or after the leader's election.
-fn passes(error: &RaftError<Types, ClientWriteError<Types>>) -> bool {
+/// Returns true if the change was merely too early: another is in progress, or the leader was just
+/// elected.
+fn is_transient(error: &RaftError<Types, ClientWriteError<Types>>) -> bool {
     use ChangeMembershipError::{InProgress, UncommittedLeaderLog};
     matches!(
         error,
@@ -279,6 +280,6 @@ fn passes(error: &RaftError<Types, ClientWriteError<Types>>) -> bool {
     )
 }
 
-fn refuse(reason: &str) -> Changed {
-    Err(Refusal::Error(TxnError::Membership(reason.into())))
+fn refuse(reason: &str) -> MemberChangeResult {
+    Err(LeaderRefusal::Error(TxnError::Membership(reason.into())))
 }

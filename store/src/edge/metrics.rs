@@ -1,6 +1,6 @@
-//! Metrics for every stage of a write or read, counted where things happen. Cheap to clone.
+//! Prometheus metrics for every stage of a write or read. Cheap to clone.
 //!
-//! Positions and sizes can be read at any time, so `metrics/gauges.rs` does that for each scrape.
+//! Positions and sizes are sampled on each scrape, in `metrics/gauges.rs`.
 
 mod gauges;
 
@@ -14,34 +14,34 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
-use crate::history::Step;
+use crate::history::HistoryRecord;
 use crate::item::NodeId;
-use crate::snapshot::View;
+use crate::snapshot::StoreView;
 
 pub(crate) use gauges::register;
 
-/// From the sync of a fast disk to the end of an operator's patience.
+/// Latency buckets, from a fast disk's fsync to ten seconds.
 const SECONDS: [f64; 17] = [
     0.000_05, 0.000_1, 0.000_2, 0.000_5, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0,
     2.0, 5.0, 10.0,
 ];
-/// For things that share a batch.
+/// Buckets for batch sizes.
 const COUNTS: [f64; 11] = [
     1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0,
 ];
-/// Revisions that a watcher is behind. The last bound is about what the history holds.
+/// Buckets for watcher lag in revisions. The last is about the size of the history.
 const BEHIND: [f64; 7] = [0.0, 1.0, 10.0, 100.0, 1_000.0, 10_000.0, 100_000.0];
 
 type Label<T> = [(&'static str, T); 1];
 type Outcomes = Family<Label<&'static str>, Counter>;
-type PerPeer = Family<Label<NodeId>, Histogram, fn() -> Histogram>;
+type PerPeerHistogram = Family<Label<NodeId>, Histogram, fn() -> Histogram>;
 
 /// One replica's metrics. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Metrics(Arc<Figures>);
+pub(crate) struct Metrics(Arc<StoreMetricsInner>);
 
 #[derive(Debug)]
-struct Figures {
+struct StoreMetricsInner {
     proposals: Outcomes,
     batch_txns: Histogram,
     propose: Histogram,
@@ -51,7 +51,7 @@ struct Figures {
     log_waiters: Histogram,
     log_sync: Histogram,
     idle_poll: Counter<f64, AtomicU64>,
-    replicate: PerPeer,
+    replicate: PerPeerHistogram,
     apply: Histogram,
     apply_entries: Histogram,
     value_bytes: Gauge,
@@ -68,7 +68,7 @@ struct Figures {
     alarms: Counter,
 }
 
-impl Default for Figures {
+impl Default for StoreMetricsInner {
     fn default() -> Self {
         Self {
             proposals: Family::default(),
@@ -107,7 +107,7 @@ fn outcome(ok: bool) -> Label<&'static str> {
     [("outcome", if ok { "ok" } else { "failed" })]
 }
 
-/// One method for each thing counted, in the order of a write.
+/// One method per event, in the order of a write.
 impl Metrics {
     /// `txns` transactions of an entry had this outcome.
     pub(crate) fn proposed(&self, outcome: &'static str, txns: u64) {
@@ -115,12 +115,12 @@ impl Metrics {
         outcomes.inc_by(txns);
     }
 
-    /// A transaction was answered this long after it arrived.
-    pub(crate) fn answered(&self, took: Duration) {
+    /// A transaction completed this long after it arrived.
+    pub(crate) fn completed(&self, took: Duration) {
         self.0.propose.observe(took.as_secs_f64());
     }
 
-    /// An entry with `txns` transactions was handed to consensus and answered.
+    /// An entry with `txns` transactions was proposed and applied.
     pub(crate) fn committed(&self, txns: usize, took: Duration) {
         self.0.batch_txns.observe(txns as f64);
         self.0.commit.observe(took.as_secs_f64());
@@ -134,7 +134,7 @@ impl Metrics {
         self.0.log_waiters.observe(waiters as f64);
     }
 
-    /// Idle polling kept a processor awake for this long.
+    /// Idle polling kept a CPU awake for this long.
     pub(crate) fn idle_polled(&self, took: Duration) {
         self.0.idle_poll.inc_by(took.as_secs_f64());
     }
@@ -144,7 +144,7 @@ impl Metrics {
         self.0.idle_poll.get()
     }
 
-    /// A follower answered an append.
+    /// A follower acknowledged an append.
     pub(crate) fn replicated(&self, peer: NodeId, took: Duration) {
         let histogram = self.0.replicate.get_or_create(&[("peer", peer)]);
         histogram.observe(took.as_secs_f64());
@@ -156,8 +156,8 @@ impl Metrics {
         self.0.apply_entries.observe(entries as f64);
     }
 
-    /// Adds the bytes of values that these changes brought, less those that they removed.
-    pub(crate) fn changed(&self, steps: &[Step]) {
+    /// Adjusts the total size of values by these changes.
+    pub(crate) fn changed(&self, steps: &[HistoryRecord]) {
         let grown = steps.iter();
         let grown = grown.map(|it| i64::from(it.new_len) - i64::from(it.old_len));
         let grown = grown.sum();
@@ -165,7 +165,7 @@ impl Metrics {
     }
 
     /// The state was replaced by this one.
-    pub(crate) fn replaced(&self, view: &View) {
+    pub(crate) fn replaced(&self, view: &StoreView) {
         let bytes = view.iter().map(|slot| slot.value_len() as i64);
         self.0.value_bytes.set(bytes.sum());
     }
@@ -176,7 +176,7 @@ impl Metrics {
         self.0.read_readers.observe(readers as f64);
     }
 
-    /// A watcher asked for changes, `behind` revisions behind.
+    /// A watcher read changes while `behind` revisions behind.
     pub(crate) fn watched(&self, behind: u64) {
         self.0.watch_behind.observe(behind as f64);
     }
@@ -190,7 +190,7 @@ impl Metrics {
         self.0.leader_changes.inc();
     }
 
-    /// A checkpoint behind `bytes` of log was written, or failed.
+    /// A checkpoint covering `bytes` of log was written, or failed.
     pub(crate) fn checkpointed(&self, ok: bool, bytes: u64, took: Duration) {
         self.0.checkpoints.get_or_create(&outcome(ok)).inc();
         if ok {
@@ -213,17 +213,17 @@ impl Metrics {
     }
 }
 
-/// The name of each metric.
+/// Metric names and help texts.
 impl Metrics {
     fn register(&self, to: &mut Registry) {
         self.register_writes(to);
         self.register_log(to);
         self.register_reads(to);
-        self.register_wholes(to);
+        self.register_state(to);
     }
 
     fn register_writes(&self, to: &mut Registry) {
-        let Figures {
+        let StoreMetricsInner {
             proposals,
             batch_txns,
             propose,
@@ -237,20 +237,20 @@ impl Metrics {
         to.register("proposals", of, proposals.clone());
         let of = "Transactions that shared a log entry";
         to.register("batch_transactions", of, batch_txns.clone());
-        let of = "From a transaction's arrival at the leader until it was applied there";
+        let of = "Time from a transaction's arrival at the leader until it is applied there";
         to.register("propose_seconds", of, propose.clone());
-        let of = "From an entry's hand-over to consensus until it was applied";
+        let of = "Time from proposing an entry to Raft until it is applied";
         to.register("commit_seconds", of, commit.clone());
-        let of = "From an append sent to a follower until its answer";
+        let of = "Time from sending an append to a follower until its response";
         to.register("replicate_seconds", of, replicate.clone());
-        let of = "Applying and publishing a batch of committed entries";
+        let of = "Time to apply and publish a batch of committed entries";
         to.register("apply_seconds", of, apply.clone());
         let of = "Entries applied together";
         to.register("apply_entries", of, apply_entries.clone());
     }
 
     fn register_log(&self, to: &mut Registry) {
-        let Figures {
+        let StoreMetricsInner {
             log_bytes,
             log_batches,
             log_waiters,
@@ -269,33 +269,33 @@ impl Metrics {
         to.register("log_batch_waiters", of, log_waiters.clone());
         to.register(
             "log_sync_seconds",
-            "Making a batch durable",
+            "Time to make a batch durable",
             log_sync.clone(),
         );
-        let of = "Keeping a processor awake between lone writes or reads";
+        let of = "Time spent polling to keep a CPU awake between unbatched writes or reads";
         to.register("idle_poll_seconds", of, idle_poll.clone());
     }
 
     fn register_reads(&self, to: &mut Registry) {
-        let Figures {
+        let StoreMetricsInner {
             read_round,
             read_readers,
             watch_behind,
             watch_cut,
             ..
         } = &*self.0;
-        let of = "Confirming a linearizable read point";
+        let of = "Time to confirm a linearizable read index";
         to.register("read_index_seconds", of, read_round.clone());
         let of = "Reads that shared a confirmation";
         to.register("read_index_readers", of, read_readers.clone());
-        let of = "Revisions a watcher was behind when it came for changes";
+        let of = "Revisions by which a watcher lagged when it read changes";
         to.register("watch_behind_revisions", of, watch_behind.clone());
-        let of = "Watchers cut because the history no longer reached back to them";
+        let of = "Watches terminated because their revision was compacted";
         to.register("watch_compacted", of, watch_cut.clone());
     }
 
-    fn register_wholes(&self, to: &mut Registry) {
-        let Figures {
+    fn register_state(&self, to: &mut Registry) {
+        let StoreMetricsInner {
             value_bytes,
             leader_changes,
             checkpoints,
@@ -316,10 +316,10 @@ impl Metrics {
         );
         to.register(
             "checkpoint_seconds",
-            "Writing a checkpoint",
+            "Time to write a checkpoint",
             checkpoint.clone(),
         );
-        let of = "Log bytes that checkpoints made dispensable";
+        let of = "Log bytes covered by checkpoints";
         to.register("checkpoint_log_bytes", of, checkpoint_bytes.clone());
         let of = "Snapshots sent to followers, by outcome";
         to.register("snapshots_sent", of, snapshots_sent.clone());
@@ -340,7 +340,7 @@ mod tests {
     fn what_is_counted_shows() {
         let metrics = Metrics::default();
         metrics.proposed("applied", 1);
-        metrics.answered(Duration::from_micros(40));
+        metrics.completed(Duration::from_micros(40));
         metrics.log_synced(Duration::from_millis(3), 700, 5);
         metrics.idle_polled(Duration::from_millis(250));
         metrics.replicated(2, Duration::from_secs(20));

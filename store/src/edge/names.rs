@@ -1,10 +1,10 @@
-//! Members by their names, as logs and metrics tell of them. Operators never gave anybody an id.
+//! Maps member ids to names for logs and metrics, because operators know only the names.
 
-use crate::edge::core::Core;
+use crate::edge::core::ReplicaCore;
 use crate::item::NodeId;
 
-impl Core {
-    /// The member's name; its id where the membership does not know it.
+impl ReplicaCore {
+    /// Returns the member's name, or its id if it is not in the membership.
     pub(crate) fn name_of(&self, id: NodeId) -> String {
         let membership = self.membership();
         membership

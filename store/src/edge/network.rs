@@ -16,91 +16,97 @@ use openraft::{OptionalSend, RaftNetworkV2};
 use tokio::time::Instant;
 use tracing::Instrument;
 
-use crate::edge::haste::Haste;
-use crate::edge::holds::Holds;
-use crate::edge::link::{Link, LinkError, received};
+use crate::edge::fast_path::QuorumFastPath;
+use crate::edge::holds::LogPins;
+use crate::edge::link::{LinkError, PeerLink, received};
 use crate::edge::metrics::Metrics;
 use crate::edge::outbox;
-use crate::edge::peers::{Lane, Peers};
+use crate::edge::peers::{LinkPurpose, PeerDialer};
 use crate::edge::transfer;
 use crate::faults::Faults;
-use crate::image::Image;
+use crate::image::StateImage;
 use crate::item::NodeId;
-use crate::member::Node;
+use crate::member::RaftNode;
 use crate::raft::{EntryPayload, LogId, Types, Vote};
-use crate::wire::{Answer, Ask};
+use crate::wire::{PeerRequest, PeerResponse};
 
-type SnapshotOf = openraft::type_config::alias::SnapshotOf<Types, Arc<Image>>;
+type OutgoingSnapshot = openraft::type_config::alias::SnapshotOf<Types, Arc<StateImage>>;
 
 /// Appends in flight to one follower. Each carries up to about 1 MiB.
 const PIPELINE: usize = 16;
-/// A follower that answers no append for this long is stuck. The stream then starts anew.
+/// A follower that acknowledges no append for this long is stuck, and its stream is restarted.
 const APPEND_MAX: Duration = Duration::from_secs(5);
-/// A follower that is further behind the commit than this receives the rest at a gentle pace. No
-/// commit ever waits for such a follower.
+/// A follower that lags the commit by more than this is caught up at a throttled rate. No commit
+/// ever waits for such a follower.
 const BEHIND_MAX: u64 = 1024;
 /// Bytes a microsecond: 64 MB a second.
 const CATCH_UP_RATE: u64 = 64;
 
-/// Makes clients for openraft.
+/// Creates peer clients for openraft.
 #[derive(Debug)]
-pub(crate) struct Network {
-    pub(crate) peers: Arc<Peers>,
+pub(crate) struct PeerNetwork {
+    pub(crate) peers: Arc<PeerDialer>,
     pub(crate) cluster_id: u128,
     pub(crate) faults: Faults,
     pub(crate) metrics: Metrics,
-    pub(crate) haste: Haste,
-    pub(crate) holds: Holds,
+    pub(crate) fast_path: QuorumFastPath,
+    pub(crate) holds: LogPins,
 }
 
-impl Network {
-    fn client(&self, lane: Lane, target: NodeId, node: &Node) -> Client {
-        Client {
+impl PeerNetwork {
+    fn client(&self, lane: LinkPurpose, target: NodeId, node: &RaftNode) -> RaftPeerClient {
+        RaftPeerClient {
             link: self.peers.link(lane, target, &node.peer_addr),
-            control: self.peers.link(Lane::Control, target, &node.peer_addr),
+            control: self
+                .peers
+                .link(LinkPurpose::Control, target, &node.peer_addr),
             target,
             cluster_id: self.cluster_id,
             faults: self.faults.clone(),
             metrics: self.metrics.clone(),
-            haste: self.haste.clone(),
+            fast_path: self.fast_path.clone(),
             holds: self.holds.clone(),
         }
     }
 }
 
-impl RaftNetworkFactory<Types> for Network {
-    type Network = Client;
+impl RaftNetworkFactory<Types> for PeerNetwork {
+    type Network = RaftPeerClient;
 
-    async fn new_client(&mut self, target: NodeId, node: &Node) -> Client {
-        self.client(Lane::Replication, target, node)
+    async fn new_client(&mut self, target: NodeId, node: &RaftNode) -> RaftPeerClient {
+        self.client(LinkPurpose::Replication, target, node)
     }
 
-    async fn new_heartbeat_client(&mut self, target: NodeId, node: &Node) -> Client {
-        self.client(Lane::Heartbeat, target, node)
+    async fn new_heartbeat_client(&mut self, target: NodeId, node: &RaftNode) -> RaftPeerClient {
+        self.client(LinkPurpose::Heartbeat, target, node)
     }
 
-    async fn new_snapshot_client(&mut self, target: NodeId, node: &Node) -> Client {
-        self.client(Lane::Snapshot, target, node)
+    async fn new_snapshot_client(&mut self, target: NodeId, node: &RaftNode) -> RaftPeerClient {
+        self.client(LinkPurpose::Snapshot, target, node)
     }
 }
 
-/// Talks to one peer.
+/// openraft's client for one peer.
 #[derive(Debug)]
-pub(crate) struct Client {
-    link: Link,
-    control: Link,
+pub(crate) struct RaftPeerClient {
+    link: PeerLink,
+    control: PeerLink,
     target: NodeId,
     cluster_id: u128,
     faults: Faults,
     metrics: Metrics,
-    haste: Haste,
-    holds: Holds,
+    fast_path: QuorumFastPath,
+    holds: LogPins,
 }
 
-impl Client {
-    async fn ask(&self, ask: Ask, option: &RPCOption) -> Result<Answer, RPCError<Types>> {
+impl RaftPeerClient {
+    async fn request(
+        &self,
+        request: PeerRequest,
+        option: &RPCOption,
+    ) -> Result<PeerResponse, RPCError<Types>> {
         self.control
-            .ask(ask, option.hard_ttl())
+            .request(request, option.hard_ttl())
             .await
             .map_err(rpc_error)
     }
@@ -108,7 +114,7 @@ impl Client {
     async fn push(
         &self,
         vote: Vote,
-        image: &Arc<Image>,
+        image: &Arc<StateImage>,
     ) -> Result<SnapshotResponse<Types>, String> {
         let (peer, index) = (self.target, image.applied_index());
         let held = self.holds.hold(index.unwrap_or(0));
@@ -123,16 +129,19 @@ impl Client {
     }
 }
 
-impl RaftNetworkV2<Types> for Client {
-    type SnapshotData = Arc<Image>;
+impl RaftNetworkV2<Types> for RaftPeerClient {
+    type SnapshotData = Arc<StateImage>;
 
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        let answer = self.link.ask(Ask::Append(rpc), option.hard_ttl()).await;
-        appended(answer)
+        let response = self
+            .link
+            .request(PeerRequest::Append(rpc), option.hard_ttl())
+            .await;
+        appended(response)
     }
 
     fn stream_append<'s, S>(
@@ -147,35 +156,35 @@ impl RaftNetworkV2<Types> for Client {
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         let (link, peer, metrics) = (&self.link, self.target, &self.metrics);
-        let haste = &self.haste;
-        // `then` queues one request at a time, in order. `buffered` awaits the answers, in order.
-        let answers = outbox::joined(input, peer, haste)
+        let fast_path = &self.fast_path;
+        // `then` queues one request at a time, in order. `buffered` awaits the responses, in order.
+        let responses = outbox::joined(input, peer, fast_path)
             .then(move |rpc| async move {
                 let (prev, last) = ends(&rpc);
-                if let Some(rest) = rest(&rpc) {
+                if let Some(rest) = throttle_delay(&rpc) {
                     tokio::time::sleep(rest).await;
                 }
                 let sent = Instant::now();
-                (prev, last, sent, link.send(Ask::Append(rpc)).await)
+                (prev, last, sent, link.send(PeerRequest::Append(rpc)).await)
             })
             .map(move |(prev, last, at, sent)| async move {
-                let answer = match sent {
+                let reply = match sent {
                     Ok(pending) => match tokio::time::timeout(APPEND_MAX, pending).await {
-                        Ok(answer) => received(answer),
+                        Ok(reply) => received(reply),
                         Err(_elapsed) => Err(LinkError::Timeout),
                     },
                     Err(error) => Err(error),
                 };
-                let response = appended(answer).inspect_err(|_error| haste.lost(peer))?;
+                let response = appended(reply).inspect_err(|_error| fast_path.lost(peer))?;
                 metrics.replicated(peer, at.elapsed());
                 if let (AppendEntriesResponse::Success, Some(last)) = (&response, last) {
-                    haste.stored(peer, last.index);
+                    fast_path.stored(peer, last.index);
                 }
                 Ok(response.into_stream_result(prev, last))
             })
             .buffered(PIPELINE);
-        let answers: BoxStream<'s, _> = Box::pin(answers);
-        Box::pin(std::future::ready(Ok(answers)))
+        let responses: BoxStream<'s, _> = Box::pin(responses);
+        Box::pin(std::future::ready(Ok(responses)))
     }
 
     async fn vote(
@@ -183,7 +192,7 @@ impl RaftNetworkV2<Types> for Client {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        voted(self.ask(Ask::Vote(rpc), &option).await?)
+        voted(self.request(PeerRequest::Vote(rpc), &option).await?)
     }
 
     async fn pre_vote(
@@ -191,18 +200,18 @@ impl RaftNetworkV2<Types> for Client {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        voted(self.ask(Ask::PreVote(rpc), &option).await?)
+        voted(self.request(PeerRequest::PreVote(rpc), &option).await?)
     }
 
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: SnapshotOf,
+        snapshot: OutgoingSnapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        // Each step has a limit of its own. One limit for all would be too long for a small state,
-        // and too short for a large one, which would then never arrive.
+        // Each step has its own timeout. A single overall timeout would be too long for a small
+        // state, and so short for a large one that it would never arrive.
         let push = self.push(vote, &snapshot.snapshot);
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
@@ -217,18 +226,18 @@ impl RaftNetworkV2<Types> for Client {
         req: TransferLeaderRequest<Types>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        let answer = self.ask(Ask::Transfer(req), &option).await?;
-        if let Answer::Transfer(Ok(())) = answer {
+        let response = self.request(PeerRequest::Transfer(req), &option).await?;
+        if let PeerResponse::Transfer(Ok(())) = response {
             Ok(Ok(()))
         } else {
-            Err(unexpected(&answer))
+            Err(unexpected(&response))
         }
     }
 }
 
-/// Pause before sending entries to a follower that lags far behind. What it receives takes disk and
-/// processor time from the writes that the others acknowledge meanwhile.
-fn rest(rpc: &AppendEntriesRequest<Types>) -> Option<Duration> {
+/// Returns the delay before sending entries to a follower that lags far behind. Its catch-up takes
+/// disk and CPU time from current writes.
+fn throttle_delay(rpc: &AppendEntriesRequest<Types>) -> Option<Duration> {
     let (Some(last), Some(committed)) = (rpc.entries.last(), rpc.leader_commit) else {
         return None;
     };
@@ -250,21 +259,21 @@ fn ends(rpc: &AppendEntriesRequest<Types>) -> (Option<LogId>, Option<LogId>) {
 }
 
 fn appended(
-    answer: Result<Answer, LinkError>,
+    reply: Result<PeerResponse, LinkError>,
 ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-    let answer = answer.map_err(rpc_error)?;
-    if let Answer::Append(response) = answer {
+    let reply = reply.map_err(rpc_error)?;
+    if let PeerResponse::Append(response) = reply {
         Ok(response)
     } else {
-        Err(unexpected(&answer))
+        Err(unexpected(&reply))
     }
 }
 
-fn voted(answer: Answer) -> Result<VoteResponse<Types>, RPCError<Types>> {
-    if let Answer::Vote(response) = answer {
+fn voted(reply: PeerResponse) -> Result<VoteResponse<Types>, RPCError<Types>> {
+    if let PeerResponse::Vote(response) = reply {
         Ok(response)
     } else {
-        Err(unexpected(&answer))
+        Err(unexpected(&reply))
     }
 }
 
@@ -275,8 +284,8 @@ fn rpc_error(error: LinkError) -> RPCError<Types> {
     }
 }
 
-fn unexpected(answer: &Answer) -> RPCError<Types> {
+fn unexpected(response: &PeerResponse) -> RPCError<Types> {
     RPCError::Unreachable(Unreachable::from_string(format!(
-        "an answer that does not fit: {answer:?}"
+        "unexpected response: {response:?}"
     )))
 }

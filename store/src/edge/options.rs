@@ -13,7 +13,7 @@ use crate::item::NodeId;
 /// The TLS name every replica's certificate carries.
 pub const PEER_SERVER_NAME: &str = "stoa-peer";
 
-/// Everything `Store::start` needs.
+/// Everything `ReplicatedStore::start` needs.
 #[derive(Debug)]
 pub struct Options {
     /// This replica's name.
@@ -27,28 +27,28 @@ pub struct Options {
     /// `host:port` of this replica's API. The other replicas learn it.
     pub api_addr: String,
     /// What to do with an empty data directory. Data found there always wins.
-    pub bootstrap: Bootstrap,
+    pub bootstrap: StoreBootstrap,
     /// Mutual TLS between replicas.
     pub tls: PeerTls,
     /// Sizes and times.
-    pub limits: Limits,
+    pub limits: StoreLimits,
     /// Failpoints; `Default` arms none.
     pub faults: Faults,
 }
 
 /// How an empty replica becomes a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Bootstrap {
+pub enum StoreBootstrap {
     /// Form a new cluster of exactly these members; ids are 1..=n in this order.
     Static {
         /// Names and peer addresses of all first members, this one among them.
         initial: Vec<(String, String)>,
     },
-    /// Become a member that `Store::add_member` announced.
+    /// Become a member that `ReplicatedStore::add_member` announced.
     Join {
         /// The id `add_member` returned.
         node_id: NodeId,
-        /// The cluster's id (`Store::cluster_id`).
+        /// The cluster's id (`ReplicatedStore::cluster_id`).
         cluster_id: u128,
         /// Peer addresses of running members.
         peers: Vec<String>,
@@ -70,9 +70,9 @@ impl fmt::Debug for PeerTls {
     }
 }
 
-/// Sizes and times. `Default` suits three replicas on one busy two-core machine.
+/// Size and time limits. `Default` suits three replicas on one busy two-core host.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Limits {
+pub struct StoreLimits {
     /// Memory for the history of changes, at most; 48 MiB by default. With objects of 1 KiB that is
     /// 20,000 changes, or some seconds of the fastest burst: time for a watch to resume elsewhere.
     pub history_bytes: usize,
@@ -83,13 +83,13 @@ pub struct Limits {
     pub resident_bytes: u64,
     /// Age after which a change may be forgotten, by the proposers' clocks.
     pub history_age_ms: u64,
-    /// Pause between a leader's heartbeats.
+    /// Interval between the leader's heartbeats.
     pub heartbeat_ms: u64,
-    /// Election timeout, lower and upper bound. A follower waits for the upper bound (the leader's
-    /// lease) plus a random time between the two before it asks for votes. That is 1.5 to 2 s by
-    /// default, so that a leader short of processor time keeps its office. One of them asks a moment
-    /// earlier, after 1.35 s by default. It only matters when a host or network vanishes silently. A
-    /// leader whose process died is replaced within about 0.1 s, see `edge/vigil.rs`.
+    /// Lower and upper bound of the election timeout. A follower waits for the upper bound (the
+    /// leader's lease) plus a random time between the two before it requests votes. That is 1.5 to
+    /// 2 s by default, so that a CPU-starved leader is not replaced. One follower starts slightly
+    /// earlier, after 1.35 s by default. This only matters when a host or network fails silently. A
+    /// leader whose process died is replaced within about 0.1 s; see `edge/leader_watch.rs`.
     pub election_ms: (u64, u64),
     /// How long `txn`, `barrier` and membership calls try before they give up.
     pub request: Duration,
@@ -110,17 +110,17 @@ pub struct Limits {
     /// Bytes of log kept behind a checkpoint while a follower receives a snapshot, at most. If more
     /// is written meanwhile, the follower needs another snapshot.
     pub hold_bytes: u64,
-    /// Disk space held in reserve, as much as two checkpoints may bring. A full disk thus cannot
-    /// prevent the checkpoint that makes room. Other files in the data directory take about three
-    /// times the state, the log that is not yet in both checkpoints, what is kept or held of it
+    /// Reserved disk space, as much as two checkpoints may add, so that a full disk cannot block
+    /// the checkpoint that frees space. The other files in the data directory take about three
+    /// times the state, plus the log that is not yet in both checkpoints, the log kept or pinned
     /// behind them, and five segments.
     pub reserve_bytes: u64,
-    /// Keeps the processors from halting while lone writes or reads follow one another within 2 ms.
-    /// Only on up to 4 processors, and without a CPU quota. See `edge/idle_poll.rs`.
+    /// Keeps CPUs from halting while unbatched writes or reads arrive within 2 ms of each other.
+    /// Only with up to 4 CPUs and no CPU quota. See `edge/idle_poll.rs`.
     pub idle_poll: bool,
 }
 
-impl Default for Limits {
+impl Default for StoreLimits {
     fn default() -> Self {
         Self {
             history_bytes: 48 << 20,

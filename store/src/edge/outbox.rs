@@ -1,10 +1,11 @@
-//! What the leader sends to one follower, and when. Each message costs both ends a system call, an
-//! answer and a wake-up. So a message that nobody waits for waits a moment for more to travel with:
+//! Coalesces the leader's AppendEntries requests to one follower. Each message costs both ends a
+//! syscall, a response and a wake-up, so a message that no caller waits for is delayed briefly and
+//! merged with later ones:
 //!
-//! - News of a commit. Every message carries them anyway, and the next entry of a lone writer
-//!   follows soon.
-//! - A lone entry for which this follower is not needed. If the others take their time and it is
-//!   needed after all, it gets the entry after the same moment.
+//! - A commit notification. Every message carries the commit index anyway, and a lone writer's next
+//!   entry follows soon.
+//! - A lone entry for which this follower is not needed. If the other followers are slow, it gets
+//!   the entry after the same delay.
 
 use std::time::Duration;
 
@@ -13,33 +14,33 @@ use futures::{Stream, StreamExt, stream};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use crate::edge::haste::Haste;
+use crate::edge::fast_path::QuorumFastPath;
 use crate::item::NodeId;
 use crate::raft::{Entry, EntryPayload, Types};
 
-type Request = openraft::raft::AppendEntriesRequest<Types>;
+type AppendRequest = openraft::raft::AppendEntriesRequest<Types>;
 
-/// How long news of a commit wait, and entries that are not committed. Timers count in
-/// milliseconds, so it may take twice as long.
+/// The delay for commit notifications and uncommitted entries. Timers have millisecond resolution,
+/// so it may take twice as long.
 const HOLD: Duration = Duration::from_millis(1);
-/// How long committed entries wait.
+/// The delay for committed entries.
 const LAG: Duration = Duration::from_millis(5);
-/// More entries than this do not wait.
+/// More entries than this are sent immediately.
 pub(crate) const HELD_MAX: usize = 16;
 
-/// The requests to one follower, joined where they may wait. A joined request needs no answer of
-/// its own: the answer to the whole covers it.
-pub(crate) fn joined<S: Stream<Item = Request> + Unpin>(
+/// Merges the requests to one follower where they can be delayed. The response to a merged request
+/// covers all its parts.
+pub(crate) fn joined<S: Stream<Item = AppendRequest> + Unpin>(
     requests: S,
     follower: NodeId,
-    haste: &Haste,
-) -> impl Stream<Item = Request> + use<S> {
-    let outbox = Outbox {
+    fast_path: &QuorumFastPath,
+) -> impl Stream<Item = AppendRequest> + use<S> {
+    let outbox = FollowerOutbox {
         requests: requests.fuse(),
         spare: None,
         follower,
-        urgent: haste.urgent(),
-        haste: haste.clone(),
+        urgent: fast_path.urgent(),
+        fast_path: fast_path.clone(),
     };
     stream::unfold(outbox, async |mut outbox| {
         let request = outbox.next().await?;
@@ -47,24 +48,24 @@ pub(crate) fn joined<S: Stream<Item = Request> + Unpin>(
     })
 }
 
-struct Outbox<S> {
+struct FollowerOutbox<S> {
     requests: Fuse<S>,
     /// A request that could not be joined to the one before it.
-    spare: Option<Request>,
+    spare: Option<AppendRequest>,
     follower: NodeId,
-    haste: Haste,
+    fast_path: QuorumFastPath,
     urgent: watch::Receiver<u64>,
 }
 
-impl<S: Stream<Item = Request> + Unpin> Outbox<S> {
-    async fn next(&mut self) -> Option<Request> {
+impl<S: Stream<Item = AppendRequest> + Unpin> FollowerOutbox<S> {
+    async fn next(&mut self) -> Option<AppendRequest> {
         let first = match self.spare.take() {
             Some(request) => request,
             None => self.requests.next().await?,
         };
-        let mut held = Held::new(first);
+        let mut held = DelayedAppend::new(first);
         let mut timer = std::pin::pin!(sleep_until(held.began));
-        while let Some(deadline) = held.deadline(|| self.haste.can_wait(self.follower)) {
+        while let Some(deadline) = held.deadline(|| self.fast_path.can_wait(self.follower)) {
             if timer.deadline() != deadline {
                 timer.as_mut().reset(deadline);
             }
@@ -89,15 +90,15 @@ impl<S: Stream<Item = Request> + Unpin> Outbox<S> {
 
 /// A request that waits to be sent.
 #[derive(Debug)]
-struct Held {
-    request: Request,
+struct DelayedAppend {
+    request: AppendRequest,
     began: Instant,
-    /// When the first entry arrived that is not committed.
+    /// When the first uncommitted entry arrived.
     open: Instant,
 }
 
-impl Held {
-    fn new(request: Request) -> Self {
+impl DelayedAppend {
+    fn new(request: AppendRequest) -> Self {
         let now = Instant::now();
         Self {
             request,
@@ -106,7 +107,7 @@ impl Held {
         }
     }
 
-    /// How long it may wait; none when it must go at once.
+    /// Returns when the request must be sent, or `None` for immediately.
     fn deadline(&self, can_wait: impl FnOnce() -> bool) -> Option<Instant> {
         let entries = &self.request.entries;
         if entries.is_empty() {
@@ -136,11 +137,11 @@ impl Held {
         first.or(self.committed()).unwrap_or_default()
     }
 
-    /// Joins the next request, or returns it if it does not fit.
-    fn join(&mut self, next: Request) -> Option<Request> {
+    /// Merges the next request into this one, or returns it if that is not possible.
+    fn join(&mut self, next: AppendRequest) -> Option<AppendRequest> {
         let held = &mut self.request;
         if held.entries.is_empty() {
-            // The next request says all that this one says.
+            // The next request supersedes this one.
             *held = next;
             self.open = Instant::now();
             return None;
@@ -177,13 +178,13 @@ mod tests {
 
     const FOLLOWER: NodeId = 3;
 
-    fn request(committed: u64, prev: u64, payloads: Vec<EntryPayload>) -> Request {
+    fn request(committed: u64, prev: u64, payloads: Vec<EntryPayload>) -> AppendRequest {
         let numbered = (prev + 1..).zip(payloads);
         let entries = numbered.map(|(index, payload)| Entry {
             log_id: log_id(1, index),
             payload,
         });
-        Request {
+        AppendRequest {
             vote: Vote::new_committed(1, 1),
             prev_log_id: Some(log_id(1, prev)),
             entries: entries.collect(),
@@ -191,7 +192,7 @@ mod tests {
         }
     }
 
-    fn news(committed: u64) -> Request {
+    fn commit_notice(committed: u64) -> AppendRequest {
         request(committed, committed, vec![])
     }
 
@@ -207,8 +208,8 @@ mod tests {
     }
 
     fn fed() -> (
-        mpsc::UnboundedSender<Request>,
-        impl Stream<Item = Request> + Unpin,
+        mpsc::UnboundedSender<AppendRequest>,
+        impl Stream<Item = AppendRequest> + Unpin,
     ) {
         let (feed, requests) = mpsc::unbounded_channel();
         let requests = stream::unfold(requests, async |mut requests| {
@@ -218,14 +219,14 @@ mod tests {
     }
 
     /// A leader with a faster follower than this one.
-    fn not_needed() -> Haste {
-        let haste = Haste::default();
-        haste.elect(Some(BTreeSet::from([2, FOLLOWER])));
-        haste.stored(2, 1);
-        haste
+    fn not_needed() -> QuorumFastPath {
+        let fast_path = QuorumFastPath::default();
+        fast_path.set_voters(Some(BTreeSet::from([2, FOLLOWER])));
+        fast_path.stored(2, 1);
+        fast_path
     }
 
-    fn said(request: Option<Request>) -> (usize, u64) {
+    fn summary(request: Option<AppendRequest>) -> (usize, u64) {
         let request = request.unwrap();
         (
             request.entries.len(),
@@ -234,104 +235,107 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn news_travel_with_the_entries_that_follow() {
-        let ((feed, requests), haste) = (fed(), Haste::default());
-        let mut sent = std::pin::pin!(joined(requests, FOLLOWER, &haste));
+    async fn commit_notices_merge_with_later_entries() {
+        let ((feed, requests), fast_path) = (fed(), QuorumFastPath::default());
+        let mut sent = std::pin::pin!(joined(requests, FOLLOWER, &fast_path));
         feed.send(request(1, 1, vec![txns(1)])).unwrap();
-        feed.send(news(2)).unwrap();
-        feed.send(news(3)).unwrap();
-        assert_eq!(said(sent.next().await), (1, 1));
-        assert!(sent.next().now_or_never().is_none(), "news were not held");
+        feed.send(commit_notice(2)).unwrap();
+        feed.send(commit_notice(3)).unwrap();
+        assert_eq!(summary(sent.next().await), (1, 1));
+        assert!(
+            sent.next().now_or_never().is_none(),
+            "the commit notice was not delayed"
+        );
         feed.send(request(3, 3, vec![txns(1)])).unwrap();
-        assert_eq!(said(sent.next().await), (1, 3));
+        assert_eq!(summary(sent.next().await), (1, 3));
         assert!(sent.next().now_or_never().is_none());
     }
 
     #[tokio::test]
-    async fn news_that_nothing_follows_are_told_alone() {
-        let ((feed, requests), haste) = (fed(), Haste::default());
-        let mut sent = std::pin::pin!(joined(requests, FOLLOWER, &haste));
-        feed.send(news(1)).unwrap();
+    async fn a_commit_notice_is_eventually_sent_alone() {
+        let ((feed, requests), fast_path) = (fed(), QuorumFastPath::default());
+        let mut sent = std::pin::pin!(joined(requests, FOLLOWER, &fast_path));
+        feed.send(commit_notice(1)).unwrap();
         let before = Instant::now();
-        assert_eq!(said(sent.next().await), (0, 1));
+        assert_eq!(summary(sent.next().await), (0, 1));
         assert!(before.elapsed() >= HOLD);
         // When the stream ends, held requests are still sent.
-        feed.send(news(2)).unwrap();
+        feed.send(commit_notice(2)).unwrap();
         drop(feed);
-        assert_eq!(said(sent.next().now_or_never().unwrap()), (0, 2));
+        assert_eq!(summary(sent.next().now_or_never().unwrap()), (0, 2));
         assert!(sent.next().await.is_none());
     }
 
     #[tokio::test]
-    async fn what_somebody_waits_for_is_told_at_once() {
-        let ((feed, requests), haste) = (fed(), not_needed());
-        let mut sent = std::pin::pin!(joined(requests, FOLLOWER, &haste));
-        haste.upto(5);
-        feed.send(news(5)).unwrap();
-        assert_eq!(said(sent.next().now_or_never().unwrap()), (0, 5));
+    async fn urgent_requests_are_sent_immediately() {
+        let ((feed, requests), fast_path) = (fed(), not_needed());
+        let mut sent = std::pin::pin!(joined(requests, FOLLOWER, &fast_path));
+        fast_path.upto(5);
+        feed.send(commit_notice(5)).unwrap();
+        assert_eq!(summary(sent.next().now_or_never().unwrap()), (0, 5));
         feed.send(request(5, 5, vec![txns(1)])).unwrap();
         assert!(sent.next().now_or_never().is_none());
-        // Also for a request that is held already. What was urgent before stays so.
-        haste.upto(6);
-        haste.upto(4);
-        assert_eq!(said(sent.next().now_or_never().unwrap()), (1, 5));
+        // This also applies to a request that is already delayed. Urgency is never revoked.
+        fast_path.upto(6);
+        fast_path.upto(4);
+        assert_eq!(summary(sent.next().now_or_never().unwrap()), (1, 5));
     }
 
     #[tokio::test]
     async fn lone_entries_travel_together_to_whom_no_commit_needs() {
-        let ((feed, requests), haste) = (fed(), not_needed());
-        let mut sent = std::pin::pin!(joined(requests, FOLLOWER, &haste));
+        let ((feed, requests), fast_path) = (fed(), not_needed());
+        let mut sent = std::pin::pin!(joined(requests, FOLLOWER, &fast_path));
         let before = Instant::now();
         for at in 1..4 {
             feed.send(request(at, at, vec![txns(1)])).unwrap();
-            feed.send(news(at + 1)).unwrap();
+            feed.send(commit_notice(at + 1)).unwrap();
         }
-        assert_eq!(said(sent.next().await), (3, 4));
+        assert_eq!(summary(sent.next().await), (3, 4));
         assert!(before.elapsed() >= LAG, "committed ones were not held");
         // An entry with several transactions sends everything.
         feed.send(request(4, 4, vec![txns(1)])).unwrap();
         feed.send(request(4, 5, vec![txns(2)])).unwrap();
-        assert_eq!(said(sent.next().now_or_never().unwrap()), (2, 4));
-        // What does not fit goes alone, in order.
+        assert_eq!(summary(sent.next().now_or_never().unwrap()), (2, 4));
+        // Requests that cannot be merged are sent separately, in order.
         feed.send(request(6, 6, vec![txns(1)])).unwrap();
         feed.send(request(6, 9, vec![txns(2)])).unwrap();
-        assert_eq!(said(sent.next().now_or_never().unwrap()), (1, 6));
-        assert_eq!(said(sent.next().now_or_never().unwrap()), (1, 6));
+        assert_eq!(summary(sent.next().now_or_never().unwrap()), (1, 6));
+        assert_eq!(summary(sent.next().now_or_never().unwrap()), (1, 6));
         // The number of held entries is bounded.
         for at in 20..60 {
             feed.send(request(at, at, vec![txns(1)])).unwrap();
         }
-        let full = said(sent.next().now_or_never().unwrap());
+        let full = summary(sent.next().now_or_never().unwrap());
         assert_eq!(full.0, HELD_MAX);
     }
 
     #[tokio::test]
     async fn entries_that_are_not_committed_without_it_are_sent() {
-        let ((feed, requests), haste) = (fed(), not_needed());
-        let mut sent = std::pin::pin!(joined(requests, FOLLOWER, &haste));
+        let ((feed, requests), fast_path) = (fed(), not_needed());
+        let mut sent = std::pin::pin!(joined(requests, FOLLOWER, &fast_path));
         let before = Instant::now();
         feed.send(request(1, 1, vec![txns(1)])).unwrap();
-        assert_eq!(said(sent.next().await), (1, 1));
+        assert_eq!(summary(sent.next().await), (1, 1));
         assert!(before.elapsed() >= HOLD);
         // Now this follower was the fastest.
-        haste.stored(FOLLOWER, 2);
+        fast_path.stored(FOLLOWER, 2);
         feed.send(request(1, 2, vec![txns(1)])).unwrap();
-        assert_eq!(said(sent.next().now_or_never().unwrap()), (1, 1));
+        assert_eq!(summary(sent.next().now_or_never().unwrap()), (1, 1));
     }
 
     #[test]
     fn committed_entries_wait_longer() {
-        let wait = |request: Request| {
-            let held = Held::new(request);
+        let wait = |request: AppendRequest| {
+            let held = DelayedAppend::new(request);
             held.deadline(|| true).map(|until| until - held.began)
         };
-        assert_eq!(wait(news(3)), Some(HOLD));
+        assert_eq!(wait(commit_notice(3)), Some(HOLD));
         assert_eq!(wait(request(3, 3, vec![txns(1)])), Some(HOLD));
         assert_eq!(wait(request(4, 3, vec![txns(1)])), Some(LAG));
         assert_eq!(wait(request(4, 3, vec![txns(1), txns(1)])), Some(HOLD));
         assert_eq!(wait(request(3, 3, vec![txns(2)])), None);
         assert_eq!(wait(request(3, 3, vec![EntryPayload::Blank])), None);
-        let held = Held::new(request(3, 3, vec![txns(1)]));
+        let held = DelayedAppend::new(request(3, 3, vec![txns(1)]));
         assert_eq!(held.deadline(|| false), None);
     }
 }

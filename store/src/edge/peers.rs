@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::runtime::Handle;
 
-use crate::edge::link::{Link, Target};
+use crate::edge::link::{LinkTarget, PeerLink};
 use crate::faults::Faults;
 use crate::item::NodeId;
 
 /// What a link is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Lane {
+pub(crate) enum LinkPurpose {
     Replication,
     Heartbeat,
     Snapshot,
@@ -21,22 +21,22 @@ pub(crate) enum Lane {
 }
 
 /// Dials peers of one cluster.
-pub(crate) struct Peers {
+pub(crate) struct PeerDialer {
     cluster_id: u128,
     tls: Arc<rustls::ClientConfig>,
     faults: Faults,
     /// Links run on the engine, even if a caller on another runtime is the first to need one.
     engine: Handle,
-    control: Mutex<BTreeMap<NodeId, (String, Link)>>,
+    control: Mutex<BTreeMap<NodeId, (String, PeerLink)>>,
 }
 
-impl std::fmt::Debug for Peers {
+impl std::fmt::Debug for PeerDialer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Peers").finish_non_exhaustive()
     }
 }
 
-impl Peers {
+impl PeerDialer {
     /// Call this on the engine.
     pub(crate) fn new(cluster_id: u128, tls: Arc<rustls::ClientConfig>, faults: Faults) -> Self {
         Self {
@@ -49,14 +49,16 @@ impl Peers {
     }
 
     /// A link to the peer. Callers share control links; the others belong to their caller.
-    pub(crate) fn link(&self, lane: Lane, id: NodeId, addr: &str) -> Link {
+    pub(crate) fn link(&self, lane: LinkPurpose, id: NodeId, addr: &str) -> PeerLink {
         match lane {
-            Lane::Replication | Lane::Heartbeat | Lane::Snapshot => self.dial(id, addr),
-            Lane::Control => self.control(id, addr),
+            LinkPurpose::Replication | LinkPurpose::Heartbeat | LinkPurpose::Snapshot => {
+                self.dial(id, addr)
+            }
+            LinkPurpose::Control => self.control(id, addr),
         }
     }
 
-    fn control(&self, id: NodeId, addr: &str) -> Link {
+    fn control(&self, id: NodeId, addr: &str) -> PeerLink {
         let mut links = self.control.lock().unwrap_or_else(PoisonError::into_inner);
         match links.get(&id) {
             Some((known, link)) if known == addr => link.clone(),
@@ -68,14 +70,14 @@ impl Peers {
         }
     }
 
-    fn dial(&self, id: NodeId, addr: &str) -> Link {
+    fn dial(&self, id: NodeId, addr: &str) -> PeerLink {
         let _on_engine = self.engine.enter();
-        Link::open(self.target(id, addr))
+        PeerLink::open(self.target(id, addr))
     }
 
     /// The address and identity of a connection to the peer.
-    pub(crate) fn target(&self, id: NodeId, addr: &str) -> Target {
-        Target {
+    pub(crate) fn target(&self, id: NodeId, addr: &str) -> LinkTarget {
+        LinkTarget {
             addr: addr.to_owned(),
             to: Some((self.cluster_id, id)),
             tls: Arc::clone(&self.tls),

@@ -11,85 +11,85 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 use tracing::Instrument;
 
-use crate::command::{Proposal, Response, Txns};
-use crate::edge::core::{Core, Fault};
-use crate::edge::haste::Haste;
+use crate::command::{ApplyResponse, Proposal, Txns};
+use crate::edge::core::{ReplicaCore, StopCause};
+use crate::edge::fast_path::QuorumFastPath;
 use crate::edge::log::position;
 use crate::edge::metrics::Metrics;
-use crate::edge::server::Reply;
-use crate::edge::wal::pool::Space;
+use crate::edge::server::QueuedPeerResponse;
+use crate::edge::wal::pool::LogSpace;
 use crate::error::TxnError;
 use crate::growth::grows;
 use crate::item::NodeId;
 use crate::raft::{RaftHandle, Types};
 use crate::txn::TxnOutcome;
-use crate::wire::{Answer, Refusal};
+use crate::wire::{LeaderRefusal, PeerResponse};
 
-/// Entries proposed and not yet applied. While that many are under way, further transactions gather
-/// in the next entry. Load thus makes batches larger instead of queues longer.
+/// Maximum entries proposed but not yet applied. At this limit, new transactions accumulate in the
+/// next entry, so load makes batches larger instead of queues longer.
 const IN_FLIGHT: usize = 2;
 const BATCH_TXNS: usize = 512;
 const BATCH_BYTES: usize = 1 << 20;
 pub(crate) const QUEUE: usize = 4096;
 
 /// An encoded transaction that waits to be proposed.
-pub(crate) struct Proposed {
+pub(crate) struct QueuedTxn {
     pub(crate) txn: Bytes,
-    pub(crate) asker: Asker,
-    pub(crate) came: Instant,
+    pub(crate) requester: TxnRequester,
+    pub(crate) arrived_at: Instant,
 }
 
-impl Proposed {
-    /// The member at which the caller waits.
-    fn asking_member(&self) -> Option<NodeId> {
-        match &self.asker {
-            Asker::Here(_) => None,
-            Asker::Afar(afar) => Some(afar.member),
+impl QueuedTxn {
+    /// Returns the member that forwarded the transaction, if any.
+    fn forwarding_member(&self) -> Option<NodeId> {
+        match &self.requester {
+            TxnRequester::Local(_) => None,
+            TxnRequester::Remote(remote) => Some(remote.member),
         }
     }
 
-    /// That member, if it waits for the entry itself.
+    /// Returns that member, if it waits to apply the entry itself.
     fn watching_member(&self) -> Option<NodeId> {
-        match &self.asker {
-            Asker::Afar(afar) if afar.watches => Some(afar.member),
-            Asker::Here(_) | Asker::Afar(_) => None,
+        match &self.requester {
+            TxnRequester::Remote(remote) if remote.watches => Some(remote.member),
+            TxnRequester::Local(_) | TxnRequester::Remote(_) => None,
         }
     }
 }
 
-/// Who gets the outcome.
-pub(crate) enum Asker {
+/// The recipient of the outcome.
+pub(crate) enum TxnRequester {
     /// A caller in this process.
-    Here(oneshot::Sender<Result<TxnOutcome, Refusal>>),
-    Afar(Afar),
+    Local(oneshot::Sender<Result<TxnOutcome, LeaderRefusal>>),
+    Remote(RemoteRequester),
 }
 
-/// Another member, which gets the answer on its connection.
-pub(crate) struct Afar {
+/// Another member, which gets the response on its connection.
+pub(crate) struct RemoteRequester {
     pub(crate) member: NodeId,
-    pub(crate) answers: mpsc::Sender<Reply>,
-    /// The question's number.
+    pub(crate) replies: mpsc::Sender<QueuedPeerResponse>,
+    /// The request id on that connection.
     pub(crate) id: u64,
-    /// The member needs no answer once it has applied the entry.
+    /// The member needs no response once it has applied the entry.
     pub(crate) watches: bool,
 }
 
-impl Asker {
-    /// Answers the asker. One that gave up retries under the same request id, so it does not matter
-    /// if it is gone. A connection that cannot take the answer at once must not hold up the others
-    /// of an entry. Without `in_time`, the answer may wait for others.
-    pub(crate) fn answer(self, outcome: Result<TxnOutcome, Refusal>, in_time: bool) {
+impl TxnRequester {
+    /// Sends the outcome. A requester that gave up retries with the same request id, so a closed
+    /// channel is harmless. A full connection must not delay the entry's other responses. Unless
+    /// `urgent` is set, the response may be batched with others.
+    pub(crate) fn respond(self, outcome: Result<TxnOutcome, LeaderRefusal>, urgent: bool) {
         match self {
-            Self::Here(answer) => drop(answer.send(outcome)),
-            Self::Afar(Afar { answers, id, .. }) => {
-                let answer = Answer::Outcome(outcome);
-                let told = answers.try_send(Reply {
+            Self::Local(response) => drop(response.send(outcome)),
+            Self::Remote(RemoteRequester { replies, id, .. }) => {
+                let response = PeerResponse::Outcome(outcome);
+                let sent = replies.try_send(QueuedPeerResponse {
                     id,
-                    answer,
-                    in_time,
+                    response,
+                    urgent,
                 });
-                if let Err(TrySendError::Full(answer)) = told {
-                    tokio::spawn(async move { answers.send(answer).await.ok() });
+                if let Err(TrySendError::Full(response)) = sent {
+                    tokio::spawn(async move { replies.send(response).await.ok() });
                 }
             }
         }
@@ -100,78 +100,78 @@ impl Asker {
 #[derive(Clone)]
 pub(crate) struct Proposer {
     pub(crate) raft: RaftHandle,
-    pub(crate) fault: Arc<Fault>,
+    pub(crate) fault: Arc<StopCause>,
     pub(crate) metrics: Metrics,
-    pub(crate) haste: Haste,
+    pub(crate) fast_path: QuorumFastPath,
 }
 
 /// Proposes until the queue is closed.
-pub(crate) async fn run(proposer: Proposer, mut queue: mpsc::Receiver<Proposed>) {
+pub(crate) async fn run(proposer: Proposer, mut queue: mpsc::Receiver<QueuedTxn>) {
     let slots = Arc::new(Semaphore::new(IN_FLIGHT));
-    let mut gathered: Vec<Proposed> = Vec::new();
+    let mut queued: Vec<QueuedTxn> = Vec::new();
     while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
-        if gathered.is_empty() && queue.recv_many(&mut gathered, BATCH_TXNS).await == 0 {
+        if queued.is_empty() && queue.recv_many(&mut queued, BATCH_TXNS).await == 0 {
             return;
         }
-        let batch: Vec<Proposed> = gathered.drain(..fitting(&gathered)).collect();
+        let batch: Vec<QueuedTxn> = queued.drain(..fitting(&queued)).collect();
         let span = tracing::debug_span!("propose", txns = batch.len());
         tokio::spawn(commit(proposer.clone(), batch, slot).instrument(span));
     }
 }
 
 /// Number of transactions from the front that fit one entry; at least one.
-fn fitting(gathered: &[Proposed]) -> usize {
+fn fitting(queued: &[QueuedTxn]) -> usize {
     let mut bytes = 0;
-    let fits = gathered.iter().take_while(|proposed| {
+    let fits = queued.iter().take_while(|proposed| {
         bytes += proposed.txn.len();
         bytes <= BATCH_BYTES
     });
-    fits.count().max(1).min(gathered.len())
+    fits.count().max(1).min(queued.len())
 }
 
-async fn commit(proposer: Proposer, batch: Vec<Proposed>, slot: OwnedSemaphorePermit) {
+async fn commit(proposer: Proposer, batch: Vec<QueuedTxn>, slot: OwnedSemaphorePermit) {
     let entry = Proposal::txns(batch.iter().map(|proposed| &proposed.txn));
     let started = Instant::now();
     let Proposer {
         raft,
         fault,
         metrics,
-        haste,
+        fast_path,
     } = proposer;
-    let afar = batch.iter().find_map(Proposed::asking_member);
-    let (asks, watches) = match &batch[..] {
-        [proposed] => (proposed.asking_member(), proposed.watching_member()),
+    let remote = batch.iter().find_map(QueuedTxn::forwarding_member);
+    let (forwarder, watches) = match &batch[..] {
+        [proposed] => (proposed.forwarding_member(), proposed.watching_member()),
         _ => (None, None),
     };
-    asks.inspect(|member| haste.prefer(*member));
-    haste.ask(watches);
+    forwarder.inspect(|member| fast_path.prefer(*member));
+    fast_path.set_forwarder(watches);
     let written = write(&raft, &fault, entry).await;
     let mut in_time = true;
-    if let (Ok(written), Some(_)) = (&written, afar) {
+    if let (Ok(written), Some(_)) = (&written, remote) {
         let entry = position(written.log_id);
-        in_time = watches.is_none_or(|member| !haste.knows(member, entry));
+        in_time = watches.is_none_or(|member| !fast_path.knows(member, entry));
         if in_time {
-            haste.upto(written.log_id.index);
+            fast_path.upto(written.log_id.index);
         }
     }
     metrics.committed(batch.len(), started.elapsed());
-    // The next entry need not wait until everybody has heard about this one.
+    // The next entry need not wait until all responses are sent.
     drop(slot);
     let mut outcomes = match written.map(|written| written.data) {
-        Ok(Response::Txns(outcomes)) => Ok(outcomes.into_iter()),
-        Ok(Response::None | Response::Node(_)) => Err(Refusal::Unknown),
+        Ok(ApplyResponse::Txns(outcomes)) => Ok(outcomes.into_iter()),
+        Ok(ApplyResponse::None | ApplyResponse::Node(_)) => Err(LeaderRefusal::Unknown),
         Err(refusal) => Err(refusal),
     };
     let now = Instant::now();
     let mut counts: BTreeMap<&'static str, u64> = BTreeMap::new();
     for proposed in batch {
         let outcome = match &mut outcomes {
-            Ok(outcomes) => outcomes.next().ok_or(Refusal::Unknown),
+            Ok(outcomes) => outcomes.next().ok_or(LeaderRefusal::Unknown),
             Err(refusal) => Err(refusal.clone()),
         };
         *counts.entry(label(&outcome)).or_default() += 1;
-        metrics.answered(now - proposed.came);
-        proposed.asker.answer(outcome, in_time);
+        metrics.completed(now - proposed.arrived_at);
+        proposed.requester.respond(outcome, in_time);
     }
     for (outcome, txns) in counts {
         metrics.proposed(outcome, txns);
@@ -181,23 +181,26 @@ async fn commit(proposer: Proposer, batch: Vec<Proposed>, slot: OwnedSemaphorePe
 /// Puts one command through the log.
 pub(crate) async fn write(
     raft: &RaftHandle,
-    fault: &Fault,
+    fault: &StopCause,
     proposal: Proposal,
-) -> Result<ClientWriteResponse<Types>, Refusal> {
+) -> Result<ClientWriteResponse<Types>, LeaderRefusal> {
     let written = raft.client_write(proposal).await;
     written.map_err(|error| refusal(error, fault))
 }
 
 /// Translates openraft's reason for not writing.
-pub(crate) fn refusal(error: RaftError<Types, ClientWriteError<Types>>, fault: &Fault) -> Refusal {
+pub(crate) fn refusal(
+    error: RaftError<Types, ClientWriteError<Types>>,
+    fault: &StopCause,
+) -> LeaderRefusal {
     match error {
-        RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => Refusal::NotLeader,
-        RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) => Refusal::Unknown,
+        RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => LeaderRefusal::NotLeader,
+        RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) => LeaderRefusal::Unknown,
         RaftError::APIError(
             error @ (ClientWriteError::ChangeMembershipError(_)
             | ClientWriteError::PreconditionFailed(_)),
-        ) => Refusal::Error(TxnError::Membership(error.to_string())),
-        RaftError::Fatal(fatal) => Refusal::Error(
+        ) => LeaderRefusal::Error(TxnError::Membership(error.to_string())),
+        RaftError::Fatal(fatal) => LeaderRefusal::Error(
             fault
                 .get()
                 .unwrap_or_else(|| TxnError::Stopped(fatal.to_string())),
@@ -205,45 +208,49 @@ pub(crate) fn refusal(error: RaftError<Types, ClientWriteError<Types>>, fault: &
     }
 }
 
-fn label(answer: &Result<TxnOutcome, Refusal>) -> &'static str {
-    match answer {
+fn label(response: &Result<TxnOutcome, LeaderRefusal>) -> &'static str {
+    match response {
         Ok(TxnOutcome::Applied { .. }) => "applied",
         Ok(TxnOutcome::Refused { .. }) => "refused",
-        Err(Refusal::NotLeader) => "not-leader",
-        Err(Refusal::Unknown) => "unknown",
-        Err(Refusal::Error(_)) => "failed",
+        Err(LeaderRefusal::NotLeader) => "not-leader",
+        Err(LeaderRefusal::Unknown) => "unknown",
+        Err(LeaderRefusal::Error(_)) => "failed",
     }
 }
 
-impl Core {
+impl ReplicaCore {
     /// Proposes an encoded transaction, if this replica leads.
-    pub(crate) async fn propose(&self, txn: Bytes) -> Result<TxnOutcome, Refusal> {
-        let (answer, wait) = oneshot::channel();
-        self.enqueue(txn, Asker::Here(answer)).await;
-        wait.await.unwrap_or(Err(Refusal::Unknown))
+    pub(crate) async fn propose(&self, txn: Bytes) -> Result<TxnOutcome, LeaderRefusal> {
+        let (response, wait) = oneshot::channel();
+        self.enqueue(txn, TxnRequester::Local(response)).await;
+        wait.await.unwrap_or(Err(LeaderRefusal::Unknown))
     }
 
-    /// Queues an encoded transaction. The asker gets its answer now or later.
-    pub(crate) async fn enqueue(&self, txn: Bytes, asker: Asker) {
-        // A leader that is cut off would only find out after the asker has given up.
+    /// Queues an encoded transaction. The requester always gets a response.
+    pub(crate) async fn enqueue(&self, txn: Bytes, requester: TxnRequester) {
+        // A partitioned leader would otherwise only fail after the requester has timed out.
         if !self.published.reach.borrow().majority {
-            return asker.answer(Err(Refusal::NotLeader), true);
+            return requester.respond(Err(LeaderRefusal::NotLeader), true);
         }
-        if self.lacks_room_for(&txn) {
-            return asker.answer(Err(Refusal::Error(TxnError::LowSpace)), true);
+        if self.lacks_space_for(&txn) {
+            return requester.respond(Err(LeaderRefusal::Error(TxnError::LowSpace)), true);
         }
-        let came = Instant::now();
-        let proposed = Proposed { txn, asker, came };
+        let arrived_at = Instant::now();
+        let proposed = QueuedTxn {
+            txn,
+            requester,
+            arrived_at,
+        };
         if let Err(mpsc::error::SendError(unsent)) = self.proposals.send(proposed).await {
-            let stopped = Refusal::Error(self.stopped(&"it is shutting down"));
-            unsent.asker.answer(Err(stopped), true);
+            let stopped = LeaderRefusal::Error(self.stopped(&"it is shutting down"));
+            unsent.requester.respond(Err(stopped), true);
         }
     }
 
-    /// True if the transaction must be refused, because the log is using its last segments. Then
-    /// only what frees space is accepted: it must still fit when nothing else does.
-    fn lacks_room_for(&self, encoded: &Bytes) -> bool {
-        if *self.space.borrow() == Space::Ample {
+    /// Returns true if the transaction must be refused because the log is on its last segments.
+    /// Then only transactions that free space are accepted, so that they still fit.
+    fn lacks_space_for(&self, encoded: &Bytes) -> bool {
+        if *self.space.borrow() == LogSpace::Ample {
             return false;
         }
         match Txns::one(encoded) {

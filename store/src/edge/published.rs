@@ -1,4 +1,4 @@
-//! What readers see: the latest state, recent changes, and a signal when they move on.
+//! The state that readers see: the latest view, the change history, and notifications of progress.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::edge::awaited::Awaited;
-use crate::edge::gate::Gate;
+use crate::divergence::{DigestSample, DigestSamples};
+use crate::edge::awaited::AwaitedTxns;
 use crate::edge::metrics::Metrics;
-use crate::history::{Change, Compacted, History, Step};
-use crate::image::Image;
+use crate::edge::watermark::Watermark;
+use crate::history::{ChangeHistory, Compacted, HistoryRecord, KeyChange};
+use crate::image::StateImage;
 use crate::item::Revision;
-use crate::marks::{Mark, Marks};
-use crate::member::Reach;
-use crate::snapshot::View;
+use crate::member::Reachability;
+use crate::snapshot::StoreView;
 
 /// Rebuilt views that are kept for the next page of the same list.
 const REBUILT_MAX: usize = 8;
@@ -23,7 +23,7 @@ const CHANGES_MAX: usize = 1024;
 
 /// How far the state has advanced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Progress {
+pub(crate) struct ApplyProgress {
     /// Index of the last applied entry plus one; 0 before the first.
     pub(crate) applied_next: u64,
     pub(crate) revision: Revision,
@@ -32,28 +32,28 @@ pub(crate) struct Progress {
 
 /// The state machine writes it, and all readers share it.
 #[derive(Debug)]
-pub(crate) struct Published {
-    latest: RwLock<Latest>,
-    rebuilt: Mutex<VecDeque<View>>,
-    progress: watch::Sender<Progress>,
+pub(crate) struct PublishedState {
+    latest: RwLock<LatestState>,
+    rebuilt: Mutex<VecDeque<StoreView>>,
+    progress: watch::Sender<ApplyProgress>,
     /// Waiters for revisions.
-    revisions: Gate,
+    revisions: Watermark,
     /// Waiters for applied indexes, plus one.
-    applied: Gate,
-    marks: Mutex<Marks>,
+    applied: Watermark,
+    marks: Mutex<DigestSamples>,
     metrics: Metrics,
-    /// Callers here that wait for outcomes of forwarded transactions.
-    pub(crate) awaited: Awaited,
-    /// Whom this replica reaches.
-    pub(crate) reach: watch::Sender<Reach>,
+    /// Local callers that wait for the outcomes of forwarded transactions.
+    pub(crate) awaited: AwaitedTxns,
+    /// Which members this replica can reach.
+    pub(crate) reach: watch::Sender<Reachability>,
     /// The API addresses of all members.
     pub(crate) servers: watch::Sender<Vec<String>>,
 }
 
 #[derive(Debug)]
-struct Latest {
-    view: View,
-    history: History,
+struct LatestState {
+    view: StoreView,
+    history: ChangeHistory,
     /// Changes that a failpoint hides from watchers. Always empty outside tests.
     concealed: BTreeSet<Revision>,
 }
@@ -66,46 +66,47 @@ pub(crate) struct HistorySize {
     pub(crate) oldest: Revision,
 }
 
-impl Published {
+impl PublishedState {
     pub(crate) fn new(history_bytes: usize, history_age_ms: u64) -> Self {
-        let history = History::new(0, history_bytes, history_age_ms);
+        let history = ChangeHistory::new(0, history_bytes, history_age_ms);
         Self {
-            latest: RwLock::new(Latest {
-                view: View::default(),
+            latest: RwLock::new(LatestState {
+                view: StoreView::default(),
                 history,
                 concealed: BTreeSet::new(),
             }),
             rebuilt: Mutex::default(),
             progress: watch::Sender::default(),
-            revisions: Gate::default(),
-            applied: Gate::default(),
+            revisions: Watermark::default(),
+            applied: Watermark::default(),
             marks: Mutex::default(),
             metrics: Metrics::default(),
-            awaited: Awaited::default(),
+            awaited: AwaitedTxns::default(),
             reach: watch::Sender::default(),
             servers: watch::Sender::default(),
         }
     }
 
-    /// Counts into these metrics.
+    /// Sets the metrics.
     pub(crate) fn counted(self, metrics: Metrics) -> Self {
         Self { metrics, ..self }
     }
 
-    /// The state jumped to this image. The changes that led there are unknown.
-    pub(crate) fn reset(&self, image: &Image) {
+    /// Replaces the state with this image, and clears the history.
+    pub(crate) fn reset(&self, image: &StateImage) {
         self.write(|latest| {
             latest.view = image.state.view().clone();
             latest.history.reset(latest.view.revision());
         });
-        // Marks of the old state would accuse the new one, which may be a repaired one.
-        *self.marks_mut() = Marks::default();
+        // Digest samples of the old state would falsely flag the new, possibly repaired one as
+        // diverged.
+        *self.marks_mut() = DigestSamples::default();
         self.forget_rebuilt();
         self.signal(image);
     }
 
-    /// The state moved to this image through these changes.
-    pub(crate) fn advance(&self, image: &Image, steps: Vec<Step>) {
+    /// Advances the state to this image through these changes.
+    pub(crate) fn advance(&self, image: &StateImage, steps: Vec<HistoryRecord>) {
         self.write(|latest| {
             latest.view = image.state.view().clone();
             steps.into_iter().for_each(|step| latest.history.push(step));
@@ -114,20 +115,20 @@ impl Published {
         self.signal(image);
     }
 
-    /// Notes the digest right after the image's last entry.
-    pub(crate) fn milestone(&self, image: &Image) {
+    /// Records the digest right after the image's last entry.
+    pub(crate) fn milestone(&self, image: &StateImage) {
         if let Some(index) = image.applied_index() {
             let digest = image.state.digest();
-            self.marks_mut().milestone(Mark { index, digest });
+            self.marks_mut().milestone(DigestSample { index, digest });
         }
     }
 
     /// The digests that this replica still remembers.
-    pub(crate) fn marks(&self) -> Vec<Mark> {
+    pub(crate) fn marks(&self) -> Vec<DigestSample> {
         self.marks_mut().all()
     }
 
-    /// Hides the change from watchers, which is wrong on purpose.
+    /// Hides the change from watchers. Only for fault injection.
     pub(crate) fn conceal(&self, revision: Revision) {
         self.write(|latest| {
             latest.concealed.insert(revision);
@@ -149,7 +150,7 @@ impl Published {
         latest.view.len()
     }
 
-    pub(crate) fn view(&self) -> View {
+    pub(crate) fn view(&self) -> StoreView {
         self.latest
             .read()
             .unwrap_or_else(PoisonError::into_inner)
@@ -157,7 +158,7 @@ impl Published {
             .clone()
     }
 
-    pub(crate) fn view_at(&self, revision: Revision) -> Result<View, Compacted> {
+    pub(crate) fn view_at(&self, revision: Revision) -> Result<StoreView, Compacted> {
         let (view, steps) = {
             let latest = self.latest.read().unwrap_or_else(PoisonError::into_inner);
             if revision >= latest.view.revision() {
@@ -171,12 +172,12 @@ impl Published {
         if let Some(rebuilt) = self.recall(revision) {
             return Ok(rebuilt);
         }
-        let rebuilt = History::rewind(&view, revision, &steps);
+        let rebuilt = ChangeHistory::rewind(&view, revision, &steps);
         self.remember(rebuilt.clone());
         Ok(rebuilt)
     }
 
-    pub(crate) fn progress(&self) -> Progress {
+    pub(crate) fn progress(&self) -> ApplyProgress {
         *self.progress.borrow()
     }
 
@@ -188,13 +189,13 @@ impl Published {
             .oldest()
     }
 
-    pub(crate) fn changes(self: &Arc<Self>, after: Revision) -> Result<Cursor, Compacted> {
+    pub(crate) fn changes(self: &Arc<Self>, after: Revision) -> Result<ChangeCursor, Compacted> {
         let oldest = self.oldest();
         if after < oldest {
             return Err(Compacted { oldest });
         }
         let progress = self.progress.subscribe();
-        Ok(Cursor {
+        Ok(ChangeCursor {
             published: Arc::clone(self),
             position: after,
             progress,
@@ -211,20 +212,20 @@ impl Published {
         self.applied.reached(index + 1, limit).await
     }
 
-    fn write(&self, change: impl FnOnce(&mut Latest)) {
+    fn write(&self, change: impl FnOnce(&mut LatestState)) {
         change(&mut self.latest.write().unwrap_or_else(PoisonError::into_inner));
     }
 
-    fn marks_mut(&self) -> MutexGuard<'_, Marks> {
+    fn marks_mut(&self) -> MutexGuard<'_, DigestSamples> {
         self.marks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn signal(&self, image: &Image) {
+    fn signal(&self, image: &StateImage) {
         let digest = image.state.digest();
         if let Some(index) = image.applied_index() {
-            self.marks_mut().batch(Mark { index, digest });
+            self.marks_mut().batch(DigestSample { index, digest });
         }
-        let progress = Progress {
+        let progress = ApplyProgress {
             applied_next: image.applied_index().map_or(0, |index| index + 1),
             revision: image.state.view().revision(),
             digest,
@@ -234,7 +235,7 @@ impl Published {
         self.applied.raise(progress.applied_next);
     }
 
-    /// Drops rebuilt views that nobody can ask for again. Each keeps old values alive.
+    /// Drops rebuilt views of compacted revisions, because each keeps old values alive.
     fn forget_rebuilt(&self) {
         let oldest = self.oldest();
         self.rebuilt
@@ -243,7 +244,7 @@ impl Published {
             .retain(|view| view.revision() >= oldest);
     }
 
-    fn recall(&self, revision: Revision) -> Option<View> {
+    fn recall(&self, revision: Revision) -> Option<StoreView> {
         let rebuilt = self.rebuilt.lock().unwrap_or_else(PoisonError::into_inner);
         rebuilt
             .iter()
@@ -251,7 +252,7 @@ impl Published {
             .cloned()
     }
 
-    fn remember(&self, view: View) {
+    fn remember(&self, view: StoreView) {
         let mut rebuilt = self.rebuilt.lock().unwrap_or_else(PoisonError::into_inner);
         rebuilt.push_back(view);
         if rebuilt.len() > REBUILT_MAX {
@@ -262,13 +263,13 @@ impl Published {
 
 /// Reads changes in order. It holds only a position, so a waiting reader costs no memory.
 #[derive(Debug)]
-pub struct Cursor {
-    published: Arc<Published>,
+pub struct ChangeCursor {
+    published: Arc<PublishedState>,
     position: Revision,
-    progress: watch::Receiver<Progress>,
+    progress: watch::Receiver<ApplyProgress>,
 }
 
-impl Cursor {
+impl ChangeCursor {
     /// The last revision whose changes were returned.
     pub fn position(&self) -> Revision {
         self.position
@@ -277,7 +278,7 @@ impl Cursor {
     /// The changes after the position, in order and without a gap, about a thousand at most. Waits
     /// while there are none. Fails once the history no longer reaches back to the position.
     /// Cancelling loses nothing.
-    pub async fn next(&mut self) -> Result<Vec<Arc<Change>>, Compacted> {
+    pub async fn next(&mut self) -> Result<Vec<Arc<KeyChange>>, Compacted> {
         loop {
             self.progress.borrow_and_update();
             let changes = self.take()?;
@@ -291,8 +292,8 @@ impl Cursor {
         }
     }
 
-    /// The changes there are now. Moves the position behind them.
-    fn take(&mut self) -> Result<Vec<Arc<Change>>, Compacted> {
+    /// Returns the available changes and advances the position past them.
+    fn take(&mut self) -> Result<Vec<Arc<KeyChange>>, Compacted> {
         let published = Arc::clone(&self.published);
         let latest = published
             .latest

@@ -1,8 +1,8 @@
-//! Disk space in reserve for the checkpoint that a full disk would otherwise prevent. Without a
-//! checkpoint the log cannot be purged, and without purging even deletions stop in the end.
+//! Reserves disk space for the checkpoint that a full disk would otherwise prevent. Without a
+//! checkpoint the log cannot be purged, and eventually even deletions fail.
 //!
-//! While the reserve is given away, the log makes no new segments, or it would take the space
-//! itself. Afterwards it makes only those that it cannot go on without.
+//! While the reserve is released, the log creates no new segments, so that it does not take the
+//! space. Afterwards it creates only those that it needs to make progress.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -14,12 +14,12 @@ use rustix::io::Errno;
 
 use crate::edge::files::{self, is_full};
 use crate::edge::log::LogStore;
-use crate::edge::wal::pool::Claim;
+use crate::edge::wal::pool::DiskSpaceClaim;
 
 const NAME: &str = "reserve";
 
 /// The reserve in a data directory.
-pub(crate) struct Reserve {
+pub(crate) struct DiskReserve {
     dir: PathBuf,
     /// Its full size.
     wanted: u64,
@@ -27,7 +27,7 @@ pub(crate) struct Reserve {
     is_wanting: AtomicBool,
 }
 
-impl Reserve {
+impl DiskReserve {
     /// A reserve that holds no space yet.
     pub(crate) fn new(dir: &Path, bytes: u64, log: LogStore) -> Self {
         Self {
@@ -43,39 +43,39 @@ impl Reserve {
         fs::metadata(path(&self.dir)).map_or(0, |it| it.len())
     }
 
-    /// True if it could not be taken, or was given away since.
-    pub(crate) fn is_wanting(&self) -> bool {
+    /// Returns true if the reserve could not be allocated, or has been released.
+    pub(crate) fn is_missing(&self) -> bool {
         self.is_wanting.load(Ordering::Relaxed)
     }
 
-    /// Takes the space, unless it has it. Blocks.
+    /// Allocates the reserve if it is missing. Blocks.
     pub(crate) fn take(&self) {
         match ensure(&self.dir, self.wanted) {
-            Ok(()) => self.claims(Claim::Nothing),
+            Ok(()) => self.claims(DiskSpaceClaim::Nothing),
             Err(error) if is_full(&error) => {
-                if !self.is_wanting() {
-                    tracing::warn!(%error, "no disk space can be kept in reserve; the log is not to grow until it can");
+                if !self.is_missing() {
+                    tracing::warn!(%error, "cannot reserve disk space; the log will not grow until that succeeds");
                 }
-                self.claims(Claim::Later);
+                self.claims(DiskSpaceClaim::Later);
             }
-            Err(error) => tracing::warn!(%error, "no disk space can be kept in reserve"),
+            Err(error) => tracing::warn!(%error, "cannot reserve disk space"),
         }
     }
 
-    /// Gives the space to the caller, and to nobody else until it is taken again. True if there was
-    /// any. Blocks.
+    /// Releases the space for the caller's exclusive use, until it is allocated again. Returns true
+    /// if there was any. Blocks.
     pub(crate) fn give(&self) -> bool {
         if self.wanted > 0 {
-            self.claims(Claim::Now);
+            self.claims(DiskSpaceClaim::Now);
         }
         release(&self.dir).unwrap_or_else(|error| {
-            tracing::warn!(%error, "the disk space kept in reserve cannot be given back");
+            tracing::warn!(%error, "cannot release the reserved disk space");
             false
         })
     }
 
-    fn claims(&self, claim: Claim) {
-        let wanting = claim != Claim::Nothing;
+    fn claims(&self, claim: DiskSpaceClaim) {
+        let wanting = claim != DiskSpaceClaim::Nothing;
         self.is_wanting.store(wanting, Ordering::Relaxed);
         self.log.leave(claim);
     }

@@ -1,4 +1,4 @@
-//! The listening side, which answers other replicas.
+//! The peer server, which handles requests from other replicas.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -6,7 +6,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures::FutureExt;
-use lasting::Lasting;
+use log_throttle::LogThrottle;
 use openraft::Snapshot;
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncWriteExt, BufReader, BufWriter, ReadHalf, WriteHalf};
@@ -18,53 +18,56 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 
 use crate::command::is_txn;
-use crate::edge::core::Core;
-use crate::edge::formation::Door;
+use crate::edge::core::ReplicaCore;
+use crate::edge::formation::FormationResponder;
 use crate::edge::options::PEER_SERVER_NAME;
-use crate::edge::propose::{Afar, Asker};
-use crate::edge::transfer::{Assembly, Cutter};
+use crate::edge::propose::{RemoteRequester, TxnRequester};
+use crate::edge::transfer::{SnapshotAssembler, SnapshotChunker};
 use crate::edge::{frame, link};
 use crate::faults::{Faults, Point};
-use crate::image::{Header, Image};
+use crate::image::{Header, StateImage};
 use crate::raft::{SnapshotMeta, Vote};
-use crate::wire::{Answer, Ask, Forwarded, Hello, PROTOCOL, Piece, Refusal, SnapshotAsk};
+use crate::wire::{
+    ForwardedTxn, Hello, LeaderRefusal, PROTOCOL, PeerRequest, PeerResponse, SnapshotPiece,
+    SnapshotRequest,
+};
 
 const CONNECTIONS_MAX: usize = 512;
-const ANSWERS_QUEUED: usize = 1024;
-const ASKS_AT_ONCE: usize = 4096;
+const RESPONSES_QUEUED: usize = 1024;
+const CONCURRENT_REQUESTS_MAX: usize = 4096;
 /// Limit for the handshake and the first message of an unknown peer.
 const GREETING_MAX: Duration = Duration::from_secs(5);
 const WRITE_BUFFER: usize = 16 << 10;
 
-/// How long an answer that nobody waits for may wait for others.
-const IDLE_ANSWER: Duration = Duration::from_millis(5);
+/// How long a non-urgent response may wait to be batched with others.
+const RESPONSE_BATCH_DELAY: Duration = Duration::from_millis(5);
 
-/// An answer to be sent.
+/// A queued response.
 #[derive(Debug)]
-pub(crate) struct Reply {
-    /// The question's number.
+pub(crate) struct QueuedPeerResponse {
+    /// The request id.
     pub(crate) id: u64,
-    pub(crate) answer: Answer,
-    /// Somebody waits for the answer.
-    pub(crate) in_time: bool,
+    pub(crate) response: PeerResponse,
+    /// A caller is waiting for it, so it is sent immediately.
+    pub(crate) urgent: bool,
 }
 
-type Answers = mpsc::Sender<Reply>;
+type PeerResponseSender = mpsc::Sender<QueuedPeerResponse>;
 
-impl Reply {
-    fn to(id: u64, answer: Answer) -> Self {
+impl QueuedPeerResponse {
+    fn to(id: u64, response: PeerResponse) -> Self {
         Self {
             id,
-            answer,
-            in_time: true,
+            response,
+            urgent: true,
         }
     }
 }
 
-/// What every connection needs. The core appears once the replica has an identity.
-pub(crate) struct Desk {
-    pub(crate) door: Door,
-    pub(crate) core: OnceLock<Arc<Core>>,
+/// State shared by all connections. `core` is set once the replica has an identity.
+pub(crate) struct PeerServerState {
+    pub(crate) responder: FormationResponder,
+    pub(crate) core: OnceLock<Arc<ReplicaCore>>,
     pub(crate) faults: Faults,
 }
 
@@ -72,14 +75,14 @@ pub(crate) struct Desk {
 pub(crate) async fn serve(
     listener: TcpListener,
     tls: Arc<rustls::ServerConfig>,
-    desk: Arc<Desk>,
+    state: Arc<PeerServerState>,
     stop: CancellationToken,
 ) {
     let acceptor = TlsAcceptor::from(tls);
-    let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    let mut fails = Lasting::new();
-    while let Some(Ok(place)) = stop
-        .run_until_cancelled(Arc::clone(&room).acquire_owned())
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let mut fails = LogThrottle::new();
+    while let Some(Ok(permit)) = stop
+        .run_until_cancelled(Arc::clone(&permits).acquire_owned())
         .await
     {
         let accepted = match stop.run_until_cancelled(listener.accept()).await {
@@ -89,42 +92,51 @@ pub(crate) async fn serve(
         let tcp = match accepted {
             Ok((tcp, _)) => tcp,
             Err(error) => {
-                // Mostly for lack of file descriptors. Accepting again at once would spin.
-                if fails.holds((), Instant::now().into_std()).is_some() {
+                // Usually the process is out of file descriptors. Retrying immediately would spin.
+                if fails.observe((), Instant::now().into_std()).is_some() {
                     tracing::warn!(%error, "cannot accept a peer");
                 }
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
             }
         };
-        let (acceptor, desk, stop) = (acceptor.clone(), Arc::clone(&desk), stop.clone());
+        let (acceptor, state, stop) = (acceptor.clone(), Arc::clone(&state), stop.clone());
         tokio::spawn(async move {
             let ended = stop
-                .run_until_cancelled(converse(tcp, acceptor, desk))
+                .run_until_cancelled(serve_connection(tcp, acceptor, state))
                 .await;
             if let Some(Err(error)) = ended {
                 tracing::debug!(%error, "a peer connection ended");
             }
-            drop(place);
+            drop(permit);
         });
     }
 }
 
-async fn converse(tcp: TcpStream, acceptor: TlsAcceptor, desk: Arc<Desk>) -> io::Result<()> {
+async fn serve_connection(
+    tcp: TcpStream,
+    acceptor: TlsAcceptor,
+    state: Arc<PeerServerState>,
+) -> io::Result<()> {
     link::tune(&tcp)?;
     let (mut reader, writer) =
-        tokio::time::timeout(GREETING_MAX, greet(tcp, acceptor, &desk)).await??;
-    let (answers, queued) = mpsc::channel(ANSWERS_QUEUED);
-    let writing = tokio::spawn(write_answers(writer, queued));
-    let mut conversation = Conversation {
-        desk,
-        answers,
-        asks: Arc::new(Semaphore::new(ASKS_AT_ONCE)),
+        tokio::time::timeout(GREETING_MAX, greet(tcp, acceptor, &state)).await??;
+    let (responses, queued) = mpsc::channel(RESPONSES_QUEUED);
+    let writing = tokio::spawn(write_responses(writer, queued));
+    let mut conversation = PeerConnection {
+        state,
+        responses,
+        permits: Arc::new(Semaphore::new(CONCURRENT_REQUESTS_MAX)),
         assembly: None,
         cutter: None,
     };
     let ended = loop {
-        if let Err(error) = conversation.desk.faults.meet(Point::PeerReceive).await {
+        if let Err(error) = conversation
+            .state
+            .faults
+            .hit_async(Point::PeerReceive)
+            .await
+        {
             break Err(error);
         }
         let (id, body) = match frame::read(&mut reader).await {
@@ -132,7 +144,7 @@ async fn converse(tcp: TcpStream, acceptor: TlsAcceptor, desk: Arc<Desk>) -> io:
             Err(error) => break Err(error),
         };
         match frame::decode(&body) {
-            Ok(ask) => conversation.hear(id, ask).await,
+            Ok(request) => conversation.handle_request(id, request).await,
             Err(error) => break Err(error),
         }
     };
@@ -148,16 +160,20 @@ type Halves = (
     WriteHalf<TlsStream<TcpStream>>,
 );
 
-/// Admits a replica that means to reach this one.
-async fn greet(tcp: TcpStream, acceptor: TlsAcceptor, desk: &Desk) -> io::Result<Halves> {
+/// Completes the handshake, and accepts only a replica that intends to reach this one.
+async fn greet(
+    tcp: TcpStream,
+    acceptor: TlsAcceptor,
+    state: &PeerServerState,
+) -> io::Result<Halves> {
     let accepted = acceptor.accept(tcp).await;
-    let stream = accepted.inspect_err(|error| desk.door.spurned(error))?;
+    let stream = accepted.inspect_err(|error| state.responder.record_handshake_failure(error))?;
     ensure_replica(&stream)?;
     let (reader, writer) = tokio::io::split(stream);
     let mut reader = BufReader::new(reader);
     let (_, body) = frame::read(&mut reader).await?;
     let hello: Hello = frame::decode(&body)?;
-    let me = desk.core.get().map(|core| (core.cluster_id, core.id));
+    let me = state.core.get().map(|core| (core.cluster_id, core.id));
     if hello.protocol != PROTOCOL {
         return Err(io::Error::other(format!(
             "it speaks protocol {}",
@@ -165,7 +181,7 @@ async fn greet(tcp: TcpStream, acceptor: TlsAcceptor, desk: &Desk) -> io::Result
         )));
     }
     if let (None, Some((cluster_id, _))) = (me, hello.to) {
-        desk.door.knock(cluster_id);
+        state.responder.record_contact(cluster_id);
     }
     if hello.to.is_some() && hello.to != me {
         return Err(io::Error::other(format!(
@@ -176,8 +192,7 @@ async fn greet(tcp: TcpStream, acceptor: TlsAcceptor, desk: &Desk) -> io::Result
     Ok((reader, writer))
 }
 
-/// Agents and users have certificates of the same authority. Only a replica's carries the peer
-/// name.
+/// Agents and users have certificates from the same CA. Only a replica's has the peer name.
 fn ensure_replica(stream: &TlsStream<TcpStream>) -> io::Result<()> {
     let (_, connection) = stream.get_ref();
     let certificate = connection
@@ -190,17 +205,17 @@ fn ensure_replica(stream: &TlsStream<TcpStream>) -> io::Result<()> {
     rustls::client::verify_server_name(&parsed, &name).map_err(io::Error::other)
 }
 
-async fn write_answers(
+async fn write_responses(
     writer: WriteHalf<TlsStream<TcpStream>>,
-    mut queued: mpsc::Receiver<Reply>,
+    mut queued: mpsc::Receiver<QueuedPeerResponse>,
 ) -> io::Result<()> {
     let mut writer = BufWriter::with_capacity(WRITE_BUFFER, writer);
     while let Some(first) = queued.recv().await {
-        let idle_until = Instant::now() + IDLE_ANSWER;
+        let idle_until = Instant::now() + RESPONSE_BATCH_DELAY;
         let (mut next, mut in_time) = (Some(first), false);
         while let Some(reply) = next {
-            in_time |= reply.in_time;
-            let frame = frame::encode(reply.id, &reply.answer)?;
+            in_time |= reply.urgent;
+            let frame = frame::encode(reply.id, &reply.response)?;
             writer.write_all(&frame).await?;
             next = queued.try_recv().ok();
             if next.is_none() && !in_time {
@@ -214,121 +229,131 @@ async fn write_answers(
 }
 
 /// The state of one connection. Snapshots in either direction are bound to it.
-struct Conversation {
-    desk: Arc<Desk>,
-    answers: Answers,
-    asks: Arc<Semaphore>,
-    assembly: Option<Assembly>,
-    cutter: Option<Cutter>,
+struct PeerConnection {
+    state: Arc<PeerServerState>,
+    responses: PeerResponseSender,
+    permits: Arc<Semaphore>,
+    assembly: Option<SnapshotAssembler>,
+    cutter: Option<SnapshotChunker>,
 }
 
-impl Conversation {
-    async fn hear(&mut self, id: u64, ask: Ask) {
-        if let Ask::Probe(probe) = ask {
-            let probed = self.desk.door.answer(&probe);
-            return self.say(id, Answer::Probed(probed)).await;
+impl PeerConnection {
+    async fn handle_request(&mut self, id: u64, request: PeerRequest) {
+        if let PeerRequest::Probe(probe) = request {
+            let probed = self.state.responder.respond(&probe);
+            return self.respond(id, PeerResponse::Probed(probed)).await;
         }
-        let Some(core) = self.desk.core.get().cloned() else {
+        let Some(core) = self.state.core.get().cloned() else {
             return self
-                .say(
+                .respond(
                     id,
-                    Answer::Failed("this replica is not a member yet".into()),
+                    PeerResponse::Failed("this replica is not a member yet".into()),
                 )
                 .await;
         };
-        if let Ask::Snapshot(ask) = ask {
-            let answer = self
-                .snapshot(&core, ask)
+        if let PeerRequest::Snapshot(request) = request {
+            let response = self
+                .snapshot(&core, request)
                 .await
-                .unwrap_or_else(Answer::Failed);
-            return self.say(id, answer).await;
+                .unwrap_or_else(PeerResponse::Failed);
+            return self.respond(id, response).await;
         }
-        if let Ask::Stored(stored) = ask {
-            return core.told.hear(stored);
+        if let PeerRequest::Stored(stored) = request {
+            return core.leader_notice.update(stored);
         }
-        if let Ask::Propose(proposal) = ask {
+        if let PeerRequest::Propose(proposal) = request {
             return self.propose(id, &core, proposal).await;
         }
-        self.answer_later(id, core, ask).await;
+        self.handle_concurrently(id, core, request).await;
     }
 
-    /// Queues a transaction. Whoever carries it out answers on this connection, so the many in
-    /// flight need no task here.
-    async fn propose(&self, id: u64, core: &Core, forwarded: Forwarded) {
+    /// Queues a transaction. The proposer responds directly on this connection, so no task is
+    /// needed per transaction.
+    async fn propose(&self, id: u64, core: &ReplicaCore, forwarded: ForwardedTxn) {
         if is_txn(&forwarded.txn) {
-            let asker = Asker::Afar(Afar {
+            let requester = TxnRequester::Remote(RemoteRequester {
                 member: forwarded.member,
-                answers: self.answers.clone(),
+                replies: self.responses.clone(),
                 id,
                 watches: forwarded.watches,
             });
-            core.enqueue(forwarded.txn, asker).await;
+            core.enqueue(forwarded.txn, requester).await;
         } else {
-            let answer = Answer::Failed("not a transaction".into());
-            self.say(id, answer).await;
+            let response = PeerResponse::Failed("not a transaction".into());
+            self.respond(id, response).await;
         }
     }
 
-    /// Starts to answer here, so that appends reach the core in order. Finishes elsewhere, so that
-    /// they become durable together.
-    async fn answer_later(&self, id: u64, core: Arc<Core>, ask: Ask) {
-        let Ok(place) = Arc::clone(&self.asks).acquire_owned().await else {
+    /// Starts handling the request inline, so that appends reach Raft in order. Finishes in a
+    /// separate task, so that they share an fsync.
+    async fn handle_concurrently(&self, id: u64, core: Arc<ReplicaCore>, request: PeerRequest) {
+        let Ok(permit) = Arc::clone(&self.permits).acquire_owned().await else {
             return;
         };
-        let mut work = Box::pin(answer(core, ask));
+        let mut work = Box::pin(dispatch(core, request));
         let started =
             futures::future::poll_fn(|context| Poll::Ready(work.poll_unpin(context))).await;
         match started {
-            Poll::Ready(answer) => self.say(id, answer).await,
+            Poll::Ready(response) => self.respond(id, response).await,
             Poll::Pending => {
-                let answers = self.answers.clone();
+                let responses = self.responses.clone();
                 tokio::spawn(async move {
-                    let answer = work.await;
-                    answers.send(Reply::to(id, answer)).await.ok();
-                    drop(place);
+                    let response = work.await;
+                    responses
+                        .send(QueuedPeerResponse::to(id, response))
+                        .await
+                        .ok();
+                    drop(permit);
                 });
             }
         }
     }
 
-    async fn say(&self, id: u64, answer: Answer) {
-        self.answers.send(Reply::to(id, answer)).await.ok();
+    async fn respond(&self, id: u64, response: PeerResponse) {
+        self.responses
+            .send(QueuedPeerResponse::to(id, response))
+            .await
+            .ok();
     }
 
-    async fn snapshot(&mut self, core: &Core, ask: SnapshotAsk) -> Result<Answer, String> {
-        match ask {
-            SnapshotAsk::Begin(header) => self.begin(core, header),
-            SnapshotAsk::Piece(piece) => self.add(piece),
-            SnapshotAsk::End(vote) => self.install(core, vote).await,
-            SnapshotAsk::PullBegin => self.pull_begin(core),
-            SnapshotAsk::PullNext => {
+    async fn snapshot(
+        &mut self,
+        core: &ReplicaCore,
+        request: SnapshotRequest,
+    ) -> Result<PeerResponse, String> {
+        match request {
+            SnapshotRequest::Begin(header) => self.begin(core, header),
+            SnapshotRequest::Piece(piece) => self.add(piece),
+            SnapshotRequest::End(vote) => self.install(core, vote).await,
+            SnapshotRequest::PullBegin => self.pull_begin(core),
+            SnapshotRequest::PullNext => {
                 let next = || self.cutter.as_mut().and_then(Iterator::next).transpose();
                 // This reads from disk.
                 let piece = tokio::task::block_in_place(next);
                 piece
-                    .map(Answer::Piece)
+                    .map(PeerResponse::Piece)
                     .map_err(|unread| unread.to_string())
             }
         }
     }
 
-    fn begin(&mut self, core: &Core, header: Header) -> Result<Answer, String> {
+    fn begin(&mut self, core: &ReplicaCore, header: Header) -> Result<PeerResponse, String> {
         if header.cluster_id != core.cluster_id {
             return Err("the snapshot is of another cluster".into());
         }
-        self.assembly = Some(Assembly::new(header));
-        Ok(Answer::Taken)
+        self.assembly = Some(SnapshotAssembler::new(header));
+        Ok(PeerResponse::Taken)
     }
 
-    fn add(&mut self, piece: Piece) -> Result<Answer, String> {
+    fn add(&mut self, piece: SnapshotPiece) -> Result<PeerResponse, String> {
         self.assembly
             .as_mut()
             .ok_or("no snapshot was begun")?
             .add(piece);
-        Ok(Answer::Taken)
+        Ok(PeerResponse::Taken)
     }
 
-    async fn install(&mut self, core: &Core, vote: Vote) -> Result<Answer, String> {
+    async fn install(&mut self, core: &ReplicaCore, vote: Vote) -> Result<PeerResponse, String> {
         let image = self
             .assembly
             .take()
@@ -338,78 +363,79 @@ impl Conversation {
             last_log_id: image.applied,
             last_membership: image.membership.clone(),
         };
-        let told = core.faults.meet(Point::SnapshotInstall).await;
-        told.map_err(|error| error.to_string())?;
+        let injected = core.faults.hit_async(Point::SnapshotInstall).await;
+        injected.map_err(|error| error.to_string())?;
         let image = Arc::new(image);
-        require_room(core, &image).await?;
+        require_space(core, &image).await?;
         let snapshot = Snapshot {
             meta,
             snapshot: image,
         };
         let installed = core.raft.install_full_snapshot(vote, snapshot).await;
         installed
-            .map(Answer::Snapshot)
+            .map(PeerResponse::Snapshot)
             .map_err(|fatal| fatal.to_string())
     }
 
-    fn pull_begin(&mut self, core: &Core) -> Result<Answer, String> {
+    fn pull_begin(&mut self, core: &ReplicaCore) -> Result<PeerResponse, String> {
         let image = core
             .checkpointer
             .latest()
             .ok_or("nothing is applied here yet")?;
         let header = image.header(core.cluster_id);
-        self.cutter = Some(Cutter::new(Arc::new(image)));
-        Ok(Answer::Header(header))
+        self.cutter = Some(SnapshotChunker::new(Arc::new(image)));
+        Ok(PeerResponse::Header(header))
     }
 }
 
-/// Refuses a snapshot for which the disk has no room. Consensus would take it, fail to write it,
-/// and stop, as for a broken disk.
-async fn require_room(core: &Core, image: &Arc<Image>) -> Result<(), String> {
+/// Rejects a snapshot that does not fit on disk. Otherwise Raft would accept it, fail to write it,
+/// and stop as for a broken disk.
+async fn require_space(core: &ReplicaCore, image: &Arc<StateImage>) -> Result<(), String> {
     let (checkpointer, image) = (Arc::clone(&core.checkpointer), Arc::clone(image));
-    let found = tokio::task::spawn_blocking(move || checkpointer.require_room(&image)).await;
+    let found = tokio::task::spawn_blocking(move || checkpointer.require_space(&image)).await;
     let found = found.map_err(io::Error::other).flatten();
-    found.map_err(|error| format!("the snapshot cannot be taken: {error}"))
+    found.map_err(|error| format!("cannot accept the snapshot: {error}"))
 }
 
-async fn answer(core: Arc<Core>, ask: Ask) -> Answer {
-    let failed = |error: String| Answer::Failed(error);
-    match ask {
-        Ask::Append(rpc) => {
+async fn dispatch(core: Arc<ReplicaCore>, request: PeerRequest) -> PeerResponse {
+    let failed = |error: String| PeerResponse::Failed(error);
+    match request {
+        PeerRequest::Append(rpc) => {
             let appended = core.raft.append_entries(rpc).await;
-            appended.map_or_else(|error| failed(error.to_string()), Answer::Append)
+            appended.map_or_else(|error| failed(error.to_string()), PeerResponse::Append)
         }
-        Ask::Vote(rpc) => core
+        PeerRequest::Vote(rpc) => core
             .raft
             .vote(rpc)
             .await
-            .map_or_else(|error| failed(error.to_string()), Answer::Vote),
-        Ask::PreVote(rpc) => core
+            .map_or_else(|error| failed(error.to_string()), PeerResponse::Vote),
+        PeerRequest::PreVote(rpc) => core
             .raft
             .pre_vote(rpc)
             .await
-            .map_or_else(|error| failed(error.to_string()), Answer::Vote),
-        Ask::Transfer(rpc) => match core.raft.handle_transfer_leader(rpc).await {
-            Ok(response) => Answer::Transfer(response.map_err(|error| error.to_string())),
+            .map_or_else(|error| failed(error.to_string()), PeerResponse::Vote),
+        PeerRequest::Transfer(rpc) => match core.raft.handle_transfer_leader(rpc).await {
+            Ok(response) => PeerResponse::Transfer(response.map_err(|error| error.to_string())),
             Err(fatal) => failed(fatal.to_string()),
         },
-        // Never passed on: two replicas that take each other for the leader must not go on for
-        // ever.
-        Ask::ReadIndex(witness) if core.leadership.borrow().is_local => {
+        // Never forward this: two replicas that each believe the other is the leader would loop
+        // forever.
+        PeerRequest::ReadIndex(witness) if core.leadership.borrow().is_local => {
             let index = core.read_index_for(witness).await;
             if let Ok(index) = index {
-                core.haste.upto(index);
+                core.fast_path.upto(index);
             }
-            Answer::Index(index)
+            PeerResponse::Index(index)
         }
-        Ask::ReadIndex(_) => Answer::Index(Err(Refusal::NotLeader)),
-        Ask::Status => Answer::Status(core.status(), std::process::id()),
-        Ask::Marks => Answer::Marks(core.published.marks()),
-        Ask::Standing(claim) => Answer::Standing(core.standing(claim).await),
-        Ask::Call(payload) => Answer::Called(core.call_here(payload).await),
-        Ask::Change(change) => Answer::Changed(core.change(change).await),
-        Ask::Probe(_) | Ask::Snapshot(_) | Ask::Propose(..) | Ask::Stored(_) => {
-            failed("answered by the connection itself".into())
-        }
+        PeerRequest::ReadIndex(_) => PeerResponse::Index(Err(LeaderRefusal::NotLeader)),
+        PeerRequest::Status => PeerResponse::Status(core.status(), std::process::id()),
+        PeerRequest::Marks => PeerResponse::Marks(core.published.marks()),
+        PeerRequest::Standing(claim) => PeerResponse::Standing(core.membership_status(claim).await),
+        PeerRequest::Call(payload) => PeerResponse::Called(core.call_here(payload).await),
+        PeerRequest::Change(change) => PeerResponse::Changed(core.change(change).await),
+        PeerRequest::Probe(_)
+        | PeerRequest::Snapshot(_)
+        | PeerRequest::Propose(..)
+        | PeerRequest::Stored(_) => failed("handled by the connection itself".into()),
     }
 }

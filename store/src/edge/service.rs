@@ -1,4 +1,4 @@
-//! The tasks of a running replica and their orderly end.
+//! The background tasks of a running replica, and graceful shutdown.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,23 +11,23 @@ use tokio_util::sync::CancellationToken;
 
 use crate::edge::alarm;
 use crate::edge::checkpoints;
-use crate::edge::core::Core;
-use crate::edge::engine::Engine;
+use crate::edge::core::ReplicaCore;
+use crate::edge::engine::StoreRuntime;
+use crate::edge::follower_commit;
 use crate::edge::identity;
+use crate::edge::leader_watch;
+use crate::edge::low_disk;
 use crate::edge::membership;
-use crate::edge::pair;
-use crate::edge::propose::{self, Proposed, Proposer};
-use crate::edge::pulse;
+use crate::edge::membership_check;
+use crate::edge::peer_ping;
+use crate::edge::propose::{self, Proposer, QueuedTxn};
 use crate::edge::reads::{self, ReadIndex};
-use crate::edge::room;
-use crate::edge::standing;
-use crate::edge::vigil;
 use crate::error::TxnError;
 use crate::item::NodeId;
-use crate::member::Leadership;
+use crate::member::RaftLeadership;
 use crate::wire::MemberChange;
 
-/// Before a planned stop, the replica hands leadership over, if that is quick.
+/// Timeout for transferring leadership before a planned stop.
 const HAND_OVER_MAX: Duration = Duration::from_secs(2);
 const SHUTDOWN_MAX: Duration = Duration::from_secs(5);
 const ANNOUNCE_RETRY: Duration = Duration::from_millis(500);
@@ -35,27 +35,27 @@ const ANNOUNCE_RETRY: Duration = Duration::from_millis(500);
 /// Runs a replica. Dropping it without running it ends the replica as a crash would.
 #[derive(Debug)]
 pub struct Service {
-    core: Arc<Core>,
-    tasks: Tasks,
+    core: Arc<ReplicaCore>,
+    tasks: ReplicaTasks,
     stop: CancellationToken,
-    /// Dropped last, after everything that runs on it was told to end.
-    _engine: Engine,
+    /// Dropped last, after everything that runs on it has been cancelled.
+    _engine: StoreRuntime,
 }
 
-/// The tasks that `start` began on the engine.
-pub(crate) struct Running {
-    pub(crate) core: Arc<Core>,
-    pub(crate) tasks: Tasks,
+/// The tasks that `start` spawned on the store's runtime.
+pub(crate) struct RunningReplica {
+    pub(crate) core: Arc<ReplicaCore>,
+    pub(crate) tasks: ReplicaTasks,
     pub(crate) stop: CancellationToken,
 }
 
 /// The replica's own tasks.
 #[derive(Debug)]
-pub(crate) struct Tasks(JoinSet<()>);
+pub(crate) struct ReplicaTasks(JoinSet<()>);
 
 impl Service {
-    pub(crate) fn new(running: Running, engine: Engine) -> Self {
-        let Running { core, tasks, stop } = running;
+    pub(crate) fn new(running: RunningReplica, engine: StoreRuntime) -> Self {
+        let RunningReplica { core, tasks, stop } = running;
         Self {
             core,
             tasks,
@@ -64,9 +64,8 @@ impl Service {
         }
     }
 
-    /// Runs until `shutdown` is cancelled. Then it hands leadership over and stops in order.
-    /// Returns an error when the replica had to stop by itself, because its log cannot be written
-    /// for example.
+    /// Runs until `shutdown` is cancelled, then transfers leadership and stops gracefully. Returns
+    /// an error if the replica had to stop on its own, e.g. because its log cannot be written.
     pub async fn run(mut self, shutdown: CancellationToken) -> Result<(), TxnError> {
         let failed = tokio::select! {
             () = shutdown.cancelled() => None,
@@ -107,12 +106,12 @@ impl Drop for Service {
     }
 }
 
-impl Tasks {
+impl ReplicaTasks {
     pub(crate) fn spawn(
-        core: &Arc<Core>,
-        proposed: mpsc::Receiver<Proposed>,
-        asked: mpsc::Receiver<ReadIndex>,
-        leads: watch::Sender<Leadership>,
+        core: &Arc<ReplicaCore>,
+        proposed: mpsc::Receiver<QueuedTxn>,
+        readers: mpsc::Receiver<ReadIndex>,
+        leads: watch::Sender<RaftLeadership>,
         stop: CancellationToken,
     ) -> Self {
         let mut tasks = JoinSet::new();
@@ -120,26 +119,26 @@ impl Tasks {
             raft: core.raft.clone(),
             fault: Arc::clone(&core.fault),
             metrics: core.metrics.clone(),
-            haste: core.haste.clone(),
+            fast_path: core.fast_path.clone(),
         };
         tasks.spawn(propose::run(proposer, proposed));
-        tasks.spawn(reads::run(Arc::clone(core), asked));
+        tasks.spawn(reads::run(Arc::clone(core), readers));
         tasks.spawn(watch_server(Arc::clone(core), leads));
-        tasks.spawn(vigil::run(Arc::clone(core)));
-        tasks.spawn(pulse::run(Arc::clone(core)));
+        tasks.spawn(leader_watch::run(Arc::clone(core)));
+        tasks.spawn(peer_ping::run(Arc::clone(core)));
         tasks.spawn(alarm::run(Arc::clone(core)));
-        tasks.spawn(standing::run(Arc::clone(core)));
+        tasks.spawn(membership_check::run(Arc::clone(core)));
         tasks.spawn(checkpoints::run(Arc::clone(core)));
         tasks.spawn(announce(Arc::clone(core)));
-        tasks.spawn(room::run(Arc::clone(core)));
-        tasks.spawn(pair::run(Arc::clone(core)));
-        tasks.spawn(membership::steward(Arc::clone(core), stop));
+        tasks.spawn(low_disk::run(Arc::clone(core)));
+        tasks.spawn(follower_commit::run(Arc::clone(core)));
+        tasks.spawn(membership::run_controller(Arc::clone(core), stop));
         Self(tasks)
     }
 }
 
-impl Core {
-    /// Returns when consensus has stopped by itself, or this replica was told to halt.
+impl ReplicaCore {
+    /// Completes when Raft has stopped on its own, or this replica was halted.
     async fn failed(&self) -> TxnError {
         tokio::select! {
             () = self.fault.halted() => self.stopped(&"it was halted"),
@@ -148,9 +147,9 @@ impl Core {
     }
 
     async fn consensus_failed(&self) -> TxnError {
-        // The full metrics change with every message. This task runs on the caller's runtime, which
-        // a write must not wake for nothing. These metrics change with leaders and members only,
-        // and end when consensus does.
+        // Watch the server metrics, which change only with leadership and membership and close when
+        // Raft stops. The full metrics change with every message, and would wake the caller's
+        // runtime on each write.
         let mut server = self.raft.server_metrics();
         while server.changed().await.is_ok() {}
         let running = self.raft.metrics().borrow_watched().running_state.clone();
@@ -164,19 +163,24 @@ impl Core {
         if !self.leadership.borrow().is_local {
             return;
         }
-        let Some(heir) = self.heir() else { return };
-        let transfer = self.change(MemberChange::Transfer(heir));
+        let Some(successor) = self.successor() else {
+            return;
+        };
+        let transfer = self.change(MemberChange::Transfer(successor));
         if !matches!(
             tokio::time::timeout(HAND_OVER_MAX, transfer).await,
             Ok(Ok(_))
         ) {
-            let heir = self.name_of(heir);
-            tracing::warn!(heir, "leadership could not be handed over before the stop");
+            let successor = self.name_of(successor);
+            tracing::warn!(
+                successor,
+                "leadership could not be handed over before the stop"
+            );
         }
     }
 
-    /// The voter that has advanced furthest.
-    fn heir(&self) -> Option<NodeId> {
+    /// Returns the most up-to-date other voter.
+    fn successor(&self) -> Option<NodeId> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let voters = metrics
@@ -190,15 +194,15 @@ impl Core {
     }
 }
 
-impl Core {
-    fn note_leadership(&self, now: Leadership, led_by: &mut Option<NodeId>) {
-        let Leadership {
+impl ReplicaCore {
+    fn note_leadership(&self, now: RaftLeadership, led_by: &mut Option<NodeId>) {
+        let RaftLeadership {
             epoch,
             leader,
             is_local,
         } = now;
         tracing::debug!(epoch, leader, is_local, "leadership");
-        // While nobody leads, the last leader is remembered: it may have been re-elected.
+        // Remember the last leader while there is none, because it may be re-elected.
         if leader.is_some() && *led_by != leader {
             *led_by = leader;
             self.metrics.leader_changed();
@@ -208,9 +212,9 @@ impl Core {
     }
 }
 
-/// Publishes who leads, and writes the peers' addresses to disk. A replica that is cut off neither
-/// leads nor follows: whoever leads by now, it does not know.
-async fn watch_server(core: Arc<Core>, leads: watch::Sender<Leadership>) {
+/// Publishes the leader, and persists the peers' addresses. A partitioned replica publishes no
+/// leader, because it cannot know the current one.
+async fn watch_server(core: Arc<ReplicaCore>, leads: watch::Sender<RaftLeadership>) {
     let mut metrics = core.raft.server_metrics();
     let mut peers = Vec::new();
     let mut led_by = None;
@@ -223,7 +227,7 @@ async fn watch_server(core: Arc<Core>, leads: watch::Sender<Leadership>) {
             let is_local = server.state == ServerState::Leader && leader == Some(core.id);
             let epoch = server.vote.leader_id.term;
             (
-                Leadership {
+                RaftLeadership {
                     epoch,
                     leader,
                     is_local,
@@ -237,7 +241,7 @@ async fn watch_server(core: Arc<Core>, leads: watch::Sender<Leadership>) {
         }
         let is_joint = members.membership().get_joint_config().len() > 1;
         let voters = members.voter_ids().filter(|id| *id != core.id).collect();
-        core.haste.elect((!is_joint).then_some(voters));
+        core.fast_path.set_voters((!is_joint).then_some(voters));
         let servers: Vec<String> = members.nodes().map(|(_, it)| it.api_addr.clone()).collect();
         core.published.servers.send_if_modified(|known| {
             let is_new = *known != servers;
@@ -262,8 +266,8 @@ async fn watch_server(core: Arc<Core>, leads: watch::Sender<Leadership>) {
     }
 }
 
-/// Tells the leader when this replica returned under other addresses.
-async fn announce(core: Arc<Core>) {
+/// Notifies the leader if this replica restarted with different addresses.
+async fn announce(core: Arc<ReplicaCore>) {
     loop {
         let membership = core.membership();
         match membership.get_node(&core.id) {

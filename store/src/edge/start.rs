@@ -11,50 +11,50 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::edge::alarm::{self, Alarm};
+use crate::edge::alarm::{self, DivergenceAlarm};
 use crate::edge::checkpoint::Checkpointer;
 use crate::edge::consensus::{config, ensure_initialized, raft_error};
-use crate::edge::core::{Core, Fault};
-use crate::edge::engine::Engine;
-use crate::edge::formation::{self, Door};
-use crate::edge::handle::Store;
-use crate::edge::haste::Haste;
-use crate::edge::holds::Holds;
-use crate::edge::identity::{self, Identity};
+use crate::edge::core::{ReplicaCore, StopCause};
+use crate::edge::engine::StoreRuntime;
+use crate::edge::fast_path::QuorumFastPath;
+use crate::edge::follower_commit::LatestLeaderNotice;
+use crate::edge::formation::{self, FormationResponder};
+use crate::edge::handle::ReplicatedStore;
+use crate::edge::holds::LogPins;
+use crate::edge::identity::{self, ReplicaIdentity};
 use crate::edge::idle_poll::IdlePoll;
-use crate::edge::link::{Link, Target};
+use crate::edge::link::{LinkTarget, PeerLink};
 use crate::edge::log::LogStore;
-use crate::edge::machine::Machine;
 use crate::edge::metrics::Metrics;
-use crate::edge::network::Network;
-use crate::edge::options::{Limits, Options, PeerTls};
-use crate::edge::pair::Told;
-use crate::edge::peers::Peers;
-use crate::edge::published::Published;
-use crate::edge::reserve::Reserve;
-use crate::edge::server::{Desk, serve};
-use crate::edge::service::{Running, Service, Tasks};
-use crate::edge::{backup, propose, reads, standing, transfer, wal};
+use crate::edge::network::PeerNetwork;
+use crate::edge::options::{Options, PeerTls, StoreLimits};
+use crate::edge::peers::PeerDialer;
+use crate::edge::published::PublishedState;
+use crate::edge::reserve::DiskReserve;
+use crate::edge::server::{PeerServerState, serve};
+use crate::edge::service::{ReplicaTasks, RunningReplica, Service};
+use crate::edge::state_machine::StoreStateMachine;
+use crate::edge::{backup, membership_check, propose, reads, transfer, wal};
 use crate::error::StartError;
 use crate::faults::Faults;
-use crate::image::Image;
-use crate::member::{Leadership, Node};
+use crate::image::StateImage;
+use crate::member::{RaftLeadership, RaftNode};
 use crate::raft::RaftHandle;
-use crate::wire::{Formed, Founder};
+use crate::wire::{FormedCluster, Founder};
 
 /// Attempts to recover the state from peers. After that, the operator has to decide.
 const RECOVER_ROUNDS: usize = 20;
-const RECOVER_PAUSE: Duration = Duration::from_millis(500);
+const RECOVER_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Bytes of a log entry beside its transactions: their number, and the kind of entry.
+/// Overhead of a log entry in bytes: its transaction count and type.
 const ENTRY_EXTRA: u64 = 64;
 const SEGMENT_BYTES: std::ops::RangeInclusive<u64> = 16 << 10..=1 << 30;
 
-/// Starts a replica on an engine of its own. See `Store::start`.
-pub(crate) async fn start(options: Options) -> Result<(Store, Service), StartError> {
+/// Starts a replica on an engine of its own. See `ReplicatedStore::start`.
+pub(crate) async fn start(options: Options) -> Result<(ReplicatedStore, Service), StartError> {
     check(&options)?;
     let dir = options.data_dir.clone();
-    let engine = Engine::start().map_err(at(&dir))?;
+    let engine = StoreRuntime::start().map_err(at(&dir))?;
     // The listener moves from the caller's runtime to the engine's.
     let listener = options.peer_listener.into_std().map_err(at(&dir))?;
     let started = async move {
@@ -67,23 +67,23 @@ pub(crate) async fn start(options: Options) -> Result<(Store, Service), StartErr
     };
     let running = engine.run(started).await.map_err(at(&dir))??;
     Ok((
-        Store::new(Arc::clone(&running.core)),
+        ReplicatedStore::new(Arc::clone(&running.core)),
         Service::new(running, engine),
     ))
 }
 
-async fn run(options: Options) -> Result<Running, StartError> {
+async fn run(options: Options) -> Result<RunningReplica, StartError> {
     let dir = options.data_dir.clone();
-    backup::settle(&dir).map_err(at(&dir))?;
+    backup::complete_interrupted(&dir).map_err(at(&dir))?;
     fs::create_dir_all(&dir).map_err(at(&dir))?;
-    alarm::ensure_agreed(&dir)?;
-    standing::ensure_member(&dir)?;
+    alarm::ensure_not_diverged(&dir)?;
+    membership_check::ensure_member(&dir)?;
     let me = node(&options);
     let faults = options.faults.clone();
     let nonce = identity::nonce(&dir, &faults).map_err(at(&dir))?;
-    let door = Door::new(me.clone(), nonce, faults.clone());
-    let desk = Arc::new(Desk {
-        door,
+    let responder = FormationResponder::new(me.clone(), nonce, faults.clone());
+    let context = Arc::new(PeerServerState {
+        responder,
         core: OnceLock::new(),
         faults,
     });
@@ -93,7 +93,7 @@ async fn run(options: Options) -> Result<Running, StartError> {
     let listening = serve(
         options.peer_listener,
         options.tls.server.clone(),
-        Arc::clone(&desk),
+        Arc::clone(&context),
         stop.clone(),
     );
     tokio::spawn(listening);
@@ -103,30 +103,30 @@ async fn run(options: Options) -> Result<Running, StartError> {
         &options.bootstrap,
         &options.tls,
         options.limits.segment_bytes,
-        &desk.door,
+        &context.responder,
     )
     .await?;
     let founders = formation::read_founders(&dir).map_err(at(&dir))?;
-    desk.door.set_formed(Formed {
+    context.responder.set_formed(FormedCluster {
         cluster_id: identity.cluster_id,
         founders: founders.clone(),
     });
 
-    let fault = Arc::new(Fault::default());
+    let fault = Arc::new(StopCause::default());
     let metrics = Metrics::default();
     let idle_poll = match options.limits.idle_poll {
         true => IdlePoll::start(&metrics),
         false => IdlePoll::default(),
     };
-    // A peer that is silent holds up the start no longer than the log does.
+    // Run both concurrently, so that a silent peer adds little to the startup time.
     let (log, confirmed) = tokio::join!(
         open_log(&dir, &options.faults, &fault, &metrics),
-        standing::confirm(&dir, &identity, &founders, &options.tls, &options.faults)
+        membership_check::confirm(&dir, &identity, &founders, &options.tls, &options.faults)
     );
     let log = log?.polling(idle_poll.clone());
     let closing = log.closing();
     confirmed?;
-    let opened = Opened {
+    let opened = StartingReplica {
         dir,
         me,
         identity,
@@ -134,19 +134,19 @@ async fn run(options: Options) -> Result<Running, StartError> {
         tls: options.tls,
         faults: options.faults,
         metrics,
-        haste: Haste::default(),
-        holds: Holds::default(),
+        fast_path: QuorumFastPath::default(),
+        holds: LogPins::default(),
         idle_poll,
     };
     let (core, tasks) = opened.run(log, fault, &founders, stop.clone()).await?;
-    desk.core.set(Arc::clone(&core)).ok();
+    context.core.set(Arc::clone(&core)).ok();
     guard.disarm();
     closing.keep_open();
-    Ok(Running { core, tasks, stop })
+    Ok(RunningReplica { core, tasks, stop })
 }
 
-fn node(options: &Options) -> Node {
-    Node {
+fn node(options: &Options) -> RaftNode {
+    RaftNode {
         name: options.name.clone(),
         peer_addr: options.peer_addr.clone(),
         api_addr: options.api_addr.clone(),
@@ -163,7 +163,7 @@ fn check(options: &Options) -> Result<(), StartError> {
             "name, peer address and API address must not be empty or contain blanks".into(),
         ));
     }
-    let Limits {
+    let StoreLimits {
         segment_bytes,
         txn_bytes_max,
         ..
@@ -189,11 +189,11 @@ pub(crate) fn log_dir(dir: &Path) -> PathBuf {
     dir.join("log")
 }
 
-/// Opens the log below this data directory, and holds it.
+/// Opens and locks the log in this data directory.
 pub(crate) async fn open_log(
     dir: &Path,
     faults: &Faults,
-    fault: &Arc<Fault>,
+    fault: &Arc<StopCause>,
     metrics: &Metrics,
 ) -> Result<LogStore, StartError> {
     let dir = log_dir(dir);
@@ -221,58 +221,63 @@ pub(crate) async fn open_log(
     })?;
     let fault = Arc::clone(fault);
     let on_fault = Arc::new(move |error: &io::Error| {
-        tracing::error!(%error, "the log cannot be written; this replica stops");
-        fault.set(Fault::of_io(error));
+        tracing::error!(%error, "cannot write the log; stopping this replica");
+        fault.set(StopCause::of_io(error));
     });
     LogStore::new(opened, on_fault, metrics.clone()).map_err(at(&dir))
 }
 
-/// What is known once identity and log exist.
-struct Opened {
+/// The startup state once the identity and log exist.
+struct StartingReplica {
     dir: PathBuf,
-    me: Node,
-    identity: Identity,
-    limits: Limits,
+    me: RaftNode,
+    identity: ReplicaIdentity,
+    limits: StoreLimits,
     tls: PeerTls,
     faults: Faults,
     metrics: Metrics,
-    haste: Haste,
-    holds: Holds,
+    fast_path: QuorumFastPath,
+    holds: LogPins,
     idle_poll: IdlePoll,
 }
 
-impl Opened {
+impl StartingReplica {
     async fn run(
         self,
         log: LogStore,
-        fault: Arc<Fault>,
+        fault: Arc<StopCause>,
         founders: &[Founder],
         stop: CancellationToken,
-    ) -> Result<(Arc<Core>, Tasks), StartError> {
+    ) -> Result<(Arc<ReplicaCore>, ReplicaTasks), StartError> {
         let cluster_id = self.identity.cluster_id;
-        let reserve = Reserve::new(&self.dir, self.limits.reserve_bytes, log.clone());
+        let reserve = DiskReserve::new(&self.dir, self.limits.reserve_bytes, log.clone());
         let held = fault.residence(self.limits.resident_bytes);
         let checkpointer = Checkpointer::in_dir(&self.dir, cluster_id, &self.faults, &held);
         let checkpointer = Arc::new(checkpointer.with_reserve(reserve));
         let image = self.image(&checkpointer, &log).await?;
-        let published = Published::new(self.limits.history_bytes, self.limits.history_age_ms)
+        let published = PublishedState::new(self.limits.history_bytes, self.limits.history_age_ms)
             .counted(self.metrics.clone());
         let published = Arc::new(published);
-        let machine = Machine::new(image, Arc::clone(&published), Arc::clone(&checkpointer))
-            .under(self.faults.clone(), self.metrics.clone());
-        let raft = self.raft(log.clone(), machine).await?;
+        let state_machine =
+            StoreStateMachine::new(image, Arc::clone(&published), Arc::clone(&checkpointer))
+                .under(self.faults.clone(), self.metrics.clone());
+        let raft = self.raft(log.clone(), state_machine).await?;
         ensure_initialized(&raft, founders).await?;
         Ok(self.core(raft, log, published, checkpointer, fault, stop))
     }
 
-    async fn raft(&self, log: LogStore, machine: Machine) -> Result<RaftHandle, StartError> {
+    async fn raft(
+        &self,
+        log: LogStore,
+        state_machine: StoreStateMachine,
+    ) -> Result<RaftHandle, StartError> {
         let cluster_id = self.identity.cluster_id;
-        let network = Network {
+        let network = PeerNetwork {
             peers: Arc::new(self.peers()),
             cluster_id,
             faults: self.faults.clone(),
             metrics: self.metrics.clone(),
-            haste: self.haste.clone(),
+            fast_path: self.fast_path.clone(),
             holds: self.holds.clone(),
         };
         let config = config(&self.limits).validate().map_err(raft_error)?;
@@ -281,31 +286,31 @@ impl Opened {
             Arc::new(config),
             network,
             log,
-            machine,
+            state_machine,
         )
         .await
         .map_err(raft_error)
     }
 
-    fn peers(&self) -> Peers {
+    fn peers(&self) -> PeerDialer {
         let tls = Arc::clone(&self.tls.client);
-        Peers::new(self.identity.cluster_id, tls, self.faults.clone())
+        PeerDialer::new(self.identity.cluster_id, tls, self.faults.clone())
     }
 
     fn core(
         self,
         raft: RaftHandle,
         log: LogStore,
-        published: Arc<Published>,
+        published: Arc<PublishedState>,
         checkpointer: Arc<Checkpointer>,
-        fault: Arc<Fault>,
+        fault: Arc<StopCause>,
         stop: CancellationToken,
-    ) -> (Arc<Core>, Tasks) {
+    ) -> (Arc<ReplicaCore>, ReplicaTasks) {
         let peers = self.peers();
         let (proposals, proposed) = mpsc::channel(propose::QUEUE);
-        let (reads, asked) = mpsc::channel(reads::QUEUE);
-        let (leads, leadership) = watch::channel(Leadership::default());
-        let core = Arc::new(Core {
+        let (reads, readers) = mpsc::channel(reads::QUEUE);
+        let (leads, leadership) = watch::channel(RaftLeadership::default());
+        let core = Arc::new(ReplicaCore {
             id: self.identity.node_id,
             me: self.me,
             cluster_id: self.identity.cluster_id,
@@ -323,23 +328,24 @@ impl Opened {
             handler: RwLock::default(),
             fault,
             faults: self.faults,
-            alarm: Alarm::default(),
+            alarm: DivergenceAlarm::default(),
             metrics: self.metrics,
-            haste: self.haste,
+            fast_path: self.fast_path,
             holds: self.holds,
             idle_poll: self.idle_poll,
-            told: Told::default(),
+            leader_notice: LatestLeaderNotice::default(),
         });
-        let tasks = Tasks::spawn(&core, proposed, asked, leads, stop);
+        let tasks = ReplicaTasks::spawn(&core, proposed, readers, leads, stop);
         (core, tasks)
     }
 
-    /// The state on disk. If it is damaged and the log cannot rebuild it, a peer's.
+    /// Loads the state from disk. If it is corrupt and the log cannot rebuild it, fetches it from a
+    /// peer.
     async fn image(
         &self,
         checkpointer: &Arc<Checkpointer>,
         log: &LogStore,
-    ) -> Result<Image, StartError> {
+    ) -> Result<StateImage, StartError> {
         let purged = log.state().purged.map(|(_, index)| index);
         let loader = Arc::clone(checkpointer);
         let loaded = tokio::task::spawn_blocking(move || loader.load(purged));
@@ -350,7 +356,7 @@ impl Opened {
         };
         match loaded.await.map_err(|error| lost(error.to_string()))? {
             Ok(Some(image)) => return Ok(image),
-            Ok(None) if purged.is_none() => return Ok(Image::default()),
+            Ok(None) if purged.is_none() => return Ok(StateImage::default()),
             Ok(None) => {}
             Err(doubt) => return Err(lost(doubt.to_string())),
         }
@@ -363,30 +369,30 @@ impl Opened {
         Ok(image)
     }
 
-    /// A peer's state that reaches this replica's log. All of it is committed, so taking it over
-    /// equals installing a leader's snapshot.
-    async fn pull(&self, purged: Option<u64>) -> Result<Image, String> {
+    /// Fetches a peer's state that is recent enough to connect to this replica's log. It is all
+    /// committed, so this is equivalent to installing a leader's snapshot.
+    async fn pull(&self, purged: Option<u64>) -> Result<StateImage, String> {
         let peers = identity::read_peers(&self.dir).map_err(|error| error.to_string())?;
         let mut reason = "no peer is known".to_owned();
         for _ in 0..RECOVER_ROUNDS {
             for addr in &peers {
-                tracing::warn!(addr, "the state is lost here and is fetched from a peer");
+                tracing::warn!(addr, "the local state is lost; fetching it from a peer");
                 match self.pull_from(addr).await {
                     Ok(image) if image.applied_index() >= purged => return Ok(image),
                     Ok(_) => reason = format!("{addr} is further behind"),
                     Err(error) => reason = format!("{addr}: {error}"),
                 }
             }
-            tokio::time::sleep(RECOVER_PAUSE).await;
+            tokio::time::sleep(RECOVER_INTERVAL).await;
         }
         Err(reason)
     }
 
-    async fn pull_from(&self, addr: &str) -> Result<Image, String> {
+    async fn pull_from(&self, addr: &str) -> Result<StateImage, String> {
         // The peer's id is unknown here. Its certificate and the cluster id in the header are
         // checked.
         let tls = Arc::clone(&self.tls.client);
-        let link = Link::open(Target {
+        let link = PeerLink::open(LinkTarget {
             addr: addr.to_owned(),
             to: None,
             tls,
@@ -396,7 +402,7 @@ impl Opened {
     }
 }
 
-/// Names the file or directory of a failure.
+/// Returns a function that adds the path to an I/O error.
 pub(crate) fn at(path: &Path) -> impl Fn(io::Error) -> StartError + use<> {
     let path = path.to_owned();
     move |source| StartError::Io {

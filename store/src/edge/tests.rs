@@ -14,23 +14,23 @@ use tempfile::TempDir;
 
 use crate::edge::checkpoint::Checkpointer;
 use crate::edge::log::LogStore;
-use crate::edge::machine::Machine;
 use crate::edge::metrics::Metrics;
-use crate::edge::published::Published;
+use crate::edge::published::PublishedState;
+use crate::edge::state_machine::StoreStateMachine;
 use crate::edge::wal;
 use crate::faults::Faults;
-use crate::image::Image;
+use crate::image::StateImage;
 use crate::raft::Types;
 
 /// So short that segments fill up and are recycled.
 const SEGMENT_BYTES: u64 = 16 << 10;
 
-struct Builder;
+struct ConformanceBuilder;
 
 /// Closes the log before its directory is removed.
-struct Guard(LogStore, TempDir);
+struct LogDirGuard(LogStore, TempDir);
 
-impl Drop for Guard {
+impl Drop for LogDirGuard {
     fn drop(&mut self) {
         self.0.close();
         assert!(self.1.path().exists());
@@ -45,23 +45,25 @@ pub(crate) fn log_in(dir: &Path) -> LogStore {
     LogStore::new(opened, Arc::new(|_| {}), Metrics::default()).unwrap()
 }
 
-impl StoreBuilder<Types, LogStore, Machine, Guard> for Builder {
-    async fn build(&self) -> Result<(Guard, LogStore, Machine), StorageError<Types>> {
+impl StoreBuilder<Types, LogStore, StoreStateMachine, LogDirGuard> for ConformanceBuilder {
+    async fn build(
+        &self,
+    ) -> Result<(LogDirGuard, LogStore, StoreStateMachine), StorageError<Types>> {
         let dir = TempDir::new().unwrap();
         let log = log_in(dir.path());
         let checkpointer = Arc::new(Checkpointer::in_dir(
             dir.path(),
             1,
             &Faults::default(),
-            &crate::edge::state::Residence::default(),
+            &crate::edge::state::ValueMemoryPolicy::default(),
         ));
-        let published = Arc::new(Published::new(1 << 20, 1 << 20));
-        let machine = Machine::new(Image::default(), published, checkpointer);
-        Ok((Guard(log.clone(), dir), log, machine))
+        let published = Arc::new(PublishedState::new(1 << 20, 1 << 20));
+        let host = StoreStateMachine::new(StateImage::default(), published, checkpointer);
+        Ok((LogDirGuard(log.clone(), dir), log, host))
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn openraft_conformance() {
-    Suite::test_all(Builder).await.unwrap();
+    Suite::test_all(ConformanceBuilder).await.unwrap();
 }

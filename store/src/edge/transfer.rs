@@ -1,5 +1,5 @@
-//! Snapshots between replicas. The persistent map is streamed in pieces, and a digest checks the
-//! result.
+//! Snapshot transfer between replicas. The persistent map is streamed in pieces, and a digest
+//! verifies the result.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,40 +7,40 @@ use std::time::Duration;
 use openraft::raft::SnapshotResponse;
 use tokio::time::Instant;
 
-use crate::dedupe::Request;
-use crate::edge::link::{Link, LinkError, Pending, received};
+use crate::dedupe::DedupeRecord;
+use crate::edge::link::{LinkError, PeerLink, PendingPeerResponse, received};
 use crate::faults::{Faults, Point};
-use crate::image::{Header, Image};
-use crate::item::Item;
+use crate::image::{Header, StateImage};
+use crate::item::KvItem;
 use crate::raft::{Types, Vote};
-use crate::slot::Window;
-use crate::values::Unread;
-use crate::wire::{Answer, Ask, Piece, SnapshotAsk};
+use crate::slot::ReadAheadWindow;
+use crate::values::ValueReadError;
+use crate::wire::{PeerRequest, PeerResponse, SnapshotPiece, SnapshotRequest};
 
 /// Size of one piece, roughly.
 const PIECE_BYTES: usize = 512 << 10;
 const PIECE_REQUESTS: usize = 4096;
-/// Pieces sent before their acknowledgement arrives.
+/// Maximum unacknowledged pieces.
 const AHEAD: usize = 4;
-const ANSWER_MAX: Duration = Duration::from_secs(10);
-/// Pause between two pieces, so that sender and receiver have time for writes. It allows about 64
-/// MiB a second.
-const PIECE_PAUSE: Duration = Duration::from_millis(8);
-/// Bytes a second that a follower can write when it installs, at least.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval between pieces, which leaves sender and receiver time for writes. Limits the rate to
+/// about 64 MiB/s.
+const PIECE_INTERVAL: Duration = Duration::from_millis(8);
+/// The assumed minimum write rate of a follower that installs a snapshot, in bytes per second.
 const INSTALL_RATE: u64 = 16 << 20;
 
-/// Cuts an image into pieces, in the order in which they rebuild it.
+/// Splits an image into snapshot pieces, in the order needed to rebuild it.
 #[derive(Debug)]
-pub(crate) struct Cutter {
-    image: Arc<Image>,
+pub(crate) struct SnapshotChunker {
+    image: Arc<StateImage>,
     after: Option<bytes::Bytes>,
     items_done: bool,
-    requests: Vec<Request>,
+    requests: Vec<DedupeRecord>,
 }
 
-impl Cutter {
-    pub(crate) fn new(image: Arc<Image>) -> Self {
-        let mut requests: Vec<Request> = image.state.dedupe().requests().collect();
+impl SnapshotChunker {
+    pub(crate) fn new(image: Arc<StateImage>) -> Self {
+        let mut requests: Vec<DedupeRecord> = image.state.dedupe().requests().collect();
         // They are taken from the back below.
         requests.reverse();
         Self {
@@ -51,10 +51,10 @@ impl Cutter {
         }
     }
 
-    fn items(&mut self) -> Result<Vec<Item>, Unread> {
+    fn items(&mut self) -> Result<Vec<KvItem>, ValueReadError> {
         use std::ops::Bound::{Excluded, Unbounded};
         let start = self.after.as_deref().map_or(Unbounded, Excluded);
-        let (mut items, mut bytes, mut window) = (Vec::new(), 0, Window::default());
+        let (mut items, mut bytes, mut window) = (Vec::new(), 0, ReadAheadWindow::default());
         for slot in self.image.state.view().slots_between(start, Unbounded) {
             let item = window.item(slot)?;
             bytes += item.key.len() + item.value.len() + 64;
@@ -68,8 +68,8 @@ impl Cutter {
     }
 }
 
-impl Iterator for Cutter {
-    type Item = Result<Piece, Unread>;
+impl Iterator for SnapshotChunker {
+    type Item = Result<SnapshotPiece, ValueReadError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if !self.items_done {
@@ -79,24 +79,24 @@ impl Iterator for Cutter {
             };
             self.items_done = items.is_empty();
             if !self.items_done {
-                return Some(Ok(Piece::Items(items)));
+                return Some(Ok(SnapshotPiece::Items(items)));
             }
         }
         let rest = self.requests.len().saturating_sub(PIECE_REQUESTS);
         let mut requests = self.requests.split_off(rest);
         requests.reverse();
-        (!requests.is_empty()).then_some(Ok(Piece::Requests(requests)))
+        (!requests.is_empty()).then_some(Ok(SnapshotPiece::Requests(requests)))
     }
 }
 
 /// An image that arrives in pieces.
 #[derive(Debug)]
-pub(crate) struct Assembly {
+pub(crate) struct SnapshotAssembler {
     header: Header,
-    image: Image,
+    image: StateImage,
 }
 
-impl Assembly {
+impl SnapshotAssembler {
     pub(crate) fn new(header: Header) -> Self {
         Self {
             image: header.begin(),
@@ -104,12 +104,12 @@ impl Assembly {
         }
     }
 
-    pub(crate) fn add(&mut self, piece: Piece) {
+    pub(crate) fn add(&mut self, piece: SnapshotPiece) {
         match piece {
-            Piece::Items(items) => items
+            SnapshotPiece::Items(items) => items
                 .iter()
                 .for_each(|item| self.image.state.restore_item(item)),
-            Piece::Requests(requests) => {
+            SnapshotPiece::Requests(requests) => {
                 requests
                     .into_iter()
                     .for_each(|request| self.image.state.restore_request(request));
@@ -118,35 +118,37 @@ impl Assembly {
     }
 
     /// The image, if it matches the header.
-    pub(crate) fn finish(self) -> Result<Image, String> {
+    pub(crate) fn finish(self) -> Result<StateImage, String> {
         self.header.finish(self.image)
     }
 }
 
-/// Sends the image to a follower, which installs it before it answers.
+/// Sends the image to a follower, which installs it before it responds.
 pub(crate) async fn push(
-    link: &Link,
+    link: &PeerLink,
     vote: Vote,
-    image: &Arc<Image>,
+    image: &Arc<StateImage>,
     cluster_id: u128,
     faults: &Faults,
 ) -> Result<SnapshotResponse<Types>, String> {
     let begin = link
-        .send(Ask::Snapshot(SnapshotAsk::Begin(image.header(cluster_id))))
+        .send(PeerRequest::Snapshot(SnapshotRequest::Begin(
+            image.header(cluster_id),
+        )))
         .await;
     let mut ahead = std::collections::VecDeque::from([begin.map_err(text)?]);
     let (mut pieces, mut next) = (0, Instant::now());
-    let mut cutter = Cutter::new(Arc::clone(image));
+    let mut cutter = SnapshotChunker::new(Arc::clone(image));
     // This reads from disk.
     while let Some(piece) = tokio::task::block_in_place(|| cutter.next()) {
         tokio::time::sleep_until(next).await;
-        next = Instant::now() + PIECE_PAUSE;
+        next = Instant::now() + PIECE_INTERVAL;
         pieces += 1;
-        let told = faults.meet(Point::SnapshotSend).await;
-        told.map_err(|error| error.to_string())?;
+        let injected = faults.hit_async(Point::SnapshotSend).await;
+        injected.map_err(|error| error.to_string())?;
         let piece = piece.map_err(|unread| unread.to_string())?;
-        let ask = Ask::Snapshot(SnapshotAsk::Piece(piece));
-        ahead.push_back(link.send(ask).await.map_err(text)?);
+        let request = PeerRequest::Snapshot(SnapshotRequest::Piece(piece));
+        ahead.push_back(link.send(request).await.map_err(text)?);
         if ahead.len() > AHEAD {
             acknowledged(ahead.pop_front()).await?;
         }
@@ -155,47 +157,49 @@ pub(crate) async fn push(
         acknowledged(Some(pending)).await?;
     }
     // Installing includes writing a checkpoint.
-    let install_max = ANSWER_MAX + Duration::from_secs(pieces * PIECE_BYTES as u64 / INSTALL_RATE);
+    let install_max =
+        RESPONSE_TIMEOUT + Duration::from_secs(pieces * PIECE_BYTES as u64 / INSTALL_RATE);
     let pending = link
-        .send(Ask::Snapshot(SnapshotAsk::End(vote)))
+        .send(PeerRequest::Snapshot(SnapshotRequest::End(vote)))
         .await
         .map_err(text)?;
-    let answer = tokio::time::timeout(install_max, pending).await;
-    let answer = received(answer.map_err(|_elapsed| text(LinkError::Timeout))?).map_err(text)?;
-    if let Answer::Snapshot(response) = answer {
+    let reply = tokio::time::timeout(install_max, pending).await;
+    let reply = received(reply.map_err(|_elapsed| text(LinkError::Timeout))?).map_err(text)?;
+    if let PeerResponse::Snapshot(response) = reply {
         Ok(response)
     } else {
-        Err(unfit(&answer))
+        Err(unexpected_response(&reply))
     }
 }
 
-async fn acknowledged(pending: Option<Pending>) -> Result<(), String> {
+async fn acknowledged(pending: Option<PendingPeerResponse>) -> Result<(), String> {
     let Some(pending) = pending else {
         return Ok(());
     };
-    let answer = tokio::time::timeout(ANSWER_MAX, pending).await;
-    let answer = received(answer.map_err(|_elapsed| text(LinkError::Timeout))?).map_err(text)?;
-    if let Answer::Taken = answer {
+    let response = tokio::time::timeout(RESPONSE_TIMEOUT, pending).await;
+    let response =
+        received(response.map_err(|_elapsed| text(LinkError::Timeout))?).map_err(text)?;
+    if let PeerResponse::Taken = response {
         Ok(())
     } else {
-        Err(unfit(&answer))
+        Err(unexpected_response(&response))
     }
 }
 
 /// Fetches a peer's whole state.
-pub(crate) async fn pull(link: &Link, cluster_id: u128) -> Result<Image, String> {
-    let answer = pull_ask(link, SnapshotAsk::PullBegin).await?;
-    let Answer::Header(header) = answer else {
-        return Err(unfit(&answer));
+pub(crate) async fn pull(link: &PeerLink, cluster_id: u128) -> Result<StateImage, String> {
+    let response = send_pull(link, SnapshotRequest::PullBegin).await?;
+    let PeerResponse::Header(header) = response else {
+        return Err(unexpected_response(&response));
     };
     if header.cluster_id != cluster_id {
         return Err(format!("it belongs to cluster {:032x}", header.cluster_id));
     }
-    let mut assembly = Assembly::new(header);
+    let mut assembly = SnapshotAssembler::new(header);
     loop {
-        let answer = pull_ask(link, SnapshotAsk::PullNext).await?;
-        let Answer::Piece(piece) = answer else {
-            return Err(unfit(&answer));
+        let response = send_pull(link, SnapshotRequest::PullNext).await?;
+        let PeerResponse::Piece(piece) = response else {
+            return Err(unexpected_response(&response));
         };
         match piece {
             Some(piece) => assembly.add(piece),
@@ -204,15 +208,17 @@ pub(crate) async fn pull(link: &Link, cluster_id: u128) -> Result<Image, String>
     }
 }
 
-async fn pull_ask(link: &Link, ask: SnapshotAsk) -> Result<Answer, String> {
-    link.ask(Ask::Snapshot(ask), ANSWER_MAX).await.map_err(text)
+async fn send_pull(link: &PeerLink, request: SnapshotRequest) -> Result<PeerResponse, String> {
+    link.request(PeerRequest::Snapshot(request), RESPONSE_TIMEOUT)
+        .await
+        .map_err(text)
 }
 
-fn unfit(answer: &Answer) -> String {
-    if let Answer::Failed(reason) = answer {
+fn unexpected_response(response: &PeerResponse) -> String {
+    if let PeerResponse::Failed(reason) = response {
         return reason.clone();
     }
-    format!("an answer that does not fit: {answer:?}")
+    format!("unexpected response: {response:?}")
 }
 
 fn text(error: LinkError) -> String {

@@ -1,4 +1,4 @@
-//! The log's directory: how it is made and opened, and who holds it.
+//! The write-ahead log's directory: creation, opening and locking.
 
 pub(crate) mod files;
 pub(crate) mod group;
@@ -13,11 +13,11 @@ use std::sync::Arc;
 use crate::edge::files::sync_dir;
 use crate::faults::{Faults, Point};
 use crate::wal::commit::resume;
-use crate::wal::replay::{PEEK_BYTES, Replay};
-use crate::wal::writer::{Writer, first_bytes};
+use crate::wal::replay::{PEEK_BYTES, WalReplay};
+use crate::wal::writer::{WalWriter, first_bytes};
 use crate::wal::{self, FIRST, Position};
-use files::{Disk, Files, named};
-use pool::Pool;
+use files::{SegmentFiles, WalDisk, named};
+use pool::SegmentPool;
 
 const LOCK: &str = "lock";
 /// Names of segments that are not ready yet, and of purged ones.
@@ -26,9 +26,9 @@ const SPARE: &str = "spare-";
 
 /// An open log. The directory is free again when it is dropped.
 #[derive(Debug)]
-pub(crate) struct Opened {
-    pub(crate) writer: Writer,
-    pub(crate) disk: Disk,
+pub(crate) struct OpenedWal {
+    pub(crate) writer: WalWriter,
+    pub(crate) disk: WalDisk,
     lock: File,
 }
 
@@ -53,11 +53,11 @@ pub(crate) fn ensure(dir: &Path, segment_bytes: u64, purged: Option<Position>) -
 
 /// Opens a log. Fails with `WouldBlock` when another process has it open. Blocks while it reads
 /// every record.
-pub(crate) fn open(dir: &Path, faults: &Faults) -> io::Result<Opened> {
+pub(crate) fn open(dir: &Path, faults: &Faults) -> io::Result<OpenedWal> {
     let lock = lock(dir)?;
     remove_leftovers(dir)?;
     let seqs = segments(dir)?;
-    let mut replay = Replay::new();
+    let mut replay = WalReplay::new();
     let mut buffer = Vec::new();
     for seq in &seqs {
         faults.hit(Point::WalOpen)?;
@@ -72,15 +72,15 @@ pub(crate) fn open(dir: &Path, faults: &Faults) -> io::Result<Opened> {
     let (end, segment_bytes) = (recovered.seq, recovered.segment_bytes);
 
     let (begun, ready): (Vec<u64>, Vec<u64>) = seqs.into_iter().partition(|seq| *seq <= end);
-    let files = Arc::new(Files::open(dir, &begun)?);
-    let pool = Pool::open(dir, segment_bytes, faults.clone(), end, &ready)?;
-    let mut disk = Disk::new(Arc::clone(&files), Arc::new(pool), Faults::default());
+    let files = Arc::new(SegmentFiles::open(dir, &begun)?);
+    let pool = SegmentPool::open(dir, segment_bytes, faults.clone(), end, &ready)?;
+    let mut disk = WalDisk::new(Arc::clone(&files), Arc::new(pool), Faults::default());
     let writer = resume(recovered, &mut disk)?;
     disk.faults = faults.clone();
-    Ok(Opened { writer, disk, lock })
+    Ok(OpenedWal { writer, disk, lock })
 }
 
-/// Holds the log's directory. Fails with `WouldBlock` when another process does.
+/// Locks the log's directory. Fails with `WouldBlock` if another process holds the lock.
 pub(crate) fn lock(dir: &Path) -> io::Result<File> {
     let file = File::options()
         .create(true)
@@ -131,7 +131,7 @@ fn read(dir: &Path, seq: u64, peek: bool, buffer: &mut Vec<u8>) -> io::Result<u6
     Ok(len)
 }
 
-/// Writes zeros from the current position on, and calls `rest` after each part.
+/// Writes zeros from the current position, and calls `breathe` before each chunk.
 fn write_zeros(
     mut file: impl Write,
     mut bytes: u64,

@@ -1,19 +1,19 @@
-//! Reads values that lie side by side in a file many at a time. Those of a list mostly do.
+//! Read-ahead for values that are adjacent in a file, as those of a list usually are.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Extent, Slot, Value};
-use crate::item::Item;
-use crate::values::{Unread, ValueFile};
+use super::{Extent, ItemSlot, ValueLocation};
+use crate::item::KvItem;
+use crate::values::{ValueFile, ValueReadError};
 
 /// Bytes read at once, and the largest gap between two values that one read covers.
 const AHEAD: usize = 64 << 10;
 
 /// The last bytes read, which probably hold the next values.
 #[derive(Debug, Default)]
-pub(crate) struct Window {
+pub(crate) struct ReadAheadWindow {
     /// Where the last value was.
     last: Option<(Arc<ValueFile>, u64)>,
     /// Offset and content of the bytes read.
@@ -21,12 +21,12 @@ pub(crate) struct Window {
     bytes: Bytes,
 }
 
-impl Window {
+impl ReadAheadWindow {
     /// The item. Blocks when its value has to be read from disk.
-    pub(crate) fn item(&mut self, slot: &Slot) -> Result<Item, Unread> {
-        let extent = match &*slot.place() {
-            Value::Resident(_) => None,
-            Value::OnDisk(extent) => Some(extent.clone()),
+    pub(crate) fn item(&mut self, slot: &ItemSlot) -> Result<KvItem, ValueReadError> {
+        let extent = match &*slot.location() {
+            ValueLocation::Resident(_) => None,
+            ValueLocation::OnDisk(extent) => Some(extent.clone()),
         };
         let Some(extent) = extent else {
             return slot.item();
@@ -51,7 +51,7 @@ impl Window {
         last.is_some_and(|(last, _)| Arc::ptr_eq(last, file))
     }
 
-    /// True if the value lies behind the last one, and not far.
+    /// Returns true if the value follows closely after the last one.
     fn precedes(&self, extent: &Extent) -> bool {
         self.last.as_ref().is_some_and(|(file, offset)| {
             let near = *offset..=offset + AHEAD as u64;
@@ -60,7 +60,7 @@ impl Window {
     }
 
     /// The value, if the bytes read hold it and its checksum is right.
-    fn find(&self, slot: &Slot, extent: &Extent) -> Option<Bytes> {
+    fn find(&self, slot: &ItemSlot, extent: &Extent) -> Option<Bytes> {
         let from = usize::try_from(extent.offset.checked_sub(self.begin)?).ok()?;
         let to = from.checked_add(extent.len as usize)?;
         if to > self.bytes.len() {
@@ -77,13 +77,14 @@ mod tests {
     use super::*;
 
     /// A file with values that follow one another, and their slots.
-    fn filed(count: u32, len: usize) -> (Vec<Slot>, Vec<Bytes>, Vec<u8>) {
+    fn filed(count: u32, len: usize) -> (Vec<ItemSlot>, Vec<Bytes>, Vec<u8>) {
         let values: Vec<Bytes> = (0..count).map(|n| vec![n as u8; len].into()).collect();
-        let slots = (0..count).map(|n| Slot::new(&n.to_be_bytes(), &values[n as usize], NUMBERS));
+        let slots =
+            (0..count).map(|n| ItemSlot::new(&n.to_be_bytes(), &values[n as usize], NUMBERS));
         (slots.collect(), values.clone(), values.concat())
     }
 
-    fn evict(slots: &[Slot], len: usize, file: &Arc<ValueFile>) {
+    fn evict(slots: &[ItemSlot], len: usize, file: &Arc<ValueFile>) {
         for (n, slot) in (0..).zip(slots) {
             slot.evict(file, n * len as u64);
         }
@@ -94,15 +95,15 @@ mod tests {
         let (slots, values, content) = filed(500, 1000);
         let file = ValueFile::of(&content, 7);
         evict(&slots, 1000, &file);
-        let resident = Slot::new(b"resident", b"here", NUMBERS);
-        let mut window = Window::default();
+        let resident = ItemSlot::new(b"resident", b"here", NUMBERS);
+        let mut window = ReadAheadWindow::default();
         for (slot, value) in slots.iter().zip(&values) {
             assert_eq!(window.item(slot).unwrap().value, value);
             assert_eq!(window.item(&resident).unwrap().value, b"here"[..]);
         }
         // The first one, then 65 at a time.
         assert_eq!(file.reads(), 1 + 499_u64.div_ceil(65));
-        // Backwards there is nothing to win, and nothing to lose.
+        // Reading backwards gains nothing, and costs nothing extra.
         for (slot, value) in slots.iter().zip(&values).rev() {
             assert_eq!(window.item(slot).unwrap(), slot.item().unwrap());
             assert_eq!(window.item(slot).unwrap().value, value);
@@ -110,7 +111,7 @@ mod tests {
         // From one file to another.
         let other = ValueFile::of(&content, 8);
         evict(&slots[200..], 1000, &other);
-        let mut window = Window::default();
+        let mut window = ReadAheadWindow::default();
         for (n, slot) in slots.iter().enumerate() {
             let value = if n < 200 { n } else { n - 200 };
             let read = window.item(slot);
@@ -118,13 +119,13 @@ mod tests {
         }
     }
 
-    /// What was read of one file is never taken for what is in another, whatever the checksums say.
+    /// Bytes read from one file are never used for another, even if the checksums match.
     #[test]
     fn a_window_is_of_one_file() {
         let (slots, values, content) = filed(10, 1000);
         let (one, other) = (ValueFile::of(&content, 7), ValueFile::of(&content, 8));
         evict(&slots, 1000, &one);
-        let mut window = Window::default();
+        let mut window = ReadAheadWindow::default();
         for slot in &slots[..5] {
             window.item(slot).unwrap();
         }
@@ -140,7 +141,7 @@ mod tests {
         let (slots, _, mut content) = filed(10, 1000);
         content[5_500] ^= 1;
         evict(&slots, 1000, &ValueFile::of(&content, 7));
-        let mut window = Window::default();
+        let mut window = ReadAheadWindow::default();
         for (n, slot) in slots.iter().enumerate() {
             assert_eq!(window.item(slot).is_ok(), n != 5, "{n}");
         }
@@ -150,7 +151,7 @@ mod tests {
     fn a_list_ends_where_the_file_does() {
         let (slots, _, content) = filed(10, 1000);
         evict(&slots, 1000, &ValueFile::of(&content[..8_500], 7));
-        let mut window = Window::default();
+        let mut window = ReadAheadWindow::default();
         for (n, slot) in slots.iter().enumerate() {
             assert_eq!(window.item(slot).is_ok(), n < 8, "{n}");
         }

@@ -3,24 +3,28 @@
 use super::*;
 use crate::values::ValueFile;
 
-type Write<'a> = Txn<&'a [u8]>;
+type BorrowedTxn<'a> = Txn<&'a [u8]>;
 
 fn key(text: &str) -> &[u8] {
     text.as_bytes()
 }
 
-fn put<'a>(name: &'a str, value: &'a str) -> Op<&'a [u8]> {
-    Op::Put {
+fn put<'a>(name: &'a str, value: &'a str) -> TxnOp<&'a [u8]> {
+    TxnOp::Put {
         key: key(name),
         value: key(value),
     }
 }
 
-fn delete(name: &str) -> Op<&[u8]> {
-    Op::Delete { key: key(name) }
+fn delete(name: &str) -> TxnOp<&[u8]> {
+    TxnOp::Delete { key: key(name) }
 }
 
-fn txn<'a>(id: u128, guards: Vec<Guard<&'a [u8]>>, ops: Vec<Op<&'a [u8]>>) -> Write<'a> {
+fn txn<'a>(
+    id: u128,
+    guards: Vec<TxnGuard<&'a [u8]>>,
+    ops: Vec<TxnOp<&'a [u8]>>,
+) -> BorrowedTxn<'a> {
     Txn {
         request_id: id,
         stamp_ms: 7,
@@ -30,15 +34,15 @@ fn txn<'a>(id: u128, guards: Vec<Guard<&'a [u8]>>, ops: Vec<Op<&'a [u8]>>) -> Wr
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "so that tables read plainly")]
-fn apply(state: &mut State, txn: Write<'_>) -> (TxnOutcome, Vec<Step>) {
+fn apply(state: &mut KvState, txn: BorrowedTxn<'_>) -> (TxnOutcome, Vec<HistoryRecord>) {
     let mut steps = Vec::new();
     let outcome = state.apply(3, &txn, &mut steps).unwrap();
     (outcome, steps)
 }
 
 /// Revision 1 is `a`, revision 2 is `b`.
-fn two_keys() -> State {
-    let mut state = State::default();
+fn two_keys() -> KvState {
+    let mut state = KvState::default();
     apply(
         &mut state,
         txn(0, vec![], vec![put("a", "1"), put("b", "1")]),
@@ -84,23 +88,26 @@ fn operations_take_revisions_only_for_changes() {
 
 #[test]
 fn guards_hold_or_refuse_everything() {
-    fn at(name: &str, revision: u64) -> Guard<&[u8]> {
-        Guard::Revision {
+    fn at(name: &str, revision: u64) -> TxnGuard<&[u8]> {
+        TxnGuard::Revision {
             key: key(name),
             revision,
         }
     }
     let cases = [
-        (vec![Guard::Exists(key("a")), Guard::Absent(key("x"))], None),
-        (vec![at("a", 1), at("b", 2), Guard::Epoch(3)], None),
         (
-            vec![Guard::Exists(key("a")), Guard::Exists(key("x"))],
+            vec![TxnGuard::Exists(key("a")), TxnGuard::Absent(key("x"))],
+            None,
+        ),
+        (vec![at("a", 1), at("b", 2), TxnGuard::Epoch(3)], None),
+        (
+            vec![TxnGuard::Exists(key("a")), TxnGuard::Exists(key("x"))],
             Some(1),
         ),
-        (vec![Guard::Absent(key("a"))], Some(0)),
+        (vec![TxnGuard::Absent(key("a"))], Some(0)),
         (vec![at("a", 2)], Some(0)),
         (vec![at("x", 0)], Some(0)),
-        (vec![Guard::Epoch(2)], Some(0)),
+        (vec![TxnGuard::Epoch(2)], Some(0)),
     ];
     for (guards, refused) in cases {
         let mut state = two_keys();
@@ -126,10 +133,10 @@ fn guards_hold_or_refuse_everything() {
 
 #[test]
 fn guards_see_the_state_before_the_operations() {
-    let mut state = State::default();
+    let mut state = KvState::default();
     let both = txn(
         0,
-        vec![Guard::Absent(key("a"))],
+        vec![TxnGuard::Absent(key("a"))],
         vec![put("a", "1"), delete("a")],
     );
     assert_eq!(
@@ -160,9 +167,9 @@ fn versions_count_from_creation() {
 }
 
 #[test]
-fn a_request_id_applies_once_and_a_retry_gets_the_first_answer() {
+fn a_request_id_applies_once_and_a_retry_gets_the_first_response() {
     let mut state = two_keys();
-    let write = txn(77, vec![Guard::Absent(key("c"))], vec![put("c", "1")]);
+    let write = txn(77, vec![TxnGuard::Absent(key("c"))], vec![put("c", "1")]);
     let first = apply(&mut state, write.clone()).0;
     apply(&mut state, txn(78, vec![], vec![delete("c")]));
     let digest = state.digest();
@@ -170,7 +177,7 @@ fn a_request_id_applies_once_and_a_retry_gets_the_first_answer() {
     assert_eq!((first, 0), (again, steps.len()));
     assert_eq!(state.digest(), digest);
 
-    let refused = txn(79, vec![Guard::Exists(key("z"))], vec![put("z", "1")]);
+    let refused = txn(79, vec![TxnGuard::Exists(key("z"))], vec![put("z", "1")]);
     let first = apply(&mut state, refused.clone()).0;
     apply(&mut state, txn(80, vec![], vec![put("z", "2")]));
     let again = apply(&mut state, refused).0;
@@ -188,11 +195,11 @@ fn a_request_id_applies_once_and_a_retry_gets_the_first_answer() {
 }
 
 #[test]
-fn asking_about_an_id_does_not_use_it_up() {
+fn querying_an_id_does_not_use_it_up() {
     let mut state = two_keys();
-    let asked = txn(81, vec![Guard::Exists(key("z"))], vec![]);
-    let asked = apply(&mut state, asked).0;
-    assert!(matches!(asked, TxnOutcome::Refused { .. }));
+    let requested = txn(81, vec![TxnGuard::Exists(key("z"))], vec![]);
+    let requested = apply(&mut state, requested).0;
+    assert!(matches!(requested, TxnOutcome::Refused { .. }));
     let (written, changes) = apply(&mut state, txn(81, vec![], vec![put("y", "1")]));
     assert!(matches!(written, TxnOutcome::Applied { .. }));
     assert_eq!(changes.len(), 1);
@@ -201,7 +208,7 @@ fn asking_about_an_id_does_not_use_it_up() {
 #[test]
 fn the_digest_depends_on_the_content_alone() {
     let state = two_keys();
-    let mut copy = State::default();
+    let mut copy = KvState::default();
     for item in state
         .view()
         .prefix(b"")
@@ -220,7 +227,7 @@ fn the_digest_depends_on_the_content_alone() {
 
 #[test]
 fn node_ids_are_never_reused() {
-    let mut state = State::default();
+    let mut state = KvState::default();
     state.note_node(3);
     assert_eq!([4, 5], [(); 2].map(|()| state.allocate_node()));
     state.note_node(2);
@@ -229,8 +236,8 @@ fn node_ids_are_never_reused() {
 
 #[test]
 fn history_rewinds_a_view() {
-    let mut state = State::default();
-    let mut history = crate::history::History::new(0, 1 << 20, 1 << 20);
+    let mut state = KvState::default();
+    let mut history = crate::history::ChangeHistory::new(0, 1 << 20, 1 << 20);
     let mut views = vec![state.view().clone()];
     for ops in [
         vec![put("a", "1")],
@@ -247,7 +254,8 @@ fn history_rewinds_a_view() {
         let changes = history
             .after(view.revision(), usize::MAX)
             .unwrap_or_default();
-        let rebuilt = crate::history::History::rewind(state.view(), view.revision(), &changes);
+        let rebuilt =
+            crate::history::ChangeHistory::rewind(state.view(), view.revision(), &changes);
         assert!(
             rebuilt.prefix(b"").eq(view.prefix(b"")),
             "{}",
@@ -259,7 +267,7 @@ fn history_rewinds_a_view() {
 /// Same outcomes, digests, views and past, with values in memory or on disk.
 #[test]
 fn where_values_are_makes_no_difference() {
-    let (mut here, mut there) = (State::default(), State::default());
+    let (mut here, mut there) = (KvState::default(), KvState::default());
     let mut seed = 7_u64;
     let mut below = |bound: u64| {
         seed ^= seed << 13;
@@ -272,7 +280,7 @@ fn where_values_are_makes_no_difference() {
         let name = format!("key-{}", below(8));
         let value = ["", "one", "two", "three"][below(4) as usize];
         let guards = match below(3) {
-            0 => vec![Guard::Absent(key(&name))],
+            0 => vec![TxnGuard::Absent(key(&name))],
             _ => vec![],
         };
         let op = match below(4) {
@@ -295,13 +303,14 @@ fn where_values_are_makes_no_difference() {
                 evicted += 1;
             }
         }
-        let resident = there.view().iter().map(Slot::resident_bytes).sum();
+        let resident = there.view().iter().map(ItemSlot::resident_bytes).sum();
         assert_eq!(there.resident().bytes(), resident);
     }
     assert!(evicted > 1_000);
     assert!(here.view().prefix(b"").eq(there.view().prefix(b"")));
     for (here, there) in pasts {
-        let changes = |steps: Vec<Step>| steps.iter().map(Step::change).collect::<Vec<_>>();
+        let changes =
+            |steps: Vec<HistoryRecord>| steps.iter().map(HistoryRecord::change).collect::<Vec<_>>();
         assert_eq!(changes(here), changes(there));
     }
 }
@@ -325,6 +334,6 @@ fn a_value_that_cannot_be_read_is_an_error_of_who_needs_it() {
     let state = &mut two_keys();
     let slot = state.view().slot(b"a").unwrap();
     slot.evict(&ValueFile::of(b"?", 1), 0);
-    let refused = txn(0, vec![Guard::Absent(key("a"))], vec![]);
+    let refused = txn(0, vec![TxnGuard::Absent(key("a"))], vec![]);
     state.apply(3, &refused, &mut Vec::new()).unwrap_err();
 }

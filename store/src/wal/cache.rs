@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 /// An entry stays at least until its batch is written.
 #[derive(Debug)]
-pub(crate) struct Cache {
+pub(crate) struct PayloadCache {
     bytes_max: usize,
     bytes: usize,
     latest: VecDeque<Cached>,
@@ -21,7 +21,7 @@ struct Cached {
     payload: Bytes,
 }
 
-impl Cache {
+impl PayloadCache {
     pub(crate) fn new(bytes_max: usize) -> Self {
         Self {
             bytes_max,

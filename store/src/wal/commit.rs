@@ -1,13 +1,13 @@
-//! The order in which a batch reaches the disk, and how a reopened log goes on.
+//! The order of writes and syncs that makes a batch durable, and how a reopened log resumes.
 
 use std::io;
 
-use super::record::{HEAD, Record};
-use super::replay::Recovered;
-use super::writer::{Batch, Writer};
+use super::record::{HEAD, WalRecord};
+use super::replay::RecoveredWal;
+use super::writer::{WalBatch, WalWriter};
 
-/// A row of segments.
-pub(crate) trait Medium {
+/// The storage for a sequence of segments.
+pub(crate) trait SegmentStorage {
     /// Makes sure that the segment exists durably. Called before anything refers to it.
     fn enter(&mut self, seq: u64) -> io::Result<()>;
     fn write(&mut self, seq: u64, offset: u64, bytes: &[u8]) -> io::Result<()>;
@@ -19,9 +19,9 @@ pub(crate) trait Medium {
     fn scrub(&mut self, seq: u64, offset: u64) -> io::Result<()>;
 }
 
-/// Makes the batch durable, segment by segment. It writes nothing to a segment before the one
-/// before it is durable. After this returns, the writers of the batch may be told.
-pub(crate) fn commit(batch: &Batch, medium: &mut impl Medium) -> io::Result<()> {
+/// Makes the batch durable, segment by segment. A segment is written only once the previous one is
+/// durable. After this returns, the batch may be acknowledged.
+pub(crate) fn commit(batch: &WalBatch, medium: &mut impl SegmentStorage) -> io::Result<()> {
     let mut rest = &batch.bytes[..];
     for chunk in &batch.chunks {
         if chunk.seals {
@@ -38,10 +38,13 @@ pub(crate) fn commit(batch: &Batch, medium: &mut impl Medium) -> io::Result<()> 
     }
 }
 
-/// Makes durable what was read, and continues there. A process may have written records and ended
-/// before it synced them. Without this, the next one would take them for durable.
-pub(crate) fn resume(recovered: Recovered, medium: &mut impl Medium) -> io::Result<Writer> {
-    let Recovered {
+/// Syncs the recovered records and resumes writing after them. The previous process may have exited
+/// before syncing, and its records must not be mistaken for durable.
+pub(crate) fn resume(
+    recovered: RecoveredWal,
+    medium: &mut impl SegmentStorage,
+) -> io::Result<WalWriter> {
+    let RecoveredWal {
         index,
         segment_bytes,
         seq,
@@ -59,16 +62,16 @@ pub(crate) fn resume(recovered: Recovered, medium: &mut impl Medium) -> io::Resu
     }
     medium.sync(seq)?;
     let seal = HEAD as u64;
-    let room = offset + HEAD as u64 + seal <= segment_bytes;
-    if !marked && room && offset > 0 {
+    let has_space = offset + HEAD as u64 + seal <= segment_bytes;
+    if !marked && has_space && offset > 0 {
         mark(medium, seq, offset)?;
         offset += HEAD as u64;
     }
-    Ok(Writer::new(index, segment_bytes, seq, offset))
+    Ok(WalWriter::new(index, segment_bytes, seq, offset))
 }
 
-fn mark(medium: &mut impl Medium, seq: u64, offset: u64) -> io::Result<()> {
+fn mark(medium: &mut impl SegmentStorage, seq: u64, offset: u64) -> io::Result<()> {
     let mut bytes = Vec::with_capacity(HEAD);
-    Record::Mark.encode(seq, offset, &mut bytes);
+    WalRecord::Mark.encode(seq, offset, &mut bytes);
     medium.mark(seq, offset, &bytes)
 }

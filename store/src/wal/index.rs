@@ -3,11 +3,11 @@
 
 use std::collections::VecDeque;
 
-use super::{Place, Position, State, Vote};
+use super::{Position, WalLocation, WalState, WalVote};
 
-/// Changes that no honest log contains.
+/// Changes that a valid log never contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Illegal {
+pub(crate) enum IllegalLogChange {
     #[error("entry {found} where entry {expected} must be")]
     Gap { expected: u64, found: u64 },
     #[error("an entry of term {found} after one of term {last}")]
@@ -25,25 +25,25 @@ pub(crate) enum Illegal {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Slot {
+struct WalIndexEntry {
     term: u64,
-    place: Place,
+    place: WalLocation,
 }
 
 /// The present entries: from the one after the last purged entry to the last.
 #[derive(Debug, Default)]
-pub(crate) struct Index {
-    state: State,
-    slots: VecDeque<Slot>,
+pub(crate) struct WalIndex {
+    state: WalState,
+    slots: VecDeque<WalIndexEntry>,
     /// Segments that are gone held entries up to this one. A later record must purge or truncate
     /// them.
     lost: Option<u64>,
 }
 
-impl Index {
+impl WalIndex {
     /// The index at the first segment that is left. Earlier segments held the entries that `state`
     /// names.
-    pub(crate) fn resumed(state: State) -> Self {
+    pub(crate) fn resumed(state: WalState) -> Self {
         Self {
             state,
             slots: VecDeque::new(),
@@ -54,7 +54,7 @@ impl Index {
         }
     }
 
-    pub(crate) fn state(&self) -> State {
+    pub(crate) fn state(&self) -> WalState {
         self.state
     }
 
@@ -73,7 +73,7 @@ impl Index {
         self.lost.map(|to| (after(self.state.purged), to))
     }
 
-    pub(crate) fn get(&self, index: u64) -> Option<(Position, Place)> {
+    pub(crate) fn get(&self, index: u64) -> Option<(Position, WalLocation)> {
         let at = usize::try_from(index.checked_sub(self.first())?).ok()?;
         let slot = self.slots.get(at)?;
         Some(((slot.term, index), slot.place))
@@ -87,10 +87,10 @@ impl Index {
     /// The last entry with more than `bytes` of log between it and the entry `at`; none when there
     /// is no such entry.
     pub(crate) fn behind(&self, at: u64, bytes: u64, segment_bytes: u64) -> Option<u64> {
-        let start = |place: Place| place.seq * segment_bytes + u64::from(place.offset);
+        let start = |place: WalLocation| place.seq * segment_bytes + u64::from(place.offset);
         let (_, place) = self.get(at)?;
         let limit = start(place).checked_sub(bytes)?;
-        let far = |slot: &Slot| start(slot.place) + u64::from(slot.place.len) < limit;
+        let far = |slot: &WalIndexEntry| start(slot.place) + u64::from(slot.place.len) < limit;
         let count = self.slots.partition_point(far) as u64;
         (self.first() + count).checked_sub(1).filter(|_| count > 0)
     }
@@ -100,18 +100,21 @@ impl Index {
         self.slots.len()
     }
 
-    pub(crate) fn check_append(last: Option<Position>, at: Position) -> Result<(), Illegal> {
-        // A log without a past may begin anywhere.
+    pub(crate) fn check_append(
+        last: Option<Position>,
+        at: Position,
+    ) -> Result<(), IllegalLogChange> {
+        // An empty log may start at any index.
         let expected = last.map_or(at.1, |(_, last)| last + 1);
         let term = last.map_or(0, |(term, _)| term);
         if at.1 != expected {
-            return Err(Illegal::Gap {
+            return Err(IllegalLogChange::Gap {
                 expected,
                 found: at.1,
             });
         }
         if at.0 < term {
-            return Err(Illegal::TermBack {
+            return Err(IllegalLogChange::TermBack {
                 last: term,
                 found: at.0,
             });
@@ -119,9 +122,13 @@ impl Index {
         Ok(())
     }
 
-    pub(crate) fn append(&mut self, at: Position, place: Place) -> Result<(), Illegal> {
+    pub(crate) fn append(
+        &mut self,
+        at: Position,
+        place: WalLocation,
+    ) -> Result<(), IllegalLogChange> {
         Self::check_append(self.state.last, at)?;
-        self.slots.push_back(Slot { term: at.0, place });
+        self.slots.push_back(WalIndexEntry { term: at.0, place });
         self.state.last = Some(at);
         Ok(())
     }
@@ -141,14 +148,14 @@ impl Index {
         here.or(self.state.purged.filter(|(_, purged)| *purged == before))
     }
 
-    pub(crate) fn truncate(&mut self, to: Option<Position>) -> Result<(), Illegal> {
+    pub(crate) fn truncate(&mut self, to: Option<Position>) -> Result<(), IllegalLogChange> {
         let from = after(to);
         let here = self.position_before(from);
         // An entry of a missing segment cannot be compared.
         let known = from > self.first() || from <= after(self.state.purged);
         let shorter = from < self.next() && to >= self.state.purged;
         if !shorter || (known && here != to) {
-            return Err(Illegal::Truncate { after: to, here });
+            return Err(IllegalLogChange::Truncate { after: to, here });
         }
         let kept = from.saturating_sub(self.first());
         self.slots
@@ -160,10 +167,10 @@ impl Index {
     }
 
     /// Forgets entries up to and including this position, even if it lies beyond the end.
-    pub(crate) fn purge(&mut self, upto: Position) -> Result<(), Illegal> {
+    pub(crate) fn purge(&mut self, upto: Position) -> Result<(), IllegalLogChange> {
         let purged = self.state.purged;
         if purged >= Some(upto) {
-            return Err(Illegal::PurgeBack { upto, purged });
+            return Err(IllegalLogChange::PurgeBack { upto, purged });
         }
         let gone = (upto.1 + 1).saturating_sub(self.first());
         let gone = usize::try_from(gone).unwrap_or(usize::MAX);
@@ -176,18 +183,18 @@ impl Index {
         Ok(())
     }
 
-    pub(crate) fn vote(&mut self, vote: Vote) {
+    pub(crate) fn vote(&mut self, vote: WalVote) {
         self.state.vote = Some(vote);
     }
 
     /// Notes the commit. False when it is not new. After a snapshot, the commit may lie beyond the
     /// log; then the checkpoint remembers it.
     pub(crate) fn commit(&mut self, at: Position) -> bool {
-        let news = self.state.committed < Some(at) && Some(at) <= self.state.last;
-        if news {
+        let is_new = self.state.committed < Some(at) && Some(at) <= self.state.last;
+        if is_new {
             self.state.committed = Some(at);
         }
-        news
+        is_new
     }
 
     /// Takes over the commit that a record names, wherever the log ended when it was written.
@@ -206,11 +213,13 @@ mod tests {
 
     #[test]
     fn what_lies_far_behind_is_known_by_its_place() {
-        let mut index = Index::default();
+        let mut index = WalIndex::default();
         // Segments of 1,000 bytes; entries of 100 and more.
         let places = [(0, 100, 100), (0, 300, 600), (1, 50, 100), (1, 200, 100)];
         for (at, (seq, offset, len)) in (1..).zip(places) {
-            index.append((1, at), Place { seq, offset, len }).unwrap();
+            index
+                .append((1, at), WalLocation { seq, offset, len })
+                .unwrap();
         }
         let table = [
             (4, 0, Some(3)),

@@ -1,15 +1,15 @@
-//! Records, of which the log's files consist. A checksum ties each to its place.
+//! The log's record format. A checksum ties each record to its location.
 //!
-//! A head of 32 bytes, little-endian: checksum (4), length of the body (4), kind (1), flag (1),
-//! zeros (6), term (8), index (8). Then the body, padded with zeros to 8 bytes. The checksum covers
-//! the segment's number, the record's offset in it, and everything after the checksum, padding
-//! included.
+//! The header is 32 bytes, little-endian: checksum (4), body length (4), kind (1), flag (1), zeros
+//! (6), term (8), index (8). The body follows, zero-padded to 8 bytes. The checksum covers the
+//! segment's number, the record's offset in it, and everything after the checksum, including
+//! padding.
 
 use std::fmt;
 
-use super::{Position, State, Vote};
+use super::{Position, WalState, WalVote};
 
-/// Length of a head, and of a record without a body.
+/// Length of a header, and of a record without a body.
 pub(crate) const HEAD: usize = 32;
 /// Every record begins at a multiple of this.
 pub(crate) const ALIGN: usize = 8;
@@ -28,9 +28,9 @@ const MARK: u8 = 8;
 
 /// One record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Record<'a> {
+pub(crate) enum WalRecord<'a> {
     Entry(Position, &'a [u8]),
-    Vote(Vote),
+    Vote(WalVote),
     Committed(Position),
     /// Drops the entries after this one; none: all of them.
     Truncate(Option<Position>),
@@ -38,16 +38,16 @@ pub(crate) enum Record<'a> {
     Purge(Position),
     /// Opens every segment. It holds the length of the log's segments, and all that must be known
     /// once earlier segments are gone.
-    State(u64, State),
+    State(u64, WalState),
     /// Closes a full segment; the log goes on in the next.
     Seal,
     /// Everything before it was synced.
     Mark,
 }
 
-/// Why bytes are no record.
+/// Why bytes are not a valid record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Flaw {
+pub(crate) enum WalRecordDefect {
     Zeros,
     Kind(u8),
     Length(u32),
@@ -56,7 +56,7 @@ pub(crate) enum Flaw {
     End,
 }
 
-impl fmt::Display for Flaw {
+impl fmt::Display for WalRecordDefect {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Zeros => f.write_str("zeros instead of a record"),
@@ -68,15 +68,15 @@ impl fmt::Display for Flaw {
     }
 }
 
-/// The fields of a head that are not derived.
-struct Head {
+/// The header fields that are not derived.
+struct WalRecordHeader {
     kind: u8,
     flag: u8,
     term: u64,
     index: u64,
 }
 
-impl<'a> Record<'a> {
+impl<'a> WalRecord<'a> {
     /// Bytes of the record in a segment.
     pub(crate) fn size(&self) -> usize {
         match self {
@@ -117,8 +117,8 @@ impl<'a> Record<'a> {
         out[start..start + 4].copy_from_slice(&sum.to_le_bytes());
     }
 
-    fn head(&self) -> Head {
-        let head = |kind, flag, (term, index)| Head {
+    fn head(&self) -> WalRecordHeader {
+        let head = |kind, flag, (term, index)| WalRecordHeader {
             kind,
             flag,
             term,
@@ -140,13 +140,13 @@ impl<'a> Record<'a> {
 
     /// Decodes the record at the beginning of `bytes`: the segment from `offset` on, or as much of
     /// it as was read.
-    pub(crate) fn decode(seq: u64, offset: u64, bytes: &'a [u8]) -> Result<Self, Flaw> {
-        let head = bytes.get(..HEAD).ok_or(Flaw::End)?;
+    pub(crate) fn decode(seq: u64, offset: u64, bytes: &'a [u8]) -> Result<Self, WalRecordDefect> {
+        let head = bytes.get(..HEAD).ok_or(WalRecordDefect::End)?;
         let (kind, flag, len) = (head[8], head[9], u32_at(head, 4));
         let known = (ENTRY..=MARK).contains(&kind);
         match kind {
-            0 if head.iter().all(|byte| *byte == 0) => return Err(Flaw::Zeros),
-            _ if !known => return Err(Flaw::Kind(kind)),
+            0 if head.iter().all(|byte| *byte == 0) => return Err(WalRecordDefect::Zeros),
+            _ if !known => return Err(WalRecordDefect::Kind(kind)),
             _ => {}
         }
         let fits = match kind {
@@ -155,15 +155,15 @@ impl<'a> Record<'a> {
             _ => len == 0,
         };
         let whole = bytes.get(..size(len as usize)).filter(|_| fits);
-        let whole = whole.ok_or(Flaw::Length(len))?;
+        let whole = whole.ok_or(WalRecordDefect::Length(len))?;
         if checksum(seq, offset, &whole[4..]) != u32_at(head, 0) {
-            return Err(Flaw::Checksum);
+            return Err(WalRecordDefect::Checksum);
         }
         let (term, index) = (u64_at(head, 16), u64_at(head, 24));
         let body = &whole[HEAD..HEAD + len as usize];
         Ok(match kind {
             ENTRY => Self::Entry((term, index), body),
-            VOTE => Self::Vote(Vote {
+            VOTE => Self::Vote(WalVote {
                 term,
                 committed: flag != 0,
                 node: index,
@@ -192,7 +192,7 @@ pub(crate) fn find_mark(seq: u64, bytes: &[u8], from: usize) -> Option<usize> {
     while let Some(head) = bytes.get(at..at + HEAD) {
         // Almost nothing passes this check, so the scan computes few checksums.
         let plausible = head[8] == MARK && head[4..8] == [0; 4];
-        if plausible && Record::decode(seq, at as u64, head) == Ok(Record::Mark) {
+        if plausible && WalRecord::decode(seq, at as u64, head) == Ok(WalRecord::Mark) {
             return Some(at);
         }
         at += ALIGN;
@@ -210,7 +210,7 @@ fn checksum(seq: u64, offset: u64, rest: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-fn encode_state(segment_bytes: u64, state: &State, out: &mut Vec<u8>) {
+fn encode_state(segment_bytes: u64, state: &WalState, out: &mut Vec<u8>) {
     let vote = state.vote;
     let flags = [
         vote.is_some(),
@@ -236,16 +236,16 @@ fn encode_state(segment_bytes: u64, state: &State, out: &mut Vec<u8>) {
     }
 }
 
-fn decode_state(body: &[u8]) -> (u64, State) {
+fn decode_state(body: &[u8]) -> (u64, WalState) {
     let word = |n: usize| u64_at(body, n * 8);
     let flag = |n: u32| word(1) >> n & 1 == 1;
     let pair = |n: usize, there: bool| there.then(|| (word(n), word(n + 1)));
-    let vote = pair(2, flag(0)).map(|(term, node)| Vote {
+    let vote = pair(2, flag(0)).map(|(term, node)| WalVote {
         term,
         committed: flag(1),
         node,
     });
-    let state = State {
+    let state = WalState {
         vote,
         committed: pair(4, flag(2)),
         purged: pair(6, flag(3)),

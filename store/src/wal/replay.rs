@@ -1,15 +1,15 @@
-//! Reads a log back, segment by segment, and tells a torn end from damage.
+//! Replays the log segment by segment, and distinguishes a torn write from corruption.
 
-use super::index::{Illegal, Index};
-use super::record::{self, Flaw, Record};
-use super::{Place, name};
+use super::index::{IllegalLogChange, WalIndex};
+use super::record::{self, WalRecord, WalRecordDefect};
+use super::{WalLocation, name};
 
 /// Bytes of a segment that show whether it was ever used.
 pub(crate) const PEEK_BYTES: usize = 4096;
 
 /// Why a log must not be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Damage {
+pub(crate) enum WalCorruption {
     #[error("there is no segment")]
     Empty,
     #[error("{} is missing", name(*seq))]
@@ -20,30 +20,30 @@ pub(crate) enum Damage {
     Record {
         seq: u64,
         offset: u64,
-        flaw: Flaw,
+        flaw: WalRecordDefect,
         by: u64,
         proof: u64,
     },
     #[error("{}, byte 0: {flaw}; it is the first segment", name(*seq))]
-    First { seq: u64, flaw: Flaw },
+    First { seq: u64, flaw: WalRecordDefect },
     #[error("{}, byte {offset}: {illegal}", name(*seq))]
     Illegal {
         seq: u64,
         offset: u64,
-        illegal: Illegal,
+        illegal: IllegalLogChange,
     },
     #[error("{}, byte {offset}: a record that must not be there", name(*seq))]
     Misplaced { seq: u64, offset: u64 },
-    #[error("{}, byte 0: its account of the log is not what the segments before it say", name(*seq))]
+    #[error("{}, byte 0: its state record contradicts the preceding segments", name(*seq))]
     State { seq: u64 },
     #[error("entries {from} to {to} are missing: segments before {} are gone", name(*first))]
     Entries { from: u64, to: u64, first: u64 },
 }
 
-/// A log that was read, and the place where it continues.
+/// A replayed log, and the position at which it continues.
 #[derive(Debug)]
-pub(crate) struct Recovered {
-    pub(crate) index: Index,
+pub(crate) struct RecoveredWal {
+    pub(crate) index: WalIndex,
     pub(crate) segment_bytes: u64,
     pub(crate) seq: u64,
     /// 0: the segment has no records yet.
@@ -56,58 +56,58 @@ pub(crate) struct Recovered {
 
 /// Reads the segments in order.
 #[derive(Debug)]
-pub(crate) struct Replay {
-    index: Index,
+pub(crate) struct WalReplay {
+    index: WalIndex,
     segment_bytes: u64,
     first: u64,
-    phase: Phase,
+    phase: WalReplayPhase,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Phase {
+enum WalReplayPhase {
     /// Before the first segment.
     Start,
     /// The last segment was full, so this one must follow.
     Sealed { next: u64 },
     /// The log ended there. Only unused segments may follow.
-    Ended { end: End, next: u64 },
+    Ended { end: WalEnd, next: u64 },
 }
 
 #[derive(Clone, Copy, Debug)]
-struct End {
+struct WalEnd {
     seq: u64,
     offset: u64,
-    flaw: Flaw,
+    flaw: WalRecordDefect,
     rest_is_zero: bool,
     marked: bool,
 }
 
-impl Replay {
+impl WalReplay {
     pub(crate) fn new() -> Self {
         Self {
-            index: Index::default(),
+            index: WalIndex::default(),
             segment_bytes: 0,
             first: 0,
-            phase: Phase::Start,
+            phase: WalReplayPhase::Start,
         }
     }
 
     /// True once the end was found. `PEEK_BYTES` of each further segment are then enough.
     pub(crate) fn has_ended(&self) -> bool {
-        matches!(self.phase, Phase::Ended { .. })
+        matches!(self.phase, WalReplayPhase::Ended { .. })
     }
 
     /// Reads the next segment: its number, its file's length, and its content.
-    pub(crate) fn take(&mut self, seq: u64, len: u64, bytes: &[u8]) -> Result<(), Damage> {
+    pub(crate) fn take(&mut self, seq: u64, len: u64, bytes: &[u8]) -> Result<(), WalCorruption> {
         match self.phase {
-            Phase::Start => self.begin(seq, bytes)?,
-            Phase::Sealed { next } | Phase::Ended { next, .. } if seq != next => {
-                return Err(Damage::Missing { seq: next });
+            WalReplayPhase::Start => self.begin(seq, bytes)?,
+            WalReplayPhase::Sealed { next } | WalReplayPhase::Ended { next, .. } if seq != next => {
+                return Err(WalCorruption::Missing { seq: next });
             }
-            Phase::Sealed { .. } | Phase::Ended { .. } => {}
+            WalReplayPhase::Sealed { .. } | WalReplayPhase::Ended { .. } => {}
         }
         if len != self.segment_bytes {
-            return Err(Damage::Length {
+            return Err(WalCorruption::Length {
                 seq,
                 found: len,
                 expected: self.segment_bytes,
@@ -115,29 +115,31 @@ impl Replay {
         }
         let next = seq + 1;
         self.phase = match self.phase {
-            Phase::Start | Phase::Sealed { .. } => match self.replay(seq, bytes)? {
-                Some(end) => Phase::Ended { end, next },
-                None => Phase::Sealed { next },
-            },
-            Phase::Ended { end, .. } if Record::decode(seq, 0, bytes).is_ok() => {
+            WalReplayPhase::Start | WalReplayPhase::Sealed { .. } => {
+                match self.replay(seq, bytes)? {
+                    Some(end) => WalReplayPhase::Ended { end, next },
+                    None => WalReplayPhase::Sealed { next },
+                }
+            }
+            WalReplayPhase::Ended { end, .. } if WalRecord::decode(seq, 0, bytes).is_ok() => {
                 return Err(end.damage(seq, 0));
             }
-            Phase::Ended { end, .. } => Phase::Ended { end, next },
+            WalReplayPhase::Ended { end, .. } => WalReplayPhase::Ended { end, next },
         };
         Ok(())
     }
 
-    pub(crate) fn finish(self) -> Result<Recovered, Damage> {
+    pub(crate) fn finish(self) -> Result<RecoveredWal, WalCorruption> {
         let end = match self.phase {
-            Phase::Start => return Err(Damage::Empty),
-            Phase::Sealed { next } => return Err(Damage::Missing { seq: next }),
-            Phase::Ended { end, .. } => end,
+            WalReplayPhase::Start => return Err(WalCorruption::Empty),
+            WalReplayPhase::Sealed { next } => return Err(WalCorruption::Missing { seq: next }),
+            WalReplayPhase::Ended { end, .. } => end,
         };
         if let Some((from, to)) = self.index.missing() {
             let first = self.first;
-            return Err(Damage::Entries { from, to, first });
+            return Err(WalCorruption::Entries { from, to, first });
         }
-        Ok(Recovered {
+        Ok(RecoveredWal {
             index: self.index,
             segment_bytes: self.segment_bytes,
             seq: end.seq,
@@ -148,71 +150,71 @@ impl Replay {
     }
 
     /// Reads the state record of the first segment. It is all that is left of purged ones.
-    fn begin(&mut self, seq: u64, bytes: &[u8]) -> Result<(), Damage> {
-        match Record::decode(seq, 0, bytes) {
-            Ok(Record::State(segment_bytes, state)) => {
+    fn begin(&mut self, seq: u64, bytes: &[u8]) -> Result<(), WalCorruption> {
+        match WalRecord::decode(seq, 0, bytes) {
+            Ok(WalRecord::State(segment_bytes, state)) => {
                 self.segment_bytes = segment_bytes;
-                self.index = Index::resumed(state);
+                self.index = WalIndex::resumed(state);
                 self.first = seq;
                 Ok(())
             }
-            Ok(_) => Err(Damage::Misplaced { seq, offset: 0 }),
-            Err(flaw) => Err(Damage::First { seq, flaw }),
+            Ok(_) => Err(WalCorruption::Misplaced { seq, offset: 0 }),
+            Err(flaw) => Err(WalCorruption::First { seq, flaw }),
         }
     }
 
     /// Reads the records of a segment. None when the segment is sealed.
-    fn replay(&mut self, seq: u64, bytes: &[u8]) -> Result<Option<End>, Damage> {
+    fn replay(&mut self, seq: u64, bytes: &[u8]) -> Result<Option<WalEnd>, WalCorruption> {
         let (mut at, mut marked) = (0, false);
         loop {
             let offset = at as u64;
-            let record = match Record::decode(seq, offset, &bytes[at..]) {
-                Ok(Record::Seal) => return Ok(None),
+            let record = match WalRecord::decode(seq, offset, &bytes[at..]) {
+                Ok(WalRecord::Seal) => return Ok(None),
                 Ok(record) => record,
-                Err(flaw) => return End::new(seq, at, flaw, bytes, marked).map(Some),
+                Err(flaw) => return WalEnd::new(seq, at, flaw, bytes, marked).map(Some),
             };
             self.apply(seq, offset, record)?;
-            marked = record == Record::Mark;
+            marked = record == WalRecord::Mark;
             at += record.size();
         }
     }
 
-    fn apply(&mut self, seq: u64, offset: u64, record: Record<'_>) -> Result<(), Damage> {
-        if (offset == 0) != matches!(record, Record::State(..)) {
-            return Err(Damage::Misplaced { seq, offset });
+    fn apply(&mut self, seq: u64, offset: u64, record: WalRecord<'_>) -> Result<(), WalCorruption> {
+        if (offset == 0) != matches!(record, WalRecord::State(..)) {
+            return Err(WalCorruption::Misplaced { seq, offset });
         }
         let index = &mut self.index;
         let applied = match record {
-            Record::Entry(at, body) => {
-                let place = Place {
+            WalRecord::Entry(at, body) => {
+                let place = WalLocation {
                     seq,
                     offset: offset as u32,
                     len: body.len() as u32,
                 };
                 index.append(at, place)
             }
-            Record::Truncate(to) => index.truncate(to),
-            Record::Purge(upto) => index.purge(upto),
-            Record::Vote(vote) => {
+            WalRecord::Truncate(to) => index.truncate(to),
+            WalRecord::Purge(upto) => index.purge(upto),
+            WalRecord::Vote(vote) => {
                 index.vote(vote);
                 Ok(())
             }
-            Record::Committed(at) => {
+            WalRecord::Committed(at) => {
                 index.recall_commit(at);
                 Ok(())
             }
-            Record::State(segment_bytes, state) => {
+            WalRecord::State(segment_bytes, state) => {
                 // Only the latest of several commits is written, so this may be the first record to
                 // name it.
                 if let Some(at) = state.committed {
                     index.recall_commit(at);
                 }
                 let same = segment_bytes == self.segment_bytes && index.state() == state;
-                return same.then_some(()).ok_or(Damage::State { seq });
+                return same.then_some(()).ok_or(WalCorruption::State { seq });
             }
-            Record::Seal | Record::Mark => Ok(()),
+            WalRecord::Seal | WalRecord::Mark => Ok(()),
         };
-        applied.map_err(|illegal| Damage::Illegal {
+        applied.map_err(|illegal| WalCorruption::Illegal {
             seq,
             offset,
             illegal,
@@ -220,9 +222,15 @@ impl Replay {
     }
 }
 
-impl End {
-    /// The end of the log, unless a mark behind it proves that the log went on.
-    fn new(seq: u64, at: usize, flaw: Flaw, bytes: &[u8], marked: bool) -> Result<Self, Damage> {
+impl WalEnd {
+    /// Returns the end of the log, or an error if a later mark proves that the log continued.
+    fn new(
+        seq: u64,
+        at: usize,
+        flaw: WalRecordDefect,
+        bytes: &[u8],
+        marked: bool,
+    ) -> Result<Self, WalCorruption> {
         let end = Self {
             seq,
             offset: at as u64,
@@ -236,8 +244,8 @@ impl End {
         }
     }
 
-    fn damage(&self, by: u64, proof: u64) -> Damage {
-        Damage::Record {
+    fn damage(&self, by: u64, proof: u64) -> WalCorruption {
+        WalCorruption::Record {
             seq: self.seq,
             offset: self.offset,
             flaw: self.flaw,

@@ -1,15 +1,15 @@
-//! Places every record, and gathers records for the next batch.
+//! The log writer: assigns each record its location and collects records into the next batch.
 
 use bytes::Bytes;
 
-use super::cache::Cache;
-use super::index::{Illegal, Index};
-use super::record::{self, HEAD, Record, STATE};
-use super::{FIRST, Place, Position, State, Vote};
+use super::cache::PayloadCache;
+use super::index::{IllegalLogChange, WalIndex};
+use super::record::{self, HEAD, STATE, WalRecord};
+use super::{FIRST, Position, WalLocation, WalState, WalVote};
 
 /// Payloads kept in memory.
 const CACHE_BYTES: usize = 4 << 20;
-/// Every segment keeps room for a seal and a mark.
+/// Every segment reserves space for a seal and a mark.
 const RESERVE: u64 = 2 * HEAD as u64;
 /// Writes end at page boundaries, padded with zeros. Writing part of a page that is not in memory
 /// would read it first, and recycled segments are never in memory.
@@ -23,12 +23,12 @@ pub(crate) enum AppendError {
     #[error("an entry of {bytes} bytes does not fit the log, whose segments take at most {max}")]
     TooLarge { bytes: usize, max: u64 },
     #[error("the log does not take {0}")]
-    Illegal(#[from] Illegal),
+    Illegal(#[from] IllegalLogChange),
 }
 
 /// Records for one write and one sync per segment, and the mark that follows.
 #[derive(Debug, Default)]
-pub(crate) struct Batch {
+pub(crate) struct WalBatch {
     pub(crate) number: u64,
     /// The bytes of all chunks, one after another.
     pub(crate) bytes: Vec<u8>,
@@ -51,25 +51,25 @@ pub(crate) struct Chunk {
 
 /// An entry's payload, or where to read it.
 #[derive(Clone, Debug)]
-pub(crate) enum Source {
+pub(crate) enum PayloadSource {
     Memory(Bytes),
-    Disk(Place),
+    Disk(WalLocation),
 }
 
-/// The end of the log.
+/// Appends records at the end of the log.
 #[derive(Debug)]
-pub(crate) struct Writer {
+pub(crate) struct WalWriter {
     segment_bytes: u64,
-    index: Index,
-    cache: Cache,
+    index: WalIndex,
+    cache: PayloadCache,
     seq: u64,
     offset: u64,
-    batch: Batch,
+    batch: WalBatch,
     /// The commit moved, and no record names it yet.
     commit_due: bool,
 }
 
-impl Batch {
+impl WalBatch {
     /// Empties the batch, and keeps its buffers unless they are too large.
     pub(crate) fn clear(&mut self) {
         self.bytes.clear();
@@ -79,21 +79,21 @@ impl Batch {
     }
 }
 
-impl Writer {
+impl WalWriter {
     /// Continues a log at this place. Offset 0 is a segment without its state record.
-    pub(crate) fn new(index: Index, segment_bytes: u64, seq: u64, offset: u64) -> Self {
+    pub(crate) fn new(index: WalIndex, segment_bytes: u64, seq: u64, offset: u64) -> Self {
         Self {
             segment_bytes,
             index,
-            cache: Cache::new(CACHE_BYTES),
+            cache: PayloadCache::new(CACHE_BYTES),
             seq,
             offset,
-            batch: Batch::default(),
+            batch: WalBatch::default(),
             commit_due: false,
         }
     }
 
-    pub(crate) fn state(&self) -> State {
+    pub(crate) fn state(&self) -> WalState {
         self.index.state()
     }
 
@@ -101,7 +101,7 @@ impl Writer {
         self.batch.chunks.is_empty()
     }
 
-    /// True if the gathered records need another segment.
+    /// Returns true if the pending records need another segment.
     pub(crate) fn seals(&self) -> bool {
         self.batch.chunks.iter().any(|chunk| chunk.seals)
     }
@@ -115,7 +115,7 @@ impl Writer {
     pub(crate) fn append(&mut self, entries: &[(Position, Bytes)]) -> Result<(), AppendError> {
         let mut last = self.state().last;
         for (at, payload) in entries {
-            Index::check_append(last, *at)?;
+            WalIndex::check_append(last, *at)?;
             let (bytes, max) = (payload.len(), entry_max(self.segment_bytes));
             if bytes as u64 > max {
                 return Err(AppendError::TooLarge { bytes, max });
@@ -123,8 +123,8 @@ impl Writer {
             last = Some(*at);
         }
         for (at, payload) in entries {
-            let (seq, offset) = self.put(Record::Entry(*at, payload));
-            let place = Place {
+            let (seq, offset) = self.put(WalRecord::Entry(*at, payload));
+            let place = WalLocation {
                 seq,
                 offset: u32::try_from(offset).expect("segments are shorter than 4 GiB"),
                 len: u32::try_from(payload.len()).expect("and so are entries"),
@@ -136,23 +136,23 @@ impl Writer {
     }
 
     /// Drops the entries from this index on. False when there are none.
-    pub(crate) fn truncate(&mut self, from: u64) -> Result<bool, Illegal> {
+    pub(crate) fn truncate(&mut self, from: u64) -> Result<bool, IllegalLogChange> {
         let Some(to) = self.index.truncation(from) else {
             return Ok(false);
         };
         let before = self.index.next();
-        self.put(Record::Truncate(to));
+        self.put(WalRecord::Truncate(to));
         self.index.truncate(to)?;
         self.cache.truncate(before - self.index.next());
         Ok(true)
     }
 
     /// Drops entries up to and including this position, even if it lies beyond the end.
-    pub(crate) fn purge(&mut self, upto: Position) -> Result<(), Illegal> {
+    pub(crate) fn purge(&mut self, upto: Position) -> Result<(), IllegalLogChange> {
         if self.state().purged >= Some(upto) {
             return Ok(());
         }
-        self.put(Record::Purge(upto));
+        self.put(WalRecord::Purge(upto));
         self.index.purge(upto)?;
         self.cache.purge(self.index.len());
         // Records about purged entries in the segment in use are not needed any more, either.
@@ -160,8 +160,8 @@ impl Writer {
         Ok(())
     }
 
-    pub(crate) fn vote(&mut self, vote: Vote) {
-        self.put(Record::Vote(vote));
+    pub(crate) fn vote(&mut self, vote: WalVote) {
+        self.put(WalRecord::Vote(vote));
         self.index.vote(vote);
     }
 
@@ -175,12 +175,12 @@ impl Writer {
         if std::mem::take(&mut self.commit_due)
             && let Some(committed) = self.state().committed
         {
-            self.put(Record::Committed(committed));
+            self.put(WalRecord::Committed(committed));
         }
     }
 
-    /// Moves the gathered records into `taken`, in exchange for the last batch's buffers.
-    pub(crate) fn cut(&mut self, taken: &mut Batch) {
+    /// Moves the pending records into `taken`, and reuses its buffers.
+    pub(crate) fn cut(&mut self, taken: &mut WalBatch) {
         self.flush_commit();
         self.batch.mark = self.offset;
         self.offset += HEAD as u64;
@@ -208,7 +208,12 @@ impl Writer {
 
     /// Entries with `from <= index < to`, in order. Stops after about `bytes_max`, but never before
     /// the first entry.
-    pub(crate) fn find(&self, from: u64, to: u64, bytes_max: usize) -> Vec<(Position, Source)> {
+    pub(crate) fn find(
+        &self,
+        from: u64,
+        to: u64,
+        bytes_max: usize,
+    ) -> Vec<(Position, PayloadSource)> {
         let next = self.index.next();
         let mut bytes = 0;
         let range = from.max(self.index.first())..to.min(next);
@@ -217,8 +222,8 @@ impl Writer {
             let full = bytes >= bytes_max && bytes > 0;
             bytes += place.len as usize;
             let source = match self.cache.get(next - index) {
-                Some(payload) => Source::Memory(payload.clone()),
-                None => Source::Disk(place),
+                Some(payload) => PayloadSource::Memory(payload.clone()),
+                None => PayloadSource::Disk(place),
             };
             (!full).then_some((position, source))
         });
@@ -231,15 +236,15 @@ impl Writer {
     }
 
     /// True if the log still holds this entry at this place.
-    pub(crate) fn holds(&self, at: Position, place: Place) -> bool {
+    pub(crate) fn holds(&self, at: Position, place: WalLocation) -> bool {
         self.index.get(at.1) == Some((at, place))
     }
 
     /// Adds the record to the batch, and returns its place.
-    fn put(&mut self, record: Record<'_>) -> (u64, u64) {
+    fn put(&mut self, record: WalRecord<'_>) -> (u64, u64) {
         let size = record.size() as u64;
         if self.offset + size + RESERVE > self.segment_bytes {
-            self.push(Record::Seal);
+            self.push(WalRecord::Seal);
             if let Some(chunk) = self.batch.chunks.last_mut() {
                 chunk.seals = true;
             }
@@ -247,12 +252,12 @@ impl Writer {
             self.offset = 0;
         }
         if self.offset == 0 {
-            self.push(Record::State(self.segment_bytes, self.index.state()));
+            self.push(WalRecord::State(self.segment_bytes, self.index.state()));
         }
         self.push(record)
     }
 
-    fn push(&mut self, record: Record<'_>) -> (u64, u64) {
+    fn push(&mut self, record: WalRecord<'_>) -> (u64, u64) {
         let (seq, offset) = (self.seq, self.offset);
         if self
             .batch
@@ -279,20 +284,20 @@ impl Writer {
 /// The largest payload that fits into a segment of this length.
 pub(crate) fn entry_max(segment_bytes: u64) -> u64 {
     let overhead = (STATE + HEAD) as u64 + RESERVE;
-    let room = segment_bytes.saturating_sub(overhead);
-    room - room % record::ALIGN as u64
+    let usable = segment_bytes.saturating_sub(overhead);
+    usable - usable % record::ALIGN as u64
 }
 
 /// The content of a new log's first segment. Entries up to `purged` are not part of the log.
 pub(crate) fn first_bytes(segment_bytes: u64, purged: Option<Position>) -> Vec<u8> {
     let mut bytes = Vec::new();
-    let state = State {
+    let state = WalState {
         purged,
         last: purged,
-        ..State::default()
+        ..WalState::default()
     };
-    Record::State(segment_bytes, state).encode(FIRST, 0, &mut bytes);
+    WalRecord::State(segment_bytes, state).encode(FIRST, 0, &mut bytes);
     // The file is synced before it gets its name, so the mark is true from then on.
-    Record::Mark.encode(FIRST, bytes.len() as u64, &mut bytes);
+    WalRecord::Mark.encode(FIRST, bytes.len() as u64, &mut bytes);
     bytes
 }

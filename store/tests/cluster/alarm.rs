@@ -1,34 +1,35 @@
-//! Replicas whose states differ: the one a majority contradicts stops for good, and where no majority
-//! knows who is right everybody says so. A lie of each replica is told through its own failpoints.
+//! Divergence tests: a replica that a majority contradicts stops permanently, and without a
+//! majority all raise the alarm. Each replica diverges through its own failpoints.
 
 use std::time::Duration;
 
 use futures::future::join_all;
-use store::faults::{Action, Faults, Point};
-use store::{Bootstrap, StartError, Store, TxnError};
+use store::faults::{FailpointAction, Faults, Point};
+use store::{ReplicatedStore, StartError, StoreBootstrap, TxnError};
 
-use crate::Test;
+use crate::StoreTestResult;
 use crate::support::{
-    Cluster, PATIENCE, Replica, converged, figure, leader, must_put, put_until_purged, until,
+    StoreTestCluster, TIMEOUT, TestReplica, converged, leader, metric, must_put, put_until_purged,
+    until,
 };
 
 /// A replica with its failpoints.
-struct Liar {
-    replica: Replica,
+struct FaultyReplica {
+    replica: TestReplica,
     faults: Faults,
 }
 
-async fn start(cluster: &Cluster, name: &str) -> Liar {
+async fn start(cluster: &StoreTestCluster, name: &str) -> FaultyReplica {
     let faults = Faults::default();
     let mut options = cluster.options(name, cluster.static_bootstrap()).await;
     options.faults = faults.clone();
-    let (store, service) = Store::start(options).await.unwrap();
-    let replica = Replica::run(store, service);
-    Liar { replica, faults }
+    let (store, service) = ReplicatedStore::start(options).await.unwrap();
+    let replica = TestReplica::run(store, service);
+    FaultyReplica { replica, faults }
 }
 
-/// The leader last, and every state equal.
-async fn started(cluster: &Cluster) -> (Vec<Replica>, Vec<Faults>) {
+/// Starts a converged cluster, with the leader last in the list.
+async fn started(cluster: &StoreTestCluster) -> (Vec<TestReplica>, Vec<Faults>) {
     let names = cluster.initial.iter().map(|(name, _)| name);
     let all = join_all(names.map(|name| start(cluster, name))).await;
     let (mut replicas, mut faults): (Vec<_>, Vec<_>) =
@@ -42,21 +43,21 @@ async fn started(cluster: &Cluster) -> (Vec<Replica>, Vec<Faults>) {
     (replicas, faults)
 }
 
-fn stores(replicas: &[Replica]) -> Vec<&Store> {
+fn stores(replicas: &[TestReplica]) -> Vec<&ReplicatedStore> {
     replicas.iter().map(|replica| &replica.store).collect()
 }
 
-fn failing(store: &Store) -> Vec<&'static str> {
+fn failing(store: &ReplicatedStore) -> Vec<&'static str> {
     let checks = store.health().checks.into_iter();
     let failing = checks.filter(|check| check.failure.is_some());
     failing.map(|check| check.name).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_odd_one_out_stops_and_does_not_come_back_as_it_was() -> Test {
-    let cluster = Cluster::new(&["a", "b", "c"]).await;
+async fn the_odd_one_out_stops_and_does_not_come_back_as_it_was() -> StoreTestResult {
+    let cluster = StoreTestCluster::new(&["a", "b", "c"]).await;
     let (mut replicas, faults) = started(&cluster).await;
-    faults[0].arm(Point::Apply, Action::Lie, Some(1));
+    faults[0].arm(Point::Apply, FailpointAction::Lie, Some(1));
     must_put(&replicas[2].store, "k", "lost on one replica").await;
 
     let odd = replicas.remove(0);
@@ -73,7 +74,7 @@ async fn the_odd_one_out_stops_and_does_not_come_back_as_it_was() -> Test {
     must_put(&replicas[0].store, "after", "v").await;
     converged(&stores(&replicas)).await;
     until("the others are well", async || {
-        let well = |store: &&Store| store.health().is_ready();
+        let well = |store: &&ReplicatedStore| store.health().is_ready();
         stores(&replicas).iter().all(well).then_some(())
     })
     .await;
@@ -90,13 +91,13 @@ async fn the_odd_one_out_stops_and_does_not_come_back_as_it_was() -> Test {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_majority_everybody_raises_the_alarm_and_goes_on() -> Test {
-    let cluster = Cluster::new(&["a", "b"]).await;
+async fn without_a_majority_everybody_raises_the_alarm_and_goes_on() -> StoreTestResult {
+    let cluster = StoreTestCluster::new(&["a", "b"]).await;
     let (replicas, faults) = started(&cluster).await;
-    faults[0].arm(Point::Apply, Action::Lie, Some(1));
+    faults[0].arm(Point::Apply, FailpointAction::Lie, Some(1));
     must_put(&replicas[1].store, "k", "lost on one replica").await;
     until("both know", async || {
-        let knows = |store: &&Store| failing(store) == ["store-agreement"];
+        let knows = |store: &&ReplicatedStore| failing(store) == ["store-agreement"];
         stores(&replicas).iter().all(knows).then_some(())
     })
     .await;
@@ -106,60 +107,64 @@ async fn without_a_majority_everybody_raises_the_alarm_and_goes_on() -> Test {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn failpoints_of_apply_history_and_reads() -> Test {
-    let mut cluster = Cluster::new(&["a"]).await;
+async fn failpoints_of_apply_history_and_reads() -> StoreTestResult {
+    let mut cluster = StoreTestCluster::new(&["a"]).await;
     cluster.limits.request = std::time::Duration::from_millis(300);
-    let Liar { replica, faults } = start(&cluster, "a").await;
+    let FaultyReplica { replica, faults } = start(&cluster, "a").await;
     let store = &replica.store;
     must_put(store, "k", "1").await;
-    faults.arm(Point::History, Action::Lie, Some(1));
+    faults.arm(Point::History, FailpointAction::Lie, Some(1));
     must_put(store, "k", "never seen").await;
     must_put(store, "k", "3").await;
     let mut cursor = store.changes(0)?;
     let mut seen = Vec::new();
     while cursor.position() < 3 {
-        let changes = tokio::time::timeout(PATIENCE, cursor.next()).await??;
+        let changes = tokio::time::timeout(TIMEOUT, cursor.next()).await??;
         seen.extend(changes.iter().map(|change| change.revision));
     }
     assert_eq!(seen, [1, 3]);
 
     faults.arm(
         Point::ReadIndex,
-        Action::Fail(std::io::ErrorKind::Other),
+        FailpointAction::Fail(std::io::ErrorKind::Other),
         None,
     );
     assert!(store.barrier().await.is_err());
-    faults.arm(Point::ReadIndex, Action::Lie, Some(1));
+    faults.arm(Point::ReadIndex, FailpointAction::Lie, Some(1));
     assert_eq!(store.barrier().await?, 3);
 
-    faults.arm(Point::Apply, Action::Fail(std::io::ErrorKind::Other), None);
+    faults.arm(
+        Point::Apply,
+        FailpointAction::Fail(std::io::ErrorKind::Other),
+        None,
+    );
     store.txn(crate::support::put("k", "4")).await.unwrap_err();
     let error = replica.ended().await.unwrap_err();
     assert!(
-        error.to_string().contains("apply was told to fail"),
+        error.to_string().contains("apply was armed to fail"),
         "{error}"
     );
 
     let mut options = cluster
-        .options("a", Bootstrap::Static { initial: vec![] })
+        .options("a", StoreBootstrap::Static { initial: vec![] })
         .await;
     options.data_dir = cluster.data_dir("fresh");
     options.faults.arm(
         Point::Identity,
-        Action::Fail(std::io::ErrorKind::Other),
+        FailpointAction::Fail(std::io::ErrorKind::Other),
         None,
     );
-    let refused = Store::start(options).await;
+    let refused = ReplicatedStore::start(options).await;
     assert!(matches!(refused.map(drop), Err(StartError::Io { .. })));
     Ok(())
 }
 
-/// What breaks off is begun anew, until the whole state has come over.
+/// An interrupted transfer is restarted until the whole state has arrived.
 #[tokio::test(flavor = "multi_thread")]
-async fn failpoints_of_snapshots() -> Test {
-    let broken = Action::Fail(std::io::ErrorKind::Other);
+async fn failpoints_of_snapshots() -> StoreTestResult {
+    let broken = FailpointAction::Fail(std::io::ErrorKind::Other);
     for (point, sender) in [(Point::SnapshotSend, true), (Point::SnapshotInstall, false)] {
-        let mut cluster = Cluster::new(&["a", "b"]).await;
+        let mut cluster = StoreTestCluster::new(&["a", "b"]).await;
         let joiner = cluster.initial.pop();
         let first = start(&cluster, "a").await;
         cluster.initial.extend(joiner);
@@ -174,8 +179,8 @@ async fn failpoints_of_snapshots() -> Test {
         };
         let faults = faults.clone();
         faults.arm(point, broken, Some(2));
-        let (joined, service) = Store::start(options).await?;
-        let second = Replica::run(joined, service);
+        let (joined, service) = ReplicatedStore::start(options).await?;
+        let second = TestReplica::run(joined, service);
         until("it was tried twice in vain", async || {
             (!faults.is_armed(point)).then_some(())
         })
@@ -186,10 +191,11 @@ async fn failpoints_of_snapshots() -> Test {
     Ok(())
 }
 
-/// What is written while a snapshot is on its way stays in the log, though others no longer need it there.
+/// Entries written during a snapshot transfer stay in the log, although other followers no longer
+/// need them.
 #[tokio::test(flavor = "multi_thread")]
-async fn one_snapshot_is_enough_however_long_it_takes() -> Test {
-    let mut cluster = Cluster::new(&["a", "b"]).await;
+async fn one_snapshot_is_enough_however_long_it_takes() -> StoreTestResult {
+    let mut cluster = StoreTestCluster::new(&["a", "b"]).await;
     cluster.limits.checkpoint_entries = 10;
     let joiner = cluster.initial.pop();
     let first = start(&cluster, "a").await;
@@ -197,14 +203,14 @@ async fn one_snapshot_is_enough_however_long_it_takes() -> Test {
     let store = &first.replica.store;
     put_until_purged(store).await;
     let (_node_id, bootstrap) = cluster.announce("b", store).await;
-    let delay = Action::Delay(Duration::from_secs(3));
+    let delay = FailpointAction::Delay(Duration::from_secs(3));
     first.faults.arm(Point::SnapshotSend, delay, Some(1));
     let second = cluster.try_start("b", bootstrap).await?;
     until("the snapshot is on its way", async || {
         (!first.faults.is_armed(Point::SnapshotSend)).then_some(())
     })
     .await;
-    let checkpoints = || figure(store, "checkpoints_total{outcome=\"ok\"}");
+    let checkpoints = || metric(store, "checkpoints_total{outcome=\"ok\"}");
     let before = checkpoints();
     until("three checkpoints more", async || {
         must_put(store, "k", vec![1; 100]).await;
@@ -212,15 +218,15 @@ async fn one_snapshot_is_enough_however_long_it_takes() -> Test {
     })
     .await;
     converged(&[store, &second.store]).await;
-    let sent = figure(store, "snapshots_sent_total{outcome=\"ok\"}");
+    let sent = metric(store, "snapshots_sent_total{outcome=\"ok\"}");
     assert_eq!(sent, 1);
     Ok(())
 }
 
 /// A few large entries fill a disk as well as many small ones.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_log_behind_a_checkpoint_is_bounded_by_its_bytes_too() -> Test {
-    let mut cluster = Cluster::new(&["a"]).await;
+async fn the_log_behind_a_checkpoint_is_bounded_by_its_bytes_too() -> StoreTestResult {
+    let mut cluster = StoreTestCluster::new(&["a"]).await;
     cluster.limits.keep_entries = u64::MAX;
     cluster.limits.keep_bytes = 10_000;
     let replica = cluster.start("a").await;
@@ -229,11 +235,11 @@ async fn the_log_behind_a_checkpoint_is_bounded_by_its_bytes_too() -> Test {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn failpoints_of_the_network() -> Test {
-    let cluster = Cluster::new(&["a", "b"]).await;
+async fn failpoints_of_the_network() -> StoreTestResult {
+    let cluster = StoreTestCluster::new(&["a", "b"]).await;
     let (replicas, faults) = started(&cluster).await;
-    let broken = Action::Fail(std::io::ErrorKind::Other);
-    // A connection that breaks is made anew, which fails as well.
+    let broken = FailpointAction::Fail(std::io::ErrorKind::Other);
+    // A broken connection is re-established, which fails as well.
     for points in [
         &[Point::PeerSend][..],
         &[Point::PeerReceive],

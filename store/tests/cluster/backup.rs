@@ -5,14 +5,15 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use store::backup::{
-    Flaw, REVISION_BUMP, RestoreError, RestoreOptions, Summary, cluster_id, restore, verify,
+    ArchiveDefect, BackupSummary, REVISION_BUMP, RestoreError, RestoreOptions, cluster_id, restore,
+    verify,
 };
-use store::{Item, Op, StartError, Store};
+use store::{KvItem, ReplicatedStore, StartError, TxnOp};
 
-use super::Test;
-use super::support::{Cluster, converged, must_put, put, txn};
+use super::StoreTestResult;
+use super::support::{StoreTestCluster, converged, must_put, put, txn};
 
-fn save(store: &Store, path: &Path) -> std::io::Result<u64> {
+fn save(store: &ReplicatedStore, path: &Path) -> std::io::Result<u64> {
     let backup = store.backup();
     let revision = backup.revision();
     let mut file = std::fs::File::create(path)?;
@@ -22,11 +23,11 @@ fn save(store: &Store, path: &Path) -> std::io::Result<u64> {
     Ok(revision)
 }
 
-fn items(store: &Store) -> Vec<Item> {
+fn items(store: &ReplicatedStore) -> Vec<KvItem> {
     store.view().prefix(b"").collect()
 }
 
-fn options(cluster: &Cluster, name: &str, found: &Summary) -> RestoreOptions {
+fn options(cluster: &StoreTestCluster, name: &str, found: &BackupSummary) -> RestoreOptions {
     let member = |(name, peer): &(String, String)| {
         let api = format!("api-{name}:7443");
         (name.clone(), peer.clone(), api)
@@ -42,15 +43,15 @@ fn options(cluster: &Cluster, name: &str, found: &Summary) -> RestoreOptions {
 }
 
 /// A replica that wrote, its items, and a backup of them.
-struct Source {
-    cluster: Cluster,
+struct BackupSource {
+    cluster: StoreTestCluster,
     file: PathBuf,
-    items: Vec<Item>,
-    found: Summary,
+    items: Vec<KvItem>,
+    found: BackupSummary,
 }
 
-async fn source() -> Result<Source, Box<dyn std::error::Error>> {
-    let cluster = Cluster::new(&["old"]).await;
+async fn source() -> Result<BackupSource, Box<dyn std::error::Error>> {
+    let cluster = StoreTestCluster::new(&["old"]).await;
     let replica = cluster.start("old").await;
     let store = &replica.store;
     for n in 0..120_u8 {
@@ -58,7 +59,7 @@ async fn source() -> Result<Source, Box<dyn std::error::Error>> {
         must_put(store, format!("key-{n}"), vec![n; size]).await;
     }
     let key = Bytes::from("key-5");
-    store.txn(txn(vec![], vec![Op::Delete { key }])).await?;
+    store.txn(txn(vec![], vec![TxnOp::Delete { key }])).await?;
     store.barrier().await?;
     let file = cluster.dir.path().join("backup");
     let revision = save(store, &file)?;
@@ -72,7 +73,7 @@ async fn source() -> Result<Source, Box<dyn std::error::Error>> {
     assert_eq!(found.items, items.len() as u64);
     assert_eq!(found.bytes, std::fs::metadata(&file)?.len());
     replica.shutdown().await;
-    Ok(Source {
+    Ok(BackupSource {
         cluster,
         file,
         items,
@@ -81,8 +82,8 @@ async fn source() -> Result<Source, Box<dyn std::error::Error>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_shows_one_revision_while_writes_go_on() -> Test {
-    let cluster = Cluster::new(&["a"]).await;
+async fn a_backup_shows_one_revision_while_writes_go_on() -> StoreTestResult {
+    let cluster = StoreTestCluster::new(&["a"]).await;
     let replica = cluster.start("a").await;
     for n in 0..20_u8 {
         must_put(&replica.store, format!("k{n:02}"), vec![n; 50_000]).await;
@@ -108,17 +109,17 @@ async fn a_backup_shows_one_revision_while_writes_go_on() -> Test {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_is_restored_into_one_member_and_into_three() -> Test {
+async fn a_backup_is_restored_into_one_member_and_into_three() -> StoreTestResult {
     let source = source().await?;
     for names in [&["new"][..], &["a", "b", "c"]] {
-        let cluster = Cluster::new(names).await;
+        let cluster = StoreTestCluster::new(names).await;
         for name in names {
             let options = options(&cluster, name, &source.found);
             let restored = restore(&source.file, &options)?;
             assert_eq!(restored.revision, source.found.revision + REVISION_BUMP);
         }
         let mut replicas = cluster.start_all().await;
-        let stores: Vec<&Store> = replicas.iter().map(|replica| &replica.store).collect();
+        let stores: Vec<&ReplicatedStore> = replicas.iter().map(|replica| &replica.store).collect();
         let status = converged(&stores).await;
         assert_eq!(status.revision, source.found.revision + REVISION_BUMP);
         for store in stores {
@@ -139,11 +140,11 @@ async fn a_backup_is_restored_into_one_member_and_into_three() -> Test {
             replicas.remove(0).shutdown().await;
             replicas.push(cluster.start(name).await);
         }
-        let stores: Vec<&Store> = replicas.iter().map(|replica| &replica.store).collect();
+        let stores: Vec<&ReplicatedStore> = replicas.iter().map(|replica| &replica.store).collect();
         converged(&stores).await;
         must_put(stores[0], "last", "x").await;
         stores[0]
-            .txn(txn(vec![], vec![Op::Delete { key: "last".into() }]))
+            .txn(txn(vec![], vec![TxnOp::Delete { key: "last".into() }]))
             .await?;
         assert_eq!(items(stores[0]), whole);
         for replica in replicas {
@@ -154,9 +155,9 @@ async fn a_backup_is_restored_into_one_member_and_into_three() -> Test {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wiped_member_of_a_restored_cluster_stays_out() -> Test {
+async fn a_wiped_member_of_a_restored_cluster_stays_out() -> StoreTestResult {
     let source = source().await?;
-    let cluster = Cluster::new(&["a", "b", "c"]).await;
+    let cluster = StoreTestCluster::new(&["a", "b", "c"]).await;
     for name in ["a", "b", "c"] {
         restore(&source.file, &options(&cluster, name, &source.found))?;
     }
@@ -172,15 +173,15 @@ async fn a_wiped_member_of_a_restored_cluster_stays_out() -> Test {
     let (id, joined) = cluster.replace("c", &replicas[0].store).await;
     assert_eq!(id, 4);
     replicas.push(joined);
-    let stores: Vec<&Store> = replicas.iter().map(|replica| &replica.store).collect();
+    let stores: Vec<&ReplicatedStore> = replicas.iter().map(|replica| &replica.store).collect();
     converged(&stores).await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damaged_backups_and_wrong_targets_are_refused() -> Test {
+async fn damaged_backups_and_wrong_targets_are_refused() -> StoreTestResult {
     let source = source().await?;
-    let cluster = Cluster::new(&["a"]).await;
+    let cluster = StoreTestCluster::new(&["a"]).await;
     let options = options(&cluster, "a", &source.found);
     let whole = std::fs::read(&source.file)?;
     let bad = source.cluster.dir.path().join("bad");
@@ -196,15 +197,15 @@ async fn damaged_backups_and_wrong_targets_are_refused() -> Test {
         assert!(matches!(refused, RestoreError::Damaged(found) if found == damage));
     }
     std::fs::write(&bad, [&whole[..], b"x"].concat())?;
-    assert_eq!(verify(&bad).unwrap_err().flaw, Flaw::Trailing);
+    assert_eq!(verify(&bad).unwrap_err().flaw, ArchiveDefect::Trailing);
     std::fs::write(&bad, &whole[..whole.len() - 30])?;
-    assert_eq!(verify(&bad).unwrap_err().flaw, Flaw::Truncated);
+    assert_eq!(verify(&bad).unwrap_err().flaw, ArchiveDefect::Truncated);
     std::fs::write(&bad, b"not a backup at all")?;
-    assert_eq!(verify(&bad).unwrap_err().flaw, Flaw::Foreign);
+    assert_eq!(verify(&bad).unwrap_err().flaw, ArchiveDefect::Foreign);
     std::fs::remove_file(&bad)?;
     assert!(matches!(
         verify(&bad).unwrap_err().flaw,
-        Flaw::Unreadable(_)
+        ArchiveDefect::Unreadable(_)
     ));
 
     let stranger = RestoreOptions {
@@ -230,9 +231,9 @@ async fn damaged_backups_and_wrong_targets_are_refused() -> Test {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_unfinished_restore_is_no_replica_and_is_restored_again() -> Test {
+async fn an_unfinished_restore_is_no_replica_and_is_restored_again() -> StoreTestResult {
     let source = source().await?;
-    let cluster = Cluster::new(&["a"]).await;
+    let cluster = StoreTestCluster::new(&["a"]).await;
     let options = options(&cluster, "a", &source.found);
     restore(&source.file, &options)?;
     // As a crash leaves it: everything but the identity.

@@ -13,21 +13,23 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use bytes::Bytes;
-use store::{Bootstrap, Guard, Item, NewMember, Op, Role, StartError, TxnError, TxnOutcome};
+use store::{
+    KvItem, NewMember, RaftRole, StartError, StoreBootstrap, TxnError, TxnGuard, TxnOp, TxnOutcome,
+};
 use support::{
-    Authority, Cluster, PATIENCE, Replica, converged, files_below, leader, must_put, put,
-    put_until_purged, txn, until,
+    StoreTestCa, StoreTestCluster, TIMEOUT, TestReplica, converged, files_below, leader, must_put,
+    put, put_until_purged, txn, until,
 };
 
-type Test = Result<(), Box<dyn std::error::Error>>;
+type StoreTestResult = Result<(), Box<dyn std::error::Error>>;
 
-fn value(item: Option<Item>) -> Option<Bytes> {
+fn value(item: Option<KvItem>) -> Option<Bytes> {
     item.map(|item| item.value)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_replica_writes_reads_and_remembers() -> Test {
-    let cluster = Cluster::new(&["a"]).await;
+async fn one_replica_writes_reads_and_remembers() -> StoreTestResult {
+    let cluster = StoreTestCluster::new(&["a"]).await;
     let replica = cluster.start("a").await;
     let store = &replica.store;
     let mut cursor = store.changes(0)?;
@@ -35,7 +37,7 @@ async fn one_replica_writes_reads_and_remembers() -> Test {
         assert_eq!(must_put(store, "k", format!("v{n}")).await, n);
     }
     let deleted = store
-        .txn(txn(vec![], vec![Op::Delete { key: "k".into() }]))
+        .txn(txn(vec![], vec![TxnOp::Delete { key: "k".into() }]))
         .await?;
     assert_eq!(
         deleted,
@@ -73,7 +75,7 @@ async fn one_replica_writes_reads_and_remembers() -> Test {
     assert_eq!(value(store.view().get(b"once")), Some("2".into()));
 
     let epoch = store.leadership().borrow().epoch;
-    let fenced = |epoch| txn(vec![Guard::Epoch(epoch)], vec![]);
+    let fenced = |epoch| txn(vec![TxnGuard::Epoch(epoch)], vec![]);
     assert!(matches!(
         store.txn(fenced(epoch)).await?,
         TxnOutcome::Applied { .. }
@@ -101,8 +103,8 @@ async fn one_replica_writes_reads_and_remembers() -> Test {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restart_survives_damaged_generations() -> Test {
-    let mut cluster = Cluster::new(&["a"]).await;
+async fn a_restart_survives_damaged_generations() -> StoreTestResult {
+    let mut cluster = StoreTestCluster::new(&["a"]).await;
     cluster.limits.checkpoint_entries = 10;
     let mut before = filled(&cluster, "first").await;
     for (generation, garbage) in [
@@ -128,7 +130,7 @@ async fn a_restart_survives_damaged_generations() -> Test {
 }
 
 /// Writes enough for several checkpoints, so that both generations are there and the log is purged.
-async fn filled(cluster: &Cluster, prefix: &str) -> store::Status {
+async fn filled(cluster: &StoreTestCluster, prefix: &str) -> store::ReplicaStatus {
     let replica = cluster.start("a").await;
     for n in 0..60_u8 {
         // One value has several parts.
@@ -138,7 +140,7 @@ async fn filled(cluster: &Cluster, prefix: &str) -> store::Status {
             .store
             .txn(txn(
                 vec![],
-                vec![Op::Delete {
+                vec![TxnOp::Delete {
                     key: format!("{prefix}{}", n / 2).into(),
                 }],
             ))
@@ -158,8 +160,8 @@ async fn filled(cluster: &Cluster, prefix: &str) -> store::Status {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_log_is_diagnosed() -> Test {
-    let cluster = Cluster::new(&["a"]).await;
+async fn a_damaged_log_is_diagnosed() -> StoreTestResult {
+    let cluster = StoreTestCluster::new(&["a"]).await;
     let replica = cluster.start("a").await;
     for n in 0..10 {
         must_put(&replica.store, format!("k{n}"), "v").await;
@@ -200,8 +202,8 @@ async fn a_damaged_log_is_diagnosed() -> Test {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_replicas_lose_the_leader_and_a_disk() -> Test {
-    let cluster = Cluster::new(&["a", "b", "c"]).await;
+async fn three_replicas_lose_the_leader_and_a_disk() -> StoreTestResult {
+    let cluster = StoreTestCluster::new(&["a", "b", "c"]).await;
     let mut replicas = cluster.start_all().await;
     let first = leader(&replicas).await;
     let follower = (first + 1) % 3;
@@ -252,7 +254,11 @@ async fn three_replicas_lose_the_leader_and_a_disk() -> Test {
     wipe_and_replace(&cluster, replicas, second).await
 }
 
-async fn wipe_and_replace(cluster: &Cluster, mut replicas: Vec<Replica>, leader: usize) -> Test {
+async fn wipe_and_replace(
+    cluster: &StoreTestCluster,
+    mut replicas: Vec<TestReplica>,
+    leader: usize,
+) -> StoreTestResult {
     let victim = (leader + 1) % 3;
     let name = replicas[victim].store.status().name;
     let old = replicas[victim].store.status().id;
@@ -273,7 +279,7 @@ async fn wipe_and_replace(cluster: &Cluster, mut replicas: Vec<Replica>, leader:
     replicas.push(replaced);
     let members = until("the replacement votes and the old id is gone", async || {
         let members = replicas[0].store.members().await.ok()?;
-        let voter = |role| matches!(role, Role::Leader | Role::Follower);
+        let voter = |role| matches!(role, RaftRole::Leader | RaftRole::Follower);
         let done = members.len() == 3
             && members
                 .iter()
@@ -300,8 +306,8 @@ async fn wipe_and_replace(cluster: &Cluster, mut replicas: Vec<Replica>, leader:
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_member_gets_a_snapshot_votes_leads_and_leaves() -> Test {
-    let mut cluster = Cluster::new(&["a", "b"]).await;
+async fn a_new_member_gets_a_snapshot_votes_leads_and_leaves() -> StoreTestResult {
+    let mut cluster = StoreTestCluster::new(&["a", "b"]).await;
     let joiner = cluster.initial.remove(1);
     let first = cluster.start("a").await;
     cluster.initial.push(joiner);
@@ -313,20 +319,20 @@ async fn a_new_member_gets_a_snapshot_votes_leads_and_leaves() -> Test {
     };
     let node_id = first.store.add_member(member).await?;
     let peers = vec![cluster.addr("a").to_owned()];
-    let join = Bootstrap::Join {
+    let join = StoreBootstrap::Join {
         node_id,
         cluster_id: first.store.cluster_id(),
         peers,
     };
     let second = cluster.try_start("b", join).await?;
     converged(&[&first.store, &second.store]).await;
-    // The log no longer begins at its beginning, so this came as a snapshot.
+    // The log has been purged, so this came as a snapshot.
     assert!(second.store.oldest_revision() > 0);
     assert!(matches!(
         second.store.changes(0),
         Err(store::Compacted { .. })
     ));
-    assert_eq!(second.store.status().role, Role::Learner);
+    assert_eq!(second.store.status().role, RaftRole::Learner);
 
     first.store.promote(node_id).await?;
     second.store.transfer(node_id).await?;
@@ -349,10 +355,11 @@ async fn a_new_member_gets_a_snapshot_votes_leads_and_leaves() -> Test {
     Ok(())
 }
 
-/// No election of the ordinary kind ever happens here: the lease outlives the test.
+/// No timeout-based election happens here, because the lease outlives the test.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_whose_process_dies_is_succeeded_without_waiting_for_its_lease() -> Test {
-    let mut cluster = Cluster::new(&["a", "b", "c"]).await;
+async fn a_leader_whose_process_dies_is_succeeded_without_waiting_for_its_lease() -> StoreTestResult
+{
+    let mut cluster = StoreTestCluster::new(&["a", "b", "c"]).await;
     cluster.limits.election_ms = (300_000, 600_000);
     let joiners = cluster.initial.split_off(1);
     let first = cluster.start("a").await;
@@ -376,8 +383,8 @@ async fn a_leader_whose_process_dies_is_succeeded_without_waiting_for_its_lease(
 
 /// On one thread, which a caller blocks.
 #[tokio::test]
-async fn a_caller_that_blocks_its_runtime_holds_up_nobody() -> Test {
-    let cluster = Cluster::new(&["a", "b", "c"]).await;
+async fn a_caller_that_blocks_its_runtime_holds_up_nobody() -> StoreTestResult {
+    let cluster = StoreTestCluster::new(&["a", "b", "c"]).await;
     let replicas = cluster.start_all().await;
     let leading = leader(&replicas).await;
     let store = replicas[(leading + 1) % 3].store.clone();
@@ -395,8 +402,8 @@ async fn a_caller_that_blocks_its_runtime_holds_up_nobody() -> Test {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_that_lost_its_state_fetches_it_from_a_peer() -> Test {
-    let cluster = Cluster::new(&["a", "b", "c"]).await;
+async fn a_replica_that_lost_its_state_fetches_it_from_a_peer() -> StoreTestResult {
+    let cluster = StoreTestCluster::new(&["a", "b", "c"]).await;
     let mut replicas = cluster.start_all().await;
     let leading = leader(&replicas).await;
     for n in 0..200 {
@@ -429,13 +436,14 @@ async fn a_replica_that_lost_its_state_fetches_it_from_a_peer() -> Test {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_majority_nothing_is_written_and_a_stranger_gets_no_answer() -> Test {
-    let mut cluster = Cluster::new(&["a", "b", "c"]).await;
+async fn without_a_majority_nothing_is_written_and_a_stranger_gets_no_response() -> StoreTestResult
+{
+    let mut cluster = StoreTestCluster::new(&["a", "b", "c"]).await;
     cluster.limits.request = Duration::from_secs(3);
     let mut replicas = cluster.start_all().await;
     leader(&replicas).await;
-    let stranger = Authority::new().tls(store::PEER_SERVER_NAME);
-    let agent = cluster.authority.tls("agent-1");
+    let stranger = StoreTestCa::new().tls(store::PEER_SERVER_NAME);
+    let agent = cluster.ca.tls("agent-1");
     for tls in [stranger, agent] {
         let tcp = tokio::net::TcpStream::connect(cluster.addr("a")).await?;
         let name = rustls_pki_types::ServerName::try_from(store::PEER_SERVER_NAME)?;
@@ -444,8 +452,8 @@ async fn without_a_majority_nothing_is_written_and_a_stranger_gets_no_answer() -
             .await;
         if let Ok(mut stream) = greeted {
             use tokio::io::AsyncReadExt;
-            let read = tokio::time::timeout(PATIENCE, stream.read(&mut [0; 1])).await?;
-            assert!(!matches!(read, Ok(1)), "a stranger was answered");
+            let read = tokio::time::timeout(TIMEOUT, stream.read(&mut [0; 1])).await?;
+            assert!(!matches!(read, Ok(1)), "an untrusted client got a response");
         }
     }
     replicas.remove(2).kill().await;

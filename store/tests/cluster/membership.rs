@@ -3,20 +3,20 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use store::{NewMember, Role, Store, TxnError, TxnOutcome};
+use store::{NewMember, RaftRole, ReplicatedStore, TxnError, TxnOutcome};
 use tokio::task::JoinHandle;
 
-use crate::Test;
-use crate::support::{Cluster, Replica, converged, leader, put, until};
+use crate::StoreTestResult;
+use crate::support::{StoreTestCluster, TestReplica, converged, leader, put, until};
 
-/// Writes through one replica until it is told to stop, and knows what was acknowledged.
-struct Writer {
+/// Writes through one replica until stopped, and records what was acknowledged.
+struct BackgroundWriter {
     stop: Arc<AtomicBool>,
     run: JoinHandle<Vec<String>>,
 }
 
-impl Writer {
-    fn start(store: Store, name: &str) -> Self {
+impl BackgroundWriter {
+    fn start(store: ReplicatedStore, name: &str) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
         let name = name.to_owned();
@@ -43,10 +43,10 @@ impl Writer {
     }
 }
 
-async fn votes(through: &Store, id: u64) {
+async fn votes(through: &ReplicatedStore, id: u64) {
     until("it votes", async || {
         let members = through.members().await.ok()?;
-        let voter = |role| matches!(role, Role::Leader | Role::Follower);
+        let voter = |role| matches!(role, RaftRole::Leader | RaftRole::Follower);
         let it = members.into_iter().find(|member| member.id == id)?;
         voter(it.role).then_some(())
     })
@@ -54,8 +54,8 @@ async fn votes(through: &Store, id: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_change_while_writes_go_on() -> Test {
-    let mut cluster = Cluster::new(&["a", "b", "c", "d"]).await;
+async fn members_change_while_writes_go_on() -> StoreTestResult {
+    let mut cluster = StoreTestCluster::new(&["a", "b", "c", "d"]).await;
     let joiner = cluster.initial.remove(3);
     let mut replicas = cluster.start_all().await;
     cluster.initial.push(joiner);
@@ -64,10 +64,10 @@ async fn members_change_while_writes_go_on() -> Test {
     replicas.swap(0, first);
     let names: Vec<String> = replicas.iter().map(|it| it.store.status().name).collect();
     let through = replicas[1].store.clone();
-    let writer = Writer::start(through.clone(), "w");
+    let writer = BackgroundWriter::start(through.clone(), "w");
 
     let (id, joined) = cluster.join("d", &through).await;
-    assert_eq!(joined.store.status().role, Role::Learner);
+    assert_eq!(joined.store.status().role, RaftRole::Learner);
     through.promote(id).await?;
     votes(&through, id).await;
     through.transfer(id).await?;
@@ -93,7 +93,7 @@ async fn members_change_while_writes_go_on() -> Test {
         "writes went on: {}",
         acknowledged.len()
     );
-    let left: [&Replica; 3] = [&replicas[0], &joined, &replaced];
+    let left: [&TestReplica; 3] = [&replicas[0], &joined, &replaced];
     converged(&left.map(|replica| &replica.store)).await;
     for replica in left {
         let view = replica.store.view();
@@ -108,8 +108,8 @@ async fn members_change_while_writes_go_on() -> Test {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_that_run_keep_their_names() -> Test {
-    let cluster = Cluster::new(&["a", "b"]).await;
+async fn members_that_run_keep_their_names() -> StoreTestResult {
+    let cluster = StoreTestCluster::new(&["a", "b"]).await;
     let replicas = cluster.start_all().await;
     leader(&replicas).await;
     for name in ["a", "b"] {

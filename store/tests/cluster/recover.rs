@@ -3,17 +3,17 @@
 
 use std::path::Path;
 
-use store::backup::{RecoverError, Survivor};
+use store::backup::{RecoverError, SurvivingMember};
 use store::{StartError, TxnError};
 
-use super::Test;
-use super::support::{Cluster, converged, leader, must_put, until};
+use super::StoreTestResult;
+use super::support::{StoreTestCluster, converged, leader, must_put, until};
 
 /// The data of a replica that was just killed. It is free a moment later.
-async fn survivor(dir: &Path) -> Result<Survivor, RecoverError> {
+async fn survivor(dir: &Path) -> Result<SurvivingMember, RecoverError> {
     until(
         "the data directory is free",
-        async || match Survivor::open(dir).await {
+        async || match SurvivingMember::open(dir).await {
             Err(RecoverError::Unusable(StartError::InUse { .. })) => None,
             other => Some(other),
         },
@@ -21,8 +21,8 @@ async fn survivor(dir: &Path) -> Result<Survivor, RecoverError> {
     .await
 }
 
-/// Why this replica does not come back with the data it has.
-async fn farewell(cluster: &Cluster, name: &str) -> String {
+/// Returns why this replica refuses to restart with its data.
+async fn left_reason(cluster: &StoreTestCluster, name: &str) -> String {
     let started = until("the data directory is free", async || {
         match cluster.try_start(name, cluster.static_bootstrap()).await {
             Err(StartError::InUse { .. }) => None,
@@ -33,7 +33,7 @@ async fn farewell(cluster: &Cluster, name: &str) -> String {
     match started {
         Err(StartError::Left { detail, .. }) => detail,
         Err(other) => panic!("{name}: {other}"),
-        // On a busy machine, the answer comes after the start.
+        // On a busy host, the response arrives after the start.
         Ok(replica) => match replica.ended().await {
             Err(TxnError::Left(detail)) => detail,
             other => panic!("{name}: {other:?}"),
@@ -42,11 +42,11 @@ async fn farewell(cluster: &Cluster, name: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_survivor_keeps_what_was_acknowledged_and_the_others_stay_out() -> Test {
-    let cluster = Cluster::new(&["a", "b", "c"]).await;
+async fn a_survivor_keeps_what_was_acknowledged_and_the_others_stay_out() -> StoreTestResult {
+    let cluster = StoreTestCluster::new(&["a", "b", "c"]).await;
     let replicas = cluster.start_all().await;
     let dir = cluster.data_dir("a");
-    let in_use = Survivor::open(&dir).await.map(drop);
+    let in_use = SurvivingMember::open(&dir).await.map(drop);
     assert!(
         matches!(
             in_use,
@@ -62,14 +62,14 @@ async fn a_survivor_keeps_what_was_acknowledged_and_the_others_stay_out() -> Tes
     let old_id = replicas[0].store.cluster_id();
     let mut replicas = replicas.into_iter();
     replicas.next().ok_or("no replica")?.kill().await;
-    // It would make a cluster beside one that works.
+    // Recovery would create a second cluster next to a working one.
     let there = survivor(&dir).await?.majority().await;
     assert_eq!(there, Some(vec!["b".to_owned(), "c".to_owned()]));
     for replica in replicas {
         replica.kill().await;
     }
 
-    // What an interrupted attempt left is no hindrance.
+    // Leftovers of an interrupted attempt do not matter.
     std::fs::create_dir(cluster.data_dir("a.recovering"))?;
     std::fs::write(cluster.data_dir("a.recovering").join("part"), "x")?;
     let survivor = survivor(&dir).await?;
@@ -81,7 +81,7 @@ async fn a_survivor_keeps_what_was_acknowledged_and_the_others_stay_out() -> Tes
         survivor.majority().await.is_none().then_some(())
     })
     .await;
-    let recovered = survivor.found().await?;
+    let recovered = survivor.create_cluster().await?;
     assert!(recovered.kept.join("identity").exists());
 
     let a = cluster.start("a").await;
@@ -98,10 +98,10 @@ async fn a_survivor_keeps_what_was_acknowledged_and_the_others_stay_out() -> Tes
 
     // Together these two are a majority of the old cluster.
     for name in ["b", "c"] {
-        let told = farewell(&cluster, name).await;
-        assert!(told.contains("member recover"), "{told}");
+        let reported = left_reason(&cluster, name).await;
+        assert!(reported.contains("member recover"), "{reported}");
     }
-    // What only they have can still be had.
+    // Data that only they have can still be recovered.
     let left = self::survivor(&cluster.data_dir("b")).await?;
     assert!(left.left().is_some_and(|why| why.contains("given up")));
     drop(left);
@@ -114,15 +114,15 @@ async fn a_survivor_keeps_what_was_acknowledged_and_the_others_stay_out() -> Tes
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_interrupted_recovery_is_completed_and_a_needless_one_refused() -> Test {
-    let cluster = Cluster::new(&["a", "b"]).await;
+async fn an_interrupted_recovery_is_completed_and_a_needless_one_refused() -> StoreTestResult {
+    let cluster = StoreTestCluster::new(&["a", "b"]).await;
     let replicas = cluster.start_all().await;
     must_put(&replicas[0].store, "k", "v").await;
     for replica in replicas {
         replica.kill().await;
     }
     let dir = cluster.data_dir("a");
-    let recovered = survivor(&dir).await?.found().await?;
+    let recovered = survivor(&dir).await?.create_cluster().await?;
     // As a crash between the two renames leaves it.
     std::fs::rename(&dir, cluster.data_dir("a.recovering"))?;
     let a = cluster.start("a").await;
@@ -132,29 +132,29 @@ async fn an_interrupted_recovery_is_completed_and_a_needless_one_refused() -> Te
 
     let refused = survivor(&dir).await.map(drop);
     assert!(matches!(refused, Err(RecoverError::Alone { .. })));
-    let nowhere = Survivor::open(&cluster.data_dir("nowhere")).await;
+    let nowhere = SurvivingMember::open(&cluster.data_dir("nowhere")).await;
     assert!(matches!(nowhere.map(drop), Err(RecoverError::Empty { .. })));
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_removed_replica_stops_even_if_it_was_down() -> Test {
-    let cluster = Cluster::new(&["a", "b", "c", "d"]).await;
+async fn a_removed_replica_stops_even_if_it_was_down() -> StoreTestResult {
+    let cluster = StoreTestCluster::new(&["a", "b", "c", "d"]).await;
     let mut replicas = cluster.start_all().await;
     let leading = leader(&replicas).await;
     let leading = replicas.remove(leading);
     let (running, down) = (replicas.remove(0), replicas.remove(0));
     leading.store.remove(running.store.status().id).await?;
     match running.ended().await {
-        Err(TxnError::Left(told)) => assert!(told.contains("was removed"), "{told}"),
+        Err(TxnError::Left(reported)) => assert!(reported.contains("was removed"), "{reported}"),
         other => panic!("{other:?}"),
     }
 
     let status = down.store.status();
     down.kill().await;
     leading.store.remove(status.id).await?;
-    let told = farewell(&cluster, &status.name).await;
-    assert!(told.contains("was removed"), "{told}");
+    let reported = left_reason(&cluster, &status.name).await;
+    assert!(reported.contains("was removed"), "{reported}");
     // Its server comes back on an empty directory.
     let (id, back) = cluster.replace(&status.name, &leading.store).await;
     assert!(id > status.id);
@@ -164,8 +164,8 @@ async fn a_removed_replica_stops_even_if_it_was_down() -> Test {
 
 /// One that is wiped must not found a cluster with others that are wiped, either.
 #[tokio::test(flavor = "multi_thread")]
-async fn several_wiped_members_found_no_cluster_beside_the_old_one() -> Test {
-    let cluster = Cluster::new(&["a", "b", "c"]).await;
+async fn several_wiped_members_found_no_cluster_beside_the_old_one() -> StoreTestResult {
+    let cluster = StoreTestCluster::new(&["a", "b", "c"]).await;
     let mut replicas = cluster.start_all().await;
     must_put(&replicas[0].store, "k", "v").await;
     for name in ["c", "b"] {

@@ -1,28 +1,30 @@
-//! Networks that swallow messages: connections stay open, and nobody answers.
+//! Tests with networks that drop messages silently: connections stay open, but no response arrives.
 
 use std::time::Duration;
 
 use futures::future::join_all;
-use store::faults::{Action, Faults, Point};
-use store::{Reach, Store, TxnError};
+use store::faults::{FailpointAction, Faults, Point};
+use store::{Reachability, ReplicatedStore, TxnError};
 use tokio::time::Instant;
 
-use crate::support::{Cluster, PATIENCE, Replica, converged, leader, must_put, put, until};
-use crate::{Test, value};
+use crate::support::{
+    StoreTestCluster, TIMEOUT, TestReplica, converged, leader, must_put, put, until,
+};
+use crate::{StoreTestResult, value};
 
-/// Longer than every limit after which a member counts as silent, and short enough for a message
-/// that is held up to arrive after the end of a cut.
-const HELD_UP: Action = Action::Delay(Duration::from_secs(5));
+/// Longer than every unreachability timeout, but short enough that a delayed message arrives after
+/// the partition heals.
+const HELD_UP: FailpointAction = FailpointAction::Delay(Duration::from_secs(5));
 const NETWORK: [Point; 3] = [Point::PeerConnect, Point::PeerSend, Point::PeerReceive];
 
-async fn start(cluster: &Cluster, name: &str) -> (Replica, Faults) {
+async fn start(cluster: &StoreTestCluster, name: &str) -> (TestReplica, Faults) {
     let options = cluster.options(name, cluster.static_bootstrap()).await;
     let faults = options.faults.clone();
-    let (store, service) = Store::start(options).await.unwrap();
-    (Replica::run(store, service), faults)
+    let (store, service) = ReplicatedStore::start(options).await.unwrap();
+    (TestReplica::run(store, service), faults)
 }
 
-async fn started(cluster: &Cluster) -> (Vec<Replica>, Vec<Faults>) {
+async fn started(cluster: &StoreTestCluster) -> (Vec<TestReplica>, Vec<Faults>) {
     let names = cluster.initial.iter().map(|(name, _)| name);
     let all = join_all(names.map(|name| start(cluster, name))).await;
     all.into_iter().unzip()
@@ -34,15 +36,15 @@ fn cut(faults: &Faults) {
     }
 }
 
-async fn reaches(store: &Store, what: impl FnMut(&Reach) -> bool) {
+async fn reaches(store: &ReplicatedStore, what: impl FnMut(&Reachability) -> bool) {
     let mut reach = store.reach();
-    let reached = tokio::time::timeout(PATIENCE, reach.wait_for(what)).await;
+    let reached = tokio::time::timeout(TIMEOUT, reach.wait_for(what)).await;
     assert!(reached.is_ok_and(|it| it.is_ok()), "{:?}", store.reach());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_that_is_cut_off_refuses_at_once_and_comes_back() -> Test {
-    let cluster = Cluster::new(&["a", "b", "c"]).await;
+async fn a_replica_that_is_cut_off_refuses_at_once_and_comes_back() -> StoreTestResult {
+    let cluster = StoreTestCluster::new(&["a", "b", "c"]).await;
     let (replicas, faults) = started(&cluster).await;
     leader(&replicas).await;
     for replica in &replicas {
@@ -55,7 +57,7 @@ async fn a_replica_that_is_cut_off_refuses_at_once_and_comes_back() -> Test {
         reaches(store, |now| !now.majority && now.unreachable.len() == 2).await;
         let mut leadership = store.leadership();
         let stepped_aside = leadership.wait_for(|now| now.leader.is_none());
-        tokio::time::timeout(PATIENCE, stepped_aside).await??;
+        tokio::time::timeout(TIMEOUT, stepped_aside).await??;
         let own = store.status().name;
         let began = Instant::now();
         for refused in [
@@ -84,22 +86,22 @@ async fn a_replica_that_is_cut_off_refuses_at_once_and_comes_back() -> Test {
         replicas[0].store.txn(put("k", "after")).await.ok()
     })
     .await;
-    let stores: Vec<&Store> = replicas.iter().map(|replica| &replica.store).collect();
+    let stores: Vec<&ReplicatedStore> = replicas.iter().map(|replica| &replica.store).collect();
     converged(&stores).await;
     assert_eq!(value(stores[2].view().get(b"k")), Some("after".into()));
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_vanishes_silently_is_succeeded_and_writes_move_on() -> Test {
-    let cluster = Cluster::new(&["a", "b", "c"]).await;
+async fn a_leader_that_vanishes_silently_is_succeeded_and_writes_move_on() -> StoreTestResult {
+    let cluster = StoreTestCluster::new(&["a", "b", "c"]).await;
     let (mut replicas, mut faults) = started(&cluster).await;
     let first = leader(&replicas).await;
     let lost = replicas.remove(first);
     let epoch = lost.store.leadership().borrow().epoch;
     must_put(&replicas[0].store, "k", "before").await;
     cut(&faults.remove(first));
-    // The first of these hang at the lost leader. One request outlasts its succession.
+    // The first of these hang on the lost leader. One request outlasts the failover.
     let writing = replicas.iter().map(|it| must_put(&it.store, "k", "after"));
     join_all(writing).await;
     let second = leader(&replicas).await;

@@ -13,24 +13,24 @@ use bytes::Bytes;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use store::{
-    Bootstrap, Guard, Limits, NodeId, Op, Options, PeerTls, Service, StartError, Status, Store,
-    Txn, TxnOutcome,
+    NodeId, Options, PeerTls, ReplicaStatus, ReplicatedStore, Service, StartError, StoreBootstrap,
+    StoreLimits, Txn, TxnGuard, TxnOp, TxnOutcome,
 };
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// Bound of every wait; reaching it is a failure.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+/// Timeout of every wait. Reaching it fails the test.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A certificate authority for one test.
-pub(crate) struct Authority {
+/// A CA for one test.
+pub(crate) struct StoreTestCa {
     issuer: Issuer<'static, KeyPair>,
     root: CertificateDer<'static>,
 }
 
-impl Authority {
+impl StoreTestCa {
     pub(crate) fn new() -> Self {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -78,14 +78,14 @@ impl Authority {
 }
 
 /// A running replica.
-pub(crate) struct Replica {
-    pub(crate) store: Store,
+pub(crate) struct TestReplica {
+    pub(crate) store: ReplicatedStore,
     run: JoinHandle<Result<(), store::TxnError>>,
     stop: CancellationToken,
 }
 
-impl Replica {
-    pub(crate) fn run(store: Store, service: Service) -> Self {
+impl TestReplica {
+    pub(crate) fn run(store: ReplicatedStore, service: Service) -> Self {
         let stop = CancellationToken::new();
         Self {
             store,
@@ -100,9 +100,9 @@ impl Replica {
         self.run.await.ok();
     }
 
-    /// What the service says once it has stopped by itself.
+    /// Returns the service's result once it has stopped on its own.
     pub(crate) async fn ended(self) -> Result<(), store::TxnError> {
-        tokio::time::timeout(PATIENCE, self.run)
+        tokio::time::timeout(TIMEOUT, self.run)
             .await
             .unwrap()
             .unwrap()
@@ -115,14 +115,14 @@ impl Replica {
 }
 
 /// Names, directories and addresses of a cluster's replicas.
-pub(crate) struct Cluster {
+pub(crate) struct StoreTestCluster {
     pub(crate) dir: TempDir,
-    pub(crate) authority: Authority,
-    pub(crate) limits: Limits,
+    pub(crate) ca: StoreTestCa,
+    pub(crate) limits: StoreLimits,
     pub(crate) initial: Vec<(String, String)>,
 }
 
-impl Cluster {
+impl StoreTestCluster {
     pub(crate) async fn new(names: &[&str]) -> Self {
         let mut initial = Vec::new();
         for name in names {
@@ -133,16 +133,16 @@ impl Cluster {
                 listener.local_addr().unwrap().to_string(),
             ));
         }
-        let limits = Limits {
+        let limits = StoreLimits {
             checkpoint_entries: 40,
             keep_entries: 5,
             reserve_bytes: 1 << 20,
             resident_bytes: 0,
-            ..Limits::default()
+            ..StoreLimits::default()
         };
         Self {
             dir: TempDir::new().unwrap(),
-            authority: Authority::new(),
+            ca: StoreTestCa::new(),
             limits,
             initial,
         }
@@ -161,13 +161,13 @@ impl Cluster {
             .1
     }
 
-    pub(crate) fn static_bootstrap(&self) -> Bootstrap {
-        Bootstrap::Static {
+    pub(crate) fn static_bootstrap(&self) -> StoreBootstrap {
+        StoreBootstrap::Static {
             initial: self.initial.clone(),
         }
     }
 
-    pub(crate) async fn options(&self, name: &str, bootstrap: Bootstrap) -> Options {
+    pub(crate) async fn options(&self, name: &str, bootstrap: StoreBootstrap) -> Options {
         let peer_addr = self.addr(name).to_owned();
         Options {
             name: name.to_owned(),
@@ -176,7 +176,7 @@ impl Cluster {
             api_addr: format!("api-{name}:7443"),
             peer_addr,
             bootstrap,
-            tls: self.authority.tls(store::PEER_SERVER_NAME),
+            tls: self.ca.tls(store::PEER_SERVER_NAME),
             limits: self.limits.clone(),
             faults: store::Faults::default(),
         }
@@ -185,14 +185,14 @@ impl Cluster {
     pub(crate) async fn try_start(
         &self,
         name: &str,
-        bootstrap: Bootstrap,
-    ) -> Result<Replica, StartError> {
+        bootstrap: StoreBootstrap,
+    ) -> Result<TestReplica, StartError> {
         let options = self.options(name, bootstrap).await;
-        let (store, service) = Store::start(options).await?;
-        Ok(Replica::run(store, service))
+        let (store, service) = ReplicatedStore::start(options).await?;
+        Ok(TestReplica::run(store, service))
     }
 
-    pub(crate) async fn start(&self, name: &str) -> Replica {
+    pub(crate) async fn start(&self, name: &str) -> TestReplica {
         // A killed replica's files are free a moment after its task is gone.
         until("the data directory is free", async || {
             match self.try_start(name, self.static_bootstrap()).await {
@@ -204,24 +204,36 @@ impl Cluster {
         .unwrap()
     }
 
-    pub(crate) async fn start_all(&self) -> Vec<Replica> {
+    pub(crate) async fn start_all(&self) -> Vec<TestReplica> {
         futures::future::join_all(self.initial.iter().map(|(name, _)| self.start(name))).await
     }
 
-    /// Deletes the data directory, has the cluster announce the member anew, and starts it.
-    pub(crate) async fn replace(&self, name: &str, through: &Store) -> (NodeId, Replica) {
+    /// Deletes the data directory, adds the member again, and starts it.
+    pub(crate) async fn replace(
+        &self,
+        name: &str,
+        through: &ReplicatedStore,
+    ) -> (NodeId, TestReplica) {
         std::fs::remove_dir_all(self.data_dir(name)).unwrap();
         self.join(name, through).await
     }
 
-    /// Has the cluster announce the member, and starts it.
-    pub(crate) async fn join(&self, name: &str, through: &Store) -> (NodeId, Replica) {
+    /// Adds the member to the cluster, and starts it.
+    pub(crate) async fn join(
+        &self,
+        name: &str,
+        through: &ReplicatedStore,
+    ) -> (NodeId, TestReplica) {
         let (node_id, bootstrap) = self.announce(name, through).await;
         (node_id, self.try_start(name, bootstrap).await.unwrap())
     }
 
-    /// Has the cluster announce the member: its id, and how it is to be started.
-    pub(crate) async fn announce(&self, name: &str, through: &Store) -> (NodeId, Bootstrap) {
+    /// Adds the member to the cluster. Returns its id and bootstrap.
+    pub(crate) async fn announce(
+        &self,
+        name: &str,
+        through: &ReplicatedStore,
+    ) -> (NodeId, StoreBootstrap) {
         let member = store::NewMember {
             name: name.to_owned(),
             peer_addr: self.addr(name).to_owned(),
@@ -229,7 +241,7 @@ impl Cluster {
         };
         let node_id = through.add_member(member).await.unwrap();
         let peers = self.initial.iter().map(|(_, addr)| addr.clone()).collect();
-        let bootstrap = Bootstrap::Join {
+        let bootstrap = StoreBootstrap::Join {
             node_id,
             cluster_id: through.cluster_id(),
             peers,
@@ -245,9 +257,9 @@ async fn bind(addr: &str) -> TcpListener {
     .await
 }
 
-/// Waits for a level.
+/// Polls until `reached` returns a value.
 pub(crate) async fn until<T>(what: &str, mut reached: impl AsyncFnMut() -> Option<T>) -> T {
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     loop {
         if let Some(value) = reached().await {
             return value;
@@ -257,9 +269,10 @@ pub(crate) async fn until<T>(what: &str, mut reached: impl AsyncFnMut() -> Optio
     }
 }
 
-/// Puts a hundred keys and more, until the log no longer begins at its beginning: who joins then needs the state.
-pub(crate) async fn put_until_purged(store: &Store) {
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+/// Writes at least a hundred keys, until the log has been purged, so that a new member needs a
+/// snapshot.
+pub(crate) async fn put_until_purged(store: &ReplicatedStore) {
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     for n in 0.. {
         must_put(store, format!("k{:03}", n % 100), vec![1; 2000]).await;
         if n >= 100 && is_purged(store) {
@@ -272,12 +285,12 @@ pub(crate) async fn put_until_purged(store: &Store) {
     }
 }
 
-fn is_purged(store: &Store) -> bool {
-    figure(store, "log_purged_index") > 0
+fn is_purged(store: &ReplicatedStore) -> bool {
+    metric(store, "log_purged_index") > 0
 }
 
-/// What the store's metric of this name, without its prefix, says.
-pub(crate) fn figure(store: &Store, name: &str) -> u64 {
+/// Returns the value of the store metric with this name, without its prefix.
+pub(crate) fn metric(store: &ReplicatedStore, name: &str) -> u64 {
     let mut registry = prometheus_client::registry::Registry::default();
     store.register(&mut registry);
     let mut text = String::new();
@@ -290,14 +303,14 @@ pub(crate) fn figure(store: &Store, name: &str) -> u64 {
 pub(crate) fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Txn {
     txn(
         vec![],
-        vec![Op::Put {
+        vec![TxnOp::Put {
             key: key.into(),
             value: value.into(),
         }],
     )
 }
 
-pub(crate) fn txn(guards: Vec<Guard>, ops: Vec<Op>) -> Txn {
+pub(crate) fn txn(guards: Vec<TxnGuard>, ops: Vec<TxnOp>) -> Txn {
     Txn {
         request_id: 0,
         stamp_ms: 1,
@@ -306,7 +319,11 @@ pub(crate) fn txn(guards: Vec<Guard>, ops: Vec<Op>) -> Txn {
     }
 }
 
-pub(crate) async fn must_put(store: &Store, key: impl Into<Bytes>, value: impl Into<Bytes>) -> u64 {
+pub(crate) async fn must_put(
+    store: &ReplicatedStore,
+    key: impl Into<Bytes>,
+    value: impl Into<Bytes>,
+) -> u64 {
     match store.txn(put(key, value)).await.unwrap() {
         TxnOutcome::Applied { revision, .. } => revision,
         refused @ TxnOutcome::Refused { .. } => panic!("{refused:?}"),
@@ -314,10 +331,10 @@ pub(crate) async fn must_put(store: &Store, key: impl Into<Bytes>, value: impl I
 }
 
 /// Waits until all replicas applied the same index with the same digest and revision.
-pub(crate) async fn converged(stores: &[&Store]) -> Status {
+pub(crate) async fn converged(stores: &[&ReplicatedStore]) -> ReplicaStatus {
     until("all replicas are equal", async || {
-        let all: Vec<Status> = stores.iter().map(|store| store.status()).collect();
-        let key = |status: &Status| (status.applied_index, status.revision, status.digest);
+        let all: Vec<ReplicaStatus> = stores.iter().map(|store| store.status()).collect();
+        let key = |status: &ReplicaStatus| (status.applied_index, status.revision, status.digest);
         all.iter()
             .all(|status| key(status) == key(&all[0]))
             .then(|| all[0].clone())
@@ -325,7 +342,7 @@ pub(crate) async fn converged(stores: &[&Store]) -> Status {
     .await
 }
 
-pub(crate) async fn leader(replicas: &[Replica]) -> usize {
+pub(crate) async fn leader(replicas: &[TestReplica]) -> usize {
     until("one replica leads", async || {
         replicas
             .iter()

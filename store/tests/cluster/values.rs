@@ -1,14 +1,14 @@
-//! Values that are not in memory: read from the files of checkpoints, by whoever asks, and never trusted unseen.
+//! Tests of evicted values: any reader loads them from checkpoint files, and always verifies them.
 
 use std::fs;
 use std::path::Path;
 
 use bytes::Bytes;
-use store::faults::{Action, Faults, Point};
-use store::{Store, TxnError};
+use store::faults::{FailpointAction, Faults, Point};
+use store::{ReplicatedStore, TxnError};
 
-use crate::Test;
-use crate::support::{Cluster, Replica, figure, must_put, put_until_purged, until};
+use crate::StoreTestResult;
+use crate::support::{StoreTestCluster, TestReplica, metric, must_put, put_until_purged, until};
 
 const KEYS: u8 = 100;
 
@@ -16,31 +16,31 @@ fn value(n: u8) -> Vec<u8> {
     vec![n; 1000 + usize::from(n)]
 }
 
-async fn fill(store: &Store) {
+async fn fill(store: &ReplicatedStore) {
     for n in 0..KEYS {
         must_put(store, format!("v{n:03}"), value(n)).await;
     }
 }
 
-fn whole(store: &Store) -> bool {
+fn whole(store: &ReplicatedStore) -> bool {
     let view = store.view();
     let values = view.prefix(b"v").map(|item| item.value);
     values.eq((0..KEYS).map(|n| Bytes::from(value(n))))
 }
 
 /// Waits until checkpoints have all but the latest values.
-async fn few_in_memory(store: &Store) {
+async fn few_in_memory(store: &ReplicatedStore) {
     until("values are read from files", async || {
-        (figure(store, "resident_bytes") < 60_000).then_some(())
+        (metric(store, "resident_bytes") < 60_000).then_some(())
     })
     .await;
 }
 
-async fn start(cluster: &Cluster, faults: &Faults) -> Replica {
+async fn start(cluster: &StoreTestCluster, faults: &Faults) -> TestReplica {
     let mut options = cluster.options("a", cluster.static_bootstrap()).await;
     options.faults = faults.clone();
-    let (store, service) = Store::start(options).await.unwrap();
-    Replica::run(store, service)
+    let (store, service) = ReplicatedStore::start(options).await.unwrap();
+    TestReplica::run(store, service)
 }
 
 /// Flips a bit of each copy of the value in the files of a generation.
@@ -59,8 +59,8 @@ fn flip(dir: &Path, value: &[u8]) -> std::io::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reads_watches_and_restarts_find_values_on_disk() -> Test {
-    let cluster = Cluster::new(&["a"]).await;
+async fn reads_watches_and_restarts_find_values_on_disk() -> StoreTestResult {
+    let cluster = StoreTestCluster::new(&["a"]).await;
     let replica = cluster.start("a").await;
     let store = &replica.store;
     fill(store).await;
@@ -91,8 +91,8 @@ async fn reads_watches_and_restarts_find_values_on_disk() -> Test {
 
 /// One bit of each value in the checkpoints' files, while they are read from.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rotten_value_stops_the_replica_and_a_restart_heals_it() -> Test {
-    let cluster = Cluster::new(&["a"]).await;
+async fn a_rotten_value_stops_the_replica_and_a_restart_heals_it() -> StoreTestResult {
+    let cluster = StoreTestCluster::new(&["a"]).await;
     let replica = cluster.start("a").await;
     fill(&replica.store).await;
     // Until both generations are there.
@@ -132,17 +132,17 @@ async fn a_rotten_value_stops_the_replica_and_a_restart_heals_it() -> Test {
     Ok(())
 }
 
-/// A disk that does not answer, met by whoever applies.
+/// A read error during apply.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_over_a_value_that_cannot_be_read_stops_the_replica() -> Test {
-    let cluster = Cluster::new(&["a"]).await;
+async fn a_write_over_a_value_that_cannot_be_read_stops_the_replica() -> StoreTestResult {
+    let cluster = StoreTestCluster::new(&["a"]).await;
     let faults = Faults::default();
     let replica = start(&cluster, &faults).await;
     fill(&replica.store).await;
     few_in_memory(&replica.store).await;
     faults.arm(
         Point::ValueRead,
-        Action::Fail(std::io::ErrorKind::Other),
+        FailpointAction::Fail(std::io::ErrorKind::Other),
         None,
     );
     let store = replica.store.clone();

@@ -1,36 +1,36 @@
-//! What a program asks of the master or the agent, and what became of it.
+//! Calls to the master or the agent, and their outcomes.
 
-use crate::frames::Message;
+use crate::frames::ProtoBuilder;
 
-/// How often a call is sent again to a master that does not know the stream it belongs to.
+/// How often a call is retried when the master does not recognise its stream ID.
 const STALE_MAX: u32 = 3;
 
-/// How often a call is sent again to a master that fails on it. The pauses in between add up to more than ten seconds,
-/// in which a cluster finds a new leader.
+/// How often a call is retried after a server error. The backoffs add up to more than ten seconds,
+/// enough for a leader election.
 const FAILED_MAX: u32 = 10;
 
-/// A task that an ACCEPT launches: whom to ask about, should its fate be unknown.
+/// A task launched by an ACCEPT. It is reconciled if the outcome of the call is unknown.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Launch {
+pub(crate) struct LaunchedTask {
     /// The `TaskID`.
     pub(crate) task: Vec<u8>,
     /// The `SlaveID` of the offer.
     pub(crate) agent: Vec<u8>,
 }
 
-/// A kind of call.
+/// The type of a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Kind {
+pub(crate) struct CallType {
     /// Its name in `Call.Type`.
     pub(super) name: &'static str,
     /// Its number in `Call.Type`.
     pub(super) number: u64,
-    /// The field of `Call` that holds its body.
+    /// The field of `DriverCall` that holds its body.
     pub(super) field: u32,
 }
 
-impl Kind {
-    /// See the fields.
+impl CallType {
+    /// Creates a call type.
     pub(super) const fn new(name: &'static str, number: u64, field: u32) -> Self {
         Self {
             name,
@@ -40,26 +40,26 @@ impl Kind {
     }
 }
 
-/// A call for the master or the agent. The ids of the caller are added when it is sent.
+/// A call to the master or the agent. The caller's IDs are added when it is sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Call {
-    /// What it asks for.
-    pub(crate) kind: Kind,
-    /// With what. TEARDOWN has no body.
+pub(crate) struct DriverCall {
+    /// The call's type.
+    pub(crate) kind: CallType,
+    /// The encoded body. TEARDOWN has none.
     pub(crate) body: Option<Vec<u8>>,
-    /// Whether it does no harm when it arrives twice.
-    pub(crate) is_repeatable: bool,
+    /// Whether it is safe to send twice.
+    pub(crate) is_idempotent: bool,
     /// The tasks that it launches.
-    pub(crate) launches: Vec<Launch>,
-    /// How often a master said that it does not know the stream.
+    pub(crate) launches: Vec<LaunchedTask>,
+    /// How often a master did not recognise the stream ID.
     stale: u32,
-    /// How often a master failed on it.
+    /// How often a master returned a server error.
     failed: u32,
 }
 
-impl Call {
-    /// A call with a body. It may arrive twice.
-    pub(super) fn new(kind: Kind, body: Message) -> Self {
+impl DriverCall {
+    /// Creates an idempotent call with a body.
+    pub(super) fn new(kind: CallType, body: ProtoBuilder) -> Self {
         let body = Some(body.done());
         Self {
             body,
@@ -67,64 +67,64 @@ impl Call {
         }
     }
 
-    /// A call without a body. It may arrive twice.
-    pub(super) fn bare(kind: Kind) -> Self {
+    /// Creates an idempotent call without a body.
+    pub(super) fn bare(kind: CallType) -> Self {
         Self {
             kind,
             body: None,
-            is_repeatable: true,
+            is_idempotent: true,
             launches: Vec::new(),
             stale: 0,
             failed: 0,
         }
     }
 
-    /// The same call, but twice would do harm.
+    /// Marks the call as not idempotent.
     pub(super) fn once(self) -> Self {
         Self {
-            is_repeatable: false,
+            is_idempotent: false,
             ..self
         }
     }
 
-    /// The same call, which launches these tasks. Twice would do harm.
-    pub(super) fn launching(self, launches: Vec<Launch>) -> Self {
+    /// Records the tasks that the call launches, and marks it as not idempotent.
+    pub(super) fn launching(self, launches: Vec<LaunchedTask>) -> Self {
         Self { launches, ..self }.once()
     }
 
-    /// Counts one more master that does not know our stream. False if the call has seen too many of them.
-    pub(super) fn may_be_stale_again(&mut self) -> bool {
+    /// Counts a stale-stream response. Returns whether the call may be retried.
+    pub(super) fn retry_after_stale(&mut self) -> bool {
         self.stale += 1;
         self.stale <= STALE_MAX
     }
 
-    /// Counts one more master that failed. False if the call must not arrive twice, or has seen too many of them.
-    pub(super) fn may_fail_again(&mut self) -> bool {
+    /// Counts a server error. Returns whether the call is idempotent and has retries left.
+    pub(super) fn retry_after_failure(&mut self) -> bool {
         self.failed += 1;
-        self.is_repeatable && self.failed <= FAILED_MAX
+        self.is_idempotent && self.failed <= FAILED_MAX
     }
 
-    /// About how much memory it takes, in bytes.
+    /// Approximate memory use in bytes.
     pub(super) fn size(&self) -> usize {
         64 + self.body.as_ref().map_or(0, Vec::len)
     }
 }
 
-/// How the sending of a call ended.
+/// The outcome of sending a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Outcome {
-    /// The other side has it.
-    Taken,
-    /// The other side will never carry it out, and says why.
+pub(crate) enum CallOutcome {
+    /// The server accepted the call.
+    Accepted,
+    /// The server rejected the call permanently, for this reason.
     Refused(String),
-    /// The other side failed, perhaps after it had carried the call out, and says why.
+    /// The server returned this error, possibly after executing the call.
     Failed(String),
-    /// The other side is busy, and did nothing.
+    /// The server is busy and did not execute the call.
     Busy,
-    /// The other side does not know our stream (any more), and did nothing.
+    /// The server does not recognise the stream ID and did not execute the call.
     Stale(String),
-    /// There is no other side: it could not be reached.
-    Gone,
-    /// The connection broke before the answer came, so the call may have been carried out.
-    Unsure,
+    /// The server could not be reached.
+    Unreachable,
+    /// The connection broke before the response arrived, so the call may have been executed.
+    Unknown,
 }

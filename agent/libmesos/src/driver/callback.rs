@@ -1,10 +1,10 @@
-//! What a driver tells its program: methods of Java, as plain values.
+//! Callbacks to the application: Java method calls as plain values.
 
-use super::Call;
+use super::DriverCall;
 
-/// An argument of a callback, behind the driver itself.
+/// An argument of a callback. The driver itself is always passed first.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Argument {
+pub(crate) enum CallbackArgument {
     /// A message of `org.apache.mesos.Protos`: its class and its bytes.
     Message(&'static str, Vec<u8>),
     /// A `java.util.List` of such messages.
@@ -17,7 +17,7 @@ pub(crate) enum Argument {
     Text(String),
 }
 
-impl Argument {
+impl CallbackArgument {
     fn size(&self) -> usize {
         match self {
             Self::Message(_, bytes) | Self::Bytes(bytes) => bytes.len(),
@@ -28,20 +28,20 @@ impl Argument {
     }
 }
 
-/// A method of the program's `Scheduler` or `Executor` that is to be called.
+/// A pending call to a method of the application's `Scheduler` or `Executor`.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Callback {
     /// Name of the method.
     pub(crate) method: &'static str,
     /// Its arguments.
-    pub(crate) arguments: Vec<Argument>,
-    /// What is sent once the method has returned, if the driver is still running: an acknowledgement.
-    pub(crate) then: Option<Call>,
+    pub(crate) arguments: Vec<CallbackArgument>,
+    /// An acknowledgement to send after the method returns, if the driver is still running.
+    pub(crate) then: Option<DriverCall>,
 }
 
 impl Callback {
-    /// A call of `method` that nothing follows.
-    pub(super) fn new(method: &'static str, arguments: Vec<Argument>) -> Self {
+    /// Creates a callback without an acknowledgement.
+    pub(super) fn new(method: &'static str, arguments: Vec<CallbackArgument>) -> Self {
         let then = None;
         Self {
             method,
@@ -50,8 +50,12 @@ impl Callback {
         }
     }
 
-    /// About how much memory it takes, in bytes.
+    /// Approximate memory use in bytes.
     pub(super) fn size(&self) -> usize {
-        64 + self.arguments.iter().map(Argument::size).sum::<usize>()
+        64 + self
+            .arguments
+            .iter()
+            .map(CallbackArgument::size)
+            .sum::<usize>()
     }
 }

@@ -1,12 +1,16 @@
-//! What is particular to an executor: `MesosExecutorDriver`.
+//! The executor protocol: `MesosExecutorDriver`.
 //!
-//! The numbers are those of `Call`, `Event` and the messages within, as `mesos/v1/executor/executor.proto` gives them.
+//! Field and enum numbers come from `DriverCall`, `Event` and their nested messages in
+//! `mesos/v1/executor/executor.proto`.
 
-use super::{Argument, Call, Callback, Desk, Driver, Kind, Now, Part, Status};
-use crate::frames::{self, Message};
+use super::{
+    CallType, Callback, CallbackArgument, DriverCall, DriverProtocol, DriverState, DriverStatus,
+    MesosDriver, UnixSeconds,
+};
+use crate::frames::{self, ProtoBuilder};
 
-const UPDATE: Kind = Kind::new("UPDATE", 2, 5);
-const MESSAGE: Kind = Kind::new("MESSAGE", 3, 6);
+const UPDATE: CallType = CallType::new("UPDATE", 2, 5);
+const MESSAGE: CallType = CallType::new("MESSAGE", 3, 6);
 
 /// `TaskState` TASK_STAGING, which only the master may report.
 const TASK_STAGING: u64 = 6;
@@ -14,24 +18,24 @@ const TASK_STAGING: u64 = 6;
 /// `TaskStatus.Source` SOURCE_EXECUTOR.
 const SOURCE_EXECUTOR: u64 = 2;
 
-/// What the agent's environment variables tell an executor.
+/// The executor's configuration, from the environment variables that the agent sets.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Setting {
+pub(crate) struct ExecutorEnvironment {
     /// `host:port` of the agent.
     pub(crate) agent: String,
-    /// Proves to the agent who we are, if it wants that.
+    /// Bearer token for the agent, if it requires authentication.
     pub(crate) token: Option<String>,
     framework_id: String,
     executor_id: String,
     agent_id: String,
-    /// How long to wait for an agent that has gone.
+    /// How long to wait for a disconnected agent to come back.
     recovery_ms: u64,
-    /// How long the program may take to end. `None`: it is never killed.
+    /// The shutdown grace period. `None` means the process is never killed.
     grace_ms: Option<u64>,
 }
 
-impl Setting {
-    /// Reads the variables. An error names the one that is missing or wrong.
+impl ExecutorEnvironment {
+    /// Reads the environment variables. The error names the missing or invalid one.
     pub(crate) fn read(variable: impl Fn(&str) -> Option<String>) -> Result<Self, String> {
         let variable = |name: &str| variable(name).filter(|value| !value.is_empty());
         let required = |name: &str| {
@@ -49,7 +53,7 @@ impl Setting {
         let address = variable("MESOS_SLAVE_PID");
         let address = address.and_then(|pid| Some(pid.split_once('@')?.1.to_owned()));
         let checkpoint = variable("MESOS_CHECKPOINT");
-        let keeps_records = checkpoint.is_some_and(|value| value != "0" && value != "false");
+        let is_checkpointing = checkpoint.is_some_and(|value| value != "0" && value != "false");
         let grace_ms = time("MESOS_EXECUTOR_SHUTDOWN_GRACE_PERIOD", 5_000)?;
         let recovery_ms = time("MESOS_RECOVERY_TIMEOUT", 15 * 60_000)?;
         Ok(Self {
@@ -61,13 +65,13 @@ impl Setting {
             framework_id: required("MESOS_FRAMEWORK_ID")?,
             executor_id: required("MESOS_EXECUTOR_ID")?,
             agent_id: variable("MESOS_SLAVE_ID").unwrap_or_default(),
-            recovery_ms: if keeps_records { recovery_ms } else { 0 },
+            recovery_ms: if is_checkpointing { recovery_ms } else { 0 },
             grace_ms: variable("MESOS_LOCAL").is_none().then_some(grace_ms),
         })
     }
 }
 
-/// A duration as Mesos writes it: `5secs`, `1.5hrs`.
+/// Parses a Mesos duration such as `5secs` or `1.5hrs`.
 fn milliseconds(text: &str) -> Option<u64> {
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let factor = match &text[digits.len()..] {
@@ -88,67 +92,67 @@ fn milliseconds(text: &str) -> Option<u64> {
 
 /// An update that the scheduler has not acknowledged.
 #[derive(Debug)]
-struct Update {
+struct UnacknowledgedUpdate {
     uuid: Vec<u8>,
     /// `Call.Update`.
     body: Vec<u8>,
 }
 
-/// The executor's part of a driver.
+/// The executor-specific state of a driver.
 #[derive(Debug)]
-pub(crate) struct Executor {
-    setting: Setting,
-    /// `TaskInfo`s that the scheduler has seen no update of.
+pub(crate) struct ExecutorProtocol {
+    environment: ExecutorEnvironment,
+    /// `TaskInfo`s of tasks without an acknowledged update.
     tasks: Vec<Vec<u8>>,
-    updates: Vec<Update>,
+    updates: Vec<UnacknowledgedUpdate>,
     has_registered: bool,
-    /// The program has been told to end.
-    is_ending: bool,
+    /// Whether `shutdown` has been queued for the application.
+    is_shutting_down: bool,
 }
 
-impl Executor {
-    /// An executor that has not been started.
-    pub(crate) fn new(setting: Setting) -> Self {
+impl ExecutorProtocol {
+    /// Creates the state of an executor that has not been started.
+    pub(crate) fn new(environment: ExecutorEnvironment) -> Self {
         Self {
-            setting,
+            environment,
             tasks: Vec::new(),
             updates: Vec::new(),
             has_registered: false,
-            is_ending: false,
+            is_shutting_down: false,
         }
     }
 
-    fn ids(&self) -> Message {
-        let id = |value: &str| Message::new().bytes(1, value).done();
-        Message::new()
-            .bytes(1, id(&self.setting.executor_id))
-            .bytes(2, id(&self.setting.framework_id))
+    fn ids(&self) -> ProtoBuilder {
+        let id = |value: &str| ProtoBuilder::new().bytes(1, value).done();
+        ProtoBuilder::new()
+            .bytes(1, id(&self.environment.executor_id))
+            .bytes(2, id(&self.environment.framework_id))
     }
 
-    fn end(&mut self, desk: &mut Desk, why: &str) {
-        if !self.is_ending {
-            desk.note(why);
-            desk.tell(Callback::new("shutdown", Vec::new()));
-            self.is_ending = true;
+    fn shut_down(&mut self, shared: &mut DriverState, why: &str) {
+        if !self.is_shutting_down {
+            shared.log(why);
+            shared.queue_callback(Callback::new("shutdown", Vec::new()));
+            self.is_shutting_down = true;
         }
     }
 
-    fn subscribed(&mut self, desk: &mut Desk, event: &[u8]) {
+    fn subscribed(&mut self, shared: &mut DriverState, event: &[u8]) {
         let message = |class, field| {
             let bytes = frames::bytes(event, field).unwrap_or_default();
-            Argument::Message(class, bytes.to_vec())
+            CallbackArgument::Message(class, bytes.to_vec())
         };
-        desk.is_connected = true;
+        shared.is_connected = true;
         let agent = message("SlaveInfo", 3);
         if self.has_registered {
-            desk.tell(Callback::new("reregistered", vec![agent]));
+            shared.queue_callback(Callback::new("reregistered", vec![agent]));
         } else {
             let arguments = vec![
                 message("ExecutorInfo", 1),
                 message("FrameworkInfo", 2),
                 agent,
             ];
-            desk.tell(Callback::new("registered", arguments));
+            shared.queue_callback(Callback::new("registered", arguments));
         }
         self.has_registered = true;
     }
@@ -161,130 +165,141 @@ impl Executor {
         self.tasks.retain(|info| frames::bytes(info, 2) != task);
     }
 
-    /// Completes a status as the agent wants it: from whom, when, and under which uuid.
-    fn complete(&self, status: &[u8], uuid: &[u8], now: Now) -> Message {
-        let id = |value: &str| Message::new().bytes(1, value).done();
-        Message::after(frames::without(status, &[5, 6, 7, 9, 11]))
-            .bytes(5, id(&self.setting.agent_id))
+    /// Fills in the status fields that the agent requires: source, IDs, timestamp and UUID.
+    fn complete(&self, status: &[u8], uuid: &[u8], now: UnixSeconds) -> ProtoBuilder {
+        let id = |value: &str| ProtoBuilder::new().bytes(1, value).done();
+        ProtoBuilder::after(frames::without(status, &[5, 6, 7, 9, 11]))
+            .bytes(5, id(&self.environment.agent_id))
             .double(6, now)
-            .bytes(7, id(&self.setting.executor_id))
+            .bytes(7, id(&self.environment.executor_id))
             .number(9, SOURCE_EXECUTOR)
             .bytes(11, uuid)
     }
 }
 
-impl Part for Executor {
+impl DriverProtocol for ExecutorProtocol {
     const PATH: &'static str = "/api/v1/executor";
 
     fn subscription(&self) -> Vec<u8> {
-        let subscribe = Message::new()
+        let subscribe = ProtoBuilder::new()
             .each(1, &self.tasks)
             .each(2, self.updates.iter().map(|update| &update.body));
         self.ids().number(3, 1).bytes(4, subscribe.done()).done()
     }
 
-    fn envelope(&self, call: &Call) -> Option<Vec<u8>> {
+    fn envelope(&self, call: &DriverCall) -> Option<Vec<u8>> {
         let envelope = self.ids().number(3, call.kind.number);
         Some(envelope.each(call.kind.field, &call.body).done())
     }
 
-    fn hear(&mut self, desk: &mut Desk, event: &[u8]) {
-        if self.is_ending {
+    fn on_event(&mut self, shared: &mut DriverState, event: &[u8]) {
+        if self.is_shutting_down {
             return;
         }
         let part = |field| frames::bytes(event, field).unwrap_or_default();
         match frames::number(event, 1).unwrap_or_default() {
-            1 => self.subscribed(desk, part(2)),
+            1 => self.subscribed(shared, part(2)),
             2 => {
                 let task = frames::bytes(part(4), 1).unwrap_or_default().to_vec();
                 self.tasks.push(task.clone());
-                let task = Argument::Message("TaskInfo", task);
-                desk.tell(Callback::new("launchTask", vec![task]));
+                let task = CallbackArgument::Message("TaskInfo", task);
+                shared.queue_callback(Callback::new("launchTask", vec![task]));
             }
             3 => {
                 let task = frames::bytes(part(5), 1).unwrap_or_default().to_vec();
-                let task = Argument::Message("TaskID", task);
-                desk.tell(Callback::new("killTask", vec![task]));
+                let task = CallbackArgument::Message("TaskID", task);
+                shared.queue_callback(Callback::new("killTask", vec![task]));
             }
             4 => self.acknowledged(part(3)),
             5 => {
                 let data = frames::bytes(part(6), 1).unwrap_or_default().to_vec();
-                desk.tell(Callback::new(
+                shared.queue_callback(Callback::new(
                     "frameworkMessage",
-                    vec![Argument::Bytes(data)],
+                    vec![CallbackArgument::Bytes(data)],
                 ));
             }
-            6 => desk.fail(frames::text(part(7), 1).unwrap_or_default()),
-            7 => self.end(desk, "the agent asks this executor to end"),
-            // Heartbeats, task groups (which go to the default executor only), and what later agents may add.
+            6 => shared.fail(frames::text(part(7), 1).unwrap_or_default()),
+            7 => self.shut_down(shared, "the agent requested shutdown of this executor"),
+            // Ignore heartbeats, task groups (only sent to the default executor) and unknown
+            // events.
             _ => {}
         }
     }
 
-    fn cut(&mut self, desk: &mut Desk) {
-        if self.setting.recovery_ms > 0 && !self.is_ending {
-            desk.note("the connection to the agent is broken");
-            desk.tell(Callback::new("disconnected", Vec::new()));
+    fn on_disconnect(&mut self, shared: &mut DriverState) {
+        if self.environment.recovery_ms > 0 && !self.is_shutting_down {
+            shared.log("lost the connection to the agent");
+            shared.queue_callback(Callback::new("disconnected", Vec::new()));
         }
     }
 
-    fn undone(&mut self, desk: &mut Desk, call: Call, why: Option<String>, _: Now) {
+    fn on_call_failed(
+        &mut self,
+        shared: &mut DriverState,
+        call: DriverCall,
+        why: Option<String>,
+        _: UnixSeconds,
+    ) {
         if let Some(why) = why {
-            desk.note(format!("the agent refused {}: {why}", call.kind.name));
+            shared.log(format!("the agent refused {}: {why}", call.kind.name));
         }
     }
 
-    fn silence_max_ms(&self) -> Option<u64> {
+    fn idle_timeout_ms(&self) -> Option<u64> {
         None
     }
 
-    fn patience_ms(&self) -> Option<u64> {
-        // An agent that told us to end is not waited for.
-        Some(if self.is_ending {
+    fn reconnect_timeout_ms(&self) -> Option<u64> {
+        // Do not wait for an agent that has requested shutdown.
+        Some(if self.is_shutting_down {
             0
         } else {
-            self.setting.recovery_ms
+            self.environment.recovery_ms
         })
     }
 
-    fn give_up(&mut self, desk: &mut Desk) {
-        self.end(desk, "the agent has gone: this executor ends");
+    fn give_up(&mut self, shared: &mut DriverState) {
+        self.shut_down(
+            shared,
+            "the agent is unreachable: shutting down this executor",
+        );
     }
 
-    fn take_end(&mut self) -> Option<u64> {
-        self.setting.grace_ms.take_if(|_| self.is_ending)
+    fn take_shutdown_grace_ms(&mut self) -> Option<u64> {
+        self.environment.grace_ms.take_if(|_| self.is_shutting_down)
     }
 }
 
-impl Driver<Executor> {
-    /// Reports the status of a task under a new uuid of 16 bytes.
-    pub(crate) fn update(&mut self, status: &[u8], uuid: &[u8], now: Now) -> Status {
-        let Self { part, desk } = self;
-        if desk.status != Status::Running {
-            return desk.status;
+impl MesosDriver<ExecutorProtocol> {
+    /// Sends a task status update with the given new 16-byte UUID.
+    pub(crate) fn update(&mut self, status: &[u8], uuid: &[u8], now: UnixSeconds) -> DriverStatus {
+        let Self { protocol, shared } = self;
+        if shared.status != DriverStatus::Running {
+            return shared.status;
         }
         if frames::number(status, 2) == Some(TASK_STAGING) {
-            desk.fail("an executor may not report TASK_STAGING".to_owned());
-            return desk.status;
+            shared.fail("an executor may not report TASK_STAGING".to_owned());
+            return shared.status;
         }
-        let status = part.complete(status, uuid, now).done();
-        let body = Message::new().bytes(1, status);
-        let call = Call::new(UPDATE, body);
-        part.updates.push(Update {
+        let status = protocol.complete(status, uuid, now).done();
+        let body = ProtoBuilder::new().bytes(1, status);
+        let call = DriverCall::new(UPDATE, body);
+        protocol.updates.push(UnacknowledgedUpdate {
             uuid: uuid.to_vec(),
             body: call.body.clone().unwrap_or_default(),
         });
-        desk.send_or_drop(call);
-        desk.status
+        shared.send_or_drop(call);
+        shared.status
     }
 
     /// Sends a message to the framework's scheduler.
-    pub(crate) fn message(&mut self, data: &[u8]) -> Status {
-        let desk = &mut self.desk;
-        if desk.status == Status::Running {
-            desk.send_or_drop(Call::new(MESSAGE, Message::new().bytes(2, data)).once());
+    pub(crate) fn message(&mut self, data: &[u8]) -> DriverStatus {
+        let shared = &mut self.shared;
+        if shared.status == DriverStatus::Running {
+            shared
+                .send_or_drop(DriverCall::new(MESSAGE, ProtoBuilder::new().bytes(2, data)).once());
         }
-        desk.status
+        shared.status
     }
 }
 

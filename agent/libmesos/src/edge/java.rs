@@ -1,5 +1,5 @@
-//! Crossing the border to Java. Messages cross as bytes: Java serialises and parses them itself, so it does not matter
-//! which protobuf library a framework brings.
+//! JNI helpers. Protobuf messages cross as bytes and Java encodes and parses them itself, so a
+//! framework may use any protobuf library.
 
 use std::collections::HashMap;
 use std::ffi::c_void;
@@ -13,26 +13,26 @@ use jni::vm::JavaVM;
 use jni::{Env, EnvUnowned, JValue, jni_sig, jni_str, sys};
 
 use super::system;
-use crate::driver::{Argument, Callback, Status};
+use crate::driver::{Callback, CallbackArgument, DriverStatus};
 
-/// Local references that a callback needs at least. Java makes room for more.
+/// Initial capacity of a local reference frame. The JVM grows it as needed.
 const REFERENCES: usize = 32;
 
-/// What went wrong between Java and here. Java sees it as a `RuntimeException`.
+/// An error at the JNI boundary. Java sees it as a `RuntimeException`.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Trouble {
-    /// Java refused something.
+pub(super) enum JniError {
+    /// A JNI call failed.
     #[error(transparent)]
     Java(#[from] jni::errors::Error),
-    /// The driver is not in order.
+    /// The driver is in an invalid state.
     #[error("{0}")]
     Driver(&'static str),
 }
 
-/// What most functions here return.
-pub(super) type Result<T> = std::result::Result<T, Trouble>;
+/// The result of a JNI helper.
+pub(super) type Result<T> = std::result::Result<T, JniError>;
 
-/// The bytes of a message. `null` is an empty one.
+/// Serialises a protobuf message. `null` yields no bytes.
 pub(super) fn bytes(env: &mut Env<'_>, message: &JObject<'_>) -> Result<Vec<u8>> {
     if message.is_null() {
         return Ok(Vec::new());
@@ -41,7 +41,7 @@ pub(super) fn bytes(env: &mut Env<'_>, message: &JObject<'_>) -> Result<Vec<u8>>
     raw_bytes(env, array.l()?)
 }
 
-/// The content of a `byte[]`. `null` is an empty one.
+/// Copies a `byte[]`. `null` yields no bytes.
 pub(super) fn raw_bytes(env: &mut Env<'_>, array: JObject<'_>) -> Result<Vec<u8>> {
     if array.is_null() {
         return Ok(Vec::new());
@@ -50,7 +50,7 @@ pub(super) fn raw_bytes(env: &mut Env<'_>, array: JObject<'_>) -> Result<Vec<u8>
     Ok(env.convert_byte_array(&array)?)
 }
 
-/// The content of a `String`. `null` is an empty one.
+/// Copies a `String`. `null` yields an empty string.
 pub(super) fn text(env: &mut Env<'_>, string: JObject<'_>) -> Result<String> {
     if string.is_null() {
         return Ok(String::new());
@@ -59,7 +59,7 @@ pub(super) fn text(env: &mut Env<'_>, string: JObject<'_>) -> Result<String> {
     Ok(string.try_to_string(env)?)
 }
 
-/// What `read` makes of each element of a `java.util.Collection`. `null` is an empty one.
+/// Maps `read` over a `java.util.Collection`. `null` counts as empty.
 pub(super) fn each<T>(
     env: &mut Env<'_>,
     collection: &JObject<'_>,
@@ -74,7 +74,8 @@ pub(super) fn each<T>(
     let count = array.len(env)?;
     let mut found = Vec::with_capacity(count);
     for index in 0..count {
-        // A frame of its own, so that a long list does not fill up Java's table.
+        // One local frame per element, so that a long list does not overflow the local reference
+        // table.
         found.push(env.with_local_frame(REFERENCES, |env| {
             let element = array.get_element(env, index)?;
             read(env, element)
@@ -83,17 +84,17 @@ pub(super) fn each<T>(
     Ok(found)
 }
 
-/// The bytes of each message of a collection.
+/// Serialises each message of a collection.
 pub(super) fn messages(env: &mut Env<'_>, collection: &JObject<'_>) -> Result<Vec<Vec<u8>>> {
     each(env, collection, |env, message| bytes(env, &message))
 }
 
-/// The strings of a collection.
+/// Copies each string of a collection.
 pub(super) fn texts(env: &mut Env<'_>, collection: &JObject<'_>) -> Result<Vec<String>> {
     each(env, collection, text)
 }
 
-/// The object in a field. `null` too if this version of Mesos's classes has no such field.
+/// Reads an object field. Returns `null` if this version of the Mesos classes lacks the field.
 pub(super) fn field<'local>(
     env: &mut Env<'local>,
     owner: &JObject<'_>,
@@ -110,8 +111,11 @@ pub(super) fn field<'local>(
     }
 }
 
-/// `Protos.Status` for a status.
-pub(super) fn status<'local>(env: &mut Env<'local>, status: Status) -> Result<JObject<'local>> {
+/// Converts a driver status to `Protos.Status`.
+pub(super) fn status<'local>(
+    env: &mut Env<'local>,
+    status: DriverStatus,
+) -> Result<JObject<'local>> {
     let class = jni_str!("org/apache/mesos/Protos$Status");
     let signature = jni_sig!("(I)Lorg/apache/mesos/Protos$Status;");
     let number = JValue::Int(status as i32);
@@ -119,28 +123,30 @@ pub(super) fn status<'local>(env: &mut Env<'local>, status: Status) -> Result<JO
     Ok(status.l()?)
 }
 
-/// Calls the methods of a program's `Scheduler` or `Executor`.
+/// Calls the methods of the application's `Scheduler` or `Executor`.
 #[derive(Debug)]
-pub(super) struct Program {
-    /// The Java object of the driver. It is held weakly, so that Java can drop a driver that nobody uses.
+pub(super) struct JavaApplication {
+    /// The Java driver object. A weak reference, so that the JVM can collect an unused driver.
     driver: Weak<JObject<'static>>,
-    role: Role,
-    /// Finds the classes that the program uses. A thread of ours would find those of Java alone.
+    role: DriverRole,
+    /// The application's class loader. A native thread would otherwise find only the system
+    /// classes.
     loader: Global<JClassLoader<'static>>,
     classes: HashMap<&'static str, Global<JClass<'static>>>,
 }
 
-/// What a program is.
+/// Whether the application is a scheduler or an executor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Role {
+pub(super) enum DriverRole {
     /// The scheduler of a framework.
     Scheduler,
     /// An executor.
     Executor,
 }
 
-impl Role {
-    /// The driver's field with the program, the program's interface, and that of the driver.
+impl DriverRole {
+    /// Returns the driver field that holds the application, the application's interface and the
+    /// driver's interface.
     fn names(self) -> (&'static str, &'static str, &'static str) {
         match self {
             Self::Scheduler => (
@@ -157,9 +163,9 @@ impl Role {
     }
 }
 
-impl Program {
-    /// The program behind a driver.
-    pub(super) fn new(env: &mut Env<'_>, driver: &JObject<'_>, role: Role) -> Result<Self> {
+impl JavaApplication {
+    /// Wraps the application of a Java driver object.
+    pub(super) fn new(env: &mut Env<'_>, driver: &JObject<'_>, role: DriverRole) -> Result<Self> {
         let class = env.get_object_class(driver)?;
         let loader = class.get_class_loader(env)?;
         Ok(Self {
@@ -170,7 +176,7 @@ impl Program {
         })
     }
 
-    /// Calls a method. False: it has thrown an exception, which is printed.
+    /// Calls a method. If it throws, prints the exception and returns false.
     fn call(&mut self, env: &mut Env<'_>, callback: &Callback) -> Result<bool> {
         let Some(driver) = self.driver.upgrade_local(env)? else {
             return Ok(true);
@@ -182,23 +188,23 @@ impl Program {
         let mut number = None;
         for argument in &callback.arguments {
             match argument {
-                Argument::Message(class, bytes) => {
+                CallbackArgument::Message(class, bytes) => {
                     signature.push_str(&format!("Lorg/apache/mesos/Protos${class};"));
                     arguments.push(self.parse(env, class, bytes)?);
                 }
-                Argument::Messages(class, messages) => {
+                CallbackArgument::Messages(class, messages) => {
                     signature.push_str("Ljava/util/List;");
                     arguments.push(self.list(env, class, messages)?);
                 }
-                Argument::Bytes(bytes) => {
+                CallbackArgument::Bytes(bytes) => {
                     signature.push_str("[B");
                     arguments.push(env.byte_array_from_slice(bytes)?.into());
                 }
-                Argument::Text(text) => {
+                CallbackArgument::Text(text) => {
                     signature.push_str("Ljava/lang/String;");
                     arguments.push(env.new_string(text)?.into());
                 }
-                Argument::Number(value) => {
+                CallbackArgument::Number(value) => {
                     signature.push('I');
                     number = Some(JValue::Int(*value));
                 }
@@ -206,12 +212,12 @@ impl Program {
         }
         signature.push_str(")V");
         let signature = RuntimeMethodSignature::from_str(signature)?;
-        // No method has an argument behind its number.
+        // An `int` argument always comes last.
         let arguments: Vec<_> = arguments.iter().map(JValue::Object).chain(number).collect();
         let method = JNIString::new(callback.method);
         let called = env.call_method(&program, method, signature.method_signature(), &arguments);
         if env.exception_check() {
-            system::say(&format!("{} has thrown an exception:", callback.method));
+            system::log(&format!("{} has thrown an exception:", callback.method));
             env.exception_describe();
             env.exception_clear();
             return Ok(false);
@@ -220,7 +226,7 @@ impl Program {
         Ok(true)
     }
 
-    /// A message of `org.apache.mesos.Protos`.
+    /// Parses a message of `org.apache.mesos.Protos` into a Java object.
     fn parse<'local>(
         &mut self,
         env: &mut Env<'local>,
@@ -233,7 +239,7 @@ impl Program {
             self.classes.insert(class, env.new_global_ref(&found)?);
         }
         let Some(found) = self.classes.get(class) else {
-            return Err(Trouble::Driver("a class is missing"));
+            return Err(JniError::Driver("a class is missing"));
         };
         let signature = format!("([B)Lorg/apache/mesos/Protos${class};");
         let signature = RuntimeMethodSignature::from_str(signature)?;
@@ -265,58 +271,60 @@ impl Program {
                     signature,
                     &[JValue::Object(&message)],
                 )?;
-                Ok::<_, Trouble>(())
+                Ok::<_, JniError>(())
             })?;
         }
         Ok(list)
     }
 }
 
-/// A program, and the thread that speaks to it.
+/// Invokes the application's callbacks from a thread attached to the JVM.
 #[derive(Debug)]
-pub(super) struct Voice {
-    // What it holds of Java's is given back while the thread is attached: fields are dropped in this order.
-    program: Program,
-    attached: Option<Attached>,
+pub(super) struct CallbackInvoker {
+    // Fields are dropped in this order, so the Java references are released while the thread is
+    // still attached.
+    program: JavaApplication,
+    attached: Option<JvmAttachment>,
 }
 
-impl Voice {
-    /// Ties the calling thread to Java.
-    pub(super) fn open(program: Program) -> Self {
-        let attached = Attached::new();
+impl CallbackInvoker {
+    /// Attaches the calling thread to the JVM.
+    pub(super) fn open(program: JavaApplication) -> Self {
+        let attached = JvmAttachment::new();
         if let Some(attached) = &attached {
             let adopted = attached.with(|env| {
                 let thread = JThread::current_thread(env)?;
                 Ok(thread.set_context_class_loader(env, &program.loader)?)
             });
-            if let Err(trouble) = adopted {
-                system::say(&format!("the class loader is not set: {trouble}"));
+            if let Err(error) = adopted {
+                system::log(&format!("cannot set the context class loader: {error}"));
             }
         }
         Self { program, attached }
     }
 
-    /// Carries out a callback. False: it has thrown an exception, or Java could not make it, because it does not
-    /// understand a message for example. Both abort the driver: it must not acknowledge what the program never saw.
+    /// Invokes a callback. Returns false if it threw or could not be invoked, for example because a
+    /// message does not parse. Both abort the driver, which must not acknowledge an update that the
+    /// application never saw.
     pub(super) fn call(&mut self, callback: &Callback) -> bool {
         let Self { program, attached } = self;
         let Some(attached) = attached else {
             return false;
         };
         let called = attached.with(|env| program.call(env, callback));
-        called.unwrap_or_else(|trouble| {
-            system::say(&format!("{} was not called: {trouble}", callback.method));
+        called.unwrap_or_else(|error| {
+            system::log(&format!("{} was not called: {error}", callback.method));
             false
         })
     }
 }
 
-/// The calling thread's tie to Java. It ends with the thread.
+/// The calling thread's attachment to the JVM. It is detached on drop.
 #[derive(Debug)]
-struct Attached(*mut sys::JNIEnv);
+struct JvmAttachment(*mut sys::JNIEnv);
 
-impl Attached {
-    /// Attaches the thread as a daemon: Java does not wait for such threads when a program ends.
+impl JvmAttachment {
+    /// Attaches the thread as a daemon, so that it does not keep the JVM from exiting.
     fn new() -> Option<Self> {
         let vm = JavaVM::singleton().ok()?.get_raw();
         let mut env: *mut c_void = ptr::null_mut();
@@ -325,24 +333,25 @@ impl Attached {
             name: c"mesos-callbacks".as_ptr().cast_mut(),
             group: ptr::null_mut(),
         };
-        #[expect(unsafe_code, reason = "the crate `jni` attaches no daemons")]
+        #[expect(unsafe_code, reason = "the `jni` crate cannot attach daemon threads")]
         // SAFETY: the pointer is that of the virtual machine that loaded this library, and Java only reads the
         // arguments, during the call.
         let result = unsafe {
             ((**vm).v1_4.AttachCurrentThreadAsDaemon)(vm, &raw mut env, (&raw mut arguments).cast())
         };
         if result != sys::JNI_OK || env.is_null() {
-            system::say("the thread for callbacks cannot be attached to Java");
+            system::log("cannot attach the callback thread to the JVM");
             return None;
         }
         Some(Self(env.cast()))
     }
 
-    /// Runs something that needs Java. What it leaves behind is cleared up, a pending exception too.
+    /// Runs `run` with a JNI environment, then clears its local references and any pending
+    /// exception.
     fn with<T>(&self, run: impl FnOnce(&mut Env<'_>) -> Result<T>) -> Result<T> {
         #[expect(unsafe_code, reason = "only we know that this thread is attached")]
-        // SAFETY: the pointer belongs to this thread, since `Attached` cannot leave it, and the thread stays attached
-        // until it ends. `env` does not outlive the frame below.
+        // SAFETY: the pointer belongs to this thread, since `JvmAttachment` is not `Send`, and the
+        // thread stays attached until it exits. `env` does not outlive the frame below.
         let mut env = unsafe { EnvUnowned::from_raw(self.0) };
         let outcome = env.with_env_no_catch(|env| {
             let result = env.with_local_frame(REFERENCES, run);
@@ -354,13 +363,13 @@ impl Attached {
         });
         match outcome.into_outcome() {
             jni::Outcome::Ok(result) => Ok(result),
-            jni::Outcome::Err(trouble) => Err(trouble),
-            jni::Outcome::Panic(_) => Err(Trouble::Driver("an error of this library")),
+            jni::Outcome::Err(error) => Err(error),
+            jni::Outcome::Panic(_) => Err(JniError::Driver("internal error in libmesos")),
         }
     }
 }
 
-impl Drop for Attached {
+impl Drop for JvmAttachment {
     fn drop(&mut self) {
         if let Ok(vm) = JavaVM::singleton() {
             let vm = vm.get_raw();

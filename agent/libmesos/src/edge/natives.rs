@@ -1,9 +1,9 @@
-//! The functions that Java looks up by their names: the native methods of `org.apache.mesos`.
+//! The JNI entry points: the native methods of `org.apache.mesos`.
 //!
-//! Names with a signature serve the old and the new jars alike, since Java tries them last.
+//! Names that include a signature work with both old and new jars, since the JVM tries them last.
 #![allow(
     unsafe_code,
-    reason = "Java finds functions by names that Rust does not check"
+    reason = "JNI looks up functions by names that Rust does not check"
 )]
 
 use std::collections::BTreeMap;
@@ -16,28 +16,33 @@ use jni::objects::{JClass, JObject};
 use jni::vm::JavaVM;
 use jni::{Env, EnvUnowned, JValue, jni_sig, jni_str, sys};
 
-use super::java::{self, Program, Result, Role, Trouble, Voice};
-use super::link::Link;
+use super::java::{self, CallbackInvoker, DriverRole, JavaApplication, JniError, Result};
+use super::runtime::DriverRuntime;
 use super::system;
-use crate::driver::{Driver, Part, Status};
+use crate::driver::{DriverProtocol, DriverStatus, MesosDriver};
 
 mod executor;
 mod scheduler;
 
-/// The Mesos that this library stands for. Marathon wants 1.5 at least.
+/// The Mesos version that this library reports. Marathon requires at least 1.5.
 const VERSION: [i64; 3] = [1, 11, 0];
 
-/// The drivers that Java has initialised. Java's field `__driver` holds the number of its driver.
-struct Drivers<P>(Mutex<BTreeMap<i64, Arc<Link<P>>>>);
+/// The initialised drivers, keyed by the number in the Java field `__driver`.
+struct Drivers<P>(Mutex<BTreeMap<i64, Arc<DriverRuntime<P>>>>);
 
 static NUMBERS: AtomicI64 = AtomicI64::new(1);
 
-impl<P: Part + Send + 'static> Drivers<P> {
+impl<P: DriverProtocol + Send + 'static> Drivers<P> {
     const fn new() -> Self {
         Self(Mutex::new(BTreeMap::new()))
     }
 
-    fn add(&self, env: &mut Env<'_>, this: &JObject<'_>, link: Arc<Link<P>>) -> Result<()> {
+    fn add(
+        &self,
+        env: &mut Env<'_>,
+        this: &JObject<'_>,
+        link: Arc<DriverRuntime<P>>,
+    ) -> Result<()> {
         let number = NUMBERS.fetch_add(1, Ordering::Relaxed);
         env.set_field(
             this,
@@ -56,46 +61,54 @@ impl<P: Part + Send + 'static> Drivers<P> {
             .j()?)
     }
 
-    fn of(&self, env: &mut Env<'_>, this: &JObject<'_>) -> Result<Arc<Link<P>>> {
+    fn of(&self, env: &mut Env<'_>, this: &JObject<'_>) -> Result<Arc<DriverRuntime<P>>> {
         let number = Self::number(env, this)?;
         let drivers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         drivers
             .get(&number)
             .map(Arc::clone)
-            .ok_or(Trouble::Driver("the driver was not initialized"))
+            .ok_or(JniError::Driver("the driver was not initialized"))
     }
 
-    fn start(&self, env: &mut Env<'_>, this: &JObject<'_>, role: Role) -> Result<Status> {
-        let program = Program::new(env, this, role)?;
+    fn start(
+        &self,
+        env: &mut Env<'_>,
+        this: &JObject<'_>,
+        role: DriverRole,
+    ) -> Result<DriverStatus> {
+        let program = JavaApplication::new(env, this, role)?;
         let link = self.of(env, this)?;
         Ok(link.start(|| {
-            let mut voice = Voice::open(program);
-            move |callback| voice.call(callback)
+            let mut invoker = CallbackInvoker::open(program);
+            move |callback| invoker.call(callback)
         }))
     }
 
-    /// Java has dropped the driver. Its framework lives on for as long as it asked for.
+    /// Removes a driver that Java has finalised. Its framework survives until the failover timeout.
     fn remove(&self, env: &mut Env<'_>, this: &JObject<'_>) -> Result<()> {
         let number = Self::number(env, this)?;
         let mut drivers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let link = drivers.remove(&number);
         drop(drivers);
         if let Some(link) = link {
-            link.with(Driver::close);
+            link.with(MesosDriver::close);
         }
         Ok(())
     }
 }
 
 /// Runs a method that returns nothing.
-fn quiet<'local>(env: &mut EnvUnowned<'local>, run: impl FnOnce(&mut Env<'local>) -> Result<()>) {
+fn void_method<'local>(
+    env: &mut EnvUnowned<'local>,
+    run: impl FnOnce(&mut Env<'local>) -> Result<()>,
+) {
     env.with_env(run).resolve::<ThrowRuntimeExAndDefault>();
 }
 
 /// Runs a method that returns the driver's status.
 fn status<'local>(
     env: &mut EnvUnowned<'local>,
-    run: impl FnOnce(&mut Env<'local>) -> Result<Status>,
+    run: impl FnOnce(&mut Env<'local>) -> Result<DriverStatus>,
 ) -> JObject<'local> {
     let outcome = env.with_env(|env| {
         let status = run(env)?;
@@ -104,7 +117,8 @@ fn status<'local>(
     outcome.resolve::<ThrowRuntimeExAndDefault>()
 }
 
-/// Defines native methods that return the driver's status: the name that Java looks for, and what the method does.
+/// Defines native methods that return the driver's status, each from its JNI symbol name and its
+/// body.
 macro_rules! natives {
     ($($name:literal => $function:ident($env:ident, $this:ident $(, $argument:ident: $type:ty)*) $body:block)*) => {
         $(
@@ -123,16 +137,17 @@ use natives;
 
 #[unsafe(export_name = "JNI_OnLoad")]
 extern "system" fn on_load(vm: *mut sys::JavaVM, _: *mut c_void) -> sys::jint {
-    // SAFETY: Java calls this function with its own address.
+    // SAFETY: the JVM passes a valid pointer to itself.
     let vm = unsafe { JavaVM::from_raw(vm) };
-    // Without this mark Java believes that no library is there. Other programs may load it too, and have no such class.
+    // Without this flag the Java classes assume that the library is missing. Other applications may
+    // load the library without having this class.
     let marked = vm.attach_current_thread(|env| {
         let class = env.find_class(jni_str!("org/apache/mesos/MesosNativeLibrary"))?;
         let mark = JValue::Bool(true);
         env.set_static_field(class, jni_str!("loaded"), jni_sig!("Z"), mark)
     });
     if let Err(error) = marked {
-        system::say(&format!("the classes of Mesos are not there: {error}"));
+        system::log(&format!("cannot find the Mesos Java classes: {error}"));
     }
     sys::JNI_VERSION_1_6
 }

@@ -1,6 +1,7 @@
-//! The library in a real Java virtual machine: every kind of argument crosses the border, in both directions.
+//! Tests the library in a real JVM: every argument type crosses JNI in both directions.
 //!
-//! `Program.java` is the program. Where there is no Java, the names of the tests say that they are skipped.
+//! `Program.java` is the test application. Without Java the tests are skipped, and their names say
+//! so.
 #![allow(
     clippy::unwrap_used,
     clippy::disallowed_methods,
@@ -15,8 +16,8 @@ use std::thread;
 
 use libtest_mimic::{Arguments, Trial};
 
-use frames::Message;
-use master::{Master, PATIENCE, Reply, id, offers, subscribed};
+use frames::ProtoBuilder;
+use master::{Master, MockReply, TIMEOUT, id, offers, subscribed};
 
 #[path = "../../src/frames.rs"]
 #[allow(
@@ -26,7 +27,7 @@ use master::{Master, PATIENCE, Reply, id, offers, subscribed};
 )]
 mod frames;
 
-#[path = "../../src/edge/link/tests/master.rs"]
+#[path = "../../src/edge/runtime/tests/master.rs"]
 #[allow(dead_code, reason = "the tests of the library use more of it")]
 mod master;
 
@@ -37,7 +38,10 @@ fn main() -> ExitCode {
         .stderr(Stdio::null())
         .status();
     let tests: [(&str, fn()); 4] = [
-        ("a_framework_hears_and_asks", a_framework_hears_and_asks),
+        (
+            "a_framework_receives_events_and_sends_calls",
+            a_framework_receives_events_and_sends_calls,
+        ),
         (
             "an_executor_hears_and_reports",
             an_executor_hears_and_reports,
@@ -63,7 +67,7 @@ fn main() -> ExitCode {
     libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
 }
 
-/// Where the library is.
+/// Returns the path of the library.
 fn library() -> PathBuf {
     let tests = std::env::current_exe().unwrap();
     let library = tests
@@ -94,7 +98,7 @@ fn classes() -> &'static Path {
     classes.path()
 }
 
-/// Runs the program to its end, and returns what it printed on stdout and on stderr.
+/// Runs the program to completion, and returns its stdout and stderr.
 fn run(habit: &str, master: &str) -> (String, String) {
     let child = Command::new("java")
         .args(["-Xcheck:jni", "-Xshare:auto", "-cp"])
@@ -104,7 +108,7 @@ fn run(habit: &str, master: &str) -> (String, String) {
         .args([habit, master])
         .env("MESOS_AGENT_ENDPOINT", master)
         .envs(["MESOS_FRAMEWORK_ID", "MESOS_EXECUTOR_ID"].map(|name| (name, "1")))
-        // With it the driver never kills the process group, which is that of the tests.
+        // This keeps the driver from killing its process group, which contains the tests.
         .env("MESOS_LOCAL", "1")
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -114,20 +118,20 @@ fn run(habit: &str, master: &str) -> (String, String) {
     let (sender, ended) = mpsc::channel();
     thread::spawn(move || sender.send(child.wait_with_output()));
     let output = ended
-        .recv_timeout(PATIENCE * 3)
+        .recv_timeout(TIMEOUT * 3)
         .unwrap_or_else(|_| panic!("Java (process {number}) does not end"))
         .unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (text(output.stdout), text(output.stderr))
 }
 
-fn event(kind: u64, field: u32, body: Message) -> Vec<u8> {
-    let event = Message::new().number(1, kind);
+fn event(kind: u64, field: u32, body: ProtoBuilder) -> Vec<u8> {
+    let event = ProtoBuilder::new().number(1, kind);
     event.bytes(field, body.done()).done()
 }
 
-fn a_framework_hears_and_asks() {
-    let place = || Message::new().bytes(1, id("a-S0")).bytes(2, id("e"));
+fn a_framework_receives_events_and_sends_calls() {
+    let place = || ProtoBuilder::new().bytes(1, id("a-S0")).bytes(2, id("e"));
     let master = Master::friendly(vec![
         offers(),
         event(5, 6, place().bytes(3, "hello")),
@@ -154,15 +158,15 @@ fn a_framework_hears_and_asks() {
 }
 
 fn an_executor_hears_and_reports() {
-    let task = Message::new().bytes(2, id("t")).done();
+    let task = ProtoBuilder::new().bytes(2, id("t")).done();
     let events = vec![
-        event(1, 2, Message::new().bytes(3, id("a-S0"))),
-        event(2, 4, Message::new().bytes(1, task)),
-        Message::new().number(1, 7).done(),
+        event(1, 2, ProtoBuilder::new().bytes(3, id("a-S0"))),
+        event(2, 4, ProtoBuilder::new().bytes(1, task)),
+        ProtoBuilder::new().number(1, 7).done(),
     ];
     let agent = Master::start(move |kind| match kind {
-        1 => Reply::Events(events.clone()),
-        _ => Reply::Plain(202, String::new()),
+        1 => MockReply::Events(events.clone()),
+        _ => MockReply::Plain(202, String::new()),
     });
     let (heard, log) = run("executor", &agent.address);
     let expected = "true 1.11.0\nregistered [a-S0]\nlaunchTask []\nshutdown []\nDRIVER_STOPPED\n";
@@ -188,6 +192,6 @@ fn an_exception_aborts_the_driver() {
 }
 
 fn a_running_driver_does_not_keep_java_alive() {
-    let master = Master::start(|_| Reply::Events(vec![subscribed()]));
+    let master = Master::start(|_| MockReply::Events(vec![subscribed()]));
     run("leave", &master.address);
 }

@@ -1,4 +1,5 @@
-//! Files of sandboxes, for Mesos's tools: pages below `/files`, and the calls LIST_FILES and READ_FILE.
+//! Sandbox file access for Mesos tools: the `/files` endpoints and the LIST_FILES and READ_FILE
+//! calls.
 
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind, Read};
@@ -8,28 +9,32 @@ use std::path::Path;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use door::{Answer, Asked, FeedLimits, feed, text};
 use http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use http::{HeaderValue, StatusCode};
-use manifests::url::Url;
+use manifests::url::GoUrl;
+use mesos_listener::{MesosRequest, MesosResponse, RecordStreamLimits, record_stream, text};
 use serde_json::{Map, Value, json};
 use tokio::task::spawn_blocking;
 use tracing::debug;
 
-use super::pages::page;
-use super::scope::Scope;
+use super::endpoints::json_response;
+use super::scope::SandboxScope;
 
-/// Most bytes in one answer of `read`, as in Mesos: sixteen pages.
+/// Maximum bytes per `read` response: 16 memory pages, as in Mesos.
 const READ_MAX: u64 = 16 * 4_096;
 
-/// Bytes that are sent at a time.
-const PIECE: usize = 64 << 10;
+/// Chunk size of downloads, in bytes.
+const CHUNK_BYTES: usize = 64 << 10;
 
-/// Answers `/files/PAGE`.
-pub(super) async fn answer(scope: Scope, name: &str, asked: &Asked) -> Answer {
-    let query = Url {
-        query: asked.query.clone().unwrap_or_default(),
-        ..Url::default()
+/// Handles `/files/NAME`.
+pub(super) async fn handle(
+    scope: SandboxScope,
+    name: &str,
+    requested: &MesosRequest,
+) -> MesosResponse {
+    let query = GoUrl {
+        query: requested.query.clone().unwrap_or_default(),
+        ..GoUrl::default()
     };
     let value = |name: &str| {
         query
@@ -41,7 +46,7 @@ pub(super) async fn answer(scope: Scope, name: &str, asked: &Asked) -> Answer {
     if name == "debug" {
         return blocking(move || attached(&scope))
             .await
-            .map_or_else(|e| e, |value| page(&value));
+            .map_or_else(|e| e, |value| json_response(&value));
     }
     let Some(path) = value("path") else {
         return text(
@@ -54,18 +59,18 @@ pub(super) async fn answer(scope: Scope, name: &str, asked: &Asked) -> Answer {
             let found = blocking(move || entries(&scope, &path)).await;
             let shown = |found: Vec<(String, Metadata)>| {
                 let entries = found.iter().map(|(path, facts)| entry(path, facts));
-                page(&entries.collect::<Vec<Value>>().into())
+                json_response(&entries.collect::<Vec<Value>>().into())
             };
             found.map_or_else(|refused| refused, shown)
         }
         "read" => {
             let (offset, length) = (number("offset"), number("length"));
-            let read = blocking(move || part(&scope, &path, offset, length)).await;
+            let read = blocking(move || read_range(&scope, &path, offset, length)).await;
             read.map_or_else(
                 |refused| refused,
                 |part| {
                     let data = String::from_utf8_lossy(&part.bytes);
-                    page(&json!({"data": data, "offset": part.offset}))
+                    json_response(&json!({"data": data, "offset": part.offset}))
                 },
             )
         }
@@ -79,13 +84,13 @@ pub(super) async fn answer(scope: Scope, name: &str, asked: &Asked) -> Answer {
         }
         other => text(
             StatusCode::NOT_FOUND,
-            format!("there is no page /files/{other}"),
+            format!("unknown endpoint /files/{other}"),
         ),
     }
 }
 
-/// LIST_FILES.
-pub(super) async fn list(scope: Scope, call: &Value) -> Result<Value, Answer> {
+/// Handles LIST_FILES.
+pub(super) async fn list(scope: SandboxScope, call: &Value) -> Result<Value, MesosResponse> {
     let path = path_of(call, "/list_files/path")?;
     let found = blocking(move || entries(&scope, &path)).await?;
     let infos = found.iter().map(|(path, facts)| {
@@ -100,27 +105,27 @@ pub(super) async fn list(scope: Scope, call: &Value) -> Result<Value, Answer> {
     Ok(json!({"type": "LIST_FILES", "list_files": {"file_infos": infos}}))
 }
 
-/// READ_FILE.
-pub(super) async fn read(scope: Scope, call: &Value) -> Result<Value, Answer> {
+/// Handles READ_FILE.
+pub(super) async fn read(scope: SandboxScope, call: &Value) -> Result<Value, MesosResponse> {
     let path = path_of(call, "/read_file/path")?;
     let number = |path: &str| call.pointer(path).and_then(Value::as_i64);
     let offset = number("/read_file/offset").unwrap_or(0);
     let length = number("/read_file/length");
-    let part = blocking(move || part(&scope, &path, Some(offset), length)).await?;
+    let part = blocking(move || read_range(&scope, &path, Some(offset), length)).await?;
     let data = STANDARD.encode(&part.bytes);
     Ok(json!({"type": "READ_FILE", "read_file": {"size": part.size, "data": data}}))
 }
 
-fn path_of(call: &Value, at: &str) -> Result<String, Answer> {
+fn path_of(call: &Value, at: &str) -> Result<String, MesosResponse> {
     let path = call.pointer(at).and_then(Value::as_str);
     path.map(str::to_owned)
         .ok_or_else(|| text(StatusCode::BAD_REQUEST, "Expecting 'path' to be present"))
 }
 
-/// Touches the disk on a thread of its own.
+/// Runs file I/O on a blocking thread and maps its errors to HTTP responses.
 async fn blocking<T: Send + 'static>(
     job: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> Result<T, Answer> {
+) -> Result<T, MesosResponse> {
     let done = spawn_blocking(job)
         .await
         .map_err(io::Error::other)
@@ -138,19 +143,19 @@ async fn blocking<T: Send + 'static>(
     })
 }
 
-/// A plain file: to open anything else might wait for ever.
-fn open(scope: &Scope, path: &str) -> io::Result<File> {
+/// Opens a regular file. Opening any other file type could block forever.
+fn open(scope: &SandboxScope, path: &str) -> io::Result<File> {
     let pinned = scope.resolve(path)?;
     if fs::metadata(pinned.path())?.is_file() {
         File::open(pinned.path())
     } else {
-        let why = format!("{path} is no plain file");
+        let why = format!("{path} is not a regular file");
         Err(io::Error::new(ErrorKind::InvalidInput, why))
     }
 }
 
-/// The sandboxes, as tools find them: each under its own path.
-fn attached(scope: &Scope) -> io::Result<Value> {
+/// Returns the body of `/files/debug`, which maps each sandbox path to itself.
+fn attached(scope: &SandboxScope) -> io::Result<Value> {
     let mut all = Map::new();
     for sandbox in scope.sandboxes()? {
         let path = sandbox.display().to_string();
@@ -159,26 +164,26 @@ fn attached(scope: &Scope) -> io::Result<Value> {
     Ok(Value::Object(all))
 }
 
-/// What is in a folder, in order of the names. Files that vanish meanwhile are left out.
-fn entries(scope: &Scope, path: &str) -> io::Result<Vec<(String, Metadata)>> {
+/// Lists a directory, sorted by name. Skips files that are deleted during the listing.
+fn entries(scope: &SandboxScope, path: &str) -> io::Result<Vec<(String, Metadata)>> {
     let directory = scope.resolve(path)?;
     let mut found = Vec::new();
     for entry in fs::read_dir(directory.path())? {
         let entry = entry?;
-        if let Ok(facts) = entry.metadata() {
+        if let Ok(metadata) = entry.metadata() {
             let shown = Path::new(path).join(entry.file_name());
-            found.push((shown.display().to_string(), facts));
+            found.push((shown.display().to_string(), metadata));
         }
     }
     found.sort_by(|(one, _), (other, _)| one.cmp(other));
     Ok(found)
 }
 
-/// A file as the page `browse` shows it.
-fn entry(path: &str, facts: &Metadata) -> Value {
+/// Formats one entry of the `/files/browse` response.
+fn entry(path: &str, metadata: &Metadata) -> Value {
     json!({
-        "path": path, "nlink": facts.nlink(), "size": facts.size(), "mtime": facts.mtime(),
-        "mode": letters(facts.mode()), "uid": owner(facts.uid()), "gid": owner(facts.gid()),
+        "path": path, "nlink": metadata.nlink(), "size": metadata.size(), "mtime": metadata.mtime(),
+        "mode": mode_string(metadata.mode()), "uid": owner(metadata.uid()), "gid": owner(metadata.gid()),
     })
 }
 
@@ -190,8 +195,8 @@ fn owner(id: u32) -> String {
     }
 }
 
-/// A mode as `ls` shows it.
-fn letters(mode: u32) -> String {
+/// Formats a file mode like `ls -l`.
+fn mode_string(mode: u32) -> String {
     let kind = match mode & 0o170_000 {
         0o040_000 => 'd',
         0o120_000 => 'l',
@@ -205,28 +210,33 @@ fn letters(mode: u32) -> String {
     [kind].into_iter().chain((0..9).rev().map(bit)).collect()
 }
 
-/// A part of a file.
-struct Part {
+/// A byte range read from a file.
+struct FileRange {
     offset: u64,
     bytes: Vec<u8>,
     size: u64,
 }
 
-/// Reads from the offset on. Without one (or with -1) it only says how long the file is, which is how tools begin to
-/// follow it.
-fn part(scope: &Scope, path: &str, offset: Option<i64>, length: Option<i64>) -> io::Result<Part> {
+/// Reads from `offset`. If it is absent or -1, returns only the file size, which tools use to start
+/// tailing.
+fn read_range(
+    scope: &SandboxScope,
+    path: &str,
+    offset: Option<i64>,
+    length: Option<i64>,
+) -> io::Result<FileRange> {
     let file = open(scope, path)?;
     let size = file.metadata()?.len();
     let Some(offset) = offset.and_then(|offset| u64::try_from(offset).ok()) else {
         let bytes = Vec::new();
-        return Ok(Part {
+        return Ok(FileRange {
             offset: size,
             bytes,
             size,
         });
     };
-    let asked = length.and_then(|length| u64::try_from(length).ok());
-    let length = asked
+    let requested = length.and_then(|length| u64::try_from(length).ok());
+    let length = requested
         .unwrap_or(READ_MAX)
         .min(READ_MAX)
         .min(size.saturating_sub(offset));
@@ -240,20 +250,20 @@ fn part(scope: &Scope, path: &str, offset: Option<i64>, length: Option<i64>) -> 
         read += count;
     }
     bytes.truncate(read);
-    Ok(Part {
+    Ok(FileRange {
         offset,
         bytes,
         size,
     })
 }
 
-/// Sends a file piece by piece, as fast as it is read.
-fn download(mut file: File, path: &Path) -> Answer {
-    let (feed, body) = feed(FeedLimits::default());
+/// Streams a file in chunks, at the rate the client reads them.
+fn download(mut file: File, path: &Path) -> MesosResponse {
+    let (feed, body) = record_stream(RecordStreamLimits::default());
     tokio::spawn(async move {
         loop {
             let next = spawn_blocking(move || {
-                let mut piece = vec![0; PIECE];
+                let mut piece = vec![0; CHUNK_BYTES];
                 let count = file.read(&mut piece)?;
                 piece.truncate(count);
                 Ok::<_, io::Error>((piece, file))
@@ -263,29 +273,29 @@ fn download(mut file: File, path: &Path) -> Answer {
                     if feed.send(Bytes::from(piece)).is_err() {
                         return;
                     }
-                    feed.taken().await;
+                    feed.drained().await;
                     file = rest;
                 }
                 Ok(_) => return,
                 Err(error) => {
-                    debug!(%error, "a download broke off");
+                    debug!(%error, "sandbox file download failed");
                     return;
                 }
             }
         }
     });
-    let mut answer = Answer::new(body);
+    let mut response = MesosResponse::new(body);
     let kind = HeaderValue::from_static("application/octet-stream");
-    answer.headers_mut().insert(CONTENT_TYPE, kind);
+    response.headers_mut().insert(CONTENT_TYPE, kind);
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let name = format!(
         "attachment; filename=\"{}\"",
         name.replace(['"', '\\'], "_")
     );
     if let Ok(name) = HeaderValue::from_str(&name) {
-        answer.headers_mut().insert(CONTENT_DISPOSITION, name);
+        response.headers_mut().insert(CONTENT_DISPOSITION, name);
     }
-    answer
+    response
 }
 
 #[cfg(test)]
@@ -302,7 +312,7 @@ mod tests {
         fs::write(&secret, "secret").unwrap();
         fs::write(boxes.join("u.0/stdout"), "hello").unwrap();
         symlink(&secret, boxes.join("u.0/link")).unwrap();
-        let scope = Scope::All(boxes.clone());
+        let scope = SandboxScope::All(boxes.clone());
         let path = |name: &str| boxes.join(name).display().to_string();
         for (name, kind) in [
             ("u.0/link", ErrorKind::PermissionDenied),
@@ -310,14 +320,16 @@ mod tests {
             ("u.0/none", ErrorKind::NotFound),
             ("u.0", ErrorKind::InvalidInput),
         ] {
-            let refused = part(&scope, &path(name), Some(0), None).err().unwrap();
+            let refused = read_range(&scope, &path(name), Some(0), None)
+                .err()
+                .unwrap();
             assert_eq!(refused.kind(), kind, "{name}");
         }
-        let read = part(&scope, &path("u.0/stdout"), Some(1), Some(3)).unwrap();
+        let read = read_range(&scope, &path("u.0/stdout"), Some(1), Some(3)).unwrap();
         assert_eq!((&read.bytes[..], read.size), (&b"ell"[..], 5));
-        let end = part(&scope, &path("u.0/stdout"), Some(-1), None).unwrap();
+        let end = read_range(&scope, &path("u.0/stdout"), Some(-1), None).unwrap();
         assert_eq!((end.bytes.len(), end.offset), (0, 5));
-        let past = part(&scope, &path("u.0/stdout"), Some(99), None).unwrap();
+        let past = read_range(&scope, &path("u.0/stdout"), Some(99), None).unwrap();
         assert!(past.bytes.is_empty());
         let names: Vec<String> = entries(&scope, &path("u.0"))
             .unwrap()
@@ -329,7 +341,7 @@ mod tests {
 
     #[test]
     fn modes_are_shown_as_people_know_them() {
-        assert_eq!(letters(0o100_644), "-rw-r--r--");
-        assert_eq!(letters(0o040_750), "drwxr-x---");
+        assert_eq!(mode_string(0o100_644), "-rw-r--r--");
+        assert_eq!(mode_string(0o040_750), "drwxr-x---");
     }
 }

@@ -1,42 +1,45 @@
-//! Who is at the other end of a connection to the executor port: a tool of the host, or a process of which run.
+//! Identifies the peer of a connection to the executor port: a tool on the host or a process of a
+//! run.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::sync::{Arc, Mutex};
 
-use door::Asked;
-use door::owner::{self, Holder, Origin, Owner, ProcessId};
+use mesos_listener::MesosRequest;
+use mesos_listener::owner::{self, ConnectionOrigin, ProcessId, SocketHolder, SocketOwner};
 use tokio::task::spawn_blocking;
 
 use super::lock;
-use crate::edge::files::home::Home;
+use crate::edge::files::data_dir::AgentDataDir;
 use crate::edge::process::{cgroup, follow};
 use crate::task::RunId;
 
-/// Connections whose run is remembered. All are forgotten when there are more: to find one again takes a
+/// Maximum number of cached connections. A full cache is cleared, since a lookup takes only a
 /// millisecond.
-const KNOWN_MAX: usize = 4_096;
+const CACHE_MAX: usize = 4_096;
 
 /// Identifies the clients of the executor port.
 #[derive(Debug)]
-pub(super) struct Peers {
-    home: Arc<Home>,
-    /// The runs to which connections belong, by the inode of the client's socket.
+pub(super) struct PeerResolver {
+    home: Arc<AgentDataDir>,
+    /// The run of each connection, keyed by the inode of the client's socket.
     known: Mutex<BTreeMap<u64, RunId>>,
 }
 
-impl Peers {
-    pub(super) fn new(home: Arc<Home>) -> Self {
+impl PeerResolver {
+    pub(super) fn new(home: Arc<AgentDataDir>) -> Self {
         Self {
             home,
             known: Mutex::default(),
         }
     }
 
-    /// The run whose process sent the request. The `likely` runs are tried first, which spares a search of all
-    /// processes.
-    pub(super) async fn run(&self, asked: &Asked, likely: Vec<RunId>) -> Option<RunId> {
-        let owner = asked.owner.filter(|owner| owner.origin != Origin::Agent)?;
+    /// Returns the run whose process sent the request. Tries the `likely` runs first, to avoid
+    /// scanning all processes.
+    pub(super) async fn run(&self, requested: &MesosRequest, likely: Vec<RunId>) -> Option<RunId> {
+        let owner = requested
+            .owner
+            .filter(|owner| owner.origin != ConnectionOrigin::Agent)?;
         if let Some(run) = lock(&self.known).get(&owner.inode) {
             return Some(run.clone());
         }
@@ -44,7 +47,7 @@ impl Peers {
         let found = spawn_blocking(move || find(&home, &owner, likely));
         let run = found.await.ok()??;
         let mut known = lock(&self.known);
-        if known.len() >= KNOWN_MAX {
+        if known.len() >= CACHE_MAX {
             known.clear();
         }
         known.insert(owner.inode, run.clone());
@@ -52,28 +55,32 @@ impl Peers {
     }
 }
 
-/// Whether a process of root or of the agent's user sent the request, and not for a task.
-pub(super) async fn is_host_tool(asked: &Asked) -> bool {
-    let Some(owner) = asked.owner.filter(|owner| owner.origin != Origin::Agent) else {
+/// Returns true if the sender runs as root or as the agent's user and is not part of a task.
+pub(super) async fn is_host_tool(requested: &MesosRequest) -> bool {
+    let Some(owner) = requested
+        .owner
+        .filter(|owner| owner.origin != ConnectionOrigin::Agent)
+    else {
         return false;
     };
-    let (peer, local) = (asked.peer, asked.local);
+    let (peer, local) = (requested.peer, requested.local);
     let origin = spawn_blocking(move || owner.find_origin(peer, local)).await;
-    origin.is_ok_and(|origin| origin == Origin::Host)
+    origin.is_ok_and(|origin| origin == ConnectionOrigin::Host)
 }
 
-/// Goes by cgroups and ancestors alone. A process chooses its environment, so ids in there prove nothing.
-fn find(home: &Home, owner: &Owner, likely: Vec<RunId>) -> Option<RunId> {
+/// Finds the run by cgroup and process ancestry only. Environment variables are not trusted,
+/// because a process can set them.
+fn find(home: &AgentDataDir, owner: &SocketOwner, likely: Vec<RunId>) -> Option<RunId> {
     let is_in_cgroup = |run: &RunId| {
         let cgroups = follow::spec(&home.run(run)).map(|spec| spec.cgroups);
         let cgroups = cgroups.unwrap_or_default();
-        let mut pids = cgroups.iter().flat_map(|group| cgroup::members(group));
+        let mut pids = cgroups.iter().flat_map(|group| cgroup::pids(group));
         pids.any(|pid| owner::holds(pid, owner.inode).unwrap_or(false))
     };
     if let Some(run) = likely.iter().find(|run| is_in_cgroup(run)) {
         return Some(run.clone());
     }
-    let holder = Holder::find(owner.uid, owner.inode)?;
+    let holder = SocketHolder::find(owner.uid, owner.inode)?;
     let is_descendant = |run: &RunId| {
         let claim = home.run(run).claimed().ok().flatten();
         claim.is_some_and(|claim| {

@@ -1,4 +1,5 @@
-//! Which sandboxes a client of the executor port may read, and how a path is opened within them.
+//! Access control for sandbox files on the executor port, and path resolution that cannot escape a
+//! sandbox.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -8,28 +9,29 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::Errno;
 
-/// What a client may read.
+/// The sandboxes that a client may read.
 #[derive(Clone, Debug)]
-pub(super) enum Scope {
-    /// A tool of the host: every sandbox in this directory.
+pub(super) enum SandboxScope {
+    /// For a tool on the host: every sandbox in this directory.
     All(PathBuf),
-    /// A process of a task: this sandbox.
+    /// For a task's process: only this sandbox.
     Own(PathBuf),
 }
 
-/// A file or directory within a scope. It stays the same one when a task renames it or replaces it with a link.
+/// An `O_PATH` descriptor of a file or directory in a scope. It keeps referring to the same inode
+/// if a task renames the file or replaces it with a symlink.
 #[derive(Debug)]
-pub(super) struct Pinned(File);
+pub(super) struct PinnedFile(File);
 
-impl Pinned {
-    /// Leads to the file while this value lives.
+impl PinnedFile {
+    /// Returns a `/proc/self/fd` path to the file, valid while `self` is alive.
     pub(super) fn path(&self) -> PathBuf {
         format!("/proc/self/fd/{}", self.0.as_raw_fd()).into()
     }
 }
 
-impl Scope {
-    /// The sandboxes in the scope.
+impl SandboxScope {
+    /// Lists the sandboxes in this scope.
     pub(super) fn sandboxes(&self) -> io::Result<Vec<PathBuf>> {
         match self {
             Self::All(root) => fs::read_dir(root)?.map(|one| Ok(one?.path())).collect(),
@@ -37,16 +39,17 @@ impl Scope {
         }
     }
 
-    /// The file that a path leads to. Links are followed, and none leads out of the scope.
-    pub(super) fn resolve(&self, path: &str) -> io::Result<Pinned> {
+    /// Resolves `path`. Follows symlinks, but fails if they lead outside the scope.
+    pub(super) fn resolve(&self, path: &str) -> io::Result<PinnedFile> {
         let (root, full, place) = match self {
             Self::All(root) => {
-                let place = "in no sandbox; those are below";
+                let place = "not in a sandbox; sandboxes are under";
                 (fs::canonicalize(root)?, fs::canonicalize(path)?, place)
             }
-            // Not canonicalized: the error would show which files exist elsewhere.
+            // Not canonicalized, because the error would reveal which files exist outside the
+            // sandbox.
             Self::Own(sandbox) => {
-                let place = "outside of this task's sandbox, which is";
+                let place = "outside this task's sandbox";
                 (sandbox.clone(), PathBuf::from(path), place)
             }
         };
@@ -60,7 +63,7 @@ impl Scope {
         let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
         match openat2(top, inner, flags, Mode::empty(), resolve) {
             Err(Errno::XDEV) => Err(outside()),
-            opened => Ok(Pinned(opened?.into())),
+            opened => Ok(PinnedFile(opened?.into())),
         }
     }
 }

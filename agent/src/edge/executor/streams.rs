@@ -1,11 +1,11 @@
-//! The open streams to executors.
+//! Event streams to subscribed executors.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use bytes::Bytes;
-use door::Feed;
-use mesos::wire::{self, Format, Message};
+use mesos::wire::{self, MesosMessageType, MesosWireFormat};
+use mesos_listener::RecordSender;
 use serde_json::Value;
 use tracing::debug;
 
@@ -13,30 +13,30 @@ use super::lock;
 use crate::executor::bare;
 use crate::task::RunId;
 
-/// The stream to one executor.
+/// The event stream to one executor.
 #[derive(Clone, Debug)]
-pub(super) struct Stream {
+pub(super) struct ExecutorStream {
     pub(super) run: RunId,
-    pub(super) format: Format,
-    pub(super) feed: Feed,
+    pub(super) format: MesosWireFormat,
+    pub(super) feed: RecordSender,
 }
 
-/// All of them, each under the number of the call that opened it.
+/// All open streams, keyed by the number of their SUBSCRIBE call.
 #[derive(Debug, Default)]
-pub(crate) struct Streams(Mutex<BTreeMap<u64, Stream>>);
+pub(crate) struct ExecutorStreams(Mutex<BTreeMap<u64, ExecutorStream>>);
 
-impl Stream {
+impl ExecutorStream {
     fn send(&self, event: &Value) {
-        let message = wire::encode(Message::ExecutorEvent, self.format, event);
+        let message = wire::encode(MesosMessageType::ExecutorEvent, self.format, event);
         if self.feed.send(Bytes::from(wire::record(&message))).is_err() {
-            // It subscribes again, and hears then what it has missed.
-            debug!(run = %self.run, "an executor does not read its stream");
+            // The executor receives the missed events when it resubscribes.
+            debug!(run = %self.run, "executor is not reading its event stream");
         }
     }
 }
 
-impl Streams {
-    pub(super) fn open(&self, number: u64, stream: Stream) {
+impl ExecutorStreams {
+    pub(super) fn open(&self, number: u64, stream: ExecutorStream) {
         lock(&self.0).insert(number, stream);
     }
 
@@ -46,7 +46,7 @@ impl Streams {
         }
     }
 
-    /// Ends a stream after what was sent.
+    /// Closes a stream after flushing the queued events.
     pub(super) fn close(&self, number: u64) {
         let stream = lock(&self.0).remove(&number);
         if let Some(stream) = stream {
@@ -54,14 +54,15 @@ impl Streams {
         }
     }
 
-    pub(super) fn beat(&self) {
+    pub(super) fn heartbeat(&self) {
         let beat = bare("HEARTBEAT");
         for stream in lock(&self.0).values() {
             stream.send(&beat);
         }
     }
 
-    /// Asks an executor to shut down, as Mesos does; false if it has no stream. It is killed when its grace is over.
+    /// Sends SHUTDOWN to an executor, as Mesos does. Returns false if it has no stream. The
+    /// executor is killed when its grace period expires.
     pub(crate) fn shut_down(&self, run: &RunId) -> bool {
         let streams = lock(&self.0);
         let mut own = streams

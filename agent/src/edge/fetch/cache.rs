@@ -1,6 +1,6 @@
-//! Copies of fetched files, for the tasks that ask for them next.
+//! The fetch cache: keeps downloaded files for later tasks.
 //!
-//! However many tasks want a file at once, one of them fetches it, and the others wait for that.
+//! Concurrent requests for one file share a single download.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
@@ -15,195 +15,205 @@ use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
-use super::sink::Sink;
-use super::web::{Got, Web, Wish};
+use super::download::{DownloadOutcome, DownloadRequest, Downloader};
+use super::sink::DownloadSink;
 use crate::edge::files::write_atomic;
-use crate::fetch::address::Address;
-use crate::fetch::problem::Problem;
-use crate::fetch::shelf::{Kept, Record, key, surplus};
+use crate::fetch::address::FetchUrl;
+use crate::fetch::error::FetchError;
+use crate::fetch::fetch_cache::{CachedFile, FetchCacheRecord, key, to_evict};
 
-/// Most bytes that are kept: Mesos's.
-pub(crate) const KEPT_MAX: u64 = 2 << 30;
+/// Cache size limit in bytes, the same as Mesos's default.
+pub(crate) const CACHE_BYTES_MAX: u64 = 2 << 30;
 
-/// What was last found out about a file. Whoever holds it looks after the file.
-type Known = Turn<Option<News>>;
+/// Per-file lock that guards the result of the last fetch. The holder downloads or revalidates the
+/// file.
+type CacheEntryLock = Turn<Option<LastFetch>>;
 
-/// What came of looking after a file.
+/// The result of the last download or revalidation of a file.
 #[derive(Debug)]
-struct News {
+struct LastFetch {
     at: Instant,
-    /// Why it cannot be had. Without that, the copy is the present version.
+    /// The error, if the fetch failed. `None` means that the cached file is current.
     problem: Option<String>,
 }
 
-/// The copies, in a folder of the agent.
+/// The on-disk cache of fetched files.
 #[derive(Debug)]
-pub(crate) struct Cache {
-    folder: PathBuf,
-    most: u64,
-    turns: Mutex<BTreeMap<String, Arc<Known>>>,
+pub(crate) struct FetchCache {
+    dir: PathBuf,
+    bytes_max: u64,
+    locks: Mutex<BTreeMap<String, Arc<CacheEntryLock>>>,
 }
 
-impl Cache {
-    pub(crate) const fn new(folder: PathBuf, most: u64) -> Self {
-        let turns = Mutex::new(BTreeMap::new());
+impl FetchCache {
+    pub(crate) const fn new(dir: PathBuf, bytes_max: u64) -> Self {
+        let locks = Mutex::new(BTreeMap::new());
         Self {
-            folder,
-            most,
-            turns,
+            dir,
+            bytes_max,
+            locks,
         }
     }
 
-    /// The file at this address, from the copy if that is the present version. `sink` is an empty file at the
-    /// path `draft`.
+    /// Returns the file at `address`, from the cache if the cached version is current. `sink` is an
+    /// empty file at the path `draft`.
     pub(crate) async fn get(
         &self,
-        web: &Web,
-        address: &Address,
+        web: &Downloader,
+        address: &FetchUrl,
         digest: Option<&str>,
-        sink: Sink,
+        sink: DownloadSink,
         draft: &Path,
-    ) -> Result<File, Problem> {
-        let asked = Instant::now();
+    ) -> Result<File, FetchError> {
+        let requested = Instant::now();
         let key = key_of(address, digest);
-        let turn = self.turn(&key);
+        let turn = self.entry_lock(&key);
         let mut known = turn.lock().await;
-        // Somebody else has found out while this one waited.
-        let news = known.as_ref().filter(|news| news.at >= asked);
-        if let Some(why) = news.and_then(|news| news.problem.clone()) {
-            return Err(Problem::Unfit(why));
+        // Reuse the result of a fetch that finished while this one waited for the lock.
+        let last = known.as_ref().filter(|last| last.at >= requested);
+        if let Some(why) = last.and_then(|last| last.problem.clone()) {
+            return Err(FetchError::Invalid(why));
         }
-        let copy = self.copy(&key).await;
-        let is_present = digest.is_some() || news.is_some();
+        let copy = self.lookup(&key).await;
+        let is_present = digest.is_some() || last.is_some();
         let file = match copy {
             Some((_, file)) if is_present => Ok(file),
             copy => {
                 let (stamp, copy) = copy.map(|(record, file)| (record.stamp, file)).unzip();
-                let wish = Wish {
+                let request = DownloadRequest {
                     address,
-                    known: stamp.as_ref().filter(|stamp| !stamp.is_empty()),
+                    cached: stamp.as_ref().filter(|stamp| !stamp.is_empty()),
                     has_digest: digest.is_some(),
                 };
-                self.renew(web, wish, copy, digest, sink, (&key, draft))
+                self.revalidate(web, request, copy, digest, sink, (&key, draft))
                     .await
             }
         };
-        *known = Some(News {
+        *known = Some(LastFetch {
             at: Instant::now(),
             problem: file.as_ref().err().map(|problem| client::chain(problem)),
         });
         file
     }
 
-    /// The file from its server, or the copy if that is as good.
-    async fn renew(
+    /// Downloads the file, or returns the cached copy if it is unmodified or the server is
+    /// temporarily unavailable.
+    async fn revalidate(
         &self,
-        web: &Web,
-        wish: Wish<'_>,
+        web: &Downloader,
+        request: DownloadRequest<'_>,
         copy: Option<File>,
         digest: Option<&str>,
-        mut sink: Sink,
+        mut sink: DownloadSink,
         (key, draft): (&str, &Path),
-    ) -> Result<File, Problem> {
-        match (web.download(wish, &mut sink).await, copy) {
-            (Ok(Got::File(stamp)), _) => {
-                let size = sink.got();
+    ) -> Result<File, FetchError> {
+        match (web.download(request, &mut sink).await, copy) {
+            (Ok(DownloadOutcome::File(stamp)), _) => {
+                let size = sink.received();
                 let file = sink.finish(digest).await?;
-                self.keep(key, draft, file, Record { size, stamp }).await
+                self.insert(key, draft, file, FetchCacheRecord { size, stamp })
+                    .await
             }
-            (Ok(Got::Same), Some(file)) => Ok(file),
-            (Err(problem), Some(file)) if problem.may_pass() => {
-                let address = wish.address;
-                warn!(%address, %problem, "cannot ask for a newer version; taking the copy");
+            (Ok(DownloadOutcome::NotModified), Some(file)) => Ok(file),
+            (Err(problem), Some(file)) if problem.is_transient() => {
+                let address = request.address;
+                warn!(%address, %problem, "cannot check for a newer version; using the cached file");
                 Ok(file)
             }
-            (Ok(Got::Same), None) => Err(Problem::Unfit("the copy of it is gone".to_owned())),
+            (Ok(DownloadOutcome::NotModified), None) => Err(FetchError::Invalid(
+                "the cached copy no longer exists".to_owned(),
+            )),
             (Err(problem), _) => Err(problem),
         }
     }
 
-    fn turn(&self, key: &str) -> Arc<Known> {
-        let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
-        // Those for which nobody waits say nothing that matters.
+    fn entry_lock(&self, key: &str) -> Arc<CacheEntryLock> {
+        let mut turns = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
+        // Drop the locks that no fetch holds or waits for.
         turns.retain(|_, turn| Arc::strong_count(turn) > 1);
         Arc::clone(turns.entry(key.to_owned()).or_default())
     }
 
-    /// The copy, if there is a whole one. It counts as used now.
-    async fn copy(&self, key: &str) -> Option<(Record, File)> {
-        let path = self.folder.join(key);
+    /// Opens the cached file, if it is complete, and marks it as recently used.
+    async fn lookup(&self, key: &str) -> Option<(FetchCacheRecord, File)> {
+        let path = self.dir.join(key);
         let opened = spawn_blocking(move || open(&path)).await;
         opened
             .ok()?
-            .inspect_err(|error| debug!(%error, "no copy"))
+            .inspect_err(|error| debug!(%error, "fetch cache miss"))
             .ok()
     }
 
-    /// Keeps a file that has come. Answers with it, though it may be too large to stay.
-    async fn keep(
+    /// Adds a downloaded file to the cache. Returns it open, even if it is too large to stay
+    /// cached.
+    async fn insert(
         &self,
         key: &str,
         draft: &Path,
         file: File,
-        record: Record,
-    ) -> Result<File, Problem> {
-        let (path, draft, most) = (self.folder.join(key), draft.to_path_buf(), self.most);
+        record: FetchCacheRecord,
+    ) -> Result<File, FetchError> {
+        let (path, draft, most) = (self.dir.join(key), draft.to_path_buf(), self.bytes_max);
         let kept = spawn_blocking(move || store(file, &draft, &path, &record, most)).await;
         let kept = kept.map_err(io::Error::other).flatten();
-        kept.map_err(Problem::disk("keep a copy of it"))
+        kept.map_err(FetchError::disk("cache it"))
     }
 }
 
-/// The name of the copy. What needs credentials is only for those who have them.
-fn key_of(address: &Address, digest: Option<&str>) -> String {
+/// Returns the cache key. It includes the credentials, so that a protected file is only shared
+/// between tasks that have them.
+fn key_of(address: &FetchUrl, digest: Option<&str>) -> String {
     let credentials = address.credentials().unwrap_or_default();
     let whole = format!("{credentials}\n{}{}", address.server(), address.path());
     key(&whole, digest)
 }
 
-fn store(file: File, draft: &Path, path: &Path, record: &Record, most: u64) -> io::Result<File> {
-    let folder = path.parent().unwrap_or(path);
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(folder)?;
+fn store(
+    file: File,
+    draft: &Path,
+    path: &Path,
+    record: &FetchCacheRecord,
+    most: u64,
+) -> io::Result<File> {
+    let dir = path.parent().unwrap_or(path);
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     file.sync_all()?;
     fs::rename(draft, path)?;
-    write_atomic(&beside(path), &serde_json::to_vec(record)?)?;
-    if let Err(error) = tidy(folder, most) {
-        warn!(%error, "cannot remove copies of fetched files");
+    write_atomic(&record_path(path), &serde_json::to_vec(record)?)?;
+    if let Err(error) = evict(dir, most) {
+        warn!(%error, "cannot evict files from the fetch cache");
     }
     Ok(file)
 }
 
-/// The record of a copy. Its time is when the copy was last of use.
-fn beside(path: &Path) -> PathBuf {
+/// Returns the path of a cached file's metadata record. The record's mtime is the time of last use.
+fn record_path(path: &Path) -> PathBuf {
     path.with_extension("json")
 }
 
-fn open(path: &Path) -> io::Result<(Record, File)> {
-    let record: Record = serde_json::from_slice(&fs::read(beside(path))?)?;
+fn open(path: &Path) -> io::Result<(FetchCacheRecord, File)> {
+    let record: FetchCacheRecord = serde_json::from_slice(&fs::read(record_path(path))?)?;
     let file = File::open(path)?;
     if file.metadata()?.len() != record.size {
-        return Err(io::Error::other("the copy is not whole"));
+        return Err(io::Error::other("the cached file is incomplete"));
     }
-    let used = File::options().append(true).open(beside(path))?;
+    let used = File::options().append(true).open(record_path(path))?;
     used.set_modified(SystemTime::now())?;
     Ok((record, file))
 }
 
-/// Removes what is too much.
-fn tidy(folder: &Path, most: u64) -> io::Result<()> {
+/// Evicts the least recently used files until the cache fits in its limit.
+fn evict(dir: &Path, most: u64) -> io::Result<()> {
     let mut kept = Vec::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         if path.extension().is_some() {
             continue;
         }
-        let used = fs::metadata(beside(&path)).and_then(|record| record.modified());
+        let used = fs::metadata(record_path(&path)).and_then(|record| record.modified());
         let used = used.ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
         let name = path.file_name().unwrap_or_default();
-        kept.push(Kept {
+        kept.push(CachedFile {
             key: name.to_string_lossy().into_owned(),
             size: fs::metadata(&path)?.len(),
             used_ms: used.map_or(0, |used| {
@@ -211,10 +221,10 @@ fn tidy(folder: &Path, most: u64) -> io::Result<()> {
             }),
         });
     }
-    for key in surplus(kept, most) {
-        let path = folder.join(key);
-        // Without its record a copy is none, so that goes first.
-        let _gone = fs::remove_file(beside(&path));
+    for key in to_evict(kept, most) {
+        let path = dir.join(key);
+        // Remove the record first, which invalidates the entry.
+        let _gone = fs::remove_file(record_path(&path));
         fs::remove_file(path)?;
     }
     Ok(())
@@ -222,36 +232,38 @@ fn tidy(folder: &Path, most: u64) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::allowance::Allowance;
-    use super::super::sink::Meter;
-    use super::super::web::Pace;
+    use super::super::disk_budget::DiskBudget;
+    use super::super::download::DownloadTimeouts;
+    use super::super::sink::FetchMeter;
     use super::*;
-    use crate::room::Floor;
+    use crate::disk_space::DiskThreshold;
 
     #[tokio::test]
     async fn those_who_wait_for_a_transfer_hear_why_it_failed() {
         let root = tempfile::tempdir().unwrap();
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = format!("http://{}/a", listener.local_addr().unwrap());
-        let address = Address::parse(&address).unwrap();
-        let floor = Floor { bytes: 0, files: 0 };
-        let room = Allowance::new(None, root.path().to_path_buf(), floor);
-        let meter = Meter {
+        let address = FetchUrl::parse(&address).unwrap();
+        let floor = DiskThreshold { bytes: 0, files: 0 };
+        let capacity = DiskBudget::new(None, root.path().to_path_buf(), floor);
+        let meter = FetchMeter {
             progress: Arc::default(),
             index: 0,
         };
         let draft = root.path().join("draft");
-        let sink = Sink::create(&draft, Arc::new(room), meter).await.unwrap();
-        let web = Web::new(Pace::default(), Arc::default());
-        let cache = Cache::new(root.path().join("copies"), KEPT_MAX);
-        let turn = cache.turn(&key_of(&address, None));
+        let sink = DownloadSink::create(&draft, Arc::new(capacity), meter)
+            .await
+            .unwrap();
+        let web = Downloader::new(DownloadTimeouts::default(), Arc::default());
+        let cache = FetchCache::new(root.path().join("copies"), CACHE_BYTES_MAX);
+        let turn = cache.entry_lock(&key_of(&address, None));
         let mut first = turn.lock().await;
         let fails = async {
-            // The map, this test, and the one who waits.
+            // References held by the map, this test and the waiter.
             while Arc::strong_count(&turn) < 3 {
                 tokio::task::yield_now().await;
             }
-            *first = Some(News {
+            *first = Some(LastFetch {
                 at: Instant::now(),
                 problem: Some("no such file".to_owned()),
             });

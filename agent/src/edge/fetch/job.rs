@@ -1,4 +1,5 @@
-//! The files of one run: several come at a time, and take their places in the order in which the task names them.
+//! Fetches the files of one run. Downloads are concurrent, but files are installed in the order in
+//! which the task lists them.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,204 +13,218 @@ use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::allowance::Allowance;
-use super::cache::Cache;
+use super::cache::FetchCache;
+use super::disk_budget::DiskBudget;
+use super::download::{DownloadRequest, Downloader};
 use super::sandbox::Sandbox;
-use super::sink::{Meter, Sink};
-use super::unpack::Target;
-use super::web::{Web, Wish};
-use crate::fetch::item::{Item, Source};
-use crate::fetch::problem::Problem;
-use crate::fetch::progress::{Progress, Stage};
+use super::sink::{DownloadSink, FetchMeter};
+use super::unpack::Extractor;
+use crate::fetch::error::FetchError;
+use crate::fetch::item::{FetchItem, FetchSource};
+use crate::fetch::progress::{FetchProgress, FetchStage};
 
-/// Files of one run that come at a time.
-const AT_A_TIME: usize = 4;
+/// Maximum concurrent downloads per run.
+const CONCURRENCY: usize = 4;
 
-/// Everything that the files of one run have in common.
-pub(super) struct Job {
-    /// Where files wait until they take their places, on the disk of the sandbox.
-    pub(super) drafts: PathBuf,
+/// State shared by all downloads of one run.
+pub(super) struct FetchJob {
+    /// Staging directory for downloads, on the same file system as the sandbox.
+    pub(super) staging_dir: PathBuf,
     pub(super) sandbox: PathBuf,
-    pub(super) web: Web,
-    pub(super) cache: Arc<Cache>,
-    /// Places for the archives of all runs that are being unpacked.
-    pub(super) hands: Arc<Semaphore>,
-    /// Room in the sandbox.
-    pub(super) allowance: Arc<Allowance>,
-    /// Room for copies, which the task is not charged for.
-    pub(super) spare: Arc<Allowance>,
-    pub(super) progress: Arc<Mutex<Progress>>,
+    pub(super) web: Downloader,
+    pub(super) cache: Arc<FetchCache>,
+    /// Limits concurrent archive extractions across all runs.
+    pub(super) extraction_slots: Arc<Semaphore>,
+    /// Disk budget of the sandbox.
+    pub(super) budget: Arc<DiskBudget>,
+    /// Disk budget for cached files, which do not count against the task.
+    pub(super) cache_budget: Arc<DiskBudget>,
+    pub(super) progress: Arc<Mutex<FetchProgress>>,
     pub(super) stop: CancellationToken,
 }
 
-/// A file that has come.
-struct Come {
+/// A completely downloaded file.
+struct DownloadedFile {
     file: std::fs::File,
-    /// Where it is, unless it is a copy that is unpacked where it lies.
-    draft: Option<PathBuf>,
+    /// Its staging path. `None` for an archive that is extracted directly from the cache.
+    staging_path: Option<PathBuf>,
 }
 
-impl Job {
+impl FetchJob {
     /// Fetches all files.
     ///
     /// # Errors
-    /// A sentence on the first that cannot be fetched.
-    pub(super) async fn run(self: &Arc<Self>, items: Vec<Item>) -> Result<(), Failed> {
+    /// Returns the error of the first file that cannot be fetched.
+    pub(super) async fn run(self: &Arc<Self>, items: Vec<FetchItem>) -> Result<(), FetchFailure> {
         let coming = stream::iter(items.into_iter().map(Arc::new).enumerate());
         let coming = coming.map(|(index, item)| {
             let (job, wanted) = (Arc::clone(self), Arc::clone(&item));
-            // A task of its own: it goes on while another file is unpacked.
+            // Spawned, so that the download continues while another file is extracted.
             let came = tokio::spawn(async move { job.obtain(index, &wanted).await });
             let came = AbortOnDropHandle::new(came);
             async move { (index, item, came.await) }
         });
-        let mut coming = coming.buffered(AT_A_TIME);
+        let mut coming = coming.buffered(CONCURRENCY);
         while let Some((index, item, came)) = coming.next().await {
-            let failed = |problem| Failed {
-                shown: item.shown.clone(),
+            let failed = |problem| FetchFailure {
+                display_uri: item.shown.clone(),
                 problem,
             };
-            let came = came.map_err(|panic| failed(broken(panic)))?;
+            let came = came.map_err(|panic| failed(from_panic(panic)))?;
             let came = came.map_err(failed)?;
             let (job, placed) = (Arc::clone(self), Arc::clone(&item));
-            let hand = self.hand(&item).await;
+            let hand = self.extraction_permit(&item).await;
             let placed = spawn_blocking(move || {
-                // Until the thread is done, which may be after everybody has stopped waiting for it.
+                // Hold the permit until the thread finishes, even if the fetch is cancelled first.
                 let _hand = hand;
-                job.place(index, &placed, &came)
+                job.install(index, &placed, &came)
             });
             let placed = placed.await;
-            let placed = placed.map_err(|panic| failed(broken(panic)))?;
+            let placed = placed.map_err(|panic| failed(from_panic(panic)))?;
             placed.map_err(failed)?;
         }
         Ok(())
     }
 
-    /// How far the files are, in words.
+    /// Returns the progress message.
     pub(super) fn text(&self) -> String {
         let progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
         progress.text()
     }
 
-    /// Has the file on the disk of this machine.
-    async fn obtain(&self, index: usize, item: &Item) -> Result<Come, Problem> {
-        let draft = self.drafts.join(index.to_string());
+    /// Downloads or copies a file to local disk.
+    async fn obtain(&self, index: usize, item: &FetchItem) -> Result<DownloadedFile, FetchError> {
+        let staging_path = self.staging_dir.join(index.to_string());
         let digest = item.digest.as_deref();
         let address = match &item.source {
-            Source::Local(path) => {
+            FetchSource::Local(path) => {
                 let from = open(path).await?;
-                return self.copied(index, from, draft, digest).await;
+                return self.copied(index, from, staging_path, digest).await;
             }
-            Source::Web(address) => address,
+            FetchSource::Web(address) => address,
         };
-        if !item.is_kept {
-            let mut sink = self.sink(index, &draft, &self.allowance).await?;
-            let wish = Wish {
+        if !item.is_cached {
+            let mut sink = self.sink(index, &staging_path, &self.budget).await?;
+            let request = DownloadRequest {
                 address,
-                known: None,
+                cached: None,
                 has_digest: digest.is_some(),
             };
-            self.web.download(wish, &mut sink).await?;
-            let (file, draft) = (sink.finish(digest).await?, Some(draft));
-            return Ok(Come { file, draft });
+            self.web.download(request, &mut sink).await?;
+            let (file, staging_path) = (sink.finish(digest).await?, Some(staging_path));
+            return Ok(DownloadedFile { file, staging_path });
         }
-        let kept = self.drafts.join(format!("{index}.kept"));
-        let sink = self.sink(index, &kept, &self.spare).await?;
+        let kept = self.staging_dir.join(format!("{index}.kept"));
+        let sink = self.sink(index, &kept, &self.cache_budget).await?;
         let got = self.cache.get(&self.web, address, digest, sink, &kept);
         let mut file = got.await?;
         if item.unpack.is_some() {
-            return Ok(Come { file, draft: None });
+            return Ok(DownloadedFile {
+                file,
+                staging_path: None,
+            });
         }
         let rewound = io::Seek::rewind(&mut file);
-        rewound.map_err(Problem::disk("read its copy"))?;
+        rewound.map_err(FetchError::disk("read its copy"))?;
         let from = tokio::fs::File::from_std(file);
-        self.copied(index, from, draft, None).await
+        self.copied(index, from, staging_path, None).await
     }
 
     async fn copied(
         &self,
         index: usize,
         from: tokio::fs::File,
-        draft: PathBuf,
+        staging_path: PathBuf,
         digest: Option<&str>,
-    ) -> Result<Come, Problem> {
-        let mut sink = self.sink(index, &draft, &self.allowance).await?;
+    ) -> Result<DownloadedFile, FetchError> {
+        let mut sink = self.sink(index, &staging_path, &self.budget).await?;
         sink.copy(from).await?;
-        let (file, draft) = (sink.finish(digest).await?, Some(draft));
-        Ok(Come { file, draft })
+        let (file, staging_path) = (sink.finish(digest).await?, Some(staging_path));
+        Ok(DownloadedFile { file, staging_path })
     }
 
     async fn sink(
         &self,
         index: usize,
         path: &Path,
-        allowance: &Arc<Allowance>,
-    ) -> Result<Sink, Problem> {
-        Sink::create(path, Arc::clone(allowance), self.meter(index)).await
+        allowance: &Arc<DiskBudget>,
+    ) -> Result<DownloadSink, FetchError> {
+        DownloadSink::create(path, Arc::clone(allowance), self.meter(index)).await
     }
 
-    fn meter(&self, index: usize) -> Meter {
+    fn meter(&self, index: usize) -> FetchMeter {
         let progress = Arc::clone(&self.progress);
-        Meter { progress, index }
+        FetchMeter { progress, index }
     }
 
-    /// Waits for a place among those that are unpacked, if this file will be.
-    async fn hand(&self, item: &Item) -> Option<OwnedSemaphorePermit> {
+    /// Waits for an extraction permit, if the file is an archive.
+    async fn extraction_permit(&self, item: &FetchItem) -> Option<OwnedSemaphorePermit> {
         item.unpack.as_ref()?;
-        // Nobody closes the semaphore.
-        Arc::clone(&self.hands).acquire_owned().await.ok()
+        // The semaphore is never closed.
+        Arc::clone(&self.extraction_slots)
+            .acquire_owned()
+            .await
+            .ok()
     }
 
-    /// Moves a file into the sandbox, and unpacks it there.
-    fn place(&self, index: usize, item: &Item, came: &Come) -> Result<(), Problem> {
-        let sandbox = Sandbox::open(&self.sandbox).map_err(Problem::disk("open the sandbox"))?;
-        if let Some(draft) = &came.draft {
+    /// Moves a file into the sandbox and extracts it if it is an archive.
+    fn install(
+        &self,
+        index: usize,
+        item: &FetchItem,
+        downloaded: &DownloadedFile,
+    ) -> Result<(), FetchError> {
+        let sandbox = Sandbox::open(&self.sandbox).map_err(FetchError::disk("open the sandbox"))?;
+        if let Some(draft) = &downloaded.staging_path {
             let mode = if item.is_executable { 0o755 } else { 0o644 };
-            let permitted = fchmod(&came.file, Mode::from_raw_mode(mode));
+            let permitted = fchmod(&downloaded.file, Mode::from_raw_mode(mode));
             let moved = permitted.map_err(io::Error::from);
-            let moved = moved.and_then(|()| sandbox.adopt(draft, &item.place));
-            let what = format!("write {}", item.place.path().display());
-            moved.map_err(Problem::disk(what))?;
+            let moved = moved.and_then(|()| sandbox.adopt(draft, &item.destination));
+            let what = format!("write {}", item.destination.path().display());
+            moved.map_err(FetchError::disk(what))?;
         }
-        if let Some((format, folder)) = &item.unpack {
-            self.meter(index).set(Stage::Unpacks);
-            let target = Target::new(&sandbox, folder, &self.allowance, &self.stop);
-            target.unpack(*format, &came.file, &item.name())?;
+        if let Some((format, dir)) = &item.unpack {
+            self.meter(index).set(FetchStage::Unpacking);
+            let target = Extractor::new(&sandbox, dir, &self.budget, &self.stop);
+            target.unpack(*format, &downloaded.file, &item.name())?;
         }
-        self.meter(index).set(Stage::There);
+        self.meter(index).set(FetchStage::Done);
         Ok(())
     }
 }
 
-/// Opens a file of this machine. A pipe or a device might never end.
-async fn open(path: &Path) -> Result<tokio::fs::File, Problem> {
-    let what = || Problem::disk(format!("read {}", path.display()));
+/// Opens a regular file on this host. Rejects pipes and devices, which may never reach EOF.
+async fn open(path: &Path) -> Result<tokio::fs::File, FetchError> {
+    let what = || FetchError::disk(format!("read {}", path.display()));
     let found = tokio::fs::metadata(path).await.map_err(what())?;
     if found.is_dir() {
-        let why = "it is a folder; pack it with tar, and name the archive";
-        return Err(Problem::Unfit(why.to_owned()));
+        let why = "it is a directory; pack it with tar and fetch the archive instead";
+        return Err(FetchError::Invalid(why.to_owned()));
     }
     if !found.is_file() {
-        return Err(Problem::Unfit("it is no ordinary file".to_owned()));
+        return Err(FetchError::Invalid("it is not a regular file".to_owned()));
     }
     tokio::fs::File::open(path).await.map_err(what())
 }
 
-fn broken(panic: tokio::task::JoinError) -> Problem {
-    Problem::disk("finish this")(io::Error::other(panic))
+fn from_panic(panic: tokio::task::JoinError) -> FetchError {
+    FetchError::disk("finish the download")(io::Error::other(panic))
 }
 
-/// A file that cannot be had.
+/// The error for a file that could not be fetched.
 #[derive(Debug)]
-pub(super) struct Failed {
-    shown: String,
-    pub(super) problem: Problem,
+pub(super) struct FetchFailure {
+    display_uri: String,
+    pub(super) problem: FetchError,
 }
 
-impl Failed {
-    /// A sentence with the address, the reason, and what to do.
+impl FetchFailure {
+    /// Returns a message with the URI, the cause and the remedy.
     pub(super) fn message(&self) -> String {
-        let Self { shown, problem } = self;
-        format!("cannot fetch {shown}: {}", chain(problem))
+        let Self {
+            display_uri,
+            problem,
+        } = self;
+        format!("cannot fetch {display_uri}: {}", chain(problem))
     }
 }

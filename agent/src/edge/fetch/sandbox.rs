@@ -1,8 +1,8 @@
-//! Writes into a sandbox, and nowhere else, whatever links are in it.
+//! File operations confined to a sandbox, safe against symlink traversal.
 //!
-//! An archive may bring a link to any place of the machine, and a later file may be named as if it lay behind
-//! that link. So every path is resolved by the kernel beneath the sandbox, and a file never takes the place of
-//! another through a link.
+//! An archive can contain a symlink to any host path, followed by a file whose path goes through
+//! that symlink. Every path is therefore resolved beneath the sandbox with `openat2`, and an
+//! existing symlink is replaced instead of written through.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -17,92 +17,93 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
-use crate::fetch::inner::Inner;
+use crate::fetch::sandbox_path::SandboxPath;
 
-/// A sandbox, held open.
+/// An open sandbox directory.
 #[derive(Debug)]
 pub(crate) struct Sandbox {
     top: OwnedFd,
-    /// What becomes of links that lead out.
-    stay: ResolveFlags,
+    /// How symlinks that point outside the sandbox are resolved.
+    resolve: ResolveFlags,
 }
 
-/// How a folder is opened to find what is in it.
-pub(crate) const FOLDER: OFlags = OFlags::PATH.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
+/// Flags for opening a directory only to resolve paths in it.
+pub(crate) const DIR_FLAGS: OFlags = OFlags::PATH.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
 
-/// The kernel gives up when anybody renames a file while it looks where `..` in a link leads.
+/// Attempts at `openat2`, which fails with EAGAIN if any rename happens while it resolves `..`.
 const TRIES: u32 = 64;
 
 impl Sandbox {
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         Ok(Self {
-            top: open(path, FOLDER, Mode::empty())?,
-            stay: ResolveFlags::BENEATH,
+            top: open(path, DIR_FLAGS, Mode::empty())?,
+            resolve: ResolveFlags::BENEATH,
         })
     }
 
-    /// Opens a folder as the root of a system: a link that begins with a slash leads to a place in it.
+    /// Opens a directory as a root file system: absolute symlinks resolve inside it.
     pub(crate) fn open_root(path: &Path) -> io::Result<Self> {
         let sandbox = Self::open(path)?;
         Ok(Self {
-            stay: ResolveFlags::IN_ROOT,
+            resolve: ResolveFlags::IN_ROOT,
             ..sandbox
         })
     }
 
-    /// Moves a file to its place. It takes the place of another.
-    pub(crate) fn adopt(&self, file: &Path, place: &Inner) -> io::Result<()> {
-        let (folder, name) = self.place(place)?;
-        Ok(renameat(CWD, file, &folder, name)?)
+    /// Moves a file into the sandbox, replacing any existing file.
+    pub(crate) fn adopt(&self, file: &Path, place: &SandboxPath) -> io::Result<()> {
+        let (dir, name) = self.open_parent(place)?;
+        Ok(renameat(CWD, file, &dir, name)?)
     }
 
-    /// Makes an empty file with exactly these permissions. It takes the place of another.
-    pub(crate) fn create(&self, place: &Inner, mode: u32) -> io::Result<File> {
-        let (folder, name) = self.place(place)?;
-        clear(&folder, name)?;
+    /// Creates an empty file with exactly this mode, replacing any existing file.
+    pub(crate) fn create(&self, place: &SandboxPath, mode: u32) -> io::Result<File> {
+        let (dir, name) = self.open_parent(place)?;
+        clear(&dir, name)?;
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-        let file = openat(&folder, name, flags, Mode::RUSR | Mode::WUSR)?;
+        let file = openat(&dir, name, flags, Mode::RUSR | Mode::WUSR)?;
         fchmod(&file, Mode::from_raw_mode(mode))?;
         Ok(file.into())
     }
 
-    /// Makes a symbolic link, wherever it leads. Nothing is written through it.
-    pub(crate) fn symlink(&self, target: &Path, place: &Inner) -> io::Result<()> {
-        let (folder, name) = self.place(place)?;
-        clear(&folder, name)?;
-        Ok(symlinkat(target, &folder, name)?)
+    /// Creates a symlink. Any target is allowed, because writes never follow it out of the sandbox.
+    pub(crate) fn symlink(&self, target: &Path, place: &SandboxPath) -> io::Result<()> {
+        let (dir, name) = self.open_parent(place)?;
+        clear(&dir, name)?;
+        Ok(symlinkat(target, &dir, name)?)
     }
 
-    /// Gives a file of the sandbox another name.
-    pub(crate) fn hard_link(&self, target: &Inner, place: &Inner) -> io::Result<()> {
+    /// Creates a hard link to a file in the sandbox.
+    pub(crate) fn hard_link(&self, target: &SandboxPath, place: &SandboxPath) -> io::Result<()> {
         if target == place {
             return Ok(());
         }
-        let (from, old) = self.place(target)?;
-        let (folder, name) = self.place(place)?;
-        clear(&folder, name)?;
-        Ok(linkat(&from, old, &folder, name, AtFlags::empty())?)
+        let (from, old) = self.open_parent(target)?;
+        let (dir, name) = self.open_parent(place)?;
+        clear(&dir, name)?;
+        Ok(linkat(&from, old, &dir, name, AtFlags::empty())?)
     }
 
-    /// Makes a folder, with those above it, where there is none.
-    pub(crate) fn folder(&self, place: &Inner) -> io::Result<()> {
-        self.enter(place.path()).map(|_folder| ())
+    /// Creates a directory and any missing parents.
+    pub(crate) fn create_dir_all(&self, place: &SandboxPath) -> io::Result<()> {
+        self.open_or_create_dir(place.path()).map(|_dir| ())
     }
 
-    /// Gives a folder exactly these permissions.
-    pub(crate) fn permit(&self, folder: &Inner, mode: u32) -> io::Result<()> {
+    /// Sets the mode of a directory.
+    pub(crate) fn chmod_dir(&self, dir: &SandboxPath, mode: u32) -> io::Result<()> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let folder = self.within(folder.path(), flags)?;
-        Ok(fchmod(&folder, Mode::from_raw_mode(mode))?)
+        let dir = self.open_beneath(dir.path(), flags)?;
+        Ok(fchmod(&dir, Mode::from_raw_mode(mode))?)
     }
 
-    /// Makes this id the user and group of everything in the sandbox. Links change owner, not what they lead to.
-    pub(crate) fn give_to(&self, id: u32) -> io::Result<()> {
+    /// Recursively sets the UID and GID of the sandbox's contents to `id`. Does not follow
+    /// symlinks.
+    pub(crate) fn chown_all(&self, id: u32) -> io::Result<()> {
         let (user, group) = (Some(Uid::from_raw(id)), Some(Gid::from_raw(id)));
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let mut pending = vec![PathBuf::new()];
         while let Some(path) = pending.pop() {
-            let directory = self.within(&path, flags)?;
+            let directory = self.open_beneath(&path, flags)?;
             for entry in Dir::read_from(&directory)? {
                 let entry = entry?;
                 let name = OsStr::from_bytes(entry.file_name().to_bytes());
@@ -119,24 +120,24 @@ impl Sandbox {
         Ok(())
     }
 
-    /// The folder of a file, made where it is missing, and the file's name.
-    fn place<'a>(&self, place: &'a Inner) -> io::Result<(OwnedFd, &'a OsStr)> {
+    /// Returns a file's parent directory, created if missing, and its file name.
+    fn open_parent<'a>(&self, place: &'a SandboxPath) -> io::Result<(OwnedFd, &'a OsStr)> {
         let path = place.path();
         let name = path.file_name().ok_or(ErrorKind::IsADirectory)?;
-        let folder = path.parent().unwrap_or_else(|| Path::new(""));
-        Ok((self.enter(folder)?, name))
+        let dir = path.parent().unwrap_or_else(|| Path::new(""));
+        Ok((self.open_or_create_dir(dir)?, name))
     }
 
-    fn enter(&self, folder: &Path) -> io::Result<OwnedFd> {
-        match self.within(folder, FOLDER) {
+    fn open_or_create_dir(&self, dir: &Path) -> io::Result<OwnedFd> {
+        match self.open_beneath(dir, DIR_FLAGS) {
             Err(e) if e.kind() == ErrorKind::NotFound => {}
             found => return found,
         }
-        // One after the other, for an archive may name two thousand within each other.
-        let (mut path, mut here) = (PathBuf::new(), self.within(Path::new(""), FOLDER)?);
-        for part in folder.components() {
+        // Iterative, because an archive may nest 2,000 directories.
+        let (mut path, mut here) = (PathBuf::new(), self.open_beneath(Path::new(""), DIR_FLAGS)?);
+        for part in dir.components() {
             path.push(part);
-            here = match self.within(&path, FOLDER) {
+            here = match self.open_beneath(&path, DIR_FLAGS) {
                 Err(e) if e.kind() == ErrorKind::NotFound => self.make(&here, part, &path)?,
                 found => found?,
             };
@@ -146,36 +147,36 @@ impl Sandbox {
 
     fn make(&self, above: &OwnedFd, name: Component<'_>, path: &Path) -> io::Result<OwnedFd> {
         match mkdirat(above, name.as_os_str(), Mode::from_raw_mode(0o755)) {
-            // Another file of the run needed it, too.
-            Ok(()) | Err(Errno::EXIST) => self.within(path, FOLDER),
+            // EEXIST: another file of this run created it first.
+            Ok(()) | Err(Errno::EXIST) => self.open_beneath(path, DIR_FLAGS),
             Err(e) => Err(e.into()),
         }
     }
 
-    /// Opens a folder of the sandbox. Links are followed as long as they stay in it.
-    pub(crate) fn within(&self, folder: &Path, flags: OFlags) -> io::Result<OwnedFd> {
-        let path = if folder.as_os_str().is_empty() {
+    /// Opens a directory in the sandbox. Follows symlinks that stay inside it.
+    pub(crate) fn open_beneath(&self, dir: &Path, flags: OFlags) -> io::Result<OwnedFd> {
+        let path = if dir.as_os_str().is_empty() {
             Path::new(".")
         } else {
-            folder
+            dir
         };
-        let stay = self.stay | ResolveFlags::NO_MAGICLINKS;
+        let stay = self.resolve | ResolveFlags::NO_MAGICLINKS;
         for _ in 0..TRIES {
             match openat2(&self.top, path, flags, Mode::empty(), stay) {
                 Err(Errno::AGAIN) => {}
-                // Kernels before 5.6 do not know this call, and some containers forbid it.
-                Err(Errno::NOSYS | Errno::PERM) => return self.step_by_step(path, flags),
+                // Kernels before 5.6 lack `openat2`, and some container runtimes block it.
+                Err(Errno::NOSYS | Errno::PERM) => return self.open_by_components(path, flags),
                 found => return Ok(found?),
             }
         }
-        self.step_by_step(path, flags)
+        self.open_by_components(path, flags)
     }
 
-    /// The same without the kernel's help. No link is followed, wherever it leads.
-    fn step_by_step(&self, folder: &Path, flags: OFlags) -> io::Result<OwnedFd> {
+    /// Fallback for `open_beneath` without `openat2`. Follows no symlinks at all.
+    fn open_by_components(&self, dir: &Path, flags: OFlags) -> io::Result<OwnedFd> {
         let flags = flags | OFlags::NOFOLLOW;
         let mut here = openat(&self.top, ".", flags, Mode::empty())?;
-        for part in folder.components() {
+        for part in dir.components() {
             if let Component::Normal(name) = part {
                 here = openat(&here, name, flags, Mode::empty())?;
             }
@@ -184,9 +185,9 @@ impl Sandbox {
     }
 }
 
-/// Removes a file or a link that is in the way. A folder stays.
-fn clear(folder: &OwnedFd, name: &OsStr) -> io::Result<()> {
-    match unlinkat(folder, name, AtFlags::empty()) {
+/// Unlinks an existing file or symlink. Does not remove directories.
+fn clear(dir: &OwnedFd, name: &OsStr) -> io::Result<()> {
+    match unlinkat(dir, name, AtFlags::empty()) {
         Ok(()) | Err(Errno::NOENT) => Ok(()),
         Err(e) => Err(e.into()),
     }
@@ -200,12 +201,12 @@ mod tests {
 
     use super::*;
 
-    fn inner(path: &str) -> Inner {
-        Inner::parse(Path::new(path)).unwrap()
+    fn inner(path: &str) -> SandboxPath {
+        SandboxPath::parse(Path::new(path)).unwrap()
     }
 
-    /// A sandbox with links to a folder beside it, to itself and to nothing.
-    fn scene() -> (tempfile::TempDir, Sandbox) {
+    /// Creates a sandbox with symlinks to a sibling directory, to itself and to a missing path.
+    fn fixture() -> (tempfile::TempDir, Sandbox) {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("sandbox");
         fs::create_dir_all(path.join("real")).unwrap();
@@ -226,7 +227,7 @@ mod tests {
 
     #[test]
     fn nothing_is_written_through_a_link_that_leads_out() {
-        let (root, sandbox) = scene();
+        let (root, sandbox) = fixture();
         for path in ["full/new", "upward/new", "full/a/b", "dangling/new"] {
             assert!(sandbox.create(&inner(path), 0o644).is_err(), "{path}");
             assert!(
@@ -238,9 +239,9 @@ mod tests {
                 "{path}"
             );
         }
-        assert!(sandbox.permit(&inner("upward"), 0o700).is_err());
-        assert!(sandbox.folder(&inner("full/a")).is_err());
-        // A link at the place of a file makes way for it.
+        assert!(sandbox.chmod_dir(&inner("upward"), 0o700).is_err());
+        assert!(sandbox.create_dir_all(&inner("full/a")).is_err());
+        // A file replaces a symlink at its path.
         let mut file = sandbox.create(&inner("file"), 0o640).unwrap();
         file.write_all(b"new").unwrap();
         let moved = root.path().join("moved");
@@ -254,8 +255,8 @@ mod tests {
     }
 
     #[test]
-    fn folders_are_made_and_links_within_are_followed() {
-        let (root, sandbox) = scene();
+    fn dirs_are_made_and_links_within_are_followed() {
+        let (root, sandbox) = fixture();
         for path in ["a/b/c", "inside/d", "inside/e/f"] {
             sandbox.create(&inner(path), 0o600).unwrap();
         }
@@ -264,24 +265,24 @@ mod tests {
         }
         sandbox.hard_link(&inner("a/b/c"), &inner("g/h")).unwrap();
         assert!(root.path().join("sandbox/g/h").is_file());
-        // As deep as a path can be.
+        // The maximum path depth.
         sandbox.create(&inner(&"a/".repeat(2_000)), 0o600).unwrap();
         assert!(
             sandbox.create(&inner("real"), 0o600).is_err(),
-            "a folder stays"
+            "a directory is not replaced"
         );
     }
 
     #[test]
     fn without_the_kernels_help_no_link_is_followed() {
-        let (_root, sandbox) = scene();
+        let (_root, sandbox) = fixture();
         for (path, is_open) in [
             ("real", true),
             (".", true),
             ("inside", false),
             ("full", false),
         ] {
-            let found = sandbox.step_by_step(Path::new(path), FOLDER);
+            let found = sandbox.open_by_components(Path::new(path), DIR_FLAGS);
             assert_eq!(found.is_ok(), is_open, "{path}");
         }
     }

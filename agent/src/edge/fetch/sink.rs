@@ -1,4 +1,4 @@
-//! A file on its way to the disk: its bytes are counted, hashed and allowed for as they come.
+//! Writes a download to disk while counting, hashing and charging its bytes to the disk budget.
 
 use std::fs::File;
 use std::path::Path;
@@ -8,121 +8,125 @@ use ring::digest::{Context, SHA256};
 use tokio::fs;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeekExt, AsyncWriteExt};
 
-use super::allowance::Allowance;
-use crate::fetch::problem::Problem;
-use crate::fetch::progress::{Progress, Stage};
+use super::disk_budget::DiskBudget;
+use crate::fetch::error::FetchError;
+use crate::fetch::progress::{FetchProgress, FetchStage};
 
-/// Tells how far one file of a run has come.
+/// Updates the progress of one file of a run.
 #[derive(Clone, Debug)]
-pub(crate) struct Meter {
-    pub(crate) progress: Arc<Mutex<Progress>>,
+pub(crate) struct FetchMeter {
+    pub(crate) progress: Arc<Mutex<FetchProgress>>,
     pub(crate) index: usize,
 }
 
-impl Meter {
-    pub(crate) fn set(&self, stage: Stage) {
+impl FetchMeter {
+    pub(crate) fn set(&self, stage: FetchStage) {
         let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
         progress.set(self.index, stage);
     }
 }
 
-/// A file that comes piece by piece.
-pub(crate) struct Sink {
+/// The destination file of a download.
+pub(crate) struct DownloadSink {
     file: fs::File,
     hash: Context,
-    got: u64,
-    whole: Option<u64>,
-    allowance: Arc<Allowance>,
-    meter: Meter,
+    received: u64,
+    total: Option<u64>,
+    budget: Arc<DiskBudget>,
+    meter: FetchMeter,
 }
 
-/// Bytes that are copied at a time.
-const PIECE: usize = 256 << 10;
+/// Buffer size for copies, in bytes.
+const CHUNK_BYTES: usize = 256 << 10;
 
-impl Sink {
-    /// Makes an empty file, which only its owner can read until it is in its place.
+impl DownloadSink {
+    /// Creates an empty file with mode 0600. The final mode is set when the file is installed.
     pub(crate) async fn create(
         path: &Path,
-        allowance: Arc<Allowance>,
-        meter: Meter,
-    ) -> Result<Self, Problem> {
+        budget: Arc<DiskBudget>,
+        meter: FetchMeter,
+    ) -> Result<Self, FetchError> {
         let mut options = fs::OpenOptions::new();
         options.read(true).write(true).create(true).truncate(true);
         let file = options.mode(0o600).open(path).await;
         Ok(Self {
-            file: file.map_err(Problem::disk("make a file for it"))?,
+            file: file.map_err(FetchError::disk("create a file for it"))?,
             hash: Context::new(&SHA256),
-            got: 0,
-            whole: None,
-            allowance,
+            received: 0,
+            total: None,
+            budget,
             meter,
         })
     }
 
-    /// Bytes that are there.
-    pub(crate) const fn got(&self) -> u64 {
-        self.got
+    /// Returns the number of bytes received.
+    pub(crate) const fn received(&self) -> u64 {
+        self.received
     }
 
-    /// The file comes from its beginning; what was there is another version, or of no use.
-    pub(crate) async fn begin(&mut self, whole: Option<u64>) -> Result<(), Problem> {
-        if self.got > 0 {
+    /// Restarts the download at offset 0 and discards any bytes already received.
+    pub(crate) async fn restart(&mut self, total: Option<u64>) -> Result<(), FetchError> {
+        if self.received > 0 {
             let emptied = self.file.set_len(0).await;
-            emptied.map_err(Problem::disk("begin its file anew"))?;
+            emptied.map_err(FetchError::disk("truncate its file"))?;
             let rewound = self.file.rewind().await;
-            rewound.map_err(Problem::disk("begin its file anew"))?;
-            self.allowance.give_back(self.got);
+            rewound.map_err(FetchError::disk("rewind its file"))?;
+            self.budget.refund(self.received);
             self.hash = Context::new(&SHA256);
-            self.got = 0;
+            self.received = 0;
         }
-        self.go_on(whole)
+        self.resume(total)
     }
 
-    /// The rest of the file comes.
-    pub(crate) fn go_on(&mut self, whole: Option<u64>) -> Result<(), Problem> {
-        self.whole = whole;
-        self.tell();
-        let rest = whole.map_or(0, |whole| whole.saturating_sub(self.got));
-        self.allowance.foresee(rest)
+    /// Resumes the download at the current offset.
+    pub(crate) fn resume(&mut self, total: Option<u64>) -> Result<(), FetchError> {
+        self.total = total;
+        self.report_progress();
+        let rest = total.map_or(0, |total| total.saturating_sub(self.received));
+        self.budget.check_fits(rest)
     }
 
-    /// Writes the next bytes.
-    pub(crate) async fn take(&mut self, bytes: &[u8]) -> Result<(), Problem> {
+    /// Appends bytes.
+    pub(crate) async fn append(&mut self, bytes: &[u8]) -> Result<(), FetchError> {
         let count = bytes.len() as u64;
-        self.allowance.take(count)?;
+        self.budget.charge(count)?;
         let written = self.file.write_all(bytes).await;
-        written.map_err(Problem::disk("write it"))?;
+        written.map_err(FetchError::disk("write it"))?;
         self.hash.update(bytes);
-        self.got += count;
-        self.tell();
+        self.received += count;
+        self.report_progress();
         Ok(())
     }
 
-    /// Copies another file.
-    pub(crate) async fn copy(&mut self, mut from: impl AsyncRead + Unpin) -> Result<(), Problem> {
-        let mut piece = vec![0; PIECE];
+    /// Appends everything from a reader.
+    pub(crate) async fn copy(
+        &mut self,
+        mut from: impl AsyncRead + Unpin,
+    ) -> Result<(), FetchError> {
+        let mut piece = vec![0; CHUNK_BYTES];
         loop {
             let count = from.read(&mut piece).await;
-            match count.map_err(Problem::disk("read it"))? {
+            match count.map_err(FetchError::disk("read it"))? {
                 0 => return Ok(()),
-                count => self.take(&piece[..count]).await?,
+                count => self.append(&piece[..count]).await?,
             }
         }
     }
 
-    /// How many bytes are missing of the file that was announced.
+    /// Returns the number of bytes still missing from the announced length.
     pub(crate) fn missing(&self) -> u64 {
-        self.whole.map_or(0, |whole| whole.saturating_sub(self.got))
+        self.total
+            .map_or(0, |whole| whole.saturating_sub(self.received))
     }
 
-    /// The whole file, if it has this digest.
-    pub(crate) async fn finish(mut self, digest: Option<&str>) -> Result<File, Problem> {
+    /// Flushes and returns the file, after verifying `digest` if there is one.
+    pub(crate) async fn finish(mut self, digest: Option<&str>) -> Result<File, FetchError> {
         let flushed = self.file.flush().await;
-        flushed.map_err(Problem::disk("write it"))?;
+        flushed.map_err(FetchError::disk("write it"))?;
         let found = self.hash.finish();
         let found: String = found.as_ref().iter().map(|b| format!("{b:02x}")).collect();
         match digest {
-            Some(wanted) if wanted != found => Err(Problem::Other {
+            Some(wanted) if wanted != found => Err(FetchError::DigestMismatch {
                 found,
                 wanted: wanted.to_owned(),
             }),
@@ -130,8 +134,13 @@ impl Sink {
         }
     }
 
-    fn tell(&self) {
-        let Self { got, whole, .. } = *self;
-        self.meter.set(Stage::Comes { got, whole });
+    fn report_progress(&self) {
+        let Self {
+            received, total, ..
+        } = *self;
+        self.meter.set(FetchStage::Downloading {
+            got: received,
+            whole: total,
+        });
     }
 }

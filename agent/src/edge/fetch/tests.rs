@@ -1,4 +1,4 @@
-//! Runs whose files come from real small servers on this machine.
+//! Fetcher tests against small local HTTP servers.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -10,21 +10,24 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 use super::*;
-use crate::edge::files::run::Claim;
+use crate::edge::files::run::RunClaim;
 use crate::task::RunSpec;
 
-/// What a server got: the heads of all requests.
-type Heard = Arc<Mutex<Vec<String>>>;
+/// The heads of all requests that a server received.
+type FetchRequestLog = Arc<Mutex<Vec<String>>>;
 
-/// A server that answers each request by a function of its head and its number, and then hangs up.
-async fn server(answer: impl Fn(&str, usize) -> String + Send + Sync + 'static) -> (String, Heard) {
+/// Starts a server that computes each response from the request's head and index, then closes the
+/// connection.
+async fn server(
+    response: impl Fn(&str, usize) -> String + Send + Sync + 'static,
+) -> (String, FetchRequestLog) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
-    let (heard, answer) = (Heard::default(), Arc::new(answer));
-    let told = Arc::clone(&heard);
+    let (heard, response) = (FetchRequestLog::default(), Arc::new(response));
+    let reported = Arc::clone(&heard);
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
-            let (told, answer) = (Arc::clone(&told), Arc::clone(&answer));
+            let (reported, response) = (Arc::clone(&reported), Arc::clone(&response));
             tokio::spawn(async move {
                 let mut head = Vec::new();
                 while !head.ends_with(b"\r\n\r\n") {
@@ -32,11 +35,11 @@ async fn server(answer: impl Fn(&str, usize) -> String + Send + Sync + 'static) 
                 }
                 let head = String::from_utf8_lossy(&head).to_lowercase();
                 let number = {
-                    let mut told = told.lock().unwrap();
-                    told.push(head.clone());
-                    told.len()
+                    let mut reported = reported.lock().unwrap();
+                    reported.push(head.clone());
+                    reported.len()
                 };
-                stream.write_all(answer(&head, number).as_bytes()).await?;
+                stream.write_all(response(&head, number).as_bytes()).await?;
                 stream.shutdown().await
             });
         }
@@ -44,24 +47,31 @@ async fn server(answer: impl Fn(&str, usize) -> String + Send + Sync + 'static) 
     (address, heard)
 }
 
-/// An answer with a body, and with headers that each end a line.
+/// Builds an HTTP response. Each header in `headers` must end in CRLF.
 fn reply(status: &str, headers: &str, body: &str) -> String {
     format!("HTTP/1.1 {status}\r\nConnection: close\r\n{headers}\r\n{body}")
 }
 
-struct Scene {
+struct FetchFixture {
     _root: tempfile::TempDir,
-    home: Arc<Home>,
+    home: Arc<AgentDataDir>,
     fetcher: Fetcher,
 }
 
-impl Scene {
+impl FetchFixture {
     fn new(stall: Duration) -> Self {
         let root = tempfile::tempdir().unwrap();
-        let home = Arc::new(Home::open(root.path()).unwrap());
-        let pauses = vec![Duration::from_millis(1); 2];
-        let pace = Pace { stall, pauses };
-        let fetcher = Fetcher::new(Arc::clone(&home), Floor { bytes: 0, files: 0 }, pace);
+        let home = Arc::new(AgentDataDir::open(root.path()).unwrap());
+        let retry_delays = vec![Duration::from_millis(1); 2];
+        let pace = DownloadTimeouts {
+            stall,
+            retry_delays,
+        };
+        let fetcher = Fetcher::new(
+            Arc::clone(&home),
+            DiskThreshold { bytes: 0, files: 0 },
+            pace,
+        );
         Self {
             _root: root,
             home,
@@ -69,11 +79,11 @@ impl Scene {
         }
     }
 
-    /// A run that wants these files.
+    /// Creates a run with these URIs.
     fn run(&self, uid: &str, uris: &Value) -> RunId {
         let id = RunId::new(uid, 0).unwrap();
         let uris: Vec<Uri> = serde_json::from_value(uris.clone()).unwrap();
-        let files = Files {
+        let files = FetchSpec {
             uris,
             bytes_max: Some(1_000),
             at_top: false,
@@ -87,10 +97,10 @@ impl Scene {
         id
     }
 
-    async fn fetch(&self, uid: &str, uris: &Value) -> Outcome {
+    async fn fetch(&self, uid: &str, uris: &Value) -> FetchOutcome {
         let id = self.run(uid, uris);
         let stop = CancellationToken::new();
-        self.fetcher.begin(&id, &stop);
+        self.fetcher.register(&id, &stop);
         let (events, _inbox) = mpsc::channel(64);
         self.fetcher.fetch(&id, stop, &events).await
     }
@@ -101,7 +111,7 @@ impl Scene {
     }
 }
 
-/// Longer than any machine needs.
+/// A timeout that even a slow host does not reach.
 const LONG: Duration = Duration::from_secs(60);
 
 #[tokio::test]
@@ -113,8 +123,8 @@ async fn files_take_their_places() {
         _ => reply("404 Not Found", "", ""),
     })
     .await;
-    let scene = Scene::new(LONG);
-    let local = scene.home.root().join("local");
+    let fixture = FetchFixture::new(LONG);
+    let local = fixture.home.root().join("local");
     fs::write(&local, "local").unwrap();
     let with_user = address.replace("//", "//user:secret@");
     let uris = json!([
@@ -123,22 +133,22 @@ async fn files_take_their_places() {
         {"value": local},
         {"value": local, "output": "lib/again"},
     ]);
-    assert_eq!(scene.fetch("u", &uris).await, Outcome::There);
+    assert_eq!(fixture.fetch("u", &uris).await, FetchOutcome::Fetched);
     for (path, content) in [
         ("a", "a"),
         ("lib/run", "c"),
         ("local", "local"),
         ("lib/again", "local"),
     ] {
-        assert_eq!(scene.read("u", path), content, "{path}");
+        assert_eq!(fixture.read("u", path), content, "{path}");
     }
     let id = RunId::new("u", 0).unwrap();
     let mode = |path: &str| {
-        let found = fs::metadata(scene.home.sandbox(&id).join(path)).unwrap();
+        let found = fs::metadata(fixture.home.sandbox(&id).join(path)).unwrap();
         found.permissions().mode() & 0o7777
     };
     assert_eq!((mode("lib/run"), mode("a")), (0o755, 0o644));
-    assert!(!scene.fetcher.drafts(&id).exists());
+    assert!(!fixture.fetcher.staging_dir(&id).exists());
     let heard = heard.lock().unwrap();
     let with_user = heard
         .iter()
@@ -159,19 +169,19 @@ async fn a_transfer_goes_on_where_it_broke_off() {
             _ => reply("200 OK", stamp, "abcdefghij"),
         })
         .await;
-        let scene = Scene::new(LONG);
+        let fixture = FetchFixture::new(LONG);
         let uris = json!([{"value": format!("{address}/a")}]);
-        assert_eq!(scene.fetch("u", &uris).await, Outcome::There);
+        assert_eq!(fixture.fetch("u", &uris).await, FetchOutcome::Fetched);
         let expected = if does_go_on {
             "0123456789"
         } else {
             "abcdefghij"
         };
-        assert_eq!(scene.read("u", "a"), expected);
+        assert_eq!(fixture.read("u", "a"), expected);
         let heard = heard.lock().unwrap();
-        let asked = ["range: bytes=5-\r\n", "if-range: \"v\"\r\n"];
+        let requested = ["range: bytes=5-\r\n", "if-range: \"v\"\r\n"];
         assert!(
-            asked.iter().all(|part| heard[1].contains(part)),
+            requested.iter().all(|part| heard[1].contains(part)),
             "{heard:?}"
         );
     }
@@ -194,11 +204,15 @@ async fn what_cannot_be_fetched_says_why() {
         (
             json!({"value": "/none?key=secret"}),
             1,
-            "/none?...: the server answered 404 Not Found",
+            "/none?...: the server returned 404 Not Found",
         ),
-        (json!({"value": "/round"}), 11, "without an end"),
+        (json!({"value": "/round"}), 11, "too many redirects"),
         (json!({"value": "/busy"}), 3, "503 Service Unavailable"),
-        (json!({"value": "/short"}), 3, "broke off after 1 bytes"),
+        (
+            json!({"value": "/short"}),
+            3,
+            "was interrupted after 1 bytes",
+        ),
         (
             json!({"value": "/large"}),
             1,
@@ -222,10 +236,10 @@ async fn what_cannot_be_fetched_says_why() {
         let path = uri["value"].as_str().unwrap().to_owned();
         uri["value"] = json!(format!("{address}{path}"));
         let before = heard.lock().unwrap().len();
-        let outcome = Scene::new(LONG)
+        let outcome = FetchFixture::new(LONG)
             .fetch(&format!("u{number}"), &json!([uri]))
             .await;
-        let Outcome::Failed(why) = outcome else {
+        let FetchOutcome::Failed(why) = outcome else {
             panic!("{path}: {outcome:?}");
         };
         assert!(
@@ -234,21 +248,21 @@ async fn what_cannot_be_fetched_says_why() {
         );
         assert_eq!(heard.lock().unwrap().len() - before, tries, "{path}");
     }
-    let scene = Scene::new(LONG);
+    let fixture = FetchFixture::new(LONG);
     for (value, part) in [
-        ("/", "no file"),
-        ("/proc", "it is a folder"),
-        ("/dev/zero", "no ordinary file"),
+        ("/", "must name a file"),
+        ("/proc", "it is a directory"),
+        ("/dev/zero", "not a regular file"),
     ] {
-        let outcome = scene
+        let outcome = fixture
             .fetch(&value.replace('/', "u"), &json!([{"value": value}]))
             .await;
-        let told = matches!(&outcome, Outcome::Failed(why) if why.contains(part));
-        assert!(told, "{value}: {outcome:?}");
+        let reported = matches!(&outcome, FetchOutcome::Failed(why) if why.contains(part));
+        assert!(reported, "{value}: {outcome:?}");
     }
 }
 
-/// A server that takes connections and never answers.
+/// Starts a server that accepts connections and never responds.
 async fn silent() -> (TcpListener, Value) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}/a", listener.local_addr().unwrap());
@@ -258,29 +272,30 @@ async fn silent() -> (TcpListener, Value) {
 #[tokio::test]
 async fn a_silent_server_is_given_up_and_nobody_waits_for_it_who_is_stopped() {
     let (_silent, uris) = silent().await;
-    let outcome = Scene::new(Duration::from_millis(20))
+    let outcome = FetchFixture::new(Duration::from_millis(20))
         .fetch("u", &uris)
         .await;
-    let told = matches!(&outcome, Outcome::Failed(why) if why.contains("not a byte came"));
-    assert!(told, "{outcome:?}");
-    let (scene, begun) = (Scene::new(LONG), Instant::now());
-    let id = scene.run("v", &uris);
+    let reported =
+        matches!(&outcome, FetchOutcome::Failed(why) if why.contains("no data received"));
+    assert!(reported, "{outcome:?}");
+    let (fixture, begun) = (FetchFixture::new(LONG), Instant::now());
+    let id = fixture.run("v", &uris);
     let stop = CancellationToken::new();
-    scene.fetcher.begin(&id, &stop);
+    fixture.fetcher.register(&id, &stop);
     let (events, mut inbox) = mpsc::channel(64);
     let stopping = async {
         let first = inbox.recv().await.unwrap();
-        let text = Note::Message(Some("fetching a".to_owned()));
+        let text = RunNote::Message(Some("fetching a".to_owned()));
         assert_eq!(first, Event::Noted(id.clone(), text));
-        scene.fetcher.stop(&id);
+        fixture.fetcher.stop(&id);
     };
-    let (outcome, ()) = tokio::join!(scene.fetcher.fetch(&id, stop, &events), stopping);
-    assert_eq!(outcome, Outcome::Stopped);
-    assert!(begun.elapsed() < LONG && !scene.fetcher.drafts(&id).exists());
+    let (outcome, ()) = tokio::join!(fixture.fetcher.fetch(&id, stop, &events), stopping);
+    assert_eq!(outcome, FetchOutcome::Stopped);
+    assert!(begun.elapsed() < LONG && !fixture.fetcher.staging_dir(&id).exists());
 }
 
 #[tokio::test]
-async fn many_tasks_share_one_transfer_and_later_ones_ask_for_news() {
+async fn concurrent_tasks_share_one_download_and_later_ones_revalidate() {
     let (address, heard) = server(|head, _| {
         let stamp = "ETag: \"v\"\r\nContent-Length: 3\r\n";
         if head.contains("if-none-match: \"v\"") {
@@ -290,16 +305,23 @@ async fn many_tasks_share_one_transfer_and_later_ones_ask_for_news() {
         }
     })
     .await;
-    let scene = Scene::new(LONG);
+    let fixture = FetchFixture::new(LONG);
     let uris = json!([{"value": format!("{address}/a"), "cache": true}]);
     let digest = "sha256:ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
     let sure = json!([{"value": format!("{address}/a"), "cache": true, "digest": digest}]);
     let together = tokio::join!(
-        scene.fetch("t0", &uris),
-        scene.fetch("t1", &uris),
-        scene.fetch("t2", &uris)
+        fixture.fetch("t0", &uris),
+        fixture.fetch("t1", &uris),
+        fixture.fetch("t2", &uris)
     );
-    assert_eq!(together, (Outcome::There, Outcome::There, Outcome::There));
+    assert_eq!(
+        together,
+        (
+            FetchOutcome::Fetched,
+            FetchOutcome::Fetched,
+            FetchOutcome::Fetched
+        )
+    );
     let begun = heard.lock().unwrap().len();
     assert!(
         begun <= 3
@@ -307,12 +329,15 @@ async fn many_tasks_share_one_transfer_and_later_ones_ask_for_news() {
                 .iter()
                 .all(|head| head.contains("if-none"))
     );
-    // What one of them changes is its own.
-    let changed = scene.home.sandbox(&RunId::new("t0", 0).unwrap()).join("a");
+    // Each task gets its own copy of the file.
+    let changed = fixture
+        .home
+        .sandbox(&RunId::new("t0", 0).unwrap())
+        .join("a");
     fs::write(changed, "changed").unwrap();
     for (uid, uris, requests) in [("t3", &uris, 1), ("t4", &sure, 2), ("t5", &sure, 2)] {
-        assert_eq!(scene.fetch(uid, uris).await, Outcome::There);
-        assert_eq!(scene.read(uid, "a"), "abc");
+        assert_eq!(fixture.fetch(uid, uris).await, FetchOutcome::Fetched);
+        assert_eq!(fixture.read(uid, "a"), "abc");
         assert_eq!(heard.lock().unwrap().len() - begun, requests, "{uid}");
     }
 }
@@ -324,19 +349,19 @@ async fn a_copy_is_taken_at_once_when_its_server_has_trouble() {
         _ => reply("503 Service Unavailable", "", ""),
     })
     .await;
-    let scene = Scene::new(LONG);
+    let fixture = FetchFixture::new(LONG);
     let uris = json!([{"value": format!("{address}/a"), "cache": true}]);
     for (uid, requests) in [("t0", 1), ("t1", 2)] {
-        assert_eq!(scene.fetch(uid, &uris).await, Outcome::There);
-        assert_eq!(scene.read(uid, "a"), "abc");
+        assert_eq!(fixture.fetch(uid, &uris).await, FetchOutcome::Fetched);
+        assert_eq!(fixture.read(uid, "a"), "abc");
         assert_eq!(heard.lock().unwrap().len(), requests, "{uid}");
     }
 }
 
 #[tokio::test]
-async fn a_new_agent_begins_anew_unless_the_command_has_begun() {
-    let scene = Scene::new(LONG);
-    let local = scene.home.root().join("local");
+async fn restarted_agent_fetches_again_unless_the_command_has_started() {
+    let fixture = FetchFixture::new(LONG);
+    let local = fixture.home.root().join("local");
     fs::write(&local, "new").unwrap();
     let uris = json!([{"value": local}]);
     for (uid, has_drafts, has_begun) in [
@@ -344,22 +369,22 @@ async fn a_new_agent_begins_anew_unless_the_command_has_begun() {
         ("stopped", false, false),
         ("begun", false, true),
     ] {
-        let id = scene.run(uid, &uris);
-        let sandbox = scene.home.sandbox(&id);
+        let id = fixture.run(uid, &uris);
+        let sandbox = fixture.home.sandbox(&id);
         if has_drafts {
-            fs::create_dir(scene.fetcher.drafts(&id)).unwrap();
+            fs::create_dir(fixture.fetcher.staging_dir(&id)).unwrap();
         }
         if has_begun {
-            let claim = Claim::mine(false).unwrap();
-            assert!(scene.home.run(&id).claim(&claim).unwrap());
+            let claim = RunClaim::for_current_process(false).unwrap();
+            assert!(fixture.home.run(&id).claim(&claim).unwrap());
         }
         for name in ["stdout", "half"] {
             fs::write(sandbox.join(name), "old").unwrap();
         }
         let (events, _inbox) = mpsc::channel(64);
         let stop = CancellationToken::new();
-        let outcome = scene.fetcher.fetch(&id, stop, &events).await;
-        assert_eq!(outcome, Outcome::There, "{uid}");
+        let outcome = fixture.fetcher.fetch(&id, stop, &events).await;
+        assert_eq!(outcome, FetchOutcome::Fetched, "{uid}");
         let is_there = |name: &str| sandbox.join(name).exists();
         let found = (is_there("stdout"), is_there("half"), is_there("local"));
         assert_eq!(found, (true, has_begun, !has_begun), "{uid}");

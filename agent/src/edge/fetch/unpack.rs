@@ -1,6 +1,7 @@
-//! Unpacks an archive into a sandbox. It keeps modes, times and links; it makes no device, and nothing outside.
+//! Extracts a tar, zip or gzip archive into a sandbox. Preserves modes, mtimes and links. Never
+//! creates device nodes or writes outside the sandbox.
 
-mod tape;
+mod tar_reader;
 mod zip;
 
 use std::cell::RefCell;
@@ -13,159 +14,165 @@ use std::time::SystemTime;
 use rustix::io::Errno;
 use tokio_util::sync::CancellationToken;
 
-use super::allowance::Allowance;
+use super::decompress::decompressed;
+use super::disk_budget::DiskBudget;
 use super::sandbox::Sandbox;
-use super::streams::unpacked;
-use crate::fetch::format::{Format, Packing};
-use crate::fetch::inner::Inner;
-use crate::fetch::problem::Problem;
+use crate::fetch::error::FetchError;
+use crate::fetch::format::{ArchiveFormat, StreamCompression};
+use crate::fetch::sandbox_path::SandboxPath;
 
-/// Where an archive is unpacked, and within which bounds.
-pub(crate) struct Target<'a> {
+/// The destination and limits of one extraction.
+pub(crate) struct Extractor<'a> {
     sandbox: &'a Sandbox,
-    folder: &'a Inner,
-    allowance: &'a Allowance,
+    dir: &'a SandboxPath,
+    budget: &'a DiskBudget,
     stop: &'a CancellationToken,
-    /// Folders that their owner may not write to. They are closed once everything is in them.
-    closed: RefCell<Vec<(Inner, u32)>>,
+    /// Directories that their owner cannot write to. Their modes are applied last, once they are
+    /// populated.
+    deferred_modes: RefCell<Vec<(SandboxPath, u32)>>,
 }
 
-/// How much is written at a time.
-const PIECE: usize = 256 << 10;
+/// Write buffer size, in bytes.
+const CHUNK_BYTES: usize = 256 << 10;
 
-/// Most folders that are closed in the end. No honest archive has so many, and the list takes memory.
-const CLOSED_MAX: usize = 100_000;
+/// Maximum number of deferred directory modes. Bounds memory; no legitimate archive has this many.
+const DEFERRED_MODES_MAX: usize = 100_000;
 
-impl<'a> Target<'a> {
+impl<'a> Extractor<'a> {
     pub(crate) const fn new(
         sandbox: &'a Sandbox,
-        folder: &'a Inner,
-        allowance: &'a Allowance,
+        dir: &'a SandboxPath,
+        budget: &'a DiskBudget,
         stop: &'a CancellationToken,
     ) -> Self {
         Self {
             sandbox,
-            folder,
-            allowance,
+            dir,
+            budget,
             stop,
-            closed: RefCell::new(Vec::new()),
+            deferred_modes: RefCell::new(Vec::new()),
         }
     }
 
-    /// Unpacks a file of this name.
+    /// Extracts the archive called `name`.
     ///
     /// # Errors
-    /// What is wrong with it. What was unpacked until then stays.
+    /// The archive is invalid or cannot be written. Files extracted so far are left in place.
     pub(crate) fn unpack(
         &self,
-        format: Format,
+        format: ArchiveFormat,
         mut file: &File,
         name: &str,
-    ) -> Result<(), Problem> {
-        file.rewind().map_err(Problem::disk("read it"))?;
+    ) -> Result<(), FetchError> {
+        file.rewind().map_err(FetchError::disk("read it"))?;
         match format {
-            Format::Tar(packing) => tape::unpack(unpacked(packing, file), self)?,
-            Format::Zip => zip::unpack(file, self)?,
-            Format::Gzip => {
+            ArchiveFormat::Tar(packing) => tar_reader::unpack(decompressed(packing, file), self)?,
+            ArchiveFormat::Zip => zip::unpack(file, self)?,
+            ArchiveFormat::Gzip => {
                 let name = name.strip_suffix(".gz").unwrap_or(name);
-                let place = self.place(Path::new(name))?;
-                self.file(&place, 0o644, None, unpacked(Packing::Gzip, file))?;
+                let place = self.entry_path(Path::new(name))?;
+                self.file(
+                    &place,
+                    0o644,
+                    None,
+                    decompressed(StreamCompression::Gzip, file),
+                )?;
             }
         }
-        for (folder, mode) in self.closed.take().into_iter().rev() {
-            let closed = self.sandbox.permit(&folder, mode);
-            closed.map_err(|error| fault(&folder, error))?;
+        for (dir, mode) in self.deferred_modes.take().into_iter().rev() {
+            let closed = self.sandbox.chmod_dir(&dir, mode);
+            closed.map_err(|error| write_error(&dir, error))?;
         }
         Ok(())
     }
 
-    /// The place of a file that the archive names so.
-    fn place(&self, path: &Path) -> Result<Inner, Problem> {
-        let place = self.folder.join(path);
-        place.map_err(|why| Problem::Unpackable(format!("its file {} {why}", path.display())))
+    /// Returns the sandbox path for an archive entry.
+    fn entry_path(&self, path: &Path) -> Result<SandboxPath, FetchError> {
+        let place = self.dir.join(path);
+        place.map_err(|why| FetchError::Unpackable(format!("its file {} {why}", path.display())))
     }
 
-    /// Takes room for one more file, unless nobody wants it any more.
-    fn go_on(&self) -> Result<(), Problem> {
+    /// Checks for cancellation and charges one file to the disk budget.
+    fn start_entry(&self) -> Result<(), FetchError> {
         if self.stop.is_cancelled() {
-            return Err(Problem::Stopped);
+            return Err(FetchError::Cancelled);
         }
-        self.allowance.take_file()
+        self.budget.charge_file()
     }
 
     fn file(
         &self,
-        place: &Inner,
+        place: &SandboxPath,
         mode: u32,
         modified: Option<SystemTime>,
         mut from: impl Read,
-    ) -> Result<(), Problem> {
+    ) -> Result<(), FetchError> {
         let made = self.sandbox.create(place, mode);
-        let mut file = made.map_err(|error| fault(place, error))?;
-        let mut piece = vec![0; PIECE];
+        let mut file = made.map_err(|error| write_error(place, error))?;
+        let mut piece = vec![0; CHUNK_BYTES];
         loop {
             let count = match from.read(&mut piece) {
                 Ok(0) => break,
                 Ok(count) => count,
                 Err(e) if e.kind() == ErrorKind::Interrupted => continue,
-                Err(e) => return Err(damaged(e)),
+                Err(e) => return Err(corrupt(e)),
             };
             if self.stop.is_cancelled() {
-                return Err(Problem::Stopped);
+                return Err(FetchError::Cancelled);
             }
-            self.allowance.take(count as u64)?;
+            self.budget.charge(count as u64)?;
             let written = file.write_all(&piece[..count]);
-            written.map_err(|error| fault(place, error))?;
+            written.map_err(|error| write_error(place, error))?;
         }
         if let Some(modified) = modified {
-            // A file system that keeps no such time does no harm.
+            // It is harmless if the file system cannot store this mtime.
             let _unknown = file.set_modified(modified);
         }
         Ok(())
     }
 
-    fn folder(&self, place: &Inner, mode: u32) -> Result<(), Problem> {
-        let made = self.sandbox.folder(place);
-        made.map_err(|error| fault(place, error))?;
+    fn create_dir(&self, place: &SandboxPath, mode: u32) -> Result<(), FetchError> {
+        let made = self.sandbox.create_dir_all(place);
+        made.map_err(|error| write_error(place, error))?;
         if place.is_top() {
             return Ok(());
         }
-        let mut closed = self.closed.borrow_mut();
+        let mut closed = self.deferred_modes.borrow_mut();
         if mode & 0o700 == 0o700 {
-            let permitted = self.sandbox.permit(place, mode);
-            permitted.map_err(|error| fault(place, error))?;
-        } else if closed.len() < CLOSED_MAX {
+            let permitted = self.sandbox.chmod_dir(place, mode);
+            permitted.map_err(|error| write_error(place, error))?;
+        } else if closed.len() < DEFERRED_MODES_MAX {
             closed.push((place.clone(), mode));
         }
         Ok(())
     }
 
-    fn symlink(&self, place: &Inner, to: &Path) -> Result<(), Problem> {
+    fn symlink(&self, place: &SandboxPath, to: &Path) -> Result<(), FetchError> {
         let made = self.sandbox.symlink(to, place);
-        made.map_err(|error| fault(place, error))
+        made.map_err(|error| write_error(place, error))
     }
 
-    fn hard_link(&self, place: &Inner, to: &Path) -> Result<(), Problem> {
-        let made = self.sandbox.hard_link(&self.place(to)?, place);
-        made.map_err(|error| fault(place, error))
+    fn hard_link(&self, place: &SandboxPath, to: &Path) -> Result<(), FetchError> {
+        let made = self.sandbox.hard_link(&self.entry_path(to)?, place);
+        made.map_err(|error| write_error(place, error))
     }
 }
 
-/// The archive is not what it should be.
-fn damaged(error: impl Into<Box<dyn Error + Send + Sync>>) -> Problem {
+/// Builds the error for a corrupt archive.
+fn corrupt(error: impl Into<Box<dyn Error + Send + Sync>>) -> FetchError {
     let error = error.into();
-    Problem::Unpackable(client::chain(&*error))
+    FetchError::Unpackable(client::chain(&*error))
 }
 
-/// A file of the archive cannot be made.
-fn fault(place: &Inner, error: io::Error) -> Problem {
+/// Builds the error for an entry that cannot be created.
+fn write_error(place: &SandboxPath, error: io::Error) -> FetchError {
     let path = place.path().display();
     let out = [Errno::XDEV, Errno::LOOP].map(Errno::raw_os_error);
     if error.raw_os_error().is_some_and(|code| out.contains(&code)) {
-        let why = format!("its file {path} lies behind a link that leads out of the sandbox");
-        return Problem::Unpackable(why);
+        let why = format!("its file {path} is behind a symlink that points outside the sandbox");
+        return FetchError::Unpackable(why);
     }
-    Problem::disk(format!("write {path}"))(error)
+    FetchError::disk(format!("write {path}"))(error)
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
-//! Writes one output of a run, in pieces of a bounded size.
+//! Log rotation: writes one output stream of a run to size-limited segments.
 //!
-//! The command writes into a pipe, and its supervisor into the files (`output/pump.rs`). So a piece ends
-//! where the next one begins, whatever the speed, and whether the agent lives or not. A command whose
-//! output finds no room on the disk goes on; the output says how much of it is missing.
+//! The command writes to a pipe, and its supervisor copies from the pipe to the files
+//! (`output/pump.rs`). Rotation therefore loses nothing at any write rate, even while the agent is
+//! down. If the disk is full, the command keeps running and the log records how many bytes were
+//! dropped.
 
 pub(crate) mod pump;
 
@@ -13,90 +14,91 @@ use std::path::Path;
 
 use rustix::io::Errno;
 
-use super::open_plain;
-use super::pieces::Pieces;
-use super::times::Times;
-use crate::task::Kept;
+use super::open_regular;
+use super::segments::LogSegments;
+use super::time_index::LogTimeIndex;
+use crate::task::LogRotation;
 
-/// All pieces of both outputs of a run take at most ten parts of this many of their file system.
+/// A segment is at most 1/SHARES of its file system, so the ten segments of a run's stdout and
+/// stderr take at most 10/SHARES.
 const SHARES: u64 = 64;
 
-/// The least size of a piece.
-const PIECE_MIN: u64 = 4_096;
+/// Lower bound of that segment size limit, in bytes.
+const SEGMENT_MIN: u64 = 4_096;
 
-/// One output that is being written.
+/// The rotating writer of one output stream.
 #[derive(Debug)]
-pub(crate) struct Output {
-    pieces: Pieces,
-    kept: Kept,
-    /// The piece that grows, and its number.
+pub(crate) struct LogWriter {
+    segments: LogSegments,
+    limits: LogRotation,
+    /// The active segment and its number.
     file: File,
     number: u32,
-    times: Option<Times>,
-    /// What the piece and its times take.
+    times: Option<LogTimeIndex>,
+    /// Size of the active segment plus its time index, in bytes.
     size: u64,
-    /// The last byte written ended a line.
-    is_at_line: bool,
-    lost: Option<Lost>,
+    /// Whether the last byte written was a newline.
+    ends_with_newline: bool,
+    lost: Option<DroppedOutput>,
 }
 
-/// Output for which there was no room.
+/// Output that was dropped because a write failed.
 #[derive(Debug)]
-struct Lost {
+struct DroppedOutput {
     bytes: u64,
     why: io::Error,
 }
 
-impl Output {
-    /// Begins an output. Its file may be there already, and is appended to.
-    pub(crate) fn open(pieces: Pieces, kept: Kept) -> io::Result<Self> {
-        let path = pieces.growing();
+impl LogWriter {
+    /// Opens an output stream, appending to its file if that exists.
+    pub(crate) fn open(segments: LogSegments, limits: LogRotation) -> io::Result<Self> {
+        let path = segments.active();
         let file = append(&path)?;
         let size = file.metadata()?.len();
-        let number = pieces.numbers()?.last().copied().unwrap_or(1);
+        let number = segments.numbers()?.last().copied().unwrap_or(1);
         Ok(Self {
-            kept: fitting(kept, &path),
-            times: Times::begin(&pieces.times(number)).ok(),
-            pieces,
+            limits: clamp_to_file_system(limits, &path),
+            times: LogTimeIndex::create(&segments.times(number)).ok(),
+            segments,
             file,
             number,
             size,
-            is_at_line: true,
+            ends_with_newline: true,
             lost: None,
         })
     }
 
-    /// Writes what the command wrote.
-    pub(crate) fn take(&mut self, mut bytes: &[u8], now_s: u32) {
-        self.tell_loss(now_s);
+    /// Appends the command's output, rotating as needed.
+    pub(crate) fn append(&mut self, mut bytes: &[u8], now_s: u32) {
+        self.report_dropped(now_s);
         while !bytes.is_empty() {
-            let room = self.kept.file_bytes.saturating_sub(self.size);
-            let (now, later) = bytes.split_at(cut(bytes, room, self.size == 0));
+            let remaining = self.limits.file_bytes.saturating_sub(self.size);
+            let (now, later) = bytes.split_at(split_point(bytes, remaining, self.size == 0));
             if now.is_empty() {
-                self.turn();
+                self.rotate();
             }
             self.write(now, now_s);
             bytes = later;
         }
     }
 
-    /// Says what is missing, if there is room for that now.
-    pub(crate) fn tell_loss(&mut self, now_s: u32) {
-        let Some(Lost { bytes, why }) = self.lost.take() else {
+    /// Writes a marker about dropped output to the log, if there is now space for it.
+    pub(crate) fn report_dropped(&mut self, now_s: u32) {
+        let Some(DroppedOutput { bytes, why }) = self.lost.take() else {
             return;
         };
-        let begin = if self.is_at_line { "" } else { "\n" };
+        let begin = if self.ends_with_newline { "" } else { "\n" };
         let note = format!("{begin}[stoa: {bytes} bytes of output are missing here: {why}]\n");
         let Ok(before) = self.file.metadata().map(|file| file.len()) else {
             return;
         };
-        let was_at_line = self.is_at_line;
+        let was_at_line = self.ends_with_newline;
         self.write(note.as_bytes(), now_s);
         if self.lost.take().is_some() {
-            // A part of the note would be worse than none.
-            let _no_room_needed = self.file.set_len(before);
-            self.is_at_line = was_at_line;
-            self.lost = Some(Lost { bytes, why });
+            // Remove a partially written marker.
+            let _best_effort = self.file.set_len(before);
+            self.ends_with_newline = was_at_line;
+            self.lost = Some(DroppedOutput { bytes, why });
         }
     }
 
@@ -106,86 +108,88 @@ impl Output {
         }
         if let Some(times) = self.times.as_mut().filter(|times| times.is_due(now_s)) {
             let offset = self.file.metadata().map_or(self.size, |file| file.len());
-            self.size += times.note(now_s, offset);
+            self.size += times.record(now_s, offset);
         }
         while !bytes.is_empty() {
             match self.file.write(bytes) {
                 Ok(count) => {
                     self.size += count as u64;
-                    self.is_at_line = bytes[..count].last() == Some(&b'\n');
+                    self.ends_with_newline = bytes[..count].last() == Some(&b'\n');
                     bytes = &bytes[count..];
                 }
                 Err(e) if e.kind() == ErrorKind::Interrupted => {}
-                Err(e) if is_full(&e) && self.give_way() => {}
+                Err(e) if is_full(&e) && self.remove_oldest() => {}
                 Err(why) => {
                     let before = self.lost.take().map_or(0, |lost| lost.bytes);
                     let bytes = before + bytes.len() as u64;
-                    self.lost = Some(Lost { bytes, why });
+                    self.lost = Some(DroppedOutput { bytes, why });
                     return;
                 }
             }
         }
     }
 
-    /// Removes the oldest full piece; false if there is none.
-    fn give_way(&self) -> bool {
-        let numbers = self.pieces.numbers().unwrap_or_default();
+    /// Removes the oldest rotated segment. Returns false if there is none.
+    fn remove_oldest(&self) -> bool {
+        let numbers = self.segments.numbers().unwrap_or_default();
         let mut full = numbers.into_iter().filter(|number| *number < self.number);
-        full.any(|number| self.pieces.remove(number).unwrap_or(false))
+        full.any(|number| self.segments.remove(number).unwrap_or(false))
     }
 
-    /// Goes on in a new piece. Where that cannot be made, the present one begins anew: the bound holds.
-    fn turn(&mut self) {
-        match self.begin_next() {
+    /// Starts a new segment. If that fails, truncates the active one, so that the size limit still
+    /// holds.
+    fn rotate(&mut self) {
+        match self.start_next_segment() {
             Ok(file) => self.file = file,
-            Err(_no_room) => _ = self.file.set_len(0),
+            Err(_disk_full) => _ = self.file.set_len(0),
         }
         self.size = 0;
     }
 
-    fn begin_next(&mut self) -> io::Result<File> {
-        let growing = self.pieces.growing();
+    fn start_next_segment(&mut self) -> io::Result<File> {
+        let growing = self.segments.active();
         let draft = growing.with_extension("next");
         let file = append(&draft)?;
-        // The old piece gets its second name before it loses the first, so that no reader finds neither.
-        match fs::hard_link(&growing, self.pieces.full(self.number)) {
-            // The command has removed its own output.
+        // Hard-link the rotated name before replacing the active one, so that readers always find
+        // the segment.
+        match fs::hard_link(&growing, self.segments.rotated(self.number)) {
+            // The command deleted its own log file.
             Err(e) if e.kind() == ErrorKind::NotFound => {}
             linked => linked?,
         }
         fs::rename(&draft, &growing)?;
         self.number += 1;
-        self.times = Times::begin(&self.pieces.times(self.number)).ok();
-        let last = self.number.saturating_sub(self.kept.files);
-        let numbers = self.pieces.numbers().unwrap_or_default().into_iter();
+        self.times = LogTimeIndex::create(&self.segments.times(self.number)).ok();
+        let last = self.number.saturating_sub(self.limits.files);
+        let numbers = self.segments.numbers().unwrap_or_default().into_iter();
         for old in numbers.take_while(|number| *number <= last) {
-            // One that stays is tried again at the next turn.
-            let _stays = self.pieces.remove(old);
+            // A failed removal is retried at the next rotation.
+            let _stays = self.segments.remove(old);
         }
         Ok(file)
     }
 }
 
-/// How many of the bytes go into a piece with this much room: all, or whole lines. A line that is longer
-/// than a piece is cut.
-fn cut(bytes: &[u8], room: u64, is_fresh: bool) -> usize {
-    let room = usize::try_from(room).unwrap_or(usize::MAX);
-    if bytes.len() <= room {
+/// Returns how many bytes to write to a segment with `remaining` bytes left: all of them, or only
+/// whole lines. A line longer than a segment is split.
+fn split_point(bytes: &[u8], remaining: u64, is_fresh: bool) -> usize {
+    let remaining = usize::try_from(remaining).unwrap_or(usize::MAX);
+    if bytes.len() <= remaining {
         return bytes.len();
     }
-    let lines = bytes[..room].iter().rposition(|byte| *byte == b'\n');
+    let lines = bytes[..remaining].iter().rposition(|byte| *byte == b'\n');
     match lines {
         Some(end) => end + 1,
-        None if is_fresh => room.max(1),
+        None if is_fresh => remaining.max(1),
         None => 0,
     }
 }
 
-/// In a small file system pieces are small, so that several tasks find room for theirs.
-fn fitting(kept: Kept, path: &Path) -> Kept {
+/// Reduces the segment size on a small file system, so that the logs of several tasks fit.
+fn clamp_to_file_system(kept: LogRotation, path: &Path) -> LogRotation {
     let whole = rustix::fs::statvfs(path).map_or(u64::MAX, |fs| fs.f_blocks * fs.f_frsize);
-    let most = (whole / SHARES).max(PIECE_MIN);
-    Kept {
+    let most = (whole / SHARES).max(SEGMENT_MIN);
+    LogRotation {
         file_bytes: kept.file_bytes.clamp(1, most),
         files: kept.files.max(1),
     }
@@ -200,7 +204,7 @@ fn is_full(error: &io::Error) -> bool {
 
 fn append(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
-    open_plain(options.create(true).append(true).mode(0o644), path)
+    open_regular(options.create(true).append(true).mode(0o644), path)
 }
 
 #[cfg(test)]

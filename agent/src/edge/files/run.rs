@@ -1,17 +1,23 @@
-//! The files of one run, and how they reach the disk. Used by agent and supervisor alike.
+//! The on-disk records of one run, shared by the agent and the supervisor.
 //!
-//! `spec.json` checkpoint · `claim` who may start it · `pid` its command · `killing` why and by
-//! when it is stopped · `exit` how it ended · `reported` the servers know · `paused` what pauses it.
+//! - `spec.json`: the checkpointed spec
+//! - `claim`: which process may start the run
+//! - `pid`: the command's process
+//! - `killing`: the reason and deadline of a kill
+//! - `exit`: the exit status
+//! - `reported`: the servers have the final status
+//! - `paused`: the freezer cgroup
 //!
-//! A run with more than a plain command has two more: `plans.json` says how each of its processes starts,
-//! and `members/NAME.json` how each of them fares. Its `pid` is its supervisor, which stops them in order.
+//! A run that is more than a plain command also has `plans.json` (how to start each process) and
+//! `members/NAME.json` (the status of each). Its `pid` is the supervisor, which stops the processes
+//! in order.
 //!
-//! Two things are synced to disk: that the directory exists, before anything is started, and the
-//! end. The rest only has to outlive processes, and those do not outlive a power cut either:
-//! a directory from an earlier boot without an end is a run that may have begun.
+//! Only the directory's creation (before anything starts) and the exit status are fsynced. The
+//! other records only need to outlive processes, which do not survive a power loss either. A
+//! directory from an earlier boot without an exit status is a run that may have started.
 //!
-//! Drafts of the records that come later take their room before the run begins, so that a full disk
-//! keeps no run from being stopped, ended or deleted.
+//! Space for the later records is preallocated before the run starts, so that a full disk cannot
+//! prevent stopping, finishing or deleting it.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -22,28 +28,29 @@ use rustix::io::Errno;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{reserve, sync_dir, write_atomic, write_owned};
+use super::{reserve, sync_dir, write_atomic, write_private};
 use crate::edge::kernel::{clock, procs};
-use crate::life::scene::Health;
-use crate::task::pod::{Gathered, Plan, Pod, Progress};
-use crate::task::{Cause, End, Kill, RunSpec, Started, Stop};
+use crate::probe::run_prober::SavedProbeState;
+use crate::task::container_spec::{PreparedResources, ProcessPlan, ProcessRecord, RunContainers};
+use crate::task::{ExitCause, Kill, RunExit, RunSpec, Started, StopReason};
 
-/// The one process that decides whether a run starts: a supervisor, or the agent to forbid it.
+/// Records which process decided a run's start: a supervisor that starts it, or the agent that
+/// forbids it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Claim {
-    /// Process that claimed.
+pub(crate) struct RunClaim {
+    /// PID of the claiming process.
     pub(crate) pid: i32,
-    /// Its start time in clock ticks.
+    /// Start time of that process, in clock ticks since boot.
     pub(crate) ticks: u64,
-    /// True when the claim is there to forbid a start.
+    /// True if the claim prevents the run from starting.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) forbids: bool,
 }
 
-impl Claim {
-    /// A claim by this process, to start the run or to forbid that.
-    pub(crate) fn mine(forbids: bool) -> io::Result<Self> {
+impl RunClaim {
+    /// Returns a claim by the current process, to start the run or to forbid its start.
+    pub(crate) fn for_current_process(forbids: bool) -> io::Result<Self> {
         let pid = rustix::process::getpid().as_raw_nonzero().get();
         let ticks = procs::stat(pid)?.ticks;
         Ok(Self {
@@ -54,18 +61,18 @@ impl Claim {
     }
 }
 
-/// How the processes of a run are paused.
+/// The record of a frozen (paused) run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Paused {
-    /// The control group that holds them.
+pub(crate) struct FreezeRecord {
+    /// The freezer cgroup that contains the run's processes.
     pub(crate) group: PathBuf,
-    /// Where they were before, if they were moved there for this.
+    /// The original cgroup, if the processes were moved in order to freeze them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) origin: Option<PathBuf>,
 }
 
-/// The directory of one run.
+/// The record directory of one run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RunDir(PathBuf);
 
@@ -78,12 +85,12 @@ impl RunDir {
         &self.0
     }
 
-    /// Where the run's processes keep what they change in their images.
+    /// Returns the directory of the containers' writable layers.
     pub(crate) fn changes(&self) -> PathBuf {
         self.0.join("changes")
     }
 
-    /// Makes the directory, with room for what is written there once the run has begun.
+    /// Creates the directory and preallocates the records that are written after the run starts.
     pub(crate) fn reserve(&self) -> io::Result<()> {
         match fs::create_dir(&self.0) {
             Err(e) if e.kind() == ErrorKind::AlreadyExists => {}
@@ -95,14 +102,14 @@ impl RunDir {
             .try_for_each(|name| reserve(&self.0.join(name)))
     }
 
-    /// Makes the directory with its checkpoint. That there is such a run is on disk on return;
-    /// one fsync of the parent serves all runs that are made at a time.
+    /// Creates the directory and checkpoints the spec. The directory entry is durable on return.
+    /// Concurrently created runs share one fsync of the parent.
     pub(crate) fn create(&self, spec: &RunSpec) -> io::Result<()> {
         match fs::create_dir(&self.0) {
             Err(e) if e.kind() == ErrorKind::AlreadyExists && self.spec()?.is_none() => {}
             other => other?,
         }
-        self.note("spec.json", spec)?;
+        self.write_record("spec.json", spec)?;
         self.0.parent().map_or(Ok(()), sync_dir)
     }
 
@@ -110,16 +117,17 @@ impl RunDir {
         self.read("spec.json")
     }
 
-    /// Claims the run. False when another has; at most one claim ever succeeds, for `link` does
-    /// not replace.
-    pub(crate) fn claim(&self, claim: &Claim) -> io::Result<bool> {
-        // There is room for the agent's own, which forbids a start; supervisors may be many.
+    /// Claims the run. Returns false if it is already claimed. At most one claim succeeds, because
+    /// `link` never overwrites.
+    pub(crate) fn claim(&self, claim: &RunClaim) -> io::Result<bool> {
+        // The agent's forbidding claim uses a preallocated file. Supervisors use one file each,
+        // since several may race.
         let draft = self.0.join(if claim.forbids {
             "forbid.draft".to_owned()
         } else {
             format!("claim.{}", claim.pid)
         });
-        write_owned(&draft, &to_json(claim)?)?;
+        write_private(&draft, &to_json(claim)?)?;
         let linked = fs::hard_link(&draft, self.0.join("claim"));
         fs::remove_file(&draft)?;
         match linked {
@@ -129,57 +137,58 @@ impl RunDir {
         }
     }
 
-    pub(crate) fn claimed(&self) -> io::Result<Option<Claim>> {
+    pub(crate) fn claimed(&self) -> io::Result<Option<RunClaim>> {
         self.read("claim")
     }
 
     pub(crate) fn write_pid(&self, started: &Started) -> io::Result<()> {
-        self.note("pid", started)
+        self.write_record("pid", started)
     }
 
     pub(crate) fn started(&self) -> io::Result<Option<Started>> {
         self.read("pid")
     }
 
-    /// Written before the supervisor starts. It holds secrets in environments.
-    pub(crate) fn write_plans(&self, plans: &[Plan]) -> io::Result<()> {
-        self.note(PLANS, &plans)
+    /// Writes the launch plans, before the supervisor starts. Their environment variables may
+    /// contain secrets.
+    pub(crate) fn write_plans(&self, plans: &[ProcessPlan]) -> io::Result<()> {
+        self.write_record(PLANS, &plans)
     }
 
-    /// How the processes start; `None` for a plain command.
-    pub(crate) fn plans(&self) -> io::Result<Option<Vec<Plan>>> {
+    /// Reads the launch plans. Returns `None` for a plain command.
+    pub(crate) fn plans(&self) -> io::Result<Option<Vec<ProcessPlan>>> {
         self.read(PLANS)
     }
 
-    /// True for a run with more than a plain command.
+    /// Returns true if the run has launch plans, that is, if it is not a plain command.
     pub(crate) fn has_plans(&self) -> bool {
         self.0.join(PLANS).exists()
     }
 
-    /// Makes the folder for what concerns single processes.
-    pub(crate) fn ensure_members(&self) -> io::Result<()> {
-        match fs::create_dir(self.0.join(MEMBERS)) {
+    /// Creates the directory for per-process records.
+    pub(crate) fn ensure_process_dir(&self) -> io::Result<()> {
+        match fs::create_dir(self.0.join(PROCESS_DIR)) {
             Err(e) if e.kind() != ErrorKind::AlreadyExists => Err(e),
             Ok(()) | Err(_) => Ok(()),
         }
     }
 
-    /// How the process of this name fares; `None` before its first start.
-    pub(crate) fn progress(&self, member: &str) -> io::Result<Option<Progress>> {
-        self.read(&record(member)?)
+    /// Reads the status of the named process. Returns `None` before its first start.
+    pub(crate) fn progress(&self, process: &str) -> io::Result<Option<ProcessRecord>> {
+        self.read(&record(process)?)
     }
 
-    pub(crate) fn write_progress(&self, member: &str, progress: &Progress) -> io::Result<()> {
-        self.note(&record(member)?, progress)
+    pub(crate) fn write_progress(&self, process: &str, progress: &ProcessRecord) -> io::Result<()> {
+        self.write_record(&record(process)?, progress)
     }
 
-    /// Makes the pipes that processes with `stdin: true` read.
-    pub(crate) fn make_inputs(&self, pod: &Pod) -> io::Result<()> {
-        let members = pod.members.iter().map(|member| &member.container);
-        for container in members.filter(|container| container.stdin == Some(true)) {
+    /// Creates the stdin FIFOs of containers with `stdin: true`.
+    pub(crate) fn create_stdin_fifos(&self, pod: &RunContainers) -> io::Result<()> {
+        let processes = pod.containers.iter().map(|process| &process.spec);
+        for container in processes.filter(|container| container.stdin == Some(true)) {
             record(&container.name)?;
-            self.ensure_members()?;
-            let path = self.input(&container.name);
+            self.ensure_process_dir()?;
+            let path = self.stdin_fifo(&container.name);
             match mknodat(CWD, &path, FileType::Fifo, Mode::from_raw_mode(0o600), 0) {
                 Ok(()) | Err(Errno::EXIST) => {}
                 Err(e) => return Err(e.into()),
@@ -188,47 +197,48 @@ impl RunDir {
         Ok(())
     }
 
-    /// The pipe that a process reads as its standard input, if the agent has made one.
-    pub(crate) fn input(&self, member: &str) -> PathBuf {
-        self.0.join(MEMBERS).join(format!("{member}.stdin"))
+    /// Returns the path of a process's stdin FIFO, which may not exist.
+    pub(crate) fn stdin_fifo(&self, process: &str) -> PathBuf {
+        self.0.join(PROCESS_DIR).join(format!("{process}.stdin"))
     }
 
-    /// A file by which the agent says that it has a process stopped for a fault: that end is a failure then,
-    /// whatever its exit code. The supervisor removes the file.
-    pub(crate) fn fault(&self, member: &str) -> PathBuf {
-        self.0.join(MEMBERS).join(format!("{member}.fault"))
+    /// Returns the path of the marker file that the agent creates when it kills a process for a
+    /// failure. That exit then counts as failed, whatever its code. The supervisor removes the
+    /// file.
+    pub(crate) fn fault_marker(&self, process: &str) -> PathBuf {
+        self.0.join(PROCESS_DIR).join(format!("{process}.fault"))
     }
 
-    pub(crate) fn write_end(&self, end: &End) -> io::Result<()> {
+    pub(crate) fn write_end(&self, end: &RunExit) -> io::Result<()> {
         write_atomic(&self.0.join("exit"), &to_json(end)?)
     }
 
-    pub(crate) fn end(&self) -> io::Result<Option<End>> {
+    pub(crate) fn end(&self) -> io::Result<Option<RunExit>> {
         self.read("exit")
     }
 
-    /// True if it has ended, or nobody knows of it any more.
+    /// Returns true if the run has exited or its directory no longer exists.
     pub(crate) fn is_over(&self) -> io::Result<bool> {
         Ok(!self.0.exists() || self.end()?.is_some())
     }
 
-    /// Written before the run's processes are paused: the control group that pauses them.
-    pub(crate) fn write_paused(&self, paused: &Paused) -> io::Result<()> {
-        self.note(PAUSED, paused)
+    /// Records the freezer cgroup, before the run is frozen.
+    pub(crate) fn write_paused(&self, paused: &FreezeRecord) -> io::Result<()> {
+        self.write_record(PAUSED, paused)
     }
 
-    /// What pauses the run's processes, if anything does.
-    pub(crate) fn paused(&self) -> io::Result<Option<Paused>> {
+    /// Reads the freeze record, if the run is frozen.
+    pub(crate) fn paused(&self) -> io::Result<Option<FreezeRecord>> {
         self.read(PAUSED)
     }
 
-    /// True while the run's processes are paused.
+    /// Returns true while the run is frozen.
     pub(crate) fn is_paused(&self) -> bool {
         self.0.join(PAUSED).exists()
     }
 
-    /// The run's processes go on.
-    pub(crate) fn forget_paused(&self) -> io::Result<()> {
+    /// Removes the freeze record.
+    pub(crate) fn clear_paused(&self) -> io::Result<()> {
         match fs::remove_file(self.0.join(PAUSED)) {
             Err(e) if e.kind() != ErrorKind::NotFound => Err(e),
             Ok(()) | Err(_) => Ok(()),
@@ -236,55 +246,61 @@ impl RunDir {
     }
 
     pub(crate) fn write_killing(&self, kill: &Kill) -> io::Result<()> {
-        self.note("killing", kill)
+        self.write_record("killing", kill)
     }
 
     pub(crate) fn killing(&self) -> io::Result<Option<Kill>> {
-        Ok(self.read::<Killing>("killing")?.map(Killing::kill))
+        Ok(self.read::<KillRecord>("killing")?.map(KillRecord::kill))
     }
 
     pub(crate) fn mark_reported(&self) -> io::Result<()> {
-        self.note("reported", &true)
+        self.write_record("reported", &true)
     }
 
     pub(crate) fn is_reported(&self) -> io::Result<bool> {
         Ok(self.read::<bool>("reported")?.unwrap_or(false))
     }
 
-    /// What was gathered for the run before its start.
-    pub(crate) fn gathered(&self) -> io::Result<Option<Gathered>> {
+    /// Reads the resources that were prepared for the run before it started.
+    pub(crate) fn prepared(&self) -> io::Result<Option<PreparedResources>> {
         self.read("gathered.json")
     }
 
-    pub(crate) fn write_gathered(&self, gathered: &Gathered) -> io::Result<()> {
-        self.note("gathered.json", gathered)
+    pub(crate) fn write_prepared(&self, prepared: &PreparedResources) -> io::Result<()> {
+        self.write_record("gathered.json", prepared)
     }
 
-    /// What checks have shown of the processes.
-    pub(crate) fn health(&self) -> io::Result<Option<Health>> {
+    /// Reads the probe results of the run's processes.
+    pub(crate) fn health(&self) -> io::Result<Option<SavedProbeState>> {
         self.read("health.json")
     }
 
-    pub(crate) fn write_health(&self, health: &Health) -> io::Result<()> {
-        self.note("health.json", health)
+    pub(crate) fn write_health(&self, health: &SavedProbeState) -> io::Result<()> {
+        self.write_record("health.json", health)
     }
 
-    /// Forbids a start for ever and writes the end. False when a supervisor was quicker.
-    pub(crate) fn settle(&self, spec: &RunSpec, cause: Cause, now_us: i64) -> io::Result<bool> {
+    /// Permanently forbids the run's start and writes its exit record. Returns false if a
+    /// supervisor claimed it first.
+    pub(crate) fn abort_before_start(
+        &self,
+        spec: &RunSpec,
+        cause: ExitCause,
+        now_us: i64,
+    ) -> io::Result<bool> {
         if self.spec()?.is_none() {
             self.create(spec)?;
         }
-        if !self.claim(&Claim::mine(true)?)? {
+        if !self.claim(&RunClaim::for_current_process(true)?)? {
             return Ok(false);
         }
-        self.write_end(&End::without_start(cause, now_us))
+        self.write_end(&RunExit::without_start(cause, now_us))
             .map(|()| true)
     }
 
-    /// Replaces a file whole for every other process; a power cut may undo or spoil it.
-    fn note<T: Serialize>(&self, name: &str, value: &T) -> io::Result<()> {
+    /// Replaces a record atomically but without fsync, so a power loss may revert or corrupt it.
+    fn write_record<T: Serialize>(&self, name: &str, value: &T) -> io::Result<()> {
         let draft = self.0.join(format!("{name}.draft"));
-        write_owned(&draft, &to_json(value)?)?;
+        write_private(&draft, &to_json(value)?)?;
         fs::rename(draft, self.0.join(name))
     }
 
@@ -301,27 +317,28 @@ const PLANS: &str = "plans.json";
 
 const PAUSED: &str = "paused";
 
-const MEMBERS: &str = "members";
+const PROCESS_DIR: &str = "members";
 
-/// The file of a process. Names come from the servers, which are not trusted to name files elsewhere.
-fn record(member: &str) -> io::Result<String> {
-    if member.is_empty() || member.starts_with('.') || member.contains(['/', '\0']) {
-        let message = format!("{member:?} cannot be the name of a process");
+/// Returns the relative path of a process's record. Validates the name, which comes from the
+/// servers and must not escape the directory.
+fn record(process: &str) -> io::Result<String> {
+    if process.is_empty() || process.starts_with('.') || process.contains(['/', '\0']) {
+        let message = format!("{process:?} is not a valid process name");
         return Err(io::Error::new(ErrorKind::InvalidInput, message));
     }
-    Ok(format!("{MEMBERS}/{member}.json"))
+    Ok(format!("{PROCESS_DIR}/{process}.json"))
 }
 
-/// The content of `killing`, in every form that it ever had.
+/// Every format that the `killing` file has had.
 #[derive(Deserialize)]
 #[serde(untagged)]
-enum Killing {
+enum KillRecord {
     Kill(Kill),
-    /// As the first release wrote it: when force is used, in milliseconds since 1970.
+    /// The first release's format: the SIGKILL deadline in Unix milliseconds.
     At(i64),
 }
 
-impl Killing {
+impl KillRecord {
     fn kill(self) -> Kill {
         match self {
             Self::Kill(kill) => kill,
@@ -330,7 +347,7 @@ impl Killing {
                 let rest_ms = u64::try_from(rest_ms).unwrap_or(0);
                 Kill {
                     deadline_ms: clock::now_ms().saturating_add(rest_ms),
-                    stop: Stop::Requested,
+                    stop: StopReason::Requested,
                 }
             }
         }

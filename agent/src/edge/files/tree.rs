@@ -1,5 +1,5 @@
-//! Removes a folder with everything in it, however deep a task has nested it: one step at a time, because a
-//! function that calls itself for each level would end the agent.
+//! Recursive directory removal at any depth. It is iterative, because a task could nest directories
+//! deeply enough to overflow the agent's stack.
 
 use std::fs;
 use std::io;
@@ -9,55 +9,55 @@ use std::path::Path;
 use rustix::fs::{AtFlags, Dir, Mode, OFlags, fchmod, open, openat, renameat, unlinkat};
 use rustix::io::Errno;
 
-const FOLDER: OFlags = OFlags::RDONLY
+const DIR_FLAGS: OFlags = OFlags::RDONLY
     .union(OFlags::DIRECTORY)
     .union(OFlags::NOFOLLOW)
     .union(OFlags::CLOEXEC);
 
-/// Removes the folder. Folders that nobody may write to go too, and no link is followed.
+/// Removes a directory tree, including read-only directories. Does not follow symlinks.
 ///
 /// # Errors
-/// `NotFound` if there is none, `DirectoryNotEmpty` if somebody still makes files in it.
+/// `NotFound` if it does not exist, `DirectoryNotEmpty` if files are still being created in it.
 pub(crate) fn remove(path: &Path) -> io::Result<()> {
-    let top = open(path, FOLDER, Mode::empty())?;
+    let top = open(path, DIR_FLAGS, Mode::empty())?;
     fchmod(&top, Mode::RWXU)?;
     let mut lifted = 0_u64;
     loop {
-        let mut folders = Vec::new();
+        let mut dirs = Vec::new();
         for entry in Dir::read_from(&top)? {
             let entry = entry?;
             let name = entry.file_name();
             if !matches!(name.to_bytes(), b"." | b"..") && !unlink(&top, name)? {
-                folders.push(name.to_owned());
+                dirs.push(name.to_owned());
             }
         }
-        if folders.is_empty() {
+        if dirs.is_empty() {
             return fs::remove_dir(path);
         }
-        for name in folders {
-            let folder = openat(&top, &name, FOLDER, Mode::empty())?;
-            fchmod(&folder, Mode::RWXU)?;
-            lift(&folder, &top, &mut lifted)?;
+        for name in dirs {
+            let dir = openat(&top, &name, DIR_FLAGS, Mode::empty())?;
+            fchmod(&dir, Mode::RWXU)?;
+            lift(&dir, &top, &mut lifted)?;
             unlinkat(&top, &name, AtFlags::REMOVEDIR)?;
         }
     }
 }
 
-/// Removes the files of a folder, and moves its folders to the top.
-fn lift(folder: &OwnedFd, top: &OwnedFd, lifted: &mut u64) -> io::Result<()> {
-    for entry in Dir::read_from(folder)? {
+/// Unlinks the files in `dir` and moves its subdirectories into `top`.
+fn lift(dir: &OwnedFd, top: &OwnedFd, lifted: &mut u64) -> io::Result<()> {
+    for entry in Dir::read_from(dir)? {
         let entry = entry?;
         let name = entry.file_name();
-        if matches!(name.to_bytes(), b"." | b"..") || unlink(folder, name)? {
+        if matches!(name.to_bytes(), b"." | b"..") || unlink(dir, name)? {
             continue;
         }
-        // Whoever moves a folder has to be allowed to write to it.
-        let inner = openat(folder, name, FOLDER, Mode::empty())?;
+        // Renaming a directory requires write permission on it.
+        let inner = openat(dir, name, DIR_FLAGS, Mode::empty())?;
         fchmod(&inner, Mode::RWXU)?;
         loop {
             *lifted += 1;
-            match renameat(folder, name, top, format!(".removed-{lifted}")) {
-                // A name that the task has used itself.
+            match renameat(dir, name, top, format!(".removed-{lifted}")) {
+                // The task already created an entry with this name.
                 Err(Errno::NOTEMPTY | Errno::EXIST | Errno::NOTDIR) => {}
                 done => break done?,
             }
@@ -66,9 +66,9 @@ fn lift(folder: &OwnedFd, top: &OwnedFd, lifted: &mut u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes a file; false for a folder.
-fn unlink(folder: &OwnedFd, name: &std::ffi::CStr) -> io::Result<bool> {
-    match unlinkat(folder, name, AtFlags::empty()) {
+/// Unlinks a file. Returns false if it is a directory.
+fn unlink(dir: &OwnedFd, name: &std::ffi::CStr) -> io::Result<bool> {
+    match unlinkat(dir, name, AtFlags::empty()) {
         Ok(()) | Err(Errno::NOENT) => Ok(true),
         Err(Errno::ISDIR) => Ok(false),
         Err(error) => Err(error.into()),
@@ -89,13 +89,13 @@ mod tests {
         let outside = root.path().join("outside");
         fs::write(&outside, "text").unwrap();
         std::os::unix::fs::symlink(root.path(), tree.join("link")).unwrap();
-        let mut folder = openat(CWD, &tree, FOLDER, Mode::empty()).unwrap();
-        // Deeper than a path can say, and than a stack can follow.
+        let mut dir = openat(CWD, &tree, DIR_FLAGS, Mode::empty()).unwrap();
+        // Deep enough to exceed PATH_MAX and to overflow the stack if removal were recursive.
         for _ in 0..20_000 {
-            mkdirat(&folder, "d", Mode::RWXU).unwrap();
-            folder = openat(&folder, "d", FOLDER, Mode::empty()).unwrap();
+            mkdirat(&dir, "d", Mode::RWXU).unwrap();
+            dir = openat(&dir, "d", DIR_FLAGS, Mode::empty()).unwrap();
         }
-        mkdirat(&folder, ".removed-3", Mode::empty()).unwrap();
+        mkdirat(&dir, ".removed-3", Mode::empty()).unwrap();
         remove(&tree).unwrap();
         assert!(!tree.exists() && outside.exists());
         assert_eq!(remove(&tree).unwrap_err().kind(), io::ErrorKind::NotFound);

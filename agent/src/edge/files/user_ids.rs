@@ -13,9 +13,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use super::sync_dir;
-use crate::edge::kernel::machine::NAMESPACE_USER_IDS;
+use crate::edge::kernel::host::NAMESPACE_USER_IDS;
 
-/// The allocator of one agent.
+/// An agent's UID allocator.
 #[derive(Debug)]
 pub(crate) struct UserIds {
     records: PathBuf,
@@ -37,14 +37,14 @@ impl UserIds {
         }
     }
 
-    /// The id of a namespace. It is on disk on return.
+    /// Returns a namespace's UID, allocating one if needed. The allocation is durable on return.
     ///
     /// # Errors
-    /// The records cannot be read or written, or no id is left.
+    /// The records cannot be read or written, or the range is exhausted.
     pub(crate) fn of(&self, namespace: &str) -> io::Result<u32> {
         if namespace.is_empty() || namespace.contains(['/', '.']) {
             return Err(io::Error::other(format!(
-                "{namespace:?} is not the name of a namespace"
+                "{namespace:?} is not a valid namespace name"
             )));
         }
         let _guard = self
@@ -56,7 +56,8 @@ impl UserIds {
             if self.claim(id, namespace)? {
                 return Ok(id);
             }
-            // Another agent has taken it since the host booted, so none of this agent's processes has it.
+            // Another agent claimed the UID since the host booted, so no process of this agent runs
+            // as it.
             fs::remove_file(&record)?;
         }
         make_directory(&self.records)?;
@@ -72,7 +73,7 @@ impl UserIds {
             target => target.ok(),
         };
         let id = target.and_then(|target| target.to_str()?.parse().ok());
-        let damaged = || io::Error::other(format!("{} is damaged; remove it", record.display()));
+        let damaged = || io::Error::other(format!("{} is corrupt; remove it", record.display()));
         id.filter(|id| self.range.contains(id))
             .map(Some)
             .ok_or_else(damaged)
@@ -87,7 +88,8 @@ impl UserIds {
         let is_free = |id: &u32| {
             !recorded.contains(id) && !accounts.iter().any(|ids| ids.contains(&u64::from(*id)))
         };
-        // Claims are lost at a reboot. From a random start, agents rarely want the same id afterwards.
+        // Claims are lost on reboot. A random starting point makes collisions between agents
+        // unlikely afterwards.
         let Range { start, end } = self.range;
         let offset = RandomState::new().hash_one(namespace) % u64::from(end - start);
         let first = start + u32::try_from(offset).unwrap_or(0);
@@ -102,7 +104,7 @@ impl UserIds {
         )))
     }
 
-    /// False if another namespace has the id on this host.
+    /// Claims a UID on this host. Returns false if another namespace has it.
     fn claim(&self, id: u32, namespace: &str) -> io::Result<bool> {
         let path = self.claims.join(id.to_string());
         match make_directory(&self.claims).and_then(|()| symlink(namespace, &path)) {
@@ -122,7 +124,7 @@ fn make_directory(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-/// The ids that the host's users and groups have, or may map into user namespaces.
+/// Returns the ID ranges used by the host's users and groups, including subuid and subgid ranges.
 fn host_accounts(etc: &Path) -> Vec<Range<u64>> {
     let mut found = Vec::new();
     for file in ["passwd", "group", "subuid", "subgid"] {
@@ -178,7 +180,7 @@ mod tests {
         assert_eq!(BTreeSet::from(ids), BTreeSet::from([14, 15, 16]));
         assert!(id("a2", "d").unwrap_err().to_string().contains("in use"));
         assert!(id("a1", "../a").is_err());
-        // A reboot.
+        // Simulate a reboot.
         fs::remove_dir_all(host.path().join("run")).unwrap();
         assert_eq!(
             all.map(|(name, namespace)| id(name, namespace).unwrap()),

@@ -1,4 +1,4 @@
-//! Unpacks one layer into a folder of its own, and sees to it that it is the right one.
+//! Unpacks one image layer into its own directory and verifies its digest (diff ID).
 
 use std::collections::BTreeSet;
 use std::io::{self, Cursor, ErrorKind, Read};
@@ -11,133 +11,144 @@ use rustix::fs::FileType;
 use rustix::io::Errno;
 use tokio_util::sync::CancellationToken;
 
-use super::root::Root;
-use super::tape::{Entry, Tape, damaged, is_node};
-use crate::edge::fetch::allowance::Allowance;
-use crate::edge::fetch::streams::unpacked;
-use crate::fetch::format::Packing;
-use crate::fetch::problem::Problem;
+use super::layer_dir::LayerDir;
+use super::tar_reader::{TarEntry, TarReader, corrupt, is_node};
+use crate::edge::fetch::decompress::decompressed;
+use crate::edge::fetch::disk_budget::DiskBudget;
+use crate::fetch::error::FetchError;
+use crate::fetch::format::StreamCompression;
 use crate::image::digest::Digest;
-use crate::image::member::{Member, inner};
+use crate::image::layer_entry::{LayerEntry, normalize_path};
 
-/// Most bytes of a layer, holes included. Holes take no room, but time.
+/// Maximum size of a layer, including holes in sparse files. Holes take no disk space, but they
+/// take time.
 const BYTES_MAX: u64 = 1 << 40;
 
-/// Within which bounds a layer is unpacked.
+/// The disk budget and cancellation token for unpacking a layer.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Bounds<'a> {
-    pub(super) allowance: &'a Allowance,
+pub(super) struct LayerLimits<'a> {
+    pub(super) budget: &'a DiskBudget,
     pub(super) stop: &'a CancellationToken,
 }
 
-/// Unpacks a layer, whose unpacked archive must have the digest `content`, into the empty folder `top`. Answers
-/// with the folders that the archive implies and does not name.
+/// Unpacks a layer into the empty directory `top`. The uncompressed archive must have the digest
+/// `content`. Returns the parent directories that have no entry of their own in the archive.
 ///
 /// # Errors
-/// What is wrong with it. What was unpacked until then stays.
+/// The layer is invalid or cannot be written. Files unpacked so far are left in place.
 pub(super) fn unpack(
     from: impl Read,
     content: &Digest,
     top: &Path,
-    bounds: Bounds<'_>,
-) -> Result<BTreeSet<PathBuf>, Problem> {
-    let unpacked = Unpacking {
-        root: Root::open(top).map_err(Problem::disk("open the folder of a layer"))?,
+    bounds: LayerLimits<'_>,
+) -> Result<BTreeSet<PathBuf>, FetchError> {
+    let unpacked = LayerUnpacker {
+        root: LayerDir::open(top).map_err(FetchError::disk("open the directory of a layer"))?,
         bounds,
         bytes: 0,
     }
     .run(from, content);
-    // Whatever went wrong then is of no interest.
+    // After a cancellation, any other error is irrelevant.
     if bounds.stop.is_cancelled() {
-        return Err(Problem::Stopped);
+        return Err(FetchError::Cancelled);
     }
     unpacked
 }
 
-struct Unpacking<'a> {
-    root: Root,
-    bounds: Bounds<'a>,
+struct LayerUnpacker<'a> {
+    root: LayerDir,
+    bounds: LayerLimits<'a>,
     bytes: u64,
 }
 
-impl Unpacking<'_> {
-    fn run(mut self, mut from: impl Read, content: &Digest) -> Result<BTreeSet<PathBuf>, Problem> {
+impl LayerUnpacker<'_> {
+    fn run(
+        mut self,
+        mut from: impl Read,
+        content: &Digest,
+    ) -> Result<BTreeSet<PathBuf>, FetchError> {
         let mut start = Vec::new();
         let begun = from.by_ref().take(8).read_to_end(&mut start);
-        begun.map_err(Problem::disk("read a layer"))?;
-        let packing = Packing::of(&start);
-        let mut tape = Tape::new(Hashed {
-            from: unpacked(packing, Cursor::new(start).chain(from)),
+        begun.map_err(FetchError::disk("read a layer"))?;
+        let packing = StreamCompression::of(&start);
+        let mut tar = TarReader::new(HashingReader {
+            from: decompressed(packing, Cursor::new(start).chain(from)),
             hash: Context::new(&SHA256),
             stop: self.bounds.stop,
         });
-        while let Some(entry) = tape.next().map_err(damaged)? {
-            self.bounds.allowance.take_file()?;
-            self.member(&entry, &mut tape)?;
+        while let Some(entry) = tar.next().map_err(corrupt)? {
+            self.bounds.budget.charge_file()?;
+            self.unpack_entry(&entry, &mut tar)?;
         }
-        let hash = tape.end().map_err(damaged)?.hash.finish();
+        let hash = tar.finish().map_err(corrupt)?.hash.finish();
         let found: String = hash.as_ref().iter().map(|b| format!("{b:02x}")).collect();
         if found != content.digits() {
-            return Err(Problem::Other {
+            return Err(FetchError::DigestMismatch {
                 found,
                 wanted: content.digits().to_owned(),
             });
         }
-        let ended = self.root.end();
-        ended.map_err(Problem::disk("set the times of folders"))
+        let ended = self.root.finish();
+        ended.map_err(FetchError::disk("set directory timestamps"))
     }
 
-    fn member<R: Read>(&mut self, entry: &Entry, tape: &mut Tape<R>) -> Result<(), Problem> {
+    fn unpack_entry<R: Read>(
+        &mut self,
+        entry: &TarEntry,
+        tar: &mut TarReader<R>,
+    ) -> Result<(), FetchError> {
         let misplaced = |why: &str| {
             let path = entry.path.display();
-            Problem::Unpackable(format!("its file {path} {why}"))
+            FetchError::Unpackable(format!("its file {path} {why}"))
         };
-        let made = match Member::of(&entry.path).map_err(misplaced)? {
-            Member::There(path) if entry.kind.is_hard_link() => {
-                let to = inner(&entry.link).map_err(misplaced)?;
+        let made = match LayerEntry::of(&entry.path).map_err(misplaced)? {
+            LayerEntry::File(path) if entry.kind.is_hard_link() => {
+                let to = normalize_path(&entry.link).map_err(misplaced)?;
                 self.root.hard_link(&path, &to)
             }
-            Member::There(path) if entry.kind.is_dir() => self.root.folder(&path, &entry.traits),
-            Member::There(path) if entry.kind.is_symlink() => {
-                self.root.symlink(&path, &entry.link, &entry.traits)
+            LayerEntry::File(path) if entry.kind.is_dir() => {
+                self.root.create_dir(&path, &entry.attributes)
             }
-            Member::There(path) if is_node(entry.kind) => self.node(&path, entry),
-            Member::There(path) => return self.file(&path, entry, tape),
-            Member::Gone(path) => self.root.gone(&path),
-            Member::Emptied(path) => self.root.emptied(&path),
-            Member::Nothing => Ok(()),
+            LayerEntry::File(path) if entry.kind.is_symlink() => {
+                self.root.symlink(&path, &entry.link, &entry.attributes)
+            }
+            LayerEntry::File(path) if is_node(entry.kind) => self.node(&path, entry),
+            LayerEntry::File(path) => return self.file(&path, entry, tar),
+            LayerEntry::Whiteout(path) => self.root.whiteout(&path),
+            LayerEntry::Opaque(path) => self.root.make_opaque(&path),
+            LayerEntry::Ignored => Ok(()),
         };
-        made.map_err(|error| fault(&entry.path, error))
+        made.map_err(|error| write_error(&entry.path, error))
     }
 
     fn file<R: Read>(
         &mut self,
         path: &Path,
-        entry: &Entry,
-        tape: &mut Tape<R>,
-    ) -> Result<(), Problem> {
-        let fault = |error| fault(&entry.path, error);
+        entry: &TarEntry,
+        tar: &mut TarReader<R>,
+    ) -> Result<(), FetchError> {
+        let fault = |error| write_error(&entry.path, error);
         self.bytes = self.bytes.saturating_add(entry.size);
         if self.bytes > BYTES_MAX {
-            return Err(Problem::Unpackable(format!(
-                "its files have more than {BYTES_MAX} bytes"
+            return Err(FetchError::Unpackable(format!(
+                "its files exceed {BYTES_MAX} bytes"
             )));
         }
         let file = self.root.create(path).map_err(fault)?;
-        let allowance = self.bounds.allowance;
-        tape.content(entry, |at, piece| {
+        let allowance = self.bounds.budget;
+        tar.content(entry, |at, piece| {
             if is_hole(piece) {
                 return Ok(());
             }
-            allowance.take(piece.len() as u64)?;
+            allowance.charge(piece.len() as u64)?;
             file.write_all_at(piece, at).map_err(fault)
         })?;
-        // Holes at its end are written this way alone.
+        // Setting the length is the only way to create a trailing hole.
         file.set_len(entry.size).map_err(fault)?;
-        entry.traits.give(file.as_fd()).map_err(fault)
+        entry.attributes.apply(file.as_fd()).map_err(fault)
     }
 
-    fn node(&mut self, path: &Path, entry: &Entry) -> io::Result<()> {
+    fn node(&mut self, path: &Path, entry: &TarEntry) -> io::Result<()> {
         let kind = if entry.kind.is_fifo() {
             FileType::Fifo
         } else if entry.kind.is_block_special() {
@@ -145,15 +156,16 @@ impl Unpacking<'_> {
         } else {
             FileType::CharacterDevice
         };
-        match self.root.node(path, kind, entry.device, &entry.traits) {
-            // A container gets devices of its own there, so that an agent that may make none does no harm.
+        match self.root.node(path, kind, entry.device, &entry.attributes) {
+            // Containers get their own `/dev`, so it is harmless if the agent may not create device
+            // nodes there.
             Err(e) if e.kind() == ErrorKind::PermissionDenied && path.starts_with("dev") => Ok(()),
             made => made,
         }
     }
 }
 
-/// True if there are only zeros: the first is one, and each is like the one before.
+/// Returns true if all bytes are zero: the first one is, and each equals its predecessor.
 fn is_hole(piece: &[u8]) -> bool {
     match piece {
         [] => true,
@@ -161,31 +173,33 @@ fn is_hole(piece: &[u8]) -> bool {
     }
 }
 
-/// A file of the layer cannot be made.
-fn fault(path: &Path, error: io::Error) -> Problem {
+/// Builds the error for a layer entry that cannot be created.
+fn write_error(path: &Path, error: io::Error) -> FetchError {
     let path = path.display();
     let code = error.raw_os_error().map(Errno::from_raw_os_error);
     match code {
         Some(Errno::LOOP | Errno::NOTDIR | Errno::ISDIR | Errno::EXIST | Errno::NOENT) => {
-            Problem::Unpackable(format!("its file {path} has no place: {error}"))
+            FetchError::Unpackable(format!(
+                "its file {path} cannot be created at that path: {error}"
+            ))
         }
-        Some(Errno::NOSPC | Errno::DQUOT) => Problem::NoRoom { free: 0 },
-        None if error.kind() == ErrorKind::InvalidData => Problem::Unpackable(error.to_string()),
-        Some(_) | None => Problem::disk(format!("write {path} of a layer"))(error),
+        Some(Errno::NOSPC | Errno::DQUOT) => FetchError::NoSpace { free: 0 },
+        None if error.kind() == ErrorKind::InvalidData => FetchError::Unpackable(error.to_string()),
+        Some(_) | None => FetchError::disk(format!("write {path} of a layer"))(error),
     }
 }
 
-/// Reads an archive, and makes its digest. It ends early once nobody wants it any more.
-struct Hashed<'a, R> {
+/// A reader that computes the digest of what it reads and fails on cancellation.
+struct HashingReader<'a, R> {
     from: R,
     hash: Context,
     stop: &'a CancellationToken,
 }
 
-impl<R: Read> Read for Hashed<'_, R> {
+impl<R: Read> Read for HashingReader<'_, R> {
     fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
         if self.stop.is_cancelled() {
-            return Err(io::Error::other("it is not wanted any more"));
+            return Err(io::Error::other("image pull cancelled"));
         }
         let count = self.from.read(to)?;
         self.hash.update(&to[..count]);

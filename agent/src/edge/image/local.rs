@@ -1,6 +1,6 @@
-//! Images on this machine: a folder in OCI's layout, an archive of one, or what `docker save` wrote.
+//! Images in local files: an OCI layout directory, an OCI archive, or the output of `docker save`.
 //!
-//! An archive is read where it lies. Nobody unpacks it as a whole.
+//! Archives are read in place and never extracted as a whole.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -13,57 +13,58 @@ use std::sync::Arc;
 
 use tar::Archive;
 
-use super::origin::{Found, Origin, verify};
-use crate::edge::fetch::streams::{Bounded, NAMES_MAX};
-use crate::fetch::format::Packing;
+use super::origin::{LayerOrigin, ResolvedImage, verify};
+use crate::edge::fetch::decompress::{HEADER_BYTES_MAX, HeaderLimitReader};
+use crate::fetch::format::StreamCompression;
 use crate::image::digest::Digest;
+use crate::image::error::ImageErrorKind;
+use crate::image::layer_entry::normalize_path;
 use crate::image::manifest::{
-    DOCUMENT_MAX, Descriptor, Document, Manifest, Platform, Saved, is_choice, pick, tagged,
+    DOCUMENT_MAX, DockerArchiveEntry, ImageDocument, ImageManifest, OciDescriptor, Platform,
+    is_ambiguous, pick, tagged,
 };
-use crate::image::member::inner;
-use crate::image::name::{Form, Local};
-use crate::image::problem::Fault;
+use crate::image::name::{LocalImage, LocalImageFormat};
 
-/// Most files of an archive of images.
-const MEMBERS_MAX: usize = 100_000;
+/// Maximum number of entries in an image archive.
+const ENTRIES_MAX: usize = 100_000;
 
-/// Most links from one file to the next.
+/// Maximum length of a chain of links.
 const LINKS_MAX: usize = 8;
 
-/// Most indexes that lead to another.
+/// Maximum nesting depth of image indexes.
 const INDEXES_MAX: usize = 3;
 
-/// A folder or archive with images.
+/// A directory or archive that contains images.
 #[derive(Debug)]
-pub(super) struct Place {
-    shown: String,
-    form: Form,
-    files: Files,
+pub(super) struct LocalImageSource {
+    display_path: String,
+    form: LocalImageFormat,
+    files: LocalImageFiles,
 }
 
 #[derive(Debug)]
-enum Files {
-    Folder(PathBuf),
-    Archive(Arc<File>, BTreeMap<PathBuf, Stored>),
+enum LocalImageFiles {
+    Directory(PathBuf),
+    Archive(Arc<File>, BTreeMap<PathBuf, ImageArchiveEntry>),
 }
 
-/// A file of an archive.
+/// An entry of an image archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Stored {
+enum ImageArchiveEntry {
     Bytes { at: u64, size: u64 },
     Link(PathBuf),
 }
 
-/// A stretch of a file. Several are read at a time.
+/// A reader of a byte range in a file. Uses `pread`, so that several can share the file.
 #[derive(Debug)]
-pub(super) struct Part {
+pub(super) struct FileRangeReader {
     file: Arc<File>,
     at: u64,
     rest: u64,
 }
 
-impl Part {
-    /// All of a file.
+impl FileRangeReader {
+    /// Returns a reader of the whole file.
     pub(super) fn whole(file: File) -> io::Result<Self> {
         let rest = file.metadata()?.len();
         let file = Arc::new(file);
@@ -71,7 +72,7 @@ impl Part {
     }
 }
 
-impl Read for Part {
+impl Read for FileRangeReader {
     fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
         let most = usize::try_from(self.rest)
             .unwrap_or(usize::MAX)
@@ -83,221 +84,244 @@ impl Read for Part {
     }
 }
 
-impl Place {
-    /// Opens what a task names.
-    pub(super) fn open(local: &Local) -> Result<Self, Fault> {
-        let shown = local.path.display().to_string();
+impl LocalImageSource {
+    /// Opens the directory or archive that an image reference names.
+    pub(super) fn open(local: &LocalImage) -> Result<Self, ImageErrorKind> {
+        let display_path = local.path.display().to_string();
         let unread = |error: io::Error| {
             if error.kind() == ErrorKind::NotFound {
-                Fault::Unknown { at: shown.clone() }
+                ImageErrorKind::NotFound {
+                    at: display_path.clone(),
+                }
             } else {
-                Fault::Machine(format!("the agent cannot read {shown}: {error}"))
+                ImageErrorKind::Host(format!("the agent cannot read {display_path}: {error}"))
             }
         };
         let found = fs::metadata(&local.path).map_err(unread)?;
         let files = match local.form {
-            Form::Layout if found.is_dir() => Files::Folder(local.path.clone()),
-            Form::Layout => {
-                return Err(Fault::Misnamed(format!(
-                    "{shown} is no folder; for an archive write oci-archive: or docker-archive:"
+            LocalImageFormat::Layout if found.is_dir() => {
+                LocalImageFiles::Directory(local.path.clone())
+            }
+            LocalImageFormat::Layout => {
+                return Err(ImageErrorKind::InvalidName(format!(
+                    "{display_path} is not a directory; for an archive use oci-archive: or \
+                     docker-archive:"
                 )));
             }
-            Form::OciArchive | Form::DockerArchive if found.is_file() => {
+            LocalImageFormat::OciArchive | LocalImageFormat::DockerArchive if found.is_file() => {
                 let file = File::open(&local.path).map_err(unread)?;
                 let mut start = [0; 6];
                 let count = file.read_at(&mut start, 0).map_err(unread)?;
-                if Packing::of(&start[..count]) != Packing::Plain {
-                    return Err(Fault::Misnamed(format!(
-                        "{shown} is compressed; unpack it to a plain tar archive first"
+                if StreamCompression::of(&start[..count]) != StreamCompression::Plain {
+                    return Err(ImageErrorKind::InvalidName(format!(
+                        "{display_path} is compressed; decompress it to a plain tar archive first"
                     )));
                 }
                 let members = index(&file).map_err(|error| {
-                    Fault::Damaged(format!(
-                        "{shown} is no tar archive that can be read: {error}"
+                    ImageErrorKind::Malformed(format!(
+                        "{display_path} is not a valid tar archive: {error}"
                     ))
                 })?;
-                Files::Archive(Arc::new(file), members)
+                LocalImageFiles::Archive(Arc::new(file), members)
             }
-            Form::OciArchive | Form::DockerArchive => {
-                return Err(Fault::Misnamed(format!(
-                    "{shown} is no file; for a folder write oci:"
+            LocalImageFormat::OciArchive | LocalImageFormat::DockerArchive => {
+                return Err(ImageErrorKind::InvalidName(format!(
+                    "{display_path} is not a file; for a directory use oci:"
                 )));
             }
         };
         Ok(Self {
-            shown,
+            display_path,
             form: local.form,
             files,
         })
     }
 
-    /// Finds an image in it.
-    pub(super) fn find(self, tag: Option<&str>, here: &Platform) -> Result<Found, Fault> {
+    /// Resolves an image by tag and platform.
+    pub(super) fn find(
+        self,
+        tag: Option<&str>,
+        here: &Platform,
+    ) -> Result<ResolvedImage, ImageErrorKind> {
         let (bytes, layers) = match self.form {
-            Form::DockerArchive => self.saved(tag)?,
-            Form::Layout | Form::OciArchive => self.laid_out(tag, here)?,
+            LocalImageFormat::DockerArchive => self.read_docker_archive(tag)?,
+            LocalImageFormat::Layout | LocalImageFormat::OciArchive => {
+                self.read_oci_layout(tag, here)?
+            }
         };
         let mut files = Vec::new();
         for name in layers {
             let size = self.part(&name)?.rest;
             files.push((name, size));
         }
-        let origin = Origin::Local(Arc::new(self), files);
-        Found::new(bytes, here, None, origin)
+        let origin = LayerOrigin::Local(Arc::new(self), files);
+        ResolvedImage::new(bytes, here, None, origin)
     }
 
-    /// A file of it.
-    pub(super) fn part(&self, name: &str) -> Result<Part, Fault> {
+    /// Opens a file in the directory or archive.
+    pub(super) fn part(&self, name: &str) -> Result<FileRangeReader, ImageErrorKind> {
         let found = match &self.files {
-            Files::Folder(folder) => open(&folder.join(name)),
-            Files::Archive(file, members) => stored(members, name).map(|(at, rest)| Part {
-                file: Arc::clone(file),
-                at,
-                rest,
-            }),
+            LocalImageFiles::Directory(dir) => open(&dir.join(name)),
+            LocalImageFiles::Archive(file, members) => {
+                locate(members, name).map(|(at, rest)| FileRangeReader {
+                    file: Arc::clone(file),
+                    at,
+                    rest,
+                })
+            }
         };
         found.map_err(|error| {
-            let shown = &self.shown;
-            Fault::Damaged(format!(
-                "{shown} lacks its file {name}, or it cannot be read: {error}"
-            ))
+            let shown = &self.display_path;
+            ImageErrorKind::Malformed(format!("cannot read {name} in {shown}: {error}"))
         })
     }
 
-    fn read(&self, name: &str) -> Result<Vec<u8>, Fault> {
+    fn read(&self, name: &str) -> Result<Vec<u8>, ImageErrorKind> {
         let part = self.part(name)?;
         if part.rest > DOCUMENT_MAX {
-            return Err(Fault::Damaged(format!(
-                "its file {name} has more than {DOCUMENT_MAX} bytes"
+            return Err(ImageErrorKind::Malformed(format!(
+                "its file {name} is larger than {DOCUMENT_MAX} bytes"
             )));
         }
         let mut bytes = Vec::new();
         let read = part.take(DOCUMENT_MAX).read_to_end(&mut bytes);
-        read.map_err(Fault::machine("read it"))?;
+        read.map_err(ImageErrorKind::host("read it"))?;
         Ok(bytes)
     }
 
-    /// Configuration and layers of an image that `docker save` wrote.
-    fn saved(&self, tag: Option<&str>) -> Result<(Vec<u8>, Vec<String>), Fault> {
-        let list: Vec<Saved> =
-            serde_json::from_slice(&self.read("manifest.json")?).map_err(|error| {
-                Fault::Damaged(format!("its manifest.json cannot be read: {error}"))
+    /// Returns the config and layer paths of an image in a `docker save` archive.
+    fn read_docker_archive(
+        &self,
+        tag: Option<&str>,
+    ) -> Result<(Vec<u8>, Vec<String>), ImageErrorKind> {
+        let list: Vec<DockerArchiveEntry> = serde_json::from_slice(&self.read("manifest.json")?)
+            .map_err(|error| {
+                ImageErrorKind::Malformed(format!("its manifest.json cannot be read: {error}"))
             })?;
-        let fits = |image: &Saved| tag.is_none_or(|tag| image.is_named(tag));
+        let fits = |image: &DockerArchiveEntry| tag.is_none_or(|tag| image.is_named(tag));
         let found = self.only(list.into_iter().filter(fits).collect())?;
         Ok((self.read(&found.config)?, found.layers.unwrap_or_default()))
     }
 
-    /// Configuration and layers of an image in OCI's layout.
-    fn laid_out(
+    /// Returns the config and layer paths of an image in an OCI layout.
+    fn read_oci_layout(
         &self,
         tag: Option<&str>,
-        here: &Platform,
-    ) -> Result<(Vec<u8>, Vec<String>), Fault> {
-        let mut document = Document::parse(&self.read("index.json")?)?;
-        if let Document::Index(images) = document {
+        platform: &Platform,
+    ) -> Result<(Vec<u8>, Vec<String>), ImageErrorKind> {
+        let mut document = ImageDocument::parse(&self.read("index.json")?)?;
+        if let ImageDocument::Index(images) = document {
             let images = tagged(images, tag);
-            // Several images for several machines may stand side by side, too.
+            // The top-level index may also list one image per platform.
             document = match images.as_slice() {
                 [] => return Err(self.unknown()),
                 [one] => self.document(one)?,
-                several if is_choice(several) => return Err(self.choice(several.len())),
-                several => self.document(pick(several, here)?)?,
+                several if is_ambiguous(several) => return Err(self.ambiguous(several.len())),
+                several => self.document(pick(several, platform)?)?,
             };
         }
         for _ in 0..INDEXES_MAX {
             match document {
-                Document::Manifest(Manifest { config, layers }) => {
+                ImageDocument::Manifest(ImageManifest { config, layers }) => {
                     let bytes = self.read(&blob(&config.digest))?;
                     verify("its configuration", &bytes, &config.digest)?;
                     let layers = layers.iter().map(|layer| blob(&layer.digest));
                     return Ok((bytes, layers.collect()));
                 }
-                Document::Index(images) => document = self.document(pick(&images, here)?)?,
+                ImageDocument::Index(images) => {
+                    document = self.document(pick(&images, platform)?)?
+                }
             }
         }
-        Err(Fault::Damaged("its indexes lead to one another".to_owned()))
-    }
-
-    fn document(&self, one: &Descriptor) -> Result<Document, Fault> {
-        let bytes = self.read(&blob(&one.digest))?;
-        verify("its manifest", &bytes, &one.digest)?;
-        Document::parse(&bytes)
-    }
-
-    fn only(&self, mut images: Vec<Saved>) -> Result<Saved, Fault> {
-        match images.len() {
-            0 | 1 => images.pop().ok_or_else(|| self.unknown()),
-            count => Err(self.choice(count)),
-        }
-    }
-
-    fn choice(&self, count: usize) -> Fault {
-        let shown = &self.shown;
-        Fault::Misnamed(format!(
-            "{shown} has {count} images; write a colon and the name of one behind it"
+        Err(ImageErrorKind::Malformed(
+            "its image indexes are nested too deeply".to_owned(),
         ))
     }
 
-    fn unknown(&self) -> Fault {
-        Fault::Unknown {
-            at: self.shown.clone(),
+    fn document(&self, one: &OciDescriptor) -> Result<ImageDocument, ImageErrorKind> {
+        let bytes = self.read(&blob(&one.digest))?;
+        verify("its manifest", &bytes, &one.digest)?;
+        ImageDocument::parse(&bytes)
+    }
+
+    fn only(
+        &self,
+        mut images: Vec<DockerArchiveEntry>,
+    ) -> Result<DockerArchiveEntry, ImageErrorKind> {
+        match images.len() {
+            0 | 1 => images.pop().ok_or_else(|| self.unknown()),
+            count => Err(self.ambiguous(count)),
+        }
+    }
+
+    fn ambiguous(&self, count: usize) -> ImageErrorKind {
+        let shown = &self.display_path;
+        ImageErrorKind::InvalidName(format!(
+            "{shown} contains {count} images; append :NAME to select one"
+        ))
+    }
+
+    fn unknown(&self) -> ImageErrorKind {
+        ImageErrorKind::NotFound {
+            at: self.display_path.clone(),
         }
     }
 }
 
-/// Where OCI's layout has a part of an image.
+/// Returns the path of a blob in an OCI layout.
 fn blob(digest: &Digest) -> String {
     format!("blobs/sha256/{}", digest.digits())
 }
 
-/// Opens a file. A pipe or a device might never end.
-fn open(path: &Path) -> io::Result<Part> {
+/// Opens a regular file. Rejects pipes and devices, which may never reach EOF.
+fn open(path: &Path) -> io::Result<FileRangeReader> {
     if !fs::metadata(path)?.is_file() {
-        return Err(io::Error::other("it is no ordinary file"));
+        return Err(io::Error::other("it is not a regular file"));
     }
-    Part::whole(File::open(path)?)
+    FileRangeReader::whole(File::open(path)?)
 }
 
-/// Where a file of an archive begins, and its length.
-fn stored(members: &BTreeMap<PathBuf, Stored>, name: &str) -> io::Result<(u64, u64)> {
-    let mut path = inner(Path::new(name)).map_err(io::Error::other)?;
+/// Returns the offset and length of an archive entry, following links.
+fn locate(members: &BTreeMap<PathBuf, ImageArchiveEntry>, name: &str) -> io::Result<(u64, u64)> {
+    let mut path = normalize_path(Path::new(name)).map_err(io::Error::other)?;
     for _ in 0..LINKS_MAX {
         match members.get(&path) {
-            Some(Stored::Bytes { at, size }) => return Ok((*at, *size)),
-            Some(Stored::Link(to)) => path.clone_from(to),
+            Some(ImageArchiveEntry::Bytes { at, size }) => return Ok((*at, *size)),
+            Some(ImageArchiveEntry::Link(to)) => path.clone_from(to),
             None => break,
         }
     }
     Err(ErrorKind::NotFound.into())
 }
 
-/// Where each file of an archive is. What is in them is not read.
-fn index(file: &File) -> io::Result<BTreeMap<PathBuf, Stored>> {
-    let left = Rc::new(Cell::new(Some(NAMES_MAX)));
-    let mut archive = Archive::new(Bounded {
+/// Indexes the entries of an archive without reading their contents.
+fn index(file: &File) -> io::Result<BTreeMap<PathBuf, ImageArchiveEntry>> {
+    let left = Rc::new(Cell::new(Some(HEADER_BYTES_MAX)));
+    let mut archive = Archive::new(HeaderLimitReader {
         from: file.try_clone()?,
         left: Rc::clone(&left),
     });
     let mut found = BTreeMap::new();
     for entry in archive.entries_with_seek()? {
         let entry = entry?;
-        left.set(Some(NAMES_MAX));
+        left.set(Some(HEADER_BYTES_MAX));
         let kind = entry.header().entry_type();
-        let path = inner(&entry.path()?).map_err(io::Error::other)?;
+        let path = normalize_path(&entry.path()?).map_err(io::Error::other)?;
         let stored = match entry.link_name()? {
-            Some(to) if kind.is_hard_link() => Stored::Link(inner(&to).map_err(io::Error::other)?),
-            Some(to) if kind.is_symlink() => {
-                let folder = path.parent().unwrap_or(&path);
-                Stored::Link(inner(&folder.join(to)).map_err(io::Error::other)?)
+            Some(to) if kind.is_hard_link() => {
+                ImageArchiveEntry::Link(normalize_path(&to).map_err(io::Error::other)?)
             }
-            Some(_) | None => Stored::Bytes {
+            Some(to) if kind.is_symlink() => {
+                let dir = path.parent().unwrap_or(&path);
+                ImageArchiveEntry::Link(normalize_path(&dir.join(to)).map_err(io::Error::other)?)
+            }
+            Some(_) | None => ImageArchiveEntry::Bytes {
                 at: entry.raw_file_position(),
                 size: entry.size(),
             },
         };
         found.insert(path, stored);
-        if found.len() > MEMBERS_MAX {
+        if found.len() > ENTRIES_MAX {
             return Err(io::Error::other("it has too many files"));
         }
     }

@@ -1,42 +1,42 @@
-//! Where an image comes from, and what it is made of: the same for registries and for this machine.
+//! A resolved image and the source of its layers, for both registries and local files.
 
 use std::sync::Arc;
 
 use tokio::task::spawn_blocking;
 
-use super::local::Place;
-use super::registry::Registry;
+use super::local::LocalImageSource;
+use super::registry::RegistryClient;
 use crate::image::digest::Digest;
-use crate::image::manifest::{Config, Descriptor, Platform};
-use crate::image::name::Local;
-use crate::image::problem::Fault;
+use crate::image::error::ImageErrorKind;
+use crate::image::manifest::{OciDescriptor, ParsedImageConfig, Platform};
+use crate::image::name::LocalImage;
 
-/// An image whose layers may still have to come.
+/// A resolved image whose layers may not be fetched yet.
 #[derive(Debug)]
-pub(super) struct Found {
-    /// The digest of its configuration, which is its id.
+pub(super) struct ResolvedImage {
+    /// The image ID: the digest of its config.
     pub(super) id: Digest,
-    /// Its configuration, as it is written.
+    /// The raw config JSON.
     pub(super) bytes: Vec<u8>,
-    /// The digests of its unpacked layers, the lowest first.
+    /// The digests of the uncompressed layers (diff IDs), base layer first.
     pub(super) contents: Vec<Digest>,
-    /// The digest of what the name leads to, if a registry has it.
+    /// The digest that the reference resolved to, for an image from a registry.
     pub(super) version: Option<Digest>,
-    /// Where its layers are.
-    pub(super) origin: Origin,
+    /// The source of the layers.
+    pub(super) origin: LayerOrigin,
 }
 
-/// Where the layers of an image are.
+/// The source of an image's layers.
 #[derive(Debug)]
-pub(super) enum Origin {
+pub(super) enum LayerOrigin {
     /// In a registry.
-    Registry(Box<Registry>, Vec<Descriptor>),
-    /// In files of this machine with these names and sizes.
-    Local(Arc<Place>, Vec<(String, u64)>),
+    Registry(Box<RegistryClient>, Vec<OciDescriptor>),
+    /// In local files, with these names and sizes.
+    Local(Arc<LocalImageSource>, Vec<(String, u64)>),
 }
 
-impl Origin {
-    /// The sizes of the layers as they come, the lowest first.
+impl LayerOrigin {
+    /// Returns the compressed layer sizes, base layer first.
     pub(super) fn sizes(&self) -> Vec<u64> {
         match self {
             Self::Registry(_, layers) => layers.iter().map(|layer| layer.size).collect(),
@@ -45,23 +45,23 @@ impl Origin {
     }
 }
 
-impl Found {
-    /// An image with this configuration.
+impl ResolvedImage {
+    /// Parses an image config.
     ///
     /// # Errors
-    /// It is damaged, or for other machines.
+    /// The config is corrupt or for another platform.
     pub(super) fn new(
         bytes: Vec<u8>,
         here: &Platform,
         version: Option<Digest>,
-        origin: Origin,
-    ) -> Result<Self, Fault> {
-        let Config { contents, .. } = Config::parse(&bytes, here)?;
+        origin: LayerOrigin,
+    ) -> Result<Self, ImageErrorKind> {
+        let ParsedImageConfig { contents, .. } = ParsedImageConfig::parse(&bytes, here)?;
         let count = origin.sizes().len();
         if count != contents.len() {
             let promised = contents.len();
-            return Err(Fault::Damaged(format!(
-                "it has {count} layers, and its configuration names {promised}"
+            return Err(ImageErrorKind::Malformed(format!(
+                "it has {count} layers, but its configuration lists {promised}"
             )));
         }
         Ok(Self {
@@ -74,20 +74,25 @@ impl Found {
     }
 }
 
-/// Finds an image on this machine.
-pub(super) async fn on_this_machine(local: Local, here: Platform) -> Result<Found, Fault> {
-    let found = spawn_blocking(move || Place::open(&local)?.find(local.tag.as_deref(), &here));
+/// Resolves an image in a local directory or archive.
+pub(super) async fn resolve_local(
+    local: LocalImage,
+    platform: Platform,
+) -> Result<ResolvedImage, ImageErrorKind> {
+    let found = spawn_blocking(move || {
+        LocalImageSource::open(&local)?.find(local.tag.as_deref(), &platform)
+    });
     let found = found.await;
-    found.map_err(|panic| Fault::Machine(format!("the agent cannot read it: {panic}")))?
+    found.map_err(|panic| ImageErrorKind::Host(format!("the agent cannot read it: {panic}")))?
 }
 
-/// Compares what came with the digest under which it was asked for.
-pub(super) fn verify(what: &str, bytes: &[u8], wanted: &Digest) -> Result<(), Fault> {
+/// Verifies that `bytes` has the digest it was requested by.
+pub(super) fn verify(what: &str, bytes: &[u8], wanted: &Digest) -> Result<(), ImageErrorKind> {
     let found = Digest::of(bytes);
     if found == *wanted {
         return Ok(());
     }
-    Err(Fault::Forged {
+    Err(ImageErrorKind::DigestMismatch {
         what: what.to_owned(),
         found: found.to_string(),
         wanted: wanted.to_string(),

@@ -1,7 +1,7 @@
-//! Images of registries: the protocol by which they are pulled.
+//! Registry client: the pull side of the OCI distribution protocol.
 //!
-//! <https://github.com/opencontainers/distribution-spec/blob/main/spec.md>, and for tokens
-//! <https://distribution.github.io/distribution/spec/auth/token/>.
+//! See <https://github.com/opencontainers/distribution-spec/blob/main/spec.md> and, for token
+//! authentication, <https://distribution.github.io/distribution/spec/auth/token/>.
 
 use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -13,92 +13,97 @@ use kube::client::Body;
 use tokio::time::sleep;
 use tracing::debug;
 
-use super::origin::{Found, Origin, verify};
-use crate::edge::fetch::sink::Sink;
-use crate::edge::fetch::web::{REDIRECTS_MAX, Web, Wish, follow};
-use crate::fetch::address::Address;
-use crate::fetch::answer::{Next, judge};
-use crate::fetch::problem::Problem;
+use super::origin::{LayerOrigin, ResolvedImage, verify};
+use crate::edge::fetch::download::{DownloadRequest, Downloader, REDIRECTS_MAX, follow_redirect};
+use crate::edge::fetch::sink::DownloadSink;
+use crate::fetch::address::FetchUrl;
+use crate::fetch::error::FetchError;
+use crate::fetch::response::{DownloadAction, classify};
 use crate::image::digest::Digest;
+use crate::image::error::ImageErrorKind;
 use crate::image::login::{Challenge, token, token_address};
-use crate::image::manifest::{ACCEPTED, DOCUMENT_MAX, Document, Manifest, Platform, pick};
-use crate::image::name::Reference;
-use crate::image::problem::Fault;
+use crate::image::manifest::{
+    ACCEPTED, DOCUMENT_MAX, ImageDocument, ImageManifest, Platform, pick,
+};
+use crate::image::name::RegistryReference;
 
-/// Most indexes that lead to another.
+/// Maximum nesting depth of image indexes.
 const INDEXES_MAX: usize = 3;
 
-/// Longest answer with a token.
+/// Maximum size of a token response, in bytes.
 const TOKEN_MAX: usize = 1 << 20;
 
-/// Asks a registry for one image.
-pub(super) struct Registry {
-    web: Web,
-    image: Reference,
+/// A registry client for one image.
+pub(super) struct RegistryClient {
+    downloader: Downloader,
+    image: RegistryReference,
     /// `user:password`.
     credentials: Option<String>,
-    /// True if the registry may speak plain HTTP.
+    /// True if plain HTTP is allowed for this registry.
     is_plain: bool,
-    pauses: Vec<Duration>,
-    pass: Mutex<Pass>,
+    retry_delays: Vec<Duration>,
+    session: Mutex<RegistrySession>,
 }
 
-/// What has been found out about how to ask.
+/// The URL scheme and credentials negotiated with the registry.
 #[derive(Clone, Default)]
-struct Pass {
+struct RegistrySession {
     is_secure: bool,
     user: Option<String>,
     token: Option<String>,
 }
 
-impl fmt::Debug for Registry {
+impl fmt::Debug for RegistryClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Registry({})", self.image)
     }
 }
 
-impl Registry {
+impl RegistryClient {
     pub(super) fn new(
-        web: Web,
-        image: Reference,
+        downloader: Downloader,
+        image: RegistryReference,
         credentials: Option<String>,
         is_plain: bool,
-        pauses: Vec<Duration>,
+        retry_delays: Vec<Duration>,
     ) -> Self {
-        let pass = Pass {
+        let session = RegistrySession {
             is_secure: !is_plain,
-            ..Pass::default()
+            ..RegistrySession::default()
         };
         Self {
-            web,
+            downloader,
             image,
             credentials,
             is_plain,
-            pauses,
-            pass: Mutex::new(pass),
+            retry_delays,
+            session: Mutex::new(session),
         }
     }
 
-    /// Finds out whether a registry that may speak plain HTTP does so.
-    pub(super) async fn greet(&self) {
+    /// Detects whether a registry for which plain HTTP is allowed actually uses it.
+    pub(super) async fn detect_scheme(&self) {
         if !self.is_plain {
             return;
         }
-        let Ok(address) = Address::parse(&format!("http://{}/v2/", self.image.server())) else {
+        let Ok(address) = FetchUrl::parse(&format!("http://{}/v2/", self.image.server())) else {
             return;
         };
-        let greeted = self.web.send(&address, Request::get(address.path())).await;
-        // That is how servers of HTTPS answer to plain HTTP.
-        let is_secure = greeted.is_ok_and(|answer| answer.status() == StatusCode::BAD_REQUEST);
-        self.pass().is_secure = is_secure;
+        let greeted = self
+            .downloader
+            .send(&address, Request::get(address.path()))
+            .await;
+        // HTTPS servers respond to a plain HTTP request with 400.
+        let is_secure = greeted.is_ok_and(|response| response.status() == StatusCode::BAD_REQUEST);
+        self.session().is_secure = is_secure;
     }
 
-    /// The digest of what the name leads to at present. Registries count this less than a pull. None if it does
-    /// not say.
+    /// Returns the digest that the reference currently resolves to, if the registry reports it.
+    /// Uses HEAD, which counts less against rate limits than a pull.
     pub(super) async fn version(&self) -> Option<Digest> {
         let path = format!("manifests/{}", self.image.version());
-        let answer = self.ask(&path, true).await.ok()?;
-        let digest = answer
+        let response = self.request_object(&path, true).await.ok()?;
+        let digest = response
             .headers()
             .get("docker-content-digest")?
             .to_str()
@@ -106,8 +111,8 @@ impl Registry {
         Digest::parse(digest).ok()
     }
 
-    /// Finds the image for this machine.
-    pub(super) async fn find(self, here: &Platform) -> Result<Found, Fault> {
+    /// Resolves the image for this host's platform.
+    pub(super) async fn find(self, platform: &Platform) -> Result<ResolvedImage, ImageErrorKind> {
         let mut wanted = self.image.digest.clone();
         let mut path = self.image.version();
         let mut version = None;
@@ -117,157 +122,173 @@ impl Registry {
                 verify("its manifest", &bytes, wanted)?;
             }
             version.get_or_insert_with(|| Digest::of(&bytes));
-            match Document::parse(&bytes)? {
-                Document::Manifest(Manifest { config, layers }) => {
+            match ImageDocument::parse(&bytes)? {
+                ImageDocument::Manifest(ImageManifest { config, layers }) => {
                     let bytes = self.read(&format!("blobs/{}", config.digest)).await?;
                     verify("its configuration", &bytes, &config.digest)?;
-                    let origin = Origin::Registry(Box::new(self), layers);
-                    return Found::new(bytes, here, version, origin);
+                    let origin = LayerOrigin::Registry(Box::new(self), layers);
+                    return ResolvedImage::new(bytes, platform, version, origin);
                 }
-                Document::Index(images) => {
-                    let digest = pick(&images, here)?.digest.clone();
+                ImageDocument::Index(images) => {
+                    let digest = pick(&images, platform)?.digest.clone();
                     path = digest.to_string();
                     wanted = Some(digest);
                 }
             }
         }
-        Err(Fault::Damaged("its indexes lead to one another".to_owned()))
+        Err(ImageErrorKind::Malformed(
+            "its image indexes are nested too deeply".to_owned(),
+        ))
     }
 
-    /// Writes a layer into the sink.
-    pub(super) async fn download(&self, digest: &Digest, sink: &mut Sink) -> Result<(), Problem> {
+    /// Downloads a layer blob into `sink`.
+    pub(super) async fn download(
+        &self,
+        digest: &Digest,
+        sink: &mut DownloadSink,
+    ) -> Result<(), FetchError> {
         let path = format!("blobs/{digest}");
         let first = self.attempt(&path, sink).await;
-        if !matches!(first, Err(Problem::Answered(StatusCode::UNAUTHORIZED))) {
+        if !matches!(first, Err(FetchError::HttpStatus(StatusCode::UNAUTHORIZED))) {
             return first;
         }
-        // A token is good for some minutes. Whoever asks without one is told where to get the next.
-        self.ask(&path, true).await?;
+        // Tokens expire within minutes. An unauthenticated request returns the challenge needed to
+        // get a new one.
+        self.request_object(&path, true).await?;
         self.attempt(&path, sink).await
     }
 
-    /// What a trouble means for this image.
-    pub(super) fn fault(&self, problem: &Problem) -> Fault {
-        Fault::of(problem, &self.image.host)
+    /// Converts a download error into an image pull error.
+    pub(super) fn fault(&self, problem: &FetchError) -> ImageErrorKind {
+        ImageErrorKind::of(problem, &self.image.host)
     }
 
-    async fn attempt(&self, path: &str, sink: &mut Sink) -> Result<(), Problem> {
+    async fn attempt(&self, path: &str, sink: &mut DownloadSink) -> Result<(), FetchError> {
         let address = self.address(path)?;
-        let wish = Wish {
+        let request = DownloadRequest {
             address: &address,
-            known: None,
+            cached: None,
             has_digest: true,
         };
-        self.web.download(wish, sink).await.map(|_got| ())
+        self.downloader.download(request, sink).await.map(|_got| ())
     }
 
-    /// Reads a document. What may pass is tried again.
-    async fn read(&self, path: &str) -> Result<Vec<u8>, Fault> {
-        let mut pauses = self.pauses.iter();
+    /// Reads a manifest or config, retrying transient errors.
+    async fn read(&self, path: &str) -> Result<Vec<u8>, ImageErrorKind> {
+        let mut pauses = self.retry_delays.iter();
         loop {
             let problem = match self.read_once(path).await {
                 Ok(bytes) => return Ok(bytes),
                 Err(problem) => problem,
             };
-            let pause = pauses.next().filter(|_| problem.may_pass());
+            let pause = pauses.next().filter(|_| problem.is_transient());
             let Some(pause) = pause else {
                 return Err(self.fault(&problem));
             };
-            debug!(image = %self.image, %problem, "trying again to pull an image");
+            debug!(image = %self.image, %problem, "retrying image pull");
             sleep(*pause).await;
         }
     }
 
-    async fn read_once(&self, path: &str) -> Result<Vec<u8>, Problem> {
-        let answer = self.ask(path, false).await?;
+    async fn read_once(&self, path: &str) -> Result<Vec<u8>, FetchError> {
+        let response = self.request_object(path, false).await?;
         let most = usize::try_from(DOCUMENT_MAX).unwrap_or(usize::MAX);
-        let bytes = self.web.read(answer.into_body(), most).await?;
+        let bytes = self.downloader.read(response.into_body(), most).await?;
         Ok(bytes.to_vec())
     }
 
-    /// Asks for a part of the image, and shows who one is if the registry wants to see it.
-    async fn ask(&self, path: &str, only_head: bool) -> Result<Response<Body>, Problem> {
+    /// Requests a manifest or blob, and authenticates if the registry sends a challenge.
+    async fn request_object(
+        &self,
+        path: &str,
+        only_head: bool,
+    ) -> Result<Response<Body>, FetchError> {
         let mut address = self.address(path)?;
-        // Nobody shows credentials to a server that another one names.
-        let mut may_show = true;
+        // Never send credentials to the target of a redirect.
+        let mut may_authenticate = true;
         for _ in 0..=REDIRECTS_MAX {
             let request = if only_head {
                 Request::head(address.path())
             } else {
                 Request::get(address.path())
             };
-            let answer = self
-                .web
+            let response = self
+                .downloader
                 .send(&address, request.header(ACCEPT, ACCEPTED))
                 .await?;
-            let status = answer.status();
-            if status == StatusCode::UNAUTHORIZED && may_show {
-                let challenge = challenge(answer.headers());
-                self.show(challenge.ok_or(Problem::Answered(status))?)
+            let status = response.status();
+            if status == StatusCode::UNAUTHORIZED && may_authenticate {
+                let challenge = challenge(response.headers());
+                self.authenticate(challenge.ok_or(FetchError::HttpStatus(status))?)
                     .await?;
-                may_show = false;
+                may_authenticate = false;
                 address = self.address(path)?;
                 continue;
             }
-            match judge(status, answer.headers(), 0)? {
-                Next::Begin(_) => return Ok(answer),
-                Next::Elsewhere(place) => {
-                    may_show = false;
-                    address = follow(&address, &place, false)?;
+            match classify(status, response.headers(), 0)? {
+                DownloadAction::Start(_) => return Ok(response),
+                DownloadAction::Redirect(place) => {
+                    may_authenticate = false;
+                    address = follow_redirect(&address, &place, false)?;
                 }
-                Next::GoOn(_) | Next::BeginAnew | Next::Same => {
-                    return Err(Problem::Answered(status));
+                DownloadAction::Resume(_)
+                | DownloadAction::Restart
+                | DownloadAction::NotModified => {
+                    return Err(FetchError::HttpStatus(status));
                 }
             }
         }
-        let why = "it leads from one address to another without an end";
-        Err(Problem::Unfit(why.to_owned()))
+        let why = "too many redirects";
+        Err(FetchError::Invalid(why.to_owned()))
     }
 
-    /// Gets ready to show what the registry wants to see.
-    async fn show(&self, challenge: Challenge) -> Result<(), Problem> {
+    /// Obtains the credentials or bearer token that a challenge requires.
+    async fn authenticate(&self, challenge: Challenge) -> Result<(), FetchError> {
         let (realm, service) = match challenge {
             Challenge::Basic => {
-                let refused = Problem::Answered(StatusCode::UNAUTHORIZED);
-                self.pass().user = Some(self.credentials.clone().ok_or(refused)?);
+                let refused = FetchError::HttpStatus(StatusCode::UNAUTHORIZED);
+                self.session().user = Some(self.credentials.clone().ok_or(refused)?);
                 return Ok(());
             }
             Challenge::Bearer { realm, service } => (realm, service),
         };
         let address = token_address(&realm, service.as_deref(), &self.image.repository);
-        let address = Address::parse(&address).map_err(Problem::Unfit)?;
+        let address = FetchUrl::parse(&address).map_err(FetchError::Invalid)?;
         if !address.is_secure() && !self.is_plain {
-            return Err(Problem::Unfit(format!(
-                "it wants credentials sent to {address}, where everybody could read them"
+            return Err(FetchError::Invalid(format!(
+                "refusing to send credentials to {address} over plain HTTP"
             )));
         }
         let address = address.for_user(self.credentials.clone());
-        let answer = self
-            .web
+        let response = self
+            .downloader
             .send(&address, Request::get(address.path()))
             .await?;
-        if answer.status() != StatusCode::OK {
-            return Err(Problem::Answered(answer.status()));
+        if response.status() != StatusCode::OK {
+            return Err(FetchError::HttpStatus(response.status()));
         }
-        let bytes = self.web.read(answer.into_body(), TOKEN_MAX).await?;
+        let bytes = self
+            .downloader
+            .read(response.into_body(), TOKEN_MAX)
+            .await?;
         let token = token(&bytes);
-        let none = || Problem::Unfit(format!("{address} gives out no token"));
-        self.pass().token = Some(token.ok_or_else(none)?);
+        let none = || FetchError::Invalid(format!("{address} returned no token"));
+        self.session().token = Some(token.ok_or_else(none)?);
         Ok(())
     }
 
-    /// The address of a part of the image.
-    fn address(&self, path: &str) -> Result<Address, Problem> {
-        let pass = self.pass().clone();
+    /// Returns the URL of a manifest or blob.
+    fn address(&self, path: &str) -> Result<FetchUrl, FetchError> {
+        let pass = self.session().clone();
         let scheme = if pass.is_secure { "https" } else { "http" };
         let (server, repository) = (self.image.server(), &self.image.repository);
-        let address = Address::parse(&format!("{scheme}://{server}/v2/{repository}/{path}"));
-        let address = address.map_err(Problem::Unfit)?;
+        let address = FetchUrl::parse(&format!("{scheme}://{server}/v2/{repository}/{path}"));
+        let address = address.map_err(FetchError::Invalid)?;
         Ok(address.for_user(pass.user).with_token(pass.token))
     }
 
-    fn pass(&self) -> MutexGuard<'_, Pass> {
-        self.pass.lock().unwrap_or_else(PoisonError::into_inner)
+    fn session(&self) -> MutexGuard<'_, RegistrySession> {
+        self.session.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,6 +1,6 @@
-//! Images from a real small registry on this machine, and from folders and archives.
+//! Pull tests against a small local registry, and with local directories and archives.
 //!
-//! Only root can give files to their owners. Whoever else runs this sees that it is refused in words.
+//! Only root can chown the files. For any other user, the tests check the error message instead.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,21 +21,24 @@ use super::*;
 use crate::image::digest::Digest;
 use crate::task::RunSpec;
 
-/// An answer: status, headers that each end a line, and content.
-type Answer = (&'static str, String, Vec<u8>);
+/// An HTTP response: status, CRLF-terminated headers and body.
+type RegistryTestResponse = (&'static str, String, Vec<u8>);
 
-/// What a server got: the heads of all requests.
-type Heard = Arc<Mutex<Vec<String>>>;
+/// The heads of all requests that a server received.
+type RegistryRequestLog = Arc<Mutex<Vec<String>>>;
 
-/// A server that answers each request by a function of its path and its head, and then hangs up.
-async fn server(answer: impl Fn(&str, &str) -> Answer + Send + Sync + 'static) -> (String, Heard) {
+/// Starts a server that computes each response from the request's path and head, then closes the
+/// connection.
+async fn server(
+    response: impl Fn(&str, &str) -> RegistryTestResponse + Send + Sync + 'static,
+) -> (String, RegistryRequestLog) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let (heard, answer) = (Heard::default(), Arc::new(answer));
-    let told = Arc::clone(&heard);
+    let (heard, response) = (RegistryRequestLog::default(), Arc::new(response));
+    let reported = Arc::clone(&heard);
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
-            let (told, answer) = (Arc::clone(&told), Arc::clone(&answer));
+            let (reported, response) = (Arc::clone(&reported), Arc::clone(&response));
             tokio::spawn(async move {
                 let mut head = Vec::new();
                 while !head.ends_with(b"\r\n\r\n") {
@@ -43,12 +46,12 @@ async fn server(answer: impl Fn(&str, &str) -> Answer + Send + Sync + 'static) -
                 }
                 let head = String::from_utf8_lossy(&head).into_owned();
                 let path = head.split(' ').nth(1).unwrap_or_default();
-                let (status, headers, content) = answer(path, &head);
+                let (status, headers, content) = response(path, &head);
                 let length = content.len();
                 let reply = format!(
                     "HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {length}\r\n{headers}\r\n"
                 );
-                told.lock().unwrap().push(head.clone());
+                reported.lock().unwrap().push(head.clone());
                 stream.write_all(reply.as_bytes()).await?;
                 if !head.starts_with("HEAD") {
                     stream.write_all(&content).await?;
@@ -60,7 +63,7 @@ async fn server(answer: impl Fn(&str, &str) -> Answer + Send + Sync + 'static) -
     (address, heard)
 }
 
-/// A packed layer with one file, and the digest of what is packed.
+/// Returns a compressed layer with one file, and its uncompressed digest.
 fn layer(path: &str, content: &str) -> (Vec<u8>, Digest) {
     let mut archive = Builder::new(Vec::new());
     let mut header = Header::new_gnu();
@@ -74,14 +77,14 @@ fn layer(path: &str, content: &str) -> (Vec<u8>, Digest) {
     (packed.finish().unwrap(), Digest::of(&plain))
 }
 
-/// The parts of an image of two layers by their digests, and its manifest.
-struct Pushed {
+/// A two-layer image: its blobs by digest, and its manifest.
+struct TestImage {
     parts: BTreeMap<String, Vec<u8>>,
     manifest: Vec<u8>,
     id: Digest,
 }
 
-impl Pushed {
+impl TestImage {
     fn new(content: &str) -> Self {
         let layers = [layer("etc/base", "base"), layer("app", content)];
         let contents = layers.each_ref().map(|(_, content)| content.to_string());
@@ -108,8 +111,8 @@ impl Pushed {
         }
     }
 
-    /// What a registry answers to a request for a part of it.
-    fn answer(&self, path: &str) -> Answer {
+    /// Returns the registry's response for one of the image's manifests or blobs.
+    fn response(&self, path: &str) -> RegistryTestResponse {
         let version = Digest::of(&self.manifest);
         let name = path.rsplit('/').next().unwrap_or_default();
         if path.contains("/manifests/") && (name == "1" || name == version.to_string()) {
@@ -123,32 +126,37 @@ impl Pushed {
     }
 }
 
-struct Scene {
+struct ImageFixture {
     root: tempfile::TempDir,
-    home: Arc<Home>,
-    store: Store,
+    home: Arc<AgentDataDir>,
+    store: ImageManager,
 }
 
-impl Scene {
+impl ImageFixture {
     fn new() -> Self {
         let root = tempfile::tempdir().unwrap();
-        let home = Arc::new(Home::open(&root.path().join("home")).unwrap());
+        let home = Arc::new(AgentDataDir::open(&root.path().join("home")).unwrap());
         let store = Self::open(&home);
         Self { root, home, store }
     }
 
-    fn open(home: &Arc<Home>) -> Store {
-        let store = Store::open(Arc::clone(home)).unwrap();
-        let pace = Pace {
+    fn open(home: &Arc<AgentDataDir>) -> ImageManager {
+        let store = ImageManager::open(Arc::clone(home)).unwrap();
+        let timeouts = DownloadTimeouts {
             stall: Duration::from_secs(60),
-            pauses: vec![Duration::from_millis(1); 2],
+            retry_delays: vec![Duration::from_millis(1); 2],
         };
-        Store { pace, ..store }
+        ImageManager { timeouts, ..store }
     }
 
-    async fn pull(&self, run: &str, name: &str, secret: Option<Value>) -> Result<Image, String> {
+    async fn pull(
+        &self,
+        run: &str,
+        name: &str,
+        secret: Option<Value>,
+    ) -> Result<UnpackedImage, String> {
         let credentials = secret.map(|secret| DockerConfig::parse(secret.to_string().as_bytes()));
-        let wanted = Wanted {
+        let wanted = ImageRequest {
             name: name.to_owned(),
             policy: PullPolicy::of(None, name),
             credentials: credentials.into_iter().map(Result::unwrap).collect(),
@@ -169,25 +177,25 @@ impl Scene {
     }
 }
 
-/// True for root. Anybody else is told what to do.
-fn is_root(pulled: &Result<Image, String>) -> bool {
+/// Returns true if running as root. Otherwise asserts that the error explains the remedy.
+fn is_root(pulled: &Result<UnpackedImage, String>) -> bool {
     if geteuid().is_root() {
         return true;
     }
-    let told = matches!(pulled, Err(why) if why.contains("does not run as root"));
-    assert!(told, "{pulled:?}");
+    let reported = matches!(pulled, Err(why) if why.contains("does not run as root"));
+    assert!(reported, "{pulled:?}");
     false
 }
 
 #[tokio::test]
 #[expect(
     clippy::too_many_lines,
-    reason = "the life of one image, told in one piece"
+    reason = "one scenario that covers an image's whole lifecycle"
 )]
 async fn an_image_comes_once_for_all_who_may_have_it() {
-    let pushed = Arc::new(Pushed::new("one"));
+    let pushed = Arc::new(TestImage::new("one"));
     let stored = Arc::clone(&pushed);
-    let (storage, lent) = server(move |path, _| stored.answer(path)).await;
+    let (storage, lent) = server(move |path, _| stored.response(path)).await;
     let user = format!("Basic {}", STANDARD.encode("u:p"));
     let id = pushed.id.clone();
     let (host, heard) = server(move |path, head| {
@@ -217,17 +225,17 @@ async fn an_image_comes_once_for_all_who_may_have_it() {
                 format!("Location: http://{storage}{path}\r\n"),
                 vec![],
             ),
-            false => pushed.answer(path),
+            false => pushed.response(path),
         }
     })
     .await;
-    let scene = Scene::new();
+    let fixture = ImageFixture::new();
     let name = format!("{host}/team/app:1");
     let secret = || Some(json!({"auths": {host.clone(): {"username": "u", "password": "p"}}}));
     let (first, second, third) = tokio::join!(
-        scene.pull("r1", &name, secret()),
-        scene.pull("r2", &name, secret()),
-        scene.pull("r3", &name, secret())
+        fixture.pull("r1", &name, secret()),
+        fixture.pull("r2", &name, secret()),
+        fixture.pull("r3", &name, secret())
     );
     if !is_root(&first) {
         return;
@@ -243,7 +251,7 @@ async fn an_image_comes_once_for_all_who_may_have_it() {
         (read(0, "app").unwrap(), read(1, "etc/base").unwrap()),
         ("one".to_owned(), "base".to_owned())
     );
-    // The configuration and two layers, each once, and nobody showed the storage a token.
+    // The config and both layers were fetched once each, and no token was sent to the blob storage.
     let lent = lent.lock().unwrap().clone();
     assert_eq!(lent.len(), 3, "{lent:?}");
     assert!(
@@ -252,29 +260,29 @@ async fn an_image_comes_once_for_all_who_may_have_it() {
             .any(|head| head.to_lowercase().contains("authorization"))
     );
     let requests = heard.lock().unwrap().len();
-    scene.pull("r4", &name, secret()).await.unwrap();
+    fixture.pull("r4", &name, secret()).await.unwrap();
     assert_eq!(heard.lock().unwrap().len(), requests);
-    // It is here, but not for everybody.
-    let why = scene.pull("r5", &name, None).await.unwrap_err();
+    // The image is cached, but only for tasks with the same credentials.
+    let why = fixture.pull("r5", &name, None).await.unwrap_err();
     assert!(
         why.contains("denies it (401 Unauthorized)") && why.contains("imagePullSecrets"),
         "{why}"
     );
     for run in ["r1", "r2", "r3"] {
-        scene.store.release(&RunId::new(run, 0).unwrap());
+        fixture.store.release(&RunId::new(run, 0).unwrap());
     }
-    scene.store.sweep(Pressure::Disk);
-    assert_eq!(scene.layers(), 2, "r4 uses it");
-    scene.store.release(&RunId::new("r4", 0).unwrap());
-    scene.store.sweep(Pressure::None);
-    assert_eq!(scene.layers(), 2, "it was of use just now");
-    scene.store.sweep(Pressure::Disk);
-    assert_eq!(scene.layers(), 0);
+    fixture.store.sweep(ImageGcPressure::Disk);
+    assert_eq!(fixture.layers(), 2, "r4 uses it");
+    fixture.store.release(&RunId::new("r4", 0).unwrap());
+    fixture.store.sweep(ImageGcPressure::None);
+    assert_eq!(fixture.layers(), 2, "it was of use just now");
+    fixture.store.sweep(ImageGcPressure::Disk);
+    assert_eq!(fixture.layers(), 0);
 }
 
 #[tokio::test]
 async fn what_cannot_be_pulled_says_why() {
-    let pushed = Pushed::new("one");
+    let pushed = TestImage::new("one");
     let (host, heard) = server(move |path, _| match path {
         path if path.contains("/busy/") => ("503 Service Unavailable", String::new(), vec![]),
         path if path.contains("/many/") => ("429 Too Many Requests", String::new(), vec![]),
@@ -286,7 +294,7 @@ async fn what_cannot_be_pulled_says_why() {
         }
         path if path.contains("/page/") => ("200 OK", String::new(), b"<html>".to_vec()),
         path if path.ends_with("/v2/") => ("200 OK", String::new(), vec![]),
-        path if path.contains("/app/") || path.contains("/forged/") => pushed.answer(path),
+        path if path.contains("/app/") || path.contains("/forged/") => pushed.response(path),
         _ => ("404 Not Found", String::new(), vec![]),
     })
     .await;
@@ -299,7 +307,7 @@ async fn what_cannot_be_pulled_says_why() {
         (format!("{host}/app:2"), 1, "has no such image"),
         (pinned, 1, "has no such image"),
         (format!("{host}/busy:1"), 3, "503 Service Unavailable"),
-        (format!("{host}/many:1"), 3, "takes no more requests"),
+        (format!("{host}/many:1"), 3, "is rate limiting requests"),
         (
             format!("{host}/forged:1"),
             2,
@@ -312,16 +320,16 @@ async fn what_cannot_be_pulled_says_why() {
             0,
             "cannot pull it from 127.0.0.1",
         ),
-        ("App".to_owned(), 0, "is no name of an image"),
+        ("App".to_owned(), 0, "is not a valid image name"),
     ] {
         let before = heard.lock().unwrap().len();
-        let pulled = Scene::new().pull("r", &name, None).await;
+        let pulled = ImageFixture::new().pull("r", &name, None).await;
         if name != "App" && !is_root(&pulled) {
             continue;
         }
         let why = pulled.unwrap_err();
         assert!(why.contains(part), "{name}: {why}");
-        // Before everything else the agent asks whether the registry speaks plain HTTP.
+        // The agent first checks whether the registry uses plain HTTP.
         let greeting = usize::from(tries > 0);
         assert_eq!(
             heard.lock().unwrap().len() - before,
@@ -332,10 +340,10 @@ async fn what_cannot_be_pulled_says_why() {
 }
 
 #[tokio::test]
-async fn folders_and_archives_of_this_machine_are_images_too() {
-    let (scene, pushed) = (Scene::new(), Pushed::new("one"));
-    let folder = scene.root.path().join("layout");
-    let blobs = folder.join("blobs/sha256");
+async fn pulls_from_local_directories_and_archives() {
+    let (fixture, pushed) = (ImageFixture::new(), TestImage::new("one"));
+    let dir = fixture.root.path().join("layout");
+    let blobs = dir.join("blobs/sha256");
     fs::create_dir_all(&blobs).unwrap();
     let digest = Digest::of(&pushed.manifest);
     let manifest = (digest.to_string(), pushed.manifest.clone());
@@ -344,7 +352,7 @@ async fn folders_and_archives_of_this_machine_are_images_too() {
     }
     let tag = json!({"org.opencontainers.image.ref.name": "bb"});
     let index = json!({"manifests": [{"digest": digest.to_string(), "annotations": tag}]});
-    fs::write(folder.join("index.json"), index.to_string()).unwrap();
+    fs::write(dir.join("index.json"), index.to_string()).unwrap();
     let manifest: Value = serde_json::from_slice(&pushed.manifest).unwrap();
     let file = |part: &Value| {
         let digest = part["digest"].as_str().unwrap();
@@ -358,27 +366,27 @@ async fn folders_and_archives_of_this_machine_are_images_too() {
         .collect();
     let saved =
         json!([{"Config": file(&manifest["config"]), "RepoTags": ["t/bb:1"], "Layers": layers}]);
-    fs::write(folder.join("manifest.json"), saved.to_string()).unwrap();
-    let archive = scene.root.path().join("image.tar");
+    fs::write(dir.join("manifest.json"), saved.to_string()).unwrap();
+    let archive = fixture.root.path().join("image.tar");
     let mut tar = Command::new("tar");
     let packed = tar
         .arg("-C")
-        .arg(&folder)
+        .arg(&dir)
         .arg("-cf")
         .arg(&archive)
         .arg(".")
         .status();
     assert!(packed.unwrap().success());
-    let (folder, archive) = (folder.display(), archive.display());
+    let (dir, archive) = (dir.display(), archive.display());
     let mut found = Vec::new();
     for name in [
-        format!("oci:{folder}"),
-        format!("oci:{folder}:bb"),
+        format!("oci:{dir}"),
+        format!("oci:{dir}:bb"),
         format!("oci-archive:{archive}:bb"),
         format!("docker-archive:{archive}"),
         format!("docker-archive:{archive}:t/bb:1"),
     ] {
-        let pulled = scene.pull("r", &name, None).await;
+        let pulled = fixture.pull("r", &name, None).await;
         if !is_root(&pulled) {
             return;
         }
@@ -388,81 +396,81 @@ async fn folders_and_archives_of_this_machine_are_images_too() {
     }
     found.dedup();
     assert_eq!(
-        (found.len(), scene.layers()),
+        (found.len(), fixture.layers()),
         (1, 2),
         "all of them share their layers"
     );
     for (name, part) in [
-        (format!("oci:{folder}:other"), "has no such image"),
-        (format!("oci:{archive}"), "is no folder"),
-        (format!("oci-archive:{folder}"), "is no file"),
+        (format!("oci:{dir}:other"), "has no such image"),
+        (format!("oci:{archive}"), "is not a directory"),
+        (format!("oci-archive:{dir}"), "is not a file"),
         ("oci:/nowhere".to_owned(), "/nowhere has no such image"),
     ] {
-        let why = scene.pull("r", &name, None).await.unwrap_err();
+        let why = fixture.pull("r", &name, None).await.unwrap_err();
         assert!(why.contains(part), "{name}: {why}");
     }
 }
 
 #[tokio::test]
 async fn a_new_agent_keeps_what_runs_use_and_nothing_half() {
-    let pushed = Pushed::new("one");
-    let (host, _heard) = server(move |path, _| pushed.answer(path)).await;
-    let (scene, name) = (Scene::new(), format!("{host}/app:1"));
+    let pushed = TestImage::new("one");
+    let (host, _heard) = server(move |path, _| pushed.response(path)).await;
+    let (fixture, name) = (ImageFixture::new(), format!("{host}/app:1"));
     for run in ["lives", "gone"] {
-        let pulled = scene.pull(run, &name, None).await;
+        let pulled = fixture.pull(run, &name, None).await;
         if !is_root(&pulled) {
             return;
         }
         pulled.unwrap();
     }
-    let images = scene.home.images();
+    let images = fixture.home.images();
     fs::create_dir_all(images.join("drafts/7/etc")).unwrap();
-    fs::remove_dir_all(scene.home.run(&RunId::new("gone", 0).unwrap()).path()).unwrap();
+    fs::remove_dir_all(fixture.home.run(&RunId::new("gone", 0).unwrap()).path()).unwrap();
     let count = |path: &Path| fs::read_dir(path).unwrap().count();
-    let store = Scene::open(&scene.home);
+    let store = ImageFixture::open(&fixture.home);
     assert_eq!(
         (count(&images.join("drafts")), count(&images.join("runs"))),
         (0, 1)
     );
-    store.sweep(Pressure::Disk);
-    assert_eq!(scene.layers(), 2);
-    // A damaged configuration of an image in use: nobody knows its layers, so all of them stay.
+    store.sweep(ImageGcPressure::Disk);
+    assert_eq!(fixture.layers(), 2);
+    // The config of an image in use is corrupt. Its layers are unknown, so no layer is collected.
     let config = fs::read_dir(images.join("configs"))
         .unwrap()
         .next()
         .unwrap()
         .unwrap();
     fs::write(config.path(), "{").unwrap();
-    store.sweep(Pressure::Disk);
-    assert_eq!(scene.layers(), 2);
-    // Whoever pulls it again mends it.
-    let again = scene.pull("lives", &name, None).await.unwrap();
+    store.sweep(ImageGcPressure::Disk);
+    assert_eq!(fixture.layers(), 2);
+    // Pulling it again repairs it.
+    let again = fixture.pull("lives", &name, None).await.unwrap();
     assert_eq!(again.layers.len(), 2);
-    // It is over, and nobody has said so to the images.
-    let run = scene.home.run(&RunId::new("lives", 0).unwrap());
+    // The run has finished, but its images were never released.
+    let run = fixture.home.run(&RunId::new("lives", 0).unwrap());
     fs::remove_dir_all(run.path()).unwrap();
-    store.sweep(Pressure::Disk);
-    assert_eq!(scene.layers(), 0);
+    store.sweep(ImageGcPressure::Disk);
+    assert_eq!(fixture.layers(), 0);
 }
 
 #[tokio::test]
 async fn whoever_is_stopped_waits_for_nobody() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let scene = Scene::new();
-    let wanted = Wanted {
+    let fixture = ImageFixture::new();
+    let wanted = ImageRequest {
         name: format!("{}/app:1", silent.local_addr().unwrap()),
-        ..Wanted::default()
+        ..ImageRequest::default()
     };
     let (run, stop) = (RunId::new("r", 0).unwrap(), CancellationToken::new());
-    // It is stopped once it has begun.
-    let told = |_: String| stop.cancel();
-    let pulled = scene.store.pull(&wanted, &run, &told, &stop).await;
+    // The pull is cancelled after it has started.
+    let reported = |_: String| stop.cancel();
+    let pulled = fixture.store.pull(&wanted, &run, &reported, &stop).await;
     let error = pulled.unwrap_err();
     assert_eq!(error.is_stopped(), geteuid().is_root(), "{error}");
 }
 
 #[test]
-fn plain_http_is_for_this_machine() {
+fn plain_http_is_allowed_on_loopback() {
     for (host, expected) in [
         ("localhost:5000", true),
         ("127.0.0.7", true),
@@ -472,6 +480,6 @@ fn plain_http_is_for_this_machine() {
         ("localhost.example.com", false),
         ("docker.io", false),
     ] {
-        assert_eq!(is_here(host), expected, "{host}");
+        assert_eq!(is_loopback(host), expected, "{host}");
     }
 }

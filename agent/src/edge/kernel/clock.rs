@@ -1,4 +1,4 @@
-//! The clock, and ids drawn from the kernel.
+//! Clocks, and random IDs from the kernel.
 
 use std::fs;
 use std::io;
@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// Microseconds since 1970.
+/// Returns the Unix time in microseconds.
 pub(crate) fn now_us() -> i64 {
     let since = SystemTime::now()
         .duration_since(UNIX_EPOCH)
@@ -14,16 +14,16 @@ pub(crate) fn now_us() -> i64 {
     i64::try_from(since.as_micros()).unwrap_or(i64::MAX)
 }
 
-/// Milliseconds since the machine began: the `now` of the cores. Nobody sets this clock, so a kill
-/// comes in time whatever happens to the other; and a deadline that one agent process wrote down
-/// holds for the next.
+/// Returns the milliseconds since boot (CLOCK_MONOTONIC), which is the `now` of the state machines.
+/// Wall clock changes do not affect it, so kill deadlines fire on time, and a stored deadline stays
+/// valid across agent restarts.
 pub(crate) fn now_ms() -> u64 {
     let now = clock_gettime(ClockId::Monotonic);
     let whole = |part| u64::try_from(part).unwrap_or(0);
     whole(now.tv_sec) * 1_000 + whole(now.tv_nsec) / 1_000_000
 }
 
-/// Sleeps until this time in milliseconds, or for ever.
+/// Sleeps until the monotonic time `at_ms`, or forever if it is `None`.
 pub(crate) async fn until(at_ms: Option<u64>) {
     match at_ms {
         Some(at_ms) => {
@@ -34,14 +34,14 @@ pub(crate) async fn until(at_ms: Option<u64>) {
     }
 }
 
-/// A fresh random UUID.
+/// Returns a new random UUID.
 pub(crate) fn uuid() -> io::Result<String> {
     Ok(fs::read_to_string("/proc/sys/kernel/random/uuid")?
         .trim()
         .to_owned())
 }
 
-/// Tells this start of the machine from all others.
+/// Returns the kernel's boot ID, which is unique to this boot.
 pub(crate) fn boot_id() -> io::Result<String> {
     Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?
         .trim()

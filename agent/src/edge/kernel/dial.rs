@@ -1,21 +1,21 @@
-//! Connections that the agent opens for a task.
+//! TCP connections that the agent opens on behalf of a task.
 
 use std::io;
 use std::net::SocketAddr;
 
 use tokio::net::{TcpSocket, TcpStream};
 
-/// Connects in the agent's network. The task chooses the port, so the Mesos port and the executor port must not take
-/// the connection for a local client's.
+/// Connects from the agent's network namespace. The task chooses the port, so the socket is marked
+/// to keep the Mesos and executor ports from treating it as a trusted local client.
 pub(crate) async fn for_task(address: SocketAddr) -> io::Result<TcpStream> {
     let socket = match address {
         SocketAddr::V4(_) => TcpSocket::new_v4(),
         SocketAddr::V6(_) => TcpSocket::new_v6(),
     }?;
-    // The kernel connects to loopback for the unspecified address too.
+    // The kernel also routes the unspecified address to loopback.
     let ip = address.ip().to_canonical();
     if ip.is_loopback() || ip.is_unspecified() {
-        door::owner::mark_for_task(&socket)?;
+        mesos_listener::owner::mark_for_task(&socket)?;
     }
     socket.connect(address).await
 }

@@ -1,4 +1,4 @@
-//! Becomes another program.
+//! A wrapper around `execve`.
 
 use std::ffi::{CStr, CString};
 use std::io;
@@ -7,11 +7,10 @@ use nix::unistd::execve;
 
 use super::signals;
 
-/// Becomes the program in this file, with every signal at its default and unblocked. Returns only
-/// when that fails.
+/// Executes `file` with all signals unblocked and at their default action. Only returns on failure.
 ///
-/// `std` would do that with `execvp`, which has `/bin/sh` run whatever the kernel does not: a program
-/// for another processor too.
+/// `std` uses `execvp`, which passes anything the kernel rejects to `/bin/sh`, including a binary
+/// for another CPU architecture.
 pub(crate) fn exec(file: &CStr, words: &[CString], environment: &[CString]) -> io::Error {
     if let Err(error) = signals::reset(&[]) {
         return error;

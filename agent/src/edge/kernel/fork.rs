@@ -1,4 +1,4 @@
-//! Splits this process in two.
+//! Safe `fork` for single-threaded processes.
 
 use std::fs::{self, File};
 use std::io;
@@ -12,28 +12,28 @@ use rustix::process::{
 };
 use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space, unshare_unsafe};
 
-/// Proof that this process has one thread, as supervisors have for all their life.
+/// Proof that this process has a single thread, as supervisors always do.
 ///
-/// A fork copies one thread alone. What another one holds at that moment, a lock of the allocator for
-/// instance, would stay locked in the copy for ever.
+/// `fork` copies only the calling thread. A lock held by another thread, such as the allocator's,
+/// would stay locked forever in the child.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Alone(());
+pub(crate) struct SingleThreaded(());
 
-impl Alone {
-    /// Counts the threads of this process.
+impl SingleThreaded {
+    /// Checks that this process has exactly one thread.
     ///
     /// # Errors
-    /// When there are several, or `/proc` does not tell.
+    /// It has several, or `/proc` cannot be read.
     pub(crate) fn check() -> io::Result<Self> {
         match fs::read_dir("/proc/self/task")?.count() {
             1 => Ok(Self(())),
             count => Err(io::Error::other(format!(
-                "this process has {count} threads, and can be copied with one only"
+                "cannot fork: this process has {count} threads instead of one"
             ))),
         }
     }
 
-    /// Copies this process. Answers with the copy's number here, and with nothing in the copy.
+    /// Forks. Returns the child's PID in the parent and `None` in the child.
     #[expect(
         unsafe_code,
         reason = "safe in a process with one thread, which `self` proves"
@@ -43,59 +43,60 @@ impl Alone {
             ForkResult::Child => Ok(None),
             ForkResult::Parent { child } => Pid::from_raw(child.as_raw())
                 .map(Some)
-                .ok_or_else(|| io::Error::other("a process id of zero")),
+                .ok_or_else(|| io::Error::other("fork returned PID 0")),
         }
     }
 
-    /// The same, with the copy as process 1 of a process namespace of its own.
+    /// Like [`Self::fork`], but the child is PID 1 of a new PID namespace.
     #[expect(
         unsafe_code,
-        reason = "unsafe only because other flags take descriptors away from threads"
+        reason = "unsafe only because of other flags, which unshare the file descriptor table"
     )]
-    pub(crate) fn fork_apart(self) -> io::Result<Option<Pid>> {
+    pub(crate) fn fork_in_pid_namespace(self) -> io::Result<Option<Pid>> {
         let mine = File::open("/proc/self/ns/pid")?;
         unsafe { unshare_unsafe(UnshareFlags::NEWPID) }?;
         let forked = self.fork();
         if matches!(forked, Ok(None)) {
             return forked;
         }
-        // The next copy needs another namespace, and the kernel gives that only to a process whose
-        // children would be born into its own.
+        // Switch back, because the kernel only allows the next `unshare` if children would be
+        // created in this process's own PID namespace.
         let back = move_into_link_name_space(mine.as_fd(), Some(LinkNameSpaceType::ProcessID));
-        if let (Err(error), Ok(Some(copy))) = (back, &forked) {
-            kill_process(*copy, Signal::KILL)?;
+        if let (Err(error), Ok(Some(child))) = (back, &forked) {
+            kill_process(*child, Signal::KILL)?;
             return Err(error.into());
         }
         forked
     }
 }
 
-/// The process that a copy must not outlive. Made before the fork, used after it.
+/// A handle on the parent process, which a forked child must not outlive. Create it before the fork
+/// and use it in the child.
 #[derive(Debug)]
-pub(crate) struct Parent {
+pub(crate) struct ParentProcess {
     pid: u32,
-    descriptor: OwnedFd,
+    pidfd: OwnedFd,
 }
 
-impl Parent {
-    /// This process.
-    pub(crate) fn me() -> io::Result<Self> {
+impl ParentProcess {
+    /// Returns a handle on the current process.
+    pub(crate) fn current() -> io::Result<Self> {
         Ok(Self {
             pid: std::process::id(),
-            descriptor: pidfd_open(getpid(), PidfdFlags::empty())?,
+            pidfd: pidfd_open(getpid(), PidfdFlags::empty())?,
         })
     }
 
-    /// From now on this process is killed when its parent ends. Call it again after a change of the
-    /// user, upon which the kernel forgets that.
+    /// Sets PR_SET_PDEATHSIG, so that this process is killed when its parent exits. Call it again
+    /// after changing the UID, which clears the setting.
     ///
     /// # Errors
-    /// When the parent has ended already.
-    pub(crate) fn bind(&self) -> io::Result<()> {
+    /// The parent has already exited.
+    pub(crate) fn die_with_parent(&self) -> io::Result<()> {
         set_parent_process_death_signal(Some(Signal::KILL))?;
-        // A process namespace of this process's own shows its parent as 0.
+        // In a new PID namespace, the parent's PID appears as 0.
         let is_same = [0, self.pid].contains(&parent_id());
-        let mut ended = [PollFd::new(&self.descriptor, PollFlags::IN)];
+        let mut ended = [PollFd::new(&self.pidfd, PollFlags::IN)];
         let now = Timespec {
             tv_sec: 0,
             tv_nsec: 0,

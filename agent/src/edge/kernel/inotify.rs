@@ -1,8 +1,7 @@
-//! Waits for files to change, without polling.
+//! Waits for file changes with inotify.
 //!
-//! A user may have 128 inotify instances on most machines, and other programs of the same user take some. So
-//! everything here shares one, and where there is none to be had, whoever waits looks again a few times a
-//! second.
+//! Most hosts allow 128 inotify instances per user, shared with other programs. All watchers
+//! therefore share one instance. If none is available, they poll several times a second.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -19,49 +18,49 @@ use rustix::io::Errno;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-/// Pause between two looks where the kernel tells nothing.
-const LOOK: Duration = Duration::from_millis(200);
+/// Polling interval when inotify is unavailable.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Tells when something in its set of files and directories has changed.
+/// Watches a set of files and directories for changes.
 #[derive(Debug)]
-pub(crate) struct Changes {
-    bell: Arc<Notify>,
-    instance: Option<Arc<Instance>>,
+pub(crate) struct FileWatcher {
+    notify: Arc<Notify>,
+    instance: Option<Arc<InotifyInstance>>,
     watches: Mutex<BTreeSet<i32>>,
-    /// Something is not watched, for the kernel has no room for it.
-    looks: AtomicBool,
+    /// Set if a path could not be watched because of a kernel limit, so that `wait` must poll.
+    must_poll: AtomicBool,
 }
 
-/// The inotify instance of this process, and who waits for each of its watches. A thread of its own reads it,
-/// because it outlives every runtime.
+/// The process-wide inotify instance and the waiters on each watch. A dedicated thread reads it,
+/// because it outlives any Tokio runtime.
 #[derive(Debug)]
-struct Instance {
+struct InotifyInstance {
     descriptor: OwnedFd,
-    bells: Mutex<BTreeMap<i32, Vec<Arc<Notify>>>>,
+    waiters: Mutex<BTreeMap<i32, Vec<Arc<Notify>>>>,
 }
 
-static INSTANCE: Mutex<Option<Arc<Instance>>> = Mutex::new(None);
+static INSTANCE: Mutex<Option<Arc<InotifyInstance>>> = Mutex::new(None);
 
-impl Changes {
+impl FileWatcher {
     pub(crate) fn new() -> Self {
-        let instance = Instance::shared();
+        let instance = InotifyInstance::shared();
         if let Err(error) = &instance {
-            tracing::debug!(%error, "no inotify instance is free; looking at files again and again");
+            tracing::debug!(%error, "no inotify instance is available; falling back to polling");
         }
         Self {
-            bell: Arc::default(),
-            looks: AtomicBool::new(instance.is_err()),
+            notify: Arc::default(),
+            must_poll: AtomicBool::new(instance.is_err()),
             instance: instance.ok(),
             watches: Mutex::default(),
         }
     }
 
-    /// Watches the content of a file, and its names.
+    /// Watches a file's content and metadata, including its link count.
     pub(crate) fn add_file(&self, path: &Path) -> io::Result<()> {
         self.add(path, WatchFlags::MODIFY | WatchFlags::ATTRIB)
     }
 
-    /// Watches for files that appear in a directory, or the directory's end.
+    /// Watches for new entries in a directory and for its deletion.
     pub(crate) fn add_dir(&self, path: &Path) -> io::Result<()> {
         let flags = WatchFlags::CREATE | WatchFlags::MOVED_TO | WatchFlags::DELETE_SELF;
         self.add(path, flags)
@@ -71,55 +70,59 @@ impl Changes {
         let Some(instance) = &self.instance else {
             return Ok(());
         };
-        // Locked, so that no watch ends between the kernel's answer and the note of it.
-        let mut bells = lock(&instance.bells);
+        // Hold the lock, so that the watch cannot be removed between `add_watch` and its
+        // registration.
+        let mut waiters = lock(&instance.waiters);
         match inotify::add_watch(&instance.descriptor, path, flags) {
             Ok(watch) => {
                 if lock(&self.watches).insert(watch) {
-                    bells.entry(watch).or_default().push(Arc::clone(&self.bell));
+                    waiters
+                        .entry(watch)
+                        .or_default()
+                        .push(Arc::clone(&self.notify));
                 }
                 Ok(())
             }
             Err(Errno::NOSPC | Errno::NOMEM) => {
-                self.looks.store(true, Ordering::Relaxed);
+                self.must_poll.store(true, Ordering::Relaxed);
                 Ok(())
             }
             Err(error) => Err(error.into()),
         }
     }
 
-    /// Returns once something may have changed since the last return.
+    /// Returns when something may have changed since the previous call.
     pub(crate) async fn wait(&self) {
-        if self.looks.load(Ordering::Relaxed) {
-            let _rung = timeout(LOOK, self.bell.notified()).await;
+        if self.must_poll.load(Ordering::Relaxed) {
+            let _rung = timeout(POLL_INTERVAL, self.notify.notified()).await;
         } else {
-            self.bell.notified().await;
+            self.notify.notified().await;
         }
     }
 }
 
-impl Drop for Changes {
+impl Drop for FileWatcher {
     fn drop(&mut self) {
         let Some(instance) = &self.instance else {
             return;
         };
-        let mut bells = lock(&instance.bells);
+        let mut waiters = lock(&instance.waiters);
         for watch in &*lock(&self.watches) {
-            let Some(sharing) = bells.get_mut(watch) else {
+            let Some(sharing) = waiters.get_mut(watch) else {
                 continue;
             };
-            sharing.retain(|bell| !Arc::ptr_eq(bell, &self.bell));
+            sharing.retain(|waiter| !Arc::ptr_eq(waiter, &self.notify));
             if sharing.is_empty() {
-                bells.remove(watch);
-                // The kernel has ended it already if the file is gone.
+                waiters.remove(watch);
+                // The kernel has already removed the watch if the file was deleted.
                 let _gone = inotify::remove_watch(&instance.descriptor, *watch);
             }
         }
     }
 }
 
-impl Instance {
-    /// The instance of this process; made at the first call.
+impl InotifyInstance {
+    /// Returns the process-wide instance, creating it on first use.
     fn shared() -> io::Result<Arc<Self>> {
         let mut shared = lock(&INSTANCE);
         if let Some(instance) = &*shared {
@@ -127,7 +130,7 @@ impl Instance {
         }
         let instance = Arc::new(Self {
             descriptor: inotify::init(CreateFlags::CLOEXEC)?,
-            bells: Mutex::default(),
+            waiters: Mutex::default(),
         });
         let reader = Arc::clone(&instance);
         let builder = thread::Builder::new().name("inotify".to_owned());
@@ -136,33 +139,36 @@ impl Instance {
         Ok(instance)
     }
 
-    /// Rings for every event, for ever.
+    /// Reads events forever and wakes their waiters.
     fn read(&self) {
         let mut buffer = [const { MaybeUninit::uninit() }; 4_096];
         let mut events = Reader::new(&self.descriptor, &mut buffer);
         loop {
             match events.next() {
-                Ok(event) => self.ring(event.wd(), event.events()),
+                Ok(event) => self.wake(event.wd(), event.events()),
                 Err(Errno::INTR) => {}
                 Err(error) => {
-                    tracing::warn!(%error, "cannot read what inotify says");
-                    thread::sleep(LOOK);
+                    tracing::warn!(%error, "cannot read inotify events");
+                    thread::sleep(POLL_INTERVAL);
                 }
             }
         }
     }
 
-    fn ring(&self, watch: i32, events: ReadFlags) {
-        let mut bells = lock(&self.bells);
+    fn wake(&self, watch: i32, events: ReadFlags) {
+        let mut waiters = lock(&self.waiters);
         if events.contains(ReadFlags::QUEUE_OVERFLOW) {
-            bells.values().flatten().for_each(|bell| bell.notify_one());
+            waiters
+                .values()
+                .flatten()
+                .for_each(|waiter| waiter.notify_one());
         }
-        for bell in bells.get(&watch).into_iter().flatten() {
-            bell.notify_one();
+        for waiter in waiters.get(&watch).into_iter().flatten() {
+            waiter.notify_one();
         }
-        // The file is gone, and the kernel may give its number to another.
+        // The file was deleted, and the kernel may reuse its watch descriptor.
         if events.contains(ReadFlags::IGNORED) {
-            bells.remove(&watch);
+            waiters.remove(&watch);
         }
     }
 }
@@ -177,7 +183,7 @@ mod tests {
 
     use super::*;
 
-    /// Longer than any machine needs to tell.
+    /// A timeout that even a slow host does not reach.
     const BOUND: Duration = Duration::from_secs(60);
 
     #[tokio::test]
@@ -186,38 +192,38 @@ mod tests {
         let (file, other) = (root.path().join("file"), root.path().join("other"));
         fs::write(&file, "").unwrap();
         fs::write(&other, "").unwrap();
-        // More than a user may have instances.
-        let all: Vec<Changes> = (0..2_000).map(|_| Changes::new()).collect();
+        // More watchers than the per-user limit of inotify instances.
+        let all: Vec<FileWatcher> = (0..2_000).map(|_| FileWatcher::new()).collect();
         for changes in &all {
             changes.add_file(&file).unwrap();
             changes.add_dir(root.path()).unwrap();
         }
         let (left, stay) = all.split_at(1_000);
-        let watches = |changes: &Changes| lock(&changes.watches).clone();
+        let watches = |changes: &FileWatcher| lock(&changes.watches).clone();
         assert_eq!(watches(&left[0]), watches(&stay[0]), "they share");
-        fs::write(&file, "news").unwrap();
+        fs::write(&file, "changed").unwrap();
         for changes in &all {
             timeout(BOUND, changes.wait()).await.unwrap();
         }
-        let alone = Changes::new();
+        let alone = FileWatcher::new();
         alone.add_file(&other).unwrap();
         let watch = *watches(&alone).first().unwrap();
-        let instance = Instance::shared().unwrap();
-        assert!(lock(&instance.bells).contains_key(&watch));
+        let instance = InotifyInstance::shared().unwrap();
+        assert!(lock(&instance.waiters).contains_key(&watch));
         drop(alone);
         assert!(
-            !lock(&instance.bells).contains_key(&watch),
+            !lock(&instance.waiters).contains_key(&watch),
             "it ends with its last"
         );
     }
 
     #[tokio::test]
     async fn without_an_instance_whoever_waits_looks_again() {
-        let changes = Changes {
-            bell: Arc::default(),
+        let changes = FileWatcher {
+            notify: Arc::default(),
             instance: None,
             watches: Mutex::default(),
-            looks: AtomicBool::new(true),
+            must_poll: AtomicBool::new(true),
         };
         changes.add_file(Path::new("/")).unwrap();
         timeout(BOUND, changes.wait()).await.unwrap();

@@ -1,32 +1,33 @@
-//! Processes, as `/proc` shows them.
+//! Reads process information from `/proc`.
 
 use std::fs;
 use std::io::{self, ErrorKind};
 
 use rustix::io::Errno;
 
-/// The part of `/proc/PID/stat` that matters here.
+/// The fields of `/proc/PID/stat` that the agent uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Stat {
+pub(crate) struct ProcStat {
     pub(crate) pid: i32,
     pub(crate) parent: i32,
     pub(crate) session: i32,
-    /// Start time in clock ticks since boot: pid and ticks together name a process for good.
+    /// Start time in clock ticks since boot. Together with the PID, it identifies a process despite
+    /// PID reuse.
     pub(crate) ticks: u64,
-    /// Dead, and not yet waited for.
+    /// The process has exited but has not been reaped.
     pub(crate) is_zombie: bool,
 }
 
-/// Reads `/proc/PID/stat`. The second field is the program's name in parentheses. It is any bytes,
-/// spaces and parentheses among them, so reading goes on behind the last one. A name is cut after 15
-/// bytes, and with it perhaps a letter.
-fn parse(line: &[u8]) -> Option<Stat> {
+/// Parses `/proc/PID/stat`. The second field is the command name in parentheses. It may contain
+/// spaces and parentheses, so parsing resumes after the last `)`. It is truncated to 15 bytes and
+/// may not be valid UTF-8.
+fn parse(line: &[u8]) -> Option<ProcStat> {
     let opens = line.iter().position(|byte| *byte == b'(')?;
     let closes = line.iter().rposition(|byte| *byte == b')')?;
     let text = |bytes| std::str::from_utf8(bytes).ok().map(str::trim);
     let fields: Vec<&str> = text(line.get(closes + 1..)?)?.split(' ').collect();
     let number = |index: usize| fields.get(index)?.parse().ok();
-    Some(Stat {
+    Some(ProcStat {
         pid: text(&line[..opens])?.parse().ok()?,
         parent: number(1)?,
         session: number(3)?,
@@ -35,25 +36,25 @@ fn parse(line: &[u8]) -> Option<Stat> {
     })
 }
 
-/// One process, or one thread: `/proc` opens under the number of either, though it lists processes
-/// only.
-pub(crate) fn stat(pid: i32) -> io::Result<Stat> {
+/// Reads the stat of a process or thread. `/proc` accepts thread IDs, although it only lists
+/// processes.
+pub(crate) fn stat(pid: i32) -> io::Result<ProcStat> {
     let line = fs::read(format!("/proc/{pid}/stat"))?;
     parse(&line).ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "/proc/PID/stat"))
 }
 
-/// The process with this number, if there is one that this agent may look at. That it could not be
-/// looked up (no descriptors left) is an error, for to take it as its death would end runs that live.
-pub(crate) fn find(pid: i32) -> io::Result<Option<Stat>> {
-    match stat(pid).and_then(|stat| Ok((stat, group(pid)?))) {
+/// Returns the process with this PID, if it exists and is visible to the agent. A failed lookup
+/// (such as EMFILE) is an error, because treating it as an exit would terminate live runs.
+pub(crate) fn find(pid: i32) -> io::Result<Option<ProcStat>> {
+    match stat(pid).and_then(|stat| Ok((stat, thread_group(pid)?))) {
         Ok((stat, group)) => Ok((group == pid).then_some(stat)),
-        Err(e) if is_of_others(&e) => Ok(None),
+        Err(e) if is_absent_or_hidden(&e) => Ok(None),
         Err(e) => Err(e),
     }
 }
 
-/// The process that this number belongs to: itself, unless it is the number of a thread.
-fn group(pid: i32) -> io::Result<i32> {
+/// Returns the thread group ID, which equals `pid` unless `pid` is a non-leader thread.
+fn thread_group(pid: i32) -> io::Result<i32> {
     let status = fs::read(format!("/proc/{pid}/status"))?;
     let mut lines = status.split(|byte| *byte == b'\n');
     let number = lines.find_map(|line| std::str::from_utf8(line.strip_prefix(b"Tgid:")?).ok());
@@ -61,23 +62,23 @@ fn group(pid: i32) -> io::Result<i32> {
     number.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "/proc/PID/status"))
 }
 
-/// True when the number is free, or that of a process that another user hides. No run's supervisor
-/// is either.
-fn is_of_others(error: &io::Error) -> bool {
+/// Returns true if the PID is unused or belongs to another user's hidden process. Neither can be a
+/// run's supervisor.
+fn is_absent_or_hidden(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         ErrorKind::NotFound | ErrorKind::PermissionDenied
     ) || error.raw_os_error() == Some(Errno::SRCH.raw_os_error())
 }
 
-/// True while exactly this process lives.
+/// Returns true if the process with this PID and start time is alive.
 pub(crate) fn is_alive(pid: i32, ticks: u64) -> io::Result<bool> {
     let found = find(pid)?;
     Ok(found.is_some_and(|stat| stat.ticks == ticks && !stat.is_zombie))
 }
 
-/// Every process that this agent may look at; those that end meanwhile are left out.
-pub(crate) fn all() -> io::Result<Vec<Stat>> {
+/// Lists all processes visible to the agent. Skips those that exit during the scan.
+pub(crate) fn all() -> io::Result<Vec<ProcStat>> {
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc")? {
         let name = entry?.file_name();
@@ -86,20 +87,20 @@ pub(crate) fn all() -> io::Result<Vec<Stat>> {
         };
         match stat(pid) {
             Ok(stat) => found.push(stat),
-            // Whatever is odd about somebody else's process keeps no run from being stopped.
-            Err(e) if is_of_others(&e) || e.kind() == ErrorKind::InvalidData => {}
+            // An unreadable entry of an unrelated process must not prevent stopping a run.
+            Err(e) if is_absent_or_hidden(&e) || e.kind() == ErrorKind::InvalidData => {}
             Err(e) => return Err(e),
         }
     }
     Ok(found)
 }
 
-/// The oldest living child of a process.
+/// Returns the oldest living child of a process.
 pub(crate) fn first_child(parent: i32) -> Option<i32> {
     if let Ok(children) = fs::read_to_string(format!("/proc/{parent}/task/{parent}/children")) {
         return children.split_whitespace().next()?.parse().ok();
     }
-    // Not every kernel has that file.
+    // Not every kernel provides the `children` file.
     let all = all().ok()?.into_iter();
     let children = all.filter(|process| process.parent == parent);
     children
@@ -107,8 +108,8 @@ pub(crate) fn first_child(parent: i32) -> Option<i32> {
         .map(|child| child.pid)
 }
 
-/// True when the process was started with these variables, each as `NAME=value`. A process that
-/// has ended, or is another user's, has none.
+/// Returns true if the process's initial environment contains all these `NAME=value` entries. The
+/// environment of an exited process or of another user's process reads as empty.
 pub(crate) fn has_variables(pid: i32, wanted: &[String]) -> bool {
     let environ = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
     let mut wanted = wanted.iter().map(String::as_bytes);
@@ -122,7 +123,7 @@ mod tests {
     #[test]
     fn a_name_is_any_bytes() {
         let rest = b" S 7 42 40 0 -1 4194560 1 0 0 0 0 0 0 0 20 0 1 0 12345 1 2 3\n";
-        let stat = Stat {
+        let stat = ProcStat {
             pid: 42,
             parent: 7,
             session: 40,

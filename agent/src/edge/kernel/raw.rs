@@ -1,4 +1,4 @@
-//! Calls of the kernel that no crate of ours offers as safe functions.
+//! Safe wrappers for syscalls that the project's dependencies do not provide.
 #![expect(
     unsafe_code,
     reason = "each function makes one system call with pointers to values that outlive it"
@@ -10,56 +10,57 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use nix::libc;
 use rustix::thread::UnshareFlags;
 
-use crate::task::filter::Instruction;
+use crate::task::seccomp::BpfInstruction;
 
-/// Leaves namespaces for new ones. Only for a process with one thread.
-pub(crate) fn leave_namespaces(of: UnshareFlags) -> io::Result<()> {
+/// Moves this process into new namespaces (`unshare`). The process must be single-threaded.
+pub(crate) fn unshare_namespaces(of: UnshareFlags) -> io::Result<()> {
     let namespaces = UnshareFlags::NEWNS
         | UnshareFlags::NEWIPC
         | UnshareFlags::NEWUTS
         | UnshareFlags::NEWCGROUP
         | UnshareFlags::NEWUSER
         | UnshareFlags::NEWNET;
-    // SAFETY: what is left after the mask does not touch the table of descriptors, whose division between threads
-    // is what makes this call dangerous.
+    // SAFETY: the masked flags do not affect the file descriptor table. Unsharing that table
+    // between threads is what makes this call unsafe.
     unsafe { rustix::thread::unshare_unsafe(of & namespaces) }?;
     Ok(())
 }
 
-/// How mounts change.
+/// The arguments of `mount_setattr`.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Change<'a> {
+pub(crate) struct MountChange<'a> {
     /// Attributes to set, `MOUNT_ATTR_*`.
     pub(crate) set: u64,
     /// Attributes to clear.
     pub(crate) clear: u64,
-    /// `MS_PRIVATE` or `MS_SLAVE`; 0 leaves it as it is.
+    /// `MS_PRIVATE` or `MS_SLAVE`, or 0 to leave the propagation unchanged.
     pub(crate) propagation: u64,
-    /// True: the mounts below it change too.
-    pub(crate) all: bool,
-    /// A user namespace: a file of user N on the disk is shown as one of that namespace's user N.
+    /// Whether to apply the change to all submounts too.
+    pub(crate) recursive: bool,
+    /// The user namespace of an ID-mapped mount: a file with on-disk UID N appears to belong to UID
+    /// N of that namespace.
     pub(crate) owners: Option<BorrowedFd<'a>>,
 }
 
-/// Changes the mount that this descriptor is the root of, whether it is part of a file system yet or not.
-pub(crate) fn change_mount(mount: impl AsFd, change: Change<'_>) -> io::Result<()> {
+/// Calls `mount_setattr` on the mount rooted at this file descriptor, whether attached or detached.
+pub(crate) fn change_mount(mount: impl AsFd, change: MountChange<'_>) -> io::Result<()> {
     /// `struct mount_attr`.
     #[repr(C)]
-    struct Attributes {
+    struct MountAttr {
         set: u64,
         clear: u64,
         propagation: u64,
         user_namespace: u64,
     }
     let owners = change.owners.map(|namespace| namespace.as_raw_fd());
-    let attributes = Attributes {
+    let attributes = MountAttr {
         set: change.set | owners.map_or(0, |_| MOUNT_ATTR_IDMAP),
         clear: change.clear,
         propagation: change.propagation,
         user_namespace: owners.map_or(0, |number| number.unsigned_abs().into()),
     };
-    let all = if change.all { AT_RECURSIVE } else { 0 };
-    // SAFETY: the path and the structure outlive the call, and the size is the structure's.
+    let all = if change.recursive { AT_RECURSIVE } else { 0 };
+    // SAFETY: the path and the struct outlive the call, and the size argument matches the struct.
     let result = unsafe {
         libc::syscall(
             libc::SYS_mount_setattr,
@@ -67,29 +68,30 @@ pub(crate) fn change_mount(mount: impl AsFd, change: Change<'_>) -> io::Result<(
             c"".as_ptr(),
             libc::AT_EMPTY_PATH | all,
             &raw const attributes,
-            size_of::<Attributes>(),
+            size_of::<MountAttr>(),
         )
     };
     done(result)
 }
 
-/// Missing in some C libraries' headers.
+/// Missing from the headers of some C libraries.
 const AT_RECURSIVE: libc::c_int = 0x8000;
 const MOUNT_ATTR_IDMAP: u64 = 0x10_0000;
 
-/// Has every later system call of this thread judged by a program.
-pub(crate) fn filter_calls(program: &[Instruction]) -> io::Result<()> {
+/// Installs a seccomp filter on the calling thread.
+pub(crate) fn install_seccomp_filter(program: &[BpfInstruction]) -> io::Result<()> {
     /// `struct sock_fprog`.
     #[repr(C)]
-    struct Program {
+    struct SockFprog {
         length: libc::c_ushort,
-        instructions: *const Instruction,
+        instructions: *const BpfInstruction,
     }
-    let program = Program {
+    let program = SockFprog {
         length: program.len().try_into().map_err(io::Error::other)?,
         instructions: program.as_ptr(),
     };
-    // SAFETY: the kernel copies the program, whose instructions have its own layout.
+    // SAFETY: the kernel copies the program, and `Instruction` has the layout of `struct
+    // sock_filter`.
     let result = unsafe {
         libc::syscall(
             libc::SYS_seccomp,
@@ -101,9 +103,9 @@ pub(crate) fn filter_calls(program: &[Instruction]) -> io::Result<()> {
     done(result)
 }
 
-/// Has every descriptor but the first three closed when this process becomes another program.
+/// Marks every file descriptor except stdin, stdout and stderr as close-on-exec.
 pub(crate) fn close_at_exec() -> io::Result<()> {
-    // SAFETY: no descriptor is closed now.
+    // SAFETY: this only sets flags and closes no descriptor.
     let result = unsafe {
         libc::syscall(
             libc::SYS_close_range,

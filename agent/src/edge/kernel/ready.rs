@@ -1,18 +1,18 @@
-//! Waits until a descriptor of the kernel is readable.
+//! Async wait for a file descriptor to become readable.
 
 use std::io;
 use std::os::fd::OwnedFd;
 
 use tokio::net::unix::pipe::Receiver;
 
-/// A descriptor that can be waited for.
+/// A file descriptor registered with the Tokio reactor.
 ///
-/// tokio's general `AsyncFd` is unsafe to make; its pipe takes any owned descriptor, and waits for
-/// a process just as well, since both are epoll's to watch.
+/// Creating a general `AsyncFd` is unsafe. Tokio's pipe type accepts any owned descriptor and also
+/// works for a pidfd, since epoll handles both.
 #[derive(Debug)]
-pub(crate) struct Ready(Receiver);
+pub(crate) struct PollableFd(Receiver);
 
-impl Ready {
+impl PollableFd {
     pub(crate) fn new(descriptor: OwnedFd) -> io::Result<Self> {
         Receiver::from_owned_fd_unchecked(descriptor).map(Self)
     }

@@ -1,4 +1,4 @@
-//! Signals to this process, read one by one instead of interrupting it.
+//! Synchronous signal handling with signalfd.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -11,13 +11,13 @@ use rustix::io::Errno;
 
 use super::raw;
 
-/// The highest signal number of Linux.
+/// The highest signal number on Linux.
 const SIGNAL_MAX: i32 = 64;
 
-/// Restores the default action of every signal but `kept`, and unblocks all.
+/// Restores the default action of every signal except `kept`, and unblocks all signals.
 ///
-/// Ignored and blocked signals survive `execve`: a shell ignores SIGINT and SIGQUIT in what it starts with `&`, and
-/// `nohup` ignores SIGHUP.
+/// Ignored and blocked signals survive `execve`: a shell ignores SIGINT and SIGQUIT in background
+/// jobs, and `nohup` ignores SIGHUP.
 pub(crate) fn reset(kept: &[Signal]) -> io::Result<()> {
     let skipped = || kept.iter().chain(&[Signal::SIGKILL, Signal::SIGSTOP]);
     (1..=SIGNAL_MAX)
@@ -26,33 +26,33 @@ pub(crate) fn reset(kept: &[Signal]) -> io::Result<()> {
     Ok(SigSet::empty().thread_set_mask()?)
 }
 
-/// Lets this process receive signals and wait for its children, whatever its parent blocked or ignored. SIGHUP stays
-/// ignored under `nohup`. Call it before any thread is started.
+/// Unblocks all signals and resets SIGCHLD, whatever this process inherited. SIGHUP stays ignored
+/// under `nohup`. Call it before starting any thread.
 pub fn unblock_signals() {
     // Neither call can fail with these arguments.
-    on_end_of_child(SigHandler::SigDfl).ok();
+    set_sigchld_action(SigHandler::SigDfl).ok();
     SigSet::empty().thread_set_mask().ok();
 }
 
-/// A signal that a supervisor heeds.
+/// A signal that a supervisor handles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Call {
-    /// Stop: a machine or service that is shut down says so to all of its processes.
+pub(crate) enum SupervisorSignal {
+    /// SIGTERM or SIGINT, which all processes receive when the host or the service shuts down.
     Stop,
-    /// A child has ended.
+    /// SIGCHLD: a child exited.
     Child,
 }
 
-/// The signals of this process.
+/// A signalfd for the signals that a supervisor handles.
 #[derive(Debug)]
-pub(crate) struct Signals(SignalFd);
+pub(crate) struct SupervisorSignals(SignalFd);
 
-impl Signals {
-    /// From now on these signals wait to be read. Threads and programs that are started later inherit
-    /// that, so a program has to be given its signals back (`kernel/exec.rs`).
+impl SupervisorSignals {
+    /// Blocks these signals, so that they can be read from the signalfd. New threads and programs
+    /// inherit the mask, so it must be reset before exec (`kernel/exec.rs`).
     pub(crate) fn take() -> io::Result<Self> {
-        // The kernel tells nobody of a child's end while that signal is ignored.
-        on_end_of_child(SigHandler::SigDfl)?;
+        // The kernel does not report child exits while SIGCHLD is ignored.
+        set_sigchld_action(SigHandler::SigDfl)?;
         let mut heeded = SigSet::empty();
         for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGCHLD] {
             heeded.add(signal);
@@ -62,67 +62,67 @@ impl Signals {
         Ok(Self(SignalFd::with_flags(&heeded, flags)?))
     }
 
-    /// The next signal, if one comes within this time; without a time it waits for as long as it
-    /// takes.
-    pub(crate) fn next(&self, within: Option<Duration>) -> io::Result<Option<Call>> {
+    /// Waits for the next signal, up to `within` or indefinitely if that is `None`.
+    pub(crate) fn next(&self, within: Option<Duration>) -> io::Result<Option<SupervisorSignal>> {
         let within = within.map(|time| Timespec {
             tv_sec: i64::try_from(time.as_secs()).unwrap_or(i64::MAX),
             tv_nsec: time.subsec_nanos().into(),
         });
         match poll(&mut [PollFd::new(&self.0, PollFlags::IN)], within.as_ref()) {
-            // The process was stopped and goes on: its owner looks around, and asks again.
+            // EINTR: the process was stopped and continued. The caller rechecks its state and calls
+            // again.
             Ok(_) | Err(Errno::INTR) => {}
             Err(e) => return Err(e.into()),
         }
         self.read()
     }
 
-    /// The next signal, if one has come.
-    pub(crate) fn read(&self) -> io::Result<Option<Call>> {
+    /// Returns the next pending signal without blocking.
+    pub(crate) fn read(&self) -> io::Result<Option<SupervisorSignal>> {
         let signal = self.0.read_signal()?;
         Ok(signal.map(|signal| {
             if signal.ssi_signo == Signal::SIGCHLD as u32 {
-                Call::Child
+                SupervisorSignal::Child
             } else {
-                Call::Stop
+                SupervisorSignal::Stop
             }
         }))
     }
 }
 
-impl AsFd for Signals {
+impl AsFd for SupervisorSignals {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.0.as_fd()
     }
 }
 
-/// From now on the kernel itself clears away children that have ended, and tells nobody.
-pub(crate) fn forget_children() -> io::Result<()> {
-    on_end_of_child(SigHandler::SigIgn)
+/// Ignores SIGCHLD, so that the kernel reaps exited children automatically.
+pub(crate) fn auto_reap_children() -> io::Result<()> {
+    set_sigchld_action(SigHandler::SigIgn)
 }
 
-fn on_end_of_child(handler: SigHandler) -> io::Result<()> {
+fn set_sigchld_action(handler: SigHandler) -> io::Result<()> {
     #[expect(
         unsafe_code,
-        reason = "no code runs on this signal, which whoever started the agent may have ignored"
+        reason = "installs no handler; only resets a disposition that the agent may have inherited"
     )]
     let _before = unsafe { signal::signal(Signal::SIGCHLD, handler) }?;
     Ok(())
 }
 
-/// Every signal of this process, for one that passes them on.
+/// A signalfd for all signals, used by a process that forwards them.
 #[derive(Debug)]
-pub(crate) struct Relay(SignalFd);
+pub(crate) struct SignalRelay(SignalFd);
 
-impl Relay {
-    /// From now on all signals wait to be read, but for those that no process can hold back.
+impl SignalRelay {
+    /// Blocks all blockable signals, so that they can be read from the signalfd.
     pub(crate) fn take() -> io::Result<Self> {
         let all = SigSet::all();
         all.thread_block()?;
         Ok(Self(SignalFd::with_flags(&all, SfdFlags::SFD_CLOEXEC)?))
     }
 
-    /// Waits for the next signal, and answers with its number; `None` when a child has ended.
+    /// Waits for the next signal and returns its number, or `None` for SIGCHLD.
     pub(crate) fn next(&self) -> io::Result<Option<i32>> {
         loop {
             match self.0.read_signal() {

@@ -1,4 +1,5 @@
-//! The agent's bridge: made for its first run, removed after its last one.
+//! The agent's Linux bridge. It is created for the first run that needs it and removed after the
+//! last.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,272 +11,291 @@ use rustix::io::Errno;
 use tracing::warn;
 
 use super::flows;
-use super::namespace::Sides;
+use super::namespace::NamespaceHandles;
 use super::ports;
-use super::socket::{Socket, is};
+use super::socket::{NetlinkSocket, is_errno};
 use crate::network::NetworkOptions;
-use crate::network::link::{self, Index, Mac};
-use crate::network::port::Published;
-use crate::network::rules::{self, Forward};
+use crate::network::link::{self, InterfaceIndex, Mac};
+use crate::network::nftables::{self, DnatEntry};
+use crate::network::port::PublishedPort;
 use crate::network::subnet::{Leases, Subnet};
 use crate::task::RunId;
 
-/// The bridge and the runs on it.
+/// The bridge and the runs connected to it.
 #[derive(Debug)]
-pub(super) struct Bridge {
+pub(super) struct BridgeManager {
     options: NetworkOptions,
-    /// The card's address by which the agent knows its bridge among those of others.
+    /// The MAC address by which the agent distinguishes its bridge from those of other agents.
     owner: Mac,
-    laid: Option<Laid>,
-    guests: BTreeMap<RunId, Guest>,
+    device: Option<BridgeDevice>,
+    endpoints: BTreeMap<RunId, BridgeEndpoint>,
 }
 
-/// A bridge that is there.
+/// An existing bridge device.
 #[derive(Debug)]
-struct Laid {
+struct BridgeDevice {
     name: String,
     subnet: Subnet,
-    index: Index,
+    index: InterfaceIndex,
     leases: Leases,
 }
 
-/// A run on it.
+/// A run connected to the bridge.
 #[derive(Debug)]
-pub(super) struct Guest {
+pub(super) struct BridgeEndpoint {
     pub(super) address: Ipv4Addr,
-    pub(super) ports: Vec<Published>,
-    /// Sockets at its ports, so that no other program takes them and then waits in vain.
+    pub(super) ports: Vec<PublishedPort>,
+    /// Sockets bound to its host ports, so that no other program binds a port whose traffic it
+    /// would never receive.
     pub(super) held: Vec<OwnedFd>,
 }
 
-/// A run's place on the bridge.
+/// A run's IP address lease and the bridge it belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Seat {
+pub(super) struct IpLease {
     pub(super) bridge: String,
     pub(super) subnet: Subnet,
-    pub(super) index: Index,
+    pub(super) index: InterfaceIndex,
     pub(super) address: Ipv4Addr,
 }
 
-impl Bridge {
+impl BridgeManager {
     pub(super) fn new(options: NetworkOptions, owner: Mac) -> Self {
         Self {
             options,
             owner,
-            laid: None,
-            guests: BTreeMap::new(),
+            device: None,
+            endpoints: BTreeMap::new(),
         }
     }
 
-    /// Takes up the bridge that an earlier agent process made, with its runs. One without runs is removed.
+    /// Recovers the bridge and its endpoints after an agent restart. Removes a bridge that has no
+    /// runs.
     pub(super) fn recover(
         &mut self,
         names: &[(String, Subnet)],
-        guests: BTreeMap<RunId, Guest>,
+        endpoints: BTreeMap<RunId, BridgeEndpoint>,
     ) -> io::Result<()> {
-        let outer = Socket::route()?;
+        let outer = NetlinkSocket::route()?;
         for (name, subnet) in names {
-            let is_known = self.laid.as_ref().is_some_and(|laid| laid.name == *name);
+            let is_known = self
+                .device
+                .as_ref()
+                .is_some_and(|device| device.name == *name);
             let link = outer.find(name)?;
             let Some(link) = link.filter(|link| !is_known && link.mac == Some(self.owner)) else {
                 continue;
             };
-            let addresses = guests.values().map(|guest| guest.address);
+            let addresses = endpoints.values().map(|endpoint| endpoint.address);
             let leases = Leases::new(*subnet, addresses);
-            if self.laid.is_some() || leases.is_idle() {
+            if self.device.is_some() || leases.is_idle() {
                 remove(name)?;
                 continue;
             }
-            self.laid = Some(Laid {
+            self.device = Some(BridgeDevice {
                 name: name.clone(),
                 subnet: *subnet,
                 index: link.index,
                 leases,
             });
         }
-        // After a reboot there is no bridge, and what was written down of runs means nothing any more.
-        if self.laid.is_some() {
-            self.guests = guests;
+        // After a reboot the bridge is gone, and the runs' records are stale.
+        if self.device.is_some() {
+            self.endpoints = endpoints;
         }
         self.write_rules()
     }
 
-    /// Gives a run an address. The bridge is made if it is not there.
-    pub(super) fn seat(
+    /// Allocates an IP address for a run, creating the bridge if needed.
+    pub(super) fn allocate(
         &mut self,
         id: &RunId,
-        ports: Vec<Published>,
+        ports: Vec<PublishedPort>,
         held: Vec<OwnedFd>,
-    ) -> io::Result<Seat> {
-        let outer = Socket::route()?;
-        // Somebody may have removed it.
-        let is_there = match &self.laid {
-            Some(laid) => outer
-                .find(&laid.name)?
-                .is_some_and(|link| link.index == laid.index),
+    ) -> io::Result<IpLease> {
+        let outer = NetlinkSocket::route()?;
+        // The bridge may have been deleted externally.
+        let is_there = match &self.device {
+            Some(device) => outer
+                .find(&device.name)?
+                .is_some_and(|link| link.index == device.index),
             None => false,
         };
         if !is_there {
-            self.laid = None;
-            self.lay(&outer)?;
+            self.device = None;
+            self.create_device(&outer)?;
         }
-        let laid = self.laid.as_mut().ok_or(io::ErrorKind::NotFound)?;
-        let address = laid.leases.take().ok_or_else(|| {
-            io::Error::other(format!("all addresses of {} are taken", laid.subnet))
+        let device = self.device.as_mut().ok_or(io::ErrorKind::NotFound)?;
+        let address = device.leases.take().ok_or_else(|| {
+            io::Error::other(format!("all addresses of {} are in use", device.subnet))
         })?;
-        let seat = Seat {
-            bridge: laid.name.clone(),
-            subnet: laid.subnet,
-            index: laid.index,
+        let lease = IpLease {
+            bridge: device.name.clone(),
+            subnet: device.subnet,
+            index: device.index,
             address,
         };
-        let guest = Guest {
+        let endpoint = BridgeEndpoint {
             address,
             ports,
             held,
         };
-        self.guests.insert(id.clone(), guest);
-        Ok(seat)
+        self.endpoints.insert(id.clone(), endpoint);
+        Ok(lease)
     }
 
-    /// Makes a bridge with the first block that nobody on this machine uses.
-    fn lay(&mut self, outer: &Socket) -> io::Result<()> {
-        let answers = outer.ask(&link::addresses())?;
-        let used: Vec<_> = answers
+    /// Creates the bridge with the first address block that is unused on this host.
+    fn create_device(&mut self, outer: &NetlinkSocket) -> io::Result<()> {
+        let responses = outer.request(&link::addresses())?;
+        let used: Vec<_> = responses
             .iter()
-            .filter_map(|answer| link::read_address(answer))
+            .filter_map(|response| link::read_address(response))
             .collect();
         for (name, subnet) in self.options.subnet.blocks() {
             let is_used = |&(address, prefix): &(Ipv4Addr, u8)| subnet.overlaps(address, prefix);
             if used.iter().any(is_used) {
                 continue;
             }
-            match outer.ask(&link::bridge(&name, self.owner)) {
-                // Another agent was faster.
-                Err(error) if is(&error, Errno::EXIST) => continue,
+            match outer.request(&link::bridge(&name, self.owner)) {
+                // Another agent created this bridge first.
+                Err(error) if is_errno(&error, Errno::EXIST) => continue,
                 made => made?,
             };
-            self.laid = Some(Laid {
+            self.device = Some(BridgeDevice {
                 index: outer.index(&name)?,
-                leases: Leases::new(subnet, self.guests.values().map(|guest| guest.address)),
+                leases: Leases::new(
+                    subnet,
+                    self.endpoints.values().map(|endpoint| endpoint.address),
+                ),
                 name,
                 subnet,
             });
-            let furnished = self.furnish(outer);
+            let furnished = self.configure(outer);
             if furnished.is_err() {
-                self.give_up().ok();
+                self.remove_device().ok();
             }
             return furnished;
         }
         let why = format!(
-            "every part of {} is in use on this machine; `ip address` shows by what. Give the agent other addresses",
+            "all of {} is already in use on this host (see `ip address`); configure another \
+             subnet for the agent",
             self.options.subnet
         );
         Err(io::Error::other(why))
     }
 
-    fn furnish(&self, outer: &Socket) -> io::Result<()> {
-        let Some(laid) = &self.laid else {
+    fn configure(&self, outer: &NetlinkSocket) -> io::Result<()> {
+        let Some(device) = &self.device else {
             return Ok(());
         };
-        outer.ask(&link::describe(laid.index, "tasks of a Stoa agent"))?;
-        outer.ask(&link::assign(
-            laid.index,
-            laid.subnet.gateway(),
-            laid.subnet,
+        outer.request(&link::set_alias(device.index, "tasks of a Stoa agent"))?;
+        outer.request(&link::assign(
+            device.index,
+            device.subnet.gateway(),
+            device.subnet,
         ))?;
-        switch_on("ip_forward")?;
-        // Ports are published on 127.0.0.1, too.
-        switch_on(&format!("conf/{}/route_localnet", laid.name))?;
+        enable_sysctl("ip_forward")?;
+        // Ports are also published on 127.0.0.1.
+        enable_sysctl(&format!("conf/{}/route_localnet", device.name))?;
         self.write_rules()
     }
 
-    /// Opens the ports of a run that has its place.
+    /// Publishes the ports of a run that has an address.
     pub(super) fn publish(&self, id: &RunId) -> io::Result<()> {
-        let (Some(laid), Some(guest)) = (&self.laid, self.guests.get(id)) else {
+        let (Some(device), Some(endpoint)) = (&self.device, self.endpoints.get(id)) else {
             return Ok(());
         };
-        // The agent's own port is open already. To name it again shows whether the table is still there.
-        let forwards: Vec<_> = forwards(guest).chain(self.own(laid)).collect();
+        // The agent's own port is already forwarded. Adding it again detects a deleted nftables
+        // table.
+        let forwards: Vec<_> = forwards(endpoint)
+            .chain(self.executor_forward(device))
+            .collect();
         if forwards.is_empty() {
             return Ok(());
         }
-        if let Err(error) = Socket::filter()?.ask(&rules::open(&laid.name, &forwards)) {
-            warn!(%error, bridge = %laid.name, "the packet filter's table was changed, and is made anew");
+        if let Err(error) =
+            NetlinkSocket::filter()?.request(&nftables::open(&device.name, &forwards))
+        {
+            warn!(%error, bridge = %device.name, "the nftables table was modified externally; recreating it");
             self.write_rules()?;
         }
-        guest.held.iter().for_each(ports::hang_up);
-        if let Err(error) = flows::turn(&guest.ports) {
-            warn!(%error, run = %id, "programs that send to its UDP ports already may have to pause before they reach it");
+        endpoint.held.iter().for_each(ports::close_pending);
+        if let Err(error) = flows::flush_conntrack(&endpoint.ports) {
+            warn!(%error, run = %id, "cannot flush conntrack entries; existing UDP senders may not reach the task \
+                 until their entries expire");
         }
         Ok(())
     }
 
-    /// A run is over: closes its ports and frees its address. The bridge goes with the last one.
+    /// Unpublishes a finished run's ports and frees its address. Removes the bridge after the last
+    /// run.
     pub(super) fn leave(&mut self, id: &RunId) -> io::Result<()> {
-        let (Some(guest), Some(laid)) = (self.guests.remove(id), self.laid.as_mut()) else {
+        let (Some(endpoint), Some(device)) = (self.endpoints.remove(id), self.device.as_mut())
+        else {
             return Ok(());
         };
-        laid.leases.give_back(guest.address);
-        if self.guests.is_empty() {
-            return self.give_up();
+        device.leases.release(endpoint.address);
+        if self.endpoints.is_empty() {
+            return self.remove_device();
         }
-        let forwards: Vec<_> = forwards(&guest).collect();
+        let forwards: Vec<_> = forwards(&endpoint).collect();
         if forwards.is_empty() {
             return Ok(());
         }
-        match Socket::filter()?.ask(&rules::close(&laid.name, &forwards)) {
+        match NetlinkSocket::filter()?.request(&nftables::close(&device.name, &forwards)) {
             Ok(_) => Ok(()),
-            // One of them was not open: the run was never complete, or somebody changed the table.
+            // A port was not published: the run's setup never completed, or the table was modified
+            // externally.
             Err(_) => self.write_rules(),
         }
     }
 
-    fn give_up(&mut self) -> io::Result<()> {
-        let laid = self.laid.take();
-        laid.map_or(Ok(()), |laid| remove(&laid.name))
+    fn remove_device(&mut self) -> io::Result<()> {
+        let device = self.device.take();
+        device.map_or(Ok(()), |device| remove(&device.name))
     }
 
-    /// The interface by which a run hangs on the bridge, if it does.
-    pub(super) fn cable(&self, id: &RunId) -> Option<String> {
-        let (laid, guest) = (self.laid.as_ref()?, self.guests.get(id)?);
-        Some(cable(&laid.name, laid.subnet, guest.address))
+    /// Returns the name of the host end of the run's veth pair, if the run is on the bridge.
+    pub(super) fn veth_name(&self, id: &RunId) -> Option<String> {
+        let (device, endpoint) = (self.device.as_ref()?, self.endpoints.get(id)?);
+        Some(veth_name(&device.name, device.subnet, endpoint.address))
     }
 
-    /// Makes the whole table from what is known.
+    /// Rewrites the whole nftables table from the in-memory state.
     fn write_rules(&self) -> io::Result<()> {
-        let Some(laid) = &self.laid else {
+        let Some(device) = &self.device else {
             return Ok(());
         };
-        let all = self.guests.values().flat_map(forwards);
-        let all: Vec<_> = all.chain(self.own(laid)).collect();
-        let written = Socket::filter()?.ask(&rules::replace(&laid.name, laid.subnet, &all));
+        let all = self.endpoints.values().flat_map(forwards);
+        let all: Vec<_> = all.chain(self.executor_forward(device)).collect();
+        let written =
+            NetlinkSocket::filter()?.request(&nftables::replace(&device.name, device.subnet, &all));
         written.map(|_nothing| ()).map_err(|error| {
             io::Error::new(
                 error.kind(),
-                format!("the packet filter (nf_tables) refuses: {error}"),
+                format!("nftables (nf_tables) rejected the rules: {error}"),
             )
         })
     }
 
-    /// The way to the agent's own endpoint for executors.
-    fn own(&self, laid: &Laid) -> Option<Forward> {
+    /// Returns the port forward to the agent's executor API.
+    fn executor_forward(&self, device: &BridgeDevice) -> Option<DnatEntry> {
         let port = self.options.executors?;
-        Some(Forward::to_loopback(laid.subnet.gateway(), port))
+        Some(DnatEntry::to_loopback(device.subnet.gateway(), port))
     }
 }
 
-fn forwards(guest: &Guest) -> impl Iterator<Item = Forward> {
-    let address = guest.address;
-    guest
+fn forwards(endpoint: &BridgeEndpoint) -> impl Iterator<Item = DnatEntry> {
+    let address = endpoint.address;
+    endpoint
         .ports
         .iter()
-        .map(move |port| Forward::to_run(port, address))
+        .map(move |port| DnatEntry::to_run(port, address))
 }
 
-/// Switches on something of IPv4 unless it is on: in a container these files are often closed, and the switch may be
-/// right all the same.
-fn switch_on(name: &str) -> io::Result<()> {
+/// Enables an IPv4 sysctl unless it is already on. In a container the file is often read-only but
+/// may have the right value.
+fn enable_sysctl(name: &str) -> io::Result<()> {
     let path = format!("/proc/sys/net/ipv4/{name}");
     if fs::read_to_string(&path).is_ok_and(|text| text.trim() == "1") {
         return Ok(());
@@ -283,40 +303,43 @@ fn switch_on(name: &str) -> io::Result<()> {
     fs::write(&path, "1").map_err(|e| io::Error::new(e.kind(), format!("cannot set {path}: {e}")))
 }
 
-/// The name of the interface by which a run hangs on the bridge.
-fn cable(bridge: &str, subnet: Subnet, address: Ipv4Addr) -> String {
+/// Returns the name of the host end of a run's veth pair.
+fn veth_name(bridge: &str, subnet: Subnet, address: Ipv4Addr) -> String {
     format!("{bridge}-{:04x}", subnet.offset(address).unwrap_or(0))
 }
 
-/// Lays the cable between the bridge and a new namespace.
-pub(super) fn connect(sides: &Sides, seat: &Seat) -> io::Result<()> {
-    let name = cable(&seat.bridge, seat.subnet, seat.address);
-    // What another run left under this name would be in the way.
+/// Connects a new network namespace to the bridge with a veth pair.
+pub(super) fn connect(sides: &NamespaceHandles, lease: &IpLease) -> io::Result<()> {
+    let name = veth_name(&lease.bridge, lease.subnet, lease.address);
+    // Remove a stale interface that an earlier run left under this name.
     sides.outer.remove(&name)?;
     let namespace = u32::try_from(sides.namespace.as_raw_fd()).map_err(io::Error::other)?;
-    let card = link::card(seat.address);
+    let mac = link::mac_for(lease.address);
     sides
         .outer
-        .ask(&link::cable(&name, seat.index, namespace, card))?;
-    sides.outer.ask(&link::hairpin(sides.outer.index(&name)?))?;
+        .request(&link::veth_pair(&name, lease.index, namespace, mac))?;
+    sides
+        .outer
+        .request(&link::hairpin(sides.outer.index(&name)?))?;
     let inside = sides.inner.index(link::INSIDE)?;
-    sides.inner.ask(&link::switch_on(inside))?;
+    sides.inner.request(&link::set_up(inside))?;
     sides
         .inner
-        .ask(&link::assign(inside, seat.address, seat.subnet))?;
+        .request(&link::assign(inside, lease.address, lease.subnet))?;
     sides
         .inner
-        .ask(&link::default_route(inside, seat.subnet.gateway()))?;
+        .request(&link::default_route(inside, lease.subnet.gateway()))?;
     Ok(())
 }
 
-/// Removes a run's cable. Its other end may live on in a process that is about to end.
-pub(super) fn disconnect(cable: &str) -> io::Result<()> {
-    Socket::route()?.remove(cable)
+/// Deletes a run's veth pair. An exiting process may still keep the other end's namespace alive.
+pub(super) fn disconnect(veth: &str) -> io::Result<()> {
+    NetlinkSocket::route()?.remove(veth)
 }
 
-/// Removes a bridge and its table. The bridge goes last: an agent that dies in between finds it, and goes on.
+/// Removes a bridge and its nftables table. The bridge goes last, so that an agent that crashes in
+/// between finds it and finishes the cleanup.
 fn remove(bridge: &str) -> io::Result<()> {
-    Socket::filter()?.ask(&rules::remove(bridge))?;
-    Socket::route()?.remove(bridge)
+    NetlinkSocket::filter()?.request(&nftables::remove(bridge))?;
+    NetlinkSocket::route()?.remove(bridge)
 }

@@ -1,40 +1,41 @@
-//! Flows of datagrams that began before a run published its ports.
+//! Deletes stale conntrack entries of UDP flows that started before a run published its ports.
 
 use std::io;
 use std::net::Ipv4Addr;
 
 use rustix::io::Errno;
 
-use super::socket::{Socket, is};
-use crate::network::flows::{forget, towards};
+use super::socket::{NetlinkSocket, is_errno};
+use crate::network::conntrack::{delete_request, dump_request};
 use crate::network::link;
-use crate::network::port::{Protocol, Published};
+use crate::network::port::{PortProtocol, PublishedPort};
 
-/// Has flows to these ports go where the packet filter sends them now.
-pub(super) fn turn(ports: &[Published]) -> io::Result<()> {
+/// Deletes the conntrack entries for these ports, so that existing flows follow the current
+/// nftables rules.
+pub(super) fn flush_conntrack(ports: &[PublishedPort]) -> io::Result<()> {
     let mut ports = ports
         .iter()
-        .filter(|port| port.protocol == Protocol::Udp)
+        .filter(|port| port.protocol == PortProtocol::Udp)
         .peekable();
     if ports.peek().is_none() {
         return Ok(());
     }
-    let answers = Socket::route()?.ask(&link::addresses())?;
-    let addresses = answers.iter().filter_map(|body| link::read_address(body));
+    let responses = NetlinkSocket::route()?.request(&link::addresses())?;
+    let addresses = responses.iter().filter_map(|body| link::read_address(body));
     let addresses: Vec<Ipv4Addr> = addresses.map(|(address, _prefix)| address).collect();
-    let filter = Socket::filter()?;
+    let filter = NetlinkSocket::filter()?;
     for port in ports {
         let is_own = |to: Ipv4Addr| match port.address {
             Some(address) => address == to,
             None => to.is_loopback() || addresses.contains(&to),
         };
-        for found in filter.ask(&towards(port.outside))? {
-            let Some(message) = forget(&found, port.outside, is_own) else {
+        for found in filter.request(&dump_request(port.outside))? {
+            let Some(message) = delete_request(&found, port.outside, is_own) else {
                 continue;
             };
-            match filter.ask(&message) {
-                // It has ended by itself.
-                Err(error) if !is(&error, Errno::NOENT) => return Err(error),
+            match filter.request(&message) {
+                // ENOENT: the entry has already expired.
+                Err(error) if !is_errno(&error, Errno::NOENT) => return Err(error),
                 Ok(_) | Err(_) => {}
             }
         }

@@ -1,4 +1,5 @@
-//! Network namespaces. Each is held by a file, so that it is there before its first process and outlives the agent.
+//! Network namespaces. Each is pinned by a bind mount, so that it exists before its first process
+//! and outlives the agent.
 
 use std::fs::{self, File};
 use std::io;
@@ -9,65 +10,66 @@ use nix::sched::{CloneFlags, unshare};
 use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, mount_bind, unmount};
 
-use super::socket::Socket;
-use crate::network::link::{LOOPBACK, switch_on};
+use super::socket::NetlinkSocket;
+use crate::network::link::{LOOPBACK, set_up};
 
-/// The namespace of the thread that looks.
+/// The calling thread's network namespace.
 const OWN: &str = "/proc/thread-self/ns/net";
 
-/// As in Docker, ordinary users may listen at all ports of their own network, and ask others for an echo.
-const LENIENT: [(&str, &str); 2] = [
+/// As in Docker, unprivileged users may bind any port in their own namespace and use ping.
+const UNPRIVILEGED_SYSCTLS: [(&str, &str); 2] = [
     ("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0"),
     ("/proc/sys/net/ipv4/ping_group_range", "0 2147483647"),
 ];
 
-/// The two sides of a namespace that is being made.
+/// Handles on both sides of a new network namespace.
 #[derive(Debug)]
-pub(super) struct Sides {
-    /// The machine.
-    pub(super) outer: Socket,
-    /// The new namespace.
-    pub(super) inner: Socket,
-    /// Its file.
+pub(super) struct NamespaceHandles {
+    /// Netlink socket in the host's namespace.
+    pub(super) outer: NetlinkSocket,
+    /// Netlink socket in the new namespace.
+    pub(super) inner: NetlinkSocket,
+    /// The new namespace's file.
     pub(super) namespace: File,
 }
 
-/// Makes a namespace with loopback, held by the file `path`, and lets `furnish` add to it.
-pub(super) fn make(
+/// Creates a network namespace with loopback up, pins it at `path`, and calls `configure` to finish
+/// its setup.
+pub(super) fn create(
     path: &Path,
-    furnish: impl FnOnce(&Sides) -> io::Result<()> + Send,
+    configure: impl FnOnce(&NamespaceHandles) -> io::Result<()> + Send,
 ) -> io::Result<()> {
-    // A thread that has left its namespace is of no use to anybody else: this one ends with it.
+    // Use a throwaway thread, because a thread that has left the host's namespace cannot be reused.
     let work = || {
-        let outer = Socket::route()?;
+        let outer = NetlinkSocket::route()?;
         unshare(CloneFlags::CLONE_NEWNET)?;
-        for (path, value) in LENIENT {
-            // Where nobody may write there, programs need capabilities for that.
+        for (path, value) in UNPRIVILEGED_SYSCTLS {
+            // If the sysctl is read-only, programs need capabilities instead.
             let _closed = fs::write(path, value);
         }
-        let sides = Sides {
+        let sides = NamespaceHandles {
             outer,
-            inner: Socket::route()?,
+            inner: NetlinkSocket::route()?,
             namespace: File::open(OWN)?,
         };
         File::create(path)?;
         mount_bind(OWN, path)?;
-        sides.inner.ask(&switch_on(LOOPBACK))?;
-        furnish(&sides)
+        sides.inner.request(&set_up(LOOPBACK))?;
+        configure(&sides)
     };
     thread::scope(|scope| {
         let thread = scope.spawn(work).join();
-        thread.unwrap_or_else(|_panic| Err(io::Error::other("the thread for it has failed")))
+        thread.unwrap_or_else(|_panic| Err(io::Error::other("the network setup thread panicked")))
     })
 }
 
-/// Lets go of a namespace. It ends with its last process.
+/// Unpins a namespace. The kernel destroys it when its last process exits.
 pub(super) fn release(path: &Path) -> io::Result<()> {
     if !path.exists() {
         return Ok(());
     }
     match unmount(path, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW) {
-        // Nothing is mounted on it if the machine has been started anew.
+        // EINVAL: nothing is mounted there after a reboot.
         Ok(()) | Err(Errno::INVAL) => fs::remove_file(path),
         Err(error) => Err(error.into()),
     }

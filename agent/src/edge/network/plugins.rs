@@ -1,4 +1,4 @@
-//! CNI plugins: finds configurations, and calls the programs.
+//! CNI: finds network configurations and invokes their plugins.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -11,26 +11,26 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use super::place::Place;
+use super::network_dir::NetworkDir;
 use crate::network::NetworkOptions;
-use crate::network::cni::{self, Chain, Verb};
+use crate::network::cni::{self, CniCommand, CniConfigList};
 use crate::network::link::INSIDE;
-use crate::network::port::Published;
+use crate::network::port::PublishedPort;
 use crate::task::RunId;
 
-/// A plugin may ask a server for an address.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout of a plugin call. A plugin may have to request an address from a server.
+const PLUGIN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The configuration of this name.
+/// Returns the CNI configuration with this name.
 ///
 /// # Errors
-/// There is none. Says which there are, and which files cannot be read.
-pub(super) fn find(options: &NetworkOptions, name: &str) -> Result<Chain, String> {
-    let folder = &options.cni_configs;
+/// There is none. The message lists the available ones and any unreadable files.
+pub(super) fn find(options: &NetworkOptions, name: &str) -> Result<CniConfigList, String> {
+    let dir = &options.cni_configs;
     let (mut others, mut problems) = (Vec::new(), Vec::new());
-    for path in files(folder).unwrap_or_default() {
+    for path in files(dir).unwrap_or_default() {
         let text = fs::read_to_string(&path).map_err(|e| format!("cannot be read: {e}"));
-        match text.and_then(|text| Chain::parse(&text)) {
+        match text.and_then(|text| CniConfigList::parse(&text)) {
             Ok(chain) if chain.name == name => return Ok(chain),
             Ok(chain) => others.push(chain.name),
             Err(problem) => problems.push(format!("; {} {problem}", path.display())),
@@ -44,51 +44,51 @@ pub(super) fn find(options: &NetworkOptions, name: &str) -> Result<Chain, String
     Err(format!(
         "this agent has no network {name:?}. Networks are Host, None, Bridge, and the CNI configurations in {}: \
          {others}{}",
-        folder.display(),
+        dir.display(),
         problems.concat()
     ))
 }
 
-/// Files with configurations, in the order of their names.
-fn files(folder: &Path) -> io::Result<Vec<PathBuf>> {
+/// Lists the configuration files, sorted by name.
+fn files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let is_one = |path: &PathBuf| {
         let ending = path.extension().and_then(|ending| ending.to_str());
         ending.is_some_and(|ending| ["conflist", "conf", "json"].contains(&ending))
     };
-    let entries = fs::read_dir(folder)?.flatten();
+    let entries = fs::read_dir(dir)?.flatten();
     let mut files: Vec<_> = entries.map(|entry| entry.path()).filter(is_one).collect();
     files.sort();
     Ok(files)
 }
 
-/// A network of plugins and the run that it is for.
+/// A CNI plugin chain applied to one run.
 #[derive(Debug)]
-pub(super) struct Plugged<'a> {
+pub(super) struct CniAttachment<'a> {
     pub(super) options: &'a NetworkOptions,
-    pub(super) chain: &'a Chain,
-    pub(super) ports: &'a [Published],
+    pub(super) chain: &'a CniConfigList,
+    pub(super) ports: &'a [PublishedPort],
     pub(super) id: &'a RunId,
-    pub(super) place: &'a Place,
+    pub(super) dir: &'a NetworkDir,
 }
 
-impl Plugged<'_> {
-    /// Makes the network, plugin after plugin. Answers with the result of the last one.
+impl CniAttachment<'_> {
+    /// Runs ADD on each plugin in order. Returns the last plugin's result.
     pub(super) async fn add(&self) -> Result<Value, String> {
         let mut result = None;
         for plugin in &self.chain.plugins {
             let request = self.chain.request(plugin, self.ports, result.as_ref());
             let kind = cni::kind(plugin);
-            let answer = self.call(kind, Verb::Add, &request).await?;
-            let answer = serde_json::from_slice(&answer)
-                .map_err(|e| format!("the CNI plugin {kind} answers with no JSON: {e}"))?;
-            result = Some(answer);
+            let response = self.call(kind, CniCommand::Add, &request).await?;
+            let response = serde_json::from_slice(&response)
+                .map_err(|e| format!("the CNI plugin {kind} returned invalid JSON: {e}"))?;
+            result = Some(response);
         }
         Ok(result.unwrap_or_default())
     }
 
-    /// Asks whether everything is as it was made.
+    /// Runs CHECK on each plugin.
     pub(super) async fn check(&self, result: &Value) -> Result<(), String> {
-        // Before, plugins were not asked that.
+        // CHECK was added in CNI 0.4.
         let is_old = ["0.1", "0.2", "0.3"]
             .iter()
             .any(|old| self.chain.cni_version.starts_with(old));
@@ -97,17 +97,20 @@ impl Plugged<'_> {
         }
         for plugin in &self.chain.plugins {
             let request = self.chain.request(plugin, self.ports, Some(result));
-            self.call(cni::kind(plugin), Verb::Check, &request).await?;
+            self.call(cni::kind(plugin), CniCommand::Check, &request)
+                .await?;
         }
         Ok(())
     }
 
-    /// Takes everything back, the last first. One that fails keeps no other from it.
+    /// Runs DEL on each plugin in reverse order. Continues after a failure.
     pub(super) async fn delete(&self, result: Option<&Value>) -> Result<(), String> {
         let mut problems = Vec::new();
         for plugin in self.chain.plugins.iter().rev() {
             let request = self.chain.request(plugin, self.ports, result);
-            let deleted = self.call(cni::kind(plugin), Verb::Del, &request).await;
+            let deleted = self
+                .call(cni::kind(plugin), CniCommand::Del, &request)
+                .await;
             problems.extend(deleted.err());
         }
         if problems.is_empty() {
@@ -117,30 +120,33 @@ impl Plugged<'_> {
         }
     }
 
-    async fn call(&self, kind: &str, verb: Verb, request: &Value) -> Result<Vec<u8>, String> {
-        let folders = &self.options.cni_plugins;
-        let mut programs = folders.iter().map(|folder| folder.join(kind));
+    async fn call(&self, kind: &str, verb: CniCommand, request: &Value) -> Result<Vec<u8>, String> {
+        let dirs = &self.options.cni_plugins;
+        let mut programs = dirs.iter().map(|dir| dir.join(kind));
         let Some(program) = programs.find(|program| program.is_file()) else {
-            let looked: Vec<_> = folders
-                .iter()
-                .map(|folder| folder.to_string_lossy())
-                .collect();
+            let looked: Vec<_> = dirs.iter().map(|dir| dir.to_string_lossy()).collect();
             return Err(format!(
-                "the network {} needs the CNI plugin {kind}, which this machine does not have: it is looked for in {}",
+                "the network {} needs the CNI plugin {kind}, which is not installed on this host; \
+                 searched {}",
                 self.chain.name,
                 looked.join(", ")
             ));
         };
-        let failed = |why: String| format!("the CNI plugin {kind} fails: {why}");
-        let output = timeout(PATIENCE, self.run(&program, verb, request)).await;
+        let failed = |why: String| format!("the CNI plugin {kind} failed: {why}");
+        let output = timeout(PLUGIN_TIMEOUT, self.run(&program, verb, request)).await;
         let output = output
-            .map_err(|_late| failed(format!("no answer within {} seconds", PATIENCE.as_secs())))?
+            .map_err(|_late| {
+                failed(format!(
+                    "no response within {} seconds",
+                    PLUGIN_TIMEOUT.as_secs()
+                ))
+            })?
             .map_err(|e| failed(e.to_string()))?;
         if output.status.success() {
             return Ok(output.stdout);
         }
         let status = output.status.to_string();
-        Err(failed(cni::refusal(
+        Err(failed(cni::error_message(
             &output.stdout,
             &output.stderr,
             &status,
@@ -150,19 +156,19 @@ impl Plugged<'_> {
     async fn run(
         &self,
         program: &Path,
-        verb: Verb,
+        verb: CniCommand,
         request: &Value,
     ) -> io::Result<std::process::Output> {
         let path = std::env::join_paths(&self.options.cni_plugins).map_err(io::Error::other)?;
-        let namespace = self.place.namespace();
-        // After a reboot there is none, and the plugin removes its own files.
+        let namespace = self.dir.namespace();
+        // After a reboot the namespace is gone, and the plugin only removes its own files.
         let namespace = if namespace.exists() {
             namespace
         } else {
             PathBuf::new()
         };
         let mut child = Command::new(program)
-            .env("CNI_COMMAND", verb.word())
+            .env("CNI_COMMAND", verb.as_str())
             .env("CNI_CONTAINERID", self.id.to_string())
             .env("CNI_NETNS", namespace)
             .env("CNI_IFNAME", INSIDE)
@@ -174,7 +180,7 @@ impl Plugged<'_> {
             .spawn()?;
         if let Some(mut input) = child.stdin.take() {
             match input.write_all(request.to_string().as_bytes()).await {
-                // It has ended without reading, and says why.
+                // The plugin exited without reading stdin. Its output has the reason.
                 Err(error) if error.kind() == ErrorKind::BrokenPipe => {}
                 written => written?,
             }

@@ -1,4 +1,5 @@
-//! Ports of the machine that lead to runs: taken, so that no other program waits there in vain.
+//! Reserves published host ports, so that no other program binds a port whose traffic goes to a
+//! run.
 
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
@@ -8,17 +9,18 @@ use std::time::Duration;
 use rustix::net::{SocketFlags, accept_with};
 use tokio::time::sleep;
 
-use crate::network::port::{Protocol, Published};
+use crate::network::port::{PortProtocol, PublishedPort};
 
-/// The task's last run may be about to leave its ports.
+/// Bind attempts and their interval, since the task's previous run may be about to release its
+/// ports.
 const TRIES: u32 = 30;
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Takes these ports for as long as the answer is kept.
+/// Binds these ports. They stay reserved until the returned sockets are dropped.
 ///
 /// # Errors
-/// Which one is taken.
-pub(super) async fn hold(ports: &[Published]) -> Result<Vec<OwnedFd>, String> {
+/// Names the port that is in use.
+pub(super) async fn hold(ports: &[PublishedPort]) -> Result<Vec<OwnedFd>, String> {
     let mut tries = 0;
     loop {
         let held = ports
@@ -30,39 +32,41 @@ pub(super) async fn hold(ports: &[Published]) -> Result<Vec<OwnedFd>, String> {
         };
         let is_taken = error.kind() == ErrorKind::AddrInUse;
         if !is_taken {
-            return Err(format!("cannot publish {}: {error}", words(port)));
+            return Err(format!("cannot publish {}: {error}", describe(port)));
         }
         tries += 1;
         if tries == TRIES {
             return Err(format!(
-                "cannot publish {}: another task or program on this machine has it. Choose another hostPort",
-                words(port)
+                "cannot publish {}: it is in use by another task or program on this host. Choose \
+                 another hostPort",
+                describe(port)
             ));
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
-fn words(port: &Published) -> String {
+fn describe(port: &PublishedPort) -> String {
     format!("port {}/{}", port.outside, port.protocol)
 }
 
-/// Takes one port. Once the run has its place, nothing arrives there: the packet filter sends it to the run before.
-pub(super) fn listen(port: &Published) -> io::Result<OwnedFd> {
+/// Binds one port. Once the port is published the socket receives nothing, because nftables
+/// redirects the traffic to the run.
+pub(super) fn listen(port: &PublishedPort) -> io::Result<OwnedFd> {
     let address = (port.address.unwrap_or(Ipv4Addr::UNSPECIFIED), port.outside);
     Ok(match port.protocol {
-        Protocol::Tcp => {
+        PortProtocol::Tcp => {
             let listener = TcpListener::bind(address)?;
             listener.set_nonblocking(true)?;
             listener.into()
         }
-        Protocol::Udp => UdpSocket::bind(address)?.into(),
+        PortProtocol::Udp => UdpSocket::bind(address)?.into(),
     })
 }
 
-/// Hangs up on programs that called before the port led to its run: they would wait for an answer for ever, and may call
-/// again.
-pub(super) fn hang_up(held: &OwnedFd) {
+/// Closes connections that arrived before the port was forwarded. Their clients would otherwise
+/// wait forever; now they can reconnect.
+pub(super) fn close_pending(held: &OwnedFd) {
     while accept_with(held, SocketFlags::CLOEXEC).is_ok() {}
 }
 
@@ -75,8 +79,8 @@ mod tests {
 
     #[test]
     fn early_callers_may_call_again() {
-        let port = Published {
-            protocol: Protocol::Tcp,
+        let port = PublishedPort {
+            protocol: PortProtocol::Tcp,
             address: Some(Ipv4Addr::LOCALHOST),
             outside: 0,
             inside: 1,
@@ -86,9 +90,9 @@ mod tests {
         let mut caller = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let pause = Some(Duration::from_millis(100));
         caller.set_read_timeout(pause).unwrap();
-        // The call may be a moment on its way.
+        // The connection may take a moment to arrive.
         let has_ended = (0..100).any(|_| {
-            hang_up(&held);
+            close_pending(&held);
             caller.read(&mut [0]).is_ok_and(|count| count == 0)
         });
         assert!(has_ended);

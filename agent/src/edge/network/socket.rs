@@ -1,4 +1,4 @@
-//! Asks the kernel by netlink.
+//! A netlink socket for requests to the kernel.
 
 use std::io::{self, ErrorKind};
 use std::os::fd::OwnedFd;
@@ -14,29 +14,29 @@ use rustix::net::{
     socket_with,
 };
 
-use crate::network::link::{self, Found};
-use crate::network::message::{Answer, answers};
+use crate::network::link::{self, LinkInfo};
+use crate::network::message::{NetlinkResponse, parse_responses};
 
-/// The kernel answers at once. If it does not, something is very wrong, and nobody shall wait for ever.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Receive timeout. The kernel normally replies immediately, so this only prevents hanging forever.
+const RECV_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// More than the kernel puts into one datagram.
+/// Larger than any netlink datagram that the kernel sends.
 const DATAGRAM_MAX: usize = 64 * 1_024;
 
-/// Messages up to this size fit into every socket.
+/// Messages up to this size fit in the default socket buffer.
 const USUAL_MAX: usize = 64 * 1_024;
 
-/// A line to the kernel. It belongs to the network namespace in which it was opened.
+/// A netlink socket. It belongs to the network namespace in which it was opened.
 #[derive(Debug)]
-pub(super) struct Socket(OwnedFd);
+pub(super) struct NetlinkSocket(OwnedFd);
 
-impl Socket {
-    /// For interfaces, addresses and routes.
+impl NetlinkSocket {
+    /// Opens a NETLINK_ROUTE socket, for interfaces, addresses and routes.
     pub(super) fn route() -> io::Result<Self> {
         Self::open(None)
     }
 
-    /// For the packet filter.
+    /// Opens a NETLINK_NETFILTER socket, for nftables and conntrack.
     pub(super) fn filter() -> io::Result<Self> {
         Self::open(Some(netlink::NETFILTER))
     }
@@ -44,14 +44,14 @@ impl Socket {
     fn open(protocol: Option<Protocol>) -> io::Result<Self> {
         let (family, flags) = (AddressFamily::NETLINK, SocketFlags::CLOEXEC);
         let socket = socket_with(family, SocketType::RAW, flags, protocol)?;
-        set_socket_timeout(&socket, Timeout::Recv, Some(PATIENCE))?;
+        set_socket_timeout(&socket, Timeout::Recv, Some(RECV_TIMEOUT))?;
         Ok(Self(socket))
     }
 
-    /// Asks, and waits until it is done. Answers with what was found.
-    pub(super) fn ask(&self, message: &[u8]) -> io::Result<Vec<Vec<u8>>> {
+    /// Sends a request and waits for its completion. Returns the bodies of the replies.
+    pub(super) fn request(&self, message: &[u8]) -> io::Result<Vec<Vec<u8>>> {
         if message.len() > USUAL_MAX {
-            // The kernel counts what it needs to keep the bytes, too.
+            // Doubled, because the kernel counts its own overhead against the buffer size.
             set_socket_send_buffer_size_force(&self.0, message.len() * 2)?;
             set_socket_recv_buffer_size_force(&self.0, message.len() * 2)?;
         }
@@ -63,44 +63,51 @@ impl Socket {
                 Err(Errno::INTR) => continue,
                 received => received?,
             };
-            for answer in answers(buffer.get(..length).unwrap_or_default()) {
-                match answer {
-                    Answer::Done => return Ok(found),
-                    Answer::Refused(error) => return Err(io::Error::from_raw_os_error(error)),
-                    Answer::Found(body) => found.push(body),
+            for response in parse_responses(buffer.get(..length).unwrap_or_default()) {
+                match response {
+                    NetlinkResponse::Done => return Ok(found),
+                    NetlinkResponse::Errno(error) => {
+                        return Err(io::Error::from_raw_os_error(error));
+                    }
+                    NetlinkResponse::Payload(body) => found.push(body),
                 }
             }
         }
     }
 
-    /// The interface with this name, if there is one.
-    pub(super) fn find(&self, name: &str) -> io::Result<Option<Found>> {
-        match self.ask(&link::look_up(name)) {
+    /// Looks up an interface by name.
+    pub(super) fn find(&self, name: &str) -> io::Result<Option<LinkInfo>> {
+        match self.request(&link::look_up(name)) {
             Ok(found) => Ok(found.first().and_then(|body| link::read_link(body))),
-            Err(error) if is(&error, Errno::NODEV) => Ok(None),
+            Err(error) if is_errno(&error, Errno::NODEV) => Ok(None),
             Err(error) => Err(error),
         }
     }
 
-    /// The number of an interface that was just made.
-    pub(super) fn index(&self, name: &str) -> io::Result<link::Index> {
+    /// Returns the index of a newly created interface.
+    pub(super) fn index(&self, name: &str) -> io::Result<link::InterfaceIndex> {
         let found = self.find(name)?.map(|found| found.index);
-        found.ok_or_else(|| io::Error::new(ErrorKind::NotFound, format!("{name} has vanished")))
+        found.ok_or_else(|| {
+            io::Error::new(
+                ErrorKind::NotFound,
+                format!("interface {name} no longer exists"),
+            )
+        })
     }
 
-    /// Removes an interface, if it is there.
+    /// Deletes an interface, if it exists.
     pub(super) fn remove(&self, name: &str) -> io::Result<()> {
         let Some(found) = self.find(name)? else {
             return Ok(());
         };
-        match self.ask(&link::delete(found.index)) {
-            Err(error) if !is(&error, Errno::NODEV) => Err(error),
+        match self.request(&link::delete(found.index)) {
+            Err(error) if !is_errno(&error, Errno::NODEV) => Err(error),
             Ok(_) | Err(_) => Ok(()),
         }
     }
 }
 
-/// True for this error of the system.
-pub(super) fn is(error: &io::Error, wanted: Errno) -> bool {
+/// Returns true if `error` has this errno.
+pub(super) fn is_errno(error: &io::Error, wanted: Errno) -> bool {
     error.raw_os_error() == Some(wanted.raw_os_error())
 }

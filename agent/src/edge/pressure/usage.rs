@@ -1,5 +1,5 @@
-//! What runs use of what their machine is short of: memory and processor time by their control groups, disk by their
-//! files.
+//! Measures each run's usage of the resources under pressure: memory and CPU from its cgroups, disk
+//! from its files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -7,71 +7,75 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
-use crate::edge::files::home::Home;
+use crate::edge::files::data_dir::AgentDataDir;
 use crate::edge::kernel::clock;
-use crate::edge::process::usage::group;
-use crate::pressure::{Scarce, Share, Usage};
-use crate::task::{Asked, RunId};
+use crate::edge::process::usage::of_cgroups;
+use crate::pressure::{PressureResource, RunPressureUsage, UsageAndRequest};
+use crate::task::{RunId, RunRequests};
 
-/// Most files of a run that are looked at. A run with more has a large excess anyway.
+/// Maximum number of files counted per run. A run with more is far over its request anyway.
 const FILES_MAX: usize = 200_000;
 
-/// Measures runs, and remembers what it has read.
+/// Measures runs, and caches their specs and previous CPU readings.
 #[derive(Debug, Default)]
-pub(super) struct Meter {
-    runs: BTreeMap<RunId, Run>,
+pub(super) struct RunUsageMeter {
+    runs: BTreeMap<RunId, MeteredRun>,
 }
 
 #[derive(Debug)]
-struct Run {
+struct MeteredRun {
     groups: Vec<PathBuf>,
-    asked: Asked,
-    /// Processor time so far, and when that was, both in microseconds.
+    requested: RunRequests,
+    /// Cumulative CPU time and the time of that reading, both in microseconds.
     cpu: Option<(u64, u64)>,
 }
 
-impl Meter {
-    /// What each run uses of what is short. Runs of earlier releases, which did not write down what they asked for,
-    /// are left out.
+impl RunUsageMeter {
+    /// Returns each run's usage of the resources in `short`. Skips runs of earlier releases, which
+    /// did not record their requests.
     ///
     /// # Errors
-    /// The folder of runs cannot be read.
+    /// The directory of runs cannot be read.
     pub(super) fn measure(
         &mut self,
-        home: &Home,
-        short: &BTreeSet<Scarce>,
-    ) -> io::Result<Vec<Usage>> {
-        let living = living(home)?;
+        home: &AgentDataDir,
+        short: &BTreeSet<PressureResource>,
+    ) -> io::Result<Vec<RunPressureUsage>> {
+        let living = running(home)?;
         self.runs.retain(|id, _| living.contains(id));
         for id in living {
             if self.runs.contains_key(&id) {
                 continue;
             }
-            // A record that is damaged, or gone by now, tells nothing.
+            // Skip a run whose record is corrupt or was just deleted.
             let spec = home.run(&id).spec().ok().flatten();
-            if let Some((asked, groups)) = spec.and_then(|spec| Some((spec.asked?, spec.cgroups))) {
-                let run = Run {
+            if let Some((requested, groups)) =
+                spec.and_then(|spec| Some((spec.requests?, spec.cgroups)))
+            {
+                let run = MeteredRun {
                     groups,
-                    asked,
+                    requested,
                     cpu: None,
                 };
                 self.runs.insert(id, run);
             }
         }
-        let highest = self.runs.values().map(|run| run.asked.priority).max();
+        let highest = self.runs.values().map(|run| run.requested.priority).max();
         let runs = self.runs.iter_mut().map(|(id, run)| {
-            // The most important runs do not pause for processor time. Where all are alike, nothing has to be
-            // measured for that, and a busy machine may have thousands.
-            let may_pause = Some(run.asked.priority) < highest;
-            let matters = |of: Scarce| short.contains(&of) && (of != Scarce::Cpu || may_pause);
+            // Runs with the highest priority are never paused for CPU. If all priorities are equal,
+            // this skips measuring CPU for what may be thousands of runs.
+            let may_pause = Some(run.requested.priority) < highest;
+            let matters = |of: PressureResource| {
+                short.contains(&of) && (of != PressureResource::Cpu || may_pause)
+            };
             run.usage(home, id, matters)
         });
         Ok(runs.collect())
     }
 }
 
-/// Runs whose command has been started and is not over.
-fn living(home: &Home) -> io::Result<BTreeSet<RunId>> {
+/// Lists the runs that have started and not exited.
+fn running(home: &AgentDataDir) -> io::Result<BTreeSet<RunId>> {
     let mut found = BTreeSet::new();
     for entry in fs::read_dir(home.root().join("tasks"))? {
         let entry = entry?;
@@ -83,18 +87,23 @@ fn living(home: &Home) -> io::Result<BTreeSet<RunId>> {
     Ok(found)
 }
 
-impl Run {
-    fn usage(&mut self, home: &Home, id: &RunId, matters: impl Fn(Scarce) -> bool) -> Usage {
-        let Asked {
+impl MeteredRun {
+    fn usage(
+        &mut self,
+        home: &AgentDataDir,
+        id: &RunId,
+        matters: impl Fn(PressureResource) -> bool,
+    ) -> RunPressureUsage {
+        let RunRequests {
             priority,
             is_executor,
             memory,
             disk,
             cpu,
             ..
-        } = self.asked;
-        let share = |asked| Share { used: 0, asked };
-        let mut usage = Usage {
+        } = self.requested;
+        let share = |requested| UsageAndRequest { used: 0, requested };
+        let mut usage = RunPressureUsage {
             id: id.clone(),
             priority,
             is_executor,
@@ -102,12 +111,12 @@ impl Run {
             disk: share(disk),
             cpu: share(cpu),
         };
-        if matters(Scarce::Memory) || matters(Scarce::Cpu) {
-            let now = group(&self.groups);
+        if matters(PressureResource::Memory) || matters(PressureResource::Cpu) {
+            let now = of_cgroups(&self.groups);
             usage.memory.used = now.memory_bytes;
             usage.cpu.used = self.cpu_since(now.cpu_us, clock::now_ms() * 1_000);
         }
-        if matters(Scarce::Disk) {
+        if matters(PressureResource::Disk) {
             let volumes = home.volumes().join(id.to_string());
             let records = home.run(id).path().to_path_buf();
             usage.disk.used = size(vec![records, volumes, home.sandbox(id)]);
@@ -115,7 +124,7 @@ impl Run {
         usage
     }
 
-    /// Thousandths of a processor since the last look; none at the first one.
+    /// Returns the average CPU usage in millicores since the previous call, or 0 on the first call.
     fn cpu_since(&mut self, used_us: u64, now_us: u64) -> u64 {
         let Some((used, at)) = self.cpu.replace((used_us, now_us)) else {
             return 0;
@@ -125,15 +134,15 @@ impl Run {
     }
 }
 
-/// Bytes on disk of everything in these folders. No link is followed, and nothing that is mounted there counts: it has
-/// a size of its own.
-fn size(mut folders: Vec<PathBuf>) -> u64 {
-    let top = folders.first().map(fs::symlink_metadata);
+/// Returns the disk usage of these directories, in bytes. Does not follow symlinks or cross into
+/// other mounts, which have their own size limit.
+fn size(mut dirs: Vec<PathBuf>) -> u64 {
+    let top = dirs.first().map(fs::symlink_metadata);
     let device = top.and_then(Result::ok).map(|top| top.dev());
     let (mut bytes, mut files) = (0_u64, 0);
-    while let Some(folder) = folders.pop() {
-        // It may have gone meanwhile.
-        for entry in fs::read_dir(&folder).into_iter().flatten().flatten() {
+    while let Some(dir) = dirs.pop() {
+        // The directory may have been deleted in the meantime.
+        for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
             files += 1;
             if files > FILES_MAX {
                 return bytes;
@@ -146,7 +155,7 @@ fn size(mut folders: Vec<PathBuf>) -> u64 {
             }
             bytes = bytes.saturating_add(found.blocks().saturating_mul(512));
             if found.is_dir() {
-                folders.push(entry.path());
+                dirs.push(entry.path());
             }
         }
     }
@@ -161,17 +170,17 @@ mod tests {
     use crate::task::RunSpec;
 
     #[test]
-    fn processor_time_is_a_rate() {
-        let mut run = Run {
+    fn cpu_usage_is_a_rate() {
+        let mut run = MeteredRun {
             groups: vec![],
-            asked: Asked::default(),
+            requested: RunRequests::default(),
             cpu: None,
         };
         for (used_us, now_us, expected) in [
             (9_000_000, 1_000_000, 0),
             (11_500_000, 6_000_000, 500),
             (11_500_000, 7_000_000, 0),
-            // A process was gone before anybody had counted it.
+            // The counter decreased, because a process exited before its time was accounted.
             (9_000_000, 8_000_000, 0),
             (9_000_000, 8_000_000, 0),
         ] {
@@ -182,21 +191,21 @@ mod tests {
     #[test]
     fn only_living_runs_are_measured() {
         let root = tempfile::tempdir().unwrap();
-        let home = Home::open(root.path()).unwrap();
-        let asked = Some(Asked {
+        let home = AgentDataDir::open(root.path()).unwrap();
+        let requests = Some(RunRequests {
             priority: 3,
             disk: 7,
-            ..Asked::default()
+            ..RunRequests::default()
         });
-        for (uid, asked, records) in [
-            ("lives", asked, "pid"),
-            ("over", asked, "pid exit"),
-            ("waits", asked, ""),
+        for (uid, requests, records) in [
+            ("lives", requests, "pid"),
+            ("over", requests, "pid exit"),
+            ("waits", requests, ""),
             ("old", None, "pid"),
         ] {
             let id = RunId::new(uid, 0).unwrap();
             let spec = RunSpec {
-                asked,
+                requests,
                 ..RunSpec::default()
             };
             home.run(&id).create(&spec).unwrap();
@@ -206,17 +215,17 @@ mod tests {
             fs::create_dir(home.sandbox(&id)).unwrap();
             let file = home.sandbox(&id).join("file");
             fs::write(&file, vec![1; 100_000]).unwrap();
-            // Some file systems count blocks only once they are written.
+            // Some file systems only count blocks after writeback.
             File::open(&file).unwrap().sync_all().unwrap();
         }
-        let mut meter = Meter::default();
-        let short = BTreeSet::from([Scarce::Disk]);
+        let mut meter = RunUsageMeter::default();
+        let short = BTreeSet::from([PressureResource::Disk]);
         let found = meter.measure(&home, &short).unwrap();
         let [usage] = found.as_slice() else {
             panic!("{found:?}");
         };
         assert_eq!((usage.id.uid(), usage.priority), ("lives", 3));
         assert!(usage.disk.used >= 100_000, "{usage:?}");
-        assert_eq!((usage.disk.asked, usage.memory.used), (7, 0));
+        assert_eq!((usage.disk.requested, usage.memory.used), (7, 0));
     }
 }

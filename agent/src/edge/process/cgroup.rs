@@ -1,4 +1,4 @@
-//! Control groups: which there are, one for each run, and their end.
+//! Cgroups (v1 and v2): finds the controllers, and creates and removes the cgroups of each run.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -6,37 +6,37 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
-use crate::task::{Ceilings, Controller, Hierarchy, Shortage, settings, shortage};
+use crate::task::{CgroupController, CgroupLimits, CgroupVersion, OomScope, oom_scope, settings};
 
-/// Where the runs' groups go, for each controller that works here.
+/// The parent cgroup of all runs, for each usable controller.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Cgroups {
-    homes: Vec<(Controller, Hierarchy, PathBuf)>,
-    /// Limits that cannot be enforced on this machine, in words.
+    parents: Vec<(CgroupController, CgroupVersion, PathBuf)>,
+    /// Descriptions of the limits that this host cannot enforce.
     pub(crate) not_enforced: Vec<String>,
 }
 
-/// Where a controller is mounted.
+/// The mount point of a cgroup controller.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Mount {
-    pub(crate) controller: Controller,
-    pub(crate) hierarchy: Hierarchy,
+pub(crate) struct CgroupMount {
+    pub(crate) controller: CgroupController,
+    pub(crate) hierarchy: CgroupVersion,
     pub(crate) path: PathBuf,
 }
 
-/// Finds controllers in the text of `/proc/self/mounts`. A v1 mount comes first: a controller
-/// that is mounted there cannot be used through v2.
-pub(crate) fn mounts(text: &str) -> Vec<Mount> {
-    let mut found: Vec<Mount> = Vec::new();
+/// Finds the controllers in the content of `/proc/self/mounts`. A v1 mount takes precedence,
+/// because a controller mounted there is unavailable in v2.
+pub(crate) fn mounts(text: &str) -> Vec<CgroupMount> {
+    let mut found: Vec<CgroupMount> = Vec::new();
     let lines = || text.lines().map(|line| line.split(' ').collect::<Vec<_>>());
     for fields in lines() {
         if let [_, path, "cgroup", options, ..] = fields[..] {
-            for controller in Controller::ALL {
+            for controller in CgroupController::ALL {
                 if options.split(',').any(|option| option == controller.name()) {
                     let path = PathBuf::from(path);
-                    found.push(Mount {
+                    found.push(CgroupMount {
                         controller,
-                        hierarchy: Hierarchy::V1,
+                        hierarchy: CgroupVersion::V1,
                         path,
                     });
                 }
@@ -47,7 +47,7 @@ pub(crate) fn mounts(text: &str) -> Vec<Mount> {
         if let [_, path, "cgroup2", ..] = fields[..] {
             let offered = fs::read_to_string(Path::new(path).join("cgroup.controllers"));
             let offered = offered.unwrap_or_default();
-            for controller in Controller::ALL {
+            for controller in CgroupController::ALL {
                 let known = found.iter().any(|mount| mount.controller == controller);
                 if !known
                     && offered
@@ -55,9 +55,9 @@ pub(crate) fn mounts(text: &str) -> Vec<Mount> {
                         .any(|name| name == controller.name())
                 {
                     let path = PathBuf::from(path);
-                    found.push(Mount {
+                    found.push(CgroupMount {
                         controller,
-                        hierarchy: Hierarchy::V2,
+                        hierarchy: CgroupVersion::V2,
                         path,
                     });
                 }
@@ -68,30 +68,37 @@ pub(crate) fn mounts(text: &str) -> Vec<Mount> {
 }
 
 impl Cgroups {
-    /// Prepares `<mount>/stoa/<name>` for every controller.
-    pub(crate) fn open(mounts: &[Mount], name: &str) -> Self {
+    /// Creates `<mount>/stoa/<name>` for every controller.
+    pub(crate) fn open(mounts: &[CgroupMount], name: &str) -> Self {
         let mut groups = Self::default();
-        for controller in Controller::ALL {
+        for controller in CgroupController::ALL {
             let mount = mounts.iter().find(|mount| mount.controller == controller);
             let home = mount
                 .ok_or_else(|| io::Error::new(ErrorKind::NotFound, "the controller is not mounted"))
                 .and_then(|mount| Ok((mount.hierarchy, open(mount, name)?)));
             match home {
-                Ok((hierarchy, home)) => groups.homes.push((controller, hierarchy, home)),
-                // Few runs have their devices guarded, and those have no nodes of others either.
-                Err(_) if controller == Controller::Devices => {}
-                Err(e) => groups.not_enforced.push(cannot(controller, &e)),
+                Ok((hierarchy, home)) => groups.parents.push((controller, hierarchy, home)),
+                // Not reported: few runs use the devices controller, and those have no other device
+                // nodes anyway.
+                Err(_) if controller == CgroupController::Devices => {}
+                Err(e) => groups
+                    .not_enforced
+                    .push(describe_unenforced(controller, &e)),
             }
         }
         groups
     }
 
-    /// Makes the groups of a run. Answers with their directories and the limits that could not
-    /// be set, in words.
-    pub(crate) fn prepare(&self, run: &str, ceilings: &Ceilings) -> (Vec<PathBuf>, Vec<String>) {
+    /// Creates a run's cgroups. Returns their directories and descriptions of the limits that could
+    /// not be set.
+    pub(crate) fn prepare(
+        &self,
+        run: &str,
+        ceilings: &CgroupLimits,
+    ) -> (Vec<PathBuf>, Vec<String>) {
         let (mut directories, mut not_enforced) = (Vec::new(), self.not_enforced.clone());
-        for (controller, hierarchy, home) in &self.homes {
-            if *controller == Controller::Devices && !ceilings.few_devices {
+        for (controller, hierarchy, home) in &self.parents {
+            if *controller == CgroupController::Devices && !ceilings.few_devices {
                 continue;
             }
             let directory = home.join(run);
@@ -99,9 +106,9 @@ impl Cgroups {
                 Ok(()) if directories.contains(&directory) => {}
                 Ok(()) => directories.push(directory),
                 Err(e) => {
-                    not_enforced.push(cannot(*controller, &e));
+                    not_enforced.push(describe_unenforced(*controller, &e));
                     if !directories.contains(&directory) {
-                        // No process will join it, so no supervisor would remove it.
+                        // No process will join this cgroup, so no supervisor would remove it.
                         let _never_made = fs::remove_dir(&directory);
                     }
                 }
@@ -110,25 +117,25 @@ impl Cgroups {
         (directories, not_enforced)
     }
 
-    /// The agent's own group at one of the controllers.
-    pub(super) fn home(&self) -> Option<&Path> {
-        self.homes.first().map(|(_, _, home)| home.as_path())
+    /// Returns the agent's parent cgroup under the first controller.
+    pub(super) fn parent(&self) -> Option<&Path> {
+        self.parents.first().map(|(_, _, home)| home.as_path())
     }
 
-    /// Removes the agent's own groups where no run is in them.
+    /// Removes the agent's parent cgroups if they are empty.
     pub(crate) fn close(&self) {
-        if let Some(home) = self.home() {
+        if let Some(home) = self.parent() {
             super::freezer::clear(home);
         }
-        for (_, _, home) in &self.homes {
+        for (_, _, home) in &self.parents {
             let _occupied = fs::remove_dir(home);
         }
     }
 
-    /// The groups left from runs that `is_known` does not know.
-    pub(crate) fn strays(&self, is_known: impl Fn(&str) -> bool) -> Vec<PathBuf> {
+    /// Returns the leftover cgroups of runs for which `is_known` is false.
+    pub(crate) fn orphans(&self, is_known: impl Fn(&str) -> bool) -> Vec<PathBuf> {
         let mut found = Vec::new();
-        for (_, _, home) in &self.homes {
+        for (_, _, home) in &self.parents {
             for entry in fs::read_dir(home).into_iter().flatten().flatten() {
                 let is_group = entry.file_type().is_ok_and(|kind| kind.is_dir());
                 let name = entry.file_name();
@@ -142,25 +149,27 @@ impl Cgroups {
     }
 }
 
-fn cannot(controller: Controller, error: &io::Error) -> String {
+fn describe_unenforced(controller: CgroupController, error: &io::Error) -> String {
     let what = match controller {
-        Controller::Cpu => "cpus: neither shares nor limits of processor time",
-        Controller::Memory => "mem: no limit of memory",
-        Controller::Devices => "devices: no guard but their absence in /dev",
-        Controller::Pids => "pids: no limit of processes",
+        CgroupController::Cpu => "cpus: no CPU shares or limits",
+        CgroupController::Memory => "mem: no memory limit",
+        CgroupController::Devices => {
+            "devices: access is only restricted by their absence from /dev"
+        }
+        CgroupController::Pids => "pids: no process limit",
     };
     format!("{what} ({error})")
 }
 
-fn open(mount: &Mount, name: &str) -> io::Result<PathBuf> {
+fn open(mount: &CgroupMount, name: &str) -> io::Result<PathBuf> {
     let home = mount.path.join("stoa").join(name);
-    if mount.controller == Controller::Devices {
-        // Made for the first run that needs it.
+    if mount.controller == CgroupController::Devices {
+        // Created on demand, for the first run that needs it.
         return Ok(home);
     }
     fs::create_dir_all(&home)?;
-    if mount.hierarchy == Hierarchy::V2 {
-        // Every level above a group has to pass the controller on.
+    if mount.hierarchy == CgroupVersion::V2 {
+        // Every ancestor of a cgroup must enable the controller for its children.
         for level in [mount.path.clone(), mount.path.join("stoa"), home.clone()] {
             let enable = format!("+{}", mount.controller.name());
             fs::write(level.join("cgroup.subtree_control"), enable)?;
@@ -169,8 +178,13 @@ fn open(mount: &Mount, name: &str) -> io::Result<PathBuf> {
     Ok(home)
 }
 
-fn prepare(dir: &Path, of: Controller, hierarchy: Hierarchy, to: &Ceilings) -> io::Result<()> {
-    if of == Controller::Devices
+fn prepare(
+    dir: &Path,
+    of: CgroupController,
+    hierarchy: CgroupVersion,
+    to: &CgroupLimits,
+) -> io::Result<()> {
+    if of == CgroupController::Devices
         && let Some(home) = dir.parent()
     {
         fs::create_dir_all(home)?;
@@ -192,10 +206,10 @@ fn ensure_dir(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Moves this process, which has one thread, into a group.
+/// Moves this single-threaded process into a cgroup.
 ///
-/// The first generation can move the calling thread alone. To move a whole process, the kernel holds up every fork and
-/// exit of the machine, and waits milliseconds for all processors.
+/// Cgroup v1 can move just the calling thread, which is faster. Moving a whole process blocks every
+/// fork and exit on the host while the kernel waits milliseconds for all CPUs.
 pub(crate) fn join(group: &Path) -> io::Result<()> {
     match File::options().write(true).open(group.join("tasks")) {
         Err(e) if e.kind() == ErrorKind::NotFound => fs::write(group.join("cgroup.procs"), "0"),
@@ -203,26 +217,26 @@ pub(crate) fn join(group: &Path) -> io::Result<()> {
     }
 }
 
-/// Every process of a group.
-pub(crate) fn members(group: &Path) -> Vec<i32> {
+/// Returns the PIDs in a cgroup.
+pub(crate) fn pids(group: &Path) -> Vec<i32> {
     let text = fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
     text.lines().filter_map(|line| line.parse().ok()).collect()
 }
 
-/// Why the kernel killed processes of the group for lack of memory, if it did.
-pub(crate) fn out_of_memory(group: &Path) -> Option<Shortage> {
+/// Returns the cause, if the OOM killer killed a process in the cgroup.
+pub(crate) fn out_of_memory(group: &Path) -> Option<OomScope> {
     let text = |file: &str| fs::read_to_string(group.join(file)).unwrap_or_default();
     let number = |file: &str| text(file).trim().parse::<u64>().unwrap_or(0);
-    // Where swap is counted, v1 meets the common limit of memory and swap first. Some kernels count neither then,
-    // but the highest use shows that the limit was reached.
+    // With swap accounting, v1 hits the combined memory and swap limit first. Some kernels then
+    // increment neither failcnt, but the peak usage shows that the limit was reached.
     let limit = number("memory.limit_in_bytes");
     let is_reached = limit > 0 && number("memory.max_usage_in_bytes") + CHARGE_BYTES >= limit;
     let hits = number("memory.failcnt") + number("memory.memsw.failcnt") + u64::from(is_reached);
-    shortage(&text("memory.events"), 0).or_else(|| shortage(&text("memory.oom_control"), hits))
+    oom_scope(&text("memory.events"), 0).or_else(|| oom_scope(&text("memory.oom_control"), hits))
 }
 
-/// How many processes of the group the kernel has killed for lack of memory.
-pub(crate) fn starved(group: &Path) -> u64 {
+/// Returns the number of OOM kills in the cgroup.
+pub(crate) fn oom_kills(group: &Path) -> u64 {
     let count = |file: &str| {
         let text = fs::read_to_string(group.join(file)).ok()?;
         let mut lines = text.lines();
@@ -232,24 +246,25 @@ pub(crate) fn starved(group: &Path) -> u64 {
     count.unwrap_or(0)
 }
 
-/// The kernel charges memory in batches of 64 pages, so a group at its limit may have used this much less.
+/// The kernel charges memory in batches of 64 pages, so the peak usage of a cgroup that hit its
+/// limit can be this much lower.
 const CHARGE_BYTES: u64 = 64 * 4_096;
 
-/// How often, and after what pause, an occupied group is tried again: a killed process leaves it
-/// a moment after it was waited for.
+/// Attempts and interval for removing a busy cgroup. A killed process leaves its cgroup shortly
+/// after it is reaped.
 const REMOVE_TRIES: u32 = 50;
-const REMOVE_PAUSE: Duration = Duration::from_millis(10);
+const REMOVE_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Kills the processes left in the groups and removes the groups. A group that the kernel does not
-/// let go stays until the agent's next start.
+/// Kills the remaining processes in these cgroups and removes them. A cgroup that stays busy is
+/// left until the agent restarts.
 pub(crate) fn clear(groups: &[PathBuf]) {
     for group in groups {
         for attempt in 0..REMOVE_TRIES {
-            super::kill::each(&members(group));
+            super::kill::kill_all(&pids(group));
             match fs::remove_dir(group) {
                 Err(e) if e.kind() != ErrorKind::NotFound && attempt + 1 < REMOVE_TRIES => {
-                    clear_inner(group);
-                    thread::sleep(REMOVE_PAUSE);
+                    clear_children(group);
+                    thread::sleep(REMOVE_RETRY_INTERVAL);
                 }
                 Ok(()) | Err(_) => break,
             }
@@ -257,8 +272,8 @@ pub(crate) fn clear(groups: &[PathBuf]) {
     }
 }
 
-/// Does the same once for groups that the run has made in its own, the innermost first.
-fn clear_inner(group: &Path) {
+/// Makes one attempt to kill and remove the child cgroups that the run created, deepest first.
+fn clear_children(group: &Path) {
     let mut all = vec![group.to_path_buf()];
     let mut next = 0;
     while let Some(outer) = all.get(next) {
@@ -269,7 +284,7 @@ fn clear_inner(group: &Path) {
         next += 1;
     }
     for inner in all.iter().skip(1).rev() {
-        super::kill::each(&members(inner));
+        super::kill::kill_all(&pids(inner));
         let _occupied = fs::remove_dir(inner);
     }
 }
@@ -278,7 +293,7 @@ fn clear_inner(group: &Path) {
 mod tests {
     use super::*;
 
-    const CEILINGS: Ceilings = Ceilings {
+    const CEILINGS: CgroupLimits = CgroupLimits {
         cpu_request: 500,
         cpu_limit: Some(250),
         memory_bytes: Some(1 << 26),
@@ -306,8 +321,8 @@ mod tests {
         assert_eq!(
             brief,
             [
-                (Controller::Cpu, Hierarchy::V1),
-                (Controller::Pids, Hierarchy::V2)
+                (CgroupController::Cpu, CgroupVersion::V1),
+                (CgroupController::Pids, CgroupVersion::V2)
             ]
         );
         let groups = Cgroups::open(&found[1..], "a1");
@@ -318,12 +333,12 @@ mod tests {
     #[test]
     fn v1_files_hold_the_limits() {
         let root = tempfile::tempdir().unwrap();
-        let mount = |controller: Controller| Mount {
+        let mount = |controller: CgroupController| CgroupMount {
             controller,
-            hierarchy: Hierarchy::V1,
+            hierarchy: CgroupVersion::V1,
             path: root.path().join(controller.name()),
         };
-        let groups = Cgroups::open(&Controller::ALL.map(mount), "a1");
+        let groups = Cgroups::open(&CgroupController::ALL.map(mount), "a1");
         let (directories, not_enforced) = groups.prepare("u.0", &CEILINGS);
         assert!(not_enforced.is_empty(), "{not_enforced:?}");
         assert_eq!(directories.len(), 3);
@@ -334,8 +349,8 @@ mod tests {
             "67108864"
         );
         assert_eq!(read(&directories[2].join("pids.max")), "64");
-        assert_eq!(groups.strays(|name| name == "u.0"), Vec::<PathBuf>::new());
-        assert_eq!(groups.strays(|_| false), directories);
+        assert_eq!(groups.orphans(|name| name == "u.0"), Vec::<PathBuf>::new());
+        assert_eq!(groups.orphans(|_| false), directories);
     }
 
     #[test]
@@ -354,13 +369,13 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let mount = |controller| {
             let path = root.path().to_path_buf();
-            Mount {
+            CgroupMount {
                 controller,
-                hierarchy: Hierarchy::V2,
+                hierarchy: CgroupVersion::V2,
                 path,
             }
         };
-        let groups = Cgroups::open(&Controller::ALL.map(mount), "a1");
+        let groups = Cgroups::open(&CgroupController::ALL.map(mount), "a1");
         let (directories, not_enforced) = groups.prepare("u.0", &CEILINGS);
         assert_eq!((directories.len(), not_enforced.len()), (1, 0));
         assert_eq!(read(&directories[0].join("cpu.max")), "25000 100000");
@@ -374,7 +389,7 @@ mod tests {
             "low 0\noom 2\noom_kill 1\n",
         )
         .unwrap();
-        assert_eq!(out_of_memory(&directories[0]), Some(Shortage::Limit));
-        assert_eq!(starved(&directories[0]), 1);
+        assert_eq!(out_of_memory(&directories[0]), Some(OomScope::Limit));
+        assert_eq!(oom_kills(&directories[0]), 1);
     }
 }

@@ -1,5 +1,5 @@
-//! Runs a command in the surroundings of a process that runs: for a look inside, for checks by command, and
-//! for hooks.
+//! Runs a command in the namespaces and cgroups of a running container, like `nsenter`. Used for
+//! exec, exec probes and lifecycle hooks.
 
 use std::fs;
 use std::io::{self, ErrorKind, Write};
@@ -13,19 +13,19 @@ use rustix::stdio;
 use rustix::termios::isatty;
 use rustix::thread::{ThreadNameSpaceType, move_into_thread_name_spaces};
 
-use super::steps::Users;
-use super::{cgroup, first, launch, plain, program, steps};
+use super::steps::UserNamespace;
+use super::{cgroup, init, launch, plain, program, steps};
 use crate::edge::files::run::RunDir;
-use crate::edge::kernel::fork::{Alone, Parent};
+use crate::edge::kernel::fork::{ParentProcess, SingleThreaded};
 use crate::edge::kernel::procs;
-use crate::edge::kernel::signals::{Call, Signals};
-use crate::task::Step;
-use crate::task::pod::Plan;
+use crate::edge::kernel::signals::{SupervisorSignal, SupervisorSignals};
+use crate::task::IsolationStep;
+use crate::task::container_spec::ProcessPlan;
 use crate::task::program::NOT_EXECUTABLE;
 
-/// The namespaces that a process may have of its own, by their names in `/proc`. The one of processes is
-/// another matter: only later children are born into it.
-const SPACES: [(&str, ThreadNameSpaceType); 6] = [
+/// The namespaces to join, by their names in `/proc/PID/ns`. The PID namespace is handled
+/// separately, because joining it only affects later children.
+const NAMESPACES: [(&str, ThreadNameSpaceType); 6] = [
     ("user", ThreadNameSpaceType::USER),
     ("mnt", ThreadNameSpaceType::MOUNT),
     ("cgroup", ThreadNameSpaceType::CONTROL_GROUP),
@@ -34,160 +34,164 @@ const SPACES: [(&str, ThreadNameSpaceType); 6] = [
     ("net", ThreadNameSpaceType::NETWORK),
 ];
 
-/// A command for the surroundings of a process.
+/// A command to run inside a running container.
 #[derive(Debug)]
-pub(super) struct Visit {
-    /// How that process was started, but with this command.
-    pub(super) plan: Plan,
-    /// Its process id, and its start time in clock ticks.
-    pub(super) host: (i32, u64),
+pub(super) struct ContainerExec {
+    /// The container's launch plan, with the command replaced.
+    pub(super) plan: ProcessPlan,
+    /// The target process's PID and its start time in clock ticks.
+    pub(super) target: (i32, u64),
 }
 
-/// Runs a command beside the process `member` of a run, with the inputs and outputs of this process. Answers
-/// with its exit code.
+/// Runs a command in the named container of a run, with this process's stdio. Returns the command's
+/// exit code.
 ///
 /// # Errors
-/// When that process does not run, or cannot be joined.
+/// The container is not running or cannot be entered.
 pub(super) fn enter(
     dir: &RunDir,
-    member: &str,
+    container: &str,
     command: Vec<String>,
-    alone: Alone,
+    single_threaded: SingleThreaded,
 ) -> io::Result<ExitCode> {
-    let mut visit = find(dir, member, command)?;
+    let mut exec = find(dir, container, command)?;
     if isatty(stdio::stdin()) {
-        // Programs that draw look for the terminal's kind, and every terminal of today can do this much.
-        let kind = visit.plan.env.entry("TERM".to_owned());
+        // Full-screen programs need TERM, and every current terminal is xterm-compatible.
+        let kind = exec.plan.env.entry("TERM".to_owned());
         kind.or_insert_with(|| "xterm".to_owned());
     }
-    visit.run(alone)
+    exec.run(single_threaded)
 }
 
-fn find(dir: &RunDir, member: &str, command: Vec<String>) -> io::Result<Visit> {
-    let (plan, host) = if let Some(plans) = dir.plans()? {
-        let plan = plans.into_iter().find(|plan| plan.name == member);
-        (plan, dir.progress(member)?.and_then(|now| now.running))
+fn find(dir: &RunDir, container: &str, command: Vec<String>) -> io::Result<ContainerExec> {
+    let (plan, target) = if let Some(plans) = dir.plans()? {
+        let plan = plans.into_iter().find(|plan| plan.name == container);
+        (plan, dir.progress(container)?.and_then(|now| now.running))
     } else {
         let spec = dir.spec()?;
         let plan = spec.map(|spec| plain::plan(&spec)).transpose()?;
         let started = dir.started()?.map(|started| (started.pid, started.ticks));
-        (plan.filter(|plan| plan.name == member), started)
+        (plan.filter(|plan| plan.name == container), started)
     };
     let missing = || {
         io::Error::new(
             ErrorKind::NotFound,
-            format!("there is no process {member:?}"),
+            format!("there is no process {container:?}"),
         )
     };
     let plan = plan.ok_or_else(missing)?;
-    let plan = Plan { command, ..plan };
-    let host = host.ok_or_else(|| not_running(member))?;
-    Ok(Visit { plan, host })
+    let plan = ProcessPlan { command, ..plan };
+    let target = target.ok_or_else(|| not_running(container))?;
+    Ok(ContainerExec { plan, target })
 }
 
-fn not_running(member: &str) -> io::Error {
-    io::Error::new(ErrorKind::NotFound, format!("{member:?} is not running"))
+fn not_running(container: &str) -> io::Error {
+    io::Error::new(ErrorKind::NotFound, format!("{container:?} is not running"))
 }
 
-impl Visit {
-    /// Joins the process, runs the command, and waits for it.
-    pub(super) fn run(self, alone: Alone) -> io::Result<ExitCode> {
-        let (number, ticks) = self.host;
+impl ContainerExec {
+    /// Enters the container, runs the command and waits for it.
+    pub(super) fn run(self, single_threaded: SingleThreaded) -> io::Result<ExitCode> {
+        let (number, ticks) = self.target;
         let gone = || not_running(&self.plan.name);
-        // Opened before the second look, so that it is of no later process with the same number.
+        // Open the pidfd before checking the start time, so that it cannot refer to a process that
+        // reused the PID.
         let host = pidfd_open(Pid::from_raw(number).ok_or_else(gone)?, PidfdFlags::empty())?;
         if !procs::is_alive(number, ticks)? {
             return Err(gone());
         }
-        // The run's own users are joined last, by a step of the plan: the steps before it take the machine's root.
-        let has_users = self.plan.steps.contains(&Step::Users);
-        let users = has_users.then(|| Users::of(number)).transpose()?;
-        let spaces = SPACES
+        // The user namespace is joined last, by a step of the plan, because the earlier steps need
+        // root on the host.
+        let has_users = self.plan.steps.contains(&IsolationStep::Users);
+        let users = has_users.then(|| UserNamespace::of(number)).transpose()?;
+        let spaces = NAMESPACES
             .iter()
             .filter(|(name, _)| !has_users || *name != "user");
-        let spaces = spaces.filter(|(name, _)| is_apart(number, name));
+        let spaces = spaces.filter(|(name, _)| has_other_namespace(number, name));
         let spaces = spaces.fold(ThreadNameSpaceType::empty(), |all, one| all | one.1);
         // A process that is exiting has no namespaces any more. The command must not run in the host's instead.
         let has_root = self
             .plan
             .steps
             .iter()
-            .any(|step| matches!(step, Step::Root(_)));
+            .any(|step| matches!(step, IsolationStep::Root(_)));
         if has_root && !spaces.contains(ThreadNameSpaceType::MOUNT) {
             return Err(gone());
         }
-        if is_apart(number, "pid") {
+        if has_other_namespace(number, "pid") {
             move_into_thread_name_spaces(host.as_fd(), ThreadNameSpaceType::PROCESS_ID)?;
         }
-        let (parent, signals) = (Parent::me()?, Signals::take()?);
-        if let Some(command) = alone.fork()? {
-            return accompany(command, &signals);
+        let (parent, signals) = (ParentProcess::current()?, SupervisorSignals::take()?);
+        if let Some(command) = single_threaded.fork()? {
+            return wait_for_command(command, &signals);
         }
         drop(signals);
         let join = || {
-            parent.bind()?;
+            parent.die_with_parent()?;
             self.join(host.as_fd(), spaces, users.as_ref())?;
-            launch::bind_again(&parent)
+            launch::restore_death_signal(&parent)
         };
         let (code, message) = match join() {
             Ok(()) => program::start(&self.plan),
-            Err(e) => (NOT_EXECUTABLE, format!("cannot join the process: {e}")),
+            Err(e) => (NOT_EXECUTABLE, format!("cannot enter the container: {e}")),
         };
         let _nobody_listens = writeln!(io::stderr(), "{message}");
         Ok(ExitCode::from(code))
     }
 
-    /// Makes this process one like its host.
+    /// Gives this process the target's cgroups, namespaces, working directory and identity.
     fn join(
         &self,
-        host: BorrowedFd<'_>,
+        target: BorrowedFd<'_>,
         spaces: ThreadNameSpaceType,
-        users: Option<&Users>,
+        users: Option<&UserNamespace>,
     ) -> io::Result<()> {
-        // Their paths are the machine's, so the groups come first.
+        // Join the cgroups first, because their paths are only valid in the host's mount namespace.
         for step in &self.plan.steps {
-            if let Step::Cgroup { path } = step {
+            if let IsolationStep::Cgroup { path } = step {
                 cgroup::join(path)?;
             }
         }
-        launch::hide()?;
+        launch::set_non_dumpable()?;
         if !spaces.is_empty() {
-            move_into_thread_name_spaces(host, spaces)?;
+            move_into_thread_name_spaces(target, spaces)?;
         }
         if self.plan.own_pids {
-            steps::own_nothing()?;
+            steps::reopen_dev_null()?;
         }
         if self.plan.runs_as_namespace_user() {
-            // The task chooses the path and the links on it. Root would get through closed directories.
-            launch::take(&self.plan, users, Step::is_of_process)?;
+            // Drop privileges before chdir. The task controls the path and its symlinks, and root
+            // would bypass directory permissions.
+            launch::apply_steps(&self.plan, users, IsolationStep::is_per_process)?;
             chdir(&self.plan.working_dir)?;
         } else {
             chdir(&self.plan.working_dir)?;
-            launch::take(&self.plan, users, Step::is_of_process)?;
+            launch::apply_steps(&self.plan, users, IsolationStep::is_per_process)?;
         }
         if isatty(stdio::stdin()) {
-            // Its shell can then stop and resume what it runs.
+            // A controlling terminal enables job control in a shell.
             ioctl_tiocsctty(stdio::stdin())?;
         }
         Ok(())
     }
 }
 
-/// True when the process has a namespace of this kind that is not this process's. It is an error to join
-/// one's own.
-fn is_apart(pid: i32, space: &str) -> bool {
+/// Returns true if the process is in a different namespace of this kind. Joining the current
+/// namespace is an error.
+fn has_other_namespace(pid: i32, space: &str) -> bool {
     let link = |process: &str| fs::read_link(format!("/proc/{process}/ns/{space}")).ok();
     let theirs = link(&pid.to_string());
     theirs.is_some() && theirs != link("self")
 }
 
-/// Waits for the command. At a wish to stop it ends with what it has started: nobody else would end that.
-fn accompany(command: Pid, signals: &Signals) -> io::Result<ExitCode> {
+/// Waits for the command. On SIGTERM or SIGINT, kills its whole process group, since nothing else
+/// would.
+fn wait_for_command(command: Pid, signals: &SupervisorSignals) -> io::Result<ExitCode> {
     loop {
-        if let Some(fate) = first::reap(command)? {
-            return Ok(ExitCode::from(fate.exit_code()));
+        if let Some(status) = init::reap(command)? {
+            return Ok(ExitCode::from(status.exit_code()));
         }
-        if signals.next(None)? == Some(Call::Stop) {
+        if signals.next(None)? == Some(SupervisorSignal::Stop) {
             let _leads_none_yet = kill_process_group(command, Signal::KILL);
             let _has_ended = kill_process(command, Signal::KILL);
         }

@@ -1,4 +1,5 @@
-//! Follows one run from its supervisor's start, or from the agent's, to its end.
+//! Spawns a run's supervisor, or finds it again after an agent restart, and tracks it until the run
+//! finishes.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -14,59 +15,59 @@ use tokio::net::unix::pipe;
 use tracing::warn;
 
 use super::{cgroup, freezer, kill};
-use crate::edge::files::run::{Claim, RunDir};
-use crate::edge::kernel::closed::Closed;
-use crate::edge::kernel::inotify::Changes;
-use crate::edge::kernel::ready::Ready;
+use crate::edge::files::run::{RunClaim, RunDir};
+use crate::edge::kernel::inotify::FileWatcher;
+use crate::edge::kernel::readonly_exe::ReadOnlyExe;
+use crate::edge::kernel::ready::PollableFd;
 use crate::edge::kernel::{clock, procs};
-use crate::task::{Absence, Cause, End, RunSpec, Started, Stop, lost};
+use crate::task::{DowntimeCause, ExitCause, RunExit, RunSpec, Started, StopReason, lost};
 
-/// A supervisor that this agent has started.
+/// A supervisor started by this agent process.
 #[derive(Debug)]
 pub(crate) struct Supervisor {
-    /// Its standard output, which it closes when the command runs.
-    noted: Option<OwnedFd>,
-    life: Life,
+    /// The supervisor's stdout, which it closes once the command is running.
+    started_pipe: Option<OwnedFd>,
+    origin: SupervisorOrigin,
 }
 
 #[derive(Debug)]
-enum Life {
-    /// The nursery made it. It keeps this pipe open until it is done.
+enum SupervisorOrigin {
+    /// Forked by the fork server. The supervisor holds this pipe open until it exits.
     Pipe(OwnedFd),
-    /// A program that this agent runs.
+    /// Spawned directly as a child of the agent.
     Child(Child),
 }
 
 impl Supervisor {
-    /// One that the nursery made, by the reading ends of its pipes.
-    pub(super) const fn of_nursery(noted: OwnedFd, over: OwnedFd) -> Self {
+    /// Wraps a supervisor from the fork server, given the read ends of its pipes.
+    pub(super) const fn from_fork_server(started_pipe: OwnedFd, exit_pipe: OwnedFd) -> Self {
         Self {
-            noted: Some(noted),
-            life: Life::Pipe(over),
+            started_pipe: Some(started_pipe),
+            origin: SupervisorOrigin::Pipe(exit_pipe),
         }
     }
 
-    /// True when the nursery was asked for it.
-    pub(crate) const fn is_of_nursery(&self) -> bool {
-        matches!(self.life, Life::Pipe(_))
+    /// Returns true if the supervisor was requested from the fork server.
+    pub(crate) const fn is_from_fork_server(&self) -> bool {
+        matches!(self.origin, SupervisorOrigin::Pipe(_))
     }
 
-    /// Returns when the command runs, or its supervisor has ended.
-    pub(crate) async fn until_noted(&mut self) -> io::Result<()> {
-        match self.noted.take() {
+    /// Waits until the command is running or the supervisor has exited.
+    pub(crate) async fn wait_for_start(&mut self) -> io::Result<()> {
+        match self.started_pipe.take() {
             Some(noted) => until_closed(noted).await,
             None => Ok(()),
         }
     }
 
-    /// Returns when the supervisor has ended.
-    pub(crate) async fn until_over(self) -> io::Result<()> {
-        let mut child = match self.life {
-            Life::Pipe(over) => return until_closed(over).await,
-            Life::Child(child) => child,
+    /// Waits until the supervisor has exited.
+    pub(crate) async fn wait_for_exit(self) -> io::Result<()> {
+        let mut child = match self.origin {
+            SupervisorOrigin::Pipe(over) => return until_closed(over).await,
+            SupervisorOrigin::Child(child) => child,
         };
         let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
-        let pid = pid.ok_or_else(|| io::Error::other("a process id of zero"))?;
+        let pid = pid.ok_or_else(|| io::Error::other("the supervisor has an invalid PID"))?;
         until_readable(pidfd_open(pid, PidfdFlags::empty())?).await?;
         child.wait().map(|_status| ())
     }
@@ -79,11 +80,11 @@ async fn until_closed(pipe: OwnedFd) -> io::Result<()> {
     Ok(())
 }
 
-/// Starts a supervisor as a program of its own.
+/// Spawns a supervisor by executing it, without the fork server.
 pub(crate) fn spawn(supervisor: &[String], dir: &RunDir) -> io::Result<Supervisor> {
     let (program, leading) = program(supervisor)?;
-    // Process 1 of every image is a copy of it.
-    let closed = Closed::new(Path::new(program));
+    // The init process of every container is a fork of this executable.
+    let closed = ReadOnlyExe::new(Path::new(program));
     let mut command = Command::new(closed.path());
     command
         .arg0(program)
@@ -98,38 +99,39 @@ pub(crate) fn spawn(supervisor: &[String], dir: &RunDir) -> io::Result<Superviso
         .stderr(log(dir)?)
         .spawn()?;
     Ok(Supervisor {
-        noted: child.stdout.take().map(OwnedFd::from),
-        life: Life::Child(child),
+        started_pipe: child.stdout.take().map(OwnedFd::from),
+        origin: SupervisorOrigin::Child(child),
     })
 }
 
-/// The program that supervises, and its first arguments.
+/// Splits the supervisor command into the executable and its leading arguments.
 pub(super) fn program(supervisor: &[String]) -> io::Result<(&String, &[String])> {
-    let missing = || io::Error::other("no supervisor program is set");
+    let missing = || io::Error::other("no supervisor executable is configured");
     supervisor.split_first().ok_or_else(missing)
 }
 
-/// Where a supervisor complains.
+/// Opens the run's `supervisor.log`, the supervisor's stderr.
 pub(super) fn log(dir: &RunDir) -> io::Result<File> {
     let mut options = File::options();
     let path = dir.path().join("supervisor.log");
     options.create(true).append(true).open(path)
 }
 
-/// Returns when the process that made the claim has ended; at once if it has.
-pub(crate) async fn until_claimant_ends(claim: &Claim) -> io::Result<()> {
+/// Waits until the process that claimed the run has exited. Returns immediately if it already has.
+pub(crate) async fn until_claimant_ends(claim: &RunClaim) -> io::Result<()> {
     let Some(descriptor) = claimant(claim)? else {
         return Ok(());
     };
     until_readable(descriptor).await
 }
 
-/// Returns when the command runs (with its process), or its supervisor has ended (with none).
-pub(crate) async fn until_started(dir: &RunDir, claim: &Claim) -> io::Result<Option<Started>> {
+/// Waits until the command is running and returns its process. Returns `None` if the supervisor
+/// exits first.
+pub(crate) async fn until_started(dir: &RunDir, claim: &RunClaim) -> io::Result<Option<Started>> {
     if let Some(started) = dir.started()? {
         return Ok(Some(started));
     }
-    let changes = Changes::new();
+    let changes = FileWatcher::new();
     changes.add_dir(dir.path())?;
     let Some(descriptor) = claimant(claim)? else {
         return dir.started();
@@ -150,10 +152,10 @@ pub(crate) async fn until_started(dir: &RunDir, claim: &Claim) -> io::Result<Opt
     }
 }
 
-/// A descriptor of the supervisor that made the claim, if it lives. Opened before the second look,
-/// so that it cannot be of a later process with the same number. The first look is for numbers that
-/// by now belong to a thread, or to another user: no descriptor can be had of those.
-fn claimant(claim: &Claim) -> io::Result<Option<OwnedFd>> {
+/// Opens a pidfd for the supervisor that claimed the run, if it is alive. The first liveness check
+/// skips PIDs that now belong to a thread or another user, for which `pidfd_open` fails. The second
+/// guards against PID reuse.
+fn claimant(claim: &RunClaim) -> io::Result<Option<OwnedFd>> {
     let Some(pid) = Pid::from_raw(claim.pid).filter(|_| !claim.forbids) else {
         return Ok(None);
     };
@@ -163,20 +165,21 @@ fn claimant(claim: &Claim) -> io::Result<Option<OwnedFd>> {
     let descriptor = match pidfd_open(pid, PidfdFlags::empty()) {
         Ok(descriptor) => descriptor,
         Err(Errno::SRCH) => return Ok(None),
-        // No descriptors are left, say: that does not mean that the supervisor has ended.
+        // An error such as EMFILE does not mean that the supervisor has exited.
         Err(e) => return Err(e.into()),
     };
     let lives = procs::is_alive(claim.pid, claim.ticks)?;
     Ok(lives.then_some(descriptor))
 }
 
-/// True while the supervisor that made the claim lives.
-pub(crate) fn is_attended(claim: &Claim) -> io::Result<bool> {
+/// Returns true while the supervisor that claimed the run is alive.
+pub(crate) fn is_supervised(claim: &RunClaim) -> io::Result<bool> {
     Ok(claimant(claim)?.is_some())
 }
 
-/// SIGKILL to the supervisor that made the claim. A process that it was launching dies with it.
-pub(crate) fn kill_claimant(claim: &Claim) -> io::Result<()> {
+/// Sends SIGKILL to the supervisor that claimed the run. Any process that it was launching dies
+/// with it.
+pub(crate) fn kill_claimant(claim: &RunClaim) -> io::Result<()> {
     if let Some(descriptor) = claimant(claim)? {
         pidfd_send_signal(&descriptor, Signal::KILL)?;
     }
@@ -184,44 +187,45 @@ pub(crate) fn kill_claimant(claim: &Claim) -> io::Result<()> {
 }
 
 async fn until_readable(descriptor: OwnedFd) -> io::Result<()> {
-    Ready::new(descriptor)?.readable().await
+    PollableFd::new(descriptor)?.readable().await
 }
 
-/// The end of a run: what its supervisor wrote, or what follows from the supervisor's silence and
-/// from what happened meanwhile. `None` while a supervisor lives.
+/// Returns a run's exit record, or `None` while its supervisor is alive. If the supervisor died
+/// without writing one, infers it from `absence`.
 ///
-/// The second is then written down, unless the disk takes nothing: memory holds it, and the next
-/// agent comes to the same conclusion.
-pub(crate) fn conclude(dir: &RunDir, absence: Absence) -> io::Result<Option<End>> {
+/// An inferred record is written to disk. If the disk is full it is only kept in memory, and a
+/// restarted agent infers the same result.
+pub(crate) fn conclude(dir: &RunDir, absence: DowntimeCause) -> io::Result<Option<RunExit>> {
     let claim = dir.claimed()?;
-    if claim.as_ref().map_or(Ok(false), is_attended)? {
+    if claim.as_ref().map_or(Ok(false), is_supervised)? {
         return Ok(None);
     }
     let spec = spec(dir)?;
     if let Some(end) = dir.end()? {
-        // No supervisor removes the groups of a run that was never started.
+        // A run that never started has no supervisor to remove its cgroups.
         cgroup::clear(&spec.cgroups);
         return Ok(Some(end));
     }
     let now_us = clock::now_us();
     let end = match claim {
         None => {
-            let claimed = Claim::mine(true).and_then(|claim| dir.claim(&claim));
+            let claimed = RunClaim::for_current_process(true).and_then(|claim| dir.claim(&claim));
             if !unless_full(claimed, true)? {
-                return Ok(None); // A supervisor was quicker.
+                return Ok(None); // A supervisor claimed the run first.
             }
-            let message = "the supervisor ended before it began (see supervisor.log)".to_owned();
-            End::without_start(Cause::NotPrepared { message }, now_us)
+            let message =
+                "the supervisor exited before starting the task (see supervisor.log)".to_owned();
+            RunExit::without_start(ExitCause::NotPrepared { message }, now_us)
         }
-        // The agent died between the two records. Had a person wished for the end, the servers
-        // would know.
+        // The agent died between writing the claim and the exit record. If a user had requested the
+        // kill, the servers would know.
         Some(claim) if claim.forbids => {
-            let stop = Stop::AgentStopped;
-            End::without_start(Cause::KilledBeforeStart { stop }, now_us)
+            let stop = StopReason::AgentStopped;
+            RunExit::without_start(ExitCause::KilledBeforeStart { stop }, now_us)
         }
         Some(_) => {
             let started = dir.started()?;
-            // Nothing of the run is left behind.
+            // Kill any processes that the run left behind.
             freezer::resume(dir)?;
             kill::orphans(started.as_ref(), &spec)?;
             lost(absence, started, now_us)
@@ -232,8 +236,8 @@ pub(crate) fn conclude(dir: &RunDir, absence: Absence) -> io::Result<Option<End>
     Ok(Some(end))
 }
 
-/// Forbids the start of a run although nothing can be written: without its checkpoint no supervisor
-/// starts it. False when one has it already.
+/// Prevents a run from starting without writing to disk, by deleting the checkpoint that a
+/// supervisor needs. Returns false if a supervisor has already claimed it.
 pub(crate) fn forbid(dir: &RunDir) -> io::Result<bool> {
     if dir.claimed()?.is_some_and(|claim| !claim.forbids) {
         return Ok(false);
@@ -246,12 +250,12 @@ pub(crate) fn forbid(dir: &RunDir) -> io::Result<bool> {
     }
 }
 
-/// The checkpoint of a run; an empty one when it is gone or damaged.
+/// Reads a run's checkpointed spec. Returns an empty spec if it is missing or corrupt.
 pub(crate) fn spec(dir: &RunDir) -> io::Result<RunSpec> {
     Ok(readable(dir.spec())?.flatten().unwrap_or_default())
 }
 
-/// What a record says; `None` when it is damaged, by a power cut or by hand.
+/// Maps a corrupt record (from a power loss or a manual edit) to `None`.
 pub(crate) fn readable<T>(record: io::Result<T>) -> io::Result<Option<T>> {
     match record {
         Ok(record) => Ok(Some(record)),
@@ -260,18 +264,18 @@ pub(crate) fn readable<T>(record: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// What was written, or `otherwise` when the disk takes nothing.
+/// Returns the result of a write, or `otherwise` if the disk is full.
 pub(crate) fn unless_full<T>(written: io::Result<T>, otherwise: T) -> io::Result<T> {
     match written {
         Err(error) if is_full(&error) => {
-            warn!(%error, "cannot keep a record of a run");
+            warn!(%error, "cannot write a run record");
             Ok(otherwise)
         }
         other => other,
     }
 }
 
-/// True when the disk takes nothing. One that was damaged can only be read.
+/// Returns true if the disk is full or read-only, as it is after file system errors.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -295,45 +299,50 @@ mod tests {
         dir
     }
 
-    /// The limit holds for a whole process, so the test has one of its own.
+    /// The file descriptor limit is per process, so the test runs in its own process.
     #[test]
     fn a_lack_of_descriptors_is_nobodys_death() {
-        const ALONE: &str = "STOA_TEST_ALONE";
+        const SINGLE_THREADED: &str = "STOA_TEST_ALONE";
         const NAME: &str = "edge::process::follow::tests::a_lack_of_descriptors_is_nobodys_death";
-        if std::env::var_os(ALONE).is_none() {
-            let mut alone = Command::new(std::env::current_exe().unwrap());
-            alone.args(["--exact", NAME, "--nocapture"]).env(ALONE, "1");
-            assert!(alone.status().unwrap().success());
+        if std::env::var_os(SINGLE_THREADED).is_none() {
+            let mut single_threaded = Command::new(std::env::current_exe().unwrap());
+            single_threaded
+                .args(["--exact", NAME, "--nocapture"])
+                .env(SINGLE_THREADED, "1");
+            assert!(single_threaded.status().unwrap().success());
             return;
         }
-        let claim = Claim::mine(false).unwrap();
+        let claim = RunClaim::for_current_process(false).unwrap();
         let before = getrlimit(Resource::Nofile);
         let none = Rlimit {
             current: Some(0),
             ..before
         };
         setrlimit(Resource::Nofile, none).unwrap();
-        let (attended, lives) = (is_attended(&claim), procs::is_alive(claim.pid, claim.ticks));
+        let (attended, lives) = (
+            is_supervised(&claim),
+            procs::is_alive(claim.pid, claim.ticks),
+        );
         setrlimit(Resource::Nofile, before).unwrap();
         assert!(
             attended.is_err() && lives.is_err(),
             "{attended:?} {lives:?}"
         );
-        assert!(is_attended(&claim).unwrap());
+        assert!(is_supervised(&claim).unwrap());
     }
 
-    /// Numbers begin anew in a container that is started again.
+    /// PIDs start over in a restarted container.
     #[test]
     fn a_supervisor_whose_number_is_a_thread_of_somebody_else_is_gone() {
-        let (tell, told) = mpsc::channel();
+        let (report, reported) = mpsc::channel();
         let (hold, held) = mpsc::channel::<()>();
         let thread = std::thread::spawn(move || {
             let number = rustix::thread::gettid().as_raw_nonzero().get();
-            tell.send(number).unwrap();
+            report.send(number).unwrap();
             let _hung_up = held.recv();
         });
-        let pid = told.recv().unwrap();
-        let claim = Claim {
+        let pid = reported.recv().unwrap();
+        let claim = RunClaim {
             pid,
             ticks: procs::stat(pid).unwrap().ticks,
             forbids: false,
@@ -341,8 +350,8 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let dir = new_dir(&root, &RunSpec::default());
         assert!(dir.claim(&claim).unwrap());
-        let end = conclude(&dir, Absence::Plain).unwrap().unwrap();
-        assert_eq!(end.cause, Cause::SupervisorLost);
+        let end = conclude(&dir, DowntimeCause::Crashed).unwrap().unwrap();
+        assert_eq!(end.cause, ExitCause::SupervisorLost);
         drop(hold);
         thread.join().unwrap();
     }
@@ -357,10 +366,10 @@ mod tests {
             ..RunSpec::default()
         };
         let dir = new_dir(&root, &spec);
-        let stop = Stop::Requested;
-        let cause = Cause::KilledBeforeStart { stop };
-        assert!(dir.settle(&spec, cause, 1).unwrap());
-        assert!(conclude(&dir, Absence::Plain).unwrap().is_some());
+        let stop = StopReason::Requested;
+        let cause = ExitCause::KilledBeforeStart { stop };
+        assert!(dir.abort_before_start(&spec, cause, 1).unwrap());
+        assert!(conclude(&dir, DowntimeCause::Crashed).unwrap().is_some());
         assert!(!group.exists());
     }
 }

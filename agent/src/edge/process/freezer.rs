@@ -1,10 +1,11 @@
-//! Pauses all processes of a run, and lets them go on.
+//! Pauses and resumes the processes of a run with the cgroup freezer.
 //!
-//! Control groups of the second generation pause whoever is in them. In the first one a controller of its own does
-//! that, in which runs have no group: it would cost every start. Processes are moved there to be paused, and back.
+//! Cgroup v2 can freeze any cgroup. v1 needs the freezer controller, in which runs normally have no
+//! cgroup because that would slow down every start. Their processes are moved there to be frozen,
+//! and moved back afterwards.
 //!
-//! A record is written before anything is paused. Signals wait for a paused process of the first generation, SIGKILL
-//! included, so whoever stops a run calls [`resume`] as well, and so does the agent when it starts.
+//! A record is written before freezing. On v1, a frozen process does not even act on SIGKILL, so
+//! the agent calls [`resume`] when it stops a run and when it starts up.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,45 +17,46 @@ use std::time::Duration;
 use tracing::warn;
 
 use super::{cgroup, kill};
-use crate::edge::files::home::Home;
-use crate::edge::files::run::{Paused, RunDir};
+use crate::edge::files::data_dir::AgentDataDir;
+use crate::edge::files::run::{FreezeRecord, RunDir};
 use crate::task::{RunId, RunSpec};
 
-/// How often processes are looked for that were born while others were moved. Those that are paused bear none.
+/// Maximum passes to catch processes that were forked while others were being moved. Frozen
+/// processes cannot fork.
 const ROUNDS_MAX: u32 = 100;
 
-/// A killed process leaves its group a moment after it goes on.
-const PAUSE: Duration = Duration::from_millis(1);
+/// Retry interval for removing the cgroup. A killed process leaves it shortly after being thawed.
+const REMOVE_RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Pauses a run. Its supervisor goes on.
+/// Freezes a run's processes. Its supervisor keeps running.
 ///
 /// # Errors
-/// The machine cannot do that. The run goes on then.
+/// The host cannot freeze the run, which then keeps running.
 pub(crate) fn pause(dir: &RunDir, spec: &RunSpec) -> io::Result<()> {
-    let paused = place(spec)?;
+    let paused = choose_cgroup(spec)?;
     dir.write_paused(&paused)?;
     let done = freeze(&paused, spec);
-    // Whoever stops it writes that down first, and lets it go on after that.
+    // A concurrent kill writes its record before it thaws, so one of the two always thaws the run.
     if done.is_err() || dir.killing()?.is_some() || dir.is_over()? {
         resume(dir)?;
     }
     done
 }
 
-/// Lets a run go on. Nothing happens if it is not paused.
+/// Thaws a run. Does nothing if it is not frozen.
 pub(crate) fn resume(dir: &RunDir) -> io::Result<()> {
     if !dir.is_paused() {
         return Ok(());
     }
-    // Half a record is from before anything was paused.
+    // A partial record means that nothing was frozen yet.
     if let Some(paused) = super::follow::readable(dir.paused())?.flatten() {
         thaw(&paused)?;
     }
-    dir.forget_paused()
+    dir.clear_paused()
 }
 
-/// Lets every run go on that is paused: nobody would, while no agent runs.
-pub(crate) fn resume_all(home: &Home) {
+/// Thaws all frozen runs, since nothing else would while the agent is down.
+pub(crate) fn resume_all(home: &AgentDataDir) {
     let entries = fs::read_dir(home.root().join("tasks"));
     for entry in entries.into_iter().flatten().flatten() {
         let name = entry.file_name();
@@ -62,72 +64,78 @@ pub(crate) fn resume_all(home: &Home) {
             continue;
         };
         if let Err(error) = resume(&home.run(&id)) {
-            warn!(run = %id, %error, "cannot let a paused run go on");
+            warn!(run = %id, %error, "cannot resume a paused run");
         }
     }
 }
 
-/// Removes groups in which runs were paused, and lets go on whoever is still there. `home`: the agent's own group at
-/// any controller.
+/// Thaws and removes leftover v1 freezer cgroups. `home` is the agent's parent cgroup under any
+/// controller.
 pub(super) fn clear(home: &Path) {
     let mounts = fs::read("/proc/self/mounts").unwrap_or_default();
-    let Some(twin) = twin(&String::from_utf8_lossy(&mounts), home) else {
+    let Some(twin) = freezer_path(&String::from_utf8_lossy(&mounts), home) else {
         return;
     };
     for entry in fs::read_dir(&twin.group).into_iter().flatten().flatten() {
         if !entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             continue;
         }
-        let left = Paused {
+        let left = FreezeRecord {
             group: entry.path(),
             origin: Some(twin.mount.clone()),
         };
         if let Err(error) = thaw(&left) {
-            warn!(%error, "cannot let go on what is in {}", left.group.display());
+            warn!(%error, "cannot thaw cgroup {}", left.group.display());
         }
     }
     let _not_there = fs::remove_dir(&twin.group);
 }
 
-/// The group that can pause a run.
-fn place(spec: &RunSpec) -> io::Result<Paused> {
+/// Chooses the cgroup in which to freeze a run.
+fn choose_cgroup(spec: &RunSpec) -> io::Result<FreezeRecord> {
     let mut groups = spec.cgroups.iter();
     if let Some(group) = groups.find(|group| group.join(FREEZE).exists()) {
         let group = group.clone();
-        return Ok(Paused {
+        return Ok(FreezeRecord {
             group,
             origin: None,
         });
     }
-    let unable = || io::Error::new(ErrorKind::Unsupported, "no control group can pause the run");
+    let unable = || {
+        io::Error::new(
+            ErrorKind::Unsupported,
+            "no cgroup freezer is available for the run",
+        )
+    };
     let known = spec.cgroups.first().ok_or_else(unable)?;
     let mounts = fs::read("/proc/self/mounts")?;
-    let twin = twin(&String::from_utf8_lossy(&mounts), known).ok_or_else(unable)?;
-    let member = *kill::members(spec, None).first().ok_or_else(unable)?;
-    let text = fs::read_to_string(format!("/proc/{member}/cgroup"))?;
+    let twin = freezer_path(&String::from_utf8_lossy(&mounts), known).ok_or_else(unable)?;
+    let pid = *kill::pids(spec, None).first().ok_or_else(unable)?;
+    let text = fs::read_to_string(format!("/proc/{pid}/cgroup"))?;
     let origin = origin(&text, &twin.mount);
     let origin = origin.filter(|origin| origin.is_dir() && *origin != twin.group);
-    Ok(Paused {
+    Ok(FreezeRecord {
         group: twin.group,
         origin: Some(origin.unwrap_or(twin.mount)),
     })
 }
 
-/// Of the second generation: 1 pauses.
+/// The cgroup v2 control file. Writing 1 freezes the cgroup.
 const FREEZE: &str = "cgroup.freeze";
 
-/// Of the first generation.
+/// The cgroup v1 control file.
 const STATE: &str = "freezer.state";
 
-/// Where the first generation's controller would have the group of a run.
+/// The location of a run's cgroup in the v1 freezer hierarchy.
 #[derive(Debug, PartialEq, Eq)]
-struct Twin {
+struct FreezerPath {
     mount: PathBuf,
     group: PathBuf,
 }
 
-/// `mounts`: `/proc/self/mounts`. `group`: a group of the run at another controller.
-fn twin(mounts: &str, group: &Path) -> Option<Twin> {
+/// Maps `group`, a cgroup under another controller, to the v1 freezer hierarchy. `mounts` is the
+/// content of `/proc/self/mounts`.
+fn freezer_path(mounts: &str, group: &Path) -> Option<FreezerPath> {
     let lines = mounts
         .lines()
         .map(|line| line.split(' ').collect::<Vec<_>>());
@@ -143,10 +151,11 @@ fn twin(mounts: &str, group: &Path) -> Option<Twin> {
     }
     let mount = PathBuf::from(freezer?);
     let group = mount.join(below?);
-    Some(Twin { mount, group })
+    Some(FreezerPath { mount, group })
 }
 
-/// Where a process is at that controller. `text`: its `/proc/PID/cgroup`.
+/// Returns a process's cgroup in the freezer hierarchy, given the content of its
+/// `/proc/PID/cgroup`.
 fn origin(text: &str, mount: &Path) -> Option<PathBuf> {
     text.lines().find_map(|line| {
         let (_, rest) = line.split_once(':')?;
@@ -156,16 +165,16 @@ fn origin(text: &str, mount: &Path) -> Option<PathBuf> {
     })
 }
 
-fn freeze(paused: &Paused, spec: &RunSpec) -> io::Result<()> {
+fn freeze(paused: &FreezeRecord, spec: &RunSpec) -> io::Result<()> {
     if paused.origin.is_none() {
         return fs::write(paused.group.join(FREEZE), "1");
     }
     fs::create_dir_all(&paused.group)?;
-    // Whoever is moved there from now on is paused at once.
+    // From now on, any process moved into the cgroup is frozen immediately.
     fs::write(paused.group.join(STATE), "FROZEN")?;
     for _ in 0..ROUNDS_MAX {
-        let there: BTreeSet<i32> = cgroup::members(&paused.group).into_iter().collect();
-        let mut left = kill::members(spec, None);
+        let there: BTreeSet<i32> = cgroup::pids(&paused.group).into_iter().collect();
+        let mut left = kill::pids(spec, None);
         left.retain(|pid| !there.contains(pid));
         if left.is_empty() {
             return Ok(());
@@ -173,24 +182,24 @@ fn freeze(paused: &Paused, spec: &RunSpec) -> io::Result<()> {
         move_to(&paused.group, &left);
     }
     Err(io::Error::other(
-        "its processes are born faster than they can be paused",
+        "its processes fork faster than they can be frozen",
     ))
 }
 
-fn thaw(paused: &Paused) -> io::Result<()> {
+fn thaw(paused: &FreezeRecord) -> io::Result<()> {
     let Some(origin) = &paused.origin else {
         return unless_gone(fs::write(paused.group.join(FREEZE), "0"));
     };
     unless_gone(fs::write(paused.group.join(STATE), "THAWED"))?;
     for _ in 0..ROUNDS_MAX {
-        move_to(origin, &cgroup::members(&paused.group));
+        move_to(origin, &cgroup::pids(&paused.group));
         match fs::remove_dir(&paused.group) {
-            // Somebody was born there meanwhile, or is dying.
-            Err(e) if e.kind() == ErrorKind::ResourceBusy => thread::sleep(PAUSE),
+            // A process was forked there in the meantime or is still exiting.
+            Err(e) if e.kind() == ErrorKind::ResourceBusy => thread::sleep(REMOVE_RETRY_INTERVAL),
             removed => return unless_gone(removed),
         }
     }
-    // They go on, and an empty group does no harm.
+    // The processes are thawed, and a leftover cgroup is harmless.
     Ok(())
 }
 
@@ -217,13 +226,13 @@ mod tests {
     #[test]
     fn the_groups_place_is_the_same_at_every_controller() {
         let group = Path::new("/c/pids/ci/stoa/a1/u.0");
-        let found = Twin {
+        let found = FreezerPath {
             mount: "/c/freezer".into(),
             group: "/c/freezer/ci/stoa/a1/u.0".into(),
         };
-        assert_eq!(twin(MOUNTS, group), Some(found));
-        assert_eq!(twin(MOUNTS, Path::new("/elsewhere/u.0")), None);
-        assert_eq!(twin(&MOUNTS.replace(",freezer", ""), group), None);
+        assert_eq!(freezer_path(MOUNTS, group), Some(found));
+        assert_eq!(freezer_path(MOUNTS, Path::new("/elsewhere/u.0")), None);
+        assert_eq!(freezer_path(&MOUNTS.replace(",freezer", ""), group), None);
     }
 
     #[test]
@@ -240,11 +249,11 @@ mod tests {
         }
     }
 
-    /// With files in place of a kernel of the second generation.
+    /// Uses plain files in place of a cgroup v2 hierarchy.
     #[test]
     fn a_run_is_paused_and_goes_on() {
         let root = tempfile::tempdir().unwrap();
-        let home = Home::open(&root.path().join("data")).unwrap();
+        let home = AgentDataDir::open(&root.path().join("data")).unwrap();
         let id = RunId::new("u", 0).unwrap();
         let dir = home.run(&id);
         let group = root.path().join("group");
@@ -260,8 +269,8 @@ mod tests {
         assert_eq!((state().as_str(), dir.is_paused()), ("1", true));
         resume_all(&home);
         assert_eq!((state().as_str(), dir.is_paused()), ("0", false));
-        // A run that is being stopped has to hear of it.
-        let stop = crate::task::Stop::Requested;
+        // A run that is being stopped must be able to receive the signal.
+        let stop = crate::task::StopReason::Requested;
         let deadline_ms = 0;
         dir.write_killing(&crate::task::Kill { deadline_ms, stop })
             .unwrap();

@@ -1,4 +1,4 @@
-//! Signals to all processes of a run.
+//! Sends signals to the processes of a run.
 
 use std::io;
 
@@ -9,87 +9,91 @@ use crate::edge::files::run::RunDir;
 use crate::edge::kernel::procs;
 use crate::task::{RunSpec, Started};
 
-/// SIGKILL to each of these processes.
-pub(crate) fn each(pids: &[i32]) {
+/// Sends SIGKILL to each of these processes.
+pub(crate) fn kill_all(pids: &[i32]) {
     for pid in pids.iter().filter_map(|pid| Pid::from_raw(*pid)) {
         let _already_gone = kill_process(pid, Signal::KILL);
     }
 }
 
-/// Asks a run to stop. Where it has more than a plain command, its supervisor knows how and in which order.
-pub(crate) fn ask(dir: &RunDir, started: &Started) -> io::Result<()> {
+/// Stops a run gracefully with SIGTERM. If it is more than a plain command, the signal goes to its
+/// supervisor, which stops the containers in order.
+pub(crate) fn request_stop(dir: &RunDir, started: &Started) -> io::Result<()> {
     if dir.has_plans() {
-        let _has_ended = lead(started, Signal::TERM);
+        let _has_ended = signal_leader(started, Signal::TERM);
     } else {
         terminate(started, &follow::spec(dir)?);
     }
     freezer::resume(dir)
 }
 
-/// Kills a run by force. A supervisor that is its `pid` lives on, to write down the end.
+/// Kills a run with SIGKILL. If the run's `pid` is its supervisor, that process is spared so that
+/// it can record the exit.
 pub(crate) fn force(dir: &RunDir, started: &Started) -> io::Result<()> {
     let spec = follow::spec(dir)?;
     if dir.has_plans() {
         let lives = procs::is_alive(started.pid, started.ticks)?;
-        let mut members = members(&spec, lives.then_some(started));
+        let mut members = pids(&spec, lives.then_some(started));
         members.retain(|pid| *pid != started.pid);
-        each(&members);
+        kill_all(&members);
     } else {
         destroy(started, &spec);
     }
     freezer::resume(dir)
 }
 
-/// SIGTERM to every process of a run whose command lives.
+/// Sends SIGTERM to every process of a run whose command is alive.
 pub(crate) fn terminate(started: &Started, spec: &RunSpec) {
     signal(started, spec, Signal::TERM);
 }
 
-/// SIGKILL to every process of a run. The supervisor kills those that are born meanwhile.
+/// Sends SIGKILL to every process of a run. The supervisor kills any that are forked in the
+/// meantime.
 fn destroy(started: &Started, spec: &RunSpec) {
     signal(started, spec, Signal::KILL);
 }
 
 fn signal(started: &Started, spec: &RunSpec, signal: Signal) {
-    // Only while the command lives is its session's number certain to be its own.
-    let leader = lead(started, signal).then_some(started);
-    let mut members = members(spec, leader);
+    // The session ID is only known to belong to this run while the command is alive.
+    let leader = signal_leader(started, signal).then_some(started);
+    let mut members = pids(spec, leader);
     members.retain(|pid| *pid != started.pid);
     for pid in members.iter().filter_map(|pid| Pid::from_raw(*pid)) {
         let _already_gone = kill_process(pid, signal);
     }
 }
 
-/// The processes of a run. `leader`: its command, if that lives; a run without control groups is known by it.
-pub(crate) fn members(spec: &RunSpec, leader: Option<&Started>) -> Vec<i32> {
-    let mut members: Vec<i32> = spec
+/// Returns the PIDs of a run. `leader` is its command, if alive, which identifies the processes of
+/// a run without cgroups.
+pub(crate) fn pids(spec: &RunSpec, leader: Option<&Started>) -> Vec<i32> {
+    let mut pids: Vec<i32> = spec
         .cgroups
         .iter()
-        .flat_map(|group| cgroup::members(group))
+        .flat_map(|group| cgroup::pids(group))
         .collect();
     if let Some(started) = leader.filter(|_| spec.cgroups.is_empty()) {
-        // Children in sessions of their own are known by their variables.
-        let marks = Marks::of(spec);
+        // Children that started their own session are identified by their environment variables.
+        let marks = RunEnvMarkers::of(spec);
         let all = procs::all().unwrap_or_default();
-        members.extend(
+        pids.extend(
             all.iter()
-                .filter(|p| p.session == started.pid || marks.are_on(p.pid))
+                .filter(|p| p.session == started.pid || marks.match_process(p.pid))
                 .map(|p| p.pid),
         );
     }
-    members.sort_unstable();
-    members.dedup();
-    members
+    pids.sort_unstable();
+    pids.dedup();
+    pids
 }
 
-/// To the command itself. True when it lived.
-fn lead(started: &Started, signal: Signal) -> bool {
-    exactly((started.pid, started.ticks), signal)
+/// Signals only the command. Returns true if it was alive.
+fn signal_leader(started: &Started, signal: Signal) -> bool {
+    signal_process((started.pid, started.ticks), signal)
 }
 
-/// To the process with this number and start time, by a descriptor that was opened before the time was checked, so
-/// that no later process with the number is hit. True when it lived.
-pub(crate) fn exactly((number, ticks): (i32, u64), signal: Signal) -> bool {
+/// Signals the process with this PID and start time. Opens a pidfd before checking the start time,
+/// which guards against PID reuse. Returns true if the process was alive.
+pub(crate) fn signal_process((number, ticks): (i32, u64), signal: Signal) -> bool {
     let Some(pid) = Pid::from_raw(number) else {
         return false;
     };
@@ -100,10 +104,10 @@ pub(crate) fn exactly((number, ticks): (i32, u64), signal: Signal) -> bool {
     lives.unwrap_or(false) && pidfd_send_signal(&descriptor, signal).is_ok()
 }
 
-/// The variables by which the processes of a run are known, in any session.
-struct Marks(Vec<String>);
+/// The environment variables that identify a run's processes in any session.
+struct RunEnvMarkers(Vec<String>);
 
-impl Marks {
+impl RunEnvMarkers {
     const NAMES: [&str; 2] = ["STOA_TASK_UID", "STOA_ATTEMPT"];
 
     fn of(spec: &RunSpec) -> Self {
@@ -111,47 +115,46 @@ impl Marks {
         Self(Self::NAMES.into_iter().filter_map(mark).collect())
     }
 
-    /// False as well where the run's variables are not known: no process is killed on suspicion.
-    fn are_on(&self, pid: i32) -> bool {
+    /// Returns false if the run's variables are unknown, so that no unrelated process is killed.
+    fn match_process(&self, pid: i32) -> bool {
         self.0.len() == Self::NAMES.len() && procs::has_variables(pid, &self.0)
     }
 }
 
-/// How often the machine is searched, since processes are born during a search. Those that are left
-/// after so many searches hang in the kernel, or fork faster than the agent kills.
+/// Maximum scans of `/proc`. Several are needed, because processes fork during a scan. Any that
+/// remain afterwards are stuck in the kernel or fork faster than the agent can kill them.
 const SWEEPS_MAX: u32 = 100;
 
-/// SIGKILL to what a dead supervisor left: the command, and every process with the run's
-/// variables. That a process has the number of the command's session proves nothing once the
-/// command is gone, for numbers are given out again.
+/// Sends SIGKILL to the orphans of a dead supervisor: the command and every process with the run's
+/// variables. Once the command has exited, its session ID is not used, because PIDs are reused.
 pub(crate) fn orphans(started: Option<&Started>, spec: &RunSpec) -> io::Result<()> {
     if let Some(started) = started {
         destroy(started, spec);
     }
-    let marks = Marks::of(spec);
+    let marks = RunEnvMarkers::of(spec);
     for _ in 0..SWEEPS_MAX {
         let mut left = procs::all()?;
-        left.retain(|process| !process.is_zombie && marks.are_on(process.pid));
+        left.retain(|process| !process.is_zombie && marks.match_process(process.pid));
         if left.is_empty() {
             break;
         }
         for process in &left {
-            strike(process, &marks);
+            kill_if_matching(process, &marks);
         }
     }
     Ok(())
 }
 
-/// By a descriptor that was opened before the process was looked at again, so that no later
-/// process with its number is hit.
-fn strike(process: &procs::Stat, marks: &Marks) {
+/// Kills a process through a pidfd and rechecks its identity after opening that, which guards
+/// against PID reuse.
+fn kill_if_matching(process: &procs::ProcStat, marks: &RunEnvMarkers) {
     let Some(descriptor) =
         Pid::from_raw(process.pid).and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok())
     else {
         return;
     };
     let lives = procs::is_alive(process.pid, process.ticks).unwrap_or(false);
-    if lives && marks.are_on(process.pid) {
+    if lives && marks.match_process(process.pid) {
         let _already_gone = pidfd_send_signal(&descriptor, Signal::KILL);
     }
 }
@@ -173,8 +176,8 @@ mod tests {
         }
     }
 
-    /// A command that has ended but for a child; answers with the command and the child, whose
-    /// standard output ends with it.
+    /// Starts a command that exits and leaves a child behind. Returns the command, the child's PID,
+    /// and the child's stdout, which closes when it exits.
     fn left_behind(child: &str, attempt: &str) -> (Started, i32, impl Read) {
         let mut command = Command::new("setsid");
         command.args(["sh", "-c", &format!("{child} & exit 0")]);
@@ -194,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_of_a_run_is_known_by_its_variables_alone() {
+    fn what_is_left_of_a_run_is_known_by_its_variables_single_threaded() {
         let same = "sh -c 'echo $$; exec sleep 1000'";
         let own = "setsid sh -c 'echo $$; exec sleep 1000'";
         let cleared = "env -i sh -c 'echo $$; exec sleep 1000'";
@@ -212,14 +215,14 @@ mod tests {
             orphans(Some(&started), &spec("sweep")).unwrap();
             if !dies {
                 assert!(!procs::stat(pid).unwrap().is_zombie, "{child} {attempt}");
-                each(&[pid]);
+                kill_all(&[pid]);
             }
             output.read_to_end(&mut vec![]).unwrap();
         }
     }
 
     #[test]
-    fn a_later_process_with_the_number_of_a_dead_session_is_left_alone() {
+    fn a_later_process_with_the_number_of_a_dead_session_is_left_single_threaded() {
         let mut command = Command::new("setsid");
         command.args(["sh", "-c", "echo up; exec sleep 1000"]);
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap();

@@ -1,4 +1,4 @@
-//! The second stage: a copy of the supervisor that confines itself and then becomes a command.
+//! The launch stage: a forked child of the supervisor isolates itself and then execs the command.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, PipeWriter, Write};
@@ -12,42 +12,42 @@ use rustix::process::{DumpableBehavior, Pid, chdir, set_dumpable_behavior};
 use rustix::stdio;
 use rustix::thread::disable_transparent_huge_pages;
 
-use super::steps::Users;
-use super::{first, program, steps};
-use crate::edge::kernel::fork::{Alone, Parent};
-use crate::task::Step;
-use crate::task::pod::Plan;
+use super::steps::UserNamespace;
+use super::{init, program, steps};
+use crate::edge::kernel::fork::{ParentProcess, SingleThreaded};
+use crate::task::IsolationStep;
+use crate::task::container_spec::ProcessPlan;
 use crate::task::program::NOT_EXECUTABLE;
 
-/// A process that was made to become a command, and everything it needs for that.
+/// The state of a forked child that is about to exec a command.
 #[derive(Debug)]
-pub(super) struct Stage {
-    pub(super) plan: Plan,
-    pub(super) alone: Alone,
-    /// Its supervisor.
-    pub(super) parent: Rc<Parent>,
-    /// The run's own users, if it has such.
-    pub(super) users: Option<Rc<Users>>,
-    /// The pipe that it reads, if there is such a file.
+pub(super) struct LaunchStage {
+    pub(super) plan: ProcessPlan,
+    pub(super) single_threaded: SingleThreaded,
+    /// The supervisor.
+    pub(super) parent: Rc<ParentProcess>,
+    /// The run's user namespace, if it has one.
+    pub(super) users: Option<Rc<UserNamespace>>,
+    /// Path of the stdin FIFO, which may not exist.
     pub(super) input: PathBuf,
-    /// Its standard output and error.
+    /// The write ends of stdout and stderr.
     pub(super) outputs: [OwnedFd; 2],
-    /// Takes the reason of a failure. A successful start closes it.
+    /// Receives the error message if the launch fails. A successful exec closes it.
     pub(super) failure: PipeWriter,
-    /// Takes the command's end from process 1 of its namespace, if it has one of its own.
-    pub(super) teller: Option<PipeWriter>,
+    /// Receives the command's exit status from the init process, if there is a PID namespace.
+    pub(super) status_pipe: Option<PipeWriter>,
 }
 
-impl Stage {
-    /// Becomes the command. Returns when that fails, after saying why, and in process 1 of the command's
-    /// namespace when the command has ended.
+impl LaunchStage {
+    /// Execs the command. Returns if that fails, after reporting the reason. In the init process of
+    /// a PID namespace, returns when the command exits.
     pub(super) fn run(mut self) -> ExitCode {
         let (code, message) = match self.prepare() {
             Ok(None) => program::start(&self.plan),
             Ok(Some(command)) => {
-                let teller = self.teller.take();
+                let status_pipe = self.status_pipe.take();
                 drop(self);
-                return first::accompany(command, teller);
+                return init::run_init(command, status_pipe);
             }
             Err(e) => {
                 let message = format!("cannot prepare the command's process: {e}");
@@ -58,35 +58,36 @@ impl Stage {
         ExitCode::from(code)
     }
 
-    /// Takes every step in this process. Where the command has a process namespace of its own, this process
-    /// changes what both of them see, and answers with the command's, which does the rest.
+    /// Applies the plan's steps. With a PID namespace, this process applies the shared steps,
+    /// forks, and returns the child's PID. The child applies the remaining steps and returns
+    /// `None`.
     fn prepare(&self) -> io::Result<Option<Pid>> {
-        // Should the supervisor die, the command dies with it: nothing runs unsupervised.
-        self.parent.bind()?;
-        self.connect()?;
-        // The agent gave up huge pages for itself, and the command would inherit that. A kernel without
-        // huge pages refuses, which does no harm.
+        // The command dies with the supervisor, so that nothing runs unsupervised.
+        self.parent.die_with_parent()?;
+        self.connect_stdio()?;
+        // The agent disabled transparent huge pages for itself, which the command would inherit.
+        // The call fails harmlessly on kernels without them.
         disable_transparent_huge_pages(false).ok();
         if self.plan.own_pids {
             let users = self.users.as_deref();
-            take(&self.plan, users, |step| !step.is_of_process())?;
+            apply_steps(&self.plan, users, |step| !step.is_per_process())?;
             if users.is_some() {
-                bind_again(&self.parent)?;
+                restore_death_signal(&self.parent)?;
             }
-            steps::own_nothing()?;
-            hide()?;
-            let (mut turn, retired) = io::pipe()?;
-            if let Some(command) = self.alone.fork()? {
+            steps::reopen_dev_null()?;
+            set_non_dumpable()?;
+            let (mut gate, gate_writer) = io::pipe()?;
+            if let Some(command) = self.single_threaded.fork()? {
                 if is_confined(&self.plan) {
-                    steps::retire()?;
+                    steps::drop_init_capabilities()?;
                 }
                 return Ok(Some(command));
             }
-            // Whoever may look into its neighbours finds none with more rights: the command begins when process 1 has
-            // closed the pipe.
-            drop(retired);
-            io::copy(&mut turn, &mut io::sink())?;
-            take(&self.plan, users, Step::is_of_process)?;
+            // Wait until init has dropped its capabilities and closed the pipe, so that a command
+            // with ptrace access finds no more privileged process in its namespace.
+            drop(gate_writer);
+            io::copy(&mut gate, &mut io::sink())?;
+            apply_steps(&self.plan, users, IsolationStep::is_per_process)?;
         } else {
             return self.confine_here().map(|()| None);
         }
@@ -94,27 +95,28 @@ impl Stage {
         Ok(None)
     }
 
-    /// Takes all steps in this process. It goes to its working directory before it becomes another user: the way there
-    /// may lead through folders that are closed to that user, as people's home folders are. The user of a
-    /// namespace gets no such help: its plan has no [`Step::Identity`], so it has dropped its privileges by then.
+    /// Applies all steps in this process. It changes to the working directory before switching
+    /// user, because the path may cross directories that the user cannot enter, such as a home
+    /// directory. This does not apply to a namespace's user: its plan has no
+    /// [`IsolationStep::Identity`], so it has dropped its privileges by then.
     fn confine_here(&self) -> io::Result<()> {
         let steps = &self.plan.steps;
-        let is_identity = |step: &Step| matches!(step, Step::Identity(_));
+        let is_identity = |step: &IsolationStep| matches!(step, IsolationStep::Identity(_));
         let own = steps.iter().position(is_identity).unwrap_or(steps.len());
         let (first, then) = steps.split_at(own);
-        take_all(first)?;
+        apply_all(first)?;
         let entered = chdir(&self.plan.working_dir);
-        take_all(then)?;
-        bind_again(&self.parent)?;
+        apply_all(then)?;
+        restore_death_signal(&self.parent)?;
         match chdir(&self.plan.working_dir) {
             Err(Errno::ACCESS) if entered.is_ok() => Ok(()),
             entered => Ok(entered?),
         }
     }
 
-    /// Gives the process its input and its outputs. Their files are the machine's, so this comes first.
-    fn connect(&self) -> io::Result<()> {
-        // A pipe that is open for writing too has no end, and waits for nobody who opens it.
+    /// Sets up stdin, stdout and stderr. This comes first, because their paths are on the host.
+    fn connect_stdio(&self) -> io::Result<()> {
+        // A FIFO opened read-write never reaches EOF, and opening it does not block.
         let input = match File::options().read(true).write(true).open(&self.input) {
             Err(e) if e.kind() == ErrorKind::NotFound => File::open("/dev/null"),
             opened => opened,
@@ -126,36 +128,36 @@ impl Stage {
     }
 }
 
-fn is_confined(plan: &Plan) -> bool {
+fn is_confined(plan: &ProcessPlan) -> bool {
     let mut steps = plan.steps.iter();
-    steps.any(|step| matches!(step, Step::Identity(who) if who.capabilities.is_some()))
+    steps.any(|step| matches!(step, IsolationStep::Identity(who) if who.capabilities.is_some()))
 }
 
-/// From now on only root, with all of its rights, may look into this process. It is a copy of the supervisor,
-/// which the command's neighbours can see, and has secrets of others in its memory. The command itself can
-/// be looked into as usual.
-pub(super) fn hide() -> io::Result<()> {
+/// Makes this process non-dumpable, so that only a fully privileged root can inspect it. It is a
+/// fork of the supervisor, visible in the container, with other containers' secrets in its memory.
+/// Exec makes the command dumpable again.
+pub(super) fn set_non_dumpable() -> io::Result<()> {
     Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
 }
 
-/// Takes those steps of a plan that `fit`, in order.
-pub(super) fn take(
-    plan: &Plan,
-    users: Option<&Users>,
-    fit: impl Fn(&Step) -> bool,
+/// Applies the steps of a plan that match `fit`, in order.
+pub(super) fn apply_steps(
+    plan: &ProcessPlan,
+    users: Option<&UserNamespace>,
+    fit: impl Fn(&IsolationStep) -> bool,
 ) -> io::Result<()> {
     let mut fitting = plan.steps.iter().filter(|step| fit(step));
-    fitting.try_for_each(|step| steps::take(step, users))
+    fitting.try_for_each(|step| steps::apply(step, users))
 }
 
-fn take_all(all: &[Step]) -> io::Result<()> {
-    all.iter().try_for_each(|step| steps::take(step, None))
+fn apply_all(all: &[IsolationStep]) -> io::Result<()> {
+    all.iter().try_for_each(|step| steps::apply(step, None))
 }
 
-/// The kernel forgets whose death ends this process when its user changes. A filter of system calls that is
-/// too strict for this question is the task's own wish.
-pub(super) fn bind_again(parent: &Parent) -> io::Result<()> {
-    match parent.bind() {
+/// Sets the parent-death signal again, because changing the UID clears it. Ignores EPERM, which
+/// means that the task's own seccomp profile forbids the call.
+pub(super) fn restore_death_signal(parent: &ParentProcess) -> io::Result<()> {
+    match parent.die_with_parent() {
         Err(e) if e.kind() == ErrorKind::PermissionDenied => Ok(()),
         bound => bound,
     }

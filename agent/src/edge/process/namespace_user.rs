@@ -1,35 +1,42 @@
-//! Prepares a run for the unprivileged user of its namespace: id, sandbox and account files.
+//! Prepares a run for its namespace's unprivileged user: UID, sandbox ownership, and passwd and
+//! group files.
 
 use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{PermissionsExt, lchown};
 use std::path::Path;
 
-use crate::edge::files::home::Home;
-use crate::edge::kernel::machine;
+use crate::edge::files::data_dir::AgentDataDir;
+use crate::edge::kernel::host;
 use crate::task::{NamespaceUser, RunId, RunSpec};
 
-/// Fills in the user of a run that asks for it. An agent that cannot use one allocates none, and fails the run when
-/// it plans the steps.
-pub(super) fn allocate(home: &Home, run: &RunId, spec: &mut RunSpec) -> io::Result<()> {
-    if spec.namespace_user.is_none() || !machine::abilities().has_namespace_users() {
+/// Allocates the UID for a run that uses its namespace's user. If the agent cannot switch to such
+/// users, nothing is allocated and the run fails later, when its steps are planned.
+pub(super) fn allocate(home: &AgentDataDir, run: &RunId, spec: &mut RunSpec) -> io::Result<()> {
+    if spec.namespace_user.is_none() || !host::abilities().has_namespace_users() {
         return Ok(());
     }
     let id = home.user_ids.of(&spec.namespace);
-    let id = id.map_err(|e| io::Error::new(e.kind(), format!("the user of its namespace: {e}")))?;
+    let id = id.map_err(|e| {
+        io::Error::new(
+            e.kind(),
+            format!("cannot allocate the namespace's user: {e}"),
+        )
+    })?;
     spec.namespace_user = Some(NamespaceUser {
         id: Some(id),
         hidden: outermost_closed(home.root()).to_path_buf(),
         accounts: home.run(run).path().to_path_buf(),
     });
-    if let Some(pod) = &mut spec.pod {
+    if let Some(pod) = &mut spec.container_spec {
         pod.volume_group = Some(id);
     }
     Ok(())
 }
 
-/// The outermost directory above the data directory that other users cannot enter, or else the data directory.
-/// Hiding it takes nothing from them, and opens the path to the sandbox.
+/// Returns the outermost ancestor of the data directory that other users cannot enter, or else the
+/// data directory itself. Masking it hides nothing they could access, and makes the sandbox's path
+/// traversable.
 fn outermost_closed(data_dir: &Path) -> &Path {
     let is_closed = |path: &&Path| {
         fs::metadata(path).is_ok_and(|found| found.permissions().mode() & 0o001 == 0)
@@ -38,7 +45,8 @@ fn outermost_closed(data_dir: &Path) -> &Path {
     ancestors.filter(is_closed).last().unwrap_or(data_dir)
 }
 
-/// Gives the new sandbox to the user, and writes account files that list it. No process of the run exists yet.
+/// Chowns the new sandbox to the user and writes passwd and group files that include it. No process
+/// of the run exists yet.
 pub(super) fn provision(spec: &RunSpec) -> io::Result<()> {
     let Some(NamespaceUser {
         id: Some(id),
@@ -52,9 +60,10 @@ pub(super) fn provision(spec: &RunSpec) -> io::Result<()> {
     for path in [&sandbox.join("stdout"), &sandbox.join("stderr"), sandbox] {
         lchown(path, Some(*id), Some(*id))?;
     }
-    let mut members = spec.pod.iter().flat_map(|pod| &pod.members);
-    if members.any(|member| member.container.image.is_some()) {
-        // Containers with an image are other users. The directories above keep everybody else out.
+    let mut containers = spec.container_spec.iter().flat_map(|pod| &pod.containers);
+    if containers.any(|container| container.spec.image.is_some()) {
+        // Containers with an image run as other users. The parent directories keep all other users
+        // out.
         fs::set_permissions(sandbox, Permissions::from_mode(0o1777))?;
     }
     let (name, home) = (NamespaceUser::name(&spec.namespace), sandbox.display());

@@ -1,30 +1,31 @@
-//! A plain command, in the form of a plan.
+//! Builds the launch plan of a plain command.
 
 use std::io;
 
-use crate::edge::files::pieces::MAIN;
-use crate::edge::kernel::machine;
+use crate::edge::files::segments::MAIN;
+use crate::edge::kernel::host;
 use crate::task::RunSpec;
+use crate::task::container_spec::ProcessPlan;
 use crate::task::isolate::command_steps;
-use crate::task::pod::Plan;
 
-/// The plan of a run that has no `plans.json`.
+/// Returns the plan of a run that has no `plans.json`.
 ///
 /// # Errors
-/// When its checkpoint is the first release's, which has no steps, and the machine cannot take them.
-pub(super) fn plan(spec: &RunSpec) -> io::Result<Plan> {
+/// The checkpoint is from the first release, which stored no steps, and this host cannot apply the
+/// required ones.
+pub(super) fn plan(spec: &RunSpec) -> io::Result<ProcessPlan> {
     let steps = if spec.steps.is_empty() {
-        command_steps(spec, &machine::abilities()).map_err(io::Error::other)?
+        command_steps(spec, &host::abilities()).map_err(io::Error::other)?
     } else {
         spec.steps.clone()
     };
-    Ok(Plan {
+    Ok(ProcessPlan {
         name: MAIN.to_owned(),
         command: spec.command.clone(),
         env: spec.env.clone(),
         working_dir: spec.sandbox.clone(),
         steps,
         stop_signal: 15,
-        ..Plan::default()
+        ..ProcessPlan::default()
     })
 }

@@ -1,4 +1,4 @@
-//! Everything a run needs before its start: sandbox, control groups and checkpoint.
+//! Creates a run's sandbox, cgroups and checkpoint before it starts.
 
 use std::fs::{DirBuilder, OpenOptions};
 use std::io;
@@ -6,18 +6,18 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 
 use super::cgroup::{self, Cgroups};
 use super::namespace_user;
-use crate::edge::files::home::Home;
-use crate::edge::kernel::machine;
+use crate::edge::files::data_dir::AgentDataDir;
+use crate::edge::kernel::host;
 use crate::task::isolate::command_steps;
 use crate::task::{RunId, RunSpec};
 
-/// Makes the sandbox with its empty outputs, the control groups and the checkpoint. Answers
-/// with the limits that are not enforced.
+/// Creates the sandbox with empty log files, the cgroups and the checkpoint. Returns the limits
+/// that are not enforced.
 ///
 /// # Errors
-/// When the machine cannot do what the run needs. Nothing was started then.
+/// The host cannot provide what the run needs. Nothing has been started.
 pub(crate) fn prepare(
-    home: &Home,
+    home: &AgentDataDir,
     id: &RunId,
     mut spec: RunSpec,
     cgroups: &Cgroups,
@@ -35,18 +35,21 @@ pub(crate) fn prepare(
             .open(sandbox.join(name))?;
     }
     namespace_user::allocate(home, id, &mut spec)?;
-    spec.kept = home.kept();
-    let is_guarded = spec.pod.as_ref().is_some_and(|pod| pod.has_few_devices());
-    spec.ceilings.few_devices = is_guarded;
-    (spec.cgroups, spec.not_enforced) = cgroups.prepare(&id.to_string(), &spec.ceilings);
-    let planned = command_steps(&spec, &machine::abilities()).map_err(io::Error::other);
+    spec.log_rotation = home.log_limits();
+    let is_guarded = spec
+        .container_spec
+        .as_ref()
+        .is_some_and(|pod| pod.has_few_devices());
+    spec.limits.few_devices = is_guarded;
+    (spec.cgroups, spec.not_enforced) = cgroups.prepare(&id.to_string(), &spec.limits);
+    let planned = command_steps(&spec, &host::abilities()).map_err(io::Error::other);
     let written = planned.and_then(|steps| {
         spec.steps = steps;
         home.run(id).reserve()?;
         namespace_user::provision(&spec)?;
-        spec.pod
+        spec.container_spec
             .iter()
-            .try_for_each(|pod| home.run(id).make_inputs(pod))?;
+            .try_for_each(|pod| home.run(id).create_stdin_fifos(pod))?;
         home.run(id).create(&spec)
     });
     if written.is_err() {
@@ -60,9 +63,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_that_the_machine_cannot_confine_is_not_begun() {
+    fn run_that_the_host_cannot_confine_is_not_started() {
         let root = tempfile::tempdir().unwrap();
-        let home = Home::open(root.path()).unwrap();
+        let home = AgentDataDir::open(root.path()).unwrap();
         let id = RunId::new("u", 0).unwrap();
         let spec = RunSpec {
             open_files: Some(u64::MAX),
@@ -71,7 +74,7 @@ mod tests {
         let refused = prepare(&home, &id, spec, &Cgroups::default()).unwrap_err();
         let message = refused.to_string();
         assert!(
-            message.contains("open files: this machine allows"),
+            message.contains("open files: this host allows"),
             "{message}"
         );
         assert!(!home.run(&id).path().exists());

@@ -1,4 +1,4 @@
-//! Finds the program of a run's command and becomes it, as a shell would.
+//! Looks up a command in `PATH` and executes it, as a shell would.
 
 use std::ffi::CString;
 use std::fs::{self, File};
@@ -10,24 +10,24 @@ use rustix::io::Errno;
 
 use super::steps;
 use crate::edge::kernel::exec::exec;
-use crate::task::pod::Plan;
-use crate::task::program::{self, NOT_EXECUTABLE, Refused};
+use crate::task::container_spec::ProcessPlan;
+use crate::task::program::{self, ExecFailure, NOT_EXECUTABLE};
 
-/// Enough of a file to tell what it is.
+/// Bytes read from a file to determine its type.
 const HEAD_MAX: u64 = 4_096;
 
-/// Runs a text that names no interpreter.
+/// The interpreter for scripts without a shebang line.
 const SHELL: &str = "/bin/sh";
 
-/// Becomes the command of a plan, in the working directory of this process. Returns only when that
-/// fails, with an exit code and the reason.
-pub(super) fn start(plan: &Plan) -> (u8, String) {
+/// Execs a plan's command in the current working directory. Only returns on failure, with an exit
+/// code and a message.
+pub(super) fn start(plan: &ProcessPlan) -> (u8, String) {
     let mut variables: Vec<String> = plan
         .env
         .iter()
         .map(|(name, value)| format!("{name}={value}"))
         .collect();
-    // Only here is it known which users an image has.
+    // The image's `/etc/passwd` is only readable at this point.
     if plan.own_pids && !plan.env.contains_key("HOME") {
         let home = steps::home().unwrap_or_else(|| "/".to_owned());
         variables.push(format!("HOME={home}"));
@@ -39,11 +39,11 @@ pub(super) fn start(plan: &Plan) -> (u8, String) {
         Err(e) => return (NOT_EXECUTABLE, format!("cannot run the command: {e}")),
     };
     let mut refused = None;
-    for file in places(plan) {
+    for file in candidates(plan) {
         let error = attempt(&file, &words, &environment);
-        // A folder of PATH that is closed to this user holds no program for it.
+        // Ignore a `PATH` directory that this user cannot enter.
         let is_there = name(plan).contains('/') || Path::new(&file).exists();
-        refused = refused.or_else(|| look(&file, &error).filter(|_| is_there));
+        refused = refused.or_else(|| inspect(&file, &error).filter(|_| is_there));
     }
     program::explain(
         name(plan),
@@ -53,29 +53,30 @@ pub(super) fn start(plan: &Plan) -> (u8, String) {
     )
 }
 
-/// Why a command that ended with 127 may have done so. `env` in a script's first line does that when
-/// the line ends as on Windows.
-pub(super) fn afterthought(plan: &Plan) -> Option<String> {
+/// Explains exit code 127 if the script has Windows line endings, which make `env` in its shebang
+/// line fail.
+pub(super) fn diagnose_not_found(plan: &ProcessPlan) -> Option<String> {
     if plan.own_pids || plan.runs_as_namespace_user() {
-        // Its files are not the host's, or the supervisor could read more of them than the command.
+        // The command sees other files than the host, or the supervisor could read files that the
+        // command may not.
         return None;
     }
-    let mut files = places(plan).into_iter();
-    // This process may be in another directory than the command was.
+    let mut files = candidates(plan).into_iter();
+    // This process may have a different working directory than the command had.
     let file = files.find(|file| plan.working_dir.join(file).is_file())?;
     program::windows_script(name(plan), &file, &head(&plan.working_dir.join(&file)))
 }
 
-fn name(plan: &Plan) -> &str {
+fn name(plan: &ProcessPlan) -> &str {
     plan.command.first().map_or("", String::as_str)
 }
 
-fn path(plan: &Plan) -> &str {
+fn path(plan: &ProcessPlan) -> &str {
     plan.env.get("PATH").map_or("", String::as_str)
 }
 
-fn places(plan: &Plan) -> Vec<String> {
-    program::places(name(plan), path(plan))
+fn candidates(plan: &ProcessPlan) -> Vec<String> {
+    program::candidates(name(plan), path(plan))
 }
 
 fn strings(texts: impl Iterator<Item = String>) -> io::Result<Vec<CString>> {
@@ -99,8 +100,8 @@ fn attempt(file: &str, words: &[CString], environment: &[CString]) -> io::Error 
     exec(&shell, &words, environment)
 }
 
-/// What is known of a file that was not started; `None` if it is not there.
-fn look(file: &str, error: &io::Error) -> Option<Refused> {
+/// Inspects a file that could not be executed. Returns `None` if it does not exist.
+fn inspect(file: &str, error: &io::Error) -> Option<ExecFailure> {
     let found = fs::metadata(file);
     if found
         .as_ref()
@@ -109,12 +110,12 @@ fn look(file: &str, error: &io::Error) -> Option<Refused> {
         return None;
     }
     let found = found.ok();
-    Some(Refused {
+    Some(ExecFailure {
         file: file.to_owned(),
         error: error.to_string(),
         is_part_missing: error.kind() == ErrorKind::NotFound,
         is_directory: found.as_ref().is_some_and(fs::Metadata::is_dir),
-        // A file that nobody may look at may well be executable.
+        // A file that cannot be inspected may still be executable.
         is_executable: found.is_none_or(|found| found.permissions().mode() & 0o111 != 0),
         head: head(Path::new(file)),
     })
@@ -122,7 +123,7 @@ fn look(file: &str, error: &io::Error) -> Option<Refused> {
 
 fn head(file: &Path) -> Vec<u8> {
     let mut head = Vec::new();
-    // To open a pipe would mean to wait for its other end.
+    // Opening a FIFO would block.
     if file.is_file()
         && let Ok(file) = File::open(file)
     {

@@ -1,4 +1,4 @@
-//! A restarted agent's way back to its runs: it reads their records and removes leftovers.
+//! Recovery after an agent restart: reads the records of all runs and removes leftovers.
 
 use std::fs;
 use std::io;
@@ -6,49 +6,55 @@ use std::path::Path;
 
 use tracing::{info, warn};
 
-use super::absence;
 use super::cgroup::{self, Cgroups};
+use super::downtime;
 use super::follow::{self, readable, unless_full};
 use super::{freezer, kill};
-use crate::edge::files::home::Home;
-use crate::edge::files::run::{Claim, RunDir};
+use crate::edge::files::data_dir::AgentDataDir;
+use crate::edge::files::run::{RunClaim, RunDir};
 use crate::edge::files::tree;
 use crate::edge::kernel::clock;
-use crate::task::{Absence, End, Evidence, RunId, RunSpec, lost, reviewed};
+use crate::task::{DowntimeCause, RunDiskState, RunExit, RunId, RunSpec, lost, reinterpret_exit};
 
-/// A run found on disk.
+/// A run recovered from disk.
 #[derive(Debug)]
-pub(crate) struct Found {
+pub(crate) struct RecoveredRun {
     pub(crate) id: RunId,
     pub(crate) spec: RunSpec,
-    pub(crate) evidence: Evidence,
+    pub(crate) evidence: RunDiskState,
 }
 
-/// Every run on disk, with its end where its supervisor is dead. Call before any is started.
-pub(crate) fn runs(home: &Home) -> io::Result<Vec<Found>> {
-    let absence = absence::since(home.root())?;
-    info!(?absence, "looking at what the last agent left");
+/// Recovers every run on disk, and determines the exit of those whose supervisor is dead. Call it
+/// before starting any run.
+pub(crate) fn runs(home: &AgentDataDir) -> io::Result<Vec<RecoveredRun>> {
+    let absence = downtime::since(home.root())?;
+    info!(?absence, "recovering runs from disk");
     let mut found = Vec::new();
     for entry in fs::read_dir(home.root().join("tasks"))? {
         let entry = entry?;
         let name = entry.file_name();
         if let Some(id) = name.to_str().and_then(|name| name.parse().ok()) {
-            found.extend(take_up(id, &RunDir::new(entry.path()), absence)?);
+            found.extend(recover_run(id, &RunDir::new(entry.path()), absence)?);
         }
     }
-    absence::begin(home.root())?;
+    downtime::record_start(home.root())?;
     Ok(found)
 }
 
-/// One run on disk. `None` if the agent died before its checkpoint was there: nothing was started.
-fn take_up(id: RunId, dir: &RunDir, absence: Absence) -> io::Result<Option<Found>> {
-    // The last agent had its reasons to pause it, and this one will see whether they hold.
+/// Recovers one run. Returns `None` if the agent died before writing its checkpoint, in which case
+/// nothing was started.
+fn recover_run(
+    id: RunId,
+    dir: &RunDir,
+    absence: DowntimeCause,
+) -> io::Result<Option<RecoveredRun>> {
+    // Thaw the run. If the pressure persists, it will be paused again.
     if let Err(error) = freezer::resume(dir) {
-        warn!(run = %id, %error, "cannot let a paused run go on");
+        warn!(run = %id, %error, "cannot resume a paused run");
     }
     let spec = readable(dir.spec())?;
     let is_claim_lost = remove_damaged(dir)?;
-    let is_given_up = absence == Absence::Rebooted || is_claim_lost;
+    let is_given_up = absence == DowntimeCause::Rebooted || is_claim_lost;
     if !is_given_up && spec == Some(None) {
         discard(dir.path());
         return Ok(None);
@@ -58,16 +64,16 @@ fn take_up(id: RunId, dir: &RunDir, absence: Absence) -> io::Result<Option<Found
     let end = match dir.end()? {
         Some(end) if reported || kill.is_some() => Some(end),
         Some(end) => Some(review(dir, &end, absence)?),
-        None if is_given_up => Some(give_up(dir, &spec, absence)?),
+        None if is_given_up => Some(mark_lost(dir, &spec, absence)?),
         None if claimed.is_some() => follow::conclude(dir, absence)?,
         None => None,
     };
     if end.is_some() && dir.changes().exists() {
-        // Nobody can look at them any more, and they may be large.
+        // The writable layers are no longer accessible and may be large.
         discard(&dir.changes());
     }
     let since_us = end.as_ref().map(|end| clock::now_us() - end.finished_us);
-    let evidence = Evidence {
+    let evidence = RunDiskState {
         claimed: claimed.is_some(),
         started: dir.started()?,
         ended_for_ms: since_us.map_or(0, |us| u64::try_from(us / 1_000).unwrap_or(0)),
@@ -75,11 +81,11 @@ fn take_up(id: RunId, dir: &RunDir, absence: Absence) -> io::Result<Option<Found
         kill,
         reported,
     };
-    Ok(Some(Found { id, spec, evidence }))
+    Ok(Some(RecoveredRun { id, spec, evidence }))
 }
 
-/// Removes records that are damaged. Answers true if one of them was the claim: without it nobody
-/// knows whether the run has a supervisor.
+/// Removes corrupt records. Returns true if the claim was one of them, since it is then unknown
+/// whether the run has a supervisor.
 fn remove_damaged(dir: &RunDir) -> io::Result<bool> {
     let is_claim_lost = readable(dir.claimed())?.is_none();
     for (name, is_damaged) in [
@@ -90,31 +96,32 @@ fn remove_damaged(dir: &RunDir) -> io::Result<bool> {
         ("reported", readable(dir.is_reported())?.is_none()),
     ] {
         if is_damaged {
-            warn!(run = %dir.path().display(), name, "a record is damaged, and removed");
+            warn!(run = %dir.path().display(), name, "removing a corrupt run record");
             fs::remove_file(dir.path().join(name))?;
         }
     }
     Ok(is_claim_lost)
 }
 
-/// Removes what earlier agents left of runs that nobody knows, or that are over. Together with its record, a run has
-/// these things of the machine, and each is named after it, so that nobody else's is touched:
+/// Removes the leftovers of unknown or finished runs. Every host resource of a run is named after
+/// it, so nothing else is touched. The resources, and what removes them:
 ///
-/// - `tasks/RUN` and `sandboxes/RUN` in the agent's folder: here, if there is no checkpoint; else [`Home::remove`];
-/// - a control group at each controller, and one more while it is paused: here;
-/// - `networks/RUN`, with a namespace, an address and ports: `Networks::tidy`;
-/// - `volumes/RUN` and `memory/RUN`, with mounts: `Volumes::keep`;
-/// - `images/runs/RUN`, which keeps images: `Store::open`;
-/// - `gpus/RUN`: `Gpus::open`.
+/// - `tasks/RUN` and `sandboxes/RUN` in the data directory: this function if there is no
+///   checkpoint, otherwise [`AgentDataDir::remove`];
+/// - a cgroup per controller, plus a freezer cgroup while paused: this function;
+/// - `networks/RUN`, with a namespace, an address and ports: `NetworkManager::collect_garbage`;
+/// - `volumes/RUN` and `memory/RUN`, with mounts: `VolumeManager::run_maintenance`;
+/// - `images/runs/RUN`, which pins images: `ImageManager::open`;
+/// - `gpus/RUN`: `GpuAllocator::open`.
 ///
-/// Namespaces and mounts of its processes end with them.
-pub(crate) fn sweep(home: &Home, cgroups: &Cgroups) -> io::Result<()> {
+/// The namespaces and mounts of a run's processes disappear with them.
+pub(crate) fn sweep(home: &AgentDataDir, cgroups: &Cgroups) -> io::Result<()> {
     let tasks = home.root().join("tasks");
     let is_known = |name: &str| tasks.join(name).exists();
-    // A run that is over needs no group. Its supervisor may have been stopped before removing it.
+    // A finished run needs no cgroup, but its supervisor may have been killed before removing it.
     let may_run = |name: &str| is_known(name) && !tasks.join(name).join("exit").exists();
-    cgroup::clear(&cgroups.strays(may_run));
-    if let Some(home) = cgroups.home() {
+    cgroup::clear(&cgroups.orphans(may_run));
+    if let Some(home) = cgroups.parent() {
         freezer::clear(home);
     }
     for entry in fs::read_dir(home.sandboxes())? {
@@ -126,31 +133,31 @@ pub(crate) fn sweep(home: &Home, cgroups: &Cgroups) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes files of a run that never was. Those that stay do no harm.
+/// Removes leftover files. A failure is harmless and only logged.
 fn discard(path: &Path) {
     if let Err(error) = tree::remove(path) {
         warn!(%error, "cannot remove {}", path.display());
     }
 }
 
-/// Ends a run of which no supervisor is left, or none can be found. Whether it had begun is not known,
-/// so it is not begun again.
-fn give_up(dir: &RunDir, spec: &RunSpec, absence: Absence) -> io::Result<End> {
+/// Marks a run as lost if its supervisor is dead or cannot be identified. It may already have
+/// started, so it is not started again.
+fn mark_lost(dir: &RunDir, spec: &RunSpec, absence: DowntimeCause) -> io::Result<RunExit> {
     let started = dir.started()?;
-    if absence != Absence::Rebooted {
+    if absence != DowntimeCause::Rebooted {
         kill::orphans(started.as_ref(), spec)?;
     }
-    let claimed = Claim::mine(true).and_then(|claim| dir.claim(&claim));
+    let claimed = RunClaim::for_current_process(true).and_then(|claim| dir.claim(&claim));
     unless_full(claimed, true)?;
     let end = lost(absence, started, clock::now_us());
     unless_full(dir.write_end(&end), ())?;
     Ok(end)
 }
 
-/// The end that a supervisor wrote, in the light of what happened around it. That is written down,
-/// for the next agent does not know it.
-fn review(dir: &RunDir, end: &End, absence: Absence) -> io::Result<End> {
-    let reviewed = reviewed(end.clone(), absence);
+/// Reinterprets a supervisor's exit record given what happened while the agent was down. Persists
+/// the result, because that information is gone after the next restart.
+fn review(dir: &RunDir, end: &RunExit, absence: DowntimeCause) -> io::Result<RunExit> {
+    let reviewed = reinterpret_exit(end.clone(), absence);
     if reviewed != *end {
         unless_full(dir.write_end(&reviewed), ())?;
     }

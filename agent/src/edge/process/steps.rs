@@ -1,10 +1,11 @@
-//! Steps that a process takes before it becomes a command (`task/confine.rs` lists them).
+//! Applies the isolation steps of a launch plan before exec. The steps are defined in
+//! `crate::task`.
 
 mod devices;
 mod identity;
-mod place;
+mod mount_points;
 mod root;
-mod users;
+mod user_namespace;
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -21,72 +22,73 @@ use rustix::thread::{
 
 use super::cgroup;
 use crate::edge::kernel::raw;
-use crate::task::pod::Plan;
-use crate::task::{Limited, Namespace, Step};
+use crate::task::container_spec::ProcessPlan;
+use crate::task::{IsolationStep, RlimitResource, UnsharedNamespace};
 
-pub(super) use self::devices::own_nothing;
-pub(super) use self::identity::{home, retire};
-pub(super) use self::users::Users;
+pub(super) use self::devices::reopen_dev_null;
+pub(super) use self::identity::{drop_init_capabilities, home};
+pub(super) use self::user_namespace::UserNamespace;
 
-/// Takes a step in this process. A command that it becomes inherits the effect. `users`: those of the run, if it has its own.
-pub(super) fn take(step: &Step, users: Option<&Users>) -> io::Result<()> {
+/// Applies a step to this process. The effect is inherited across exec. `users` is the run's user
+/// namespace, if it has one.
+pub(super) fn apply(step: &IsolationStep, users: Option<&UserNamespace>) -> io::Result<()> {
     perform(step, users).map_err(|e| io::Error::new(e.kind(), format!("{step}: {e}")))
 }
 
-fn perform(step: &Step, users: Option<&Users>) -> io::Result<()> {
+fn perform(step: &IsolationStep, users: Option<&UserNamespace>) -> io::Result<()> {
     match step {
-        Step::Session => setsid().map(|_id| ())?,
-        Step::Cgroup { path } => cgroup::join(path)?,
-        Step::Limit {
-            of: Limited::CoreFile,
+        IsolationStep::Session => setsid().map(|_id| ())?,
+        IsolationStep::Cgroup { path } => cgroup::join(path)?,
+        IsolationStep::Limit {
+            of: RlimitResource::CoreFile,
             to,
         } => limit(Resource::Core, *to)?,
-        Step::Limit {
-            of: Limited::OpenFiles,
+        IsolationStep::Limit {
+            of: RlimitResource::OpenFiles,
             to,
         } => limit(Resource::Nofile, *to)?,
-        Step::Umask { mask } => _ = umask(Mode::from_raw_mode(*mask)),
-        Step::Descriptors => {
-            // The command gets back what is taken here, for it is another program.
+        IsolationStep::Umask { mask } => _ = umask(Mode::from_raw_mode(*mask)),
+        IsolationStep::Descriptors => {
+            // Exec makes the command dumpable again.
             set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
             raw::close_at_exec()?;
         }
-        Step::Namespaces { of } => raw::leave_namespaces(kinds(of))?,
-        Step::Network { path } => {
+        IsolationStep::Namespaces { of } => raw::unshare_namespaces(kinds(of))?,
+        IsolationStep::Network { path } => {
             let network = File::open(path)?;
             move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network))?;
         }
-        Step::Hostname { name } => {
-            raw::leave_namespaces(UnshareFlags::NEWUTS)?;
+        IsolationStep::Hostname { name } => {
+            raw::unshare_namespaces(UnshareFlags::NEWUTS)?;
             sethostname(name.as_bytes())?;
         }
-        Step::Root(tree) => root::enter(tree, users)?,
-        Step::Users => users.ok_or(ErrorKind::NotFound)?.join()?,
-        Step::Identity(identity) => identity::assume(identity)?,
-        Step::NamespaceUser { id } => identity::become_unprivileged(*id)?,
-        Step::NoNewPrivileges => set_no_new_privs(true)?,
-        Step::SystemCalls { profile } => raw::filter_calls(&profile.program())?,
-        Step::Unknown => return Err(ErrorKind::Unsupported.into()),
+        IsolationStep::Root(tree) => root::enter(tree, users)?,
+        IsolationStep::Users => users.ok_or(ErrorKind::NotFound)?.join()?,
+        IsolationStep::Identity(identity) => identity::assume(identity)?,
+        IsolationStep::NamespaceUser { id } => identity::become_unprivileged(*id)?,
+        IsolationStep::NoNewPrivileges => set_no_new_privs(true)?,
+        IsolationStep::SystemCalls { profile } => raw::install_seccomp_filter(&profile.program())?,
+        IsolationStep::Unknown => return Err(ErrorKind::Unsupported.into()),
     }
     Ok(())
 }
 
-/// Takes the steps that all processes of a run have in common in this process, which they will be copies of, and
-/// out of their plans.
-pub(super) fn share(plans: &mut [Plan]) -> io::Result<()> {
+/// Applies the steps that all containers of a run share to this process, from which they are
+/// forked, and removes those steps from their plans.
+pub(super) fn share(plans: &mut [ProcessPlan]) -> io::Result<()> {
     let Some((first, others)) = plans.split_first() else {
         return Ok(());
     };
     if others.is_empty() {
         return Ok(());
     }
-    let is_common = |step: &&Step| {
-        let have = |plan: &Plan| plan.steps.contains(step);
-        step.is_of_run() && others.iter().all(have)
+    let is_common = |step: &&IsolationStep| {
+        let have = |plan: &ProcessPlan| plan.steps.contains(step);
+        step.is_per_run() && others.iter().all(have)
     };
-    let common: Vec<Step> = first.steps.iter().filter(is_common).cloned().collect();
+    let common: Vec<IsolationStep> = first.steps.iter().filter(is_common).cloned().collect();
     for step in &common {
-        take(step, None)?;
+        apply(step, None)?;
     }
     for plan in plans {
         plan.steps.retain(|step| !common.contains(step));
@@ -102,10 +104,10 @@ fn limit(resource: Resource, to: u64) -> io::Result<()> {
     Ok(setrlimit(resource, limit)?)
 }
 
-fn kinds(of: &[Namespace]) -> UnshareFlags {
-    let kind = |namespace: &Namespace| match namespace {
-        Namespace::Ipc => UnshareFlags::NEWIPC,
-        Namespace::Cgroup => UnshareFlags::NEWCGROUP,
+fn kinds(of: &[UnsharedNamespace]) -> UnshareFlags {
+    let kind = |namespace: &UnsharedNamespace| match namespace {
+        UnsharedNamespace::Ipc => UnshareFlags::NEWIPC,
+        UnsharedNamespace::Cgroup => UnshareFlags::NEWCGROUP,
     };
     of.iter().map(kind).collect()
 }

@@ -1,9 +1,9 @@
-//! The supervisor: one small process for each run, which outlives the agent.
+//! The supervisor: one small process per run, which outlives the agent.
 //!
-//! It claims the run, starts its processes, waits, moves their output into files, kills what they leave
-//! behind, and writes down how the run ended. There is one supervisor for every task, so it has no runtime
-//! and one thread. What it starts begins as a copy of itself (`process/launch.rs`), and so does it, as a
-//! rule: `process/nursery.rs`.
+//! It claims the run, starts its processes, waits for them, copies their output to log files, kills
+//! leftover processes, and writes the exit record. Since every task has one, it is single-threaded
+//! and has no async runtime. It starts processes by forking (`process/launch.rs`), and is itself
+//! normally forked by `process/fork_server.rs`.
 
 use std::ffi::OsString;
 use std::io;
@@ -18,155 +18,171 @@ use nix::sys::signal::Signal;
 use rustix::io::Errno;
 use rustix::process::{WaitOptions, getpid, set_child_subreaper, setsid, wait};
 
-use super::team::{Newborn, Team};
-use super::{cgroup, enter, follow, kill, nursery};
-use crate::edge::files::run::{Claim, RunDir};
-use crate::edge::kernel::fork::Alone;
-use crate::edge::kernel::signals::{self, Signals};
-use crate::edge::kernel::{clock, closed, procs};
-use crate::task::{Cause, End, Shortage, Stop};
+use super::process_set::{ForkedChild, SupervisedRun};
+use super::{cgroup, enter, follow, fork_server, kill};
+use crate::edge::files::run::{RunClaim, RunDir};
+use crate::edge::kernel::fork::SingleThreaded;
+use crate::edge::kernel::signals::{self, SupervisorSignals};
+use crate::edge::kernel::{clock, procs, readonly_exe};
+use crate::task::{ExitCause, OomScope, RunExit, StopReason};
 
-/// Exit code when another supervisor has the run.
+/// Exit code if another supervisor has claimed the run.
 const CLAIMED: u8 = 75;
 
-/// Runs the hidden subcommand with the arguments that follow its name:
+/// Runs the hidden `supervise` subcommand, given the arguments after its name:
 ///
 /// - `--dir RUN` supervises a run;
-/// - `--nursery DATA-DIRECTORY` makes supervisors on the word of the agent that has standard input;
-/// - `--enter --dir RUN --member NAME -- COMMAND...` runs a command beside a process of a run.
+/// - `--nursery DATA-DIRECTORY` runs the fork server, which reads the agent's requests from stdin;
+/// - `--enter --dir RUN --member NAME -- COMMAND...` runs a command in a container of a run.
 ///
 /// Call it first in `main`, before any thread is started.
 pub fn supervise(args: impl Iterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.collect();
-    // Rust ignores SIGPIPE, so that a write to a closed pipe is an error like any other.
+    // Keep SIGPIPE ignored, as Rust sets it, so that writing to a closed pipe is an ordinary error.
     let reset = signals::reset(&[Signal::SIGPIPE]);
     let done = reset
-        .and_then(|()| Alone::check())
-        .and_then(|alone| obey(&args, alone));
+        .and_then(|()| SingleThreaded::check())
+        .and_then(|single_threaded| dispatch(&args, single_threaded));
     done.unwrap_or_else(|error| {
-        complain(&error.to_string());
+        log_error(&error.to_string());
         ExitCode::FAILURE
     })
 }
 
-fn obey(args: &[OsString], alone: Alone) -> io::Result<ExitCode> {
+fn dispatch(args: &[OsString], single_threaded: SingleThreaded) -> io::Result<ExitCode> {
     let dir = |number: usize| RunDir::new(PathBuf::from(&args[number]));
     match args.iter().map(|arg| arg.to_str()).collect::<Vec<_>>()[..] {
-        [Some("--dir"), _] => Ok(run(&dir(1), None, alone)),
-        [Some("--nursery"), _] => nursery::tend(alone),
+        [Some("--dir"), _] => Ok(run(&dir(1), None, single_threaded)),
+        [Some("--nursery"), _] => fork_server::serve(single_threaded),
         [
             Some("--enter"),
             Some("--dir"),
             _,
             Some("--member"),
-            Some(member),
+            Some(container),
             Some("--"),
             ..,
         ] => {
-            closed::ensure();
+            readonly_exe::ensure();
             let command = args.iter().skip(6).cloned().map(OsString::into_string);
             let command: Result<Vec<String>, OsString> = command.collect();
-            let odd = |word: OsString| io::Error::other(format!("{word:?} is no text"));
-            enter::enter(&dir(2), member, command.map_err(odd)?, alone)
+            let odd =
+                |word: OsString| io::Error::other(format!("argument {word:?} is not valid UTF-8"));
+            enter::enter(&dir(2), container, command.map_err(odd)?, single_threaded)
         }
         _ => {
-            complain("the arguments are --dir RUN-DIRECTORY");
+            log_error("expected the arguments --dir RUN-DIRECTORY");
             Ok(ExitCode::from(2))
         }
     }
 }
 
-/// Supervises a run. `over`: a pipe that tells by its end that this process has ended.
-pub(super) fn run(dir: &RunDir, over: Option<OwnedFd>, alone: Alone) -> ExitCode {
-    match attend(dir, over, alone) {
-        Ok(Outcome::Over) => ExitCode::SUCCESS,
-        Ok(Outcome::Claimed) => ExitCode::from(CLAIMED),
-        Ok(Outcome::Copy(newborn)) => newborn.run(),
+/// Supervises a run. `exit_pipe` is held open until this process exits, so that the agent sees EOF
+/// then.
+pub(super) fn run(
+    dir: &RunDir,
+    exit_pipe: Option<OwnedFd>,
+    single_threaded: SingleThreaded,
+) -> ExitCode {
+    match supervise_run(dir, exit_pipe, single_threaded) {
+        Ok(SuperviseOutcome::Finished) => ExitCode::SUCCESS,
+        Ok(SuperviseOutcome::Claimed) => ExitCode::from(CLAIMED),
+        Ok(SuperviseOutcome::Forked(child)) => child.run(),
         Err(e) => {
-            complain(&format!("{}: {e}", dir.path().display()));
+            log_error(&format!("{}: {e}", dir.path().display()));
             ExitCode::FAILURE
         }
     }
 }
 
-/// What came of a run, or of this process.
-enum Outcome {
-    /// The run is over, and that is written down.
-    Over,
-    /// Another supervisor has the run.
+/// Why supervision returned in this process.
+enum SuperviseOutcome {
+    /// The run has finished and its exit record is written.
+    Finished,
+    /// Another supervisor has claimed the run.
     Claimed,
-    /// This process is a copy of the supervisor.
-    Copy(Newborn),
+    /// This process is a forked child of the supervisor.
+    Forked(ForkedChild),
 }
 
-/// Writes to the run's `supervisor.log`.
-pub(super) fn complain(message: &str) {
+/// Writes a line to the run's `supervisor.log`.
+pub(super) fn log_error(message: &str) {
     use io::Write;
     let _nobody_listens = writeln!(io::stderr(), "stoa supervise: {message}");
 }
 
-fn attend(dir: &RunDir, over: Option<OwnedFd>, alone: Alone) -> io::Result<Outcome> {
-    // A leader of a process group cannot leave its session; then it has one of its own already.
+fn supervise_run(
+    dir: &RunDir,
+    exit_pipe: Option<OwnedFd>,
+    single_threaded: SingleThreaded,
+) -> io::Result<SuperviseOutcome> {
+    // `setsid` fails for a process group leader, which here already has its own session.
     let _already_leads = setsid();
     set_child_subreaper(Some(getpid()))?;
-    let signals = Signals::take()?;
+    let signals = SupervisorSignals::take()?;
     let spec = dir
         .spec()?
-        .ok_or_else(|| io::Error::other("there is no spec.json"))?;
-    if !dir.claim(&Claim::mine(false)?)? {
-        return Ok(Outcome::Claimed);
+        .ok_or_else(|| io::Error::other("spec.json is missing"))?;
+    if !dir.claim(&RunClaim::for_current_process(false)?)? {
+        return Ok(SuperviseOutcome::Claimed);
     }
-    let end = match Team::new(dir, &spec, alone, signals) {
-        Ok(mut team) => {
-            if let Some(newborn) = team.work()? {
-                return Ok(Outcome::Copy(newborn));
+    let end = match SupervisedRun::new(dir, &spec, single_threaded, signals) {
+        Ok(mut process_set) => {
+            if let Some(child) = process_set.run()? {
+                return Ok(SuperviseOutcome::Forked(child));
             }
-            finish(team, &spec.cgroups)?
+            finish(process_set, &spec.cgroups)?
         }
         Err(e) => {
             let message = format!("the supervisor cannot start a process: {e}");
-            End::without_start(Cause::NotPrepared { message }, clock::now_us())
+            RunExit::without_start(ExitCause::NotPrepared { message }, clock::now_us())
         }
     };
-    write_down(dir, &end)?;
-    // The agent looks for the end once this is closed, and believes it once this process is gone. So the
-    // kernel closes it, together with everything else.
-    mem::forget(over);
-    Ok(Outcome::Over)
+    write_exit_record(dir, &end)?;
+    // The agent reads the exit record when this pipe closes, but only trusts it once this process
+    // is gone. So leave it to the kernel to close the pipe at exit.
+    mem::forget(exit_pipe);
+    Ok(SuperviseOutcome::Finished)
 }
 
-/// Ends everything that the processes left behind. Answers with how the run ended.
-fn finish(mut team: Team<'_>, groups: &[PathBuf]) -> io::Result<End> {
-    // Groups of single processes lie within those of the run.
-    let own = team.members.iter().flat_map(|member| member.groups());
+/// Kills all leftover processes and returns the run's exit record.
+fn finish(mut process_set: SupervisedRun<'_>, groups: &[PathBuf]) -> io::Result<RunExit> {
+    // The cgroups of individual containers are nested in the run's.
+    let own = process_set
+        .containers
+        .iter()
+        .flat_map(|container| container.groups());
     let own = own.filter(|group| !groups.contains(group)).cloned();
     let all: Vec<PathBuf> = own.chain(groups.iter().cloned()).collect();
     kill_rest(&all);
     let shortage = groups.iter().find_map(|group| cgroup::out_of_memory(group));
     cgroup::clear(&all);
-    // The word to this process may come a moment after that to the command.
-    let _all_have = team.heed()?;
-    let last = team.crew.verdict().and_then(|who| team.members.get(who));
+    // A shutdown's SIGTERM may reach the supervisor slightly later than the command.
+    let _all_have = process_set.handle_signals()?;
+    let last = process_set
+        .lifecycle
+        .deciding_process()
+        .and_then(|index| process_set.containers.get(index));
     let is_limit = match last {
-        Some(last) if team.is_planned => last.progress.out_of_memory,
-        Some(_) | None => shortage == Some(Shortage::Limit),
+        Some(last) if process_set.is_planned => last.progress.out_of_memory,
+        Some(_) | None => shortage == Some(OomScope::Limit),
     };
     let cause = last.and_then(|last| Some(last.end.as_ref()?.cause(is_limit)));
-    let cause = cause.unwrap_or_else(|| Cause::NotPrepared {
-        message: "the run has no process of its own".to_owned(),
+    let cause = cause.unwrap_or_else(|| ExitCause::NotPrepared {
+        message: "the run has no main process".to_owned(),
     });
-    let started_us = team.started.as_ref().map(|started| started.at_us);
-    let end = End {
-        stopped: team.is_stopped.then_some(Stop::AgentStopped),
-        machine_out_of_memory: shortage == Some(Shortage::Machine),
-        ..End::new(cause, started_us, clock::now_us())
+    let started_us = process_set.started.as_ref().map(|started| started.at_us);
+    let end = RunExit {
+        stopped: process_set.is_stopped.then_some(StopReason::AgentStopped),
+        host_out_of_memory: shortage == Some(OomScope::Host),
+        ..RunExit::new(cause, started_us, clock::now_us())
     };
-    team.pump.finish();
+    process_set.pump.finish();
     Ok(end)
 }
 
-/// Kills until no descendant is left. Orphans become children of this process, which is their
-/// subreaper: when it has no child, it has no descendant, in any session or group.
+/// Kills processes until no descendant is left. This process is a subreaper and inherits all
+/// orphans, so having no children means having no descendants in any session or process group.
 fn kill_rest(cgroups: &[PathBuf]) {
     let me = getpid().as_raw_nonzero().get();
     loop {
@@ -176,31 +192,33 @@ fn kill_rest(cgroups: &[PathBuf]) {
             Err(_no_child) => return,
         }
         let Ok(all) = procs::all() else {
-            // The machine lacks something to look with. To wait now could mean for ever.
-            thread::sleep(PAUSE);
+            // `/proc` cannot be scanned right now. A blocking wait without killing could hang
+            // forever.
+            thread::sleep(RETRY_INTERVAL);
             continue;
         };
         let mut rest: Vec<i32> = cgroups
             .iter()
-            .flat_map(|group| cgroup::members(group))
+            .flat_map(|group| cgroup::pids(group))
             .collect();
         let children = all.iter().filter(|process| process.parent == me);
         rest.extend(children.map(|process| process.pid));
-        kill::each(&rest);
+        kill::kill_all(&rest);
         let _one_of_them = wait(WaitOptions::empty());
     }
 }
 
-/// Pause before another try at what the machine had no means for.
-const PAUSE: Duration = Duration::from_millis(100);
+/// Retry interval after a resource shortage on the host.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How often the end is written before it is given up: the agent makes room on a full disk.
+/// Maximum attempts at writing the exit record. On a full disk, the agent frees space in the
+/// meantime.
 const WRITES_MAX: u32 = 100;
 
-fn write_down(dir: &RunDir, end: &End) -> io::Result<()> {
+fn write_exit_record(dir: &RunDir, end: &RunExit) -> io::Result<()> {
     for _ in 1..WRITES_MAX {
         match dir.write_end(end) {
-            Err(e) if follow::is_full(&e) => thread::sleep(PAUSE),
+            Err(e) if follow::is_full(&e) => thread::sleep(RETRY_INTERVAL),
             other => return other,
         }
     }

@@ -1,18 +1,18 @@
-//! What runs and their machine use. Control groups know it best; where there is none for something, the processes of
-//! the group are added up.
+//! Resource usage of runs and of the host. It is read from cgroups, or summed over a cgroup's
+//! processes if a controller is missing.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use manifests::wire::Usage;
+use manifests::wire::ResourceUsageSample;
 
 use super::cgroup;
 
-/// Clock ticks of `/proc` in a second. The kernel tells user space this number on every machine.
+/// Microseconds per clock tick in `/proc`. USER_HZ is 100 on every host.
 const TICK_US: u64 = 10_000;
 
-/// The usage of a run's control groups.
-pub(crate) fn group(groups: &[PathBuf]) -> Usage {
+/// Returns the usage of a run's cgroups.
+pub(crate) fn of_cgroups(groups: &[PathBuf]) -> ResourceUsageSample {
     let read = |file: &str| {
         let mut texts = groups.iter().map(|group| text(&group.join(file)));
         texts.find(|text| !text.is_empty()).unwrap_or_default()
@@ -26,7 +26,7 @@ pub(crate) fn group(groups: &[PathBuf]) -> Usage {
     if is_cpu_known && is_io_known {
         return usage;
     }
-    for pid in cgroup::members(first) {
+    for pid in cgroup::pids(first) {
         let process =
             process(&|file: &str| text(&Path::new("/proc").join(pid.to_string()).join(file)));
         if !is_cpu_known {
@@ -40,13 +40,13 @@ pub(crate) fn group(groups: &[PathBuf]) -> Usage {
     usage
 }
 
-/// What the files of a control group say, of either generation.
-fn groups_usage(read: &impl Fn(&str) -> String) -> Usage {
+/// Parses usage from cgroup v1 or v2 files.
+fn groups_usage(read: &impl Fn(&str) -> String) -> ResourceUsageSample {
     let number = |file: &str| read(file).trim().parse::<u64>().unwrap_or(0);
     let cpu_us = field(&read("cpu.stat"), "usage_usec");
     let memory = number("memory.current").max(number("memory.usage_in_bytes"));
     let stat = read("memory.stat");
-    // v1 has the sum over all groups below under another name.
+    // In v1, the hierarchical total has a different name.
     let files = field(&stat, "total_inactive_file").or_else(|| field(&stat, "inactive_file"));
     let io = read("io.stat");
     let sum = |name: &str| -> u64 {
@@ -54,7 +54,7 @@ fn groups_usage(read: &impl Fn(&str) -> String) -> Usage {
         let values = words.filter_map(|word| word.strip_prefix(name)?.parse::<u64>().ok());
         values.sum()
     };
-    Usage {
+    ResourceUsageSample {
         cpu_us: cpu_us.unwrap_or_else(|| number("cpuacct.usage") / 1_000),
         memory_bytes: memory.saturating_sub(files.unwrap_or(0)),
         read_bytes: sum("rbytes="),
@@ -62,32 +62,34 @@ fn groups_usage(read: &impl Fn(&str) -> String) -> Usage {
     }
 }
 
-/// What the files of a process in `/proc` say. Its children count once it has waited for them.
-fn process(read: &impl Fn(&str) -> String) -> Usage {
+/// Parses a process's usage from its `/proc` files. It includes the children that the process has
+/// reaped.
+fn process(read: &impl Fn(&str) -> String) -> ResourceUsageSample {
     let stat = read("stat");
-    // The name before it may hold anything.
+    // The preceding command name may contain any character.
     let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
     let times = fields.split_whitespace().skip(11).take(4);
     let ticks: u64 = times.filter_map(|time| time.parse::<u64>().ok()).sum();
     let io = read("io");
-    Usage {
+    ResourceUsageSample {
         cpu_us: ticks * TICK_US,
         read_bytes: field(&io, "read_bytes:").unwrap_or(0),
         written_bytes: field(&io, "write_bytes:").unwrap_or(0),
-        ..Usage::default()
+        ..ResourceUsageSample::default()
     }
 }
 
-/// What the whole machine uses.
-pub(crate) fn of_machine() -> Usage {
-    machine(&text)
+/// Returns the usage of the whole host.
+pub(crate) fn of_host() -> ResourceUsageSample {
+    host(&text)
 }
 
-fn machine(read: &impl Fn(&Path) -> String) -> Usage {
+fn host(read: &impl Fn(&Path) -> String) -> ResourceUsageSample {
     let stat = read(Path::new("/proc/stat"));
     let times = stat.lines().next().unwrap_or_default();
     let times = times.split_whitespace().skip(1);
-    // user, nice, system, idle, iowait, irq, softirq, steal. What follows is counted in these.
+    // user, nice, system, idle, iowait, irq, softirq, steal. The later fields are already included
+    // in these.
     let busy = times
         .take(8)
         .enumerate()
@@ -97,7 +99,7 @@ fn machine(read: &impl Fn(&Path) -> String) -> Usage {
     let total = field(&memory, "MemTotal:").unwrap_or(0);
     let free = field(&memory, "MemAvailable:").unwrap_or(total);
     let pages = read(Path::new("/proc/vmstat"));
-    Usage {
+    ResourceUsageSample {
         cpu_us: ticks * TICK_US,
         memory_bytes: total.saturating_sub(free) << 10,
         read_bytes: field(&pages, "pgpgin").unwrap_or(0) << 10,
@@ -105,7 +107,7 @@ fn machine(read: &impl Fn(&Path) -> String) -> Usage {
     }
 }
 
-/// The number after the name on a line of its own.
+/// Returns the value of a `name value` line.
 fn field(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| {
         let mut words = line.split_whitespace();
@@ -139,7 +141,7 @@ mod tests {
                 "8:0 rbytes=10 wbytes=20 rios=1\n8:16 rbytes=1 wbytes=2 rios=1\n",
             ),
         ]);
-        let expected = Usage {
+        let expected = ResourceUsageSample {
             cpu_us: 1_500,
             memory_bytes: 4_000,
             read_bytes: 11,
@@ -152,17 +154,17 @@ mod tests {
             ("memory.usage_in_bytes", "5000\n"),
             ("memory.stat", "inactive_file 7\ntotal_inactive_file 1000\n"),
         ]);
-        let expected = Usage {
+        let expected = ResourceUsageSample {
             read_bytes: 0,
             written_bytes: 0,
             ..expected
         };
         assert_eq!(groups_usage(&first), expected);
-        assert_eq!(groups_usage(&files(&[])), Usage::default());
+        assert_eq!(groups_usage(&files(&[])), ResourceUsageSample::default());
     }
 
     #[test]
-    fn processes_and_the_machine() {
+    fn processes_and_the_host() {
         let one = files(&[
             (
                 "stat",
@@ -181,8 +183,8 @@ mod tests {
             ),
             ("/proc/vmstat", "pgpgin 3\npgpgout 4\n"),
         ]);
-        let usage = machine(&|path: &Path| proc(path.to_str().unwrap()));
-        let expected = Usage {
+        let usage = host(&|path: &Path| proc(path.to_str().unwrap()));
+        let expected = ResourceUsageSample {
             cpu_us: 270_000,
             memory_bytes: 40 << 10,
             read_bytes: 3 << 10,

@@ -1,7 +1,6 @@
-//! Capabilities: the parts into which Linux divides the rights of root. A set of them is a number with one bit
-//! for each, as in the kernel.
+//! Linux capabilities. A set is a bit mask, as in the kernel.
 
-/// Their names, each at the place of its bit.
+/// The capability names, indexed by bit number.
 const NAMES: [&str; 41] = [
     "CHOWN",
     "DAC_OVERRIDE",
@@ -46,12 +45,13 @@ const NAMES: [&str; 41] = [
     "CHECKPOINT_RESTORE",
 ];
 
-/// All of them.
+/// All capabilities.
 pub(crate) const ALL: u64 = (1 << NAMES.len()) - 1;
 
-/// What root has in an image unless the task says otherwise: enough to install packages, to serve low ports and
-/// to become another user. Docker's set without three: `MKNOD` reaches disks where no control group guards
-/// devices, `NET_RAW` deceives neighbours on a bridge, and `AUDIT_WRITE` writes to the machine's log.
+/// The default capabilities of root in an image: enough to install packages, bind low ports and
+/// change user. This is Docker's set minus three: `MKNOD` gives access to disks if there is no
+/// device cgroup, `NET_RAW` allows spoofing on the bridge, and `AUDIT_WRITE` writes to the host's
+/// audit log.
 pub(crate) const DEFAULT: u64 = 1 << 0 // CHOWN
     | 1 << 1 // DAC_OVERRIDE
     | 1 << 3 // FOWNER
@@ -64,7 +64,7 @@ pub(crate) const DEFAULT: u64 = 1 << 0 // CHOWN
     | 1 << 18 // SYS_CHROOT
     | 1 << 31; // SETFCAP
 
-/// The bit of a capability, named with `CAP_` or without.
+/// Returns a capability's bit. The `CAP_` prefix is optional.
 pub(crate) fn bit(name: &str) -> Option<u64> {
     let name = name.to_ascii_uppercase();
     let name = name.strip_prefix("CAP_").unwrap_or(&name);
@@ -72,10 +72,11 @@ pub(crate) fn bit(name: &str) -> Option<u64> {
     Some(1 << place)
 }
 
-/// A set with these added and those dropped. `ALL` stands for all, and names beside it still count.
+/// Applies `add` and `drop` to a set. `ALL` is applied first, so individual names still take
+/// effect.
 ///
 /// # Errors
-/// The name of which there is no capability.
+/// A capability name is unknown.
 pub(crate) fn change(set: u64, add: &[String], drop: &[String]) -> Result<u64, String> {
     let (add_all, add) = read(add)?;
     let (drop_all, drop) = read(drop)?;
@@ -93,8 +94,8 @@ fn read(names: &[String]) -> Result<(bool, u64), String> {
     Ok((names.iter().any(|name| is_all(&name)), bits))
 }
 
-/// The names in a set.
-pub(crate) fn words(set: u64) -> String {
+/// Formats a set as comma-separated names.
+pub(crate) fn format_names(set: u64) -> String {
     if set == 0 {
         return "(none)".to_owned();
     }
@@ -118,7 +119,7 @@ mod tests {
             (&["NET_ADMIN"], &["ALL"], "NET_ADMIN"),
             (&["ALL"], &["ALL"], "(none)"),
             (&["KILL"], &["KILL"], "CHOWN"),
-            (&["all"], &[], &words(ALL)),
+            (&["all"], &[], &format_names(ALL)),
         ];
         let names = |words: &[&str]| {
             words
@@ -129,7 +130,7 @@ mod tests {
         let set = bit("CHOWN").unwrap() | bit("CAP_KILL").unwrap();
         for (add, drop, wanted) in table {
             let found = change(set, &names(add), &names(drop)).unwrap();
-            assert_eq!(words(found), wanted, "{add:?} {drop:?}");
+            assert_eq!(format_names(found), wanted, "{add:?} {drop:?}");
         }
         let refused = change(set, &names(&["FLY"]), &[]).unwrap_err();
         assert_eq!(refused, "there is no capability \"FLY\"");
@@ -139,6 +140,6 @@ mod tests {
     fn the_default_set_is_small() {
         let wanted = "CHOWN,DAC_OVERRIDE,FOWNER,FSETID,KILL,SETGID,SETUID,SETPCAP,NET_BIND_SERVICE,SYS_CHROOT,\
                       SETFCAP";
-        assert_eq!(words(DEFAULT), wanted);
+        assert_eq!(format_names(DEFAULT), wanted);
     }
 }

@@ -1,28 +1,31 @@
-//! Users and groups as `/etc/passwd` and `/etc/group` have them.
+//! Looks up users and groups in `/etc/passwd` and `/etc/group`.
 
-/// A user in numbers.
+/// A resolved user: uid, gid and home.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Account {
+pub(crate) struct ResolvedUser {
     pub(crate) user: u32,
     pub(crate) group: u32,
-    /// Further groups that list the user.
+    /// The supplementary groups that list the user.
     pub(crate) groups: Vec<u32>,
-    /// The home folder; none for a number that has no line.
+    /// The home directory. `None` for a uid without an entry.
     pub(crate) home: Option<String>,
 }
 
-/// Finds `user`, `user:group`, and numbers in place of either, as Docker does: a number needs no line, and who
-/// names a group has no others.
+/// Resolves `user` or `user:group`, by name or number, as Docker does. A number needs no entry, and
+/// an explicit group disables supplementary groups.
 ///
 /// # Errors
-/// The name that has no line.
-pub(crate) fn find(wanted: &str, passwd: &str, group: &str) -> Result<Account, String> {
+/// A name has no entry.
+pub(crate) fn find(wanted: &str, passwd: &str, group: &str) -> Result<ResolvedUser, String> {
     let (user, wanted_group) = match wanted.split_once(':') {
         Some((user, group)) => (user, Some(group).filter(|group| !group.is_empty())),
         None => (wanted, None),
     };
     let user = if user.is_empty() { "0" } else { user };
-    let number = user.parse::<u32>().ok().filter(|number| *number != NOBODY);
+    let number = user
+        .parse::<u32>()
+        .ok()
+        .filter(|number| *number != INVALID_ID);
     let line = lines(passwd).find(|line| {
         let is_named = line.first() == Some(&user);
         is_named || (number.is_some() && field(line, 2) == number)
@@ -37,7 +40,7 @@ pub(crate) fn find(wanted: &str, passwd: &str, group: &str) -> Result<Account, S
         Some(wanted) => (group_named(wanted, group)?, vec![]),
         None => (own_group.unwrap_or(0), memberships(name, group)),
     };
-    Ok(Account {
+    Ok(ResolvedUser {
         user: user_id,
         group: group_id,
         groups,
@@ -45,8 +48,8 @@ pub(crate) fn find(wanted: &str, passwd: &str, group: &str) -> Result<Account, S
     })
 }
 
-/// Stands for no change where the kernel is asked for one, and so for nobody.
-const NOBODY: u32 = u32::MAX;
+/// The ID -1, which means "no change" to the kernel and so is not a valid ID.
+const INVALID_ID: u32 = u32::MAX;
 
 fn lines(text: &str) -> impl Iterator<Item = Vec<&str>> {
     text.lines().map(|line| line.split(':').collect())
@@ -54,7 +57,7 @@ fn lines(text: &str) -> impl Iterator<Item = Vec<&str>> {
 
 fn field(line: &[&str], place: usize) -> Option<u32> {
     let number = line.get(place)?.parse::<u32>().ok();
-    number.filter(|number| *number != NOBODY)
+    number.filter(|number| *number != INVALID_ID)
 }
 
 fn group_named(wanted: &str, group: &str) -> Result<u32, String> {
@@ -65,7 +68,7 @@ fn group_named(wanted: &str, group: &str) -> Result<u32, String> {
         wanted
             .parse::<u32>()
             .ok()
-            .filter(|number| *number != NOBODY)
+            .filter(|number| *number != INVALID_ID)
     };
     found.or_else(number).ok_or_else(missing)
 }
@@ -90,12 +93,13 @@ mod tests {
         "root:x:0:0:root:/root:/bin/sh\nbroken\nweb:x:33:34:www:/srv:/bin/false\n7:x:9:9::/:\n";
     const GROUP: &str = "root:x:0:\nweb:x:34:\nlogs:x:50:web,other\nmail:x:51:other\n";
 
-    /// What a task says, and then the user, the group, further groups and the home folder.
-    type Case<'a> = (&'a str, u32, u32, &'a [u32], Option<&'a str>);
+    /// Each case: the task's user string, then the expected uid, gid, supplementary groups and
+    /// home.
+    type AccountCase<'a> = (&'a str, u32, u32, &'a [u32], Option<&'a str>);
 
     #[test]
     fn users_are_found_as_docker_finds_them() {
-        let table: [Case<'_>; 9] = [
+        let table: [AccountCase<'_>; 9] = [
             ("", 0, 0, &[], Some("/root")),
             ("root", 0, 0, &[], Some("/root")),
             ("web", 33, 34, &[50], Some("/srv")),
@@ -107,7 +111,7 @@ mod tests {
             ("web:", 33, 34, &[50], Some("/srv")),
         ];
         for (wanted, user, group, groups, home) in table {
-            let account = Account {
+            let account = ResolvedUser {
                 user,
                 group,
                 groups: groups.to_vec(),

@@ -1,27 +1,29 @@
-//! What runs in a process: its command, environment, folder, and the signal that stops it.
+//! A container's command, environment, working directory and stop signal.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::ContainerPort;
 
-use super::Context;
+use super::PlanContext;
 use super::expand::expand;
 use super::files::SANDBOX;
 
-/// The signal that asks a process to stop unless it wants another.
+/// The default stop signal.
 pub(super) const TERM: i32 = 15;
 
-/// The longest argument that the kernel takes.
-const WORD_BYTES_MAX: usize = 128 << 10;
+/// The kernel's size limit for one argument.
+const ARG_BYTES_MAX: usize = 128 << 10;
 
-/// The most that it takes for all of them. References to long variables could ask for more memory than there is.
-const WORDS_BYTES_MAX: usize = 6 << 20;
+/// The kernel's size limit for all arguments. It also keeps variable expansion from exhausting
+/// memory.
+const ARGS_BYTES_MAX: usize = 6 << 20;
 
-/// Where programs are looked for in an image that does not say.
+/// The default `PATH` for an image that sets none.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// `PORT_WEB` for the port `web`: the one by which others reach the task.
+/// Returns a variable per named port, such as `PORT_WEB` for `web`. Its value is the port at which
+/// others reach the task.
 pub(crate) fn port_variables(ports: &[ContainerPort]) -> impl Iterator<Item = (String, String)> {
     ports.iter().filter_map(|port| {
         let name = port.name.as_ref()?.to_ascii_uppercase().replace('-', "_");
@@ -31,11 +33,11 @@ pub(crate) fn port_variables(ports: &[ContainerPort]) -> impl Iterator<Item = (S
     })
 }
 
-impl Context<'_> {
-    /// Program and arguments. A command of the task's own replaces the image's entry point and its arguments;
-    /// arguments alone replace the image's arguments.
+impl PlanContext<'_> {
+    /// Returns the program and its arguments. The task's `command` replaces the image's entrypoint
+    /// and cmd; `args` alone replaces only the cmd.
     pub(super) fn command(&self, env: &BTreeMap<String, String>) -> Result<Vec<String>, String> {
-        let container = &self.member.container;
+        let container = &self.container.spec;
         let command = container.command.as_deref().unwrap_or_default();
         let args = container.args.as_deref().unwrap_or_default();
         let config = self.image.map(|image| &image.config);
@@ -49,18 +51,18 @@ impl Context<'_> {
         let (mut words, mut bytes) = (Vec::new(), 0);
         let value = |name: &str| env.get(name).map(String::as_str);
         for (word, is_own) in entry.chain(rest) {
-            // What the image says is meant for no shell and for nobody to fill in.
+            // Variables are not expanded in the image's own entrypoint and cmd.
             let word = if is_own {
                 expand(word, value)
             } else {
                 Some(word.clone())
             };
-            let word = word.filter(|word| word.len() <= WORD_BYTES_MAX);
+            let word = word.filter(|word| word.len() <= ARG_BYTES_MAX);
             bytes += word.as_ref().map_or(0, String::len);
-            let Some(word) = word.filter(|_| bytes <= WORDS_BYTES_MAX) else {
+            let Some(word) = word.filter(|_| bytes <= ARGS_BYTES_MAX) else {
                 let reason = "the kernel takes 128 KiB for one argument, and 6 MiB for all";
                 return Err(format!(
-                    "its command with all variables is too long: {reason}"
+                    "its command is too long after variable expansion: {reason}"
                 ));
             };
             words.push(word);
@@ -68,7 +70,7 @@ impl Context<'_> {
         if words.first().is_none_or(String::is_empty) {
             return Err(match self.image {
                 Some(image) => format!(
-                    "the image {} names no command; say in the task's command what to run",
+                    "the image {} names no command; set the task's command",
                     image.name
                 ),
                 None => "spec.command: names no program".to_owned(),
@@ -77,8 +79,8 @@ impl Context<'_> {
         Ok(words)
     }
 
-    /// The whole environment. Later parts go before earlier ones: the image's, the ports, the task's, and last
-    /// what Stoa says of the run.
+    /// Returns the whole environment. Later sources override earlier ones: the image, the ports,
+    /// the task, and finally Stoa's `STOA_*` variables.
     pub(super) fn env(&self) -> BTreeMap<String, String> {
         let mut env = BTreeMap::new();
         match self.image {
@@ -98,9 +100,9 @@ impl Context<'_> {
         if let Some(hostname) = &self.pod.hostname {
             env.insert("HOSTNAME".to_owned(), hostname.clone());
         }
-        env.extend(port_variables(&self.gathered.ports));
-        match self.gathered.env.get(&self.member.container.name) {
-            Some(gathered) => env.extend(gathered.clone()),
+        env.extend(port_variables(&self.prepared.ports));
+        match self.prepared.env.get(&self.container.spec.name) {
+            Some(prepared) => env.extend(prepared.clone()),
             None => env.extend(self.own_env()),
         }
         let facts = self.spec.env.iter();
@@ -111,9 +113,9 @@ impl Context<'_> {
         env
     }
 
-    /// What the process itself names, where nothing was gathered.
+    /// Returns the container's literal variables. Used if no environment was prepared.
     fn own_env(&self) -> BTreeMap<String, String> {
-        let named = self.member.container.env.iter().flatten();
+        let named = self.container.spec.env.iter().flatten();
         let plain = named.filter_map(|variable| {
             let value = variable.value.clone()?;
             Some((variable.name.clone(), value))
@@ -121,7 +123,7 @@ impl Context<'_> {
         plain.collect()
     }
 
-    /// Where the process finds the run's sandbox.
+    /// Returns the sandbox path as the process sees it.
     pub(super) fn sandbox(&self) -> &Path {
         match self.image {
             Some(_) => Path::new(SANDBOX),
@@ -130,7 +132,7 @@ impl Context<'_> {
     }
 
     pub(super) fn working_dir(&self) -> PathBuf {
-        let wanted = self.member.container.working_dir.as_deref();
+        let wanted = self.container.spec.working_dir.as_deref();
         match self.image {
             Some(image) => Path::new("/").join(wanted.unwrap_or(&image.config.working_dir)),
             None => wanted.map_or_else(
@@ -141,7 +143,7 @@ impl Context<'_> {
     }
 
     pub(super) fn stop_signal(&self) -> Result<i32, String> {
-        let lifecycle = self.member.container.lifecycle.as_ref();
+        let lifecycle = self.container.spec.lifecycle.as_ref();
         let own = lifecycle.and_then(|lifecycle| lifecycle.stop_signal.as_deref());
         let of_image = self.image.map(|image| image.config.stop_signal.as_str());
         let named = own.or(of_image).filter(|name| !name.is_empty());
@@ -151,7 +153,7 @@ impl Context<'_> {
     }
 }
 
-/// Signals that images name, by their numbers on the processors that Stoa runs on.
+/// The signals that images use, with their numbers on the architectures that Stoa supports.
 const SIGNALS: [(&str, i32); 15] = [
     ("HUP", 1),
     ("INT", 2),
@@ -170,7 +172,7 @@ const SIGNALS: [(&str, i32); 15] = [
     ("RTMAX", 64),
 ];
 
-/// `SIGTERM`, `TERM`, `15`, `SIGRTMIN+3`.
+/// Parses a signal such as `SIGTERM`, `TERM`, `15` or `SIGRTMIN+3`.
 fn signal(name: &str) -> Option<i32> {
     if let Ok(number) = name.parse::<i32>() {
         return (1..=64).contains(&number).then_some(number);

@@ -1,10 +1,12 @@
-//! `$(NAME)` in commands, variables and paths of volumes (Kubernetes' `third_party/forked/golang/expansion`).
+//! Expands `$(NAME)` in commands, variables and volume subpaths, like Kubernetes'
+//! `third_party/forked/golang/expansion`.
 
-/// Longest text that the kernel takes as one variable or argument. References to references could ask for more memory than there is.
+/// The kernel's size limit for one variable or argument. It also keeps nested references from
+/// exhausting memory.
 const TEXT_MAX: usize = 128 << 10;
 
-/// Puts values in the place of `$(NAME)`. An unknown name stays as it is, and `$$` is a dollar sign. `None` if no
-/// process could be given the result.
+/// Replaces each `$(NAME)` with its value. Unknown names are left unchanged, and `$$` is a dollar
+/// sign. Returns `None` if the result is too long to pass to a process.
 pub(crate) fn expand<'a>(text: &str, value: impl Fn(&str) -> Option<&'a str>) -> Option<String> {
     let (mut out, mut rest) = (String::new(), text);
     while let Some((before, from)) = rest.split_once('$') {

@@ -1,4 +1,4 @@
-//! What a process sees: its root, and what is mounted there.
+//! Builds a container's root file system and mounts.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -6,15 +6,15 @@ use k8s_openapi::api::core::v1::VolumeMount;
 use manifests::kinds::Volume;
 
 use super::expand::expand;
-use super::rights::Rights;
-use super::{Context, namespace_user};
-use crate::task::confine::tree::{Base, Bind, Mount, Source, Tree};
+use super::privileges::ContainerPrivileges;
+use super::{PlanContext, namespace_user};
+use crate::task::confine::rootfs::{BindMount, MountSource, MountTree, RootfsBase, RootfsMount};
 
-/// Where a process in an image finds the run's sandbox. `STOA_SANDBOX` says it too.
+/// The sandbox's path inside an image, also given in `STOA_SANDBOX`.
 pub(crate) const SANDBOX: &str = "/mnt/stoa/sandbox";
 
-/// What tells of the whole machine, or changes it. Docker, containerd and Podman hide the same.
-const HIDDEN: [&str; 11] = [
+/// Masked paths, which expose or modify the host. Docker, containerd and Podman mask the same ones.
+const MASKED_PATHS: [&str; 11] = [
     "/proc/acpi",
     "/proc/asound",
     "/proc/interrupts",
@@ -28,8 +28,8 @@ const HIDDEN: [&str; 11] = [
     "/sys/firmware",
 ];
 
-/// What may be read.
-const FROZEN: [&str; 5] = [
+/// Paths that are mounted read-only.
+const READ_ONLY_PATHS: [&str; 5] = [
     "/proc/bus",
     "/proc/fs",
     "/proc/irq",
@@ -37,53 +37,59 @@ const FROZEN: [&str; 5] = [
     "/proc/sysrq-trigger",
 ];
 
-/// The machine's own, for images that use its network.
+/// Host files that are mounted into images that use the host network.
 const NETWORK_FILES: [&str; 3] = ["/etc/hosts", "/etc/hostname", "/etc/resolv.conf"];
 
-/// Room for the folders that lead to the sandbox.
+/// Size of the tmpfs that hides the agent's data directory. It only holds the sandbox's parent
+/// directories.
 const COVER_BYTES: u64 = 64 << 10;
 
-impl Context<'_> {
-    /// `None`: it sees the machine's files as they are.
-    pub(super) fn tree(&self, rights: &Rights, working_dir: &Path) -> Result<Option<Tree>, String> {
-        let volumes = self.volumes(rights)?;
+impl PlanContext<'_> {
+    /// Returns the root file system, or `None` if the process uses the host's unchanged.
+    pub(super) fn tree(
+        &self,
+        privileges: &ContainerPrivileges,
+        working_dir: &Path,
+    ) -> Result<Option<MountTree>, String> {
+        let volumes = self.volumes(privileges)?;
         let files = self.network_files();
         let Some(image) = self.image else {
-            let is_named = rights
+            let is_named = privileges
                 .identity
                 .as_ref()
                 .is_some_and(|who| who.user.is_some());
             let is_other = is_named || self.namespace_user().is_some();
-            let is_plain = volumes.is_empty() && files.is_empty() && !rights.read_only && !is_other;
+            let is_plain =
+                volumes.is_empty() && files.is_empty() && !privileges.read_only && !is_other;
             let mut mounts = self.cover();
             mounts.extend(files.into_iter().chain(volumes));
-            return Ok((!is_plain).then(|| Tree {
-                base: Base::Machine,
+            return Ok((!is_plain).then(|| MountTree {
+                base: RootfsBase::Host,
                 mounts,
-                folders: vec![],
-                read_only: rights.read_only,
+                dirs: vec![],
+                read_only: privileges.read_only,
             }));
         };
-        let changes = &self.gathered.changes;
+        let changes = &self.prepared.changes;
         if !changes.is_absolute() {
-            return Err("the agent names no folder for what the process changes".to_owned());
+            return Err("the agent has no directory for the container's writable layer".to_owned());
         }
-        let changes = changes.join(&self.member.container.name);
-        let mut mounts = self.basic(rights);
+        let changes = changes.join(&self.container.spec.name);
+        let mut mounts = self.kernel_mounts(privileges);
         mounts.push(mount(SANDBOX, writable(&self.spec.sandbox)));
-        mounts.extend(self.gathered.mounts.clone());
+        mounts.extend(self.prepared.mounts.clone());
         mounts.extend(files.into_iter().chain(volumes));
-        Ok(Some(Tree {
+        Ok(Some(MountTree {
             mounts,
-            folders: vec![working_dir.to_path_buf()],
-            read_only: rights.read_only,
-            ..Tree::of_layers(image.layers.clone(), changes)
+            dirs: vec![working_dir.to_path_buf()],
+            read_only: privileges.read_only,
+            ..MountTree::of_layers(image.layers.clone(), changes)
         }))
     }
 
-    /// Hides what else the agent keeps, such as its keys and the files of other tasks. The way to the sandbox is
-    /// open for every user then.
-    fn cover(&self) -> Vec<Mount> {
+    /// Hides the rest of the agent's data directory, such as its keys and other tasks' files. This
+    /// also makes the path to the sandbox traversable for every user.
+    fn cover(&self) -> Vec<RootfsMount> {
         let sandbox = &self.spec.sandbox;
         if let Some(user) = self.namespace_user() {
             return namespace_user::mounts(user, sandbox);
@@ -92,44 +98,44 @@ impl Context<'_> {
         cover(home.filter(|home| home.parent().is_some()), sandbox)
     }
 
-    /// The kernel's own file systems.
-    fn basic(&self, rights: &Rights) -> Vec<Mount> {
+    /// Returns the mounts of `/proc`, `/dev` and `/sys`.
+    fn kernel_mounts(&self, privileges: &ContainerPrivileges) -> Vec<RootfsMount> {
         let groups = self.spec.cgroups.clone();
-        let devices = if rights.privileged {
-            Source::Bind(Bind {
+        let devices = if privileges.privileged {
+            MountSource::Bind(BindMount {
                 devices: true,
-                ..Bind::of(Path::new("/dev"))
+                ..BindMount::of(Path::new("/dev"))
             })
         } else {
-            Source::Devices {
-                extra: self.gathered.devices.clone(),
+            MountSource::Devices {
+                extra: self.prepared.devices.clone(),
                 groups: groups.clone(),
             }
         };
-        let read_only = !rights.privileged;
+        let read_only = !privileges.privileged;
         let mut mounts = vec![
-            mount("/proc", Source::Processes),
+            mount("/proc", MountSource::Proc),
             mount("/dev", devices),
-            mount("/sys", Source::Kernel { read_only }),
-            mount("/sys/fs/cgroup", Source::Groups { groups }),
+            mount("/sys", MountSource::Sysfs { read_only }),
+            mount("/sys/fs/cgroup", MountSource::Cgroups { groups }),
         ];
-        if !rights.privileged {
-            mounts.extend(HIDDEN.map(|path| mount(path, Source::Hidden)));
-            mounts.extend(FROZEN.map(|path| mount(path, Source::Frozen)));
+        if !privileges.privileged {
+            mounts.extend(MASKED_PATHS.map(|path| mount(path, MountSource::Masked)));
+            mounts.extend(READ_ONLY_PATHS.map(|path| mount(path, MountSource::ReadOnly)));
         }
         mounts
     }
 
-    fn network_files(&self) -> Vec<Mount> {
+    fn network_files(&self) -> Vec<RootfsMount> {
         let bind = |at: &Path, path: &Path, optional| {
-            let source = Bind {
+            let source = BindMount {
                 read_only: optional,
                 optional,
-                ..Bind::of(path)
+                ..BindMount::of(path)
             };
-            mount(at, Source::Bind(source))
+            mount(at, MountSource::Bind(source))
         };
-        if let Some(network) = &self.gathered.network {
+        if let Some(network) = &self.prepared.network {
             let files = network.files.iter();
             let files = files.map(|(at, path)| bind(&Path::new("/etc").join(at), path, false));
             return files.collect();
@@ -139,19 +145,19 @@ impl Context<'_> {
         own.map(|path| bind(path, path, true)).collect()
     }
 
-    /// True when a volume is mounted where the sandbox is, or above.
+    /// Whether a volume is mounted at or above the sandbox.
     pub(super) fn is_sandbox_covered(&self) -> bool {
         let sandbox = self.sandbox();
-        let mut mounts = self.member.container.volume_mounts.iter().flatten();
+        let mut mounts = self.container.spec.volume_mounts.iter().flatten();
         mounts.any(|mount| sandbox.starts_with(sandbox.join(&mount.mount_path)))
     }
 
-    /// Outer places come before those within them.
-    fn volumes(&self, rights: &Rights) -> Result<Vec<Mount>, String> {
-        let wanted = self.member.container.volume_mounts.iter().flatten();
-        let volumes: Result<Vec<Mount>, String> = wanted
+    /// Returns the volume mounts, parents before children.
+    fn volumes(&self, privileges: &ContainerPrivileges) -> Result<Vec<RootfsMount>, String> {
+        let wanted = self.container.spec.volume_mounts.iter().flatten();
+        let volumes: Result<Vec<RootfsMount>, String> = wanted
             .map(|wanted| {
-                self.volume(wanted, rights)
+                self.volume(wanted, privileges)
                     .map_err(|problem| format!("volumeMounts: {}: {problem}", wanted.name))
             })
             .collect();
@@ -160,8 +166,12 @@ impl Context<'_> {
         Ok(volumes)
     }
 
-    fn volume(&self, wanted: &VolumeMount, rights: &Rights) -> Result<Mount, String> {
-        let path = self.gathered.volumes.get(&wanted.name);
+    fn volume(
+        &self,
+        wanted: &VolumeMount,
+        privileges: &ContainerPrivileges,
+    ) -> Result<RootfsMount, String> {
+        let path = self.prepared.volumes.get(&wanted.name);
         let path = path.ok_or("the task has no volume of this name")?;
         let inner = match &wanted.sub_path_expr {
             Some(text) => {
@@ -182,23 +192,23 @@ impl Context<'_> {
             Some(other) => return Err(format!("mountPropagation: {other} is not supported")),
         };
         let mut volumes = self.pod.volumes.iter();
-        let is_kept = volumes.any(|volume| volume.name == wanted.name && is_kept(volume));
-        let source = Bind {
+        let is_kept = volumes.any(|volume| volume.name == wanted.name && is_agent_managed(volume));
+        let source = BindMount {
             inner,
             read_only: is_kept || wanted.read_only.unwrap_or(false),
             follows,
-            devices: rights.privileged,
-            ..Bind::of(path)
+            devices: privileges.privileged,
+            ..BindMount::of(path)
         };
-        // A path that does not begin at the root begins at the sandbox, as in Mesos.
+        // A relative mount path is relative to the sandbox, as in Mesos.
         let at = self.sandbox().join(&wanted.mount_path);
-        Ok(mount(at, Source::Bind(source)))
+        Ok(mount(at, MountSource::Bind(source)))
     }
 }
 
-/// True for files that the agent brings up to date. As in Kubernetes nobody else writes there: a link in the place
-/// of one would lead the agent to a file of the machine's.
-fn is_kept(volume: &Volume) -> bool {
+/// Whether the agent maintains the volume's files. As in Kubernetes such volumes are read-only, or
+/// a planted symlink could make the agent write to a host file.
+fn is_agent_managed(volume: &Volume) -> bool {
     volume.config_map.is_some()
         || volume.secret.is_some()
         || volume.downward_api.is_some()
@@ -206,21 +216,21 @@ fn is_kept(volume: &Volume) -> bool {
 }
 
 /// Hides everything in `hidden` but the sandbox.
-pub(super) fn cover(hidden: Option<&Path>, sandbox: &Path) -> Vec<Mount> {
-    let cover = hidden.map(|hidden| mount(hidden, Source::Memory { bytes: COVER_BYTES }));
+pub(super) fn cover(hidden: Option<&Path>, sandbox: &Path) -> Vec<RootfsMount> {
+    let cover = hidden.map(|hidden| mount(hidden, MountSource::Tmpfs { bytes: COVER_BYTES }));
     cover
         .into_iter()
         .chain([mount(sandbox, writable(sandbox))])
         .collect()
 }
 
-pub(super) fn mount(at: impl Into<PathBuf>, source: Source) -> Mount {
-    Mount {
+pub(super) fn mount(at: impl Into<PathBuf>, source: MountSource) -> RootfsMount {
+    RootfsMount {
         at: at.into(),
         source,
     }
 }
 
-fn writable(path: &Path) -> Source {
-    Source::Bind(Bind::of(path))
+fn writable(path: &Path) -> MountSource {
+    MountSource::Bind(BindMount::of(path))
 }

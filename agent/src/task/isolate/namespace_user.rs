@@ -3,54 +3,57 @@
 use std::path::Path;
 
 use super::files::{cover, mount};
-use crate::task::confine::tree::{Bind, Mount, Source, Tree};
-use crate::task::confine::{self, Abilities, Step};
+use crate::task::confine::rootfs::{BindMount, MountSource, MountTree, RootfsMount};
+use crate::task::confine::{self, HostFeatures, IsolationStep};
 use crate::task::spec::{NamespaceUser, RunSpec};
 
-/// The steps of a plain command.
+/// Returns the steps of a plain command.
 ///
 /// # Errors
-/// The host cannot take them.
-pub(crate) fn command_steps(spec: &RunSpec, can: &Abilities) -> Result<Vec<Step>, String> {
+/// The host does not support them.
+pub(crate) fn command_steps(
+    spec: &RunSpec,
+    can: &HostFeatures,
+) -> Result<Vec<IsolationStep>, String> {
     let mut steps = spec.plan(can)?;
     if let Some(user) = &spec.namespace_user {
         if !can.has_namespace_users() {
             return Err(confine::NAMESPACE_USER.to_owned());
         }
-        let tree = Tree {
+        let tree = MountTree {
             mounts: mounts(user, &spec.sandbox),
-            ..Tree::default()
+            ..MountTree::default()
         };
         steps.extend([
-            Step::Descriptors,
-            Step::Root(tree),
+            IsolationStep::Descriptors,
+            IsolationStep::Root(tree),
             step(user)?,
-            Step::NoNewPrivileges,
+            IsolationStep::NoNewPrivileges,
         ]);
     }
     Ok(steps)
 }
 
 /// The step that drops all privileges.
-pub(super) fn step(user: &NamespaceUser) -> Result<Step, String> {
+pub(super) fn step(user: &NamespaceUser) -> Result<IsolationStep, String> {
     let id = user
         .id
         .ok_or("the agent has allocated no user for the namespace")?;
-    Ok(Step::NamespaceUser { id })
+    Ok(IsolationStep::NamespaceUser { id })
 }
 
-/// How the user's view of the host differs from the agent's.
-pub(super) fn mounts(user: &NamespaceUser, sandbox: &Path) -> Vec<Mount> {
+/// Returns the mounts that make the user's view of the host differ from the agent's.
+pub(super) fn mounts(user: &NamespaceUser, sandbox: &Path) -> Vec<RootfsMount> {
     let accounts = NamespaceUser::ACCOUNT_FILES.map(|name| {
-        let copy = Bind {
+        let copy = BindMount {
             read_only: true,
             optional: true,
-            ..Bind::of(&user.accounts.join(name))
+            ..BindMount::of(&user.accounts.join(name))
         };
-        mount(Path::new("/etc").join(name), Source::Bind(copy))
+        mount(Path::new("/etc").join(name), MountSource::Bind(copy))
     });
     let mut mounts = cover(Some(&user.hidden), sandbox);
-    mounts.push(mount("/proc", Source::OwnProcesses));
+    mounts.push(mount("/proc", MountSource::ProcHidePid));
     mounts.extend(accounts);
     mounts
 }
@@ -65,12 +68,12 @@ mod tests {
             namespace_user: Some(NamespaceUser::default()),
             ..RunSpec::default()
         };
-        let can = Abilities {
+        let can = HostFeatures {
             mounts: true,
             namespace_user_ids: true,
-            ..Abilities::default()
+            ..HostFeatures::default()
         };
-        assert!(!can.told().contains(&"NamespaceUser"));
+        assert!(!can.reported().contains(&"NamespaceUser"));
         assert_eq!(
             command_steps(&spec, &can).unwrap_err(),
             confine::NAMESPACE_USER

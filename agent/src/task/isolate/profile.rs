@@ -1,27 +1,29 @@
-//! Seccomp profiles as files: the format of Docker, Podman and the kubelet.
+//! Parses seccomp profile files in the format of Docker, Podman and the kubelet.
 
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
 use crate::task::confine::capability::bit;
-use crate::task::confine::filter::{CHECKS_MAX, Call, Case, Check, Filter, Verdict, number};
+use crate::task::confine::seccomp::{
+    CHECKS_MAX, SeccompAction, SeccompFilter, SyscallArgCondition, SyscallCase, SyscallRule, number,
+};
 
-/// What the file says. Fields that this release does not use are left out.
+/// A seccomp profile file. Fields that this release does not use are ignored.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct File {
+struct SeccompFile {
     default_action: String,
     #[serde(default)]
     default_errno_ret: Option<u16>,
     #[serde(default)]
-    syscalls: Vec<Rule>,
+    syscalls: Vec<SeccompFileRule>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Rule {
-    /// As old files have it.
+struct SeccompFileRule {
+    /// The legacy single-name form.
     #[serde(default)]
     name: Option<String>,
     #[serde(default)]
@@ -30,16 +32,16 @@ struct Rule {
     #[serde(default)]
     errno_ret: Option<u16>,
     #[serde(default)]
-    args: Option<Vec<Argument>>,
+    args: Option<Vec<SeccompFileArg>>,
     #[serde(default)]
-    includes: Option<Circumstances>,
+    includes: Option<SeccompFileCondition>,
     #[serde(default)]
-    excludes: Option<Circumstances>,
+    excludes: Option<SeccompFileCondition>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Argument {
+struct SeccompFileArg {
     index: u8,
     value: u64,
     #[serde(default)]
@@ -49,24 +51,24 @@ struct Argument {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Circumstances {
+struct SeccompFileCondition {
     caps: Option<Vec<String>>,
     arches: Option<Vec<String>>,
 }
 
-/// The filter that a profile asks for, for a process with these capabilities.
+/// Parses a profile into the filter for a process with these capabilities.
 ///
 /// # Errors
-/// What is wrong with the text, or what no filter of Stoa can do.
-pub(super) fn read(text: &str, capabilities: u64) -> Result<Filter, String> {
-    let file: File = serde_json::from_str(text).map_err(|e| e.to_string())?;
-    let mut calls: BTreeMap<u32, Vec<Case>> = BTreeMap::new();
+/// The profile is malformed or uses an unsupported feature.
+pub(super) fn read(text: &str, capabilities: u64) -> Result<SeccompFilter, String> {
+    let file: SeccompFile = serde_json::from_str(text).map_err(|e| e.to_string())?;
+    let mut calls: BTreeMap<u32, Vec<SyscallCase>> = BTreeMap::new();
     for rule in file.syscalls {
-        if !rule.counts(capabilities) {
+        if !rule.applies(capabilities) {
             continue;
         }
         let case = rule.case()?;
-        // A name that is unknown here belongs to another kind of processor or a later kernel.
+        // Skip unknown names, which belong to another architecture or a newer kernel.
         for number in rule
             .names
             .iter()
@@ -76,19 +78,19 @@ pub(super) fn read(text: &str, capabilities: u64) -> Result<Filter, String> {
             calls.entry(number).or_default().push(case.clone());
         }
     }
-    let call = |(number, mut cases): (u32, Vec<Case>)| {
-        // Conditions go before the verdict that needs none.
+    let call = |(number, mut cases): (u32, Vec<SyscallCase>)| {
+        // Conditional cases come before the unconditional one.
         cases.sort_by_key(|case| case.checks.is_empty());
-        Call { number, cases }
+        SyscallRule { number, cases }
     };
-    Ok(Filter {
+    Ok(SeccompFilter {
         otherwise: verdict(&file.default_action, file.default_errno_ret)?,
         calls: calls.into_iter().map(call).collect(),
     })
 }
 
-impl Rule {
-    fn counts(&self, capabilities: u64) -> bool {
+impl SeccompFileRule {
+    fn applies(&self, capabilities: u64) -> bool {
         let holds = |name: &String| bit(name).is_some_and(|bit| capabilities & bit != 0);
         let included = self.includes.as_ref().is_none_or(|only| {
             let mut caps = only.caps.iter().flatten();
@@ -101,7 +103,7 @@ impl Rule {
         included && !excluded
     }
 
-    fn case(&self) -> Result<Case, String> {
+    fn case(&self) -> Result<SyscallCase, String> {
         let arguments = self.args.as_deref().unwrap_or_default();
         if arguments.len() > CHECKS_MAX {
             return Err(format!(
@@ -109,15 +111,16 @@ impl Rule {
                 self.names
             ));
         }
-        let checks: Result<Vec<Check>, String> = arguments.iter().map(Argument::check).collect();
-        Ok(Case {
+        let checks: Result<Vec<SyscallArgCondition>, String> =
+            arguments.iter().map(SeccompFileArg::check).collect();
+        Ok(SyscallCase {
             checks: checks?,
             verdict: verdict(&self.action, self.errno_ret)?,
         })
     }
 }
 
-/// Whether Docker's name of this kind of processor is among these.
+/// Whether the list contains Docker's name for this architecture.
 fn is_here(arches: &[String]) -> bool {
     let here = match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -127,20 +130,20 @@ fn is_here(arches: &[String]) -> bool {
     arches.iter().any(|arch| arch == here)
 }
 
-impl Argument {
-    fn check(&self) -> Result<Check, String> {
+impl SeccompFileArg {
+    fn check(&self) -> Result<SyscallArgCondition, String> {
         if self.index > 5 {
             return Err(format!("a call has no argument {}", self.index));
         }
-        let equal = Check::equal(self.index, self.value);
+        let equal = SyscallArgCondition::equal(self.index, self.value);
         match self.op.as_str() {
             "SCMP_CMP_EQ" => Ok(equal),
-            "SCMP_CMP_NE" => Ok(Check {
+            "SCMP_CMP_NE" => Ok(SyscallArgCondition {
                 is_equal: false,
                 ..equal
             }),
             // Here `value` is the mask.
-            "SCMP_CMP_MASKED_EQ" => Ok(Check {
+            "SCMP_CMP_MASKED_EQ" => Ok(SyscallArgCondition {
                 mask: self.value,
                 value: self.value_two,
                 ..equal
@@ -152,14 +155,16 @@ impl Argument {
     }
 }
 
-fn verdict(action: &str, error: Option<u16>) -> Result<Verdict, String> {
+fn verdict(action: &str, error: Option<u16>) -> Result<SeccompAction, String> {
     match action {
-        "SCMP_ACT_ALLOW" => Ok(Verdict::Allow),
-        "SCMP_ACT_LOG" => Ok(Verdict::Log),
-        // Without a number it is EPERM.
-        "SCMP_ACT_ERRNO" => Ok(Verdict::Refuse(error.unwrap_or(1))),
-        "SCMP_ACT_TRAP" => Ok(Verdict::Trap),
-        "SCMP_ACT_KILL" | "SCMP_ACT_KILL_THREAD" | "SCMP_ACT_KILL_PROCESS" => Ok(Verdict::Kill),
+        "SCMP_ACT_ALLOW" => Ok(SeccompAction::Allow),
+        "SCMP_ACT_LOG" => Ok(SeccompAction::Log),
+        // The default errno is EPERM.
+        "SCMP_ACT_ERRNO" => Ok(SeccompAction::Refuse(error.unwrap_or(1))),
+        "SCMP_ACT_TRAP" => Ok(SeccompAction::Trap),
+        "SCMP_ACT_KILL" | "SCMP_ACT_KILL_THREAD" | "SCMP_ACT_KILL_PROCESS" => {
+            Ok(SeccompAction::Kill)
+        }
         other => Err(format!("{other} is not supported")),
     }
 }
@@ -168,7 +173,7 @@ fn verdict(action: &str, error: Option<u16>) -> Result<Verdict, String> {
 mod tests {
     use super::*;
 
-    fn cases(text: &str, capabilities: u64, name: &str) -> Vec<Case> {
+    fn cases(text: &str, capabilities: u64, name: &str) -> Vec<SyscallCase> {
         let filter = read(text, capabilities).unwrap();
         let wanted = number(name).unwrap();
         let call = filter.calls.into_iter().find(|call| call.number == wanted);
@@ -183,21 +188,21 @@ mod tests {
             {"names": ["clone"], "action": "SCMP_ACT_ERRNO"},
             {"names": ["clone"], "action": "SCMP_ACT_ALLOW", "excludes": {"arches": ["s390x"]},
              "args": [{"index": 0, "value": 12, "valueTwo": 4, "op": "SCMP_CMP_MASKED_EQ"}]}]}"#;
-        let allow = vec![Case::always(Verdict::Allow)];
+        let allow = vec![SyscallCase::always(SeccompAction::Allow)];
         assert_eq!(cases(text, 0, "read"), allow);
         assert_eq!(cases(text, 0, "mount"), []);
         assert_eq!(cases(text, bit("SYS_ADMIN").unwrap(), "mount"), allow);
-        let masked = Check {
+        let masked = SyscallArgCondition {
             mask: 12,
-            ..Check::equal(0, 4)
+            ..SyscallArgCondition::equal(0, 4)
         };
-        let first = Case {
+        let first = SyscallCase {
             checks: vec![masked],
-            verdict: Verdict::Allow,
+            verdict: SeccompAction::Allow,
         };
-        let wanted = [first, Case::always(Verdict::Refuse(1))];
+        let wanted = [first, SyscallCase::always(SeccompAction::Refuse(1))];
         assert_eq!(cases(text, 0, "clone"), wanted);
-        assert_eq!(read(text, 0).unwrap().otherwise, Verdict::Refuse(38));
+        assert_eq!(read(text, 0).unwrap().otherwise, SeccompAction::Refuse(38));
     }
 
     #[test]

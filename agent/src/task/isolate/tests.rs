@@ -1,4 +1,4 @@
-//! What becomes of a task's wishes: commands, environments, mounts and rights, by tables.
+//! Table tests of the plans built from task specs: commands, environments, mounts and privileges.
 
 use std::collections::BTreeMap;
 
@@ -9,13 +9,13 @@ use k8s_openapi::api::core::v1::{
 use manifests::kinds::{Security, Volume};
 
 use super::*;
-use crate::task::Identity;
+use crate::task::ProcessIdentity;
 use crate::task::confine::capability;
-use crate::task::confine::filter::Profile;
-use crate::task::confine::tree::{Base, Bind, Mount, Source, Tree};
-use crate::task::pod::{Attached, ImageConfig};
+use crate::task::confine::rootfs::{BindMount, MountSource, MountTree, RootfsBase, RootfsMount};
+use crate::task::confine::seccomp::SeccompPolicy;
+use crate::task::container_spec::{ImageConfig, RunNetwork};
 
-const CAN: Abilities = Abilities {
+const CAN: HostFeatures = HostFeatures {
     open_files_max: None,
     users: true,
     mounts: true,
@@ -41,8 +41,8 @@ fn mounted(name: &str, at: &str) -> VolumeMount {
     }
 }
 
-fn image() -> Image {
-    Image {
+fn image() -> UnpackedImage {
+    UnpackedImage {
         name: "app:1".to_owned(),
         layers: vec!["/images/b".into(), "/images/a".into()],
         config: ImageConfig {
@@ -53,21 +53,21 @@ fn image() -> Image {
             stop_signal: "SIGQUIT".to_owned(),
             ..ImageConfig::default()
         },
-        ..Image::default()
+        ..UnpackedImage::default()
     }
 }
 
-/// A run of one process, and what was gathered for it.
+/// A run with one container, and its prepared resources.
 #[derive(Clone)]
-struct Case {
+struct IsolationFixture {
     spec: RunSpec,
-    pod: Pod,
+    pod: RunContainers,
     container: Container,
-    gathered: Gathered,
+    prepared: PreparedResources,
 }
 
-impl Case {
-    fn machine() -> Self {
+impl IsolationFixture {
+    fn host() -> Self {
         let env = [
             named("PATH", "/bin"),
             named("HOME", "/agent/sandboxes/u.0"),
@@ -81,23 +81,23 @@ impl Case {
                 cgroups: vec!["/c/memory/u.0".into()],
                 ..RunSpec::default()
             },
-            pod: Pod::default(),
+            pod: RunContainers::default(),
             container: Container {
                 name: "main".to_owned(),
                 command: Some(strings(&["sleep", "1"])),
                 ..Container::default()
             },
-            gathered: Gathered {
+            prepared: PreparedResources {
                 changes: "/agent/tasks/u.0/changes".into(),
-                ..Gathered::default()
+                ..PreparedResources::default()
             },
         }
     }
 
     fn image() -> Self {
-        let mut case = Self::machine();
+        let mut case = Self::host();
         case.container.command = None;
-        case.gathered.images.insert("main".to_owned(), image());
+        case.prepared.images.insert("main".to_owned(), image());
         case
     }
 
@@ -106,23 +106,23 @@ impl Case {
         self
     }
 
-    fn try_plan(mut self, can: &Abilities) -> Result<Plan, String> {
-        self.pod.members.push(Member {
-            container: self.container,
-            ..Member::default()
+    fn try_plan(mut self, can: &HostFeatures) -> Result<ProcessPlan, String> {
+        self.pod.containers.push(RunContainer {
+            spec: self.container,
+            ..RunContainer::default()
         });
-        self.spec.pod = Some(self.pod);
-        plans(&self.spec, &self.gathered, can).map(|mut plans| plans.remove(0))
+        self.spec.container_spec = Some(self.pod);
+        plans(&self.spec, &self.prepared, can).map(|mut plans| plans.remove(0))
     }
 
-    fn plan(self) -> Plan {
+    fn plan(self) -> ProcessPlan {
         self.try_plan(&CAN).unwrap()
     }
 }
 
-fn tree(plan: &Plan) -> Option<&Tree> {
+fn tree(plan: &ProcessPlan) -> Option<&MountTree> {
     plan.steps.iter().find_map(|step| {
-        if let Step::Root(tree) = step {
+        if let IsolationStep::Root(tree) = step {
             Some(tree)
         } else {
             None
@@ -130,9 +130,9 @@ fn tree(plan: &Plan) -> Option<&Tree> {
     })
 }
 
-fn identity(plan: &Plan) -> Option<&Identity> {
+fn identity(plan: &ProcessPlan) -> Option<&ProcessIdentity> {
     plan.steps.iter().find_map(|step| {
-        if let Step::Identity(identity) = step {
+        if let IsolationStep::Identity(identity) = step {
             Some(identity)
         } else {
             None
@@ -140,7 +140,7 @@ fn identity(plan: &Plan) -> Option<&Identity> {
     })
 }
 
-fn source<'a>(tree: &'a Tree, at: &str) -> Option<&'a Source> {
+fn source<'a>(tree: &'a MountTree, at: &str) -> Option<&'a MountSource> {
     let mut mounts = tree.mounts.iter().rev();
     mounts.find_map(|mount| (mount.at == Path::new(at)).then_some(&mount.source))
 }
@@ -160,16 +160,16 @@ fn commands_replace_entry_points_as_in_kubernetes() {
         (Some(&["$(NO)"]), None, &["$(NO)"]),
     ];
     for (command, args, wanted) in table {
-        let case = Case::image().with(|case| {
+        let case = IsolationFixture::image().with(|case| {
             case.container.command = command.map(strings);
             case.container.args = args.map(strings);
         });
         assert_eq!(case.plan().command, wanted, "{command:?} {args:?}");
     }
-    let empty = Case::image().with(|case| {
-        case.gathered
+    let empty = IsolationFixture::image().with(|case| {
+        case.prepared
             .images
-            .insert("main".to_owned(), Image::default());
+            .insert("main".to_owned(), UnpackedImage::default());
     });
     let refused = empty.try_plan(&CAN).unwrap_err();
     assert!(refused.contains("names no command"), "{refused}");
@@ -178,7 +178,7 @@ fn commands_replace_entry_points_as_in_kubernetes() {
 #[test]
 fn variables_make_no_command_that_is_too_long_for_the_kernel() {
     let case = |args: Vec<String>| {
-        Case::image().with(|case| {
+        IsolationFixture::image().with(|case| {
             case.container.args = Some(args);
             case.container.env = Some(vec![EnvVar {
                 name: "LONG".to_owned(),
@@ -197,16 +197,16 @@ fn variables_make_no_command_that_is_too_long_for_the_kernel() {
 
 #[test]
 fn environments_add_up() {
-    let case = Case::image().with(|case| {
+    let case = IsolationFixture::image().with(|case| {
         case.pod.hostname = Some("web-0".to_owned());
-        case.gathered.ports.push(ContainerPort {
+        case.prepared.ports.push(ContainerPort {
             name: Some("http-alt".to_owned()),
             host_port: Some(31_000),
             container_port: 80,
             ..ContainerPort::default()
         });
         let own = [named("A", "task"), named("STOA_TASK", "a lie")];
-        case.gathered.env.insert("main".to_owned(), own.into());
+        case.prepared.env.insert("main".to_owned(), own.into());
     });
     let wanted = [
         named("A", "task"),
@@ -218,58 +218,62 @@ fn environments_add_up() {
         named("STOA_TASK", "t"),
     ];
     assert_eq!(case.plan().env, BTreeMap::from(wanted));
-    let machine = Case::machine().with(|case| {
+    let host = IsolationFixture::host().with(|case| {
         case.container.env = Some(vec![EnvVar {
             name: "A".to_owned(),
             value: Some("own".to_owned()),
             value_from: None,
         }]);
     });
-    let mut wanted = machine.spec.env.clone();
+    let mut wanted = host.spec.env.clone();
     wanted.extend([named("A", "own")]);
-    assert_eq!(machine.plan().env, wanted);
+    assert_eq!(host.plan().env, wanted);
 }
 
 #[test]
-fn an_image_brings_its_folder_signal_and_processes() {
-    let plan = Case::image().plan();
+fn an_image_sets_the_working_dir_signal_and_pid_namespace() {
+    let plan = IsolationFixture::image().plan();
     assert_eq!(plan.working_dir, Path::new("/srv"));
     assert_eq!((plan.stop_signal, plan.own_pids), (3, true));
-    let plan = Case::machine().with(|case| case.container.working_dir = Some("in".to_owned()));
+    let plan =
+        IsolationFixture::host().with(|case| case.container.working_dir = Some("in".to_owned()));
     let plan = plan.plan();
     assert_eq!(plan.working_dir, Path::new("/agent/sandboxes/u.0/in"));
     assert_eq!((plan.stop_signal, plan.own_pids), (15, false));
 }
 
 #[test]
-fn a_command_without_wishes_takes_the_usual_steps_alone() {
-    let case = Case::machine();
+fn a_plain_command_gets_only_the_default_steps() {
+    let case = IsolationFixture::host();
     let mut usual = case.spec.plan(&CAN).unwrap();
-    usual.push(Step::Descriptors);
-    // Nothing of it needs root.
-    assert_eq!(case.try_plan(&Abilities::default()).unwrap().steps, usual);
+    usual.push(IsolationStep::Descriptors);
+    // None of it needs root.
+    assert_eq!(
+        case.try_plan(&HostFeatures::default()).unwrap().steps,
+        usual
+    );
 }
 
-/// Where the steps are that root, identity, privileges and filter take.
-fn places(plan: &Plan) -> [Option<usize>; 4] {
-    let place = |is: fn(&Step) -> bool| plan.steps.iter().position(is);
+/// Returns the positions of the root, identity, no-new-privileges and seccomp steps.
+fn places(plan: &ProcessPlan) -> [Option<usize>; 4] {
+    let place = |is: fn(&IsolationStep) -> bool| plan.steps.iter().position(is);
     [
-        place(|step| matches!(step, Step::Root(_))),
-        place(|step| matches!(step, Step::Identity(_))),
-        place(|step| matches!(step, Step::NoNewPrivileges)),
-        place(|step| matches!(step, Step::SystemCalls { .. })),
+        place(|step| matches!(step, IsolationStep::Root(_))),
+        place(|step| matches!(step, IsolationStep::Identity(_))),
+        place(|step| matches!(step, IsolationStep::NoNewPrivileges)),
+        place(|step| matches!(step, IsolationStep::SystemCalls { .. })),
     ]
 }
 
 #[test]
-fn rights_are_given_up_in_an_order_that_works() {
-    let [root, identity, privileges, calls] = places(&Case::image().plan());
+fn privileges_are_dropped_in_a_valid_order() {
+    let [root, identity, privileges, calls] = places(&IsolationFixture::image().plan());
     assert!(
         root < calls && calls < identity,
         "{root:?} {calls:?} {identity:?}"
     );
     assert_eq!(privileges, None);
-    let strict = Case::image().with(|case| {
+    let strict = IsolationFixture::image().with(|case| {
         case.pod.security.allow_privilege_escalation = Some(false);
     });
     let strict = places(&strict.plan());
@@ -277,7 +281,7 @@ fn rights_are_given_up_in_an_order_that_works() {
 }
 
 #[test]
-fn what_a_process_says_of_its_rights_goes_before_what_the_task_says() {
+fn the_container_security_context_overrides_the_tasks() {
     let whole = Security {
         run_as_user: Some(5),
         run_as_group: Some(6),
@@ -293,7 +297,7 @@ fn what_a_process_says_of_its_rights_goes_before_what_the_task_says() {
         }),
         ..SecurityContext::default()
     };
-    let case = Case::image().with(|case| case.pod.security = whole);
+    let case = IsolationFixture::image().with(|case| case.pod.security = whole);
     let plan = case.clone().plan();
     let who = identity(&plan).unwrap();
     let found = (who.user.as_deref(), who.group, who.groups.as_slice());
@@ -305,37 +309,37 @@ fn what_a_process_says_of_its_rights_goes_before_what_the_task_says() {
     let who = identity(&plan).unwrap();
     assert_eq!((who.user.as_deref(), who.group), (Some("50"), Some(6)));
     assert_eq!(who.capabilities, Some(0));
-    let filter = Step::SystemCalls {
-        profile: Profile::Default { capabilities: 0 },
+    let filter = IsolationStep::SystemCalls {
+        profile: SeccompPolicy::Default { capabilities: 0 },
     };
     assert!(plan.steps.contains(&filter));
 }
 
 #[test]
 fn privileged_processes_are_not_confined() {
-    let case = Case::image().with(|case| case.pod.security.privileged = Some(true));
+    let case = IsolationFixture::image().with(|case| case.pod.security.privileged = Some(true));
     let plan = case.plan();
     assert_eq!(identity(&plan).unwrap().capabilities, None);
     assert!(
         !plan
             .steps
             .iter()
-            .any(|step| matches!(step, Step::SystemCalls { .. }))
+            .any(|step| matches!(step, IsolationStep::SystemCalls { .. }))
     );
     let tree = tree(&plan).unwrap();
-    assert!(matches!(source(tree, "/dev"), Some(Source::Bind(_))));
+    assert!(matches!(source(tree, "/dev"), Some(MountSource::Bind(_))));
     assert_eq!(source(tree, "/proc/kcore"), None);
 }
 
 #[test]
 fn mounts_come_in_an_order_that_hides_none() {
-    let case = Case::image().with(|case| {
+    let case = IsolationFixture::image().with(|case| {
         let mut inner = mounted("v", "/data/inner");
         inner.sub_path = Some("a/b".to_owned());
         inner.read_only = Some(true);
         case.container.volume_mounts =
             Some(vec![inner, mounted("v", "/data"), mounted("v", "here")]);
-        case.gathered
+        case.prepared
             .volumes
             .insert("v".to_owned(), "/volumes/v".into());
         case.pod.security.read_only_root_filesystem = Some(true);
@@ -344,19 +348,19 @@ fn mounts_come_in_an_order_that_hides_none() {
     let tree = tree(&plan).unwrap();
     let changes = "/agent/tasks/u.0/changes/main".into();
     let layers = vec!["/images/b".into(), "/images/a".into()];
-    assert_eq!(tree.base, Base::Layers { layers, changes });
+    assert_eq!(tree.base, RootfsBase::Layers { layers, changes });
     assert!(tree.read_only);
-    assert_eq!(tree.folders, [Path::new("/srv")]);
-    let last: Vec<&Mount> = tree.mounts.iter().rev().take(3).rev().collect();
+    assert_eq!(tree.dirs, [Path::new("/srv")]);
+    let last: Vec<&RootfsMount> = tree.mounts.iter().rev().take(3).rev().collect();
     let places: Vec<&Path> = last.iter().map(|mount| mount.at.as_path()).collect();
     let wanted = ["/data", "/data/inner", "/mnt/stoa/sandbox/here"].map(Path::new);
     assert_eq!(places, wanted);
-    let inner = Bind {
+    let inner = BindMount {
         inner: "a/b".into(),
         read_only: true,
-        ..Bind::of(Path::new("/volumes/v"))
+        ..BindMount::of(Path::new("/volumes/v"))
     };
-    assert_eq!(last[1].source, Source::Bind(inner));
+    assert_eq!(last[1].source, MountSource::Bind(inner));
 }
 
 #[test]
@@ -368,8 +372,8 @@ fn a_volume_over_the_sandbox_keeps_its_owner() {
         ("/mnt/stoa/sandbox/", None),
         (".", None),
     ] {
-        let case = Case::image().with(|case| {
-            case.gathered.volumes.insert("v".to_owned(), "/v".into());
+        let case = IsolationFixture::image().with(|case| {
+            case.prepared.volumes.insert("v".to_owned(), "/v".into());
             case.container.volume_mounts = Some(vec![mounted("v", at)]);
         });
         let plan = case.plan();
@@ -381,8 +385,8 @@ fn a_volume_over_the_sandbox_keeps_its_owner() {
 #[test]
 fn only_the_agent_writes_to_files_that_it_brings_up_to_date() {
     let case = |volume: Volume| {
-        Case::image().with(|case| {
-            case.gathered.volumes.insert("v".to_owned(), "/v".into());
+        IsolationFixture::image().with(|case| {
+            case.prepared.volumes.insert("v".to_owned(), "/v".into());
             case.container.volume_mounts = Some(vec![mounted("v", "/v")]);
             let name = "v".to_owned();
             case.pod.volumes.push(Volume { name, ..volume });
@@ -394,30 +398,30 @@ fn only_the_agent_writes_to_files_that_it_brings_up_to_date() {
     };
     for (volume, wanted) in [(secret, true), (Volume::default(), false)] {
         let plan = case(volume).plan();
-        let bind = Bind {
+        let bind = BindMount {
             read_only: wanted,
-            ..Bind::of(Path::new("/v"))
+            ..BindMount::of(Path::new("/v"))
         };
         assert_eq!(
             source(tree(&plan).unwrap(), "/v"),
-            Some(&Source::Bind(bind))
+            Some(&MountSource::Bind(bind))
         );
     }
 }
 
 #[test]
-fn who_has_the_machines_files_may_still_have_a_user_and_a_closed_sandbox() {
-    let mut case = Case::machine();
+fn a_command_on_the_host_root_can_have_a_user_and_a_private_sandbox() {
+    let mut case = IsolationFixture::host();
     case.pod.security.run_as_user = Some(1_000);
     let plan = case.plan();
     let tree = tree(&plan).unwrap();
-    assert_eq!(tree.base, Base::Machine);
+    assert_eq!(tree.base, RootfsBase::Host);
     assert!(matches!(
         source(tree, "/agent"),
-        Some(Source::Memory { .. })
+        Some(MountSource::Tmpfs { .. })
     ));
     let sandbox = Path::new("/agent/sandboxes/u.0");
-    let own = Source::Bind(Bind::of(sandbox));
+    let own = MountSource::Bind(BindMount::of(sandbox));
     assert_eq!(source(tree, "/agent/sandboxes/u.0"), Some(&own));
     let who = identity(&plan).unwrap();
     assert_eq!(who.sandbox.as_deref(), Some(sandbox));
@@ -426,9 +430,9 @@ fn who_has_the_machines_files_may_still_have_a_user_and_a_closed_sandbox() {
 
 #[test]
 fn networks_bring_their_files() {
-    let case = Case::image().with(|case| {
+    let case = IsolationFixture::image().with(|case| {
         let files = [("/etc/hosts".to_owned(), "/n/hosts".into())];
-        case.gathered.network = Some(Attached {
+        case.prepared.network = Some(RunNetwork {
             namespace: "/n/ns".into(),
             address: None,
             gateway: None,
@@ -437,47 +441,50 @@ fn networks_bring_their_files() {
     });
     let plan = case.plan();
     let path = "/n/ns".into();
-    assert!(plan.steps.contains(&Step::Network { path }));
+    assert!(plan.steps.contains(&IsolationStep::Network { path }));
     let hosts = source(tree(&plan).unwrap(), "/etc/hosts");
-    assert_eq!(hosts, Some(&Source::Bind(Bind::of(Path::new("/n/hosts")))));
+    assert_eq!(
+        hosts,
+        Some(&MountSource::Bind(BindMount::of(Path::new("/n/hosts"))))
+    );
 }
 
 #[test]
 fn processes_of_one_run_share_what_those_of_a_pod_do() {
-    let mut case = Case::image();
+    let mut case = IsolationFixture::image();
     case.pod.hostname = Some("web-0".to_owned());
-    case.gathered.images.insert("side".to_owned(), image());
+    case.prepared.images.insert("side".to_owned(), image());
     let side = Container {
         name: "side".to_owned(),
         ..Container::default()
     };
-    for container in [case.container, side] {
-        case.pod.members.push(Member {
-            container,
-            ..Member::default()
+    for spec in [case.container, side] {
+        case.pod.containers.push(RunContainer {
+            spec,
+            ..RunContainer::default()
         });
     }
-    case.spec.pod = Some(case.pod);
-    let plans = plans(&case.spec, &case.gathered, &CAN).unwrap();
-    let shared = |plan: &Plan| {
-        let steps = plan.steps.iter().filter(|step| step.is_of_run());
+    case.spec.container_spec = Some(case.pod);
+    let plans = plans(&case.spec, &case.prepared, &CAN).unwrap();
+    let shared = |plan: &ProcessPlan| {
+        let steps = plan.steps.iter().filter(|step| step.is_per_run());
         steps.cloned().collect::<Vec<_>>()
     };
-    let ipc = Step::Namespaces {
-        of: vec![Namespace::Ipc],
+    let ipc = IsolationStep::Namespaces {
+        of: vec![UnsharedNamespace::Ipc],
     };
     let name = "web-0".to_owned();
-    assert_eq!(shared(&plans[0]), [ipc, Step::Hostname { name }]);
+    assert_eq!(shared(&plans[0]), [ipc, IsolationStep::Hostname { name }]);
     assert_eq!(shared(&plans[1]), shared(&plans[0]));
 }
 
 #[test]
 fn what_cannot_be_had_is_said() {
-    type Change = fn(&mut Case);
+    type Change = fn(&mut IsolationFixture);
     let table: [(Change, &str); 8] = [
         (
             |case| case.pod.security.run_as_user = Some(-1),
-            "runAsUser: -1 is no number",
+            "runAsUser: -1 is not a valid uid",
         ),
         (
             |case| {
@@ -503,7 +510,7 @@ fn what_cannot_be_had_is_said() {
         ),
         (
             |case| {
-                case.gathered.volumes.insert("x".to_owned(), "/x".into());
+                case.prepared.volumes.insert("x".to_owned(), "/x".into());
                 case.container.volume_mounts = Some(vec![VolumeMount {
                     sub_path: Some("../y".to_owned()),
                     ..mounted("x", "/x")
@@ -511,13 +518,10 @@ fn what_cannot_be_had_is_said() {
             },
             "subPath: ../y leads out of it",
         ),
-        (
-            |case| case.spec.open_files = Some(10),
-            "this machine allows 9",
-        ),
+        (|case| case.spec.open_files = Some(10), "this host allows 9"),
         (
             |case| {
-                let image = case.gathered.images.get_mut("main").unwrap();
+                let image = case.prepared.images.get_mut("main").unwrap();
                 image.config.stop_signal = "SIGNAL".to_owned();
             },
             "no signal \"SIGNAL\"",
@@ -527,15 +531,20 @@ fn what_cannot_be_had_is_said() {
             "side: spec.command: names no program",
         ),
     ];
-    let can = Abilities {
+    let can = HostFeatures {
         open_files_max: Some(9),
         ..CAN
     };
     for (change, words) in table {
-        let refused = Case::image().with(change).try_plan(&can).unwrap_err();
+        let refused = IsolationFixture::image()
+            .with(change)
+            .try_plan(&can)
+            .unwrap_err();
         assert!(refused.contains(words), "{refused}");
     }
-    let refused = Case::image().try_plan(&Abilities::default()).unwrap_err();
+    let refused = IsolationFixture::image()
+        .try_plan(&HostFeatures::default())
+        .unwrap_err();
     assert!(
         refused.contains("the agent may not mount here"),
         "{refused}"
@@ -543,7 +552,7 @@ fn what_cannot_be_had_is_said() {
 }
 
 #[test]
-fn profiles_stay_in_their_folder() {
+fn profiles_stay_in_their_dir() {
     let profile = |name: &str| {
         Some(SeccompProfile {
             type_: "Localhost".to_owned(),
@@ -551,19 +560,19 @@ fn profiles_stay_in_their_folder() {
         })
     };
     let names = ["a/b.json", "../c.json", "/d.json"];
-    let member = |name: &str| Member {
-        container: Container {
+    let member = |name: &str| RunContainer {
+        spec: Container {
             security_context: Some(SecurityContext {
                 seccomp_profile: profile(name),
                 ..SecurityContext::default()
             }),
             ..Container::default()
         },
-        ..Member::default()
+        ..RunContainer::default()
     };
-    let mut pod = Pod {
-        members: names.map(member).into(),
-        ..Pod::default()
+    let mut pod = RunContainers {
+        containers: names.map(member).into(),
+        ..RunContainers::default()
     };
     pod.security.seccomp_profile = profile("e.json");
     assert_eq!(
@@ -574,7 +583,7 @@ fn profiles_stay_in_their_folder() {
 
 #[test]
 fn a_plan_is_read_as_it_was_written() {
-    let plan = Case::image().plan();
+    let plan = IsolationFixture::image().plan();
     let written = serde_json::to_string(&plan).unwrap();
-    assert_eq!(serde_json::from_str::<Plan>(&written).unwrap(), plan);
+    assert_eq!(serde_json::from_str::<ProcessPlan>(&written).unwrap(), plan);
 }

@@ -1,50 +1,56 @@
-//! How a run enters a state: the state, and what has to be done for it.
+//! State entry helpers: each returns a state and the actions that entering it requires.
 
-use super::{Action, Run, Started};
-use crate::task::end::Cause;
-use crate::task::stop::{Kill, Stage, Stop};
+use super::{RunAction, RunState, Started};
+use crate::task::exit::ExitCause;
+use crate::task::stop::{Kill, KillStage, StopReason};
 
-/// A launch takes some milliseconds. One that takes longer than this hangs, on a file system that
-/// does not answer for instance.
+/// A launch normally takes milliseconds. After this long it counts as hung, for example on an
+/// unresponsive file system.
 pub(in crate::task) const HANGS_MS: u64 = 5_000;
 
-/// Pause between two killings by force. A process that the first left alive hangs in the kernel,
-/// and a second later is soon enough to look again.
-const FORCE_AGAIN_MS: u64 = 1_000;
+/// Interval between SIGKILLs. A process that survives one is stuck in the kernel, so retrying
+/// sooner is pointless.
+const KILL_RETRY_MS: u64 = 1_000;
 
-pub(super) fn fetch(now_ms: u64) -> (Run, Vec<Action>) {
-    (Run::Fetching { since_ms: now_ms }, vec![Action::Fetch])
-}
-
-pub(super) fn launch(now_ms: u64) -> (Run, Vec<Action>) {
+pub(super) fn fetch(now_ms: u64) -> (RunState, Vec<RunAction>) {
     (
-        Run::Launching {
-            since_ms: now_ms,
-            kill: None,
-        },
-        vec![Action::Spawn],
+        RunState::Fetching { since_ms: now_ms },
+        vec![RunAction::Fetch],
     )
 }
 
-pub(super) fn settle(stop: Stop) -> (Run, Vec<Action>) {
-    let cause = Cause::KilledBeforeStart { stop };
-    (Run::Settling { stop }, vec![Action::Settle(cause)])
+pub(super) fn launch(now_ms: u64) -> (RunState, Vec<RunAction>) {
+    (
+        RunState::Launching {
+            since_ms: now_ms,
+            kill: None,
+        },
+        vec![RunAction::Spawn],
+    )
 }
 
-pub(super) fn terminate(started: Started, kill: Kill) -> (Run, Vec<Action>) {
-    let run = Run::Killing {
+pub(super) fn settle(stop: StopReason) -> (RunState, Vec<RunAction>) {
+    let cause = ExitCause::KilledBeforeStart { stop };
+    (RunState::Settling { stop }, vec![RunAction::Settle(cause)])
+}
+
+pub(super) fn terminate(started: Started, kill: Kill) -> (RunState, Vec<RunAction>) {
+    let run = RunState::Killing {
         started,
         kill,
-        stage: Stage::Asked,
+        stage: KillStage::Signaled,
     };
-    let actions = vec![Action::Terminate(kill), Action::WakeAt(kill.deadline_ms)];
+    let actions = vec![
+        RunAction::Terminate(kill),
+        RunAction::WakeAt(kill.deadline_ms),
+    ];
     (run, actions)
 }
 
-/// Kills by force now, and sets the time of the next look.
-pub(super) fn force(kill: Kill, now_ms: u64) -> (Kill, Vec<Action>) {
-    let deadline_ms = now_ms.saturating_add(FORCE_AGAIN_MS);
-    let actions = vec![Action::Destroy, Action::WakeAt(deadline_ms)];
+/// Sends SIGKILL now and schedules the next attempt.
+pub(super) fn force(kill: Kill, now_ms: u64) -> (Kill, Vec<RunAction>) {
+    let deadline_ms = now_ms.saturating_add(KILL_RETRY_MS);
+    let actions = vec![RunAction::Destroy, RunAction::WakeAt(deadline_ms)];
     (
         Kill {
             deadline_ms,

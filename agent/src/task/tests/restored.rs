@@ -1,11 +1,12 @@
-//! The servers were restored from a snapshot: they know an earlier state than the agent.
+//! Scenarios in which the servers were restored from a snapshot that is older than the agent's
+//! state.
 
 use super::*;
 
-impl Scene {
-    /// What another cluster is told, as `attempt`, and `over` for a run that has ended.
+impl ManagerFixture {
+    /// Returns the run inventory as attempt numbers, with `over` for a run that has ended.
     fn inventory(&mut self) -> String {
-        let known = self.machine.inventory();
+        let known = self.manager.inventory();
         let brief = known.iter().map(|run| {
             let over = if run.is_over { " over" } else { "" };
             format!("{}/{} {}{over}", run.namespace, run.name, run.attempt)
@@ -13,42 +14,42 @@ impl Scene {
         brief.collect::<Vec<_>>().join(", ")
     }
 
-    fn synced(&mut self, all: Vec<Seen>) -> String {
+    fn synced(&mut self, all: Vec<ObservedTask>) -> String {
         self.after(Event::Synced(all))
     }
 
-    /// A first attempt that ended with code 0, as the servers knew in version 13.
+    /// Creates a first attempt that exited with 0, stored in version 13.
     fn finished() -> Self {
-        let mut scene = Self::running();
-        scene.run(0, Happening::Ended(exited(0)));
-        assert_eq!(scene.report(13), "0 Finished; mark 0");
-        scene
+        let mut fixture = Self::running();
+        fixture.run(0, RunEvent::Ended(exited(0)));
+        assert_eq!(fixture.report(13), "0 Finished; mark 0");
+        fixture
     }
 }
 
 #[test]
 fn an_end_that_the_snapshot_lacks_is_reported_again() {
     for state in ["Staging", "Starting", "Running", "Killing", "Unreachable"] {
-        let mut scene = Scene::finished();
-        assert_eq!(scene.inventory(), "n/t 0 over");
-        // A replica that lost its last writes may number its versions as before.
+        let mut fixture = ManagerFixture::finished();
+        assert_eq!(fixture.inventory(), "n/t 0 over");
+        // A replica that lost its last writes may reuse resourceVersions.
         let shown = seen(0, 12, state, &json!({}));
-        assert_eq!(scene.synced(vec![shown]), "", "{state}");
-        assert_eq!(scene.report(20), "0 Finished; mark 0", "{state}");
-        assert_eq!(scene.report(21), "", "{state}");
+        assert_eq!(fixture.synced(vec![shown]), "", "{state}");
+        assert_eq!(fixture.report(20), "0 Finished; mark 0", "{state}");
+        assert_eq!(fixture.report(21), "", "{state}");
     }
 }
 
 #[test]
 fn a_restarted_agent_reports_an_end_again_too() {
-    let mut scene = Scene::new();
-    let evidence = Evidence {
+    let mut fixture = ManagerFixture::new();
+    let evidence = RunDiskState {
         claimed: true,
         started: Some(STARTED),
         end: Some(exited(3)),
         kill: Some(by(9)),
         reported: true,
-        ..Evidence::default()
+        ..RunDiskState::default()
     };
     let spec = RunSpec {
         namespace: "n".to_owned(),
@@ -56,49 +57,49 @@ fn a_restarted_agent_reports_an_end_again_too() {
         ..RunSpec::default()
     };
     let id = RunId::new("u", 0).unwrap();
-    scene.machine.adopt(&id, spec, evidence, 1_000);
+    fixture.manager.adopt(&id, spec, evidence, 1_000);
     let shown = seen(0, 50, "Running", &json!({}));
-    assert_eq!(scene.synced(vec![shown]), "");
-    // A person had stopped it, so no other run follows.
-    assert_eq!(scene.report(51), "0 Killed; mark 0");
+    assert_eq!(fixture.synced(vec![shown]), "");
+    // A user stopped it, so no further run follows.
+    assert_eq!(fixture.report(51), "0 Killed; mark 0");
 }
 
 #[test]
 fn a_run_goes_on_when_the_new_cluster_has_its_task() {
-    let mut scene = Scene::running();
-    assert_eq!(scene.inventory(), "n/t 0");
+    let mut fixture = ManagerFixture::running();
+    assert_eq!(fixture.inventory(), "n/t 0");
     assert_eq!(
-        scene.report(13),
+        fixture.report(13),
         "",
         "nothing is said before the task is shown"
     );
     let shown = seen(0, 9, "Staging", &json!({}));
-    assert_eq!(scene.synced(vec![shown]), "");
-    assert_eq!(scene.report(14), "0 Running; ");
+    assert_eq!(fixture.synced(vec![shown]), "");
+    assert_eq!(fixture.report(14), "0 Running; ");
 }
 
 #[test]
 fn a_run_that_the_new_cluster_does_not_know_has_its_own_grace() {
-    let mut scene = Scene::running();
+    let mut fixture = ManagerFixture::running();
     let patient = json!({"spec": {"killPolicy": {"gracePeriod": "30s"}}});
-    scene.after(Event::Seen(Box::new(seen(0, 13, "Running", &patient))));
-    assert_eq!(scene.inventory(), "n/t 0");
-    assert_eq!(scene.synced(vec![]), "terminate 0 by 31000");
+    fixture.after(Event::Seen(Box::new(seen(0, 13, "Running", &patient))));
+    assert_eq!(fixture.inventory(), "n/t 0");
+    assert_eq!(fixture.synced(vec![]), "terminate 0 by 31000");
 }
 
 #[test]
 fn an_earlier_attempt_takes_the_place_of_one_that_was_not_adopted() {
-    let mut scene = Scene::running();
-    scene.run(0, Happening::Ended(exited(1)));
-    scene.report(13);
-    assert_eq!(scene.seen(2, 20, "Staging"), "checkpoint 2");
-    assert_eq!(scene.prepared(2), "spawn 2");
-    scene.run(2, Happening::Started(STARTED));
-    assert_eq!(scene.seen(1, 19, "Staging"), "", "late word");
-    assert_eq!(scene.inventory(), "n/t 2");
+    let mut fixture = ManagerFixture::running();
+    fixture.run(0, RunEvent::Ended(exited(1)));
+    fixture.report(13);
+    assert_eq!(fixture.seen(2, 20, "Staging"), "checkpoint 2");
+    assert_eq!(fixture.prepared(2), "spawn 2");
+    fixture.run(2, RunEvent::Started(STARTED));
+    assert_eq!(fixture.seen(1, 19, "Staging"), "", "late word");
+    assert_eq!(fixture.inventory(), "n/t 2");
     let shown = seen(1, 30, "Staging", &json!({}));
     assert_eq!(
-        scene.synced(vec![shown]),
+        fixture.synced(vec![shown]),
         "terminate 2 by 4000, checkpoint 1"
     );
 }

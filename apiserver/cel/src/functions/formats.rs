@@ -1,14 +1,15 @@
-//! Named formats: `format.dns1123Label().validate(x)` gives none for a valid text.
+//! The `format` library. `format.dns1123Label().validate(x)` returns `optional.none()` for a valid
+//! string.
 
 use std::sync::Arc;
 
 use manifests::{names, url};
 
-use super::Outcome;
-use crate::kinds::Special;
+use super::FunctionResult;
+use crate::kinds::ExtensionValue;
 use crate::value::Value;
 
-/// The names of the formats.
+/// The supported format names.
 const NAMES: [&str; 13] = [
     "dns1123Label",
     "dns1123Subdomain",
@@ -25,9 +26,9 @@ const NAMES: [&str; 13] = [
     "datetime",
 ];
 
-/// Functions.
-pub(super) fn function<'a>(name: &str, args: &[Value<'a>]) -> Option<Outcome<'a>> {
-    let made = |name: &'static str| Value::Special(Arc::new(Special::Format(name)));
+/// Dispatches the `format.*` functions.
+pub(super) fn function<'a>(name: &str, args: &[Value<'a>]) -> Option<FunctionResult<'a>> {
+    let made = |name: &'static str| Value::Special(Arc::new(ExtensionValue::Format(name)));
     match (name, args) {
         ("format.named", [Value::String(name)]) => {
             let known = NAMES.iter().find(|own| ***own == **name);
@@ -43,12 +44,12 @@ pub(super) fn function<'a>(name: &str, args: &[Value<'a>]) -> Option<Outcome<'a>
     }
 }
 
-/// Methods.
-pub(super) fn call<'a>(name: &str, args: &[Value<'a>]) -> Option<Outcome<'a>> {
+/// Dispatches the `validate` method.
+pub(super) fn call<'a>(name: &str, args: &[Value<'a>]) -> Option<FunctionResult<'a>> {
     let ("validate", [Value::Special(special), Value::String(text)]) = (name, args) else {
         return None;
     };
-    let Special::Format(format) = &**special else {
+    let ExtensionValue::Format(format) = &**special else {
         return None;
     };
     let problem = problem(format, text);
@@ -80,7 +81,7 @@ fn problem(format: &str, text: &str) -> Option<String> {
     }
 }
 
-/// Masks the end of a prefix. A prefix may end in a dash, because more text follows it.
+/// Replaces a trailing dash, which is valid in a name prefix because a suffix follows.
 fn masked(text: &str) -> String {
     match text.strip_suffix('-') {
         Some(rest) if text.len() > 1 => format!("{rest}a"),

@@ -1,15 +1,19 @@
-//! Kubernetes' lists library, `ext.Lists` version 3, and sets.
+//! Kubernetes' list library, `ext.Lists` version 3, and the set functions.
 
 use std::cmp::Ordering;
 
-use super::Outcome;
-use crate::ast::Operator;
-use crate::eval::{Error, Meter};
+use super::FunctionResult;
+use crate::ast::BinaryOperator;
+use crate::eval::{CostMeter, Error};
 use crate::operators::{apply, compare, equal, list_has};
-use crate::value::{List, Value};
+use crate::value::{CelList, Value};
 
-/// Methods.
-pub(super) fn call<'a>(name: &str, args: &[Value<'a>], meter: &Meter) -> Option<Outcome<'a>> {
+/// Dispatches the list methods.
+pub(super) fn call<'a>(
+    name: &str,
+    args: &[Value<'a>],
+    meter: &CostMeter,
+) -> Option<FunctionResult<'a>> {
     let [Value::List(list), rest @ ..] = args else {
         return None;
     };
@@ -18,8 +22,8 @@ pub(super) fn call<'a>(name: &str, args: &[Value<'a>], meter: &Meter) -> Option<
         ("sum", []) => sum(list, meter),
         ("min", []) => extreme(list, Ordering::Less, "min"),
         ("max", []) => extreme(list, Ordering::Greater, "max"),
-        ("indexOf", [value]) => place(list, value, meter, false),
-        ("lastIndexOf", [value]) => place(list, value, meter, true),
+        ("indexOf", [value]) => index_of(list, value, meter, false),
+        ("lastIndexOf", [value]) => index_of(list, value, meter, true),
         ("slice", [Value::Int(start), Value::Int(end)]) => slice(list, *start, *end),
         ("flatten", []) => flatten(list, 1, meter),
         ("flatten", [Value::Int(depth)]) => flatten(list, *depth, meter),
@@ -42,8 +46,12 @@ pub(super) fn call<'a>(name: &str, args: &[Value<'a>], meter: &Meter) -> Option<
     })
 }
 
-/// Functions.
-pub(super) fn function<'a>(name: &str, args: &[Value<'a>], meter: &Meter) -> Option<Outcome<'a>> {
+/// Dispatches the `lists.*` and `sets.*` functions.
+pub(super) fn function<'a>(
+    name: &str,
+    args: &[Value<'a>],
+    meter: &CostMeter,
+) -> Option<FunctionResult<'a>> {
     Some(match (name, args) {
         ("lists.range", [Value::Int(n)]) => {
             let n = usize::try_from(*n).unwrap_or(0);
@@ -66,7 +74,7 @@ fn optional<'a>(item: Option<Value<'a>>) -> Value<'a> {
     Value::Optional(item.map(std::sync::Arc::new))
 }
 
-fn holds_all(list: &List<'_>, wanted: &List<'_>, meter: &Meter) -> Result<bool, Error> {
+fn holds_all(list: &CelList<'_>, wanted: &CelList<'_>, meter: &CostMeter) -> Result<bool, Error> {
     for item in wanted.iter() {
         if !list_has(list, &item, meter)? {
             return Ok(false);
@@ -75,7 +83,7 @@ fn holds_all(list: &List<'_>, wanted: &List<'_>, meter: &Meter) -> Result<bool, 
     Ok(true)
 }
 
-fn intersects<'a>(a: &List<'a>, b: &List<'a>, meter: &Meter) -> Outcome<'a> {
+fn intersects<'a>(a: &CelList<'a>, b: &CelList<'a>, meter: &CostMeter) -> FunctionResult<'a> {
     for item in a.iter() {
         if list_has(b, &item, meter)? {
             return Ok(Value::Bool(true));
@@ -84,7 +92,7 @@ fn intersects<'a>(a: &List<'a>, b: &List<'a>, meter: &Meter) -> Outcome<'a> {
     Ok(Value::Bool(false))
 }
 
-fn is_sorted<'a>(list: &List<'a>) -> Outcome<'a> {
+fn is_sorted<'a>(list: &CelList<'a>) -> FunctionResult<'a> {
     let mut before: Option<Value<'a>> = None;
     for item in list.iter() {
         if let Some(before) = &before
@@ -97,7 +105,7 @@ fn is_sorted<'a>(list: &List<'a>) -> Outcome<'a> {
     Ok(Value::Bool(true))
 }
 
-fn sum<'a>(list: &List<'a>, meter: &Meter) -> Outcome<'a> {
+fn sum<'a>(list: &CelList<'a>, meter: &CostMeter) -> FunctionResult<'a> {
     let mut items = list.iter();
     let Some(mut total) = items.next() else {
         return Ok(Value::Int(0));
@@ -109,12 +117,12 @@ fn sum<'a>(list: &List<'a>, meter: &Meter) -> Outcome<'a> {
         return Err(Error::Overload);
     }
     for item in items {
-        total = apply(Operator::Add, &total, &item, meter)?;
+        total = apply(BinaryOperator::Add, &total, &item, meter)?;
     }
     Ok(total)
 }
 
-fn extreme<'a>(list: &List<'a>, wanted: Ordering, name: &str) -> Outcome<'a> {
+fn extreme<'a>(list: &CelList<'a>, wanted: Ordering, name: &str) -> FunctionResult<'a> {
     let mut items = list.iter();
     let first = items.next();
     let mut best = first.ok_or_else(|| Error::text(format!("{name} called on empty list")))?;
@@ -126,7 +134,12 @@ fn extreme<'a>(list: &List<'a>, wanted: Ordering, name: &str) -> Outcome<'a> {
     Ok(best)
 }
 
-fn place<'a>(list: &List<'a>, wanted: &Value<'a>, meter: &Meter, last: bool) -> Outcome<'a> {
+fn index_of<'a>(
+    list: &CelList<'a>,
+    wanted: &Value<'a>,
+    meter: &CostMeter,
+    last: bool,
+) -> FunctionResult<'a> {
     let mut found = -1;
     for (n, item) in list.iter().enumerate() {
         if equal(&item, wanted, meter)? {
@@ -139,7 +152,7 @@ fn place<'a>(list: &List<'a>, wanted: &Value<'a>, meter: &Meter, last: bool) -> 
     Ok(Value::Int(found))
 }
 
-fn slice<'a>(list: &List<'a>, start: i64, end: i64) -> Outcome<'a> {
+fn slice<'a>(list: &CelList<'a>, start: i64, end: i64) -> FunctionResult<'a> {
     let cannot = |why: &str| Error::text(format!("cannot slice({start}, {end}), {why}"));
     let (Ok(first), Ok(last)) = (usize::try_from(start), usize::try_from(end)) else {
         return Err(cannot("negative indexes not supported"));
@@ -156,7 +169,7 @@ fn slice<'a>(list: &List<'a>, start: i64, end: i64) -> Outcome<'a> {
     Ok(items.collect::<Vec<_>>().into())
 }
 
-fn flatten<'a>(list: &List<'a>, depth: i64, meter: &Meter) -> Outcome<'a> {
+fn flatten<'a>(list: &CelList<'a>, depth: i64, meter: &CostMeter) -> FunctionResult<'a> {
     if depth < 0 {
         return Err(Error::text("level must be non-negative"));
     }
@@ -166,10 +179,10 @@ fn flatten<'a>(list: &List<'a>, depth: i64, meter: &Meter) -> Outcome<'a> {
 }
 
 fn flatten_into<'a>(
-    list: &List<'a>,
+    list: &CelList<'a>,
     depth: i64,
     out: &mut Vec<Value<'a>>,
-    meter: &Meter,
+    meter: &CostMeter,
 ) -> Result<(), Error> {
     for item in list.iter() {
         meter.charge(1)?;
@@ -181,7 +194,7 @@ fn flatten_into<'a>(
     Ok(())
 }
 
-fn distinct<'a>(list: &List<'a>, meter: &Meter) -> Outcome<'a> {
+fn distinct<'a>(list: &CelList<'a>, meter: &CostMeter) -> FunctionResult<'a> {
     let mut out: Vec<Value<'a>> = Vec::new();
     for item in list.iter() {
         let mut known = false;
@@ -195,8 +208,8 @@ fn distinct<'a>(list: &List<'a>, meter: &Meter) -> Outcome<'a> {
     Ok(out.into())
 }
 
-/// The items in the order of their keys.
-pub(crate) fn sorted<'a>(items: Vec<Value<'a>>, keys: &[Value<'a>]) -> Outcome<'a> {
+/// Sorts `items` by the corresponding `keys`.
+pub(crate) fn sorted<'a>(items: Vec<Value<'a>>, keys: &[Value<'a>]) -> FunctionResult<'a> {
     let mut pairs: Vec<(&Value<'a>, Value<'a>)> = keys.iter().zip(items).collect();
     let mut failed = None;
     if let Some((first, _)) = pairs.first() {

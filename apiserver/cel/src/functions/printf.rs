@@ -1,16 +1,20 @@
-//! `"%s is %d".format([...])`.
+//! String formatting: `"%s is %d".format([...])`.
 
 use std::fmt::Write as _;
 
-use super::Outcome;
+use super::FunctionResult;
 use crate::convert;
-use crate::eval::{Error, Meter};
-use crate::value::{List, Value};
+use crate::eval::{CostMeter, Error};
+use crate::value::{CelList, Value};
 
-/// The most digits after the decimal point.
+/// Maximum number of digits after the decimal point.
 const PRECISION_MAX: usize = 1000;
 
-pub(super) fn format<'a>(text: &str, values: &List<'a>, meter: &Meter) -> Outcome<'a> {
+pub(super) fn format<'a>(
+    text: &str,
+    values: &CelList<'a>,
+    meter: &CostMeter,
+) -> FunctionResult<'a> {
     let mut out = String::new();
     let mut rest = text;
     let mut next = 0;
@@ -61,12 +65,12 @@ fn clause(
     precision: Option<usize>,
     value: &Value<'_>,
     out: &mut String,
-    meter: &Meter,
+    meter: &CostMeter,
 ) -> Result<(), Error> {
     let digits = precision.unwrap_or(6);
     // Writing into a string cannot fail.
     _ = match (verb, value) {
-        ('s', value) => return shown(value, out, meter),
+        ('s', value) => return write_value(value, out, meter),
         ('d', Value::Int(n)) => write!(out, "{n}"),
         ('d', Value::Uint(n)) => write!(out, "{n}"),
         ('d', Value::Double(n)) if !n.is_finite() => write!(out, "{}", convert::double_text(*n)),
@@ -133,8 +137,8 @@ fn hex(bytes: &[u8], out: &mut String, upper: bool) -> std::fmt::Result {
     })
 }
 
-/// `%s` of anything: lists as `[a, b]`, maps as `{k: v}`.
-fn shown(value: &Value<'_>, out: &mut String, meter: &Meter) -> Result<(), Error> {
+/// Formats any value for `%s`: lists as `[a, b]`, maps as `{k: v}`.
+fn write_value(value: &Value<'_>, out: &mut String, meter: &CostMeter) -> Result<(), Error> {
     meter.charge(1 + value.weight())?;
     match value {
         Value::List(list) => {
@@ -143,7 +147,7 @@ fn shown(value: &Value<'_>, out: &mut String, meter: &Meter) -> Result<(), Error
                 if n > 0 {
                     out.push_str(", ");
                 }
-                shown(&item, out, meter)?;
+                write_value(&item, out, meter)?;
             }
             out.push(']');
         }
@@ -155,9 +159,9 @@ fn shown(value: &Value<'_>, out: &mut String, meter: &Meter) -> Result<(), Error
                 if n > 0 {
                     out.push_str(", ");
                 }
-                shown(key, out, meter)?;
+                write_value(key, out, meter)?;
                 out.push_str(": ");
-                shown(value, out, meter)?;
+                write_value(value, out, meter)?;
             }
             out.push('}');
         }

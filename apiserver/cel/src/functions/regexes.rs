@@ -1,4 +1,4 @@
-//! `matches`, `find` and `findAll`.
+//! Regular expression methods: `matches`, `find` and `findAll`.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -6,23 +6,28 @@ use std::collections::BTreeMap;
 use manifests::pattern;
 use regex::Regex;
 
-use super::{Outcome, text_of};
-use crate::eval::{Error, Meter};
+use super::{FunctionResult, text_of};
+use crate::eval::{CostMeter, Error};
 use crate::value::Value;
 
-/// How many compiled patterns a thread keeps. Compiling costs a hundred times as much as matching.
+/// Size of the per-thread cache of compiled patterns. Compiling costs about a hundred times as much
+/// as matching.
 const PATTERNS_MAX: usize = 64;
 
-/// Largest compiled pattern of a rule, in bytes. A short one with repetitions can become huge, and a rule can make new
-/// ones as it runs.
+/// Maximum compiled size of a rule's pattern, in bytes. A short pattern with repetitions can
+/// compile to a huge program, and rules can build patterns at run time.
 const COMPILED_BYTES_MAX: usize = 1 << 20;
 
 thread_local! {
     static PATTERNS: RefCell<BTreeMap<String, Regex>> = const { RefCell::new(BTreeMap::new()) };
 }
 
-/// Methods.
-pub(super) fn call<'a>(name: &str, args: &[Value<'a>], meter: &Meter) -> Option<Outcome<'a>> {
+/// Dispatches the regular expression methods.
+pub(super) fn call<'a>(
+    name: &str,
+    args: &[Value<'a>],
+    meter: &CostMeter,
+) -> Option<FunctionResult<'a>> {
     let [Value::String(text), Value::String(pattern), rest @ ..] = args else {
         return None;
     };
@@ -47,30 +52,35 @@ fn all<'a>(regex: &Regex, text: &str, limit: i64) -> Value<'a> {
         .into()
 }
 
-/// Checks the pattern of a schema.
+/// Validates a schema's `pattern`.
 ///
 /// # Errors
-/// What is wrong with it, in Go's words.
+/// The pattern is invalid. The message uses Go's wording.
 pub fn compiles(pattern: &str) -> Result<(), String> {
     let compiled = pattern::compile(pattern, pattern::BYTES_MAX);
     compiled.map(|_| ()).map_err(|error| error.to_string())
 }
 
-/// Checks a pattern that is written out in a rule.
+/// Validates a literal pattern in a rule.
 pub(crate) fn check(pattern: &str) -> Result<(), String> {
     let compiled = pattern::compile(pattern, COMPILED_BYTES_MAX);
     compiled.map(|_| ()).map_err(|error| error.to_string())
 }
 
-fn with<'a>(pattern: &str, meter: &Meter, run: impl FnOnce(&Regex) -> Value<'a>) -> Outcome<'a> {
+fn with<'a>(
+    pattern: &str,
+    meter: &CostMeter,
+    run: impl FnOnce(&Regex) -> Value<'a>,
+) -> FunctionResult<'a> {
     PATTERNS.with_borrow_mut(|patterns| {
         if let Some(regex) = patterns.get(pattern) {
             return Ok(run(regex));
         }
-        // An expression can build new patterns. Charging for each bounds the time spent compiling.
+        // An expression can build patterns dynamically. Charging for each one bounds the compile
+        // time.
         meter.charge(1_000 + 100 * pattern.len())?;
         let compiled = pattern::compile(pattern, COMPILED_BYTES_MAX).or_else(|error| {
-            // Policies and definitions of earlier releases may have patterns in the crate's own syntax.
+            // Policies and CRDs stored by earlier releases may use the `regex` crate's syntax.
             let mut own = regex::RegexBuilder::new(pattern);
             let own = own.size_limit(COMPILED_BYTES_MAX).build();
             own.map_err(|_unused| error)

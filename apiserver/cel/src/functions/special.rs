@@ -1,21 +1,21 @@
-//! Functions of Kubernetes' own types.
+//! Functions of Kubernetes' extension types: quantity, URL, IP, CIDR and semver.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::{Outcome, text_of};
+use super::{FunctionResult, text_of};
 use crate::eval::Error;
-use crate::kinds::{Cidr, Quantity, Semver, Special, Url, parse_cidr, parse_ip};
-use crate::value::{Key, Value};
+use crate::kinds::{CelUrl, Cidr, ExtensionValue, Quantity, Semver, parse_cidr, parse_ip};
+use crate::value::{CelMapKey, Value};
 
-fn special<'a>(value: Special) -> Value<'a> {
+fn special<'a>(value: ExtensionValue) -> Value<'a> {
     Value::Special(Arc::new(value))
 }
 
-/// Functions that make values of these types, or tell whether a text is one.
-pub(super) fn function<'a>(name: &str, args: &[Value<'a>]) -> Option<Outcome<'a>> {
+/// Dispatches the constructors of these types and their `is*` tests.
+pub(super) fn function<'a>(name: &str, args: &[Value<'a>]) -> Option<FunctionResult<'a>> {
     let [Value::String(text), rest @ ..] = args else {
         return None;
     };
@@ -27,29 +27,29 @@ pub(super) fn function<'a>(name: &str, args: &[Value<'a>]) -> Option<Outcome<'a>
     let version = || Semver::parse(text, normalize);
     Some(match name {
         "quantity" => match Quantity::parse(text) {
-            Some(quantity) => Ok(special(Special::Quantity(quantity))),
+            Some(quantity) => Ok(special(ExtensionValue::Quantity(quantity))),
             None => Err(Error::text(
                 "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'",
             )),
         },
         "isQuantity" => Ok(Value::Bool(Quantity::parse(text).is_some())),
-        "url" => Url::parse(text)
-            .map(|url| special(Special::Url(url)))
+        "url" => CelUrl::parse(text)
+            .map(|url| special(ExtensionValue::Url(url)))
             .map_err(Error::text),
-        "isURL" => Ok(Value::Bool(Url::is_one(text))),
+        "isURL" => Ok(Value::Bool(CelUrl::is_valid(text))),
         "ip" => parse_ip(text)
-            .map(|ip| special(Special::Ip(ip)))
+            .map(|ip| special(ExtensionValue::Ip(ip)))
             .map_err(Error::text),
         "isIP" => Ok(Value::Bool(parse_ip(text).is_ok())),
         "ip.isCanonical" => parse_ip(text)
             .map(|ip| Value::Bool(ip.to_string() == **text))
             .map_err(Error::text),
         "cidr" => parse_cidr(text)
-            .map(|net| special(Special::Cidr(net)))
+            .map(|net| special(ExtensionValue::Cidr(net)))
             .map_err(Error::text),
         "isCIDR" => Ok(Value::Bool(parse_cidr(text).is_ok())),
         "semver" => match version() {
-            Some(version) => Ok(special(Special::Semver(version))),
+            Some(version) => Ok(special(ExtensionValue::Semver(version))),
             None => Err(Error::text("No Major.Minor.Patch elements found")),
         },
         "isSemver" => Ok(Value::Bool(version().is_some())),
@@ -57,8 +57,8 @@ pub(super) fn function<'a>(name: &str, args: &[Value<'a>]) -> Option<Outcome<'a>
     })
 }
 
-/// Methods.
-pub(super) fn method<'a>(name: &str, args: &[Value<'a>]) -> Option<Outcome<'a>> {
+/// Dispatches the methods of these types.
+pub(super) fn method<'a>(name: &str, args: &[Value<'a>]) -> Option<FunctionResult<'a>> {
     let [Value::Special(own), rest @ ..] = args else {
         return None;
     };
@@ -73,27 +73,31 @@ pub(super) fn method<'a>(name: &str, args: &[Value<'a>]) -> Option<Outcome<'a>> 
         }
     }
     match &**own {
-        Special::Quantity(quantity) => of_quantity(name, *quantity, rest),
-        Special::Url(url) => of_url(name, url, rest),
-        Special::Ip(ip) => of_ip(name, *ip, rest),
-        Special::Cidr(cidr) => of_cidr(name, *cidr, rest),
-        Special::Semver(version) => of_semver(name, version, rest),
-        Special::Format(_) | Special::Right(_) => None,
+        ExtensionValue::Quantity(quantity) => of_quantity(name, *quantity, rest),
+        ExtensionValue::Url(url) => of_url(name, url, rest),
+        ExtensionValue::Ip(ip) => of_ip(name, *ip, rest),
+        ExtensionValue::Cidr(cidr) => of_cidr(name, *cidr, rest),
+        ExtensionValue::Semver(version) => of_semver(name, version, rest),
+        ExtensionValue::Format(_) | ExtensionValue::Authz(_) => None,
     }
 }
 
-fn of_quantity<'a>(name: &str, quantity: Quantity, rest: &[Value<'a>]) -> Option<Outcome<'a>> {
+fn of_quantity<'a>(
+    name: &str,
+    quantity: Quantity,
+    rest: &[Value<'a>],
+) -> Option<FunctionResult<'a>> {
     let other = match rest {
         [] => None,
         [Value::Int(n)] => Some(Quantity::of_int(*n)),
         [Value::Special(other)] => match **other {
-            Special::Quantity(other) => Some(other),
+            ExtensionValue::Quantity(other) => Some(other),
             _ => return None,
         },
         _ => return None,
     };
     let sum = |sum: Option<Quantity>| match sum {
-        Some(sum) => Ok(special(Special::Quantity(sum))),
+        Some(sum) => Ok(special(ExtensionValue::Quantity(sum))),
         None => Err(Error::text("quantity overflow")),
     };
     Some(match (name, other) {
@@ -110,7 +114,7 @@ fn of_quantity<'a>(name: &str, quantity: Quantity, rest: &[Value<'a>]) -> Option
     })
 }
 
-fn of_url<'a>(name: &str, url: &Url, rest: &[Value<'a>]) -> Option<Outcome<'a>> {
+fn of_url<'a>(name: &str, url: &CelUrl, rest: &[Value<'a>]) -> Option<FunctionResult<'a>> {
     if !rest.is_empty() {
         return None;
     }
@@ -122,9 +126,9 @@ fn of_url<'a>(name: &str, url: &Url, rest: &[Value<'a>]) -> Option<Outcome<'a>> 
         "getPort" => text_of(url.port()),
         "getEscapedPath" => text_of(&url.path),
         "getQuery" => {
-            let mut query: BTreeMap<Key, Vec<Value<'a>>> = BTreeMap::new();
+            let mut query: BTreeMap<CelMapKey, Vec<Value<'a>>> = BTreeMap::new();
             for (name, value) in url.pairs() {
-                let values = query.entry(Key::String(name.into())).or_default();
+                let values = query.entry(CelMapKey::String(name.into())).or_default();
                 values.push(value.into());
             }
             let query = query
@@ -136,7 +140,7 @@ fn of_url<'a>(name: &str, url: &Url, rest: &[Value<'a>]) -> Option<Outcome<'a>> 
     }))
 }
 
-fn of_ip<'a>(name: &str, ip: IpAddr, rest: &[Value<'a>]) -> Option<Outcome<'a>> {
+fn of_ip<'a>(name: &str, ip: IpAddr, rest: &[Value<'a>]) -> Option<FunctionResult<'a>> {
     if !rest.is_empty() {
         return None;
     }
@@ -163,10 +167,10 @@ fn of_ip<'a>(name: &str, ip: IpAddr, rest: &[Value<'a>]) -> Option<Outcome<'a>> 
     }))
 }
 
-fn of_cidr<'a>(name: &str, cidr: Cidr, rest: &[Value<'a>]) -> Option<Outcome<'a>> {
+fn of_cidr<'a>(name: &str, cidr: Cidr, rest: &[Value<'a>]) -> Option<FunctionResult<'a>> {
     Some(match (name, rest) {
-        ("ip", []) => Ok(special(Special::Ip(cidr.ip))),
-        ("masked", []) => Ok(special(Special::Cidr(cidr.masked()))),
+        ("ip", []) => Ok(special(ExtensionValue::Ip(cidr.ip))),
+        ("masked", []) => Ok(special(ExtensionValue::Cidr(cidr.masked()))),
         ("prefixLength", []) => Ok(Value::Int(cidr.bits.into())),
         ("containsIP", [Value::String(text)]) => parse_ip(text)
             .map(|ip| Value::Bool(cidr.contains_ip(ip)))
@@ -175,15 +179,15 @@ fn of_cidr<'a>(name: &str, cidr: Cidr, rest: &[Value<'a>]) -> Option<Outcome<'a>
             .map(|net| Value::Bool(cidr.contains(net)))
             .map_err(Error::text),
         (_, [Value::Special(other)]) => match (name, &**other) {
-            ("containsIP", Special::Ip(ip)) => Ok(Value::Bool(cidr.contains_ip(*ip))),
-            ("containsCIDR", Special::Cidr(net)) => Ok(Value::Bool(cidr.contains(*net))),
+            ("containsIP", ExtensionValue::Ip(ip)) => Ok(Value::Bool(cidr.contains_ip(*ip))),
+            ("containsCIDR", ExtensionValue::Cidr(net)) => Ok(Value::Bool(cidr.contains(*net))),
             _ => return None,
         },
         _ => return None,
     })
 }
 
-fn of_semver<'a>(name: &str, version: &Semver, rest: &[Value<'a>]) -> Option<Outcome<'a>> {
+fn of_semver<'a>(name: &str, version: &Semver, rest: &[Value<'a>]) -> Option<FunctionResult<'a>> {
     let place = match (name, rest) {
         ("major", []) => 0,
         ("minor", []) => 1,

@@ -1,11 +1,15 @@
-//! `ext.Strings`, version 2, and CEL's own string methods. Positions count characters.
+//! `ext.Strings` version 2 and the standard string methods. Indexes count characters, not bytes.
 
-use super::{Outcome, text_of};
-use crate::eval::{Error, Meter};
-use crate::value::{List, Value};
+use super::{FunctionResult, text_of};
+use crate::eval::{CostMeter, Error};
+use crate::value::{CelList, Value};
 
-/// Methods.
-pub(super) fn call<'a>(name: &str, args: &[Value<'a>], meter: &Meter) -> Option<Outcome<'a>> {
+/// Dispatches the string methods.
+pub(super) fn call<'a>(
+    name: &str,
+    args: &[Value<'a>],
+    meter: &CostMeter,
+) -> Option<FunctionResult<'a>> {
     if let ("join", [Value::List(list), rest @ ..]) = (name, args) {
         return Some(join(list, rest, meter));
     }
@@ -44,8 +48,8 @@ pub(super) fn call<'a>(name: &str, args: &[Value<'a>], meter: &Meter) -> Option<
     })
 }
 
-/// Functions.
-pub(super) fn function<'a>(name: &str, args: &[Value<'a>]) -> Option<Outcome<'a>> {
+/// Dispatches `strings.quote` and `jsonpatch.escapeKey`.
+pub(super) fn function<'a>(name: &str, args: &[Value<'a>]) -> Option<FunctionResult<'a>> {
     match (name, args) {
         ("strings.quote", [Value::String(text)]) => Some(Ok(quoted(text).into())),
         ("jsonpatch.escapeKey", [Value::String(key)]) => {
@@ -83,7 +87,7 @@ fn place(n: usize) -> Value<'static> {
     Value::Int(i64::try_from(n).unwrap_or(i64::MAX))
 }
 
-fn char_at<'a>(text: &str, n: i64) -> Outcome<'a> {
+fn char_at<'a>(text: &str, n: i64) -> FunctionResult<'a> {
     let index = usize::try_from(n).map_err(|_odd| range(n))?;
     match text.chars().nth(index) {
         Some(c) => Ok(c.to_string().into()),
@@ -92,14 +96,14 @@ fn char_at<'a>(text: &str, n: i64) -> Outcome<'a> {
     }
 }
 
-/// The byte position of a character, or of the end.
+/// Returns the byte offset of the `n`th character, or of the end of the string.
 fn byte_of(text: &str, n: i64) -> Option<usize> {
     let n = usize::try_from(n).ok()?;
     let ends = text.char_indices().map(|(at, _)| at).chain([text.len()]);
     ends.into_iter().nth(n)
 }
 
-fn index_of<'a>(text: &str, other: &str, from: i64) -> Outcome<'a> {
+fn index_of<'a>(text: &str, other: &str, from: i64) -> FunctionResult<'a> {
     let start = byte_of(text, from).ok_or_else(|| range(from))?;
     Ok(match text[start..].find(other) {
         Some(at) => place(text[..start + at].chars().count()),
@@ -107,13 +111,13 @@ fn index_of<'a>(text: &str, other: &str, from: i64) -> Outcome<'a> {
     })
 }
 
-fn last_index_of<'a>(text: &str, other: &str, from: Option<i64>) -> Outcome<'a> {
+fn last_index_of<'a>(text: &str, other: &str, from: Option<i64>) -> FunctionResult<'a> {
     let mut end = text.len();
     if let Some(from) = from {
         let start = byte_of(text, from).ok_or_else(|| range(from))?;
         end = (start + other.len()).min(text.len());
     }
-    // The end lies inside a character only if nothing can match there.
+    // If the end is inside a character, no match can end there.
     while !text.is_char_boundary(end) {
         end -= 1;
     }
@@ -123,7 +127,7 @@ fn last_index_of<'a>(text: &str, other: &str, from: Option<i64>) -> Outcome<'a> 
     })
 }
 
-fn substring<'a>(text: &str, start: i64, end: i64) -> Outcome<'a> {
+fn substring<'a>(text: &str, start: i64, end: i64) -> FunctionResult<'a> {
     if start > end {
         let text = format!("invalid substring range. start: {start}, end: {end}");
         return Err(Error::text(text));
@@ -133,8 +137,14 @@ fn substring<'a>(text: &str, start: i64, end: i64) -> Outcome<'a> {
     Ok(text_of(&text[first..last]))
 }
 
-/// Replaces text. The budget pays for the result before it is built.
-fn replace<'a>(text: &str, old: &str, new: &str, limit: i64, meter: &Meter) -> Outcome<'a> {
+/// Replaces substrings. The result's cost is charged before it is built.
+fn replace<'a>(
+    text: &str,
+    old: &str,
+    new: &str,
+    limit: i64,
+    meter: &CostMeter,
+) -> FunctionResult<'a> {
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
     let count = if old.is_empty() {
         text.chars().count() + 1
@@ -146,7 +156,7 @@ fn replace<'a>(text: &str, old: &str, new: &str, limit: i64, meter: &Meter) -> O
     Ok(text.replacen(old, new, limit).into())
 }
 
-fn split<'a>(text: &str, by: &str, limit: i64, meter: &Meter) -> Outcome<'a> {
+fn split<'a>(text: &str, by: &str, limit: i64, meter: &CostMeter) -> FunctionResult<'a> {
     meter.charge(text.len())?;
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
     let parts: Vec<Value<'a>> = match (by, limit) {
@@ -175,7 +185,7 @@ fn characters<'a>(text: &str, limit: usize) -> Vec<Value<'a>> {
     parts
 }
 
-fn join<'a>(list: &List<'a>, rest: &[Value<'a>], meter: &Meter) -> Outcome<'a> {
+fn join<'a>(list: &CelList<'a>, rest: &[Value<'a>], meter: &CostMeter) -> FunctionResult<'a> {
     let by = match rest {
         [] => "",
         [Value::String(by)] => by,

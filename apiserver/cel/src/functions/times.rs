@@ -1,4 +1,4 @@
-//! Methods that read parts of times and durations.
+//! Accessor methods of timestamps and durations.
 
 use std::num::IntErrorKind;
 use std::sync::LazyLock;
@@ -6,19 +6,19 @@ use std::sync::LazyLock;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::{SignedDuration, Timestamp, Zoned};
 
-use super::Outcome;
+use super::FunctionResult;
 use crate::eval::Error;
 use crate::value::Value;
 
-/// Methods.
-pub(super) fn call<'a>(name: &str, args: &[Value<'a>]) -> Option<Outcome<'a>> {
+/// Dispatches the timestamp and duration methods.
+pub(super) fn call<'a>(name: &str, args: &[Value<'a>]) -> Option<FunctionResult<'a>> {
     match args {
         [Value::Duration(nanos)] => of_duration(name, *nanos).map(|n| Ok(Value::Int(n))),
         [Value::Timestamp(time)] => {
             of_time(name, &time.to_zoned(TimeZone::UTC)).map(|n| Ok(Value::Int(n)))
         }
         [Value::Timestamp(time), Value::String(place)] => Some(
-            at(*time, place)
+            in_zone(*time, place)
                 .and_then(|time| of_time(name, &time).ok_or(Error::Overload))
                 .map(Value::Int),
         ),
@@ -52,9 +52,9 @@ fn of_time(name: &str, time: &Zoned) -> Option<i64> {
     })
 }
 
-/// The time in a time zone: a name of the IANA database in its exact spelling, or an offset such as
-/// `+02:00`, of any size (cel-go's `timestamp.go`, Go's `time.LoadLocation`).
-fn at(time: Timestamp, place: &str) -> Result<Zoned, Error> {
+/// Converts a timestamp to a time zone, given as a case-sensitive IANA name or as an offset of any
+/// size, such as `+02:00` (cel-go's `timestamp.go`, Go's `time.LoadLocation`).
+fn in_zone(time: Timestamp, place: &str) -> Result<Zoned, Error> {
     let Some((hours, minutes)) = place.split_once(':') else {
         return named(place).map(|zone| time.to_zoned(zone));
     };
@@ -82,7 +82,7 @@ fn named(name: &str) -> Result<TimeZone, Error> {
     found.ok_or_else(|| Error::text(format!("unknown time zone {name}")))
 }
 
-/// A whole number of at most 32 bits, so that adding it cannot overflow.
+/// Parses a 32-bit integer, so that the offset arithmetic cannot overflow.
 fn number(text: &str) -> Result<i64, Error> {
     let parsed = text.parse::<i32>().map(i64::from);
     parsed.map_err(|error| {
@@ -97,11 +97,11 @@ fn number(text: &str) -> Result<i64, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::value::Text;
+    use crate::value::CelString;
 
     fn get(method: &str, time: &str, place: &str) -> Result<i64, String> {
         let time = Value::Timestamp(time.parse().unwrap());
-        let args = [time, Value::String(Text::Shared(place.into()))];
+        let args = [time, Value::String(CelString::Shared(place.into()))];
         match call(method, &args)
             .unwrap()
             .map_err(|error| error.to_string())?
@@ -135,7 +135,7 @@ mod tests {
             ("getHours", winter, "2:00", 1),
             ("getMinutes", winter, "-00:30", 15),
             ("getDate", winter, "-48:00", 13),
-            // Before time zones existed, each city had its own time.
+            // Before standard time zones, each city used its local mean time.
             ("getMinutes", "1850-01-01T00:00:00Z", "America/New_York", 3),
         ] {
             assert_eq!(

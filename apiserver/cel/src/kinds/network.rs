@@ -1,16 +1,16 @@
-//! `ip("::1")` and `cidr("10.0.0.0/8")`.
+//! The IP address and CIDR types: `ip("::1")` and `cidr("10.0.0.0/8")`.
 
 use std::fmt;
 use std::net::IpAddr;
 
-/// A network, with its address as given.
+/// A network prefix. The address is kept as written, without masking.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cidr {
     pub(crate) ip: IpAddr,
     pub(crate) bits: u8,
 }
 
-/// An address; IPv4 in IPv6 is not allowed.
+/// Parses an IP address. IPv4-mapped IPv6 addresses are rejected.
 pub(crate) fn parse_ip(text: &str) -> Result<IpAddr, String> {
     let ip: IpAddr = text
         .parse()
@@ -23,7 +23,7 @@ pub(crate) fn parse_ip(text: &str) -> Result<IpAddr, String> {
     }
 }
 
-/// A network.
+/// Parses a CIDR.
 pub(crate) fn parse_cidr(text: &str) -> Result<Cidr, String> {
     let wrong = || {
         format!(

@@ -1,14 +1,15 @@
-//! `quantity("1.5Gi")`, exact to a billionth, as in `k8s.io/apimachinery/pkg/api/resource`.
+//! The quantity type, such as `quantity("1.5Gi")`. It has nano precision, as in
+//! `k8s.io/apimachinery/pkg/api/resource`.
 
 use std::fmt;
 
-/// An amount in billionths.
+/// A quantity in units of 10^-9.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Quantity(i128);
 
 const ONE: i128 = 1_000_000_000;
 
-/// Decimal suffixes as powers of ten, counted from a billionth.
+/// Decimal suffixes and their powers of ten, relative to 10^-9.
 const DECIMAL: [(&str, u32); 10] = [
     ("n", 0),
     ("u", 3),
@@ -31,7 +32,7 @@ const BINARY: [(&str, u32); 6] = [
     ("Ei", 6),
 ];
 
-/// The most digits that are parsed. No quantity in range has as many.
+/// Maximum number of digits parsed. No quantity in range has this many.
 const DIGITS_MAX: usize = 60;
 
 impl Quantity {

@@ -1,18 +1,18 @@
-//! `semver("1.2.3")`, by semver.org.
+//! The semantic version type, such as `semver("1.2.3")`, as specified by semver.org.
 
 use std::cmp::Ordering;
 
-/// A version.
+/// A semantic version.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Semver {
     pub(crate) numbers: [u64; 3],
-    before: Vec<String>,
+    prerelease: Vec<String>,
     pub(crate) text: String,
 }
 
 impl Semver {
-    /// Parses a version. With `normalize` it may begin with `v`, have leading zeros, or lack its
-    /// last parts.
+    /// Parses a version. With `normalize`, it may start with `v`, have leading zeros, or omit the
+    /// minor and patch numbers.
     pub(crate) fn parse(text: &str, normalize: bool) -> Option<Self> {
         let text = if normalize {
             normalized(text)
@@ -23,39 +23,41 @@ impl Semver {
             Some((rest, build)) => (rest, Some(build)),
             None => (text.as_str(), None),
         };
-        let (core, before) = match rest.split_once('-') {
-            Some((core, before)) => (core, Some(before)),
+        let (core, prerelease) = match rest.split_once('-') {
+            Some((core, prerelease)) => (core, Some(prerelease)),
             None => (rest, None),
         };
         let parts: Vec<&str> = core.split('.').collect();
         let [major, minor, patch] = parts.try_into().ok()?;
         let numbers = [number(major)?, number(minor)?, number(patch)?];
-        let before: Vec<String> = before
-            .map(|before| before.split('.').map(String::from).collect())
+        let prerelease: Vec<String> = prerelease
+            .map(|prerelease| prerelease.split('.').map(String::from).collect())
             .unwrap_or_default();
-        let sound = before
+        let sound = prerelease
             .iter()
             .all(|word| is_word(word) && !has_leading_zero(word));
         let built = build.is_none_or(|build| build.split('.').all(is_word));
         (sound && built).then(|| Self {
             numbers,
-            before,
+            prerelease,
             text: text.clone(),
         })
     }
 
     pub(crate) fn compare(&self, other: &Self) -> Ordering {
         let by_number = self.numbers.cmp(&other.numbers);
-        by_number.then_with(|| match (self.before.is_empty(), other.before.is_empty()) {
-            (true, true) => Ordering::Equal,
-            (true, false) => Ordering::Greater,
-            (false, true) => Ordering::Less,
-            (false, false) => self.compare_before(other),
-        })
+        by_number.then_with(
+            || match (self.prerelease.is_empty(), other.prerelease.is_empty()) {
+                (true, true) => Ordering::Equal,
+                (true, false) => Ordering::Greater,
+                (false, true) => Ordering::Less,
+                (false, false) => self.compare_prerelease(other),
+            },
+        )
     }
 
-    fn compare_before(&self, other: &Self) -> Ordering {
-        for (a, b) in self.before.iter().zip(&other.before) {
+    fn compare_prerelease(&self, other: &Self) -> Ordering {
+        for (a, b) in self.prerelease.iter().zip(&other.prerelease) {
             let order = match (a.parse::<u64>(), b.parse::<u64>()) {
                 (Ok(a), Ok(b)) => a.cmp(&b),
                 (Ok(_), Err(_)) => Ordering::Less,
@@ -66,7 +68,7 @@ impl Semver {
                 return order;
             }
         }
-        self.before.len().cmp(&other.before.len())
+        self.prerelease.len().cmp(&other.prerelease.len())
     }
 }
 

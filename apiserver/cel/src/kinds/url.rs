@@ -1,18 +1,18 @@
-//! `url("https://a:1/b?c=d")`: absolute URIs and absolute paths.
+//! The URL type, such as `url("https://a:1/b?c=d")`. Accepts absolute URIs and absolute paths.
 
 use manifests::url;
 
-/// A URL and its parts.
+/// A URL and its parsed components.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Url {
+pub struct CelUrl {
     pub(crate) text: String,
-    pub(crate) parts: url::Url,
+    pub(crate) parts: url::GoUrl,
 }
 
-impl Url {
-    /// Kubernetes reads the text twice: as it would stand in a request, then with its fragment.
+impl CelUrl {
+    /// Parses a URL twice, as Kubernetes does: first as a request URI, then with its fragment.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let parts = url::check_request(text).and_then(|()| url::Url::parse(text));
+        let parts = url::check_request(text).and_then(|()| url::GoUrl::parse(text));
         let parts = parts.map_err(|problem| {
             format!("URL parse error during conversion from string: {problem}")
         })?;
@@ -20,7 +20,7 @@ impl Url {
         Ok(Self { text, parts })
     }
 
-    pub(crate) fn is_one(text: &str) -> bool {
+    pub(crate) fn is_valid(text: &str) -> bool {
         url::check_request(text).is_ok()
     }
 }

@@ -1,4 +1,4 @@
-//! Texts that parse, texts that do not, and where the error points.
+//! Parser tests: valid expressions, syntax errors and their positions.
 
 use super::*;
 
@@ -40,21 +40,28 @@ fn depth_and_length_are_bounded() {
         assert!(problem.text.contains("exceed"), "{problem:?}");
     }
     let flat = "a || ".repeat(5_000) + "b";
-    assert!(matches!(parse(&flat).unwrap().kind, Kind::Or(terms) if terms.len() == 5_001));
+    assert!(matches!(parse(&flat).unwrap().kind, ExprKind::Or(terms) if terms.len() == 5_001));
 }
 
 #[test]
 fn literals() {
     for (text, literal) in [
-        ("-9223372036854775808", Literal::Int(i64::MIN)),
-        ("0x1F", Literal::Int(31)),
-        ("7u", Literal::Uint(7)),
-        ("-1.5e2", Literal::Double(-150.0)),
-        (r#"'a\n\x41\u00e9'"#, Literal::String("a\nA\u{e9}".into())),
-        (r#"r'\d'"#, Literal::String("\\d".into())),
-        (r#""""a"b""""#, Literal::String("a\"b".into())),
-        (r#"b'\xff\000'"#, Literal::Bytes(vec![255, 0].into())),
+        ("-9223372036854775808", CelLiteral::Int(i64::MIN)),
+        ("0x1F", CelLiteral::Int(31)),
+        ("7u", CelLiteral::Uint(7)),
+        ("-1.5e2", CelLiteral::Double(-150.0)),
+        (
+            r#"'a\n\x41\u00e9'"#,
+            CelLiteral::String("a\nA\u{e9}".into()),
+        ),
+        (r#"r'\d'"#, CelLiteral::String("\\d".into())),
+        (r#""""a"b""""#, CelLiteral::String("a\"b".into())),
+        (r#"b'\xff\000'"#, CelLiteral::Bytes(vec![255, 0].into())),
     ] {
-        assert_eq!(parse(text).unwrap().kind, Kind::Literal(literal), "{text}");
+        assert_eq!(
+            parse(text).unwrap().kind,
+            ExprKind::Literal(literal),
+            "{text}"
+        );
     }
 }

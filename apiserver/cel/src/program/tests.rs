@@ -1,4 +1,4 @@
-//! One row for each function and rule of the language.
+//! Table tests with one row per function and language rule.
 
 use serde_json::{Value as Json, json};
 
@@ -13,12 +13,12 @@ fn object() -> Json {
 }
 
 fn evaluate(text: &str) -> Result<Json, String> {
-    let program = Program::compile(text, &["o"]).map_err(|text| format!("compile: {text}"))?;
-    let value = program.evaluate(&[("o", &object())], &mut Budget::default());
+    let program = CelProgram::compile(text, &["o"]).map_err(|text| format!("compile: {text}"))?;
+    let value = program.evaluate(&[("o", &object())], &mut CostBudget::default());
     value.map_err(|error| error.to_string())
 }
 
-/// Expressions that are all true.
+/// Expressions that must all evaluate to true.
 const TRUTHS: &str = r#"
 o.name == 'web-1' && o.n == 5 && o.ratio == 0.5 && o.on && o.none == null
 1 + 2 * 3 - 4 / 2 % 3 == 5
@@ -142,7 +142,7 @@ fn a_broken_pattern_is_found_before_it_runs() {
         ("o.name.matches(o.name)", false),
         ("o.name.findAll('(?=a)', 2).size() > 0", true),
     ] {
-        let program = Program::compile(text, &["o"]).unwrap();
+        let program = CelProgram::compile(text, &["o"]).unwrap();
         assert_eq!(program.broken_pattern().is_some(), broken, "{text}");
     }
 }

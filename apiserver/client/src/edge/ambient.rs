@@ -1,27 +1,27 @@
-//! Random ids, pauses that are spread by chance, and the clock.
+//! Random ids, backoff jitter and the system clock.
 
 use crate::backoff::Backoff;
 
-/// A fresh random UUID.
+/// Returns a new random UUID.
 #[must_use]
 pub fn fresh_id() -> String {
     uuid::Uuid::new_v4().to_string()
 }
 
-/// Seconds since 1970 by this machine's clock.
+/// Returns the current time in Unix seconds.
 pub(super) fn now_s() -> i64 {
     jiff::Timestamp::now().as_second()
 }
 
-/// Any number, by chance.
+/// Returns a random number.
 #[must_use]
-pub fn dice() -> u64 {
+pub fn random_u64() -> u64 {
     uuid::Uuid::new_v4().as_u64_pair().1
 }
 
 impl Backoff {
-    /// Sleeps for the next pause.
-    pub async fn pause(&mut self) {
-        tokio::time::sleep(self.next(dice())).await;
+    /// Sleeps for the next delay.
+    pub async fn sleep(&mut self) {
+        tokio::time::sleep(self.next(random_u64())).await;
     }
 }

@@ -1,7 +1,7 @@
-//! The way to the servers: a `kube::Client` over whichever of them can serve it.
+//! Builds a `kube::Client` that fails over between the cluster's servers.
 
-mod answer;
-mod prompt;
+mod response_body;
+mod timeout_connector;
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
@@ -22,97 +22,97 @@ use tokio::time::timeout;
 use tower::{BoxError, Service};
 
 use super::ambient::now_s;
-use super::servers::Servers;
-use crate::clock::{Validity, trouble};
+use super::servers::SharedServerList;
+use crate::clock::{Validity, explain_validity_error};
+use crate::error::chain;
 use crate::pin;
-use crate::refused::chain;
-use answer::Answer;
-use prompt::Prompt;
+use response_body::FailoverBody;
+use timeout_connector::TimeoutConnector;
 
-/// Time for a TCP connection; in one data centre a tenth of this is long.
-const CONNECT: Duration = Duration::from_secs(2);
+/// TCP connect timeout. Within one data centre even a tenth of this would be slow.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Time until an answer begins: longer than an election of a leader takes.
-const ANSWER: Duration = Duration::from_secs(15);
+/// Timeout for the response headers. Longer than a leader election takes.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A dead connection is noticed after this long without, and this long waiting for, a sign of life. A client
-/// with an open watch learns in no other way that its server is frozen or out of reach.
-const PING_EVERY: Duration = Duration::from_secs(2);
-const PING_WAIT: Duration = Duration::from_secs(2);
+/// HTTP/2 keep-alive interval and timeout. For a client with an open watch, this is the only way to
+/// detect a frozen or unreachable server.
+const PING_INTERVAL: Duration = Duration::from_secs(2);
+const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How one request is sent, if not as all others. It is an extension of the request.
+/// A request extension that overrides how one request is routed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Way {
-    /// A server that has not begun its answer after this time is left, and the next one is asked. This is
-    /// for requests that may arrive twice.
+pub enum RequestRouting {
+    /// Fails over to the next server if the response has not started within this time. Only for
+    /// idempotent requests.
     Quick(Duration),
-    /// The request goes to this server alone, which has this long to begin its answer. It does not matter
-    /// for other requests how that ends.
+    /// Sends the request to this server only, with this timeout for the response headers. The
+    /// outcome does not affect other requests.
     To(String, Duration),
 }
 
-/// Sends each request to the server in use, and to the next where that cannot serve it.
+/// Sends each request to the current server, and fails over if that server is unavailable.
 #[derive(Clone)]
-struct Transport {
+struct FailoverTransport {
     tls: watch::Receiver<Arc<rustls::ClientConfig>>,
-    door: Arc<Mutex<Arc<Door>>>,
-    servers: Servers,
+    pool: Arc<Mutex<Arc<TlsConnectionPool>>>,
+    servers: SharedServerList,
 }
 
-/// Connections that were all made with one TLS configuration.
-struct Door {
-    client: HyperClient<Prompt, Body>,
+/// A pool of connections that share one TLS configuration.
+struct TlsConnectionPool {
+    client: HyperClient<TimeoutConnector, Body>,
     tls: Arc<rustls::ClientConfig>,
-    /// The certificate that this side shows.
+    /// Validity period of the client certificate.
     own: Option<Validity>,
 }
 
-/// A connection failed because a certificate does not hold now.
+/// A connection failed because a certificate has expired or is not yet valid.
 #[derive(Debug, thiserror::Error)]
 #[error("{words}")]
-struct Mistimed {
+struct CertValidityError {
     words: String,
     source: legacy::Error,
 }
 
-/// Why a request was given up that a server may have received.
+/// Why the client abandoned a request that the server may have received.
 #[derive(Debug, thiserror::Error)]
-enum GivenUp {
-    #[error("no answer within {0:?}")]
-    Silent(Duration),
-    #[error("other requests have found that this server cannot serve for now")]
-    Left,
+enum RequestAbandoned {
+    #[error("no response within {0:?}")]
+    Timeout(Duration),
+    #[error("other requests found this server to be unavailable")]
+    FailedOver,
 }
 
-/// A client of the servers with this TLS configuration, which says whom it trusts and who it is.
+/// Returns a client for the servers. `tls` holds the trusted CAs and the client certificate.
 #[must_use]
-pub fn connect(tls: rustls::ClientConfig, servers: Servers) -> kube::Client {
-    // The last configuration stays readable when nobody can send another.
+pub fn connect(tls: rustls::ClientConfig, servers: SharedServerList) -> kube::Client {
+    // The receiver keeps the last value after the sender is dropped.
     connect_with(watch::channel(Arc::new(tls)).1, servers)
 }
 
-/// As [`connect`], with a configuration that may be replaced. Requests after that use new connections; answers
-/// that are under way end as they would have.
+/// Like [`connect`], but the TLS configuration can be replaced. Later requests use new connections;
+/// responses in progress are not affected.
 #[must_use]
 pub fn connect_with(
     tls: watch::Receiver<Arc<rustls::ClientConfig>>,
-    servers: Servers,
+    servers: SharedServerList,
 ) -> kube::Client {
-    let door = Door::new(Arc::clone(&tls.borrow()));
-    let transport = Transport {
+    let pool = TlsConnectionPool::new(Arc::clone(&tls.borrow()));
+    let transport = FailoverTransport {
         tls,
-        door: Arc::new(Mutex::new(Arc::new(door))),
+        pool: Arc::new(Mutex::new(Arc::new(pool))),
         servers,
     };
     kube::Client::new(transport, "default")
 }
 
-impl Door {
+impl TlsConnectionPool {
     fn new(tls: Arc<rustls::ClientConfig>) -> Self {
         let mut http = HttpConnector::new();
         http.enforce_http(false);
         http.set_nodelay(true);
-        http.set_connect_timeout(Some(CONNECT));
+        http.set_connect_timeout(Some(CONNECT_TIMEOUT));
         let connector = HttpsConnectorBuilder::new()
             .with_tls_config((*tls).clone())
             .https_only()
@@ -123,10 +123,10 @@ impl Door {
         let client = HyperClient::builder(TokioExecutor::new())
             .timer(TokioTimer::new())
             .pool_timer(TokioTimer::new())
-            .http2_keep_alive_interval(PING_EVERY)
-            .http2_keep_alive_timeout(PING_WAIT)
+            .http2_keep_alive_interval(PING_INTERVAL)
+            .http2_keep_alive_timeout(PING_TIMEOUT)
             .http2_keep_alive_while_idle(true)
-            .build(Prompt(connector));
+            .build(TimeoutConnector(connector));
         Self {
             client,
             own: Validity::of_client(&*tls.client_auth_cert_resolver),
@@ -134,16 +134,16 @@ impl Door {
         }
     }
 
-    fn told(&self, source: legacy::Error) -> BoxError {
-        match trouble(&source, self.own, Some(now_s())) {
-            Some(words) => Mistimed { words, source }.into(),
+    fn explain_error(&self, source: legacy::Error) -> BoxError {
+        match explain_validity_error(&source, self.own, Some(now_s())) {
+            Some(words) => CertValidityError { words, source }.into(),
             None => source.into(),
         }
     }
 }
 
-impl Service<Request<Body>> for Transport {
-    type Response = Response<Answer>;
+impl Service<Request<Body>> for FailoverTransport {
+    type Response = Response<FailoverBody>;
     type Error = BoxError;
     type Future = BoxFuture<'static, Result<Self::Response, BoxError>>;
 
@@ -157,41 +157,46 @@ impl Service<Request<Body>> for Transport {
     }
 }
 
-/// Why one server did not serve a request.
-struct Failed {
+/// Why a request to one server failed.
+struct SendFailure {
     error: BoxError,
-    /// The server may have received it.
+    /// True if the server may have received the request.
     is_sent: bool,
 }
 
-impl Transport {
-    async fn send(&self, request: Request<Body>) -> Result<Response<Answer>, BoxError> {
+impl FailoverTransport {
+    async fn send(&self, request: Request<Body>) -> Result<Response<FailoverBody>, BoxError> {
         let (parts, body) = request.into_parts();
-        let door = self.door();
-        let way = parts.extensions.get::<Way>().cloned();
+        let pool = self.pool();
+        let way = parts.extensions.get::<RequestRouting>().cloned();
         match way {
-            Some(Way::To(server, limit)) => {
+            Some(RequestRouting::To(server, limit)) => {
                 let request = addressed(&server, parts, body)?;
-                let answer = timeout(limit, door.client.request(request)).await;
-                let answer = answer.map_err(|_elapsed| GivenUp::Silent(limit))?;
-                let answer = answer.map_err(|error| door.told(error))?;
-                Ok(answer.map(Answer::whole))
+                let response = timeout(limit, pool.client.request(request)).await;
+                let response = response.map_err(|_elapsed| RequestAbandoned::Timeout(limit))?;
+                let response = response.map_err(|error| pool.explain_error(error))?;
+                Ok(response.map(FailoverBody::detached))
             }
-            Some(Way::Quick(limit)) => self.try_all(&door, parts, body, limit, true).await,
-            None => self.try_all(&door, parts, body, ANSWER, false).await,
+            Some(RequestRouting::Quick(limit)) => {
+                self.try_all(&pool, parts, body, limit, true).await
+            }
+            None => {
+                self.try_all(&pool, parts, body, RESPONSE_TIMEOUT, false)
+                    .await
+            }
         }
     }
 
-    /// Tries every server once. A request that may have arrived is not sent again from here unless it
-    /// `repeats`: its sender knows whether that is safe.
+    /// Tries every server once. A request that may have been received is only resent if `repeats`
+    /// is set, because only the caller knows whether that is safe.
     async fn try_all(
         &self,
-        door: &Door,
+        pool: &TlsConnectionPool,
         parts: Parts,
         body: Body,
         limit: Duration,
         repeats: bool,
-    ) -> Result<Response<Answer>, BoxError> {
+    ) -> Result<Response<FailoverBody>, BoxError> {
         let mut last = None;
         for _ in 0..self.servers.count() {
             let server = self.servers.in_use();
@@ -199,22 +204,23 @@ impl Transport {
                 .try_clone()
                 .ok_or("a streamed body cannot be sent twice")?;
             let request = addressed(&server.url, parts.clone(), body)?;
-            match self.ask(door, &server.url, request, limit).await {
-                Ok(answer) if answer.status() != StatusCode::SERVICE_UNAVAILABLE => {
-                    self.servers.served(&server);
+            match self.send_to(pool, &server.url, request, limit).await {
+                Ok(response) if response.status() != StatusCode::SERVICE_UNAVAILABLE => {
+                    self.servers.record_success(&server);
                     let servers = self.servers.clone();
-                    return Ok(answer.map(|body| Answer::tied(body, server, servers)));
+                    return Ok(response.map(|body| FailoverBody::bound_to(body, server, servers)));
                 }
-                Ok(answer) => {
-                    self.servers.leave(&server, "it cannot serve for now (503)");
-                    last = Some(Ok(answer.map(Answer::whole)));
+                Ok(response) => {
+                    self.servers
+                        .fail_over(&server, "temporarily unavailable (503)");
+                    last = Some(Ok(response.map(FailoverBody::detached)));
                 }
-                Err(Failed { error, is_sent }) => {
-                    self.servers.leave(&server, &chain(&*error));
+                Err(SendFailure { error, is_sent }) => {
+                    self.servers.fail_over(&server, &chain(&*error));
                     if is_sent && !repeats {
                         return Err(error);
                     }
-                    // What a server said tells more than that another is out of reach.
+                    // Prefer a server's response over another server's connection error.
                     if !matches!(last, Some(Ok(_))) {
                         last = Some(Err(error));
                     }
@@ -224,40 +230,41 @@ impl Transport {
         last.unwrap_or_else(|| Err("no server is known".into()))
     }
 
-    /// Asks one server. When others find meanwhile that it cannot serve, this request does not wait either.
-    async fn ask(
+    /// Sends the request to one server. Gives up early if another request fails over from that
+    /// server in the meantime.
+    async fn send_to(
         &self,
-        door: &Door,
+        pool: &TlsConnectionPool,
         server: &str,
         request: Request<Body>,
         limit: Duration,
-    ) -> Result<Response<Incoming>, Failed> {
-        let given_up = |why: GivenUp| Failed {
+    ) -> Result<Response<Incoming>, SendFailure> {
+        let given_up = |why: RequestAbandoned| SendFailure {
             error: why.into(),
             is_sent: true,
         };
-        let left = Box::pin(self.servers.clone().left(server.to_owned()));
+        let left = Box::pin(self.servers.clone().failed_over_from(server.to_owned()));
         tokio::select! {
             biased;
-            answer = timeout(limit, door.client.request(request)) => match answer {
-                Ok(answer) => answer.map_err(|error| Failed {
+            response = timeout(limit, pool.client.request(request)) => match response {
+                Ok(response) => response.map_err(|error| SendFailure {
                     is_sent: !error.is_connect(),
-                    error: door.told(error),
+                    error: pool.explain_error(error),
                 }),
-                Err(_elapsed) => Err(given_up(GivenUp::Silent(limit))),
+                Err(_elapsed) => Err(given_up(RequestAbandoned::Timeout(limit))),
             },
-            () = left => Err(given_up(GivenUp::Left)),
+            () = left => Err(given_up(RequestAbandoned::FailedOver)),
         }
     }
 
-    /// The connections of the present TLS configuration.
-    fn door(&self) -> Arc<Door> {
+    /// Returns the connection pool for the current TLS configuration.
+    fn pool(&self) -> Arc<TlsConnectionPool> {
         let tls = Arc::clone(&self.tls.borrow());
-        let mut door = self.door.lock().unwrap_or_else(PoisonError::into_inner);
-        if !Arc::ptr_eq(&door.tls, &tls) {
-            *door = Arc::new(Door::new(tls));
+        let mut pool = self.pool.lock().unwrap_or_else(PoisonError::into_inner);
+        if !Arc::ptr_eq(&pool.tls, &tls) {
+            *pool = Arc::new(TlsConnectionPool::new(tls));
         }
-        Arc::clone(&door)
+        Arc::clone(&pool)
     }
 }
 

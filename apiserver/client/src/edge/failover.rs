@@ -1,4 +1,4 @@
-//! One client for several servers: where one is out of reach or cannot serve, the next is asked.
+//! Client-side failover: if one server is unreachable or unavailable, the next one is tried.
 
 use std::error::Error;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,38 +14,39 @@ use tower::{BoxError, Service};
 
 use super::proxy;
 use crate::clock::causes;
+use crate::error::ApiRequestError;
 use crate::proxy::Proxy;
-use crate::refused::Refused;
 
-/// Time until an answer begins, while there is another server to ask. An election takes 2 s.
-const ANSWER_MAX: Duration = Duration::from_secs(15);
+/// Timeout for the response headers while there is another server to try. A leader election takes 2
+/// s.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The way to one server.
+/// How to connect to one server.
 #[derive(Clone, Debug)]
-pub struct Way {
+pub struct ServerEndpoint {
     /// The server's address, and the user's credentials.
     pub config: kube::Config,
-    /// The proxy on the way there.
+    /// The proxy to use, if any.
     pub proxy: Option<Proxy>,
 }
 
-/// No server has answered, or one may have carried out a request without answering.
+/// No server responded, or one may have executed the request without responding.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", .tried.join("; "))]
-pub struct Silent {
-    /// Each server that was asked, and what came of it.
+pub struct NoServerResponded {
+    /// Each server that was tried, with its error.
     tried: Vec<String>,
-    /// Why the last one did not answer.
-    source: Refused,
+    /// The error from the last server.
+    source: ApiRequestError,
 }
 
-/// What each server said or did, if a client of several servers had no answer.
+/// Finds a [`NoServerResponded`] in the source chain of an error.
 #[must_use]
-pub fn silence<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a Silent> {
-    causes(error).find_map(|cause| cause.downcast_ref::<Silent>())
+pub fn find_no_response<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a NoServerResponded> {
+    causes(error).find_map(|cause| cause.downcast_ref::<NoServerResponded>())
 }
 
-impl Way {
+impl ServerEndpoint {
     fn client(&self) -> Result<kube::Client, kube::Error> {
         match self.proxy.clone() {
             None => kube::Client::try_from(self.config.clone()),
@@ -54,21 +55,21 @@ impl Way {
     }
 }
 
-/// A client that asks the first server, and another one only if need be. A request that may have been carried out is
-/// repeated only where that does no harm; 503 says that nothing was.
+/// Returns a client that uses the first server and fails over when necessary. A request that may
+/// have been executed is only retried if it is idempotent. A 503 means that it was not executed.
 ///
 /// # Errors
-/// The credentials cannot be used.
-pub fn client(ways: Vec<Way>) -> Result<kube::Client, kube::Error> {
-    let Some((first, others)) = ways.split_first() else {
-        return Err(kube::Error::Service("no server is named".into()));
+/// The credentials are unusable.
+pub fn client(endpoints: Vec<ServerEndpoint>) -> Result<kube::Client, kube::Error> {
+    let Some((first, others)) = endpoints.split_first() else {
+        return Err(kube::Error::Service("no server is configured".into()));
     };
     let client = first.client()?;
     if others.is_empty() {
         return Ok(client);
     }
     let namespace = first.config.default_namespace.clone();
-    let servers: Vec<Server> = ways.into_iter().map(Server::new).collect();
+    let servers: Vec<LazyServerClient> = endpoints.into_iter().map(LazyServerClient::new).collect();
     if let Some(server) = servers.first() {
         server.client.set(client).ok();
     }
@@ -79,16 +80,16 @@ pub fn client(ways: Vec<Way>) -> Result<kube::Client, kube::Error> {
     Ok(kube::Client::new(failover, namespace))
 }
 
-struct Server {
-    way: Way,
-    /// Made when it is first needed, since that takes a few milliseconds.
+struct LazyServerClient {
+    endpoint: ServerEndpoint,
+    /// Built on first use, because that takes a few milliseconds.
     client: OnceLock<kube::Client>,
 }
 
-impl Server {
-    fn new(way: Way) -> Self {
+impl LazyServerClient {
+    fn new(endpoint: ServerEndpoint) -> Self {
         Self {
-            way,
+            endpoint,
             client: OnceLock::new(),
         }
     }
@@ -97,7 +98,7 @@ impl Server {
         let client = match self.client.get() {
             Some(client) => client.clone(),
             None => {
-                let made = self.way.client()?;
+                let made = self.endpoint.client()?;
                 self.client.get_or_init(|| made).clone()
             }
         };
@@ -107,8 +108,8 @@ impl Server {
 
 #[derive(Clone)]
 struct Failover {
-    servers: Arc<[Server]>,
-    /// The one that answered last.
+    servers: Arc<[LazyServerClient]>,
+    /// Index of the server that responded last.
     current: Arc<AtomicUsize>,
 }
 
@@ -130,7 +131,7 @@ impl Service<Request<Body>> for Failover {
 impl Failover {
     async fn send(&self, request: Request<Body>) -> Result<Response<Body>, BoxError> {
         let (parts, body) = request.into_parts();
-        let is_harmless = is_harmless(&parts);
+        let is_harmless = is_idempotent(&parts);
         let count = self.servers.len();
         let first = self.current.load(Ordering::Relaxed);
         let turns = self.servers.iter().enumerate().cycle().skip(first);
@@ -140,20 +141,20 @@ impl Failover {
                 .try_clone()
                 .ok_or("a streamed body cannot be sent twice")?;
             let sending = server.send(Request::from_parts(parts.clone(), body));
-            let limit = (is_harmless && turn + 1 < count).then_some(ANSWER_MAX);
+            let limit = (is_harmless && turn + 1 < count).then_some(RESPONSE_TIMEOUT);
             let refused = match within(limit, sending).await {
-                Ok(answer) if answer.status() != StatusCode::SERVICE_UNAVAILABLE => {
+                Ok(response) if response.status() != StatusCode::SERVICE_UNAVAILABLE => {
                     self.current.store(place, Ordering::Relaxed);
-                    return Ok(answer);
+                    return Ok(response);
                 }
-                Ok(answer) => {
-                    said = Some(answer);
+                Ok(response) => {
+                    said = Some(response);
                     continue;
                 }
-                Err(error) => Refused::from(error),
+                Err(error) => ApiRequestError::from(error),
             };
             let is_open = refused.was_sent() && !is_harmless;
-            let url = server.way.config.cluster_url.to_string();
+            let url = server.endpoint.config.cluster_url.to_string();
             tried.push(format!(
                 "{}: {}",
                 url.trim_end_matches('/'),
@@ -161,16 +162,16 @@ impl Failover {
             ));
             last = Some(refused);
             if is_open {
-                // Another server can tell what became of it.
+                // The caller can look up the outcome on another server.
                 self.current.store((place + 1) % count, Ordering::Relaxed);
                 said = None;
                 break;
             }
         }
         match (said, last) {
-            // What a server says tells more than that others are out of reach.
-            (Some(answer), _) => Ok(answer),
-            (None, Some(source)) => Err(Silent { tried, source }.into()),
+            // Prefer a server's response over connection errors from the others.
+            (Some(response), _) => Ok(response),
+            (None, Some(source)) => Err(NoServerResponded { tried, source }.into()),
             (None, None) => Err("no server is known".into()),
         }
     }
@@ -184,13 +185,13 @@ async fn within(
         return sending.await;
     };
     let sent = tokio::time::timeout(limit, sending).await;
-    let late = |_elapsed| kube::Error::Service(format!("no answer within {limit:?}").into());
+    let late = |_elapsed| kube::Error::Service(format!("no response within {limit:?}").into());
     sent.map_err(late)?
 }
 
-/// True if the request may be carried out twice: it reads, or sets fields to what they should be. A command in a task
-/// also begins with a GET, which asks for another protocol.
-fn is_harmless(parts: &Parts) -> bool {
+/// Returns true for reads and server-side apply, which are safe to repeat. Exec is also a GET, but
+/// has an `Upgrade` header.
+fn is_idempotent(parts: &Parts) -> bool {
     let media = parts.headers.get(header::CONTENT_TYPE);
     let applies = media.is_some_and(|it| it.as_bytes().starts_with(b"application/apply-patch"));
     match parts.method {
@@ -200,8 +201,8 @@ fn is_harmless(parts: &Parts) -> bool {
     }
 }
 
-/// The innermost cause, which is the one that a person can do something about.
-fn reason(refused: &Refused) -> String {
+/// Returns the root cause, which is the one that a user can act on.
+fn reason(refused: &ApiRequestError) -> String {
     let innermost = causes(refused).last();
     innermost.map_or_else(String::new, ToString::to_string)
 }

@@ -1,4 +1,4 @@
-//! Joining: a token vouches for a request for a certificate, and names the authority to trust.
+//! Joining a cluster: a join token authenticates a certificate request and pins the CA.
 
 use std::io;
 use std::sync::Arc;
@@ -15,19 +15,19 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
+use crate::error::{FailureStatus, chain};
 use crate::pin;
-use crate::refused::{Denial, chain};
 
-/// Where a request to join goes.
+/// Path of the join endpoint.
 const PATH: &str = "/apis/stoa.dev/v1/join";
 
-/// Answers larger than this are no answers to a request to join.
-const ANSWER_MAX: usize = 1 << 20;
+/// Maximum size of a join response.
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
-/// Why there is no certificate.
+/// Why a join failed.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// The token is damaged.
+    /// The token is malformed.
     #[error("the join token cannot be read")]
     Token(#[from] TokenError),
     /// The token is for the other role.
@@ -36,18 +36,18 @@ pub enum JoinError {
     /// TLS cannot be set up.
     #[error("cannot set up TLS")]
     Tls(#[from] rustls::Error),
-    /// The server says no: for good, or for the moment.
-    #[error("{}", refusal(.server, .denial))]
+    /// The server rejected the request, permanently or temporarily.
+    #[error("{}", refusal(.server, .failure))]
     Refused {
-        /// Its address.
+        /// The server's address.
         server: String,
-        /// Its words.
-        denial: Denial,
+        /// The server's error response.
+        failure: FailureStatus,
     },
-    /// This server does not answer as it should; another, or a later try, may.
+    /// The server did not respond properly. Another server or a retry may succeed.
     #[error("{server}: {message}")]
     Unreached {
-        /// Its address.
+        /// The server's address.
         server: String,
         /// What went wrong.
         message: String,
@@ -55,46 +55,47 @@ pub enum JoinError {
 }
 
 impl JoinError {
-    /// True when another server, or the next try, may do better.
+    /// Returns true if another server or a retry may succeed.
     #[must_use]
-    pub const fn is_passing(&self) -> bool {
+    pub const fn is_transient(&self) -> bool {
         match self {
             Self::Unreached { .. } => true,
-            Self::Refused { denial, .. } => is_busy(denial),
+            Self::Refused { failure, .. } => is_busy(failure),
             Self::Token(_) | Self::Role(_) | Self::Tls(_) => false,
         }
     }
 }
 
-const fn is_busy(denial: &Denial) -> bool {
-    denial.code >= 500 || denial.code == 429
+const fn is_busy(failure: &FailureStatus) -> bool {
+    failure.code >= 500 || failure.code == 429
 }
 
-fn refusal(server: &str, denial: &Denial) -> String {
-    if is_busy(denial) {
-        format!("{server}: {denial}")
+fn refusal(server: &str, failure: &FailureStatus) -> String {
+    if is_busy(failure) {
+        format!("{server}: {failure}")
     } else {
-        format!("the server refuses: {denial}")
+        format!("the server rejected the request: {failure}")
     }
 }
 
 fn wrong_role(of_token: JoinRole) -> &'static str {
     match of_token {
-        JoinRole::Server => "the join token is one for servers; an agent joins with one for agents",
-        JoinRole::Agent => "the join token is one for agents; a server joins with one for servers",
+        JoinRole::Server => "this is a server join token; an agent needs an agent join token",
+        JoinRole::Agent => "this is an agent join token; a server needs a server join token",
     }
 }
 
-/// Asks one server, `https://host:port`, for a certificate. The token is sent only over a connection whose
-/// chain ends in the authority that the token names.
+/// Requests a certificate from one server (`https://host:port`). The token is only sent if the
+/// server's chain ends in the CA that the token pins.
 ///
 /// # Errors
-/// The token is no good, or the server cannot be reached, trusted or persuaded within `patience`.
+/// The token is invalid, or the server is untrusted, rejects the request or does not respond within
+/// `time_limit`.
 pub async fn join(
     server: &str,
     token: &str,
     request: &JoinRequest,
-    patience: Duration,
+    time_limit: Duration,
 ) -> Result<JoinResponse, JoinError> {
     let parsed = JoinToken::parse(token)?;
     if Some(parsed.role) != JoinRole::parse(&request.role) {
@@ -105,15 +106,15 @@ pub async fn join(
         server: server.to_owned(),
         message,
     };
-    let exchange = timeout(patience, post(server, token, request, tls)).await;
-    let exchange = exchange.map_err(|_elapsed| unreached("no answer".to_owned()))?;
+    let exchange = timeout(time_limit, post(server, token, request, tls)).await;
+    let exchange = exchange.map_err(|_elapsed| unreached("no response".to_owned()))?;
     let (code, body) = exchange.map_err(|error| unreached(chain(&error)))?;
     if code == 200 {
         return serde_json::from_slice(&body).map_err(|error| unreached(error.to_string()));
     }
     Err(JoinError::Refused {
         server: server.to_owned(),
-        denial: Denial::read(code, &body),
+        failure: FailureStatus::read(code, &body),
     })
 }
 
@@ -123,29 +124,31 @@ async fn post(
     body: &JoinRequest,
     tls: TlsConnector,
 ) -> io::Result<(u16, Bytes)> {
-    let authority = authority(server);
-    let stream = TcpStream::connect(&authority).await?;
+    let address = server_host_port(server);
+    let stream = TcpStream::connect(&address).await?;
     let stream = tls.connect(pin::server_name(), stream).await?;
     let connected = http1::handshake(TokioIo::new(stream)).await;
     let (mut sender, connection) = connected.map_err(io::Error::other)?;
-    // It ends by itself when `sender` and the answer are gone.
+    // The task ends when `sender` and the response are dropped.
     tokio::spawn(connection);
     let request = Request::post(PATH)
-        .header(header::HOST, &authority)
+        .header(header::HOST, &address)
         .header(header::AUTHORIZATION, format!("Bearer {}", token.trim()))
         .header(header::CONTENT_TYPE, "application/json")
         .body(Full::new(Bytes::from(serde_json::to_vec(body)?)))
         .map_err(io::Error::other)?;
-    let answer = sender.send_request(request).await;
-    let answer = answer.map_err(io::Error::other)?;
-    let code = answer.status().as_u16();
-    let body = Limited::new(answer.into_body(), ANSWER_MAX).collect().await;
+    let response = sender.send_request(request).await;
+    let response = response.map_err(io::Error::other)?;
+    let code = response.status().as_u16();
+    let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX)
+        .collect()
+        .await;
     Ok((code, body.map_err(io::Error::other)?.to_bytes()))
 }
 
-/// `host:port` of `https://host:port/`; the port is 443 unless it is named.
+/// Returns the `host:port` of `https://host:port/`. The port defaults to 443.
 #[must_use]
-pub fn authority(server: &str) -> String {
+pub fn server_host_port(server: &str) -> String {
     let bare = server.split_once("://").map_or(server, |(_, rest)| rest);
     let bare = bare.trim_end_matches('/');
     let port = bare.rsplit_once(':').map(|(_, port)| port.parse::<u16>());

@@ -1,4 +1,4 @@
-//! What can be followed: objects of a kind, whole or their metadata alone.
+//! List-watch sources for the objects of one kind, either full objects or metadata only.
 
 use std::fmt::Debug;
 
@@ -8,33 +8,33 @@ use kube::core::PartialObjectMeta;
 use kube::{Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 
-use super::follow::{Events, Source};
-use crate::follow::{Change, Event, Page};
-use crate::refused::{Denial, Refused};
+use super::list_watch::{ListWatchSource, WatchEventStream};
+use crate::error::{ApiRequestError, FailureStatus};
+use crate::list_watch::{Event, ListWatchUpdate, ListedPage};
 
-/// Objects asked for at a time: a page of 500 tasks is about a megabyte.
+/// Page size of a list. A page of 500 tasks is about a megabyte.
 const PAGE: u32 = 500;
 
-/// A watch is asked for this long.
+/// Server-side timeout requested for a watch.
 pub const WATCH_S: u32 = 280;
 
-/// Whole objects of one kind.
+/// Full objects of one kind.
 #[derive(Clone, Debug)]
-pub struct Objects<K> {
+pub struct ObjectSource<K> {
     api: Api<K>,
     fields: Option<String>,
 }
 
-impl<K> Objects<K> {
-    /// All that the API reaches.
+impl<K> ObjectSource<K> {
+    /// Selects all objects in the scope of `api`.
     #[must_use]
     pub const fn all(api: Api<K>) -> Self {
         Self { api, fields: None }
     }
 
-    /// Those that a field selector chooses, such as `spec.agent=a1`.
+    /// Selects the objects that match a field selector, such as `spec.agent=a1`.
     #[must_use]
-    pub const fn chosen(api: Api<K>, fields: String) -> Self {
+    pub const fn with_field_selector(api: Api<K>, fields: String) -> Self {
         Self {
             api,
             fields: Some(fields),
@@ -42,7 +42,7 @@ impl<K> Objects<K> {
     }
 }
 
-impl<K> Source for Objects<K>
+impl<K> ListWatchSource for ObjectSource<K>
 where
     K: Resource + Clone + Debug + DeserializeOwned + Send + 'static,
 {
@@ -52,13 +52,13 @@ where
         self.api.resource_url()
     }
 
-    async fn list(&self, token: Option<&str>) -> Result<Page<K>, Refused> {
+    async fn list(&self, token: Option<&str>) -> Result<ListedPage<K>, ApiRequestError> {
         let mut params = listing(token);
         params.field_selector.clone_from(&self.fields);
         Ok(page(self.api.list(&params).await?))
     }
 
-    async fn watch(&self, version: &str) -> Result<Events<K>, Refused> {
+    async fn watch(&self, version: &str) -> Result<WatchEventStream<K>, ApiRequestError> {
         let mut params = WatchParams::default().timeout(WATCH_S);
         params.field_selector.clone_from(&self.fields);
         Ok(events(self.api.watch(&params, version).await?))
@@ -67,20 +67,20 @@ where
 
 /// The metadata of objects of any kind.
 #[derive(Clone, Debug)]
-pub struct Heads(pub Api<DynamicObject>);
+pub struct MetadataSource(pub Api<DynamicObject>);
 
-impl Source for Heads {
+impl ListWatchSource for MetadataSource {
     type Item = PartialObjectMeta;
 
     fn name(&self) -> &str {
         self.0.resource_url()
     }
 
-    async fn list(&self, token: Option<&str>) -> Result<Page<Self::Item>, Refused> {
+    async fn list(&self, token: Option<&str>) -> Result<ListedPage<Self::Item>, ApiRequestError> {
         Ok(page(self.0.list_metadata(&listing(token)).await?))
     }
 
-    async fn watch(&self, version: &str) -> Result<Events<Self::Item>, Refused> {
+    async fn watch(&self, version: &str) -> Result<WatchEventStream<Self::Item>, ApiRequestError> {
         let params = WatchParams::default().timeout(WATCH_S);
         Ok(events(self.0.watch_metadata(&params, version).await?))
     }
@@ -94,9 +94,9 @@ fn listing(token: Option<&str>) -> ListParams {
     }
 }
 
-fn page<K: Clone>(list: ObjectList<K>) -> Page<K> {
+fn page<K: Clone>(list: ObjectList<K>) -> ListedPage<K> {
     let metadata = list.metadata;
-    Page {
+    ListedPage {
         items: list.items,
         version: metadata.resource_version.unwrap_or_default(),
         next: metadata.continue_.filter(|token| !token.is_empty()),
@@ -105,22 +105,22 @@ fn page<K: Clone>(list: ObjectList<K>) -> Page<K> {
 
 fn events<K: ResourceExt + Send + 'static>(
     changes: impl Stream<Item = kube::Result<WatchEvent<K>>> + Send + 'static,
-) -> Events<K> {
+) -> WatchEventStream<K> {
     let events = changes.map(|event| match event? {
         WatchEvent::Added(object) | WatchEvent::Modified(object) => {
-            Ok(changed(object, Change::Item))
+            Ok(changed(object, ListWatchUpdate::Item))
         }
-        WatchEvent::Deleted(object) => Ok(changed(object, Change::Gone)),
+        WatchEvent::Deleted(object) => Ok(changed(object, ListWatchUpdate::Deleted)),
         WatchEvent::Bookmark(bookmark) => Ok(Event {
             change: None,
             version: bookmark.metadata.resource_version,
         }),
-        WatchEvent::Error(status) => Err(Denial::from(*status).into()),
+        WatchEvent::Error(status) => Err(FailureStatus::from(*status).into()),
     });
     events.boxed()
 }
 
-fn changed<K: ResourceExt>(object: K, change: fn(K) -> Change<K>) -> Event<K> {
+fn changed<K: ResourceExt>(object: K, change: fn(K) -> ListWatchUpdate<K>) -> Event<K> {
     Event {
         version: object.resource_version().unwrap_or_default(),
         change: Some(change(object)),

@@ -1,6 +1,7 @@
-//! The way to a server through a proxy: `CONNECT` for HTTPS, whole addresses for plain HTTP, SOCKS 5 for both.
+//! Connecting through a proxy: `CONNECT` for HTTPS, absolute-form URIs for plain HTTP, SOCKS5 for
+//! both.
 
-mod line;
+mod connection;
 mod socks;
 #[cfg(test)]
 mod tests;
@@ -22,47 +23,47 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tower::{BoxError, Service, ServiceBuilder};
 
-use crate::proxy::{Protocol, Proxy, Variables};
-use line::{Line, Wire};
+use crate::proxy::{Proxy, ProxyEnv, ProxyProtocol};
+use connection::{ProxiedConnection, ProxyStream};
 
-/// Longest time until a proxy has opened the way, if the client names none.
+/// Default timeout for connecting through the proxy.
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// Why there is no way through a proxy.
+/// Why connecting through a proxy failed.
 #[derive(Debug, thiserror::Error)]
-pub enum Blocked {
-    /// The proxy is out of reach, or the connection to it broke.
-    #[error("the proxy {0} is out of reach")]
+pub enum ProxyConnectError {
+    /// The proxy is unreachable, or the connection to it broke.
+    #[error("the proxy {0} is unreachable")]
     Unreached(Proxy, #[source] io::Error),
-    /// The proxy answered, and opened no way.
+    /// The proxy refused to open a tunnel.
     #[error("the proxy {0} refused: {1}")]
     Refused(Proxy, String),
-    /// The proxy took too long.
-    #[error("the proxy {0} opened no way to the server within {1:?}")]
-    Late(Proxy, Duration),
+    /// The proxy timed out.
+    #[error("the proxy {0} did not connect to the server within {1:?}")]
+    Timeout(Proxy, Duration),
 }
 
-/// The proxy that the variables of this process's environment name for a server.
+/// Returns the proxy that the environment variables select for a server.
 #[must_use]
 pub fn of_environment(server: &Uri) -> Option<Proxy> {
-    Variables::read(|name| std::env::var(name).ok()).proxy_for(server)
+    ProxyEnv::read(|name| std::env::var(name).ok()).proxy_for(server)
 }
 
-/// A client as `config` describes it, whose connections all go through `proxy`.
+/// Returns a client for `config` that connects through `proxy`.
 ///
 /// # Errors
-/// The credentials or certificates of `config` cannot be used.
+/// The credentials or certificates in `config` are unusable.
 pub fn client(mut config: kube::Config, proxy: Proxy) -> Result<kube::Client, kube::Error> {
     let is_plain = config.cluster_url.scheme_str() == Some("http");
     if let Some(header) = tunnel::authorization(&proxy)
         && is_plain
-        && proxy.protocol != Protocol::Socks
+        && proxy.protocol != ProxyProtocol::Socks
     {
-        // There is no CONNECT that could carry it.
+        // Plain HTTP has no CONNECT request, so every request carries the header.
         let name = HeaderName::from_static("proxy-authorization");
         config.headers.push((name, header));
     }
-    let dialer = Dialer(Arc::new(Route {
+    let dialer = ProxyConnector(Arc::new(Route {
         tls: tls(&config, &proxy)?,
         limit: config.connect_timeout.unwrap_or(LIMIT),
         proxy,
@@ -78,10 +79,10 @@ pub fn client(mut config: kube::Config, proxy: Proxy) -> Result<kube::Client, ku
     Ok(kube::Client::new(service, config.default_namespace))
 }
 
-/// TLS with the proxy itself, if it speaks that. As with kubectl, the authorities that are trusted
-/// are the cluster's, or the system's if the cluster names none. The user's certificate is not shown.
+/// Returns the TLS connector for an HTTPS proxy. Like kubectl, it trusts the cluster's CAs, or the
+/// system roots if the cluster has none. No client certificate is sent.
 fn tls(config: &kube::Config, proxy: &Proxy) -> Result<Option<TlsConnector>, kube::Error> {
-    if proxy.protocol != Protocol::Https {
+    if proxy.protocol != ProxyProtocol::Https {
         return Ok(None);
     }
     let mut bare = config.clone();
@@ -98,14 +99,14 @@ struct Route {
 
 /// Opens connections to servers.
 #[derive(Clone)]
-struct Dialer(Arc<Route>);
+struct ProxyConnector(Arc<Route>);
 
-impl Service<Uri> for Dialer {
-    type Response = Line;
-    type Error = Blocked;
-    type Future = BoxFuture<'static, Result<Line, Blocked>>;
+impl Service<Uri> for ProxyConnector {
+    type Response = ProxiedConnection;
+    type Error = ProxyConnectError;
+    type Future = BoxFuture<'static, Result<ProxiedConnection, ProxyConnectError>>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Blocked>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), ProxyConnectError>> {
         Poll::Ready(Ok(()))
     }
 
@@ -114,32 +115,36 @@ impl Service<Uri> for Dialer {
         Box::pin(async move {
             let limit = route.limit;
             let opened = tokio::time::timeout(limit, route.open(&server)).await;
-            opened.unwrap_or_else(|_elapsed| Err(Blocked::Late(route.proxy.clone(), limit)))
+            opened.unwrap_or_else(|_elapsed| {
+                Err(ProxyConnectError::Timeout(route.proxy.clone(), limit))
+            })
         })
     }
 }
 
 impl Route {
-    async fn open(&self, server: &Uri) -> Result<Line, Blocked> {
+    async fn open(&self, server: &Uri) -> Result<ProxiedConnection, ProxyConnectError> {
         let mut wire = self.dial().await.map_err(|error| self.unreached(error))?;
         let is_plain = server.scheme_str() == Some("http");
         let host = server.host().unwrap_or_default();
         let port = server.port_u16().unwrap_or(if is_plain { 80 } else { 443 });
         let opened = match self.proxy.protocol {
-            Protocol::Socks => socks::open(&mut wire, &self.proxy, host, port).await,
-            Protocol::Http | Protocol::Https if is_plain => return Ok(Line::forwarding(wire)),
-            Protocol::Http | Protocol::Https => {
+            ProxyProtocol::Socks => socks::open(&mut wire, &self.proxy, host, port).await,
+            ProxyProtocol::Http | ProxyProtocol::Https if is_plain => {
+                return Ok(ProxiedConnection::forwarding(wire));
+            }
+            ProxyProtocol::Http | ProxyProtocol::Https => {
                 tunnel::open(&mut wire, &self.proxy, host, port).await
             }
         };
         match opened.map_err(|error| self.unreached(error))? {
-            None => Ok(Line::through(wire)),
-            Some(refusal) => Err(Blocked::Refused(self.proxy.clone(), refusal)),
+            None => Ok(ProxiedConnection::through(wire)),
+            Some(refusal) => Err(ProxyConnectError::Refused(self.proxy.clone(), refusal)),
         }
     }
 
-    /// A connection to the proxy itself.
-    async fn dial(&self) -> io::Result<Wire> {
+    /// Connects to the proxy itself.
+    async fn dial(&self) -> io::Result<ProxyStream> {
         let Proxy { host, port, .. } = &self.proxy;
         let stream = TcpStream::connect((host.as_str(), *port)).await?;
         stream.set_nodelay(true)?;
@@ -150,7 +155,7 @@ impl Route {
         Ok(Box::new(tls.connect(name, stream).await?))
     }
 
-    fn unreached(&self, error: io::Error) -> Blocked {
-        Blocked::Unreached(self.proxy.clone(), error)
+    fn unreached(&self, error: io::Error) -> ProxyConnectError {
+        ProxyConnectError::Unreached(self.proxy.clone(), error)
     }
 }

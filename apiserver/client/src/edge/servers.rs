@@ -1,4 +1,4 @@
-//! The roster of servers, shared by everything that a client sends.
+//! The server list, shared by all requests of a client.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,103 +6,108 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::servers::{InUse, Roster};
+use crate::servers::{CurrentServer, ServerList};
 
-/// How long a server that was left keeps what it still sends. While no server can serve, clients try one
-/// after the other within milliseconds, and should not begin everything anew for that.
+/// Grace period before responses from a previous server are aborted. While all servers are
+/// unavailable, clients cycle through them within milliseconds, which should not restart every
+/// watch.
 const LINGER: Duration = Duration::from_millis(500);
 
-/// The servers known, and the one in use. Clones share both.
+/// The known servers and the current one. Clones share this state.
 #[derive(Clone, Debug)]
-pub struct Servers(Arc<watch::Sender<Roster>>);
+pub struct SharedServerList(Arc<watch::Sender<ServerList>>);
 
-impl Servers {
-    /// Servers as `https://host:port`. The client's name decides which one it prefers.
+impl SharedServerList {
+    /// Creates the list from `https://host:port` URLs. The client's name determines its preferred
+    /// server.
     #[must_use]
     pub fn new(client: &str, configured: &[String]) -> Self {
-        Self(Arc::new(watch::Sender::new(Roster::new(
+        Self(Arc::new(watch::Sender::new(ServerList::new(
             client, configured,
         ))))
     }
 
-    /// The server in use.
+    /// Returns the current server.
     #[must_use]
-    pub fn in_use(&self) -> InUse {
+    pub fn in_use(&self) -> CurrentServer {
         self.0.borrow().in_use().clone()
     }
 
-    /// All that are known, as `https://host:port`.
+    /// Returns all known servers as `https://host:port`.
     #[must_use]
     pub fn all(&self) -> Vec<String> {
         self.0.borrow().urls().map(str::to_owned).collect()
     }
 
-    /// How many there are.
+    /// Returns the number of known servers.
     #[must_use]
     pub fn count(&self) -> usize {
         self.0.borrow().urls().len()
     }
 
-    /// Goes on to another server, unless another request has left this one already.
-    pub fn leave(&self, left: &InUse, why: &str) {
-        let is_moved = self.0.send_if_modified(|roster| roster.leave(left, why));
+    /// Fails over to the next server, unless another request already has.
+    pub fn fail_over(&self, left: &CurrentServer, why: &str) {
+        let is_moved = self
+            .0
+            .send_if_modified(|roster| roster.fail_over(left, why));
         if is_moved {
-            tracing::debug!(server = left.url, why, "goes on to another server");
+            tracing::debug!(server = left.url, why, "failing over to another server");
         }
     }
 
-    /// The server has answered as it should.
-    pub fn served(&self, by: &InUse) {
-        // Nearly always there is nothing to note, and then nobody waits for anybody.
-        let is_doubted = self.0.borrow().is_doubted(by);
+    /// Records a successful response from the server.
+    pub fn record_success(&self, by: &CurrentServer) {
+        // Usually nothing changes, so check under the read lock first.
+        let is_doubted = self.0.borrow().has_failed(by);
         if is_doubted {
             self.0.send_if_modified(|roster| {
-                roster.served(by);
+                roster.record_success(by);
                 false
             });
         }
     }
 
-    /// Takes note of the servers that the cluster has now.
+    /// Updates the list with the cluster's current servers.
     pub fn learn(&self, learned: &[String]) {
         self.0.send_if_modified(|roster| roster.learn(learned));
     }
 
-    /// The server that this client prefers, unless it is in use.
+    /// Returns the preferred server, unless it is the current one.
     #[must_use]
-    pub fn home(&self) -> Option<String> {
-        self.0.borrow().home().map(str::to_owned)
+    pub fn failback_target(&self) -> Option<String> {
+        self.0.borrow().failback_target().map(str::to_owned)
     }
 
-    /// Uses this server from now on.
-    pub fn turn_to(&self, url: &str) {
-        self.0.send_if_modified(|roster| roster.turn_to(url));
+    /// Makes this server the current one.
+    pub fn switch_to(&self, url: &str) {
+        self.0.send_if_modified(|roster| roster.switch_to(url));
     }
 
-    /// For the log: the servers that have failed last time, each with the reason.
+    /// Formats the servers whose last request failed, with the reasons, for logging.
     #[must_use]
-    pub fn troubles(&self) -> String {
+    pub fn failure_summary(&self) -> String {
         let roster = self.0.borrow();
-        let told = roster.troubles().into_iter();
-        let told: Vec<String> = told.map(|(url, why)| format!("{url}: {why}")).collect();
-        told.join("; ")
+        let failures = roster.failed_servers().into_iter();
+        let failures: Vec<String> = failures.map(|(url, why)| format!("{url}: {why}")).collect();
+        failures.join("; ")
     }
 
-    /// Changes whenever another server is used, and when the servers of the cluster change.
+    /// Returns a receiver that is notified on failover and when the server list changes.
     #[must_use]
-    pub fn moves(&self) -> watch::Receiver<Roster> {
+    pub fn subscribe(&self) -> watch::Receiver<ServerList> {
         self.0.subscribe()
     }
 
-    /// Ends when the client has left this server for good, and not only for a moment.
-    pub(crate) async fn left(self, url: String) {
-        let mut moves = self.moves();
+    /// Completes once the client has failed over from this server and has not returned within the
+    /// grace period.
+    pub(crate) async fn failed_over_from(self, url: String) {
+        let mut moves = self.subscribe();
         loop {
-            let is_elsewhere = |roster: &Roster| roster.in_use().url != url;
+            let is_elsewhere = |roster: &ServerList| roster.in_use().url != url;
             if moves.wait_for(is_elsewhere).await.is_err() {
                 return;
             }
-            let is_back = |roster: &Roster| roster.in_use().url == url;
+            let is_back = |roster: &ServerList| roster.in_use().url == url;
             let returned = timeout(LINGER, moves.wait_for(is_back)).await.is_ok();
             if !returned {
                 return;
@@ -120,14 +125,14 @@ mod tests {
     #[tokio::test]
     async fn what_a_server_sends_ends_when_it_is_left_for_good() {
         let urls = ["https://a:1", "https://b:1"].map(str::to_owned);
-        let servers = Servers::new("a1", &urls);
+        let servers = SharedServerList::new("a1", &urls);
         let first = servers.in_use();
-        let mut left = Box::pin(servers.clone().left(first.url.clone()));
-        servers.leave(&first, "busy");
+        let mut left = Box::pin(servers.clone().failed_over_from(first.url.clone()));
+        servers.fail_over(&first, "busy");
         assert!((&mut left).now_or_never().is_none(), "it may be back soon");
-        servers.turn_to(&first.url);
+        servers.switch_to(&first.url);
         assert!((&mut left).now_or_never().is_none(), "it is in use");
-        servers.leave(&servers.in_use(), "gone");
+        servers.fail_over(&servers.in_use(), "gone");
         let ended = timeout(Duration::from_secs(30), left).await;
         assert!(ended.is_ok());
     }

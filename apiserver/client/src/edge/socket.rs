@@ -1,4 +1,4 @@
-//! A WebSocket whose messages belong to channels (`channel.rs`), for both of its ends.
+//! Client and server ends of a WebSocket that carries the channel protocol (`channel.rs`).
 
 use std::time::Duration;
 
@@ -17,36 +17,36 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 
 use super::exchange;
-use crate::channel::{Frame, PROTOCOLS};
-use crate::refused::{Denial, Refused};
+use crate::channel::{ChannelFrame, PROTOCOLS};
+use crate::error::{ApiRequestError, FailureStatus};
 
 /// RFC 6455 §1.3 appends this to the client's key.
 const MAGIC: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
-/// Longest message. Clients send what they read at a time, which is some tens of kilobytes.
+/// Maximum message size. Clients send one read buffer per message, which is tens of kilobytes.
 const MESSAGE_BYTES: usize = 1 << 20;
 
-/// What is read or written at a time. The usual 128 KiB would be most of a quiet stream's memory.
+/// Read and write buffer size. The default of 128 KiB would dominate the memory of an idle stream.
 const BUFFER_BYTES: usize = 16 << 10;
 
-/// How long the other end may take to say goodbye.
-const GOODBYE: Duration = Duration::from_secs(2);
+/// Timeout for the close handshake.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-type Socket = WebSocketStream<TokioIo<Upgraded>>;
+type UpgradedWebSocket = WebSocketStream<TokioIo<Upgraded>>;
 
-/// The half that is written to.
+/// The write half of a WebSocket.
 #[derive(Debug)]
-pub struct Mouth(SplitSink<Socket, Message>);
+pub struct WebSocketWriter(SplitSink<UpgradedWebSocket, Message>);
 
-/// The half that is read.
+/// The read half of a WebSocket.
 #[derive(Debug)]
-pub struct Ear {
-    socket: SplitStream<Socket>,
-    /// A message that came while something else was waited for.
-    early: Option<Message>,
+pub struct WebSocketReader {
+    socket: SplitStream<UpgradedWebSocket>,
+    /// A message that `wait_for_activity` has read ahead.
+    peeked: Option<Message>,
 }
 
-/// The answer to the key of a WebSocket's handshake.
+/// Returns the `Sec-WebSocket-Accept` value for a handshake key.
 #[must_use]
 pub fn accept(key: &[u8]) -> String {
     let text = [key, MAGIC].concat();
@@ -56,20 +56,23 @@ pub fn accept(key: &[u8]) -> String {
 /// Opens a WebSocket to the API server.
 ///
 /// # Errors
-/// The server refuses, or does not answer.
-pub async fn dial(client: &kube::Client, path: &str) -> Result<(Mouth, Ear), Refused> {
+/// The server rejects the request or does not respond.
+pub async fn dial(
+    client: &kube::Client,
+    path: &str,
+) -> Result<(WebSocketWriter, WebSocketReader), ApiRequestError> {
     dial_as(client, path, &PROTOCOLS.join(", ")).await
 }
 
-/// Opens a WebSocket for one of these protocols, which are written as in its handshake.
+/// Opens a WebSocket. `protocols` is the value of the `Sec-WebSocket-Protocol` header.
 ///
 /// # Errors
-/// The server refuses, or does not answer.
+/// The server rejects the request or does not respond.
 pub async fn dial_as(
     client: &kube::Client,
     path: &str,
     protocols: &str,
-) -> Result<(Mouth, Ear), Refused> {
+) -> Result<(WebSocketWriter, WebSocketReader), ApiRequestError> {
     let key = STANDARD.encode(uuid::Uuid::new_v4().as_bytes());
     let request = Request::get(path)
         .header(header::CONNECTION, "Upgrade")
@@ -88,62 +91,65 @@ pub async fn dial_as(
         == Some(accept(key.as_bytes()).as_bytes());
     if status != StatusCode::SWITCHING_PROTOCOLS {
         let body = exchange::read(response).await?;
-        return Err(Denial::read(status.as_u16(), &body).into());
+        return Err(FailureStatus::read(status.as_u16(), &body).into());
     }
     if !is_agreed {
-        let message = b"something between here and the server answers WebSockets by itself";
-        return Err(Denial::read(502, message).into());
+        let message = b"invalid Sec-WebSocket-Accept header: a proxy may be intercepting WebSocket connections";
+        return Err(FailureStatus::read(502, message).into());
     }
     let upgraded = hyper::upgrade::on(response).await;
     let upgraded = upgraded.map_err(kube::Error::HyperError)?;
     Ok(halves(upgraded, Role::Client).await)
 }
 
-/// The server's end of a WebSocket, once its handshake is done.
-pub async fn serve(upgraded: Upgraded) -> (Mouth, Ear) {
+/// Returns the server end of a WebSocket after the handshake.
+pub async fn serve(upgraded: Upgraded) -> (WebSocketWriter, WebSocketReader) {
     halves(upgraded, Role::Server).await
 }
 
-async fn halves(upgraded: Upgraded, role: Role) -> (Mouth, Ear) {
+async fn halves(upgraded: Upgraded, role: Role) -> (WebSocketWriter, WebSocketReader) {
     let config = WebSocketConfig::default()
         .read_buffer_size(BUFFER_BYTES)
         .write_buffer_size(BUFFER_BYTES)
         .max_message_size(Some(MESSAGE_BYTES))
         .max_frame_size(Some(MESSAGE_BYTES));
     let socket = WebSocketStream::from_raw_socket(TokioIo::new(upgraded), role, Some(config)).await;
-    let (mouth, socket) = socket.split();
-    let early = None;
-    (Mouth(mouth), Ear { socket, early })
+    let (writer, socket) = socket.split();
+    let peeked = None;
+    (WebSocketWriter(writer), WebSocketReader { socket, peeked })
 }
 
-impl Mouth {
-    /// Sends a message. It waits while the other end does not read. None: the connection has ended.
-    pub async fn say(&mut self, frame: &Frame) -> Option<()> {
+impl WebSocketWriter {
+    /// Sends a frame, waiting while the peer is not reading. Returns `None` if the connection is
+    /// closed.
+    pub async fn send_frame(&mut self, frame: &ChannelFrame) -> Option<()> {
         self.send(frame.write()).await
     }
 
-    /// Sends bytes of a protocol that has no channels. None: the connection has ended.
+    /// Sends a raw message, for protocols without channels. Returns `None` if the connection is
+    /// closed.
     pub async fn send(&mut self, bytes: Bytes) -> Option<()> {
         self.0.send(Message::Binary(bytes)).await.ok()
     }
 
-    /// Shows proxies on the way that the connection is in use. None: it has ended.
+    /// Sends a ping so that proxies keep the connection open. Returns `None` if it is closed.
     pub async fn ping(&mut self) -> Option<()> {
         self.0.send(Message::Ping(Bytes::new())).await.ok()
     }
 }
 
-impl Ear {
-    /// The next message. None: the connection has ended.
-    pub async fn hear(&mut self) -> Option<Frame> {
+impl WebSocketReader {
+    /// Returns the next frame, or `None` if the connection is closed.
+    pub async fn recv_frame(&mut self) -> Option<ChannelFrame> {
         loop {
-            if let Some(frame) = self.bytes().await.map(Frame::read)? {
+            if let Some(frame) = self.bytes().await.map(ChannelFrame::read)? {
                 return Some(frame);
             }
         }
     }
 
-    /// The next message of a protocol that has no channels. None: the connection has ended.
+    /// Returns the next raw message, for protocols without channels, or `None` if the connection is
+    /// closed.
     pub async fn bytes(&mut self) -> Option<Bytes> {
         loop {
             match self.message().await? {
@@ -154,15 +160,16 @@ impl Ear {
         }
     }
 
-    /// Waits for any word of the other end, such as its answer to a ping. None: the connection has ended.
-    pub async fn answered(&mut self) -> Option<()> {
+    /// Waits for any message from the peer, such as a pong. Returns `None` if the connection is
+    /// closed.
+    pub async fn wait_for_activity(&mut self) -> Option<()> {
         let message = self.message().await?;
-        self.early = Some(message);
+        self.peeked = Some(message);
         Some(())
     }
 
     async fn message(&mut self) -> Option<Message> {
-        if let Some(early) = self.early.take() {
+        if let Some(early) = self.peeked.take() {
             return Some(early);
         }
         let message = self.socket.next().await?.ok()?;
@@ -170,15 +177,15 @@ impl Ear {
     }
 }
 
-/// Ends a WebSocket after everything that was said has arrived.
-pub async fn part(mut mouth: Mouth, mut ear: Ear) {
-    let goodbye = async {
-        mouth.0.close().await.ok()?;
-        while ear.socket.next().await?.is_ok() {}
+/// Closes a WebSocket gracefully, so that everything sent is delivered.
+pub async fn close_gracefully(mut writer: WebSocketWriter, mut reader: WebSocketReader) {
+    let handshake = async {
+        writer.0.close().await.ok()?;
+        while reader.socket.next().await?.is_ok() {}
         Some(())
     };
-    // The other end may have gone already.
-    let _gone = tokio::time::timeout(GOODBYE, goodbye).await;
+    // The peer may already have disconnected.
+    let _gone = tokio::time::timeout(CLOSE_TIMEOUT, handshake).await;
 }
 
 #[cfg(test)]

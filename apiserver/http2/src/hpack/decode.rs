@@ -3,43 +3,47 @@
 use bytes::Bytes;
 
 use super::huffman;
-use super::table::{Field, SIZE, Table};
+use super::table::{HpackDynamicTable, HpackField, SIZE};
 
-/// The block cannot be decoded, and neither can any later block of the connection.
+/// A header block is malformed. No later block of the connection can be decoded either.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Broken;
+pub struct HpackError;
 
-/// Decodes the blocks of one connection, in their order.
+/// Decodes the header blocks of one connection, in order.
 #[derive(Debug, Default)]
-pub struct Decoder {
-    table: Table,
+pub struct HpackDecoder {
+    table: HpackDynamicTable,
 }
 
-impl Decoder {
+impl HpackDecoder {
     /// Passes each field of a block to `each`, in order.
     ///
     /// # Errors
     /// The block is malformed.
-    pub fn decode(&mut self, mut block: &[u8], mut each: impl FnMut(&Field)) -> Result<(), Broken> {
+    pub fn decode(
+        &mut self,
+        mut block: &[u8],
+        mut each: impl FnMut(&HpackField),
+    ) -> Result<(), HpackError> {
         let mut is_first = true;
         while let Some(&byte) = block.first() {
             let rest = &mut block;
             match byte {
-                0x80.. => each(self.known(number(rest, 7)?)?),
+                0x80.. => each(self.indexed(number(rest, 7)?)?),
                 0x40..0x80 => {
                     let field = self.literal(rest, 6)?;
                     each(&field);
-                    self.table.enter(field);
+                    self.table.insert(field);
                 }
                 0x20..0x40 if is_first => {
                     let size = number(rest, 5)?;
                     if size > SIZE {
-                        return Err(Broken);
+                        return Err(HpackError);
                     }
                     self.table.limit(size);
                     continue;
                 }
-                0x20..0x40 => return Err(Broken),
+                0x20..0x40 => return Err(HpackError),
                 0x00..0x20 => each(&self.literal(rest, 4)?),
             }
             is_first = false;
@@ -47,30 +51,30 @@ impl Decoder {
         Ok(())
     }
 
-    fn known(&self, number: usize) -> Result<&Field, Broken> {
-        self.table.get(number).ok_or(Broken)
+    fn indexed(&self, number: usize) -> Result<&HpackField, HpackError> {
+        self.table.get(number).ok_or(HpackError)
     }
 
-    /// A field with a literal value. Its name is an index or a literal.
-    fn literal(&self, rest: &mut &[u8], prefix: u32) -> Result<Field, Broken> {
+    /// Decodes a field with a literal value. Its name is indexed or literal.
+    fn literal(&self, rest: &mut &[u8], prefix: u32) -> Result<HpackField, HpackError> {
         Ok(match number(rest, prefix)? {
             0 => {
                 let name = text(rest)?;
-                Field::new(&name, text(rest)?)
+                HpackField::new(&name, text(rest)?)
             }
-            index => self.known(index)?.again(text(rest)?),
+            index => self.indexed(index)?.with_value(text(rest)?),
         })
     }
 }
 
-/// An integer that starts in the last `prefix` bits of the next byte.
-fn number(rest: &mut &[u8], prefix: u32) -> Result<usize, Broken> {
+/// Decodes an integer that starts in the low `prefix` bits of the next byte.
+fn number(rest: &mut &[u8], prefix: u32) -> Result<usize, HpackError> {
     let full = (1_usize << prefix) - 1;
     let mut found = usize::from(byte(rest)?) & full;
     if found < full {
         return Ok(found);
     }
-    // Four more bytes cover every possible length of a block.
+    // Four more bytes are enough for any block length.
     for shift in [0, 7, 14, 21] {
         let byte = byte(rest)?;
         found += usize::from(byte & 0x7f) << shift;
@@ -78,25 +82,25 @@ fn number(rest: &mut &[u8], prefix: u32) -> Result<usize, Broken> {
             return Ok(found);
         }
     }
-    Err(Broken)
+    Err(HpackError)
 }
 
-fn byte(rest: &mut &[u8]) -> Result<u8, Broken> {
-    let (&byte, after) = rest.split_first().ok_or(Broken)?;
+fn byte(rest: &mut &[u8]) -> Result<u8, HpackError> {
+    let (&byte, after) = rest.split_first().ok_or(HpackError)?;
     *rest = after;
     Ok(byte)
 }
 
-fn text(rest: &mut &[u8]) -> Result<Bytes, Broken> {
+fn text(rest: &mut &[u8]) -> Result<Bytes, HpackError> {
     let is_packed = rest.first().is_some_and(|byte| byte & 0x80 != 0);
     let length = number(rest, 7)?;
-    let (text, after) = rest.split_at_checked(length).ok_or(Broken)?;
+    let (text, after) = rest.split_at_checked(length).ok_or(HpackError)?;
     *rest = after;
     if !is_packed {
         return Ok(Bytes::copy_from_slice(text));
     }
     let mut out = Vec::with_capacity(text.len() + text.len() / 2);
-    huffman::decode(text, &mut out).map_err(|huffman::Broken| Broken)?;
+    huffman::decode(text, &mut out).map_err(|huffman::HuffmanError| HpackError)?;
     // A boxed slice has no spare capacity. The value may stay in the table as long as the
     // connection lives.
     Ok(out.into_boxed_slice().into())
@@ -104,7 +108,7 @@ fn text(rest: &mut &[u8]) -> Result<Bytes, Broken> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::table::Name;
+    use super::super::table::HpackName;
     use super::*;
 
     fn unhex(hex: &str) -> Vec<u8> {
@@ -114,17 +118,17 @@ mod tests {
         digits.chunks(2).map(byte).collect()
     }
 
-    fn unpack(decoder: &mut Decoder, block: &[u8]) -> Result<String, Broken> {
+    fn unpack(decoder: &mut HpackDecoder, block: &[u8]) -> Result<String, HpackError> {
         let mut lines = Vec::new();
         decoder.decode(block, |field| {
             let name = match &field.name {
-                Name::Method => ":method".to_owned(),
-                Name::Status => ":status".to_owned(),
-                Name::Scheme => ":scheme".to_owned(),
-                Name::Authority => ":authority".to_owned(),
-                Name::Path => ":path".to_owned(),
-                Name::Header(name) => name.to_string(),
-                Name::Unlawful => "?".to_owned(),
+                HpackName::Method => ":method".to_owned(),
+                HpackName::Status => ":status".to_owned(),
+                HpackName::Scheme => ":scheme".to_owned(),
+                HpackName::Authority => ":authority".to_owned(),
+                HpackName::Path => ":path".to_owned(),
+                HpackName::Header(name) => name.to_string(),
+                HpackName::Invalid => "?".to_owned(),
             };
             lines.push(format!("{name} {}", field.value.to_str().unwrap()));
         })?;
@@ -155,7 +159,7 @@ mod tests {
                 "828785bf408825a849e95ba97d7f8925a849e95bb8e8b4bf",
             ],
         ] {
-            let mut decoder = Decoder::default();
+            let mut decoder = HpackDecoder::default();
             for (block, expected) in blocks.iter().zip(&expected) {
                 let found = unpack(&mut decoder, &unhex(block));
                 assert_eq!(found.as_ref(), Ok(expected), "{block}");
@@ -165,8 +169,8 @@ mod tests {
 
     #[test]
     fn the_table_forgets_the_oldest() {
-        let mut decoder = Decoder::default();
-        // Room for two entries of 32 + 1 + 1 bytes.
+        let mut decoder = HpackDecoder::default();
+        // Space for two entries of 32 + 1 + 1 bytes.
         let block = unhex("3f25 40 0161 0131 40 0162 0132");
         assert_eq!(unpack(&mut decoder, &block).as_deref(), Ok("a 1; b 2"));
         assert_eq!(
@@ -175,13 +179,13 @@ mod tests {
         );
         let third = unhex("40 0163 0133 be bf");
         assert_eq!(unpack(&mut decoder, &third).as_deref(), Ok("c 3; c 3; b 2"));
-        assert_eq!(unpack(&mut decoder, &[0xc0]), Err(Broken), "a is gone");
+        assert_eq!(unpack(&mut decoder, &[0xc0]), Err(HpackError), "a is gone");
         let mut large = unhex("40 0164 7f21");
         large.extend([b'x'; 0xa0]);
         unpack(&mut decoder, &large).unwrap();
         assert_eq!(
             unpack(&mut decoder, &[0xbe]),
-            Err(Broken),
+            Err(HpackError),
             "larger than all: it empties the table"
         );
     }
@@ -199,13 +203,13 @@ mod tests {
             ("a broken code", "00 0161 81ff"),
         ] {
             assert_eq!(
-                unpack(&mut Decoder::default(), &unhex(hex)),
-                Err(Broken),
+                unpack(&mut HpackDecoder::default(), &unhex(hex)),
+                Err(HpackError),
                 "{what}"
             );
         }
         for unlawful in ["00 0141 0131", "00 00 0131", "00 0161 010a"] {
-            let found = unpack(&mut Decoder::default(), &unhex(unlawful)).unwrap();
+            let found = unpack(&mut HpackDecoder::default(), &unhex(unlawful)).unwrap();
             assert!(found.starts_with('?'), "{unlawful}: {found}");
         }
     }

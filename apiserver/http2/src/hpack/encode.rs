@@ -1,8 +1,8 @@
-//! Encodes the head of an answer with the static table alone. RFC 7541 §6.
+//! Encodes response headers using only the static table. RFC 7541 §6.
 
 use http::{HeaderMap, StatusCode, header};
 
-use super::table::KNOWN;
+use super::table::STATIC_TABLE;
 
 /// First byte of a block: sets the size of the dynamic table to 0, so that the peer needs none
 /// either.
@@ -11,8 +11,8 @@ const NO_TABLE: u8 = 0x20;
 /// The index of `:status` 200. Other common codes follow it.
 const STATUS: usize = 8;
 
-/// Appends the header block of an answer.
-pub(crate) fn answer(out: &mut Vec<u8>, status: StatusCode, headers: &HeaderMap) {
+/// Appends the header block of a response.
+pub(crate) fn response(out: &mut Vec<u8>, status: StatusCode, headers: &HeaderMap) {
     out.push(NO_TABLE);
     put_status(out, status);
     for (name, value) in headers {
@@ -30,9 +30,9 @@ pub(crate) fn answer(out: &mut Vec<u8>, status: StatusCode, headers: &HeaderMap)
 
 fn put_status(out: &mut Vec<u8>, status: StatusCode) {
     let text = status.as_str();
-    let usual = &KNOWN[STATUS - 1..STATUS + 6];
+    let usual = &STATIC_TABLE[STATUS - 1..STATUS + 6];
     if let Some(place) = usual.iter().position(|(_, value)| *value == text) {
-        known(out, STATUS + place);
+        indexed(out, STATUS + place);
     } else {
         literal(out, STATUS, text.as_bytes());
     }
@@ -40,7 +40,7 @@ fn put_status(out: &mut Vec<u8>, status: StatusCode) {
 
 /// Appends a name. The value follows and is not added to a table.
 fn put_name(out: &mut Vec<u8>, name: &str) {
-    match KNOWN.iter().position(|(known, _)| *known == name) {
+    match STATIC_TABLE.iter().position(|(known, _)| *known == name) {
         Some(place) => put_number(out, 0, 4, place + 1),
         None => {
             out.push(0);
@@ -50,7 +50,7 @@ fn put_name(out: &mut Vec<u8>, name: &str) {
 }
 
 /// Appends a field whose name and value are both in the static table.
-pub fn known(out: &mut Vec<u8>, number: usize) {
+pub fn indexed(out: &mut Vec<u8>, number: usize) {
     put_number(out, 0x80, 7, number);
 }
 
@@ -97,12 +97,12 @@ mod tests {
             HeaderValue::from_static("7"),
         );
         let mut out = Vec::new();
-        answer(&mut out, StatusCode::OK, &headers);
+        response(&mut out, StatusCode::OK, &headers);
         let mut expected = vec![0x20, 0x88, 0x0f, 0x10, 3];
         expected.extend(b"a/b\0\x08audit-id\x017");
         assert_eq!(out, expected);
         out.clear();
-        answer(&mut out, StatusCode::CREATED, &HeaderMap::new());
+        response(&mut out, StatusCode::CREATED, &HeaderMap::new());
         assert_eq!(out, b"\x20\x08\x03201");
     }
 

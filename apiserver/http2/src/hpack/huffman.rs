@@ -1,11 +1,11 @@
 //! The Huffman code of RFC 7541, Appendix B. The code is canonical, so the lengths of its codes
 //! define it completely.
 
-/// The text contains an invalid code, or ends inside one.
+/// The string contains an invalid code, or ends in the middle of one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Broken;
+pub(crate) struct HuffmanError;
 
-/// The code length of each symbol in bits. The last symbol, EOS, never occurs in a text.
+/// The code length of each symbol in bits. The last symbol, EOS, never occurs in a string.
 #[rustfmt::skip]
 const LENGTHS: [u8; 257] = [
     13, 23, 28, 28, 28, 28, 28, 28, 28, 24, 30, 28, 28, 30, 28, 28, 28, 28, 28, 28, 28, 28, 30, 28, 28, 28, 28,
@@ -22,8 +22,8 @@ const LENGTHS: [u8; 257] = [
 const SHORTEST: usize = 5;
 const LONGEST: usize = 30;
 
-/// The code by lengths.
-struct Code {
+/// The decoding table, indexed by code length.
+struct HuffmanTable {
     /// For each length the first code, and the index of its symbol.
     first: [u32; LONGEST + 1],
     place: [u16; LONGEST + 1],
@@ -33,10 +33,10 @@ struct Code {
     symbols: [u16; 257],
 }
 
-static CODE: Code = code();
+static CODE: HuffmanTable = code();
 
-const fn code() -> Code {
-    let mut code = Code {
+const fn code() -> HuffmanTable {
+    let mut code = HuffmanTable {
         first: [0; LONGEST + 1],
         place: [0; LONGEST + 1],
         last: [0; LONGEST + 1],
@@ -62,8 +62,8 @@ const fn code() -> Code {
     code
 }
 
-/// Decodes a text and appends it to `out`.
-pub(crate) fn decode(packed: &[u8], out: &mut Vec<u8>) -> Result<(), Broken> {
+/// Decodes a string and appends it to `out`.
+pub(crate) fn decode(packed: &[u8], out: &mut Vec<u8>) -> Result<(), HuffmanError> {
     // The next bits to decode are the highest ones.
     let (mut bits, mut count) = (0_u64, 0_usize);
     let mut rest = packed.iter();
@@ -77,18 +77,18 @@ pub(crate) fn decode(packed: &[u8], out: &mut Vec<u8>) -> Result<(), Broken> {
         match symbol(bits) {
             Some((symbol, length)) if length <= count => {
                 // Only EOS does not fit into a byte, and it must not occur.
-                out.push(u8::try_from(symbol).map_err(|_end| Broken)?);
+                out.push(u8::try_from(symbol).map_err(|_end| HuffmanError)?);
                 bits <<= length;
                 count -= length;
             }
             // Padding is a prefix of EOS: ones, and less than a byte.
             _ if count < 8 && bits == !(u64::MAX >> count) => return Ok(()),
-            _ => return Err(Broken),
+            _ => return Err(HuffmanError),
         }
     }
 }
 
-/// The symbol at the highest bits, and its length.
+/// Returns the symbol in the highest bits, and its code length.
 fn symbol(bits: u64) -> Option<(u16, usize)> {
     (SHORTEST..=LONGEST).find_map(|length| {
         let word = u32::try_from(bits >> (64 - length)).ok()?;
@@ -105,7 +105,7 @@ fn symbol(bits: u64) -> Option<(u16, usize)> {
 mod tests {
     use super::*;
 
-    fn unpack(packed: &[u8]) -> Result<String, Broken> {
+    fn unpack(packed: &[u8]) -> Result<String, HuffmanError> {
         let mut out = Vec::new();
         decode(packed, &mut out)?;
         Ok(String::from_utf8_lossy(&out).into_owned())
@@ -167,7 +167,7 @@ mod tests {
             &[0xa8, 0xeb, 0x10, 0x64, 0x9c, 0xbf, 0xff],
             &[0x00],
         ] {
-            assert_eq!(unpack(packed), Err(Broken), "{packed:x?}");
+            assert_eq!(unpack(packed), Err(HuffmanError), "{packed:x?}");
         }
     }
 }

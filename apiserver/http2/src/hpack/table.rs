@@ -1,5 +1,5 @@
-//! The tables that give header fields an index: the static table of 61 entries, and the dynamic one
-//! that the sender fills. RFC 7541 §2.3 and §4.
+//! The HPACK index tables: the static table of 61 entries, and the dynamic table that the peer
+//! fills. RFC 7541 §2.3 and §4.
 
 use std::collections::VecDeque;
 use std::sync::LazyLock;
@@ -7,16 +7,16 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue};
 
-/// The default size of the dynamic table in bytes, counted as the standard does. We never change
-/// it.
+/// The default size of the dynamic table, in bytes as the RFC counts them. This server never
+/// changes it.
 pub(crate) const SIZE: usize = 4 << 10;
 
-/// What the standard adds to the length of an entry.
+/// The per-entry overhead that the RFC adds to an entry's size.
 const OVERHEAD: usize = 32;
 
 /// The name of a field.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Name {
+pub enum HpackName {
     /// `:method`.
     Method,
     /// `:scheme`.
@@ -25,26 +25,26 @@ pub enum Name {
     Authority,
     /// `:path`.
     Path,
-    /// `:status`, in answers.
+    /// `:status`, in responses.
     Status,
     /// An HTTP header field.
     Header(HeaderName),
-    /// A name that is not allowed.
-    Unlawful,
+    /// An invalid name, or a field with an invalid value.
+    Invalid,
 }
 
 /// A decoded field. Later references by index share it.
 #[derive(Clone, Debug)]
-pub struct Field {
+pub struct HpackField {
     /// Its name.
-    pub name: Name,
-    /// Its value; empty if the value is not allowed.
+    pub name: HpackName,
+    /// Its value. It is empty if the value is invalid.
     pub value: HeaderValue,
     name_bytes: usize,
     value_bytes: usize,
 }
 
-impl Name {
+impl HpackName {
     fn read(name: &[u8]) -> Self {
         match name {
             b":method" => Self::Method,
@@ -52,26 +52,26 @@ impl Name {
             b":authority" => Self::Authority,
             b":path" => Self::Path,
             b":status" => Self::Status,
-            name => HeaderName::from_lowercase(name).map_or(Self::Unlawful, Self::Header),
+            name => HeaderName::from_lowercase(name).map_or(Self::Invalid, Self::Header),
         }
     }
 }
 
-impl Field {
+impl HpackField {
     pub(crate) fn new(name: &[u8], value: Bytes) -> Self {
-        Self::lawful(Name::read(name), name.len(), value)
+        Self::validated(HpackName::read(name), name.len(), value)
     }
 
-    /// A field with the same name and another value.
-    pub(crate) fn again(&self, value: Bytes) -> Self {
-        Self::lawful(self.name.clone(), self.name_bytes, value)
+    /// Returns a field with the same name and another value.
+    pub(crate) fn with_value(&self, value: Bytes) -> Self {
+        Self::validated(self.name.clone(), self.name_bytes, value)
     }
 
-    fn lawful(name: Name, name_bytes: usize, value: Bytes) -> Self {
+    fn validated(name: HpackName, name_bytes: usize, value: Bytes) -> Self {
         let value_bytes = value.len();
         let (name, value) = match HeaderValue::from_maybe_shared(value) {
             Ok(value) => (name, value),
-            Err(_letters) => (Name::Unlawful, HeaderValue::from_static("")),
+            Err(_letters) => (HpackName::Invalid, HeaderValue::from_static("")),
         };
         Self {
             name,
@@ -81,7 +81,7 @@ impl Field {
         }
     }
 
-    /// Its size as the standard counts it, in the table and in a request's header list.
+    /// Returns its size as the RFC counts it, for the table and for the header list limit.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.name_bytes + self.value_bytes + OVERHEAD
@@ -89,7 +89,7 @@ impl Field {
 }
 
 /// The static table: RFC 7541, Appendix A. Indices begin at one.
-pub(super) const KNOWN: [(&str, &str); 61] = [
+pub(super) const STATIC_TABLE: [(&str, &str); 61] = [
     (":authority", ""),
     (":method", "GET"),
     (":method", "POST"),
@@ -153,53 +153,53 @@ pub(super) const KNOWN: [(&str, &str); 61] = [
     ("www-authenticate", ""),
 ];
 
-static FIELDS: LazyLock<Vec<Field>> = LazyLock::new(|| {
+static FIELDS: LazyLock<Vec<HpackField>> = LazyLock::new(|| {
     let field = |(name, value): &(&str, &'static str)| {
-        Field::new(name.as_bytes(), Bytes::from_static(value.as_bytes()))
+        HpackField::new(name.as_bytes(), Bytes::from_static(value.as_bytes()))
     };
-    KNOWN.iter().map(field).collect()
+    STATIC_TABLE.iter().map(field).collect()
 });
 
 /// The dynamic table, newest entry first. Its indices follow the static table's.
 #[derive(Debug)]
-pub(crate) struct Table {
-    entered: VecDeque<Field>,
+pub(crate) struct HpackDynamicTable {
+    entries: VecDeque<HpackField>,
     bytes: usize,
     limit: usize,
 }
 
-impl Default for Table {
+impl Default for HpackDynamicTable {
     fn default() -> Self {
         Self {
-            entered: VecDeque::new(),
+            entries: VecDeque::new(),
             bytes: 0,
             limit: SIZE,
         }
     }
 }
 
-impl Table {
+impl HpackDynamicTable {
     /// The field at this index, if there is one.
-    pub(crate) fn get(&self, number: usize) -> Option<&Field> {
+    pub(crate) fn get(&self, number: usize) -> Option<&HpackField> {
         let place = number.checked_sub(1)?;
         match FIELDS.get(place) {
             Some(known) => Some(known),
-            None => self.entered.get(place - FIELDS.len()),
+            None => self.entries.get(place - FIELDS.len()),
         }
     }
 
-    /// Adds a field and evicts the oldest ones to make room. A field larger than the table empties
-    /// it.
-    pub(crate) fn enter(&mut self, field: Field) {
+    /// Inserts a field, evicting the oldest entries as needed. A field larger than the table
+    /// empties it.
+    pub(crate) fn insert(&mut self, field: HpackField) {
         let bytes = field.bytes();
         self.shrink_to(self.limit.saturating_sub(bytes));
         if bytes <= self.limit {
             self.bytes += bytes;
-            self.entered.push_front(field);
+            self.entries.push_front(field);
         }
     }
 
-    /// The sender changes the size of the table, within our limit.
+    /// Applies a dynamic table size update from the peer. The caller checks it against the limit.
     pub(crate) fn limit(&mut self, bytes: usize) {
         self.limit = bytes;
         self.shrink_to(bytes);
@@ -207,7 +207,7 @@ impl Table {
 
     fn shrink_to(&mut self, bytes: usize) {
         while self.bytes > bytes
-            && let Some(oldest) = self.entered.pop_back()
+            && let Some(oldest) = self.entries.pop_back()
         {
             self.bytes -= oldest.bytes();
         }

@@ -1,53 +1,58 @@
 //! The state of one stream. RFC 9113 §5.2.
 
 use super::WINDOW;
-use crate::flow::Intake;
-use crate::frame::Reason;
+use crate::flow::ReceiveWindow;
+use crate::frame::Http2ErrorCode;
 
-/// One stream.
+/// The flow-control and half-close state of one stream.
 #[derive(Debug)]
-pub(super) struct Flow {
-    /// How many bytes may still be sent.
+pub(super) struct Http2StreamState {
+    /// The send window.
     pub(super) window: i64,
-    pub(super) intake: Intake,
-    /// Bytes of the body that are still missing, if their number was declared.
+    pub(super) receive_window: ReceiveWindow,
+    /// The bytes of the request body still expected, if `content-length` was given.
     pub(super) length: Option<u64>,
-    /// The peer has sent its whole request.
+    /// Whether the peer has sent its whole request.
     pub(super) has_ended: bool,
-    /// The head of the answer was sent.
-    pub(super) is_answered: bool,
-    /// The whole answer was sent.
+    /// Whether the response headers have been sent.
+    pub(super) has_sent_headers: bool,
+    /// Whether the whole response has been sent.
     pub(super) is_sent: bool,
 }
 
-impl Flow {
+impl Http2StreamState {
     pub(super) fn new(window: u32, length: Option<u64>, has_ended: bool) -> Self {
         Self {
             window: i64::from(window),
-            intake: Intake::new(WINDOW),
+            receive_window: ReceiveWindow::new(WINDOW),
             length,
             has_ended,
-            is_answered: false,
+            has_sent_headers: false,
             is_sent: false,
         }
     }
 
-    /// True if neither side sends any more.
+    /// Whether both sides have ended the stream.
     pub(super) fn is_over(&self) -> bool {
         self.has_ended && self.is_sent
     }
 
-    /// Counts a piece of the body. It must fit the window and the declared length.
-    pub(super) fn take(&mut self, spent: usize, bytes: u64, ends: bool) -> Result<(), Reason> {
+    /// Counts a received chunk of the body. It must fit the window and the declared length.
+    pub(super) fn receive(
+        &mut self,
+        spent: usize,
+        bytes: u64,
+        ends: bool,
+    ) -> Result<(), Http2ErrorCode> {
         if self.has_ended {
-            return Err(Reason::Protocol);
+            return Err(Http2ErrorCode::Protocol);
         }
-        self.intake.spend(spent)?;
+        self.receive_window.spend(spent)?;
         self.has_ended = ends;
         if let Some(length) = &mut self.length {
-            *length = length.checked_sub(bytes).ok_or(Reason::Protocol)?;
+            *length = length.checked_sub(bytes).ok_or(Http2ErrorCode::Protocol)?;
             if ends && *length > 0 {
-                return Err(Reason::Protocol);
+                return Err(Http2ErrorCode::Protocol);
             }
         }
         Ok(())

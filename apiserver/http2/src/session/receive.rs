@@ -4,40 +4,40 @@ use std::mem;
 
 use bytes::Bytes;
 
-use super::{Event, FAREWELL, PAYLOAD_MAX, Session, Stage};
+use super::{Event, GOAWAY_PING, Http2Phase, Http2Session, PAYLOAD_MAX};
 use crate::flow::grow;
-use crate::frame::{self, Head, Reason};
+use crate::frame::{self, Http2ErrorCode, Http2FrameHeader};
 
-impl Session {
-    pub(super) fn data_came(
+impl Http2Session {
+    pub(super) fn on_data(
         &mut self,
-        head: Head,
+        head: Http2FrameHeader,
         payload: &[u8],
         out: &mut Vec<u8>,
-    ) -> Result<Option<Event>, Reason> {
+    ) -> Result<Option<Event>, Http2ErrorCode> {
         if self.is_unknown(head.stream) {
-            return Err(Reason::Protocol);
+            return Err(Http2ErrorCode::Protocol);
         }
-        self.intake.spend(payload.len())?;
+        self.receive_window.spend(payload.len())?;
         let data = frame::unpadded(head, payload)?;
         let ends = head.has(frame::END_STREAM);
         if data.is_empty() && !ends {
-            self.bother()?;
+            self.charge_abuse()?;
         }
         let Some(flow) = self.streams.get_mut(head.stream) else {
-            // The peer sent it before it learned that the stream has ended.
-            self.take(0, payload.len(), out);
+            // The peer sent it before it learned that the stream was closed.
+            self.release_capacity(0, payload.len(), out);
             return Ok(None);
         };
-        if let Err(reason) = flow.take(payload.len(), data.len() as u64, ends) {
-            self.take(0, payload.len(), out);
-            return Ok(Some(self.break_off(head.stream, reason, out)));
+        if let Err(reason) = flow.receive(payload.len(), data.len() as u64, ends) {
+            self.release_capacity(0, payload.len(), out);
+            return Ok(Some(self.stream_error(head.stream, reason, out)));
         }
         if flow.is_over() {
             self.streams.remove(head.stream);
         }
         // The padding counts as consumed at once.
-        self.take(head.stream, payload.len() - data.len(), out);
+        self.release_capacity(head.stream, payload.len() - data.len(), out);
         Ok(Some(Event::Data {
             stream: head.stream,
             data: Bytes::copy_from_slice(data),
@@ -45,125 +45,132 @@ impl Session {
         }))
     }
 
-    pub(super) fn break_off(&mut self, stream: u32, reason: Reason, out: &mut Vec<u8>) -> Event {
+    pub(super) fn stream_error(
+        &mut self,
+        stream: u32,
+        reason: Http2ErrorCode,
+        out: &mut Vec<u8>,
+    ) -> Event {
         self.streams.remove(stream);
         frame::reset(out, stream, reason);
-        Event::Gone { stream }
+        Event::Reset { stream }
     }
 
-    pub(super) fn reset_came(
+    pub(super) fn on_reset(
         &mut self,
-        head: Head,
+        head: Http2FrameHeader,
         payload: &[u8],
-    ) -> Result<Option<Event>, Reason> {
+    ) -> Result<Option<Event>, Http2ErrorCode> {
         frame::number(payload)?;
         if self.is_unknown(head.stream) {
-            return Err(Reason::Protocol);
+            return Err(Http2ErrorCode::Protocol);
         }
         let Some(flow) = self.streams.remove(head.stream) else {
             return Ok(None);
         };
-        if !flow.is_answered {
-            self.bother()?;
+        if !flow.has_sent_headers {
+            self.charge_abuse()?;
         }
-        Ok(Some(Event::Gone {
+        Ok(Some(Event::Reset {
             stream: head.stream,
         }))
     }
 
     pub(super) fn settings(
         &mut self,
-        head: Head,
+        head: Http2FrameHeader,
         payload: &[u8],
         out: &mut Vec<u8>,
-    ) -> Result<Option<Event>, Reason> {
+    ) -> Result<Option<Event>, Http2ErrorCode> {
         let (settings, []) = payload.as_chunks::<6>() else {
-            return Err(Reason::FrameSize);
+            return Err(Http2ErrorCode::FrameSize);
         };
         if head.has(frame::ACK) {
             return match settings {
                 [] => Ok(None),
-                _ => Err(Reason::FrameSize),
+                _ => Err(Http2ErrorCode::FrameSize),
             };
         }
         let mut event = None;
         for [a, b, rest @ ..] in settings {
             let value = u32::from_be_bytes(*rest);
             match (u16::from_be_bytes([*a, *b]), value) {
-                (2, 2..) => return Err(Reason::Protocol),
-                (4, _) => event = Some(self.first_window(value)?),
+                (2, 2..) => return Err(Http2ErrorCode::Protocol),
+                (4, _) => event = Some(self.set_initial_window(value)?),
                 (5, 16_384..=16_777_215) => self.payload = PAYLOAD_MAX.min(value as usize),
-                (5, _) => return Err(Reason::Protocol),
-                // Other settings do not concern us: we use no dynamic table, start no streams, and
-                // send small header blocks.
+                (5, _) => return Err(Http2ErrorCode::Protocol),
+                // Other settings do not matter, since this server uses no dynamic table, opens no
+                // streams, and sends small header blocks.
                 _ => {}
             }
         }
-        if self.stage == Stage::Settings {
-            self.stage = Stage::Open;
+        if self.stage == Http2Phase::Settings {
+            self.stage = Http2Phase::Open;
         }
         frame::frame(out, frame::SETTINGS, frame::ACK, 0, &[]);
         Ok(event)
     }
 
     /// Changes the initial window of new streams. Open streams change by the difference.
-    pub(super) fn first_window(&mut self, first: u32) -> Result<Event, Reason> {
+    pub(super) fn set_initial_window(&mut self, first: u32) -> Result<Event, Http2ErrorCode> {
         if first > frame::MAX {
-            return Err(Reason::FlowControl);
+            return Err(Http2ErrorCode::FlowControl);
         }
-        let more = i64::from(first) - i64::from(mem::replace(&mut self.first, first));
+        let more = i64::from(first) - i64::from(mem::replace(&mut self.initial_window, first));
         for (_, flow) in self.streams.iter_mut() {
             grow(&mut flow.window, more)?;
         }
-        Ok(Event::Open { stream: None })
+        Ok(Event::WindowUpdate { stream: None })
     }
 
-    pub(super) fn ping_came(
+    pub(super) fn on_ping(
         &mut self,
-        head: Head,
+        head: Http2FrameHeader,
         payload: &[u8],
         out: &mut Vec<u8>,
-    ) -> Result<Option<Event>, Reason> {
-        let payload: [u8; 8] = payload.try_into().map_err(|_length| Reason::FrameSize)?;
+    ) -> Result<Option<Event>, Http2ErrorCode> {
+        let payload: [u8; 8] = payload
+            .try_into()
+            .map_err(|_length| Http2ErrorCode::FrameSize)?;
         if !head.has(frame::ACK) {
             frame::frame(out, frame::PING, frame::ACK, 0, &payload);
-        } else if payload == FAREWELL && self.stage == Stage::Leaving {
-            // Leaving → Left
-            self.stage = Stage::Left;
-            frame::goaway(out, self.last, Reason::None);
+        } else if payload == GOAWAY_PING && self.stage == Http2Phase::GoAwaySent {
+            // GoAwaySent → Draining
+            self.stage = Http2Phase::Draining;
+            frame::goaway(out, self.last, Http2ErrorCode::None);
         }
         Ok(None)
     }
 
-    pub(super) fn window_came(
+    pub(super) fn on_window_update(
         &mut self,
-        head: Head,
+        head: Http2FrameHeader,
         payload: &[u8],
         out: &mut Vec<u8>,
-    ) -> Result<Option<Event>, Reason> {
+    ) -> Result<Option<Event>, Http2ErrorCode> {
         let more = i64::from(frame::number(payload)? & frame::MAX);
         if head.stream == 0 {
             if more == 0 {
-                return Err(Reason::Protocol);
+                return Err(Http2ErrorCode::Protocol);
             }
             grow(&mut self.window, more)?;
-            return Ok(Some(Event::Open { stream: None }));
+            return Ok(Some(Event::WindowUpdate { stream: None }));
         }
         if self.is_unknown(head.stream) {
-            return Err(Reason::Protocol);
+            return Err(Http2ErrorCode::Protocol);
         }
         let Some(flow) = self.streams.get_mut(head.stream) else {
             return Ok(None);
         };
         let grown = match more {
-            0 => Err(Reason::Protocol),
+            0 => Err(Http2ErrorCode::Protocol),
             more => grow(&mut flow.window, more),
         };
         Ok(Some(match grown {
-            Ok(()) => Event::Open {
+            Ok(()) => Event::WindowUpdate {
                 stream: Some(head.stream),
             },
-            Err(reason) => self.break_off(head.stream, reason, out),
+            Err(reason) => self.stream_error(head.stream, reason, out),
         }))
     }
 }

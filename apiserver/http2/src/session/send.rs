@@ -1,15 +1,17 @@
-//! What a server sends: answers and their bodies, window updates, and GOAWAY.
+//! The frames that the server sends: responses, bodies, window updates and GOAWAY.
 
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
 
-use super::{ALIVE, FAREWELL, FIRST, PATIENCE, Session, Stage, WINDOW};
-use crate::frame::{self, Reason};
+use super::{
+    ABUSE_BUDGET, GOAWAY_PING, Http2Phase, Http2Session, INITIAL_WINDOW, KEEPALIVE_PING, WINDOW,
+};
+use crate::frame::{self, Http2ErrorCode};
 use crate::hpack::encode;
 
-impl Session {
-    /// Sends the head of an answer. With `ends` it has no body.
-    pub fn answer(
+impl Http2Session {
+    /// Sends the response headers. With `ends`, the response has no body.
+    pub fn respond(
         &mut self,
         stream: u32,
         (status, headers): (StatusCode, &HeaderMap),
@@ -19,19 +21,19 @@ impl Session {
         let Some(flow) = self.streams.get_mut(stream) else {
             return;
         };
-        flow.is_answered = true;
+        flow.has_sent_headers = true;
         let end = if ends { frame::END_STREAM } else { 0 };
         frame::headers(out, (stream, end), self.payload, |out| {
-            encode::answer(out, status, headers);
+            encode::response(out, status, headers);
         });
         if ends {
             self.end(stream);
         }
     }
 
-    /// How many bytes of the body may be sent now, in one frame.
+    /// Returns how many body bytes may be sent now in one frame.
     #[must_use]
-    pub fn room(&self, stream: u32) -> usize {
+    pub fn send_capacity(&self, stream: u32) -> usize {
         let Some(flow) = self.streams.get(stream) else {
             return 0;
         };
@@ -39,9 +41,9 @@ impl Session {
         open.min(self.payload)
     }
 
-    /// Sends the front of `piece`, as far as the windows allow.
+    /// Sends as much of `piece` as the windows allow, and leaves the rest in it.
     pub fn data(&mut self, stream: u32, piece: &mut Bytes, ends: bool, out: &mut Vec<u8>) {
-        let bytes = self.room(stream).min(piece.len());
+        let bytes = self.send_capacity(stream).min(piece.len());
         let Some(flow) = self.streams.get_mut(stream) else {
             piece.clear();
             return;
@@ -54,7 +56,7 @@ impl Session {
         self.window -= bytes as i64;
         let end = if is_last { frame::END_STREAM } else { 0 };
         frame::frame(out, frame::DATA, end, stream, &piece[..bytes]);
-        // The rest must not keep the whole buffer alive from which it was cut.
+        // An empty slice would keep the whole original buffer alive.
         match bytes == piece.len() {
             true => *piece = Bytes::new(),
             false => *piece = piece.slice(bytes..),
@@ -65,7 +67,7 @@ impl Session {
     }
 
     fn end(&mut self, stream: u32) {
-        self.patience = PATIENCE.min(self.patience + 1);
+        self.abuse_budget = ABUSE_BUDGET.min(self.abuse_budget + 1);
         let Some(flow) = self.streams.get_mut(stream) else {
             return;
         };
@@ -75,70 +77,71 @@ impl Session {
         }
     }
 
-    /// True while either side of the stream still has something to send.
+    /// Whether the stream is still open in either direction.
     #[must_use]
-    pub fn knows(&self, stream: u32) -> bool {
+    pub fn is_open(&self, stream: u32) -> bool {
         self.streams.get(stream).is_some()
     }
 
-    /// True if little of the request's body is missing, or its length is unknown.
+    /// Whether little of the request body is outstanding, or its length is unknown.
     #[must_use]
     pub fn is_short(&self, stream: u32) -> bool {
         let length = self.streams.get(stream).and_then(|flow| flow.length);
-        length.is_none_or(|length| length <= u64::from(FIRST))
+        length.is_none_or(|length| length <= u64::from(INITIAL_WINDOW))
     }
 
     /// Resets a stream.
-    pub fn reset(&mut self, stream: u32, reason: Reason, out: &mut Vec<u8>) {
+    pub fn reset(&mut self, stream: u32, reason: Http2ErrorCode, out: &mut Vec<u8>) {
         if self.streams.remove(stream).is_some() {
             frame::reset(out, stream, reason);
         }
     }
 
-    /// Counts consumed bytes of a body and grants as many again, on the stream (if it is not 0) and
-    /// on the connection.
-    pub fn take(&mut self, stream: u32, bytes: usize, out: &mut Vec<u8>) {
+    /// Releases consumed body bytes back to the receive windows of the connection and, unless it is
+    /// 0, the stream.
+    pub fn release_capacity(&mut self, stream: u32, bytes: usize, out: &mut Vec<u8>) {
         if bytes == 0 {
             return;
         }
-        if let Some(granted) = self.intake.grant(bytes, WINDOW) {
+        if let Some(granted) = self.receive_window.grant(bytes, WINDOW) {
             frame::window(out, 0, granted);
         }
         let flow = self.streams.get_mut(stream).filter(|flow| !flow.has_ended);
-        if let Some(granted) = flow.and_then(|flow| flow.intake.grant(bytes, WINDOW)) {
+        if let Some(granted) = flow.and_then(|flow| flow.receive_window.grant(bytes, WINDOW)) {
             frame::window(out, stream, granted);
         }
     }
 
-    /// Sends a ping to find out whether the peer is there.
+    /// Sends a keepalive ping.
     pub fn ping(&self, out: &mut Vec<u8>) {
-        if self.stage != Stage::Preface {
-            frame::frame(out, frame::PING, 0, 0, &ALIVE);
+        if self.stage != Http2Phase::Preface {
+            frame::frame(out, frame::PING, 0, 0, &KEEPALIVE_PING);
         }
     }
 
-    /// Sends GOAWAY. Streams that the peer starts before it reads that are still served.
-    pub fn leave(&mut self, out: &mut Vec<u8>) {
+    /// Starts a graceful shutdown with GOAWAY. Streams that the peer opens before reading it are
+    /// still served.
+    pub fn go_away(&mut self, out: &mut Vec<u8>) {
         match self.stage {
-            // Open → Leaving
-            Stage::Open => {
-                self.stage = Stage::Leaving;
-                frame::goaway(out, frame::MAX, Reason::None);
-                frame::frame(out, frame::PING, 0, 0, &FAREWELL);
+            // Open → GoAwaySent
+            Http2Phase::Open => {
+                self.stage = Http2Phase::GoAwaySent;
+                frame::goaway(out, frame::MAX, Http2ErrorCode::None);
+                frame::frame(out, frame::PING, 0, 0, &GOAWAY_PING);
             }
-            // Preface | Settings → Left
-            Stage::Preface | Stage::Settings => {
-                self.stage = Stage::Left;
-                frame::goaway(out, self.last, Reason::None);
+            // Preface | Settings → Draining
+            Http2Phase::Preface | Http2Phase::Settings => {
+                self.stage = Http2Phase::Draining;
+                frame::goaway(out, self.last, Http2ErrorCode::None);
             }
-            Stage::Leaving | Stage::Left => {}
+            Http2Phase::GoAwaySent | Http2Phase::Draining => {}
         }
     }
 
     /// True if the connection can be closed.
     #[must_use]
     pub fn is_over(&self) -> bool {
-        matches!(self.stage, Stage::Left) && self.streams.is_empty()
+        matches!(self.stage, Http2Phase::Draining) && self.streams.is_empty()
     }
 
     /// True if no stream is open.
@@ -147,14 +150,14 @@ impl Session {
         self.streams.is_empty()
     }
 
-    /// The highest stream number so far. It grows with every request.
+    /// Returns the highest stream ID so far. It grows with every request.
     #[must_use]
     pub fn last(&self) -> u32 {
         self.last
     }
 
-    /// Sends the reason for closing the connection.
-    pub fn fail(&self, reason: Reason, out: &mut Vec<u8>) {
+    /// Sends GOAWAY with the error that closes the connection.
+    pub fn fail(&self, reason: Http2ErrorCode, out: &mut Vec<u8>) {
         frame::goaway(out, self.last, reason);
     }
 }

@@ -1,10 +1,9 @@
-//! The calls of a framework that is connected.
+//! Handles the scheduler API calls of a subscribed framework.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use door::{Answer, text};
 use futures::{StreamExt, TryStreamExt, stream};
 use http::StatusCode;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
@@ -12,45 +11,52 @@ use kube::Api;
 use kube::api::{Patch, PatchParams};
 use manifests::kinds::{Agent, Framework, Letter, Refusal, Task};
 use mesos::{launch, names, status};
+use mesos_listener::{MesosResponse, text};
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-use super::line::{self, Line};
-use super::objects::{Shelf, code};
-use super::scheduler::Desk;
+use super::framework_stream::{self, FrameworkStream};
+use super::scheduler::SchedulerApiState;
+use super::subresources::{SubresourceClient, code};
 use super::{now_ms, now_s, subscribe};
-use crate::callers::Caller;
+use crate::auth::MesosCaller;
 use crate::scheduler::{check, framework};
 
-/// Messages that wait for one executor; more are dropped, as Mesos may.
-const LETTERS_MAX: usize = 256;
+/// Maximum queued messages per executor. Further ones are dropped, which Mesos allows.
+const MESSAGES_MAX: usize = 256;
 
-/// Requests under way for one call.
-pub(super) const AT_ONCE: usize = 32;
+/// Maximum concurrent API requests per call.
+pub(super) const CONCURRENCY: usize = 32;
 
-/// Tries to put a message into an inbox, from which its agent takes others at the same time.
+/// Maximum attempts to append to an inbox. Conflicts occur because the agent removes messages
+/// concurrently.
 const TRIES: u32 = 64;
 
-/// What a call needs.
-pub(super) struct Desktop<'a> {
-    pub(super) desk: &'a Desk,
-    pub(super) caller: &'a Caller,
-    pub(super) line: &'a Line,
+/// The context of one scheduler call.
+pub(super) struct SchedulerCallContext<'a> {
+    pub(super) state: &'a SchedulerApiState,
+    pub(super) caller: &'a MesosCaller,
+    pub(super) stream: &'a FrameworkStream,
 }
 
-/// Performs a call. What goes wrong with single tasks or offers is told on the stream, as in Mesos.
+/// Executes a call. As in Mesos, errors about individual tasks or offers are reported on the event
+/// stream.
 pub(super) async fn perform(
-    desk: &Arc<Desk>,
-    caller: &Caller,
-    line: &Line,
+    state: &Arc<SchedulerApiState>,
+    caller: &MesosCaller,
+    framework_stream: &FrameworkStream,
     call: &Value,
-) -> Answer {
-    let at = Desktop { desk, caller, line };
+) -> MesosResponse {
+    let at = SchedulerCallContext {
+        state,
+        caller,
+        stream: framework_stream,
+    };
     let body = check::body(call);
-    // These two write a status, with the server's own client.
+    // These two write a status with the server's own client, so check the permission here.
     let permitted = match check::kind(call) {
         "MESSAGE" => caller.require("patch", "tasks", ""),
-        "TEARDOWN" => caller.require("delete", "frameworks", &line.framework),
+        "TEARDOWN" => caller.require("delete", "frameworks", &framework_stream.framework),
         _ => Ok(()),
     };
     if let Err(why) = permitted {
@@ -59,8 +65,8 @@ pub(super) async fn perform(
     let done = match check::kind(call) {
         "ACCEPT" => at.accept(body).await,
         "DECLINE" => at.decline(&ids(&body["offer_ids"]), seconds(body)).await,
-        "REVIVE" => return at.ask(body, false).await,
-        "SUPPRESS" => return at.ask(body, true).await,
+        "REVIVE" => return at.revive_or_suppress(body, false).await,
+        "SUPPRESS" => return at.revive_or_suppress(body, true).await,
         "KILL" => at.kill(body).await,
         "SHUTDOWN" => at.shutdown(body).await,
         "ACKNOWLEDGE" => {
@@ -70,12 +76,12 @@ pub(super) async fn perform(
         "RECONCILE" => at.reconcile(body).await,
         "MESSAGE" => at.message(body).await,
         "TEARDOWN" => at.teardown().await,
-        "UPDATE_FRAMEWORK" => return subscribe::update(caller, &desk.office, call).await,
+        "UPDATE_FRAMEWORK" => return subscribe::update(caller, &state.context, call).await,
         "ACCEPT_INVERSE_OFFERS" | "DECLINE_INVERSE_OFFERS" => {
-            at.heed(body);
+            at.resolve_inverse_offers(body);
             Ok(())
         }
-        // Accepted and without effect, as in Mesos' own allocator: REQUEST, operations.
+        // REQUEST and operation calls are accepted and ignored, as by Mesos's own allocator.
         _ => Ok(()),
     };
     match done {
@@ -97,9 +103,9 @@ pub(super) fn seconds(body: &Value) -> Option<f64> {
     body["filters"]["refuse_seconds"].as_f64()
 }
 
-impl Desktop<'_> {
-    pub(super) fn shelf(&self) -> Shelf {
-        Shelf::new(self.caller.client.clone(), &self.caller.namespace)
+impl SchedulerCallContext<'_> {
+    pub(super) fn subresources(&self) -> SubresourceClient {
+        SubresourceClient::new(self.caller.client.clone(), &self.caller.namespace)
     }
 
     pub(super) fn tasks(&self) -> Api<Task> {
@@ -111,44 +117,47 @@ impl Desktop<'_> {
         offers: &[String],
         refuse_seconds: Option<f64>,
     ) -> kube::Result<()> {
-        self.line.act(|session| {
-            session.answer(offers.iter().map(String::as_str));
+        self.stream.act(|session| {
+            session.resolve_offers(offers.iter().map(String::as_str));
             None
         });
         let named = offers.iter().filter(|offer| names::is_object_name(offer));
         let named: Vec<String> = named.cloned().collect();
-        let declined = stream::iter(named).map(|offer| self.give_back(offer, refuse_seconds));
-        declined.buffer_unordered(AT_ONCE).try_collect().await
+        let declined = stream::iter(named).map(|offer| self.decline_offer(offer, refuse_seconds));
+        declined.buffer_unordered(CONCURRENCY).try_collect().await
     }
 
-    /// Notes the answer to inverse offers. Accepting and declining are the same: both are advice.
-    fn heed(&self, body: &Value) {
-        let answered = ids(&body["inverse_offer_ids"]).into_iter().collect();
-        let pause = seconds(body).and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-        let refuse_ms = pause.map(|pause| u64::try_from(pause.as_millis()).unwrap_or(u64::MAX));
-        self.line.act(|session| {
-            session.heed(&answered, refuse_ms, super::now_ms());
+    /// Records the response to inverse offers. Accepting and declining are treated alike, because
+    /// both are advisory.
+    fn resolve_inverse_offers(&self, body: &Value) {
+        let responded = ids(&body["inverse_offer_ids"]).into_iter().collect();
+        let refuse_for =
+            seconds(body).and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+        let refuse_ms =
+            refuse_for.map(|refuse_for| u64::try_from(refuse_for.as_millis()).unwrap_or(u64::MAX));
+        self.stream.act(|session| {
+            session.resolve_inverse_offers(&responded, refuse_ms, super::now_ms());
             None
         });
     }
 
-    async fn give_back(&self, offer: String, refuse_seconds: Option<f64>) -> kube::Result<()> {
+    async fn decline_offer(&self, offer: String, refuse_seconds: Option<f64>) -> kube::Result<()> {
         let refusal = Refusal { refuse_seconds };
-        match self.shelf().decline(&offer, &refusal).await {
+        match self.subresources().decline(&offer, &refusal).await {
             Ok(_) => Ok(()),
-            // Gone already: nothing is lost.
+            // The offer is already gone.
             Err(error) if matches!(code(&error), 404 | 409) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
-    /// REVIVE and SUPPRESS.
-    async fn ask(&self, body: &Value, suppress: bool) -> Answer {
+    /// Handles REVIVE and SUPPRESS.
+    async fn revive_or_suppress(&self, body: &Value, suppress: bool) -> MesosResponse {
         let roles = body["roles"].as_array().into_iter().flatten();
         let roles: Vec<String> = roles.filter_map(Value::as_str).map(str::to_owned).collect();
         let revived = i64::try_from(now_ms()).unwrap_or(0);
-        let changed = subscribe::change(self.caller, &self.line.framework, |spec| {
-            framework::ask(spec, &roles, suppress, revived);
+        let changed = subscribe::change(self.caller, &self.stream.framework, |spec| {
+            framework::revive_or_suppress(spec, &roles, suppress, revived);
             Ok(())
         });
         match changed.await {
@@ -157,85 +166,92 @@ impl Desktop<'_> {
         }
     }
 
-    /// A kill of a task that has ended, or that nobody knows, is answered as a reconciliation.
+    /// Handles KILL. For a terminal or unknown task, it responds as for reconciliation.
     async fn kill(&self, body: &Value) -> kube::Result<()> {
         let id = check::text(&body["task_id"]).unwrap_or_default();
         let known = self
-            .line
-            .ask(|session| session.name_of(id).map(str::to_owned));
-        // One that was launched just now may not have been seen yet.
-        let name = known.unwrap_or_else(|| names::task(&self.line.framework, id));
+            .stream
+            .with_session(|session| session.name_of(id).map(str::to_owned));
+        // The session may not have seen a task that was just launched.
+        let name = known.unwrap_or_else(|| names::task(&self.stream.framework, id));
         let mut patch = json!({"spec": {"killed": true}});
         if let Some(policy) = launch::kill_policy(&body["kill_policy"]) {
             patch["spec"]["killPolicy"] = serde_json::to_value(policy).unwrap_or_default();
         }
-        match line::kill(&self.tasks(), &name, &patch).await {
-            Ok(()) if !self.line.ask(|session| session.has_ended(&name)) => return Ok(()),
+        match framework_stream::kill(&self.tasks(), &name, &patch).await {
+            Ok(()) if !self.stream.with_session(|session| session.has_ended(&name)) => {
+                return Ok(());
+            }
             Ok(()) => {}
             Err(error) if code(&error) == 404 => {}
             Err(error) => return Err(error),
         }
-        let asked = json!({"tasks": [{"task_id": body["task_id"], "agent_id": body["agent_id"]}]});
-        self.reconcile(&asked).await
+        let request =
+            json!({"tasks": [{"task_id": body["task_id"], "agent_id": body["agent_id"]}]});
+        self.reconcile(&request).await
     }
 
     async fn shutdown(&self, body: &Value) -> kube::Result<()> {
-        self.line.listed().await;
+        self.stream.listed().await;
         match self.executor(body) {
             Some(name) => {
-                line::kill(&self.tasks(), &name, &json!({"spec": {"killed": true}})).await
+                framework_stream::kill(&self.tasks(), &name, &json!({"spec": {"killed": true}}))
+                    .await
             }
             None => Ok(()),
         }
     }
 
-    /// The Task of the executor that a call names.
+    /// Returns the Task name of the executor that a call refers to.
     fn executor(&self, body: &Value) -> Option<String> {
         let (agent, id) = (
             check::text(&body["agent_id"])?,
             check::text(&body["executor_id"])?,
         );
-        self.line
-            .ask(|session| session.executor(agent, id).map(str::to_owned))
+        self.stream
+            .with_session(|session| session.executor(agent, id).map(str::to_owned))
     }
 
     fn acknowledge(&self, body: &Value) {
         let id = check::text(&body["task_id"]).unwrap_or_default();
         let uuid = body["uuid"].as_str().unwrap_or_default();
         if let Some(name) = self
-            .line
-            .ask(|session| session.name_of(id).map(str::to_owned))
+            .stream
+            .with_session(|session| session.name_of(id).map(str::to_owned))
         {
-            self.line.acknowledge(name, uuid.to_owned());
+            self.stream.acknowledge(name, uuid.to_owned());
         }
     }
 
     async fn reconcile(&self, body: &Value) -> kube::Result<()> {
-        let asked = body["tasks"].as_array().cloned().unwrap_or_default();
-        self.line.listed().await;
-        let strangers: Vec<(String, Option<String>)> = self.line.ask(|session| {
-            let ids = asked.iter().filter_map(|one| {
+        let requested = body["tasks"].as_array().cloned().unwrap_or_default();
+        self.stream.listed().await;
+        let unknown: Vec<(String, Option<String>)> = self.stream.with_session(|session| {
+            let ids = requested.iter().filter_map(|one| {
                 let id = check::text(&one["task_id"])?;
                 Some((id, check::text(&one["agent_id"])))
             });
-            let strangers = ids.filter(|(id, _)| session.name_of(id).is_none());
-            let owned = strangers.map(|(id, agent)| (id.to_owned(), agent.map(str::to_owned)));
+            let unknown = ids.filter(|(id, _)| session.name_of(id).is_none());
+            let owned = unknown.map(|(id, agent)| (id.to_owned(), agent.map(str::to_owned)));
             owned.collect()
         });
-        let found = stream::iter(strangers).map(|(id, agent)| self.look_up(id, agent));
-        let others: BTreeMap<String, Value> = found.buffer_unordered(AT_ONCE).try_collect().await?;
-        self.line.act(|session| session.reconcile(&asked, &others));
+        let found = stream::iter(unknown).map(|(id, agent)| self.look_up(id, agent));
+        let others: BTreeMap<String, Value> =
+            found.buffer_unordered(CONCURRENCY).try_collect().await?;
+        self.stream
+            .act(|session| session.reconcile(&requested, &others));
         Ok(())
     }
 
-    /// What there is to say of a task that the session does not know. It may have been launched just now.
+    /// Looks up the status of a task that the session does not know, which may have just been
+    /// launched.
     async fn look_up(&self, id: String, agent: Option<String>) -> kube::Result<(String, Value)> {
-        let name = names::task(&self.line.framework, &id);
+        let name = names::task(&self.stream.framework, &id);
         if let Some(task) = self.tasks().get_opt(&name).await? {
             let status = status::reconciled(status::of(&task, &id));
             return Ok((id, status));
         }
-        let agents: Api<Agent> = Api::all(self.desk.office.client.clone());
+        let agents: Api<Agent> = Api::all(self.state.context.client.clone());
         let there = match agent.as_deref().filter(|name| names::is_object_name(name)) {
             Some(agent) => agents.get_metadata_opt(agent).await?.is_some(),
             None => false,
@@ -244,31 +260,31 @@ impl Desktop<'_> {
         Ok((id, status))
     }
 
-    /// Puts a message into the executor's inbox.
+    /// Appends a framework message to the executor's inbox.
     async fn message(&self, body: &Value) -> kube::Result<()> {
-        self.line.listed().await;
+        self.stream.listed().await;
         let Some(name) = self.executor(body) else {
             return Ok(());
         };
-        let letter = Letter {
+        let message = Letter {
             id: Uuid::new_v4().to_string(),
             data: body["data"].as_str().unwrap_or_default().to_owned(),
         };
         let tasks: Api<Task> =
-            Api::namespaced(self.desk.office.client.clone(), &self.caller.namespace);
+            Api::namespaced(self.state.context.client.clone(), &self.caller.namespace);
         for _ in 0..TRIES {
             let Some(mut task) = tasks.get_opt(&name).await? else {
                 return Ok(());
             };
             let status = task.status.get_or_insert_default();
-            if status.state.is_terminal() || status.inbox.len() >= LETTERS_MAX {
+            if status.state.is_terminal() || status.inbox.len() >= MESSAGES_MAX {
                 tracing::info!(
                     executor = name,
-                    "a message to an executor is dropped: it has ended, or reads none"
+                    "dropping a framework message: the executor has terminated or its inbox is full"
                 );
                 return Ok(());
             }
-            status.inbox.push(letter.clone());
+            status.inbox.push(message.clone());
             let version = task.metadata.resource_version.clone();
             let patch = json!({"metadata": {"resourceVersion": version}, "status": {"inbox": status.inbox}});
             match tasks
@@ -282,23 +298,23 @@ impl Desktop<'_> {
         Ok(())
     }
 
-    /// The framework ends for good. The controllers stop its tasks.
+    /// Handles TEARDOWN: ends the framework permanently. The controllers stop its tasks.
     async fn teardown(&self) -> kube::Result<()> {
         let frameworks: Api<Framework> =
-            Api::namespaced(self.desk.office.client.clone(), &self.caller.namespace);
+            Api::namespaced(self.state.context.client.clone(), &self.caller.namespace);
         let now = MicroTime(jiff::Timestamp::now());
-        // Whatever others write of the framework at the same time, it ends.
+        // No resourceVersion, so that concurrent writes cannot make the teardown fail.
         let patch = json!({"status": {"endedAt": now}});
         let params = PatchParams::default();
         match frameworks
-            .patch_status(&self.line.framework, &params, &Patch::Merge(&patch))
+            .patch_status(&self.stream.framework, &params, &Patch::Merge(&patch))
             .await
         {
             Ok(_) => {}
             Err(error) if code(&error) == 404 => {}
             Err(error) => return Err(error),
         }
-        self.line.close();
+        self.stream.close();
         Ok(())
     }
 }

@@ -1,50 +1,52 @@
-//! ACCEPT: launches tasks on offers, and tells what became of those that it cannot launch.
+//! The ACCEPT call: launches tasks on offers and sends status updates for those that cannot be
+//! launched.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use client::transaction::{self, Doubt};
-use client::{Backoff, Denial, Outcome};
+use client::transaction::{self, UnresolvedTransaction};
+use client::{Backoff, FailureStatus, TransactionOutcome};
 use kube::Api;
 use kube::api::DeleteParams;
-use manifests::bundle::{Operation, Target, Transaction, Verb};
+use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
 use manifests::kinds::{API_VERSION, Acceptance, AcceptedTask, Offer, OfferSpec, Task};
 use mesos::{launch, names};
 use serde_json::{Value, json};
 
-use super::calls::{Desktop, ids, seconds};
+use super::calls::{SchedulerCallContext, ids, seconds};
 use super::now_s;
-use super::objects::code;
+use super::subresources::code;
 use crate::operator;
-use crate::scheduler::accept::{self, Host, Plan};
-use crate::scheduler::session::{GROUP, Session};
+use crate::scheduler::accept::{self, AcceptPlan, ResolvedExecutor};
+use crate::scheduler::session::{GROUP, SchedulerSession};
 use crate::scheduler::{check, events};
 
-/// Tries to accept, each without what stood in the way before.
+/// Maximum attempts to accept. Each one leaves out the tasks that were rejected before.
 const TRIES: usize = 16;
 
-/// How long a launch may be without an outcome: some clients wait no longer for an answer.
-const PATIENCE: Duration = Duration::from_secs(8);
+/// How long to retry a launch whose outcome is unknown. Some clients wait no longer for a response.
+const LAUNCH_TIMEOUT: Duration = Duration::from_secs(8);
 
-impl Desktop<'_> {
+impl SchedulerCallContext<'_> {
     pub(super) async fn accept(&self, body: &Value) -> kube::Result<()> {
         let mut offers = ids(&body["offer_ids"]);
         let operations = body["operations"].as_array().cloned().unwrap_or_default();
         if operations.is_empty() {
             return self.decline(&offers, seconds(body)).await;
         }
-        self.line.act(|session| {
-            session.answer(offers.iter().map(String::as_str));
+        self.stream.act(|session| {
+            session.resolve_offers(offers.iter().map(String::as_str));
             None
         });
-        let mut specs = match self.open(&offers).await? {
+        let mut specs = match self.outstanding_offers(&offers).await? {
             Ok(specs) => specs,
             Err(why) => {
                 self.invalid_offers(&accept::infos(&operations), &why);
                 return self.decline(&offers, Some(0.0)).await;
             }
         };
-        // Some schedulers take the agents of one host for one (Fenzo, and Flink with it): the tasks name theirs.
+        // Some schedulers (Fenzo, and so Flink) merge the offers of all agents on one host. Use the
+        // agent that the tasks name.
         let infos = accept::infos(&operations);
         let named = infos
             .first()
@@ -56,17 +58,18 @@ impl Desktop<'_> {
             (offers, specs) = own.into_iter().unzip();
             self.decline(&others, Some(0.0)).await?;
         }
-        let id = &self.line.framework;
+        let id = &self.stream.framework;
         let agent = specs.first().map_or("", |spec| spec.agent.as_str());
-        let hosts = self.hosts(agent, &operations).await?;
-        let info = self.line.ask(|session| session.info().clone());
-        let framework = accept::Framework { id, info: &info };
+        let hosts = self.resolve_executors(agent, &operations).await?;
+        let info = self.stream.with_session(|session| session.info().clone());
+        let framework = accept::LaunchingFramework { id, info: &info };
         let plan = accept::plan(framework, &specs, &operations, &hosts, now_s());
         for event in &plan.refused {
-            self.line.tell(event);
+            self.stream.send_event(event);
         }
         let reserves = operations.iter().any(accept::reserves);
-        // What is reserved now is wanted at once.
+        // Do not filter the resources: the framework expects newly reserved ones to be offered
+        // immediately.
         let refuse_seconds = if reserves { Some(0.0) } else { seconds(body) };
         if plan.tasks.is_empty() {
             self.decline(&offers, refuse_seconds).await?;
@@ -79,8 +82,11 @@ impl Desktop<'_> {
         Ok(())
     }
 
-    /// The offers, if all of them stand, and are for one role.
-    async fn open(&self, offers: &[String]) -> kube::Result<Result<Vec<OfferSpec>, String>> {
+    /// Returns the offers if all are outstanding and for the same role.
+    async fn outstanding_offers(
+        &self,
+        offers: &[String],
+    ) -> kube::Result<Result<Vec<OfferSpec>, String>> {
         let api: Api<Offer> = Api::namespaced(self.caller.client.clone(), &self.caller.namespace);
         let mut specs: Vec<OfferSpec> = Vec::new();
         for (n, name) in offers.iter().enumerate() {
@@ -92,7 +98,7 @@ impl Desktop<'_> {
             } else {
                 None
             };
-            let Some(offer) = found.filter(|offer| offer.spec.framework == self.line.framework)
+            let Some(offer) = found.filter(|offer| offer.spec.framework == self.stream.framework)
             else {
                 return Ok(Err(format!("Offer {name} is no longer valid")));
             };
@@ -110,7 +116,7 @@ impl Desktop<'_> {
         Ok(Ok(specs))
     }
 
-    /// Tells that tasks are not launched, because their offers are gone.
+    /// Sends TASK_DROPPED for tasks whose offers are invalid.
     fn invalid_offers(&self, infos: &[Value], why: &str) {
         for info in infos {
             let message = format!("Task launched with invalid offers: {why}");
@@ -121,51 +127,55 @@ impl Desktop<'_> {
                 &message,
                 now_s(),
             );
-            self.told(&status);
+            self.send_status(&status);
         }
     }
 
-    /// Tells a status of the master's own in words that the framework knows.
-    fn told(&self, status: &Value) {
-        let can = self.line.ask(Session::abilities);
+    /// Sends a status update generated by the master, adapted to the framework's capabilities.
+    fn send_status(&self, status: &Value) {
+        let can = self.stream.with_session(SchedulerSession::capabilities);
         if let Some(status) = mesos::status::for_framework(status, can) {
-            self.line.tell(&events::update(&status));
+            self.stream.send_event(&events::update(&status));
         }
     }
 
-    /// Where the executors are that the tasks ask for.
-    async fn hosts(
+    /// Resolves the executors that the tasks refer to.
+    async fn resolve_executors(
         &self,
         agent: &str,
         operations: &[Value],
-    ) -> kube::Result<BTreeMap<String, Host>> {
+    ) -> kube::Result<BTreeMap<String, ResolvedExecutor>> {
         let mut hosts = BTreeMap::new();
-        for (executor, _) in accept::executors(&self.line.framework, operations) {
-            let host = self.host(agent, &executor).await?;
+        for (executor, _) in accept::executors(&self.stream.framework, operations) {
+            let host = self.resolve_executor(agent, &executor).await?;
             hosts.insert(executor, host);
         }
         Ok(hosts)
     }
 
-    /// Where an executor is. Ended ones are deleted in time, the oldest first: counting from the first would miss
-    /// one that still runs, and start another beside it.
-    async fn host(&self, agent: &str, executor: &str) -> kube::Result<Host> {
-        let numbered = |run| names::executor(&self.line.framework, agent, executor, run);
-        self.line.listed().await;
+    /// Finds a running executor, or the name for a new one. Terminated executors are garbage
+    /// collected oldest first, so counting from 0 could miss a running one and start a duplicate.
+    async fn resolve_executor(
+        &self,
+        agent: &str,
+        executor: &str,
+    ) -> kube::Result<ResolvedExecutor> {
+        let numbered = |run| names::executor(&self.stream.framework, agent, executor, run);
+        self.stream.listed().await;
         let running = self
-            .line
-            .ask(|session| session.executor(agent, executor).map(str::to_owned));
+            .stream
+            .with_session(|session| session.executor(agent, executor).map(str::to_owned));
         let mut name = running.unwrap_or_else(|| numbered(0));
         let (tasks, mut run) = (self.tasks(), 0);
         loop {
-            if !self.line.ask(|session| session.has_ended(&name)) {
+            if !self.stream.with_session(|session| session.has_ended(&name)) {
                 let Some(task) = tasks.get_opt(&name).await? else {
-                    return Ok(Host::New { name });
+                    return Ok(ResolvedExecutor::New { name });
                 };
-                if is_there(&task) {
+                if is_usable(&task) {
                     let info = task.spec.mesos.and_then(|own| own.executor);
                     let info = info.unwrap_or_default();
-                    return Ok(Host::There { name, info });
+                    return Ok(ResolvedExecutor::Running { name, info });
                 }
             }
             run += 1;
@@ -173,12 +183,12 @@ impl Desktop<'_> {
         }
     }
 
-    /// Launches what was planned. Tasks whose ids are taken by ended ones take their places, and those that the
-    /// server refuses come back, so that the others run.
+    /// Launches the planned tasks. A task replaces a terminal one with the same id. Tasks that the
+    /// server rejects get TASK_ERROR, and the rest are retried.
     async fn launch(
         &self,
         offers: &[String],
-        plan: Plan,
+        plan: AcceptPlan,
         refuse_seconds: Option<f64>,
     ) -> kube::Result<()> {
         let Some((first, others)) = offers.split_first() else {
@@ -191,46 +201,47 @@ impl Desktop<'_> {
             ..Acceptance::default()
         };
         let mut infos = plan.infos;
-        // Each name that is taken costs one of them.
+        // Each name conflict uses up one attempt.
         for _ in 0..TRIES + acceptance.tasks.len() {
-            let denial = match self.submit(first, &acceptance).await {
-                Outcome::Applied(_) => return Ok(()),
-                Outcome::Refused(denial) => denial,
-                // Whatever was launched has updates; for the rest the framework reconciles, as after a lost call.
-                Outcome::Open(doubt) => {
+            let failure = match self.submit(first, &acceptance).await {
+                TransactionOutcome::Applied(_) => return Ok(()),
+                TransactionOutcome::Refused(failure) => failure,
+                // Launched tasks will get status updates. The framework reconciles the rest, as
+                // after a lost call.
+                TransactionOutcome::Unknown(doubt) => {
                     let error = client::chain(&doubt.last);
                     tracing::warn!(
-                        framework = self.line.framework,
+                        framework = self.stream.framework,
                         error,
-                        "a launch has no outcome"
+                        "the outcome of a launch is unknown"
                     );
                     return Ok(());
                 }
             };
-            let mut refused = match denial.code {
-                409 if taken(&denial).is_some() => {
-                    let name = taken(&denial).unwrap_or_default();
-                    if self.make_room(&name).await? {
+            let mut refused = match failure.code {
+                409 if conflicting_name(&failure).is_some() => {
+                    let name = conflicting_name(&failure).unwrap_or_default();
+                    if self.delete_if_terminal(&name).await? {
                         continue;
                     }
                     BTreeMap::from([(name, "Task has duplicate ID".to_owned())])
                 }
-                404 | 409 | 422 => blamed(&denial, &acceptance.tasks),
-                // Not allowed, or too large: the framework hears it of each task, as in Mesos.
+                404 | 409 | 422 => rejected_tasks(&failure, &acceptance.tasks),
+                // Forbidden or too large. As in Mesos, each task gets its own error.
                 _ => {
                     let names = acceptance.tasks.iter().map(name);
-                    let each = names.map(|name| (name.to_owned(), denial.message.clone()));
+                    let each = names.map(|name| (name.to_owned(), failure.message.clone()));
                     each.collect()
                 }
             };
             if refused.is_empty() {
-                self.invalid_offers(&infos, &denial.message);
+                self.invalid_offers(&infos, &failure.message);
                 return self.decline(offers, refuse_seconds).await;
             }
             refuse_groups(&mut refused, &acceptance.tasks);
-            self.send_back(&refused, &infos);
+            self.report_rejected(&refused, &infos);
             infos.retain(|info| {
-                let name = names::task(&self.line.framework, launch::id(info));
+                let name = names::task(&self.stream.framework, launch::id(info));
                 !refused.contains_key(&name)
             });
             acceptance
@@ -240,64 +251,67 @@ impl Desktop<'_> {
                 return self.decline(offers, refuse_seconds).await;
             }
         }
-        self.invalid_offers(&infos, "others change the same tasks");
+        self.invalid_offers(
+            &infos,
+            "too many conflicts with concurrent changes to the same tasks",
+        );
         self.decline(offers, refuse_seconds).await
     }
 
-    /// Accepts an offer, once, however often that has to be said: a launch whose answer is lost must not be taken for
-    /// a failed one.
-    async fn submit(&self, offer: &str, acceptance: &Acceptance) -> Outcome {
-        let target = Target {
+    /// Accepts an offer at most once, retrying with the same request id. A launch whose response
+    /// was lost must not be reported as failed.
+    async fn submit(&self, offer: &str, acceptance: &Acceptance) -> TransactionOutcome {
+        let target = TransactionTarget {
             api_version: API_VERSION.to_owned(),
             resource: "offers".to_owned(),
             namespace: Some(self.caller.namespace.clone()),
             name: offer.to_owned(),
         };
-        let operation = Operation {
+        let operation = TransactionOperation {
             target,
             subresource: Some("accept".to_owned()),
-            verb: Verb::Create,
+            verb: TransactionVerb::Create,
             body: serde_json::to_value(acceptance).unwrap_or_default(),
         };
         let transaction = Transaction::new(Vec::new(), vec![operation]);
-        let pauses = Backoff::doubling(50, 1_000);
-        let go_on = |doubt: &Doubt| doubt.elapsed < PATIENCE;
+        let backoff = Backoff::doubling(50, 1_000);
+        let should_retry = |unresolved: &UnresolvedTransaction| unresolved.elapsed < LAUNCH_TIMEOUT;
         client::submit(
             &self.caller.client,
             transaction::PATH,
             transaction,
-            pauses,
-            go_on,
+            backoff,
+            should_retry,
         )
         .await
     }
 
-    /// RESERVE and UNRESERVE: an operator's calls do the same. The resources are reserved as soon as the offers have
-    /// given them back.
+    /// Executes RESERVE and UNRESERVE like the operator API calls. The resources are reserved once
+    /// the offers have released them.
     async fn reserve(&self, agent: &str, operations: &[Value]) {
         for operation in operations.iter().filter(|one| accept::reserves(one)) {
             let kind = operation["type"].as_str().unwrap_or_default();
             let resources = &operation[kind.to_ascii_lowercase()]["resources"];
             let body = json!({"agent_id": {"value": agent}, "resources": resources});
             let call = format!("{kind}_RESOURCES");
-            let done = operator::perform(&self.desk.office, self.caller, &call, &body).await;
+            let done = operator::perform(&self.state.context, self.caller, &call, &body).await;
             let event = match done {
                 Ok(_) => events::operation_finished(&operation["id"]),
                 Err(refusal) => events::operation_failed(&operation["id"], &refusal.message),
             };
             if operation.get("id").is_some() {
-                self.line.tell(&event);
+                self.stream.send_event(&event);
             }
         }
     }
 
-    /// Tells why these tasks, by the names of their objects, are not launched.
-    fn send_back(&self, refused: &BTreeMap<String, String>, infos: &[Value]) {
+    /// Sends TASK_ERROR for the rejected tasks. `refused` maps Task names to reasons.
+    fn report_rejected(&self, refused: &BTreeMap<String, String>, infos: &[Value]) {
         for info in infos {
-            let name = names::task(&self.line.framework, launch::id(info));
+            let name = names::task(&self.stream.framework, launch::id(info));
             if let Some(why) = refused.get(&name) {
                 let message = format!("{why}: {}", launch::id(info));
-                self.told(&accept::status(
+                self.send_status(&accept::status(
                     info,
                     "TASK_ERROR",
                     "REASON_TASK_INVALID",
@@ -308,8 +322,8 @@ impl Desktop<'_> {
         }
     }
 
-    /// Removes an ended task, so that another may have its id.
-    async fn make_room(&self, name: &str) -> kube::Result<bool> {
+    /// Deletes a terminal task so that its id can be reused.
+    async fn delete_if_terminal(&self, name: &str) -> kube::Result<bool> {
         let tasks = self.tasks();
         let Some(task) = tasks.get_opt(name).await? else {
             return Ok(true);
@@ -325,15 +339,15 @@ impl Desktop<'_> {
     }
 }
 
-/// Whether an executor can take tasks.
-fn is_there(task: &Task) -> bool {
+/// Returns true if an executor can accept tasks.
+fn is_usable(task: &Task) -> bool {
     let state = task.status.as_ref().map(|status| status.state);
     !state.unwrap_or_default().is_terminal()
         && !task.spec.killed
         && task.metadata.deletion_timestamp.is_none()
 }
 
-/// The name of a task to launch.
+/// Returns the object name of a task to launch.
 fn name(task: &AcceptedTask) -> &str {
     let metadata = task.metadata.as_ref();
     metadata
@@ -341,7 +355,7 @@ fn name(task: &AcceptedTask) -> &str {
         .unwrap_or_default()
 }
 
-/// Adds the other tasks of their groups to those that are refused: a group is launched whole or not at all.
+/// Extends `refused` to whole task groups, because a group is launched atomically.
 fn refuse_groups(refused: &mut BTreeMap<String, String>, tasks: &[AcceptedTask]) {
     let broken = tasks.iter().filter_map(|task| {
         let why = refused.get(name(task))?;
@@ -361,23 +375,23 @@ fn group(task: &AcceptedTask) -> Option<&str> {
     labels.get(GROUP).map(String::as_str)
 }
 
-/// The name that another object has already, if that is why the server refused.
-fn taken(denial: &Denial) -> Option<String> {
-    let (before, _) = denial.message.split_once("\" already exists")?;
+/// Returns the conflicting name if the server rejected the request with "already exists".
+fn conflicting_name(failure: &FailureStatus) -> Option<String> {
+    let (before, _) = failure.message.split_once("\" already exists")?;
     let (_, name) = before.rsplit_once('"')?;
     Some(name.to_owned())
 }
 
-/// The tasks to which the server objects, each with its reason.
-fn blamed(denial: &Denial, tasks: &[AcceptedTask]) -> BTreeMap<String, String> {
-    let numbers = denial.fields.iter().filter_map(|field| {
+/// Returns the tasks that the server's error names, each with the reason.
+fn rejected_tasks(failure: &FailureStatus, tasks: &[AcceptedTask]) -> BTreeMap<String, String> {
+    let numbers = failure.fields.iter().filter_map(|field| {
         let (_, rest) = field.split_once("tasks[")?;
         let (number, _) = rest.split_once(']')?;
         number.parse::<usize>().ok()
     });
     let found = numbers.filter_map(|number| tasks.get(number));
     found
-        .map(|task| (name(task).to_owned(), denial.message.clone()))
+        .map(|task| (name(task).to_owned(), failure.message.clone()))
         .collect()
 }
 

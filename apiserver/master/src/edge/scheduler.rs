@@ -1,82 +1,103 @@
-//! `POST /api/v1/scheduler`: judges a request in the order in which Mesos does, and hands it on.
+//! `POST /api/v1/scheduler`: validates a request in the same order as Mesos, then dispatches it.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use door::{Answer, Asked, text};
 use http::{HeaderValue, Method, StatusCode};
-use mesos::wire::{self, Format, Message};
+use mesos::wire::{self, MesosMessageType, MesosWireFormat};
+use mesos_listener::{MesosRequest, MesosResponse, text};
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
-use super::calendar::Calendar;
-use super::line::Line;
-use super::{calls, presence, subscribe};
-use crate::callers::{Caller, Callers};
-use crate::office::Office;
+use super::framework_stream::FrameworkStream;
+use super::maintenance_cache::MaintenanceCache;
+use super::{calls, lease, subscribe};
+use crate::auth::{MesosAuthenticator, MesosCaller};
+use crate::context::MasterContext;
 use crate::scheduler::check;
 
 /// Realm of the scheduler API.
 const REALM: &str = "mesos-master-scheduler";
 
-/// The header that tells one subscription from the next.
+/// The header that identifies a subscription.
 const STREAM: &str = "Mesos-Stream-Id";
 
-/// The frameworks that are connected to this server.
+/// Shared state of the scheduler API, including the frameworks connected to this server.
 #[derive(Debug)]
-pub struct Desk {
-    /// What it shares with other requests.
-    pub office: Office,
+pub struct SchedulerApiState {
+    /// State shared with the operator API.
+    pub context: MasterContext,
     /// Ends all streams.
     pub stop: CancellationToken,
-    pub(super) calendar: Calendar,
-    lines: Mutex<HashMap<(String, String), Arc<Line>>>,
+    pub(super) maintenance: MaintenanceCache,
+    streams: Mutex<HashMap<(String, String), Arc<FrameworkStream>>>,
 }
 
-impl Desk {
-    /// Without frameworks.
+impl SchedulerApiState {
+    /// Creates the state with no frameworks connected.
     #[must_use]
-    pub fn new(office: Office, stop: CancellationToken) -> Self {
+    pub fn new(context: MasterContext, stop: CancellationToken) -> Self {
         Self {
-            office,
+            context,
             stop,
-            calendar: Calendar::default(),
-            lines: Mutex::default(),
+            maintenance: MaintenanceCache::default(),
+            streams: Mutex::default(),
         }
     }
 
-    fn lines(&self) -> std::sync::MutexGuard<'_, HashMap<(String, String), Arc<Line>>> {
-        self.lines.lock().unwrap_or_else(PoisonError::into_inner)
+    fn streams(
+        &self,
+    ) -> std::sync::MutexGuard<'_, HashMap<(String, String), Arc<FrameworkStream>>> {
+        self.streams.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A framework has a new stream. Answers the one that it had.
-    pub(super) fn enter(&self, line: Arc<Line>) -> Option<Arc<Line>> {
-        let key = (line.namespace.clone(), line.framework.clone());
-        self.lines().insert(key, line)
+    /// Registers a framework's new stream and returns its previous one.
+    pub(super) fn register(
+        &self,
+        framework_stream: Arc<FrameworkStream>,
+    ) -> Option<Arc<FrameworkStream>> {
+        let key = (
+            framework_stream.namespace.clone(),
+            framework_stream.framework.clone(),
+        );
+        self.streams().insert(key, framework_stream)
     }
 
-    /// A stream has ended.
-    pub(super) fn leave(&self, line: &Line) {
-        let key = (line.namespace.clone(), line.framework.clone());
-        let mut lines = self.lines();
-        if lines.get(&key).is_some_and(|own| own.stream == line.stream) {
-            lines.remove(&key);
+    /// Removes a stream that has ended, unless it was replaced.
+    pub(super) fn unregister(&self, framework_stream: &FrameworkStream) {
+        let key = (
+            framework_stream.namespace.clone(),
+            framework_stream.framework.clone(),
+        );
+        let mut framework_streams = self.streams();
+        if framework_streams
+            .get(&key)
+            .is_some_and(|own| own.stream == framework_stream.stream)
+        {
+            framework_streams.remove(&key);
         }
     }
 
-    fn line(&self, namespace: &str, framework: &str) -> Option<Arc<Line>> {
+    fn stream_of(&self, namespace: &str, framework: &str) -> Option<Arc<FrameworkStream>> {
         let key = (namespace.to_owned(), framework.to_owned());
-        self.lines().get(&key).cloned()
+        self.streams().get(&key).cloned()
     }
 }
 
-/// Answers a request.
-pub(super) async fn answer(desk: &Arc<Desk>, callers: &Callers, asked: &Asked) -> Answer {
-    let caller = match callers.of(&desk.office, asked, REALM).await {
+/// Handles a scheduler API request.
+pub(super) async fn handle(
+    state: &Arc<SchedulerApiState>,
+    authenticator: &MesosAuthenticator,
+    request: &MesosRequest,
+) -> MesosResponse {
+    let caller = match authenticator
+        .authenticate(&state.context, request, REALM)
+        .await
+    {
         Ok(caller) => caller,
         Err(refused) => return refused,
     };
-    let (call, format) = match read(asked, Message::SchedulerCall) {
+    let (call, format) = match read(request, MesosMessageType::SchedulerCall) {
         Ok(read) => read,
         Err(refused) => return refused,
     };
@@ -86,47 +107,50 @@ pub(super) async fn answer(desk: &Arc<Desk>, callers: &Callers, asked: &Asked) -
     }
     let kind = check::kind(&call);
     if matches!(kind, "SUBSCRIBE" | "RECONCILE_OPERATIONS")
-        && Format::accepted(asked.header("accept")).is_none()
+        && MesosWireFormat::accepted(request.header("accept")).is_none()
     {
         let why = "Expecting 'Accept' to allow 'application/json' or 'application/x-protobuf'";
         return text(StatusCode::NOT_ACCEPTABLE, why);
     }
     if kind != "SUBSCRIBE" {
-        return called(desk, &caller, asked, &call).await;
+        return handle_call(state, &caller, request, &call).await;
     }
-    if asked.header(STREAM).is_some() {
+    if request.header(STREAM).is_some() {
         return text(
             StatusCode::BAD_REQUEST,
             "Subscribe calls should not include the 'Mesos-Stream-Id' header",
         );
     }
-    let stream = Format::accepted(asked.header("accept")).unwrap_or(format);
-    subscribe::subscribe(desk, caller, asked, &call, stream).await
+    let stream = MesosWireFormat::accepted(request.header("accept")).unwrap_or(format);
+    subscribe::subscribe(state, caller, request, &call, stream).await
 }
 
-/// Reads the call in a request, or says why it cannot be read.
-pub(crate) fn read(asked: &Asked, message: Message) -> Result<(Value, Format), Answer> {
-    if asked.method != Method::POST {
-        let mut answer = text(
+/// Decodes the call in a request, or returns the error response.
+pub(crate) fn read(
+    request: &MesosRequest,
+    message: MesosMessageType,
+) -> Result<(Value, MesosWireFormat), MesosResponse> {
+    if request.method != Method::POST {
+        let mut response = text(
             StatusCode::METHOD_NOT_ALLOWED,
             "Expecting one of { 'POST' }, but received another method",
         );
-        answer
+        response
             .headers_mut()
             .insert(http::header::ALLOW, HeaderValue::from_static("POST"));
-        return Err(answer);
+        return Err(response);
     }
-    let Some(media) = asked.header("content-type") else {
+    let Some(media) = request.header("content-type") else {
         return Err(text(
             StatusCode::BAD_REQUEST,
             "Expecting 'Content-Type' to be present",
         ));
     };
-    let Some(format) = Format::of(media) else {
+    let Some(format) = MesosWireFormat::of(media) else {
         let why = "Expecting 'Content-Type' of application/json or application/x-protobuf";
         return Err(text(StatusCode::UNSUPPORTED_MEDIA_TYPE, why));
     };
-    match wire::decode(message, format, &asked.body) {
+    match wire::decode(message, format, &request.body) {
         Ok(call) => Ok((call, format)),
         Err(why) => Err(text(
             StatusCode::BAD_REQUEST,
@@ -135,26 +159,33 @@ pub(crate) fn read(asked: &Asked, message: Message) -> Result<(Value, Format), A
     }
 }
 
-/// A call other than SUBSCRIBE, of a framework that has to be connected.
-async fn called(desk: &Arc<Desk>, caller: &Caller, asked: &Asked, call: &Value) -> Answer {
+/// Handles a call other than SUBSCRIBE. The framework must be subscribed.
+async fn handle_call(
+    state: &Arc<SchedulerApiState>,
+    caller: &MesosCaller,
+    request: &MesosRequest,
+    call: &Value,
+) -> MesosResponse {
     let id = check::framework(call).unwrap_or_default();
     if let Err(why) = subscribe::authorize(caller, id) {
         return text(StatusCode::FORBIDDEN, why);
     }
-    let line = desk.line(&caller.namespace, id);
-    let Some(line) = line.filter(|line| line.stands()) else {
-        return absent(desk, caller, id).await;
+    let framework_stream = state.stream_of(&caller.namespace, id);
+    let Some(framework_stream) =
+        framework_stream.filter(|framework_stream| framework_stream.is_open())
+    else {
+        return not_connected(state, caller, id).await;
     };
-    if line.caller.principal != caller.principal {
+    if framework_stream.caller.principal != caller.principal {
         let why = format!("Authenticated principal does not match that of framework {id}");
         return text(StatusCode::BAD_REQUEST, why);
     }
-    match asked.header(STREAM) {
+    match request.header(STREAM) {
         None => {
             let why = "All non-subscribe calls should include the 'Mesos-Stream-Id' header";
             return text(StatusCode::BAD_REQUEST, why);
         }
-        Some(stream) if stream != line.stream => {
+        Some(stream) if stream != framework_stream.stream => {
             let why = format!(
                 "The stream ID '{stream}' included in this request didn't match the stream ID currently associated with framework ID '{id}'"
             );
@@ -165,19 +196,19 @@ async fn called(desk: &Arc<Desk>, caller: &Caller, asked: &Asked, call: &Value) 
     if check::is_unknown(call) {
         return text(
             StatusCode::NOT_IMPLEMENTED,
-            format!("Stoa does not know the call {}", check::kind(call)),
+            format!("Stoa does not support the call {}", check::kind(call)),
         );
     }
-    calls::perform(desk, caller, &line, call).await
+    calls::perform(state, caller, &framework_stream, call).await
 }
 
-/// The framework is not connected here.
-async fn absent(desk: &Desk, caller: &Caller, id: &str) -> Answer {
+/// Returns the response for a framework that is not connected to this server.
+async fn not_connected(state: &SchedulerApiState, caller: &MesosCaller, id: &str) -> MesosResponse {
     if !mesos::names::is_object_name(id) {
         return text(StatusCode::BAD_REQUEST, "Framework cannot be found");
     }
     let frameworks: kube::Api<manifests::kinds::Framework> =
-        kube::Api::namespaced(desk.office.client.clone(), &caller.namespace);
+        kube::Api::namespaced(state.context.client.clone(), &caller.namespace);
     let known = match frameworks.get_opt(id).await {
         Ok(Some(known)) => known.status.unwrap_or_default(),
         Ok(None) => return text(StatusCode::BAD_REQUEST, "Framework cannot be found"),
@@ -188,16 +219,16 @@ async fn absent(desk: &Desk, caller: &Caller, id: &str) -> Answer {
     }
     let elsewhere = known
         .connection
-        .filter(|own| own.connected && own.server != desk.office.server);
+        .filter(|own| own.connected && own.server != state.context.server);
     if let Some(connection) = elsewhere
-        && let Some(address) = presence::address(&desk.office, &connection.server).await
+        && let Some(address) = lease::address(&state.context, &connection.server).await
         && let Ok(location) = HeaderValue::from_str(&format!("//{address}/api/v1/scheduler"))
     {
-        let mut answer = text(StatusCode::TEMPORARY_REDIRECT, "");
-        answer
+        let mut response = text(StatusCode::TEMPORARY_REDIRECT, "");
+        response
             .headers_mut()
             .insert(http::header::LOCATION, location);
-        return answer;
+        return response;
     }
     text(StatusCode::FORBIDDEN, "Framework is not subscribed")
 }

@@ -1,47 +1,47 @@
-//! Listens for Mesos's clients.
+//! Starts the Mesos master endpoint and routes its requests.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use door::{Answer, Asked, Service};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::core::PartialObjectMeta;
 use kube::{Api, Client};
+use mesos_listener::{MesosRequest, MesosResponse, Service};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use super::presence;
-use super::scheduler::{self, Desk};
-use crate::callers::Callers;
-use crate::office::{Acting, Authorize, Office};
+use super::lease;
+use super::scheduler::{self, SchedulerApiState};
+use crate::auth::MesosAuthenticator;
+use crate::context::{Authorize, ImpersonateFn, MasterContext};
 use crate::{operator, zk};
 
-/// Realm of everything but the scheduler API.
+/// Authentication realm of everything except the scheduler API.
 const REALM: &str = "mesos-master-readwrite";
 
-/// The path of the scheduler API. Some clients end it with a slash.
+/// Path of the scheduler API. Some clients add a trailing slash.
 const SCHEDULER: &str = "/api/v1/scheduler";
 
-/// Pause before a cluster that does not answer yet is asked again.
-const SOON: Duration = Duration::from_millis(100);
+/// Retry interval while the API is not available yet.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What the endpoint needs.
+/// Options of the Mesos endpoint.
 pub struct Options {
-    /// Acts as the system.
+    /// A client with system permissions.
     pub client: Client,
-    /// Acts as others.
-    pub acting: Acting,
+    /// Creates clients that impersonate users.
+    pub impersonate: ImpersonateFn,
     /// The API's authorizer.
     pub authorize: Authorize,
     /// Name of this server.
     pub server: String,
-    /// Where others reach the endpoint, if not at the address that it listens at.
+    /// The advertised address, if it differs from the listen address.
     pub advertise: Option<SocketAddr>,
-    /// Where those who have a `zk://` address ask for this endpoint.
+    /// Listener for ZooKeeper clients that discover this endpoint through a `zk://` URL.
     pub zookeeper: Option<TcpListener>,
     /// Certificate and key, for TLS.
     pub tls: Option<Arc<rustls::ServerConfig>>,
@@ -55,96 +55,102 @@ impl std::fmt::Debug for Options {
     }
 }
 
-/// Every path that is served. All but the scheduler API's are also served below `/master` and with `.json` appended.
-/// The name of a role follows `/quota/`.
+/// Returns all served paths. All except the scheduler API are also served below `/master` and with
+/// a `.json` suffix. `/quota/` is followed by a role name.
 #[must_use]
 pub fn paths() -> Vec<&'static str> {
     let paths: BTreeSet<_> = operator::paths().chain([SCHEDULER]).collect();
     paths.into_iter().collect()
 }
 
-/// Serves Mesos's clients until told to stop.
+/// Serves the Mesos APIs until `stop`.
 ///
 /// # Errors
-/// The listener has no address.
+/// The listener's local address cannot be read.
 pub async fn serve(
     listener: TcpListener,
     options: Options,
     stop: CancellationToken,
 ) -> std::io::Result<()> {
-    let office = Office {
-        acting: options.acting,
+    let context = MasterContext {
+        impersonate: options.impersonate,
         authorize: options.authorize,
         server: options.server,
         address: match options.advertise {
             Some(address) => address,
             None => listener.local_addr()?,
         },
-        cluster: match identity(&options.client, &stop).await {
+        cluster: match cluster_id(&options.client, &stop).await {
             Some(cluster) => cluster,
             None => return Ok(()),
         },
         started: jiff::Timestamp::now(),
-        mirror: operator::Mirror::default(),
+        cache: operator::OperatorCache::default(),
         client: options.client,
     };
-    // Before the first framework comes: it would be taken for one that was connected before.
-    while let Err(error) = presence::begin(&office).await {
-        tracing::debug!(%error, "cannot note yet that no framework is connected here");
+    // Do this before accepting frameworks, or a new connection could be mistaken for a stale one.
+    while let Err(error) = lease::clear_stale_connections(&context).await {
+        tracing::debug!(%error, "cannot clear stale framework connections yet");
         tokio::select! {
-            () = tokio::time::sleep(SOON) => {}
+            () = tokio::time::sleep(RETRY_INTERVAL) => {}
             () = stop.cancelled() => return Ok(()),
         }
     }
-    let renewal = tokio::spawn(presence::renew(office.clone(), stop.clone()));
+    let renewal = tokio::spawn(lease::renew(context.clone(), stop.clone()));
     if let Some(listener) = options.zookeeper {
-        tokio::spawn(zk::serve(listener, office.clone(), stop.clone()));
+        tokio::spawn(zk::serve(listener, context.clone(), stop.clone()));
     }
-    let clerk = Arc::new(Clerk {
-        callers: Callers::new(&office),
-        desk: Arc::new(Desk::new(office, stop.clone())),
+    let router = Arc::new(MasterRouter {
+        authenticator: MesosAuthenticator::new(&context),
+        state: Arc::new(SchedulerApiState::new(context, stop.clone())),
     });
-    let limits = door::Options {
+    let limits = mesos_listener::Options {
         tls: options.tls,
-        ..door::Options::default()
+        ..mesos_listener::Options::default()
     };
-    door::serve(listener, limits, clerk, stop).await;
+    mesos_listener::serve(listener, limits, router, stop).await;
     renewal.abort();
     Ok(())
 }
 
-/// What tells this cluster from others: the uid of the first namespace, as many tools take it. None once told
-/// to stop.
-async fn identity(client: &Client, stop: &CancellationToken) -> Option<String> {
+/// Returns the cluster id, which by common convention is the uid of the `kube-system` namespace.
+/// Returns `None` after `stop`.
+async fn cluster_id(client: &Client, stop: &CancellationToken) -> Option<String> {
     let namespaces: Api<Namespace> = Api::all(client.clone());
     while !stop.is_cancelled() {
-        match namespaces.get_metadata_opt(presence::NAMESPACE).await {
+        match namespaces.get_metadata_opt(lease::NAMESPACE).await {
             Ok(Some(PartialObjectMeta { metadata, .. })) => return metadata.uid,
             Ok(None) => {}
-            Err(error) => tracing::debug!(%error, "the API does not answer the Mesos endpoint yet"),
+            Err(error) => {
+                tracing::debug!(%error, "the API is not available to the Mesos endpoint yet")
+            }
         }
         tokio::select! {
-            () = tokio::time::sleep(SOON) => {}
+            () = tokio::time::sleep(RETRY_INTERVAL) => {}
             () = stop.cancelled() => {}
         }
     }
     None
 }
 
-/// Hands requests to those who answer them.
-struct Clerk {
-    desk: Arc<Desk>,
-    callers: Callers,
+/// Routes requests to the scheduler API or the operator API.
+struct MasterRouter {
+    state: Arc<SchedulerApiState>,
+    authenticator: MesosAuthenticator,
 }
 
-impl Service for Clerk {
-    fn answer(self: Arc<Self>, asked: Asked) -> BoxFuture<'static, Answer> {
+impl Service for MasterRouter {
+    fn handle(self: Arc<Self>, request: MesosRequest) -> BoxFuture<'static, MesosResponse> {
         async move {
-            if asked.path.trim_end_matches('/') == SCHEDULER {
-                return scheduler::answer(&self.desk, &self.callers, &asked).await;
+            if request.path.trim_end_matches('/') == SCHEDULER {
+                return scheduler::handle(&self.state, &self.authenticator, &request).await;
             }
-            match self.callers.of(&self.desk.office, &asked, REALM).await {
-                Ok(caller) => operator::answer(&self.desk.office, &caller, &asked).await,
+            match self
+                .authenticator
+                .authenticate(&self.state.context, &request, REALM)
+                .await
+            {
+                Ok(caller) => operator::handle(&self.state.context, &caller, &request).await,
                 Err(refused) => refused,
             }
         }

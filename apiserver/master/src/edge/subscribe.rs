@@ -1,71 +1,73 @@
-//! SUBSCRIBE: a framework comes, or comes back.
+//! The SUBSCRIBE call: registers or re-registers a framework.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use door::{Answer, Asked, Body, FeedLimits, feed};
 use http::{Response, StatusCode};
 use kube::api::{Api, Patch, PatchParams, PostParams};
 use kube::core::ObjectMeta;
 use manifests::kinds::{Framework, FrameworkSpec, ResourcePool, ResourcePoolSpec};
 use mesos::names;
-use mesos::wire::{self, Format, Message};
+use mesos::wire::{self, MesosMessageType, MesosWireFormat};
+use mesos_listener::{MesosBody, MesosRequest, MesosResponse, RecordStreamLimits, record_stream};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use super::line::{self, Line, Opening};
-use super::objects::code;
-use super::scheduler::Desk;
-use super::{now_ms, presence};
-use crate::callers::Caller;
-use crate::office::Office;
-use crate::scheduler::framework::Wish;
+use super::framework_stream::{self, FrameworkStream, FrameworkStreamParams};
+use super::scheduler::SchedulerApiState;
+use super::subresources::code;
+use super::{lease, now_ms};
+use crate::auth::MesosCaller;
+use crate::context::MasterContext;
+use crate::scheduler::framework::OfferOptions;
 use crate::scheduler::{check, events, framework};
 
-/// Clients ask again at once, whatever the answer: one that cannot be served is held for so long.
-const HOLD: Duration = Duration::from_secs(2);
+/// Delay before a failed subscription is ended, because clients retry immediately whatever the
+/// response.
+const FAILURE_DELAY: Duration = Duration::from_secs(2);
 
-/// Pause before the cluster is asked again.
-const SOON: Duration = Duration::from_millis(250);
+/// Interval between API retries.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The header that names all servers, so that a client knows whom to ask when this one dies. Stoa's own
-/// `libmesos.so` reads it.
+/// The header that lists all servers, so that a client can fail over. Stoa's own `libmesos.so`
+/// reads it.
 const MASTERS: &str = "Stoa-Masters";
 
-/// Tries to write a framework that others write too.
+/// Maximum attempts to write a Framework after conflicts.
 const TRIES: u32 = 8;
 
-/// Why a framework is not taken in.
-enum Refusal {
-    /// It is told so on its stream, as in Mesos.
-    Told(String),
-    /// The cluster cannot answer at the moment.
-    Later(String),
+/// Why a subscription failed.
+enum SubscribeError {
+    /// Reported as an ERROR event on the stream, as in Mesos.
+    Rejected(String),
+    /// The cluster is temporarily unavailable.
+    Unavailable(String),
 }
 
-impl From<kube::Error> for Refusal {
+impl From<kube::Error> for SubscribeError {
     fn from(error: kube::Error) -> Self {
         match code(&error) {
-            // Many clients give up once they are told of an error: what passes is none.
-            0 | 409 | 429 | 500..=599 => Self::Later(error.to_string()),
-            403 => Self::Told(format!(
+            // Many clients give up after an ERROR event, so transient failures must not produce
+            // one.
+            0 | 409 | 429 | 500..=599 => Self::Unavailable(error.to_string()),
+            403 => Self::Rejected(format!(
                 "Not authorized to use the framework's roles: {error}"
             )),
-            _ => Self::Told(error.to_string()),
+            _ => Self::Rejected(error.to_string()),
         }
     }
 }
 
-/// Opens a stream for the framework, which is told of everything from now on.
+/// Subscribes a framework and returns its event stream.
 pub(super) async fn subscribe(
-    desk: &Arc<Desk>,
-    caller: Caller,
-    asked: &Asked,
+    state: &Arc<SchedulerApiState>,
+    caller: MesosCaller,
+    request: &MesosRequest,
     call: &Value,
-    format: Format,
-) -> Answer {
+    format: MesosWireFormat,
+) -> MesosResponse {
     let body = &call["subscribe"];
     let mut info = body["framework_info"].clone();
     if let (None, Some(principal)) = (info.get("principal"), &caller.principal) {
@@ -73,12 +75,12 @@ pub(super) async fn subscribe(
     }
     let stream = Uuid::new_v4().to_string();
     let entered = match check::info_problem(&info) {
-        Some(why) => Err(Refusal::Told(why)),
-        None => enter(&desk.office, &caller, &mut info, body, &stream).await,
+        Some(why) => Err(SubscribeError::Rejected(why)),
+        None => register(&state.context, &caller, &mut info, body, &stream).await,
     };
     match entered {
         Ok(id) => {
-            let opening = Opening {
+            let params = FrameworkStreamParams {
                 namespace: caller.namespace.clone(),
                 framework: id,
                 stream,
@@ -86,73 +88,74 @@ pub(super) async fn subscribe(
                 format,
                 info,
             };
-            tracing::info!(framework = opening.framework, peer = %asked.peer, "a framework has subscribed");
-            let office = desk.office.reached(asked.local);
-            let mut answer = open(desk, opening, &office.master_info());
-            let masters = presence::addresses(&office).await.join(",");
+            tracing::info!(framework = params.framework, peer = %request.peer, "a framework has subscribed");
+            let context = state.context.for_local_address(request.local);
+            let mut response = open(state, params, &context.master_info());
+            let masters = lease::addresses(&context).await.join(",");
             if let Ok(masters) = http::HeaderValue::from_str(&masters) {
-                answer.headers_mut().insert(MASTERS, masters);
+                response.headers_mut().insert(MASTERS, masters);
             }
-            answer
+            response
         }
-        Err(Refusal::Told(why)) => {
-            tracing::info!(why, peer = %asked.peer, "a framework is refused");
-            refused(&why, format, &stream)
+        Err(SubscribeError::Rejected(why)) => {
+            tracing::info!(why, peer = %request.peer, "rejected a framework subscription");
+            error_stream(&why, format, &stream)
         }
-        Err(Refusal::Later(why)) => {
-            tracing::debug!(why, "no framework can subscribe at the moment");
-            tokio::time::sleep(HOLD).await;
-            door::text(StatusCode::SERVICE_UNAVAILABLE, "No leader elected")
+        Err(SubscribeError::Unavailable(why)) => {
+            tracing::debug!(why, "cannot subscribe a framework right now");
+            tokio::time::sleep(FAILURE_DELAY).await;
+            mesos_listener::text(StatusCode::SERVICE_UNAVAILABLE, "No leader elected")
         }
     }
 }
 
-/// Checks the permissions that a subscription and its calls need. The server then reads the framework's objects and
-/// records its connection and acknowledgements with its own client: no user may write those statuses.
-pub(super) fn authorize(caller: &Caller, framework: &str) -> Result<(), String> {
+/// Checks the permissions that a subscription and its calls need. The server then uses its own
+/// client to read the framework's objects and to record its connection and acknowledgements,
+/// because users may not write those statuses.
+pub(super) fn authorize(caller: &MesosCaller, framework: &str) -> Result<(), String> {
     caller.require("update", "frameworks", framework)?;
     caller.require("watch", "frameworks", framework)?;
     caller.require("watch", "tasks", "")?;
     caller.require("watch", "offers", "")
 }
 
-/// Writes the framework and its new stream. Answers its id.
-async fn enter(
-    office: &Office,
-    caller: &Caller,
+/// Creates or updates the Framework and records its new stream. Returns the framework id.
+async fn register(
+    context: &MasterContext,
+    caller: &MesosCaller,
     info: &mut Value,
     body: &Value,
     stream: &str,
-) -> Result<String, Refusal> {
-    let wish = Wish::of(body).map_err(Refusal::Told)?;
+) -> Result<String, SubscribeError> {
+    let options = OfferOptions::of(body).map_err(SubscribeError::Rejected)?;
     let frameworks: Api<Framework> = Api::namespaced(caller.client.clone(), &caller.namespace);
     let revived = i64::try_from(now_ms()).unwrap_or(0);
-    let known = check::wanted(&info["id"]).map(str::to_owned);
+    let known = check::non_empty_id(&info["id"]).map(str::to_owned);
     let id = known.unwrap_or_else(|| {
         let random = Uuid::new_v4().as_u64_pair().0;
         names::framework(info["name"].as_str().unwrap_or_default(), random)
     });
     if !names::is_object_name(&id) {
-        return Err(Refusal::Told(format!(
-            "Framework ID '{id}' is none of this cluster: leave it out to get a new one"
+        return Err(SubscribeError::Rejected(format!(
+            "Framework ID '{id}' is not valid in this cluster: omit it to get a new one"
         )));
     }
     authorize(caller, &id)
-        .map_err(|why| Refusal::Told(format!("Not authorized to subscribe: {why}")))?;
+        .map_err(|why| SubscribeError::Rejected(format!("Not authorized to subscribe: {why}")))?;
     info["id"] = json!({"value": id});
     let mut tries = 0;
     loop {
         tries += 1;
         let written = match frameworks.get_opt(&id).await? {
             None => {
-                let spec = framework::spec(info, &wish, None, revived);
+                let spec = framework::spec(info, &options, None, revived);
                 frameworks
                     .create(&PostParams::default(), &Framework::new(&id, spec))
                     .await
             }
             Some(mut known) => {
                 check_known(&known, info)?;
-                known.spec = framework::spec(info, &wish, Some(&known.spec), revived);
+                known.spec = framework::spec(info, &options, Some(&known.spec), revived);
                 frameworks
                     .replace(&id, &PostParams::default(), &known)
                     .await
@@ -164,37 +167,44 @@ async fn enter(
             Err(error) => return Err(error.into()),
         }
     }
-    // Only now: whoever may have no framework makes no pools either.
+    // Create pools last, so that a caller who may not create the framework creates no pools either.
     for pool in framework::pools(&check::roles(info)) {
-        ensure_pool(office, caller, &pool).await?;
+        ensure_pool(context, caller, &pool).await?;
     }
-    connect(office, &caller.namespace, &id, stream, true).await?;
+    connect(context, &caller.namespace, &id, stream, true).await?;
     Ok(id)
 }
 
-fn check_known(known: &Framework, info: &Value) -> Result<(), Refusal> {
+fn check_known(known: &Framework, info: &Value) -> Result<(), SubscribeError> {
     let status = known.status.clone().unwrap_or_default();
     if status.ended_at.is_some() || known.metadata.deletion_timestamp.is_some() {
-        return Err(Refusal::Told("Framework has been removed".to_owned()));
+        return Err(SubscribeError::Rejected(
+            "Framework has been removed".to_owned(),
+        ));
     }
     let before = known.spec.mesos.as_ref();
     let Some(before) = before else {
-        return Err(Refusal::Told(
-            "this framework does not speak Mesos's API".to_owned(),
+        return Err(SubscribeError::Rejected(
+            "this framework was not registered through the Mesos API".to_owned(),
         ));
     };
     if check::differs(&before["principal"], &info["principal"]) {
-        return Err(Refusal::Told(
-            "Framework has another principal: only the one that registered it may subscribe again"
+        return Err(SubscribeError::Rejected(
+            "Framework has a different principal: only the principal that registered it may resubscribe"
                 .to_owned(),
         ));
     }
     Ok(())
 }
 
-/// Creates the pool of a role if the caller may. Otherwise the framework gets no offers for it, and its status says why.
-async fn ensure_pool(office: &Office, caller: &Caller, name: &str) -> Result<(), Refusal> {
-    let pools: Api<ResourcePool> = Api::all(office.client.clone());
+/// Creates the pool for a role if the caller is allowed to. Otherwise the framework gets no offers
+/// for that role, and its status says why.
+async fn ensure_pool(
+    context: &MasterContext,
+    caller: &MesosCaller,
+    name: &str,
+) -> Result<(), SubscribeError> {
+    let pools: Api<ResourcePool> = Api::all(context.client.clone());
     let levels = name
         .match_indices('.')
         .map(|(at, _)| &name[..at])
@@ -203,16 +213,16 @@ async fn ensure_pool(office: &Office, caller: &Caller, name: &str) -> Result<(),
         if pools.get_metadata_opt(level).await?.is_some() {
             continue;
         }
-        // The role `*` always exists in Mesos, and local programs belong to whoever runs the server.
-        let creator = if level == names::EVERYBODY || caller.is_local() {
-            &office.client
+        // The role `*` always exists in Mesos, and local programs run as the server's own user.
+        let creator = if level == names::DEFAULT_POOL || caller.is_local() {
+            &context.client
         } else if caller.may("create", "resourcepools", ("", "")) {
             &caller.client
         } else {
             tracing::info!(
                 pool = level,
                 ?caller,
-                "a framework names a pool that it may not create"
+                "a framework uses a pool that does not exist and that it may not create"
             );
             return Ok(());
         };
@@ -239,20 +249,20 @@ async fn ensure_pool(office: &Office, caller: &Caller, name: &str) -> Result<(),
     Ok(())
 }
 
-/// Notes that the framework has this stream, or has lost it.
+/// Records the framework's stream and whether it is connected.
 pub(super) async fn connect(
-    office: &Office,
+    context: &MasterContext,
     namespace: &str,
     framework: &str,
     stream: &str,
     connected: bool,
 ) -> kube::Result<()> {
-    let frameworks: Api<Framework> = Api::namespaced(office.client.clone(), namespace);
+    let frameworks: Api<Framework> = Api::namespaced(context.client.clone(), namespace);
     let since = jiff::Timestamp::now()
         .strftime("%Y-%m-%dT%H:%M:%S%.6fZ")
         .to_string();
     let patch = json!({"status": {"connection": {
-        "stream": stream, "server": office.server, "connected": connected, "since": since,
+        "stream": stream, "server": context.server, "connected": connected, "since": since,
     }}});
     let params = PatchParams::default();
     frameworks
@@ -261,20 +271,26 @@ pub(super) async fn connect(
         .map(drop)
 }
 
-/// Notes that the stream is gone, unless another has taken its place. It goes on until that is written: as long as
-/// this server lives, nobody else notices, and the tasks of a framework that never comes back would run for ever.
-async fn disconnect(office: &Office, line: &Line, stop: &CancellationToken) {
-    let frameworks: Api<Framework> = Api::namespaced(office.client.clone(), &line.namespace);
+/// Marks the framework as disconnected, unless another stream has replaced this one. Retries until
+/// the write succeeds: while this server is alive nothing else would notice, and the tasks of a
+/// framework that never returns would run forever.
+async fn disconnect(
+    context: &MasterContext,
+    framework_stream: &FrameworkStream,
+    stop: &CancellationToken,
+) {
+    let frameworks: Api<Framework> =
+        Api::namespaced(context.client.clone(), &framework_stream.namespace);
     let mut tries = 0;
     loop {
         tries += 1;
         if tries > 1 {
-            tokio::time::sleep(SOON).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
-        let mut known = match frameworks.get_opt(&line.framework).await {
+        let mut known = match frameworks.get_opt(&framework_stream.framework).await {
             Ok(Some(known)) => known,
             Ok(None) => return,
-            // The controllers see by the server's Lease that it has stopped: see `presence.rs`.
+            // The controllers detect from the Lease that this server has stopped. See `lease.rs`.
             Err(_) if stop.is_cancelled() && tries >= TRIES => return,
             Err(_) => continue,
         };
@@ -282,7 +298,8 @@ async fn disconnect(office: &Office, line: &Line, stop: &CancellationToken) {
             .status
             .as_mut()
             .and_then(|status| status.connection.as_mut());
-        let Some(connection) = connection.filter(|own| own.stream == line.stream && own.connected)
+        let Some(connection) =
+            connection.filter(|own| own.stream == framework_stream.stream && own.connected)
         else {
             return;
         };
@@ -291,46 +308,55 @@ async fn disconnect(office: &Office, line: &Line, stop: &CancellationToken) {
             jiff::Timestamp::now(),
         ));
         match frameworks
-            .replace_status(&line.framework, &PostParams::default(), &known)
+            .replace_status(&framework_stream.framework, &PostParams::default(), &known)
             .await
         {
             Ok(_) => return,
             Err(_) if stop.is_cancelled() && tries >= TRIES => return,
-            Err(error) => tracing::debug!(%error, "cannot note yet that a framework is gone"),
+            Err(error) => tracing::debug!(%error, "cannot mark a framework as disconnected yet"),
         }
     }
 }
 
-fn open(desk: &Arc<Desk>, opening: Opening, master: &Value) -> Answer {
-    let format = opening.format;
-    let (feed, body) = feed(FeedLimits::default());
-    let id = opening.framework.clone();
-    let stream = opening.stream.clone();
-    let (line, chores) = Line::new(opening, feed);
-    line.tell(&events::subscribed(&id, master));
-    if let Some(earlier) = desk.enter(Arc::clone(&line)) {
+fn open(
+    state: &Arc<SchedulerApiState>,
+    params: FrameworkStreamParams,
+    master: &Value,
+) -> MesosResponse {
+    let format = params.format;
+    let (sender, body) = record_stream(RecordStreamLimits::default());
+    let id = params.framework.clone();
+    let stream = params.stream.clone();
+    let (framework_stream, writes) = FrameworkStream::new(params, sender);
+    framework_stream.send_event(&events::subscribed(&id, master));
+    if let Some(earlier) = state.register(Arc::clone(&framework_stream)) {
         earlier.end("Framework failed over");
     }
-    let desk = Arc::clone(desk);
+    let state = Arc::clone(state);
     tokio::spawn(async move {
-        line::run(
-            Arc::clone(&line),
-            chores,
-            desk.calendar.windows(&desk.office.client, &desk.stop),
-            desk.office.client.clone(),
-            desk.stop.clone(),
+        framework_stream::run(
+            Arc::clone(&framework_stream),
+            writes,
+            state
+                .maintenance
+                .windows(&state.context.client, &state.stop),
+            state.context.client.clone(),
+            state.stop.clone(),
         )
         .await;
-        desk.leave(&line);
-        tracing::info!(framework = line.framework, "a framework's stream has ended");
-        disconnect(&desk.office, &line, &desk.stop).await;
+        state.unregister(&framework_stream);
+        tracing::info!(
+            framework = framework_stream.framework,
+            "a framework's stream has ended"
+        );
+        disconnect(&state.context, &framework_stream, &state.stop).await;
     });
     streaming(body, format, &stream)
 }
 
-fn streaming(body: Body, format: Format, stream: &str) -> Answer {
-    let mut answer = Response::new(body);
-    let headers = answer.headers_mut();
+fn streaming(body: MesosBody, format: MesosWireFormat, stream: &str) -> MesosResponse {
+    let mut response = Response::new(body);
+    let headers = response.headers_mut();
     headers.insert(
         http::header::CONTENT_TYPE,
         http::HeaderValue::from_static(format.media()),
@@ -338,33 +364,42 @@ fn streaming(body: Body, format: Format, stream: &str) -> Answer {
     if let Ok(stream) = http::HeaderValue::from_str(stream) {
         headers.insert("Mesos-Stream-Id", stream);
     }
-    answer
+    response
 }
 
-/// A stream that says why there is none. It stays open for a while, since some clients come back at once.
-fn refused(why: &str, format: Format, stream: &str) -> Answer {
-    let (feed, body) = feed(FeedLimits::default());
-    let event = wire::encode(Message::SchedulerEvent, format, &events::error(why));
-    _ = feed.send(Bytes::from(wire::record(&event)));
+/// Returns a stream with a single ERROR event. It stays open briefly, because some clients
+/// reconnect immediately.
+fn error_stream(why: &str, format: MesosWireFormat, stream: &str) -> MesosResponse {
+    let (sender, body) = record_stream(RecordStreamLimits::default());
+    let event = wire::encode(
+        MesosMessageType::SchedulerEvent,
+        format,
+        &events::error(why),
+    );
+    _ = sender.send(Bytes::from(wire::record(&event)));
     tokio::spawn(async move {
         tokio::select! {
-            () = feed.closed() => {}
-            () = tokio::time::sleep(HOLD) => {}
+            () = sender.closed() => {}
+            () = tokio::time::sleep(FAILURE_DELAY) => {}
         }
     });
     streaming(body, format, stream)
 }
 
-/// UPDATE_FRAMEWORK: the same without a new stream.
-pub(super) async fn update(caller: &Caller, office: &Office, call: &Value) -> Answer {
+/// Handles UPDATE_FRAMEWORK, which updates a framework like SUBSCRIBE but keeps its stream.
+pub(super) async fn update(
+    caller: &MesosCaller,
+    context: &MasterContext,
+    call: &Value,
+) -> MesosResponse {
     let body = &call["update_framework"];
     let info = &body["framework_info"];
     if let Some(why) = check::info_problem(info) {
-        return door::text(StatusCode::BAD_REQUEST, why);
+        return mesos_listener::text(StatusCode::BAD_REQUEST, why);
     }
-    let wish = match Wish::of(body) {
-        Ok(wish) => wish,
-        Err(why) => return door::text(StatusCode::BAD_REQUEST, why),
+    let options = match OfferOptions::of(body) {
+        Ok(options) => options,
+        Err(why) => return mesos_listener::text(StatusCode::BAD_REQUEST, why),
     };
     let id = check::framework(call).unwrap_or_default();
     let changed = change(caller, id, |spec| {
@@ -381,26 +416,26 @@ pub(super) async fn update(caller: &Caller, office: &Office, call: &Value) -> An
             }
         }
         let revived = spec.demand.as_ref().map_or(0, |demand| demand.revived);
-        *spec = framework::spec(&merged, &wish, Some(spec), revived);
+        *spec = framework::spec(&merged, &options, Some(spec), revived);
         Ok(())
     })
     .await;
     if let Err((code, why)) = changed {
-        return door::text(code, why);
+        return mesos_listener::text(code, why);
     }
     for pool in framework::pools(&check::roles(info)) {
-        if let Err(Refusal::Told(why) | Refusal::Later(why)) =
-            ensure_pool(office, caller, &pool).await
+        if let Err(SubscribeError::Rejected(why) | SubscribeError::Unavailable(why)) =
+            ensure_pool(context, caller, &pool).await
         {
-            return door::text(StatusCode::SERVICE_UNAVAILABLE, why);
+            return mesos_listener::text(StatusCode::SERVICE_UNAVAILABLE, why);
         }
     }
-    door::text(StatusCode::OK, "")
+    mesos_listener::text(StatusCode::OK, "")
 }
 
-/// Changes the spec of a framework.
+/// Modifies a framework's spec, retrying on conflicts.
 pub(super) async fn change(
-    caller: &Caller,
+    caller: &MesosCaller,
     id: &str,
     alter: impl Fn(&mut FrameworkSpec) -> Result<(), String>,
 ) -> Result<(), (StatusCode, String)> {
@@ -430,6 +465,6 @@ pub(super) async fn change(
     }
     Err((
         StatusCode::CONFLICT,
-        "others change the framework at the same time: try again".to_owned(),
+        "the framework is being modified concurrently: try again".to_owned(),
     ))
 }

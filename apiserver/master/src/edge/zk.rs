@@ -1,4 +1,4 @@
-//! Listens for those who look for Mesos's master in ZooKeeper. `zk.rs` knows the answers.
+//! The ZooKeeper listener for Mesos master detection. `zk.rs` implements the protocol.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,33 +12,33 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::office::Office;
-use crate::zk::Clerk;
+use crate::context::MasterContext;
+use crate::zk::ZkSession;
 
-/// Longest request. Those of detectors have some hundred bytes.
+/// Maximum request size. Master detectors send a few hundred bytes.
 const FRAME_MAX: u64 = 64 * 1024;
 
-/// Most connections at a time. Each client holds one for as long as it runs.
+/// Maximum concurrent connections. Each client keeps one open for its lifetime.
 const CONNECTIONS_MAX: usize = 4096;
 
-/// Pause after a connection could not be accepted: mostly, the process has too many files open.
-const PAUSE: Duration = Duration::from_millis(100);
+/// Delay after a failed `accept`, which usually means that file descriptors have run out.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Answers `zk://` clients until told to stop. Each is sent to the Mesos endpoint of this server.
-pub async fn serve(listener: TcpListener, office: Office, stop: CancellationToken) {
-    let clerk = move |reached: SocketAddr| {
-        let office = office.reached(reached);
-        Clerk::new(office.address, &office.master_info())
+/// Serves `zk://` clients until `stop`, directing each to this server's Mesos endpoint.
+pub async fn serve(listener: TcpListener, context: MasterContext, stop: CancellationToken) {
+    let session = move |reached: SocketAddr| {
+        let context = context.for_local_address(reached);
+        ZkSession::new(context.address, &context.master_info())
     };
-    listen(listener, clerk, stop).await;
+    listen(listener, session, stop).await;
 }
 
 async fn listen(
     listener: TcpListener,
-    clerk: impl Fn(SocketAddr) -> Clerk,
+    session: impl Fn(SocketAddr) -> ZkSession,
     stop: CancellationToken,
 ) {
-    let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let tasks = TaskTracker::new();
     while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
         let connection = accepted.and_then(|(stream, _peer)| Ok((stream.local_addr()?, stream)));
@@ -46,17 +46,20 @@ async fn listen(
             Ok(connection) => connection,
             Err(error) => {
                 tracing::debug!(%error, "a ZooKeeper client could not connect");
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
         };
-        // Whoever finds no room tries the next address, or this one again.
-        if let Ok(place) = Arc::clone(&room).try_acquire_owned() {
-            let (clerk, stop) = (clerk(reached), stop.clone());
+        // A client over the limit is dropped, and retries here or at its next address.
+        if let Ok(permit) = Arc::clone(&permits).try_acquire_owned() {
+            let (session, stop) = (session(reached), stop.clone());
             tasks.spawn(async move {
-                let _place = place;
-                if let Some(Err(error)) = stop.run_until_cancelled(talk(stream, clerk)).await {
-                    tracing::debug!(%error, "a ZooKeeper client is gone");
+                let _permit = permit;
+                if let Some(Err(error)) = stop
+                    .run_until_cancelled(serve_client(stream, session))
+                    .await
+                {
+                    tracing::debug!(%error, "a ZooKeeper client disconnected");
                 }
             });
         }
@@ -65,25 +68,27 @@ async fn listen(
     tasks.wait().await;
 }
 
-/// Answers one client for as long as it speaks.
-async fn talk(mut stream: TcpStream, mut clerk: Clerk) -> io::Result<()> {
+/// Serves one client until it disconnects or times out.
+async fn serve_client(mut stream: TcpStream, mut session: ZkSession) -> io::Result<()> {
     stream.set_nodelay(true)?;
     loop {
-        let silence = Duration::from_millis(clerk.timeout_ms());
-        let frame = timeout(silence, frame(&mut stream)).await??;
-        let reply = clerk.answer(&frame).map_err(io::Error::other)?;
-        timeout(silence, stream.write_all(&reply.frame)).await??;
+        let session_timeout = Duration::from_millis(session.timeout_ms());
+        let frame = timeout(session_timeout, frame(&mut stream)).await??;
+        let reply = session.handle(&frame).map_err(io::Error::other)?;
+        timeout(session_timeout, stream.write_all(&reply.frame)).await??;
         if reply.last {
             return Ok(());
         }
     }
 }
 
-/// Reads a frame, which comes behind its length. Its memory grows with what arrives.
+/// Reads a length-prefixed frame. The buffer grows only as data arrives.
 async fn frame(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     let length = u64::from(stream.read_u32().await?);
     if length > FRAME_MAX {
-        return Err(io::Error::other("not a request of ZooKeeper's protocol"));
+        return Err(io::Error::other(
+            "the frame is too large for a ZooKeeper request",
+        ));
     }
     let mut frame = Vec::new();
     stream.take(length).read_to_end(&mut frame).await?;
@@ -100,19 +105,19 @@ mod tests {
 
     use super::*;
 
-    /// A client's first words: no session yet, and ten seconds of silence at most.
+    /// A connect request with no session and a ten-second timeout.
     const HELLO: &[u8] = b"\0\0\0\x1c\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x27\x10\0\0\0\0\0\0\0\0\0\0\0\0";
 
     /// Children of `/`.
     const CHILDREN: &[u8] = b"\0\0\0\x0e\0\0\0\x01\0\0\0\x08\0\0\0\x01/\0";
 
     #[tokio::test]
-    async fn clients_are_answered_until_the_server_stops() {
+    async fn clients_are_served_until_the_server_stops() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let stop = CancellationToken::new();
-        let clerk = |reached| Clerk::new(reached, &json!({}));
-        let server = tokio::spawn(listen(listener, clerk, stop.clone()));
+        let session = |reached| ZkSession::new(reached, &json!({}));
+        let server = tokio::spawn(listen(listener, session, stop.clone()));
 
         let mut lost = TcpStream::connect(address).await.unwrap();
         lost.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();

@@ -1,40 +1,42 @@
-//! Requests that a web page makes in a browser on this machine.
+//! Cross-site request protection for browsers on this host.
 //!
-//! Callers without credentials are known by the process that asks, and a browser is a process of its user's
-//! whatever page it shows. So pages of other sites are refused, or any of them could read and change the cluster.
+//! Callers without credentials are identified by their process, and a browser runs as its user
+//! whatever page it shows. Requests from other sites are therefore rejected, or any web page could
+//! read and modify the cluster.
 
 use std::net::IpAddr;
 
-use door::Asked;
+use mesos_listener::MesosRequest;
 
-use super::refusal::Refusal;
+use super::error::OperatorError;
 
-/// Why a request of a caller with this name is refused.
-pub(crate) fn refuse(principal: Option<&str>, asked: &Asked) -> Option<Refusal> {
-    let site = asked.header("sec-fetch-site");
-    let origin = asked.header("origin");
-    // Only browsers send either; credentials are no page's to give.
+/// Returns the error for an unauthenticated cross-site browser request, or `None` if the request is
+/// allowed.
+pub(crate) fn refuse(principal: Option<&str>, request: &MesosRequest) -> Option<OperatorError> {
+    let site = request.header("sec-fetch-site");
+    let origin = request.header("origin");
+    // Only browsers send these headers, and a foreign page has no credentials.
     if principal.is_some() || site.is_none() && origin.is_none() {
         return None;
     }
-    let host = asked.header("host").unwrap_or_default();
-    // Pages of this machine may ask, whatever port they come from.
+    let host = request.header("host").unwrap_or_default();
+    // Pages from the same host are allowed, on any port.
     let is_own = |origin: &str| {
         origin
             .split_once("://")
             .is_some_and(|(_, own)| name(own) == name(host))
     };
     let foreign = site == Some("cross-site") || origin.is_some_and(|origin| !is_own(origin));
-    // A name of somebody else's may lead here, too, and would be the same site.
+    // With DNS rebinding, a foreign name resolves to this host and counts as the same site.
     (foreign || !is_here(name(host))).then(|| {
-        Refusal::forbidden(
-            "Pages of other sites may not ask without credentials: open this address itself, or send a \
+        OperatorError::forbidden(
+            "Cross-site requests require credentials: open this address directly, or send a \
              principal and its secret",
         )
     })
 }
 
-/// The host without its port and brackets.
+/// Returns the host without port and brackets.
 fn name(host: &str) -> &str {
     let name = match host.rsplit_once(':') {
         Some((name, port)) if !port.ends_with(']') => name,
@@ -43,7 +45,7 @@ fn name(host: &str) -> &str {
     name.trim_start_matches('[').trim_end_matches(']')
 }
 
-/// Whether it is an address, or this machine's own name for itself.
+/// Returns true for an IP address or `localhost`.
 fn is_here(name: &str) -> bool {
     name.eq_ignore_ascii_case("localhost") || name.parse::<IpAddr>().is_ok()
 }
@@ -55,7 +57,7 @@ mod tests {
 
     use super::*;
 
-    fn asked(headers: &[(&'static str, &'static str)]) -> Asked {
+    fn request(headers: &[(&'static str, &'static str)]) -> MesosRequest {
         let headers = headers.iter().map(|(name, value)| {
             (
                 HeaderName::from_static(name),
@@ -63,7 +65,7 @@ mod tests {
             )
         });
         let place = "127.0.0.1:1".parse().unwrap();
-        Asked {
+        MesosRequest {
             method: Method::GET,
             path: "/state".to_owned(),
             query: None,
@@ -106,9 +108,9 @@ mod tests {
             (&[(host, "127.0.0.1:5050"), (origin, "null")], true),
             (&[(host, "example.com:5050"), (site, "same-origin")], true),
         ] {
-            let asked = asked(headers);
-            assert_eq!(refuse(None, &asked).is_some(), refused, "{headers:?}");
-            assert_eq!(refuse(Some("p"), &asked), None, "{headers:?}");
+            let requested = request(headers);
+            assert_eq!(refuse(None, &requested).is_some(), refused, "{headers:?}");
+            assert_eq!(refuse(Some("p"), &requested), None, "{headers:?}");
         }
     }
 }

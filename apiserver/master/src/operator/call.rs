@@ -1,26 +1,26 @@
-//! `POST /api/v1`: judges a call in the order in which Mesos does, and hands it on.
+//! `POST /api/v1`: validates a call in the same order as Mesos, then dispatches it.
 
 use std::collections::BTreeSet;
 
-use door::{Answer, Asked, text};
 use http::{Method, StatusCode};
-use mesos::wire::{self, Format, Message};
+use mesos::wire::{self, MesosMessageType, MesosWireFormat};
+use mesos_listener::{MesosRequest, MesosResponse, text};
 use serde_json::{Value, json};
 
-use super::answer::{Coding, not_allowed, packed};
 use super::change::maintenance;
-use super::edge::facts;
+use super::edge::details;
 use super::edge::perform::perform;
 use super::edge::stream::subscribe;
-use super::facts::Facts;
+use super::error::OperatorError;
+use super::master_details::MasterDetails;
 use super::metrics;
-use super::read::{self, View};
-use super::refusal::Refusal;
-use super::sheet::Sheet;
-use crate::callers::Caller;
-use crate::office::Office;
+use super::read::{self, OperatorView};
+use super::response::{ResponseEncoding, encoded_response, not_allowed};
+use super::writer::ResponseWriter;
+use crate::auth::MesosCaller;
+use crate::context::MasterContext;
 
-/// Calls that need the message that is named after them.
+/// Calls that require a body field of the same name.
 const WITH_BODY: [&str; 22] = [
     "GET_METRICS",
     "SET_LOGGING_LEVEL",
@@ -46,59 +46,62 @@ const WITH_BODY: [&str; 22] = [
     "MARK_AGENT_GONE",
 ];
 
-/// Writes the answer to a call.
-type Write = fn(&View<'_>, &Facts, &mut Sheet);
+/// Writes the response to a call.
+type WriteResponseFn = fn(&OperatorView<'_>, &MasterDetails, &mut ResponseWriter);
 
 /// Calls that read the cluster.
-const READS: [(&str, Write); 12] = [
-    ("GET_STATE", |view, _, sheet| read::state(view, sheet)),
-    ("GET_TASKS", |view, _, sheet| read::tasks(view, sheet)),
-    ("GET_EXECUTORS", |view, _, sheet| {
-        read::executors(view, sheet)
+const READS: [(&str, WriteResponseFn); 12] = [
+    ("GET_STATE", |view, _, writer| read::state(view, writer)),
+    ("GET_TASKS", |view, _, writer| read::tasks(view, writer)),
+    ("GET_EXECUTORS", |view, _, writer| {
+        read::executors(view, writer)
     }),
-    ("GET_FRAMEWORKS", |view, _, sheet| {
-        read::frameworks(view, sheet)
+    ("GET_FRAMEWORKS", |view, _, writer| {
+        read::frameworks(view, writer)
     }),
-    ("GET_AGENTS", |view, _, sheet| read::agents(view, sheet)),
-    ("GET_ROLES", |view, _, sheet| read::roles(view, sheet)),
-    ("GET_WEIGHTS", |view, _, sheet| {
-        read::get_weights(view, sheet)
+    ("GET_AGENTS", |view, _, writer| read::agents(view, writer)),
+    ("GET_ROLES", |view, _, writer| read::roles(view, writer)),
+    ("GET_WEIGHTS", |view, _, writer| {
+        read::get_weights(view, writer)
     }),
-    ("GET_QUOTA", |view, _, sheet| read::get_quota(view, sheet)),
-    ("GET_OPERATIONS", |_, _, sheet| read::operations(sheet)),
+    ("GET_QUOTA", |view, _, writer| read::get_quota(view, writer)),
+    ("GET_OPERATIONS", |_, _, writer| read::operations(writer)),
     ("GET_METRICS", get_metrics),
-    ("GET_MAINTENANCE_SCHEDULE", |view, _, sheet| {
-        sheet.enter("get_maintenance_schedule");
-        sheet.field("schedule", &maintenance::schedule(view.board));
-        sheet.leave();
+    ("GET_MAINTENANCE_SCHEDULE", |view, _, writer| {
+        writer.enter("get_maintenance_schedule");
+        writer.field("schedule", &maintenance::schedule(view.snapshot));
+        writer.leave();
     }),
-    ("GET_MAINTENANCE_STATUS", |view, facts, sheet| {
-        sheet.enter("get_maintenance_status");
-        sheet.field("status", &maintenance::status(view.board, facts.now));
-        sheet.leave();
+    ("GET_MAINTENANCE_STATUS", |view, details, writer| {
+        writer.enter("get_maintenance_status");
+        writer.field("status", &maintenance::status(view.snapshot, details.now));
+        writer.leave();
     }),
 ];
 
 /// The call that opens the event stream.
 const SUBSCRIBE: &str = "SUBSCRIBE";
 
-/// Makes the body of a response.
-type FixedBody = fn(&Facts) -> Value;
+/// Builds the body of a response.
+type FixedBody = fn(&MasterDetails) -> Value;
 
 /// Calls whose responses do not depend on the cluster.
 const FIXED: [(&str, FixedBody); 5] = [
     ("GET_HEALTH", |_| json!({"healthy": true})),
-    ("GET_VERSION", |_| json!({"version_info": Facts::version()})),
+    (
+        "GET_VERSION",
+        |_| json!({"version_info": MasterDetails::version()}),
+    ),
     ("GET_LOGGING_LEVEL", |_| json!({"level": 0})),
-    ("GET_MASTER", Facts::get_master),
-    ("GET_FLAGS", |facts| {
-        let flags = facts.flags().into_iter();
+    ("GET_MASTER", MasterDetails::get_master),
+    ("GET_FLAGS", |details| {
+        let flags = details.flags().into_iter();
         let flags = flags.map(|(name, value)| json!({"name": name, "value": value}));
         json!({"flags": flags.collect::<Vec<_>>()})
     }),
 ];
 
-/// The type of every call of the operator API.
+/// Returns the types of all operator API calls.
 #[must_use]
 pub fn operator_calls() -> Vec<String> {
     let reads = READS
@@ -109,76 +112,81 @@ pub fn operator_calls() -> Vec<String> {
     all.into_iter().map(str::to_owned).collect()
 }
 
-/// Answers a call.
-pub(crate) async fn answer(
-    office: &Office,
-    caller: &Caller,
-    asked: &Asked,
-) -> Result<Answer, Refusal> {
-    if asked.method != Method::POST {
-        return Ok(not_allowed("POST", asked));
+/// Handles a call.
+pub(crate) async fn handle(
+    context: &MasterContext,
+    caller: &MesosCaller,
+    request: &MesosRequest,
+) -> Result<MesosResponse, OperatorError> {
+    if request.method != Method::POST {
+        return Ok(not_allowed("POST", request));
     }
-    let call = judge(asked.header("content-type"), &asked.body)?;
-    let format = Format::accepted(asked.header("accept")).ok_or_else(|| {
+    let call = decode_call(request.header("content-type"), &request.body)?;
+    let format = MesosWireFormat::accepted(request.header("accept")).ok_or_else(|| {
         let message = "Expecting 'Accept' to allow 'application/x-protobuf' or 'application/json'";
-        Refusal::new(StatusCode::NOT_ACCEPTABLE, message)
+        OperatorError::new(StatusCode::NOT_ACCEPTABLE, message)
     })?;
     let kind = call["type"].as_str().unwrap_or_default();
     let body = &call[kind.to_ascii_lowercase()];
     if kind == SUBSCRIBE {
-        return subscribe(office, caller, format).await;
+        return subscribe(context, caller, format).await;
     }
-    let facts = facts(office);
-    if let Some(value) = fixed(kind, &facts) {
-        let bytes = wire::encode(Message::MasterResponse, format, &value);
-        return Ok(packed(format.media(), Coding::Plain, bytes.into()));
+    let master_details = details(context);
+    if let Some(value) = fixed(kind, &master_details) {
+        let bytes = wire::encode(MesosMessageType::MasterResponse, format, &value);
+        return Ok(encoded_response(
+            format.media(),
+            ResponseEncoding::Plain,
+            bytes.into(),
+        ));
     }
     if let Some((kind, write)) = READS.iter().find(|(own, _)| *own == kind).copied() {
-        let coding = Coding::of(asked);
+        let coding = ResponseEncoding::of(request);
         let name = format!("{kind} {format:?} {coding:?}");
-        let page = office
-            .mirror
-            .page(&office.client, caller, &name, move |board| {
-                let mut sheet = Sheet::new(Message::MasterResponse, format);
-                sheet.field("type", &kind.into());
-                write(&View::new(board), &facts, &mut sheet);
-                coding.pack(sheet.end())
+        let page = context
+            .cache
+            .page(&context.client, caller, &name, move |snapshot| {
+                let mut writer = ResponseWriter::new(MesosMessageType::MasterResponse, format);
+                writer.field("type", &kind.into());
+                write(&OperatorView::new(snapshot), &master_details, &mut writer);
+                coding.encode(writer.finish())
             });
-        return Ok(packed(format.media(), coding, page.await?));
+        return Ok(encoded_response(format.media(), coding, page.await?));
     }
-    change(office, caller, kind, body).await
+    change(context, caller, kind, body).await
 }
 
-/// Performs a call that changes something.
+/// Executes a mutating call.
 pub(crate) async fn change(
-    office: &Office,
-    caller: &Caller,
+    context: &MasterContext,
+    caller: &MesosCaller,
     kind: &str,
     body: &Value,
-) -> Result<Answer, Refusal> {
-    if let Some(refusal) = missing(kind, body) {
-        return Err(refusal);
+) -> Result<MesosResponse, OperatorError> {
+    if let Some(error) = unsupported(kind, body) {
+        return Err(error);
     }
-    let code = perform(office, caller, kind, body).await?;
+    let code = perform(context, caller, kind, body).await?;
     Ok(text(code, ""))
 }
 
-/// Reads a call, and judges it by itself.
-pub(crate) fn judge(content_type: Option<&str>, body: &[u8]) -> Result<Value, Refusal> {
-    let media =
-        content_type.ok_or_else(|| Refusal::bad("Expecting 'Content-Type' to be present"))?;
-    let format = Format::of(media).ok_or_else(|| {
+/// Decodes a call and validates it without looking at cluster state.
+pub(crate) fn decode_call(content_type: Option<&str>, body: &[u8]) -> Result<Value, OperatorError> {
+    let media = content_type
+        .ok_or_else(|| OperatorError::bad_request("Expecting 'Content-Type' to be present"))?;
+    let format = MesosWireFormat::of(media).ok_or_else(|| {
         let message = "Expecting 'Content-Type' of application/json or application/x-protobuf";
-        Refusal::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, message)
+        OperatorError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, message)
     })?;
-    let call = wire::decode(Message::MasterCall, format, body)
-        .map_err(|why| Refusal::bad(format!("Failed to parse body into Call: {why}")))?;
+    let call = wire::decode(MesosMessageType::MasterCall, format, body).map_err(|why| {
+        OperatorError::bad_request(format!("Failed to parse body into Call: {why}"))
+    })?;
     let kind = call["type"].as_str().unwrap_or("type");
     let field = kind.to_ascii_lowercase();
     let lacks = match kind {
         "type" => true,
         "UNKNOWN" => {
-            return Err(Refusal::missing(
+            return Err(OperatorError::not_implemented(
                 "Calls of type UNKNOWN are not implemented",
             ));
         }
@@ -186,44 +194,46 @@ pub(crate) fn judge(content_type: Option<&str>, body: &[u8]) -> Result<Value, Re
     };
     if lacks {
         let message = format!("Failed to validate master::Call: Expecting '{field}' to be present");
-        return Err(Refusal::bad(message));
+        return Err(OperatorError::bad_request(message));
     }
     Ok(call)
 }
 
-/// Answers that do not depend on the cluster.
-fn fixed(kind: &str, facts: &Facts) -> Option<Value> {
+/// Returns the response to a call that does not depend on the cluster.
+fn fixed(kind: &str, details: &MasterDetails) -> Option<Value> {
     let (_, body) = FIXED.iter().find(|(own, _)| *own == kind)?;
-    let body = body(facts);
+    let body = body(details);
     Some(json!({"type": kind, kind.to_ascii_lowercase(): body}))
 }
 
-/// What Stoa has no counterpart of, and what to do instead.
-fn missing(kind: &str, body: &Value) -> Option<Refusal> {
+/// Returns an error, with an alternative if there is one, for calls that Stoa does not support.
+fn unsupported(kind: &str, body: &Value) -> Option<OperatorError> {
     Some(match kind {
-        "CREATE_VOLUMES" | "DESTROY_VOLUMES" | "GROW_VOLUME" | "SHRINK_VOLUME" => Refusal::bad(
-            format!("Invalid {kind} operation: Stoa has no persistent volumes yet"),
-        ),
-        "SET_LOGGING_LEVEL" => Refusal::bad(
+        "CREATE_VOLUMES" | "DESTROY_VOLUMES" | "GROW_VOLUME" | "SHRINK_VOLUME" => {
+            OperatorError::bad_request(format!(
+                "Invalid {kind} operation: Stoa has no persistent volumes yet"
+            ))
+        }
+        "SET_LOGGING_LEVEL" => OperatorError::bad_request(
             "The logging level is set when the server starts: stoa server --log-level LEVEL",
         ),
         "LIST_FILES" | "READ_FILE" => {
             let path = body["path"].as_str().unwrap_or_default();
             let message = format!(
-                "No file '{path}': servers show none, and `stoa logs` shows what tasks write"
+                "No file '{path}': servers do not expose files; use `stoa logs` for task output"
             );
-            Refusal::new(StatusCode::NOT_FOUND, message)
+            OperatorError::new(StatusCode::NOT_FOUND, message)
         }
         _ => return None,
     })
 }
 
-fn get_metrics(view: &View<'_>, facts: &Facts, sheet: &mut Sheet) {
-    let figures = metrics::all(view, facts);
-    sheet.enter("get_metrics");
-    let figures = figures
+fn get_metrics(view: &OperatorView<'_>, details: &MasterDetails, writer: &mut ResponseWriter) {
+    let values = metrics::all(view, details);
+    writer.enter("get_metrics");
+    let values = values
         .iter()
         .map(|(name, value)| json!({"name": name, "value": value}));
-    sheet.list("metrics", figures);
-    sheet.leave();
+    writer.list("metrics", values);
+    writer.leave();
 }

@@ -1,7 +1,7 @@
-//! Calls of the operator API that change something. Each is one transaction with the caller's rights: all of it
-//! is written, or nothing.
+//! Mutating calls of the operator API. Each is one atomic transaction with the caller's
+//! permissions.
 //!
-//! The functions here plan; `edge/perform.rs` writes.
+//! The functions here plan the operations; `edge/perform.rs` submits them.
 
 pub(crate) mod agents;
 
@@ -11,19 +11,19 @@ pub(crate) mod pools;
 
 pub(crate) mod reservations;
 
-use manifests::bundle::{Operation, Target, Verb};
+use manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
 use manifests::kinds::API_VERSION;
 use serde_json::Value;
 
-/// A write to an object of ours. Objects of the whole cluster have an empty namespace.
+/// Builds a write to a `stoa.dev` object. Cluster-scoped objects have an empty namespace.
 pub(crate) fn operation(
-    verb: Verb,
+    verb: TransactionVerb,
     plural: &str,
     (namespace, name): (&str, &str),
     body: Value,
-) -> Operation {
-    Operation {
-        target: Target {
+) -> TransactionOperation {
+    TransactionOperation {
+        target: TransactionTarget {
             api_version: API_VERSION.to_owned(),
             resource: plural.to_owned(),
             namespace: (!namespace.is_empty()).then(|| namespace.to_owned()),

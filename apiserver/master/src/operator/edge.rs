@@ -1,31 +1,31 @@
-//! Everything of the operator API that touches the network and the clock.
-#![allow(clippy::disallowed_methods, reason = "here the clock is read")]
+//! All code of the operator API that uses the network or the clock.
+#![allow(clippy::disallowed_methods, reason = "this module reads the clock")]
 
-mod mirror;
+mod cache;
 
-mod page;
+mod response_cache;
 
 pub(crate) mod perform;
 
 pub(crate) mod stream;
 
-pub use mirror::Mirror;
+pub use cache::OperatorCache;
 
-use super::facts::Facts;
-use crate::office::Office;
+use super::master_details::MasterDetails;
+use crate::context::MasterContext;
 
-/// What this server says of itself now.
-pub(crate) fn facts(office: &Office) -> Facts {
-    Facts {
-        info: office.master_info(),
-        server: office.server.clone(),
-        started: office.started,
+/// Returns this server's current details.
+pub(crate) fn details(context: &MasterContext) -> MasterDetails {
+    MasterDetails {
+        info: context.master_info(),
+        server: context.server.clone(),
+        started: context.started,
         now: now(),
-        listeners: office.mirror.listeners(),
+        listeners: context.cache.listeners(),
     }
 }
 
-/// The wall clock.
+/// Returns the current time.
 pub(crate) fn now() -> jiff::Timestamp {
     jiff::Timestamp::now()
 }

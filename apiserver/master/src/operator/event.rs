@@ -1,27 +1,31 @@
-//! Events of the operator API: what a change of an object is to those who subscribed.
+//! Converts object changes to operator API events.
 
 use manifests::kinds::{Agent, AgentPhase, Framework};
 use mesos::names;
 use mesos::status::state;
 use serde_json::{Value, json};
 
-use super::board::Key;
-use super::card::Card;
 use super::message;
-use super::tally::Sum;
+use super::snapshot::SnapshotKey;
+use super::task_summary::MesosTaskSummary;
+use super::totals::UsageTotals;
 
 /// `HEARTBEAT`.
 pub(crate) fn heartbeat() -> Value {
     json!({"type": "HEARTBEAT"})
 }
 
-/// Changes that Mesos has no event for.
-pub(crate) const fn none<T>(_: &Key, _: Option<&T>, _: Option<&T>) -> Option<Value> {
+/// For kinds whose changes have no Mesos event.
+pub(crate) const fn none<T>(_: &SnapshotKey, _: Option<&T>, _: Option<&T>) -> Option<Value> {
     None
 }
 
-/// A task was launched, or its state changed.
-pub(crate) fn task(before: Option<&Card>, after: &Card, pool: &str) -> Option<Value> {
+/// Returns the event for a task that was launched or whose status changed.
+pub(crate) fn task(
+    before: Option<&MesosTaskSummary>,
+    after: &MesosTaskSummary,
+    pool: &str,
+) -> Option<Value> {
     if !after.is_task() {
         return None;
     }
@@ -39,15 +43,16 @@ pub(crate) fn task(before: Option<&Card>, after: &Card, pool: &str) -> Option<Va
     }}))
 }
 
-/// A framework came, changed, or ended for good. What ended is remembered without an event.
+/// Returns the event for a framework that was added, updated or ended. Changes to an ended
+/// framework produce none.
 pub(crate) fn framework(
-    key: &Key,
+    key: &SnapshotKey,
     before: Option<&Framework>,
     after: Option<&Framework>,
 ) -> Option<Value> {
     let live = |framework: Option<&Framework>| {
-        let framework = framework.filter(|framework| !message::is_over(framework))?;
-        Some(message::framework(key, framework, &Sum::default()))
+        let framework = framework.filter(|framework| !message::has_ended(framework))?;
+        Some(message::framework(key, framework, &UsageTotals::default()))
     };
     match (live(before), live(after)) {
         (None, Some(now)) => {
@@ -66,16 +71,16 @@ pub(crate) fn framework(
     }
 }
 
-/// An agent is heard from, or no longer.
+/// Returns the event for an agent that became ready or stopped being ready.
 pub(crate) fn agent(
-    (_, name): &Key,
+    (_, name): &SnapshotKey,
     before: Option<&Agent>,
     after: Option<&Agent>,
 ) -> Option<Value> {
     let ready = |agent: &&Agent| message::phase(agent) == AgentPhase::Ready;
     match (before.filter(ready), after.filter(ready)) {
         (None, Some(agent)) => {
-            let agent = message::agent(name, agent, &Sum::default());
+            let agent = message::agent(name, agent, &UsageTotals::default());
             Some(json!({"type": "AGENT_ADDED", "agent_added": {"agent": agent}}))
         }
         (Some(_), None) => {

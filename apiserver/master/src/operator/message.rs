@@ -1,20 +1,20 @@
-//! Messages of the v1 operator API, made from what the board keeps.
+//! Builds v1 operator API messages from the snapshot.
 
 use jiff::Timestamp;
 use manifests::kinds::{Agent, AgentPhase, Framework, ResourcePool};
 use manifests::resources::{ResourceList, Resources};
-use mesos::status::{Abilities, state};
+use mesos::status::{FrameworkCapabilities, state};
 use mesos::{amounts, names, offer};
 use serde_json::{Value, json};
 
-use super::board::{Key, id_of};
-use super::card::Card;
-use super::tally::Sum;
+use super::snapshot::{SnapshotKey, id_of};
+use super::task_summary::MesosTaskSummary;
+use super::totals::UsageTotals;
 
-/// The annotation of an agent that DRAIN_AGENT empties: its `DrainConfig`.
+/// The annotation that holds the `DrainConfig` of an agent drained by DRAIN_AGENT.
 pub(crate) const DRAIN: &str = "mesos.stoa.dev/drain";
 
-/// What Stoa's agents can do, in Mesos's words.
+/// The Mesos capabilities of Stoa's agents.
 pub(crate) const AGENT_CAPABILITIES: [&str; 5] = [
     "MULTI_ROLE",
     "HIERARCHICAL_ROLE",
@@ -23,43 +23,43 @@ pub(crate) const AGENT_CAPABILITIES: [&str; 5] = [
     "TASK_RESOURCE_LIMITS",
 ];
 
-/// JSON that was written here.
+/// Parses JSON that this crate serialized.
 pub(crate) fn parsed(text: &str) -> Value {
     serde_json::from_str(text).unwrap_or_default()
 }
 
-/// The text of an id.
+/// Returns the string value of a Mesos id.
 pub(crate) fn id(value: &Value) -> &str {
     value["value"].as_str().unwrap_or_default()
 }
 
-/// A time as Mesos's pages write it: seconds since 1970.
+/// Converts a time to Unix seconds, the format of the legacy endpoints.
 pub(crate) fn seconds(at: Timestamp) -> f64 {
     at.as_duration().as_secs_f64()
 }
 
 /// `Task`.
-pub(crate) fn task(card: &Card, role: &str) -> Value {
-    let mut task = parsed(&card.details);
-    task["name"] = card.name.as_str().into();
-    task["task_id"] = json!({"value": card.id});
-    task["framework_id"] = json!({"value": card.framework_id});
-    task["agent_id"] = json!({"value": card.agent});
-    task["state"] = state(card.state).into();
-    task["resources"] = allocated(&card.resources, role).into();
-    task["statuses"] = json!([parsed(&card.status)]);
-    if let Some(executor) = &card.executor {
+pub(crate) fn task(summary: &MesosTaskSummary, role: &str) -> Value {
+    let mut task = parsed(&summary.details);
+    task["name"] = summary.name.as_str().into();
+    task["task_id"] = json!({"value": summary.id});
+    task["framework_id"] = json!({"value": summary.framework_id});
+    task["agent_id"] = json!({"value": summary.agent});
+    task["state"] = state(summary.state).into();
+    task["resources"] = allocated(&summary.resources, role).into();
+    task["statuses"] = json!([parsed(&summary.status)]);
+    if let Some(executor) = &summary.executor {
         task["executor_id"] = json!({"value": executor});
     }
     task
 }
 
-/// An executor and where it is.
-pub(crate) fn executor(card: &Card) -> Value {
-    json!({"executor_info": parsed(&card.details), "agent_id": {"value": card.agent}})
+/// Returns an executor's `ExecutorInfo` and agent id.
+pub(crate) fn executor(summary: &MesosTaskSummary) -> Value {
+    json!({"executor_info": parsed(&summary.details), "agent_id": {"value": summary.agent}})
 }
 
-/// Resources that a role has been given.
+/// Converts resources that are allocated to a role.
 fn allocated(resources: &Resources, role: &str) -> Vec<Value> {
     let mut list = amounts::to_mesos(&resources.to_list(), role, false);
     for resource in &mut list {
@@ -68,20 +68,21 @@ fn allocated(resources: &Resources, role: &str) -> Vec<Value> {
     list
 }
 
-/// Resources of nobody in particular.
+/// Converts resources without a role.
 pub(crate) fn plain(resources: &Resources) -> Vec<Value> {
     amounts::to_mesos(&resources.to_list(), "*", false)
 }
 
-/// True if the framework has ended for good.
-pub(crate) fn is_over(framework: &Framework) -> bool {
+/// Returns true if the framework has ended permanently.
+pub(crate) fn has_ended(framework: &Framework) -> bool {
     let status = framework.status.as_ref();
     status.is_some_and(|status| status.ended_at.is_some())
 }
 
-/// True if whoever decides for the framework is there. Those that do not speak Mesos's API always count.
+/// Returns true if the framework's scheduler is connected. Non-Mesos frameworks always count as
+/// connected.
 pub(crate) fn is_connected(framework: &Framework) -> bool {
-    if is_over(framework) {
+    if has_ended(framework) {
         return false;
     }
     let status = framework.status.as_ref();
@@ -89,8 +90,9 @@ pub(crate) fn is_connected(framework: &Framework) -> bool {
     framework.spec.mesos.is_none() || connection.is_some_and(|connection| connection.connected)
 }
 
-/// `FrameworkInfo`: as the framework sent it, or in its terms.
-pub(crate) fn framework_info(key: &Key, framework: &Framework) -> Value {
+/// Returns the `FrameworkInfo` that the framework sent, or a synthesized one for a non-Mesos
+/// framework.
+pub(crate) fn framework_info(key: &SnapshotKey, framework: &Framework) -> Value {
     let spec = &framework.spec;
     let mut info = spec.mesos.clone().unwrap_or_else(|| {
         let pools = std::iter::once(&spec.pool).chain(&spec.pools);
@@ -105,7 +107,7 @@ pub(crate) fn framework_info(key: &Key, framework: &Framework) -> Value {
 }
 
 /// `GetFrameworks.Framework`.
-pub(crate) fn framework(key: &Key, framework: &Framework, sum: &Sum<'_>) -> Value {
+pub(crate) fn framework(key: &SnapshotKey, framework: &Framework, sum: &UsageTotals<'_>) -> Value {
     let connected = is_connected(framework);
     let mut shown = json!({
         "framework_info": framework_info(key, framework),
@@ -127,9 +129,9 @@ pub(crate) fn framework(key: &Key, framework: &Framework, sum: &Sum<'_>) -> Valu
         shown["allocated_resources"] = plain(&sum.used).into();
     }
     if !sum.offers.is_empty() {
-        let can = Abilities {
+        let can = FrameworkCapabilities {
             multi_role: true,
-            ..Abilities::default()
+            ..FrameworkCapabilities::default()
         };
         let offers = sum.offers.iter().map(|(name, one)| {
             let role = names::role(&one.spec.pool);
@@ -146,7 +148,7 @@ fn time(at: Timestamp) -> Value {
     json!({"nanoseconds": i64::try_from(at.as_nanosecond()).unwrap_or_default()})
 }
 
-/// Whether the agent is heard from.
+/// Returns the agent's phase.
 pub(crate) fn phase(agent: &Agent) -> AgentPhase {
     agent
         .status
@@ -155,7 +157,7 @@ pub(crate) fn phase(agent: &Agent) -> AgentPhase {
         .unwrap_or_default()
 }
 
-/// What tasks may use on the agent.
+/// Returns the agent's allocatable resources.
 pub(crate) fn allocatable(agent: &Agent) -> Resources {
     let status = agent.status.as_ref();
     let list = status.map(|status| &status.allocatable);
@@ -164,8 +166,8 @@ pub(crate) fn allocatable(agent: &Agent) -> Resources {
         .unwrap_or_default()
 }
 
-/// Host and port of an agent, as offers name them.
-pub(crate) fn place<'a>(name: &'a str, agent: &'a Agent) -> (&'a str, u16) {
+/// Returns an agent's host and port, as they appear in offers.
+pub(crate) fn host_and_port<'a>(name: &'a str, agent: &'a Agent) -> (&'a str, u16) {
     let address = agent
         .status
         .as_ref()
@@ -175,7 +177,7 @@ pub(crate) fn place<'a>(name: &'a str, agent: &'a Agent) -> (&'a str, u16) {
 
 /// `AgentInfo`.
 pub(crate) fn agent_info(name: &str, agent: &Agent) -> Value {
-    let (hostname, port) = place(name, agent);
+    let (hostname, port) = host_and_port(name, agent);
     let attributes = agent.spec.attributes.iter();
     let attributes = attributes
         .map(|(name, value)| json!({"name": name, "type": "TEXT", "text": {"value": value}}));
@@ -189,15 +191,15 @@ pub(crate) fn agent_info(name: &str, agent: &Agent) -> Value {
     info
 }
 
-/// `DomainInfo`, for an agent that says where it is.
+/// Returns `DomainInfo` if the agent has region and zone attributes.
 pub(crate) fn domain(agent: &Agent) -> Option<Value> {
     let attributes = &agent.spec.attributes;
     let (region, zone) = (attributes.get("region")?, attributes.get("zone")?);
     Some(json!({"fault_domain": {"region": {"name": region}, "zone": {"name": zone}}}))
 }
 
-/// What the agent has: what is free to all, and what is reserved for whom.
-pub(crate) fn total(agent: &Agent, sum: &Sum<'_>) -> Vec<Value> {
+/// Returns the agent's total resources, split into unreserved and reserved by role.
+pub(crate) fn total(agent: &Agent, sum: &UsageTotals<'_>) -> Vec<Value> {
     let mut list = plain(&unreserved(agent, sum));
     for (pool, held) in &sum.reserved {
         list.extend(amounts::to_mesos(&held.to_list(), &names::role(pool), true));
@@ -205,14 +207,14 @@ pub(crate) fn total(agent: &Agent, sum: &Sum<'_>) -> Vec<Value> {
     list
 }
 
-/// What no reservation holds.
-pub(crate) fn unreserved(agent: &Agent, sum: &Sum<'_>) -> Resources {
+/// Returns the agent's unreserved resources.
+pub(crate) fn unreserved(agent: &Agent, sum: &UsageTotals<'_>) -> Resources {
     let held = sum.reserved.values();
     held.fold(allocatable(agent), |left, held| left.saturating_sub(held))
 }
 
 /// `GetAgents.Agent`.
-pub(crate) fn agent(name: &str, agent: &Agent, sum: &Sum<'_>) -> Value {
+pub(crate) fn agent(name: &str, agent: &Agent, sum: &UsageTotals<'_>) -> Value {
     let capabilities = AGENT_CAPABILITIES.map(|capability| json!({"type": capability}));
     let deactivated = agent.spec.unschedulable;
     let mut shown = json!({
@@ -238,9 +240,9 @@ pub(crate) fn agent(name: &str, agent: &Agent, sum: &Sum<'_>) -> Value {
     shown
 }
 
-/// The address of an agent in the words of libprocess.
+/// Returns an agent's address as a libprocess PID.
 pub(crate) fn pid(name: &str, agent: &Agent) -> String {
-    let (host, port) = place(name, agent);
+    let (host, port) = host_and_port(name, agent);
     if host.contains(':') {
         format!("slave(1)@[{host}]:{port}")
     } else {
@@ -248,23 +250,24 @@ pub(crate) fn pid(name: &str, agent: &Agent) -> String {
     }
 }
 
-/// `DrainInfo`: an agent is drained once no task runs there. `stoa uncordon` ends that, too.
-pub(crate) fn drain_info(agent: &Agent, sum: &Sum<'_>) -> Option<Value> {
+/// Returns `DrainInfo`. An agent is drained once it runs no tasks. `stoa uncordon` also ends a
+/// drain.
+pub(crate) fn drain_info(agent: &Agent, sum: &UsageTotals<'_>) -> Option<Value> {
     if !agent.spec.unschedulable {
         return None;
     }
     let config = agent.metadata.annotations.as_ref()?.get(DRAIN)?;
     let state = if sum.is_busy() { "DRAINING" } else { "DRAINED" };
-    // Anybody may write an annotation.
+    // Users can edit the annotation, so it may be malformed.
     let config = parsed(config).as_object().cloned().unwrap_or_default();
     Some(json!({"state": state, "config": config}))
 }
 
 /// `Role`.
-pub(crate) fn role(name: &str, pool: Option<&ResourcePool>, sum: &Sum<'_>) -> Value {
+pub(crate) fn role(name: &str, pool: Option<&ResourcePool>, sum: &UsageTotals<'_>) -> Value {
     let mut taken = sum.used.clone();
-    super::tally::add(&mut taken, &sum.offered);
-    let frameworks = sum.members.iter().map(|id| json!({"value": id}));
+    super::totals::add(&mut taken, &sum.offered);
+    let frameworks = sum.framework_ids.iter().map(|id| json!({"value": id}));
     json!({
         "name": name, "weight": pool.map_or(1.0, |pool| pool.spec.weight),
         "frameworks": frameworks.collect::<Vec<_>>(), "resources": plain(&taken),

@@ -1,4 +1,5 @@
-//! The figures of `/metrics/snapshot`, under Mesos's names. Those that Stoa does not have are left out.
+//! The metrics of `/metrics/snapshot`, under Mesos's names. Metrics that Stoa does not have are
+//! omitted.
 
 use std::collections::BTreeMap;
 
@@ -8,31 +9,31 @@ use manifests::resources::{CPUS, DISK, GPUS, MEM, Resources};
 use mesos::status::state;
 use mesos::{amounts, names};
 
-use super::board::id_of;
-use super::facts::Facts;
+use super::master_details::MasterDetails;
 use super::message;
 use super::quota::capacity;
-use super::read::View;
-use super::tally::Sum;
+use super::read::OperatorView;
+use super::snapshot::id_of;
+use super::totals::UsageTotals;
 
-/// All figures by name.
-pub(crate) type Figures = BTreeMap<String, f64>;
+/// Metric values by name.
+pub(crate) type MesosMetricValues = BTreeMap<String, f64>;
 
-/// All figures.
-pub(crate) fn all(view: &View<'_>, facts: &Facts) -> Figures {
-    let mut figures = Figures::new();
+/// Returns all metrics.
+pub(crate) fn all(view: &OperatorView<'_>, details: &MasterDetails) -> MesosMetricValues {
+    let mut values = MesosMetricValues::new();
     let mut set = |name: &str, value: f64| {
-        figures.insert(name.to_owned(), value);
+        values.insert(name.to_owned(), value);
     };
     set("master/elected", 1.0);
-    set("master/uptime_secs", facts.uptime_s());
+    set("master/uptime_secs", details.uptime_s());
     set(
         "master/operator_event_stream_subscribers",
-        float(facts.listeners),
+        float(details.listeners),
     );
     set(
         "master/outstanding_offers",
-        float(view.tally.all.offers.len()),
+        float(view.totals.all.offers.len()),
     );
     for known in TaskState::ALL
         .into_iter()
@@ -41,17 +42,17 @@ pub(crate) fn all(view: &View<'_>, facts: &Facts) -> Figures {
         let name = word(known);
         set(
             &format!("master/tasks_{name}"),
-            count(view.tally.all.in_state(known)),
+            count(view.totals.all.in_state(known)),
         );
     }
     resources(view, &mut set);
     agents(view, &mut set);
     frameworks(view, &mut set);
     pools(view, &mut set);
-    figures
+    values
 }
 
-/// `TASK_RUNNING` is `running`.
+/// Converts `TASK_RUNNING` to `running`.
 fn word(of: TaskState) -> String {
     state(of).trim_start_matches("TASK_").to_ascii_lowercase()
 }
@@ -69,8 +70,8 @@ fn float(n: usize) -> f64 {
     count(u64::try_from(n).unwrap_or(u64::MAX))
 }
 
-fn resources(view: &View<'_>, set: &mut impl FnMut(&str, f64)) {
-    let (total, sum) = (capacity(view.board), &view.tally.all);
+fn resources(view: &OperatorView<'_>, set: &mut impl FnMut(&str, f64)) {
+    let (total, sum) = (capacity(view.snapshot), &view.totals.all);
     let amount = |of: &Resources, name: &str| amounts::number(name, of.get(name));
     for name in [CPUS, MEM, DISK, GPUS] {
         let (all, used) = (amount(&total, name), amount(&sum.used, name));
@@ -81,8 +82,8 @@ fn resources(view: &View<'_>, set: &mut impl FnMut(&str, f64)) {
             &format!("master/{name}_percent"),
             if all > 0.0 { used / all } else { 0.0 },
         );
-        for figure in ["total", "used", "percent"] {
-            set(&format!("master/{name}_revocable_{figure}"), 0.0);
+        for suffix in ["total", "used", "percent"] {
+            set(&format!("master/{name}_revocable_{suffix}"), 0.0);
         }
         set(&format!("allocator/mesos/resources/{name}/total"), all);
         set(
@@ -92,9 +93,9 @@ fn resources(view: &View<'_>, set: &mut impl FnMut(&str, f64)) {
     }
 }
 
-fn agents(view: &View<'_>, set: &mut impl FnMut(&str, f64)) {
+fn agents(view: &OperatorView<'_>, set: &mut impl FnMut(&str, f64)) {
     let (mut active, mut inactive, mut unreachable) = (0, 0, 0);
-    for agent in view.board.agents.values() {
+    for agent in view.snapshot.agents.values() {
         match message::phase(agent) {
             AgentPhase::Ready if agent.spec.unschedulable => inactive += 1,
             AgentPhase::Ready => active += 1,
@@ -109,11 +110,11 @@ fn agents(view: &View<'_>, set: &mut impl FnMut(&str, f64)) {
     set("master/slaves_unreachable", count(unreachable));
 }
 
-fn frameworks(view: &View<'_>, set: &mut impl FnMut(&str, f64)) {
+fn frameworks(view: &OperatorView<'_>, set: &mut impl FnMut(&str, f64)) {
     let (mut connected, mut disconnected) = (0, 0);
-    let nothing = Sum::default();
-    for (key, framework) in view.board.frameworks.iter() {
-        if message::is_over(framework) {
+    let nothing = UsageTotals::default();
+    for (key, framework) in view.snapshot.frameworks.iter() {
+        if message::has_ended(framework) {
             continue;
         }
         let is_there = message::is_connected(framework);
@@ -124,7 +125,7 @@ fn frameworks(view: &View<'_>, set: &mut impl FnMut(&str, f64)) {
         }
         let info = message::framework_info(key, framework);
         let name = info["name"].as_str().unwrap_or_default();
-        // A slash would look like another part of the name.
+        // Escape slashes, which separate the parts of a metric name.
         let prefix = format!(
             "master/frameworks/{}/{}",
             name.replace('/', "%2F"),
@@ -134,20 +135,23 @@ fn frameworks(view: &View<'_>, set: &mut impl FnMut(&str, f64)) {
             &format!("{prefix}/subscribed"),
             f64::from(u8::from(is_there)),
         );
-        let sum = view.tally.frameworks.get(&(key.0.as_str(), key.1.as_str()));
+        let sum = view
+            .totals
+            .frameworks
+            .get(&(key.0.as_str(), key.1.as_str()));
         let sum = sum.unwrap_or(&nothing);
         set(
             &format!("{prefix}/offers/outstanding"),
             float(sum.offers.len()),
         );
         for (known, n) in &sum.states {
-            let life = if known.is_terminal() {
+            let category = if known.is_terminal() {
                 "terminal"
             } else {
                 "active"
             };
             set(
-                &format!("{prefix}/tasks/{life}/{}", word(*known)),
+                &format!("{prefix}/tasks/{category}/{}", word(*known)),
                 count(*n),
             );
         }
@@ -158,9 +162,9 @@ fn frameworks(view: &View<'_>, set: &mut impl FnMut(&str, f64)) {
     set("master/frameworks_disconnected", count(disconnected));
 }
 
-fn pools(view: &View<'_>, set: &mut impl FnMut(&str, f64)) {
-    let total = capacity(view.board);
-    for (pool, sum) in &view.tally.pools {
+fn pools(view: &OperatorView<'_>, set: &mut impl FnMut(&str, f64)) {
+    let total = capacity(view.snapshot);
+    for (pool, sum) in &view.totals.pools {
         let role = names::role(pool);
         let share = sum.used.dominant_share(&total);
         let share = share.map_or(0.0, |(_, share)| share.to_f64());
@@ -169,7 +173,7 @@ fn pools(view: &View<'_>, set: &mut impl FnMut(&str, f64)) {
             share,
         );
     }
-    for ((_, name), pool) in view.board.pools.iter() {
+    for ((_, name), pool) in view.snapshot.pools.iter() {
         let Some(quota) = &pool.spec.quota else {
             continue;
         };
@@ -177,11 +181,11 @@ fn pools(view: &View<'_>, set: &mut impl FnMut(&str, f64)) {
             "allocator/mesos/quota/roles/{}/resources",
             names::role(name)
         );
-        for (figure, list) in [("guarantee", &quota.guarantees), ("limit", &quota.limits)] {
+        for (suffix, list) in [("guarantee", &quota.guarantees), ("limit", &quota.limits)] {
             let exact = list.exact().unwrap_or_default();
             for (resource, amount) in exact.scalars() {
                 let amount = amounts::number(resource, amount);
-                set(&format!("{prefix}/{resource}/{figure}"), amount);
+                set(&format!("{prefix}/{resource}/{suffix}"), amount);
             }
         }
     }

@@ -1,58 +1,58 @@
-//! The paths that Mesos's master has beside its API, as tools ask for them.
+//! Routes the master's legacy HTTP endpoints.
 
-use door::{Answer, Asked, text};
 use http::header::LOCATION;
 use http::{HeaderValue, Method, StatusCode};
+use mesos_listener::{MesosRequest, MesosResponse, text};
 use serde_json::{Value, json};
 
-use super::answer::{Coding, not_allowed, packed};
-use super::board::Board;
 use super::call::change;
 use super::change::maintenance;
-use super::edge::facts;
-use super::facts::Facts;
+use super::edge::details;
+use super::error::OperatorError;
 use super::legacy;
+use super::master_details::MasterDetails;
 use super::metrics;
 use super::query::Query;
-use super::read::{self, View};
-use super::refusal::Refusal;
-use super::sheet::Sheet;
-use crate::callers::Caller;
-use crate::office::Office;
+use super::read::{self, OperatorView};
+use super::response::{ResponseEncoding, encoded_response, not_allowed};
+use super::snapshot::OperatorSnapshot;
+use super::writer::ResponseWriter;
+use crate::auth::MesosCaller;
+use crate::context::MasterContext;
 
 const JSON: &str = "application/json";
 
-/// Where a page is a script that calls a function.
+/// Media type of JSONP responses.
 const SCRIPT: &str = "text/javascript";
 
-/// Who opens the address in a browser reads this.
-const WELCOME: &str = "This is Stoa, which answers Apache Mesos's API here.\n\n\
-    Frameworks: POST /api/v1/scheduler\nOperators:  POST /api/v1\n\
-    Pages:      /state /state-summary /slaves /frameworks /tasks /roles /metrics/snapshot\n";
+/// The text served at `/`.
+const WELCOME: &str = "This is Stoa, serving the Apache Mesos API.\n\nFrameworks: POST \
+     /api/v1/scheduler\nOperators:  POST /api/v1\nPages:      /state /state-summary /slaves \
+     /frameworks /tasks /roles /metrics/snapshot\n";
 
-/// Pages that show the cluster.
-const PAGES: [(&str, legacy::Write); 8] = [
+/// Endpoints that render cluster state.
+const PAGES: [(&str, legacy::WriteEndpointFn); 8] = [
     ("/state", legacy::state),
     ("/state-summary", legacy::summary),
     ("/slaves", legacy::slaves),
     ("/frameworks", legacy::frameworks),
     ("/tasks", legacy::tasks),
     ("/roles", legacy::roles),
-    ("/quota", |view, _, _, sheet| {
-        sheet.fields(&read::quotas(view.board))
+    ("/quota", |view, _, _, writer| {
+        writer.fields(&read::quotas(view.snapshot))
     }),
-    ("/metrics/snapshot", |view, facts, _, sheet| {
-        sheet.fields(&json!(metrics::all(view, facts)));
+    ("/metrics/snapshot", |view, details, _, writer| {
+        writer.fields(&json!(metrics::all(view, details)));
     }),
 ];
 
-/// What one of the short pages shows.
+/// The response of a small, uncached endpoint.
 #[derive(Clone, Copy)]
 enum ShortPage {
     Text(&'static str),
     Redirect,
-    Server(fn(&Facts) -> Value),
-    Cluster(fn(&Board, &Facts) -> Value),
+    Server(fn(&MasterDetails) -> Value),
+    Cluster(fn(&OperatorSnapshot, &MasterDetails) -> Value),
     File,
 }
 
@@ -60,22 +60,22 @@ const SHORT_PAGES: [(&str, ShortPage); 12] = [
     ("/", ShortPage::Text(WELCOME)),
     ("/health", ShortPage::Text("")),
     ("/redirect", ShortPage::Redirect),
-    ("/version", ShortPage::Server(|_| Facts::version())),
+    ("/version", ShortPage::Server(|_| MasterDetails::version())),
     (
         "/flags",
-        ShortPage::Server(|facts| json!({"flags": facts.flags()})),
+        ShortPage::Server(|details| json!({"flags": details.flags()})),
     ),
     (
         "/weights",
-        ShortPage::Cluster(|board, _| read::weights(board).into()),
+        ShortPage::Cluster(|snapshot, _| read::weights(snapshot).into()),
     ),
     (
         "/maintenance/schedule",
-        ShortPage::Cluster(|board, _| maintenance::schedule(board)),
+        ShortPage::Cluster(|snapshot, _| maintenance::schedule(snapshot)),
     ),
     (
         "/maintenance/status",
-        ShortPage::Cluster(|board, facts| maintenance::status(board, facts.now)),
+        ShortPage::Cluster(|snapshot, details| maintenance::status(snapshot, details.now)),
     ),
     ("/files/debug", ShortPage::Server(|_| json!({}))),
     ("/files/browse", ShortPage::File),
@@ -83,12 +83,12 @@ const SHORT_PAGES: [(&str, ShortPage); 12] = [
     ("/files/download", ShortPage::File),
 ];
 
-/// Where a form has the arguments of its call.
+/// Where a legacy request carries the arguments of its call.
 #[derive(Clone, Copy)]
 enum FormBody {
     Empty,
     FrameworkId,
-    /// An agent, and a list in the parameter of this name.
+    /// Form parameters: an agent id, and a list under this name.
     Resources(&'static str),
     Json,
     /// JSON that becomes this field of the call.
@@ -97,7 +97,7 @@ enum FormBody {
     RoleInPath,
 }
 
-/// Requests that change something: method, path, and the call of the v1 API that they stand for.
+/// Mutating legacy requests: method, path and the equivalent v1 call.
 const FORMS: [(&str, &str, &str, FormBody); 13] = [
     ("POST", "/teardown", "TEARDOWN", FormBody::FrameworkId),
     (
@@ -159,7 +159,7 @@ const FORMS: [(&str, &str, &str, FormBody); 13] = [
     ),
 ];
 
-/// The paths of all pages and forms.
+/// Returns the paths of all legacy endpoints.
 pub(crate) fn paths() -> impl Iterator<Item = &'static str> {
     let pages = PAGES.map(|(path, _)| path).into_iter();
     pages
@@ -167,64 +167,74 @@ pub(crate) fn paths() -> impl Iterator<Item = &'static str> {
         .chain(FORMS.map(|(_, path, ..)| path))
 }
 
-/// Whether `path`, given without slashes at its ends, is that of a table's row.
+/// Returns true if `path`, without outer slashes, matches the path of a table row.
 pub(crate) fn is_at(row: &str, path: &str) -> bool {
     row.strip_prefix('/') == Some(path)
 }
 
-/// Answers a path, given without slashes at its ends.
-pub(crate) async fn answer(
-    office: &Office,
-    caller: &Caller,
-    asked: &Asked,
+/// Handles a request for `path`, given without outer slashes.
+pub(crate) async fn handle(
+    context: &MasterContext,
+    caller: &MesosCaller,
+    request: &MesosRequest,
     path: &str,
-) -> Result<Answer, Refusal> {
-    let query = Query::read(asked.query.as_deref().unwrap_or_default());
-    if let Some((kind, body)) = form(&asked.method, path, &asked.body) {
-        return change(office, caller, kind, &body?).await;
+) -> Result<MesosResponse, OperatorError> {
+    let query = Query::read(request.query.as_deref().unwrap_or_default());
+    if let Some((kind, body)) = form(&request.method, path, &request.body) {
+        return change(context, caller, kind, &body?).await;
     }
     if let Some((name, write)) = PAGES.iter().find(|(own, _)| is_at(own, path)).copied() {
-        if asked.method != Method::GET {
-            return Ok(not_allowed(methods(path), asked));
+        if request.method != Method::GET {
+            return Ok(not_allowed(methods(path), request));
         }
-        let coding = Coding::of(asked);
+        let coding = ResponseEncoding::of(request);
         let name = format!("{name} {query:?} {coding:?}");
-        let (facts, asks) = (facts(office), query.clone());
-        let page = office
-            .mirror
-            .page(&office.client, caller, &name, move |board| {
-                let mut sheet = Sheet::page();
-                write(&View::new(board), &facts, &asks, &mut sheet);
-                coding.pack(called(&asks, sheet.end()))
+        let (master_details, params) = (details(context), query.clone());
+        let page = context
+            .cache
+            .page(&context.client, caller, &name, move |snapshot| {
+                let mut writer = ResponseWriter::page();
+                write(
+                    &OperatorView::new(snapshot),
+                    &master_details,
+                    &params,
+                    &mut writer,
+                );
+                coding.encode(wrap_jsonp(&params, writer.finish()))
             });
-        return Ok(packed(media(&query), coding, page.await?));
+        return Ok(encoded_response(media(&query), coding, page.await?));
     }
     let Some((_, page)) = SHORT_PAGES.into_iter().find(|(own, _)| is_at(own, path)) else {
-        let message = format!("No page '{}' here", asked.path);
-        return Err(Refusal::new(StatusCode::NOT_FOUND, message));
+        let message = format!("No page '{}' here", request.path);
+        return Err(OperatorError::new(StatusCode::NOT_FOUND, message));
     };
     let shown = match page {
         ShortPage::Text(words) => return Ok(text(StatusCode::OK, words)),
-        ShortPage::Redirect => return Ok(redirect(office, asked)),
-        ShortPage::Server(show) => show(&facts(office)),
+        ShortPage::Redirect => return Ok(redirect(context, request)),
+        ShortPage::Server(show) => show(&details(context)),
         ShortPage::Cluster(show) => {
-            let board = office.mirror.visible(&office.client, caller).await?;
-            show(&board, &facts(office))
+            let snapshot = context.cache.visible(&context.client, caller).await?;
+            show(&snapshot, &details(context))
         }
         ShortPage::File => {
             let file = query.get("path").filter(|path| !path.is_empty());
-            let file = file.ok_or_else(|| Refusal::bad("Expecting 'path=value' in query.\n"))?;
-            return change(office, caller, "READ_FILE", &json!({"path": file})).await;
+            let file = file
+                .ok_or_else(|| OperatorError::bad_request("Expecting 'path=value' in query.\n"))?;
+            return change(context, caller, "READ_FILE", &json!({"path": file})).await;
         }
     };
-    if asked.method != Method::GET {
-        return Ok(not_allowed(methods(path), asked));
+    if request.method != Method::GET {
+        return Ok(not_allowed(methods(path), request));
     }
-    let bytes = called(&query, shown.to_string().into_bytes());
-    Ok(packed(media(&query), Coding::Plain, bytes.into()))
+    let bytes = wrap_jsonp(&query, shown.to_string().into_bytes());
+    Ok(encoded_response(
+        media(&query),
+        ResponseEncoding::Plain,
+        bytes.into(),
+    ))
 }
 
-/// The methods of a page.
+/// Returns the methods that an endpoint allows.
 fn methods(path: &str) -> &'static str {
     match path {
         "quota" => "GET, POST, DELETE",
@@ -238,47 +248,50 @@ fn media(query: &Query) -> &'static str {
     query.callback().map_or(JSON, |_| SCRIPT)
 }
 
-/// The page as an argument of the function that the client names.
-fn called(query: &Query, page: Vec<u8>) -> Vec<u8> {
+/// Wraps the body in the JSONP callback, if the client named one.
+fn wrap_jsonp(query: &Query, page: Vec<u8>) -> Vec<u8> {
     match query.callback() {
         Some(name) => [name.as_bytes(), b"(", page.as_slice(), b");"].concat(),
         None => page,
     }
 }
 
-/// Any server answers for the cluster, so the leader is where the client asked.
-fn redirect(office: &Office, asked: &Asked) -> Answer {
-    let host = asked.header("host").filter(|host| !host.is_empty());
-    let place = host.map_or_else(|| office.address.to_string(), str::to_owned);
-    let mut answer = text(StatusCode::TEMPORARY_REDIRECT, "");
+/// Redirects to the host that the client used, because every server acts as the leader.
+fn redirect(context: &MasterContext, request: &MesosRequest) -> MesosResponse {
+    let host = request.header("host").filter(|host| !host.is_empty());
+    let place = host.map_or_else(|| context.address.to_string(), str::to_owned);
+    let mut response = text(StatusCode::TEMPORARY_REDIRECT, "");
     if let Ok(place) = HeaderValue::try_from(format!("//{place}")) {
-        answer.headers_mut().insert(LOCATION, place);
+        response.headers_mut().insert(LOCATION, place);
     }
-    answer
+    response
 }
 
-/// The call that a form stands for.
-type Form = (&'static str, Result<Value, Refusal>);
+/// The v1 call that is equivalent to a legacy request.
+type TranslatedCall = (&'static str, Result<Value, OperatorError>);
 
-/// Requests that change something, as calls of the v1 API.
-fn form(method: &Method, path: &str, body: &[u8]) -> Option<Form> {
+/// Translates a mutating legacy request to a v1 call.
+fn form(method: &Method, path: &str, body: &[u8]) -> Option<TranslatedCall> {
     let whole = || {
         let read = serde_json::from_slice::<Value>(body);
-        read.map_err(|error| Refusal::bad(format!("Failed to parse the body as JSON: {error}")))
+        read.map_err(|error| {
+            OperatorError::bad_request(format!("Failed to parse the body as JSON: {error}"))
+        })
     };
     let fields = Query::read(&String::from_utf8_lossy(body));
     let field = |name: &str| {
         let found = fields.get(name).map(str::to_owned);
         found.ok_or_else(|| {
-            Refusal::bad(format!(
+            OperatorError::bad_request(format!(
                 "Missing '{name}' query parameter in the request body"
             ))
         })
     };
     let resources = |name: &str| {
         let agent = field("slaveId")?;
-        let list: Value = serde_json::from_str(&field(name)?)
-            .map_err(|error| Refusal::bad(format!("Error in parsing '{name}': {error}")))?;
+        let list: Value = serde_json::from_str(&field(name)?).map_err(|error| {
+            OperatorError::bad_request(format!("Error in parsing '{name}': {error}"))
+        })?;
         Ok(json!({"agent_id": {"value": agent}, "resources": list}))
     };
     let mut forms = FORMS

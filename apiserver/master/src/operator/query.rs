@@ -1,29 +1,29 @@
-//! `Query`: names and values after a question mark, or in a form.
+//! `Query`: the parameters of a query string or form body.
 
-use manifests::url::Url;
+use manifests::url::GoUrl;
 
-/// Names and values, decoded.
+/// Decoded name-value pairs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Query(Vec<(String, String)>);
 
 impl Query {
-    /// Reads `a=b&c=d`.
+    /// Parses `a=b&c=d`.
     pub(crate) fn read(text: &str) -> Self {
-        let url = Url {
+        let url = GoUrl {
             query: text.to_owned(),
-            ..Url::default()
+            ..GoUrl::default()
         };
         Self(url.pairs().collect())
     }
 
-    /// The first value of this name.
+    /// Returns the first value with this name.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         let found = self.0.iter().find(|(own, _)| own == name);
         found.map(|(_, value)| value.as_str())
     }
 
-    /// The function that a page is to call with its answer (JSONP). Anything but a name is left out, so that no
-    /// page can be made to say something else.
+    /// Returns the JSONP callback name. Anything other than an identifier is ignored, to prevent
+    /// script injection.
     pub(crate) fn callback(&self) -> Option<&str> {
         let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '$' | '.');
         let name = self.get("jsonp")?;

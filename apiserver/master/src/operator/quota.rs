@@ -1,4 +1,4 @@
-//! Quotas: those of roles in Mesos's words, those of pools in ours.
+//! Converts between Mesos role quotas and pool quotas, and validates them.
 
 use std::collections::BTreeMap;
 
@@ -7,21 +7,21 @@ use manifests::resources::{PORTS, ResourceList, Resources, canonical};
 use mesos::{amounts, names};
 use serde_json::{Map, Value, json};
 
-use super::board::Board;
-use super::tally::{Tally, add};
+use super::snapshot::OperatorSnapshot;
+use super::totals::{SnapshotTotals, add};
 
-/// What a role is to have.
+/// The requested quota of a role.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Wanted {
-    /// The role, as it was written.
+pub(crate) struct RoleQuotaRequest {
+    /// The role as the caller wrote it.
     pub(crate) role: String,
     /// Its pool.
     pub(crate) pool: String,
-    /// Guarantees and limits; both empty for none.
+    /// Guarantees and limits. Both are empty to remove the quota.
     pub(crate) quota: Quota,
 }
 
-/// `{cpus: {value: 2}}`, as quotas are written. A limit of 0 is one, too.
+/// Formats quota amounts as `{cpus: {value: 2}}`, including limits of 0.
 pub(crate) fn scalars(list: &ResourceList) -> Value {
     let exact = list.exact().unwrap_or_default();
     let names = list.iter().map(|(name, _)| canonical(name));
@@ -32,16 +32,16 @@ pub(crate) fn scalars(list: &ResourceList) -> Value {
     scalars.collect::<Map<_, _>>().into()
 }
 
-/// The same as a list of `Resource`.
+/// Formats quota amounts as a list of `Resource`.
 pub(crate) fn resources(list: &ResourceList) -> Vec<Value> {
     amounts::to_mesos(list, "*", false)
 }
 
-/// Reads `UPDATE_QUOTA`.
+/// Parses `UPDATE_QUOTA`.
 ///
 /// # Errors
-/// What is wrong with it.
-pub(crate) fn update(body: &Value) -> Result<Vec<Wanted>, String> {
+/// The call is invalid.
+pub(crate) fn update(body: &Value) -> Result<Vec<RoleQuotaRequest>, String> {
     let configs = body["quota_configs"].as_array().into_iter().flatten();
     let read = configs.map(|config| {
         let quota = Quota {
@@ -56,11 +56,14 @@ pub(crate) fn update(body: &Value) -> Result<Vec<Wanted>, String> {
         .map_err(|why| format!("Invalid QuotaConfig: {why}"))
 }
 
-/// Reads `SET_QUOTA`. Its guarantee is the limit, too.
+/// Parses `SET_QUOTA`, whose guarantee is also the limit.
 ///
 /// # Errors
-/// What is wrong with it.
-pub(crate) fn set(request: &Value, board: &Board) -> Result<Wanted, String> {
+/// The call is invalid.
+pub(crate) fn set(
+    request: &Value,
+    snapshot: &OperatorSnapshot,
+) -> Result<RoleQuotaRequest, String> {
     let list = amounts::from_mesos(&request["guarantee"]);
     let read = list.and_then(|list| {
         if list.is_empty() {
@@ -76,7 +79,7 @@ pub(crate) fn set(request: &Value, board: &Board) -> Result<Wanted, String> {
             ..Quota::default()
         };
         let wanted = wanted(&request["role"], quota)?;
-        if present(board, &wanted.pool).is_some() {
+        if present(snapshot, &wanted.pool).is_some() {
             let role = &wanted.role;
             return Err(format!(
                 "Cannot set quota for role '{role}' which already has quota: use UPDATE_QUOTA"
@@ -87,16 +90,19 @@ pub(crate) fn set(request: &Value, board: &Board) -> Result<Wanted, String> {
     read.map_err(|why| format!("Failed to validate set quota request: {why}"))
 }
 
-const NO_PORTS: &str = "ports have no quota: only amounts do";
+const NO_PORTS: &str = "ports cannot have a quota: only scalar resources can";
 
-/// Reads `REMOVE_QUOTA`.
+/// Parses `REMOVE_QUOTA`.
 ///
 /// # Errors
-/// What is wrong with it.
-pub(crate) fn remove(role: &Value, board: &Board) -> Result<Wanted, String> {
+/// The call is invalid.
+pub(crate) fn remove(
+    role: &Value,
+    snapshot: &OperatorSnapshot,
+) -> Result<RoleQuotaRequest, String> {
     let none = wanted(role, Quota::default());
     let read = none.and_then(|none| {
-        let there = present(board, &none.pool).is_some();
+        let there = present(snapshot, &none.pool).is_some();
         let role = &none.role;
         let missing = format!("Role '{role}' has no quota set");
         there.then_some(none).ok_or(missing)
@@ -104,14 +110,14 @@ pub(crate) fn remove(role: &Value, board: &Board) -> Result<Wanted, String> {
     read.map_err(|why| format!("Failed to remove quota: {why}"))
 }
 
-/// The quota that a pool has.
-fn present<'a>(board: &'a Board, pool: &str) -> Option<&'a Quota> {
-    let pool = board.pools.get(&(String::new(), pool.to_owned()))?;
+/// Returns a pool's current quota.
+fn present<'a>(snapshot: &'a OperatorSnapshot, pool: &str) -> Option<&'a Quota> {
+    let pool = snapshot.pools.get(&(String::new(), pool.to_owned()))?;
     let quota = pool.spec.quota.as_ref()?;
     (!quota.guarantees.is_empty() || !quota.limits.is_empty()).then_some(quota)
 }
 
-fn wanted(role: &Value, quota: Quota) -> Result<Wanted, String> {
+fn wanted(role: &Value, quota: Quota) -> Result<RoleQuotaRequest, String> {
     let role = role.as_str().unwrap_or_default();
     if role == "*" {
         return Err("the default role '*' cannot have a quota".to_owned());
@@ -126,14 +132,14 @@ fn wanted(role: &Value, quota: Quota) -> Result<Wanted, String> {
             "'{role}' is guaranteed more {name} than its limit allows"
         ));
     }
-    Ok(Wanted {
+    Ok(RoleQuotaRequest {
         pool: names::pool(role)?,
         role: role.to_owned(),
         quota,
     })
 }
 
-/// Reads `{cpus: {value: 2}}`. An amount of 0 is kept: as a limit it forbids the resource.
+/// Parses `{cpus: {value: 2}}`. An amount of 0 is kept, because a limit of 0 forbids the resource.
 fn amounts_of(map: &Value) -> Result<ResourceList, String> {
     let mut list = ResourceList::default();
     for (name, amount) in map.as_object().into_iter().flatten() {
@@ -150,21 +156,24 @@ fn amounts_of(map: &Value) -> Result<ResourceList, String> {
     Ok(list)
 }
 
-/// What speaks against quotas that are asked for without `force`.
+/// A failed quota check that `force` can override.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Objection {
-    /// A role uses more than it may have.
+pub(crate) enum QuotaCheckFailure {
+    /// A role already uses more than the new limit.
     Consumed(String),
-    /// The cluster has less than is guaranteed.
+    /// The guarantees exceed the cluster's capacity.
     Overcommitted(String),
 }
 
-/// Finds what speaks against these quotas.
-pub(crate) fn objection(board: &Board, wanted: &[Wanted]) -> Option<Objection> {
-    let tally = Tally::of(board);
+/// Checks the quotas against current usage and cluster capacity.
+pub(crate) fn check(
+    snapshot: &OperatorSnapshot,
+    wanted: &[RoleQuotaRequest],
+) -> Option<QuotaCheckFailure> {
+    let totals = SnapshotTotals::of(snapshot);
     for one in wanted {
         let limits = one.quota.limits.exact().unwrap_or_default();
-        let Some(sum) = tally.pools.get(one.pool.as_str()) else {
+        let Some(sum) = totals.pools.get(one.pool.as_str()) else {
             continue;
         };
         let mut used = sum.used.scalars();
@@ -172,26 +181,26 @@ pub(crate) fn objection(board: &Board, wanted: &[Wanted]) -> Option<Objection> {
             one.quota.limits.get(name).is_some() && *amount > limits.get(name)
         });
         if over.is_some() {
-            return Some(Objection::Consumed(format!(
+            return Some(QuotaCheckFailure::Consumed(format!(
                 "Role '{}' is already consuming '{}'; this is more than the requested limits '{limits}' \
                  (use 'force' flag to bypass this check)",
                 one.role, sum.used,
             )));
         }
     }
-    let capacity = capacity(board);
-    let guaranteed = guaranteed(board, wanted);
+    let capacity = capacity(snapshot);
+    let guaranteed = guaranteed(snapshot, wanted);
     (!capacity.contains(&guaranteed)).then(|| {
-        Objection::Overcommitted(format!(
+        QuotaCheckFailure::Overcommitted(format!(
             "total quota guarantees '{guaranteed}' exceed cluster capacity '{capacity}' \
              (use 'force' flag to bypass this check)"
         ))
     })
 }
 
-/// What all agents have, ports aside.
-pub(crate) fn capacity(board: &Board) -> Resources {
-    let agents = board.agents.values();
+/// Returns the total allocatable resources of all agents, without ports.
+pub(crate) fn capacity(snapshot: &OperatorSnapshot) -> Resources {
+    let agents = snapshot.agents.values();
     agents.fold(Resources::default(), |mut sum, agent| {
         add(
             &mut sum,
@@ -201,10 +210,11 @@ pub(crate) fn capacity(board: &Board) -> Resources {
     })
 }
 
-/// What would be guaranteed in all. Guarantees of a pool include those of the pools below it.
-fn guaranteed(board: &Board, wanted: &[Wanted]) -> Resources {
+/// Returns the total guarantees after the change. A pool's guarantees include those of its
+/// descendants.
+fn guaranteed(snapshot: &OperatorSnapshot, wanted: &[RoleQuotaRequest]) -> Resources {
     let mut all: BTreeMap<&str, &ResourceList> = BTreeMap::new();
-    for ((_, name), pool) in board.pools.iter() {
+    for ((_, name), pool) in snapshot.pools.iter() {
         if let Some(quota) = &pool.spec.quota {
             all.insert(name, &quota.guarantees);
         }

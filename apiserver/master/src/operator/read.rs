@@ -1,154 +1,169 @@
-//! Answers of the v1 operator API to calls that read.
+//! Responses to the read-only calls of the v1 operator API.
 
 use manifests::kinds::AgentPhase;
 use mesos::names;
 use serde_json::{Value, json};
 
-use super::board::{Board, Key};
-use super::card::{Card, Stage};
 use super::message;
 use super::quota;
-use super::sheet::Sheet;
-use super::tally::{Sum, Tally};
+use super::snapshot::{OperatorSnapshot, SnapshotKey};
+use super::task_summary::{MesosTaskList, MesosTaskSummary};
+use super::totals::{SnapshotTotals, UsageTotals};
+use super::writer::ResponseWriter;
 
-/// What one answer is made from.
+/// The data from which one response is built.
 #[derive(Debug)]
-pub(crate) struct View<'a> {
-    /// What the caller may see of the cluster.
-    pub(crate) board: &'a Board,
-    /// Its sums.
-    pub(crate) tally: Tally<'a>,
+pub(crate) struct OperatorView<'a> {
+    /// The snapshot, filtered for the caller.
+    pub(crate) snapshot: &'a OperatorSnapshot,
+    /// Totals over the snapshot.
+    pub(crate) totals: SnapshotTotals<'a>,
 }
 
-impl<'a> View<'a> {
-    /// The cluster as this caller sees it.
-    pub(crate) fn new(board: &'a Board) -> Self {
-        let tally = Tally::of(board);
-        Self { board, tally }
+impl<'a> OperatorView<'a> {
+    /// Computes the totals for a filtered snapshot.
+    pub(crate) fn new(snapshot: &'a OperatorSnapshot) -> Self {
+        let totals = SnapshotTotals::of(snapshot);
+        Self { snapshot, totals }
     }
 
-    /// Tasks and executors that the caller sees.
-    pub(crate) fn cards(&self) -> impl Iterator<Item = (&'a Key, &'a Card)> {
-        self.board.tasks.iter().map(|(key, card)| (key, &**card))
+    /// Returns all visible tasks and executors.
+    pub(crate) fn summaries(
+        &self,
+    ) -> impl Iterator<Item = (&'a SnapshotKey, &'a MesosTaskSummary)> {
+        self.snapshot
+            .tasks
+            .iter()
+            .map(|(key, summary)| (key, &**summary))
     }
 
-    /// Tasks of one stage.
-    pub(crate) fn tasks(&self, stage: Stage) -> impl Iterator<Item = (&'a Key, &'a Card)> {
-        let tasks = self.cards().filter(|(_, card)| card.is_task());
-        tasks.filter(move |(key, card)| card.stage(self.tally.is_over(&key.0, card)) == stage)
+    /// Returns the tasks in one list.
+    pub(crate) fn tasks(
+        &self,
+        stage: MesosTaskList,
+    ) -> impl Iterator<Item = (&'a SnapshotKey, &'a MesosTaskSummary)> {
+        let tasks = self.summaries().filter(|(_, summary)| summary.is_task());
+        tasks.filter(move |(key, summary)| {
+            summary.stage(self.totals.framework_has_ended(&key.0, summary)) == stage
+        })
     }
 
-    /// Executors that have not ended.
-    pub(crate) fn executors(&self) -> impl Iterator<Item = (&'a Key, &'a Card)> {
-        let live = |card: &Card| !card.is_task() && !card.state.is_terminal();
-        self.cards().filter(move |(_, card)| live(card))
+    /// Returns the non-terminal executors.
+    pub(crate) fn executors(
+        &self,
+    ) -> impl Iterator<Item = (&'a SnapshotKey, &'a MesosTaskSummary)> {
+        let live = |summary: &MesosTaskSummary| !summary.is_task() && !summary.state.is_terminal();
+        self.summaries().filter(move |(_, summary)| live(summary))
     }
 
-    /// A task's role.
-    pub(crate) fn role(&self, key: &Key, card: &'a Card) -> String {
-        names::role(self.tally.pool(&key.0, card))
+    /// Returns a task's role.
+    pub(crate) fn role(&self, key: &SnapshotKey, summary: &'a MesosTaskSummary) -> String {
+        names::role(self.totals.pool(&key.0, summary))
     }
 }
 
-/// `GET_STATE`, and the beginning of an event stream.
-pub(crate) fn state(view: &View<'_>, sheet: &mut Sheet) {
-    sheet.enter("get_state");
-    tasks(view, sheet);
-    executors(view, sheet);
-    frameworks(view, sheet);
-    agents(view, sheet);
-    sheet.leave();
+/// `GET_STATE`, also sent at the start of an event stream.
+pub(crate) fn state(view: &OperatorView<'_>, writer: &mut ResponseWriter) {
+    writer.enter("get_state");
+    tasks(view, writer);
+    executors(view, writer);
+    frameworks(view, writer);
+    agents(view, writer);
+    writer.leave();
 }
 
 /// `GET_TASKS`.
-pub(crate) fn tasks(view: &View<'_>, sheet: &mut Sheet) {
-    sheet.enter("get_tasks");
+pub(crate) fn tasks(view: &OperatorView<'_>, writer: &mut ResponseWriter) {
+    writer.enter("get_tasks");
     for (name, stage) in [
-        ("tasks", Stage::Live),
-        ("unreachable_tasks", Stage::Unreachable),
-        ("completed_tasks", Stage::Completed),
+        ("tasks", MesosTaskList::Live),
+        ("unreachable_tasks", MesosTaskList::Unreachable),
+        ("completed_tasks", MesosTaskList::Completed),
     ] {
         let tasks = view.tasks(stage);
-        let tasks = tasks.map(|(key, card)| message::task(card, &view.role(key, card)));
-        sheet.list(name, tasks);
+        let tasks = tasks.map(|(key, summary)| message::task(summary, &view.role(key, summary)));
+        writer.list(name, tasks);
     }
-    sheet.leave();
+    writer.leave();
 }
 
 /// `GET_EXECUTORS`.
-pub(crate) fn executors(view: &View<'_>, sheet: &mut Sheet) {
-    sheet.enter("get_executors");
+pub(crate) fn executors(view: &OperatorView<'_>, writer: &mut ResponseWriter) {
+    writer.enter("get_executors");
     let executors = view.executors();
-    sheet.list(
+    writer.list(
         "executors",
-        executors.map(|(_, card)| message::executor(card)),
+        executors.map(|(_, summary)| message::executor(summary)),
     );
-    sheet.leave();
+    writer.leave();
 }
 
 /// `GET_FRAMEWORKS`.
-pub(crate) fn frameworks(view: &View<'_>, sheet: &mut Sheet) {
-    sheet.enter("get_frameworks");
-    let nothing = Sum::default();
+pub(crate) fn frameworks(view: &OperatorView<'_>, writer: &mut ResponseWriter) {
+    writer.enter("get_frameworks");
+    let nothing = UsageTotals::default();
     for (name, over) in [("frameworks", false), ("completed_frameworks", true)] {
-        let all = view.board.frameworks.iter();
-        let seen = all.filter(|(_, framework)| message::is_over(framework) == over);
+        let all = view.snapshot.frameworks.iter();
+        let seen = all.filter(|(_, framework)| message::has_ended(framework) == over);
         let shown = seen.map(|(key, framework)| {
-            let sum = view.tally.frameworks.get(&(key.0.as_str(), key.1.as_str()));
+            let sum = view
+                .totals
+                .frameworks
+                .get(&(key.0.as_str(), key.1.as_str()));
             message::framework(key, framework, sum.unwrap_or(&nothing))
         });
-        sheet.list(name, shown);
+        writer.list(name, shown);
     }
-    sheet.leave();
+    writer.leave();
 }
 
-/// `GET_AGENTS`. Agents that are not heard from are listed as recovered ones.
-pub(crate) fn agents(view: &View<'_>, sheet: &mut Sheet) {
-    sheet.enter("get_agents");
-    let nothing = Sum::default();
-    let all = || view.board.agents.iter();
+/// `GET_AGENTS`. Agents that are not ready are listed as recovered.
+pub(crate) fn agents(view: &OperatorView<'_>, writer: &mut ResponseWriter) {
+    writer.enter("get_agents");
+    let nothing = UsageTotals::default();
+    let all = || view.snapshot.agents.iter();
     let ready = all().filter(|(_, agent)| message::phase(agent) == AgentPhase::Ready);
     let ready = ready.map(|((_, name), agent)| {
-        let sum = view.tally.agents.get(name.as_str());
+        let sum = view.totals.agents.get(name.as_str());
         message::agent(name, agent, sum.unwrap_or(&nothing))
     });
-    sheet.list("agents", ready);
+    writer.list("agents", ready);
     let silent = all().filter(|(_, agent)| message::phase(agent) != AgentPhase::Ready);
     let silent = silent.map(|((_, name), agent)| message::agent_info(name, agent));
-    sheet.list("recovered_agents", silent);
-    sheet.leave();
+    writer.list("recovered_agents", silent);
+    writer.leave();
 }
 
-/// `GET_ROLES`: all pools, and those that frameworks name.
-pub(crate) fn roles(view: &View<'_>, sheet: &mut Sheet) {
-    sheet.enter("get_roles");
-    let nothing = Sum::default();
+/// `GET_ROLES`: all existing pools and all pools that frameworks refer to.
+pub(crate) fn roles(view: &OperatorView<'_>, writer: &mut ResponseWriter) {
+    writer.enter("get_roles");
+    let nothing = UsageTotals::default();
     let roles = pools(view).into_iter().map(|name| {
-        let pool = view.board.pools.get(&(String::new(), name.to_owned()));
-        let sum = view.tally.pools.get(name).unwrap_or(&nothing);
+        let pool = view.snapshot.pools.get(&(String::new(), name.to_owned()));
+        let sum = view.totals.pools.get(name).unwrap_or(&nothing);
         message::role(&names::role(name), pool.map(|pool| &**pool), sum)
     });
-    sheet.list("roles", roles);
-    sheet.leave();
+    writer.list("roles", roles);
+    writer.leave();
 }
 
-/// The names of all pools.
-pub(crate) fn pools<'a>(view: &View<'a>) -> std::collections::BTreeSet<&'a str> {
-    let made = view.board.pools.keys().map(|(_, name)| name.as_str());
-    made.chain(view.tally.pools.keys().copied()).collect()
+/// Returns the names of all pools.
+pub(crate) fn pools<'a>(view: &OperatorView<'a>) -> std::collections::BTreeSet<&'a str> {
+    let made = view.snapshot.pools.keys().map(|(_, name)| name.as_str());
+    made.chain(view.totals.pools.keys().copied()).collect()
 }
 
 /// `WeightInfo` of every pool.
-pub(crate) fn weights(board: &Board) -> Vec<Value> {
-    let pools = board.pools.iter();
+pub(crate) fn weights(snapshot: &OperatorSnapshot) -> Vec<Value> {
+    let pools = snapshot.pools.iter();
     let weights = pools
         .map(|((_, name), pool)| json!({"role": names::role(name), "weight": pool.spec.weight}));
     weights.collect()
 }
 
 /// `QuotaStatus`: pools that have a quota.
-pub(crate) fn quotas(board: &Board) -> Value {
-    let pools = board.pools.iter();
+pub(crate) fn quotas(snapshot: &OperatorSnapshot) -> Value {
+    let pools = snapshot.pools.iter();
     let set = pools.filter_map(|((_, name), pool)| {
         let quota = pool.spec.quota.as_ref()?;
         let is_set = !quota.guarantees.is_empty() || !quota.limits.is_empty();
@@ -166,22 +181,22 @@ pub(crate) fn quotas(board: &Board) -> Value {
 }
 
 /// `GET_WEIGHTS`.
-pub(crate) fn get_weights(view: &View<'_>, sheet: &mut Sheet) {
-    sheet.enter("get_weights");
-    sheet.list("weight_infos", weights(view.board).into_iter());
-    sheet.leave();
+pub(crate) fn get_weights(view: &OperatorView<'_>, writer: &mut ResponseWriter) {
+    writer.enter("get_weights");
+    writer.list("weight_infos", weights(view.snapshot).into_iter());
+    writer.leave();
 }
 
 /// `GET_QUOTA`.
-pub(crate) fn get_quota(view: &View<'_>, sheet: &mut Sheet) {
-    sheet.enter("get_quota");
-    sheet.field("status", &quotas(view.board));
-    sheet.leave();
+pub(crate) fn get_quota(view: &OperatorView<'_>, writer: &mut ResponseWriter) {
+    writer.enter("get_quota");
+    writer.field("status", &quotas(view.snapshot));
+    writer.leave();
 }
 
-/// `GET_OPERATIONS`: none is ever under way, since each is one write.
-pub(crate) fn operations(sheet: &mut Sheet) {
-    sheet.enter("get_operations");
-    sheet.list("operations", std::iter::empty());
-    sheet.leave();
+/// `GET_OPERATIONS`: always empty, because each operation is a single write.
+pub(crate) fn operations(writer: &mut ResponseWriter) {
+    writer.enter("get_operations");
+    writer.list("operations", std::iter::empty());
+    writer.leave();
 }

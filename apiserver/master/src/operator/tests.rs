@@ -1,4 +1,4 @@
-//! A small cluster, and what the operator API says of it.
+//! A small fixture cluster for the operator API tests.
 
 mod calls;
 
@@ -6,19 +6,19 @@ mod changes;
 
 mod pages;
 
-use mesos::wire::{self, Format, Message};
+use mesos::wire::{self, MesosMessageType, MesosWireFormat};
 use serde_json::{Value, json};
 
-use super::board::{Board, Kept, key};
-use super::facts::Facts;
-use super::read::{self, View};
-use super::sheet::Sheet;
-use super::sight::Sight;
+use super::master_details::MasterDetails;
+use super::read::{self, OperatorView};
+use super::snapshot::{OperatorSnapshot, SnapshotKind, key};
+use super::visibility::CallerVisibility;
+use super::writer::ResponseWriter;
 
-/// Takes an object in. Answers what subscribers are told.
-fn put<K: Kept>(board: &mut Board, object: Value) -> Option<Value> {
+/// Stores an object and returns the event for subscribers.
+fn put<K: SnapshotKind>(snapshot: &mut OperatorSnapshot, object: Value) -> Option<Value> {
     let object: K = serde_json::from_value(object).unwrap();
-    board.put::<K>(&key(object.meta()), object.card(), true)
+    snapshot.put::<K>(&key(object.meta()), object.into_cached(), true)
 }
 
 fn object(kind: &str, namespace: &str, name: &str, spec: &Value, status: &Value) -> Value {
@@ -69,30 +69,31 @@ fn spark(connected: bool) -> Value {
     object("Framework", "eng", "spark", &spec, &status)
 }
 
-/// Two agents, a framework of Mesos with tasks and an executor, one of Stoa's own, an offer, a reservation.
-fn cluster() -> Board {
+/// Two agents, a Mesos framework with tasks and an executor, a native framework, an offer and a
+/// reservation.
+fn cluster() -> OperatorSnapshot {
     use manifests::kinds::{Agent, Framework, Offer, Reservation, ResourcePool, Task};
-    let mut board = Board::default();
+    let mut snapshot = OperatorSnapshot::default();
     let nothing = json!({});
-    put::<Agent>(&mut board, agent("a1", "Ready", false));
-    put::<Agent>(&mut board, agent("a2", "Unreachable", false));
+    put::<Agent>(&mut snapshot, agent("a1", "Ready", false));
+    put::<Agent>(&mut snapshot, agent("a2", "Unreachable", false));
     let quota = json!({"guarantees": {"cpus": "1"}, "limits": {"cpus": "2", "gpus": "0"}});
     let pool = json!({"weight": 2.0, "quota": quota});
     put::<ResourcePool>(
-        &mut board,
+        &mut snapshot,
         object("ResourcePool", "", "eng", &pool, &nothing),
     );
-    put::<Framework>(&mut board, spark(true));
+    put::<Framework>(&mut snapshot, spark(true));
     let own = json!({"pool": "default"});
     put::<Framework>(
-        &mut board,
+        &mut snapshot,
         object("Framework", "eng", "own", &own, &nothing),
     );
     let update = json!([{"state": "TASK_FINISHED", "uuid": "QUJDREVGR0hJSktMTU5PUA=="}]);
-    put::<Task>(&mut board, task("1", "Running", &json!([])));
-    put::<Task>(&mut board, task("2", "Finished", &update));
-    put::<Task>(&mut board, task("3", "Finished", &json!([])));
-    put::<Task>(&mut board, task("4", "Pending", &json!([])));
+    put::<Task>(&mut snapshot, task("1", "Running", &json!([])));
+    put::<Task>(&mut snapshot, task("2", "Finished", &update));
+    put::<Task>(&mut snapshot, task("3", "Finished", &json!([])));
+    put::<Task>(&mut snapshot, task("4", "Pending", &json!([])));
     let executor = json!({
         "executor_id": {"value": "E"}, "framework_id": {"value": "spark"}, "name": "Executor",
         "type": "CUSTOM", "command": {"value": "run", "shell": true}, "data": "aGVsbG8=",
@@ -102,25 +103,34 @@ fn cluster() -> Board {
         "resources": {"cpus": "0.5"},
     });
     let status = json!({"state": "Running", "agent": "a1"});
-    put::<Task>(&mut board, object("Task", "eng", "spark.e", &spec, &status));
+    put::<Task>(
+        &mut snapshot,
+        object("Task", "eng", "spark.e", &spec, &status),
+    );
     let own =
         json!({"framework": "own", "agent": "a1", "command": ["true"], "resources": {"cpus": "1"}});
     let mut own = object("Task", "eng", "own.1", &own, &status);
     own["metadata"]["labels"] = json!({"app": "x"});
-    put::<Task>(&mut board, own);
+    put::<Task>(&mut snapshot, own);
     let offer = json!({
         "framework": "spark", "pool": "eng.batch", "agent": "a1", "resources": {"cpus": "0.5"},
     });
-    put::<Offer>(&mut board, object("Offer", "eng", "o1", &offer, &nothing));
+    put::<Offer>(
+        &mut snapshot,
+        object("Offer", "eng", "o1", &offer, &nothing),
+    );
     let held = json!({"pool": "eng", "resources": {"mem": "1Gi"}});
     let bound = json!({"phase": "Bound", "bound": 1, "agents": ["a1"]});
-    put::<Reservation>(&mut board, object("Reservation", "eng", "r", &held, &bound));
-    board
+    put::<Reservation>(
+        &mut snapshot,
+        object("Reservation", "eng", "r", &held, &bound),
+    );
+    snapshot
 }
 
-fn facts() -> Facts {
+fn details() -> MasterDetails {
     let address = std::net::Ipv4Addr::LOCALHOST;
-    Facts {
+    MasterDetails {
         info: crate::scheduler::events::master_info("m1", "127.0.0.1", address, 5_050),
         server: "s1".to_owned(),
         started: "2026-01-01T00:00:00Z".parse().unwrap(),
@@ -129,10 +139,10 @@ fn facts() -> Facts {
     }
 }
 
-/// `GET_STATE` in this format, read back.
-fn state(board: &Board, format: Format) -> Value {
-    let mut sheet = Sheet::new(Message::MasterResponse, format);
-    sheet.field("type", &"GET_STATE".into());
-    read::state(&View::new(board), &mut sheet);
-    wire::decode(Message::MasterResponse, format, &sheet.end()).unwrap()
+/// Renders `GET_STATE` in this format and decodes it again.
+fn state(snapshot: &OperatorSnapshot, format: MesosWireFormat) -> Value {
+    let mut writer = ResponseWriter::new(MesosMessageType::MasterResponse, format);
+    writer.field("type", &"GET_STATE".into());
+    read::state(&OperatorView::new(snapshot), &mut writer);
+    wire::decode(MesosMessageType::MasterResponse, format, &writer.finish()).unwrap()
 }

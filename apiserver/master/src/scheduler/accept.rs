@@ -1,5 +1,5 @@
-//! Plans an acceptance: which tasks and executors are launched on the offers, and which the framework gets
-//! back with a reason.
+//! Plans an ACCEPT call: which tasks and executors are launched on the offers, and which are
+//! rejected and why.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,47 +12,47 @@ use serde_json::{Value, json};
 use super::session::GROUP;
 use super::{check, events};
 
-/// Where an executor that is asked for is.
+/// The executor that a task refers to.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Host {
-    /// It runs, and described itself so.
-    There {
+pub enum ResolvedExecutor {
+    /// It is already running.
+    Running {
         /// Name of its Task.
         name: String,
         /// Its `ExecutorInfo`.
         info: Value,
     },
-    /// It is to be started.
+    /// It must be started.
     New {
         /// Name for its Task.
         name: String,
     },
 }
 
-/// Whose tasks are launched.
+/// The framework whose tasks are launched.
 #[derive(Clone, Copy, Debug)]
-pub struct Framework<'a> {
+pub struct LaunchingFramework<'a> {
     /// Its id.
     pub id: &'a str,
-    /// Its `FrameworkInfo`: executors are told of it, and agents may not read Frameworks.
+    /// Its `FrameworkInfo`. Executors need it, and agents may not read Frameworks.
     pub info: &'a Value,
 }
 
-/// Annotation of an executor's Task: the `FrameworkInfo` of its framework, in JSON.
+/// The annotation on an executor's Task that holds the `FrameworkInfo` as JSON.
 pub const FRAMEWORK: &str = "mesos.stoa.dev/framework";
 
-/// What becomes of an acceptance.
+/// The plan for an ACCEPT call.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Plan {
-    /// What is launched: executors before their tasks.
+pub struct AcceptPlan {
+    /// The Tasks to create, executors before their tasks.
     pub tasks: Vec<AcceptedTask>,
-    /// The tasks' `TaskInfo`, to say what became of them should the offers be gone.
+    /// The tasks' `TaskInfo`, for status updates in case the launch fails.
     pub infos: Vec<Value>,
-    /// Events about what is not launched.
+    /// Events for rejected tasks and operations.
     pub refused: Vec<Value>,
 }
 
-/// The executors that an acceptance names, with the framework's id filled in.
+/// Returns the executors that an ACCEPT refers to, with the framework id filled in.
 #[must_use]
 pub fn executors(framework: &str, operations: &[Value]) -> BTreeMap<String, Value> {
     let tasks = operations
@@ -69,7 +69,7 @@ fn list(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 
-/// An executor as its agent knows it: with its framework and its type.
+/// Fills in an executor's framework id and default type.
 fn completed(framework: &str, info: &Value) -> Value {
     let mut info = info.clone();
     info["framework_id"] = json!({"value": framework});
@@ -79,55 +79,55 @@ fn completed(framework: &str, info: &Value) -> Value {
     info
 }
 
-/// Whether an operation changes what is reserved. Such ones are no part of the plan.
+/// Returns true for RESERVE and UNRESERVE, which are not part of the plan.
 #[must_use]
 pub fn reserves(operation: &Value) -> bool {
     matches!(operation["type"].as_str(), Some("RESERVE" | "UNRESERVE"))
 }
 
-/// What is being planned.
-struct Planning<'a> {
+/// The state while a plan is built.
+struct AcceptPlanner<'a> {
     framework: &'a str,
     info: &'a Value,
     agent: &'a str,
-    hosts: &'a BTreeMap<String, Host>,
-    /// The pool for which the offers are reserved, if they are.
+    resolved_executors: &'a BTreeMap<String, ResolvedExecutor>,
+    /// The pool for which the offers are reserved, if any.
     reserved: Option<&'a str>,
-    /// What the offers still have.
+    /// The offered resources that are still unused.
     left: Resources,
     now_s: f64,
-    plan: Plan,
+    plan: AcceptPlan,
     /// Names of the planned tasks.
     names: BTreeSet<String>,
 }
 
-/// Plans the operations of an ACCEPT on these offers, which are all of one agent. `hosts`: the executors of
-/// [`executors`], by id.
+/// Plans the operations of an ACCEPT. All offers must be for one agent. `resolved_executors` has an
+/// entry for each id from [`executors`].
 #[must_use]
 pub fn plan(
-    framework: Framework<'_>,
+    framework: LaunchingFramework<'_>,
     offers: &[OfferSpec],
     operations: &[Value],
-    hosts: &BTreeMap<String, Host>,
+    resolved_executors: &BTreeMap<String, ResolvedExecutor>,
     now_s: f64,
-) -> Plan {
+) -> AcceptPlan {
     let mut left = Resources::default();
     for offer in offers {
         let more = offer.resources.exact().unwrap_or_default();
         left = left.checked_add(&more).unwrap_or(left);
     }
-    let mut planning = Planning {
+    let mut planning = AcceptPlanner {
         framework: framework.id,
         info: framework.info,
         agent: offers.first().map_or("", |offer| offer.agent.as_str()),
-        hosts,
+        resolved_executors,
         reserved: offers
             .first()
             .filter(|offer| offer.reservation.is_some())
             .map(|offer| offer.pool.as_str()),
         left,
         now_s,
-        plan: Plan::default(),
+        plan: AcceptPlan::default(),
         names: BTreeSet::new(),
     };
     for operation in operations {
@@ -145,7 +145,7 @@ pub fn plan(
     planning.plan
 }
 
-impl Planning<'_> {
+impl AcceptPlanner<'_> {
     fn launch(&mut self, info: &Value) {
         if let Err(why) = self.add(info) {
             let status = status(info, "TASK_ERROR", "REASON_TASK_INVALID", &why, self.now_s);
@@ -153,26 +153,27 @@ impl Planning<'_> {
         }
     }
 
-    /// Adds a task, and its executor if that has to be started for it.
+    /// Adds a task, and its executor if that must be started.
     fn add(&mut self, info: &Value) -> Result<(), String> {
         let mut info = info.clone();
         let mut started = None;
-        let mut host = None;
+        let mut executor_task = None;
         if let Some(own) = info.get("executor") {
             let executor = completed(self.framework, own);
             let id = check::text(&executor["executor_id"]).unwrap_or_default();
-            match self.hosts.get(id) {
-                Some(Host::There {
+            match self.resolved_executors.get(id) {
+                Some(ResolvedExecutor::Running {
                     name,
                     info: running,
                 }) if !same(running, &executor) => {
                     return Err(format!(
-                        "Task has invalid ExecutorInfo: executor '{id}' runs already as {name}, with another description"
+                        "Task has invalid ExecutorInfo: executor '{id}' is already running as \
+                         {name} with a different ExecutorInfo"
                     ));
                 }
-                Some(Host::There { name, .. }) => host = Some(name.clone()),
-                Some(Host::New { name }) => {
-                    host = Some(name.clone());
+                Some(ResolvedExecutor::Running { name, .. }) => executor_task = Some(name.clone()),
+                Some(ResolvedExecutor::New { name }) => {
+                    executor_task = Some(name.clone());
                     if !self.names.contains(name) {
                         started = Some((name.clone(), launch::executor(&executor)?));
                     }
@@ -187,7 +188,7 @@ impl Planning<'_> {
             return Err(format!("Task has duplicate ID: {id}"));
         }
         self.check_roles(&info)?;
-        let spec = launch::task(&info, self.agent, host)?;
+        let spec = launch::task(&info, self.agent, executor_task)?;
         let parts = started.iter().map(|(_, spec)| spec).chain([&spec]);
         self.left = self.fits(parts)?;
         self.names.insert(name.clone());
@@ -204,7 +205,7 @@ impl Planning<'_> {
         Ok(())
     }
 
-    /// Resources that are reserved for a role are none that anybody else was offered.
+    /// Rejects reserved resources unless the offers are reserved for the same role.
     fn check_roles(&self, info: &Value) -> Result<(), String> {
         let own = list(&info["resources"]).iter();
         for resource in own.chain(list(&info["executor"]["resources"])) {
@@ -222,7 +223,7 @@ impl Planning<'_> {
         Ok(())
     }
 
-    /// What is left after these.
+    /// Returns the resources that remain after these tasks, or an error if they do not fit.
     fn fits<'a>(&self, parts: impl Iterator<Item = &'a TaskSpec>) -> Result<Resources, String> {
         let mut total = Resources::default();
         for part in parts {
@@ -233,7 +234,7 @@ impl Planning<'_> {
         total.fits_in(&self.left).map_err(|short| {
             let short = short.iter().map(|one| {
                 format!(
-                    "{} of {}, and {} are left of the offer",
+                    "{} of {}, but the offer has only {} left",
                     one.need, one.resource, one.have
                 )
             });
@@ -243,7 +244,7 @@ impl Planning<'_> {
         self.left.checked_sub(&total).map_err(|why| why.to_string())
     }
 
-    /// Adds all tasks of a group, or none. Stoa's agent is their executor.
+    /// Adds all tasks of a group, or none. The agent acts as their executor.
     fn launch_group(&mut self, group: &Value) {
         let infos = list(&group["task_group"]["tasks"]);
         let before = (
@@ -299,11 +300,11 @@ impl Planning<'_> {
     }
 
     fn refuse_operation(&mut self, operation: &Value, kind: &str) {
-        let why = format!("Stoa has no {kind} yet");
+        let why = format!("Stoa does not support {kind} yet");
         tracing::info!(
             framework = self.framework,
             kind,
-            "an operation on an offer is not there"
+            "unsupported offer operation"
         );
         if let Some(id) = operation.get("id") {
             self.plan.refused.push(events::operation_failed(id, &why));
@@ -323,8 +324,8 @@ fn accepted(name: String, spec: TaskSpec) -> AcceptedTask {
     }
 }
 
-/// Whether two descriptions are of the same executor. Its resources are charged once, whatever later tasks
-/// say.
+/// Returns true if two `ExecutorInfo`s describe the same executor. Resources are ignored, because
+/// they are charged only once.
 fn same(one: &Value, other: &Value) -> bool {
     [
         "command",
@@ -338,7 +339,7 @@ fn same(one: &Value, other: &Value) -> bool {
     .all(|field| one.get(field) == other.get(field))
 }
 
-/// A status that the master makes, for a task that is not launched.
+/// Returns a master-generated status for a task that was not launched.
 #[must_use]
 pub fn status(info: &Value, state: &str, reason: &str, message: &str, now_s: f64) -> Value {
     json!({
@@ -347,7 +348,7 @@ pub fn status(info: &Value, state: &str, reason: &str, message: &str, now_s: f64
     })
 }
 
-/// The tasks of all launches of an acceptance.
+/// Returns the `TaskInfo`s of all launch operations.
 #[must_use]
 pub fn infos(operations: &[Value]) -> Vec<Value> {
     let tasks = operations.iter().flat_map(|operation| {

@@ -1,10 +1,10 @@
-//! Judges a call by itself, in the order in which Mesos does.
+//! Stateless validation of scheduler calls, in the same order as Mesos.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
-/// Calls that Mesos knows, and whether each needs the message that is named after it.
+/// The Mesos call types, and whether each requires a body field of the same name.
 const CALLS: [(&str, bool); 17] = [
     ("SUBSCRIBE", true),
     ("TEARDOWN", false),
@@ -25,37 +25,38 @@ const CALLS: [(&str, bool); 17] = [
     ("UPDATE_FRAMEWORK", true),
 ];
 
-/// The type of a call.
+/// Returns the type of a call.
 #[must_use]
 pub fn kind(call: &Value) -> &str {
     call["type"].as_str().unwrap_or_default()
 }
 
-/// The message that belongs to a call.
+/// Returns the type-specific body of a call.
 #[must_use]
 pub fn body(call: &Value) -> &Value {
     &call[kind(call).to_ascii_lowercase()]
 }
 
-/// The framework that calls.
+/// Returns the framework id of a call.
 #[must_use]
 pub fn framework(call: &Value) -> Option<&str> {
     text(&call["framework_id"])
 }
 
-/// The value of an id.
+/// Returns the string value of a Mesos id.
 #[must_use]
 pub fn text(id: &Value) -> Option<&str> {
     id["value"].as_str()
 }
 
-/// The id of a framework that subscribes; none if it wants a new one. To Mesos, an empty id is none.
+/// Returns the id of a subscribing framework, or `None` if it needs a new one. Mesos treats an
+/// empty id as unset.
 #[must_use]
-pub fn wanted(id: &Value) -> Option<&str> {
+pub fn non_empty_id(id: &Value) -> Option<&str> {
     text(id).filter(|id| !id.is_empty())
 }
 
-/// Whether two values of a field differ. To Mesos, one that is unset is like one that is false or empty, and some
+/// Returns true if two field values differ. As in Mesos, unset equals false or empty, because some
 /// clients always send all fields.
 #[must_use]
 pub fn differs(one: &Value, other: &Value) -> bool {
@@ -63,13 +64,14 @@ pub fn differs(one: &Value, other: &Value) -> bool {
     one != other && !(is_unset(one) && is_unset(other))
 }
 
-/// True for a type that Mesos does not know.
+/// Returns true for a call type that Mesos does not define.
 #[must_use]
 pub fn is_unknown(call: &Value) -> bool {
     !CALLS.iter().any(|(own, _)| *own == kind(call))
 }
 
-/// What is wrong with a call, whatever the state of the cluster. `principal` is who sent it.
+/// Returns the validation error of a call, if any, without looking at cluster state. `principal` is
+/// the authenticated sender.
 #[must_use]
 pub fn problem(call: &Value, principal: Option<&str>) -> Option<String> {
     let kind = kind(call);
@@ -107,7 +109,7 @@ pub fn problem(call: &Value, principal: Option<&str>) -> Option<String> {
 }
 
 fn subscription(call: &Value, info: &Value, principal: Option<&str>) -> Option<String> {
-    if wanted(&call["framework_id"]) != wanted(&info["id"]) {
+    if non_empty_id(&call["framework_id"]) != non_empty_id(&info["id"]) {
         return Some("'framework_id' differs from 'subscribe.framework_info.id'".to_owned());
     }
     match (principal, info["principal"].as_str()) {
@@ -126,10 +128,10 @@ fn uuid(text: &Value) -> Option<String> {
     }
 }
 
-/// What is wrong with a framework's description of itself. Mesos tells this on the stream.
+/// Returns the validation error of a `FrameworkInfo`, if any. Mesos reports it as an ERROR event.
 #[must_use]
 pub fn info_problem(info: &Value) -> Option<String> {
-    let can = mesos::status::Abilities::of(info);
+    let can = mesos::status::FrameworkCapabilities::of(info);
     let has_roles = info["roles"]
         .as_array()
         .is_some_and(|roles| !roles.is_empty());
@@ -165,7 +167,7 @@ pub fn info_problem(info: &Value) -> Option<String> {
     None
 }
 
-/// The roles of a framework; `*` if it names none.
+/// Returns the roles of a framework. A single-role framework defaults to `*`.
 #[must_use]
 pub fn roles(info: &Value) -> Vec<String> {
     let several = info["roles"].as_array().into_iter().flatten();
@@ -176,7 +178,7 @@ pub fn roles(info: &Value) -> Vec<String> {
     if !several.is_empty() {
         return several;
     }
-    if mesos::status::Abilities::of(info).multi_role {
+    if mesos::status::FrameworkCapabilities::of(info).multi_role {
         return Vec::new();
     }
     vec![info["role"].as_str().unwrap_or("*").to_owned()]

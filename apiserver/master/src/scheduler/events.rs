@@ -1,4 +1,4 @@
-//! Events of the scheduler API, as messages.
+//! Builds the events of the scheduler API.
 
 use serde_json::{Value, json};
 
@@ -32,7 +32,7 @@ pub fn update(status: &Value) -> Value {
     json!({"type": "UPDATE", "update": {"status": status}})
 }
 
-/// `OFFERS`, of one offer: some clients read no long records.
+/// `OFFERS` with a single offer, because some clients cannot read large records.
 #[must_use]
 pub fn offer(offer: &Value) -> Value {
     json!({"type": "OFFERS", "offers": {"offers": [offer]}})
@@ -44,7 +44,7 @@ pub fn rescind(offer: &str) -> Value {
     json!({"type": "RESCIND", "rescind": {"offer_id": {"value": offer}}})
 }
 
-/// `INVERSE_OFFERS`, of one: the agent will be away at this time.
+/// `INVERSE_OFFERS` with a single inverse offer, which announces the agent's maintenance window.
 #[must_use]
 pub fn inverse_offer(id: &str, framework: &Value, agent: &str, unavailability: &Value) -> Value {
     json!({"type": "INVERSE_OFFERS", "inverse_offers": {"inverse_offers": [{
@@ -59,7 +59,7 @@ pub fn rescind_inverse_offer(id: &str) -> Value {
     json!({"type": "RESCIND_INVERSE_OFFER", "rescind_inverse_offer": {"inverse_offer_id": {"value": id}}})
 }
 
-/// `MESSAGE` of an executor.
+/// `MESSAGE` from an executor.
 #[must_use]
 pub fn message(agent: &str, executor: &str, data: &str) -> Value {
     json!({"type": "MESSAGE", "message": {
@@ -67,7 +67,7 @@ pub fn message(agent: &str, executor: &str, data: &str) -> Value {
     }})
 }
 
-/// `FAILURE` of an executor. `status` is as `waitpid` gives it.
+/// `FAILURE` of an executor. `status` is in `waitpid` format.
 #[must_use]
 pub fn executor_lost(agent: &str, executor: &str, status: i32) -> Value {
     json!({"type": "FAILURE", "failure": {
@@ -75,7 +75,7 @@ pub fn executor_lost(agent: &str, executor: &str, status: i32) -> Value {
     }})
 }
 
-/// `UPDATE_OPERATION_STATUS` for an operation that is done.
+/// `UPDATE_OPERATION_STATUS` for a finished operation.
 #[must_use]
 pub fn operation_finished(id: &Value) -> Value {
     json!({"type": "UPDATE_OPERATION_STATUS", "update_operation_status": {"status": {
@@ -91,10 +91,10 @@ pub fn operation_failed(id: &Value, message: &str) -> Value {
     }}})
 }
 
-/// What a server says of itself (`MasterInfo`). `ip` is its IPv4 address.
+/// Returns a server's `MasterInfo`. `ip` is its IPv4 address.
 #[must_use]
 pub fn master_info(id: &str, hostname: &str, ip: std::net::Ipv4Addr, port: u16) -> Value {
-    // In network order, whatever the machine's own is.
+    // The packed address is in network byte order on any host.
     let packed = u32::from_ne_bytes(ip.octets());
     json!({
         "id": id, "ip": packed, "port": port, "hostname": hostname, "pid": format!("master@{ip}:{port}"),

@@ -1,4 +1,4 @@
-//! A framework's description of itself, as the spec of our Framework.
+//! Converts a `FrameworkInfo` and its offer options to a Framework spec.
 
 use manifests::duration::Span;
 use manifests::kinds::framework::{Demand, OfferConstraints};
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::check;
 
-/// The pools of these roles, in their order.
+/// Returns the pools of these roles, in order and without duplicates.
 #[must_use]
 pub fn pools(roles: &[String]) -> Vec<String> {
     let mut pools = Vec::new();
@@ -21,26 +21,26 @@ pub fn pools(roles: &[String]) -> Vec<String> {
     pools
 }
 
-/// What a framework says of the offers that it wants, beside its `FrameworkInfo`.
+/// The offer options that a framework sends along with its `FrameworkInfo`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Wish {
-    /// Roles for which it wants none.
+pub struct OfferOptions {
+    /// Roles for which offers are suppressed.
     pub suppressed: Vec<String>,
-    /// Agents of which it wants them.
+    /// Constraints on the agents whose resources are offered.
     pub constraints: Vec<OfferConstraints>,
 }
 
-impl Wish {
-    /// Reads `suppressed_roles` and `offer_constraints` of a call.
+impl OfferOptions {
+    /// Parses `suppressed_roles` and `offer_constraints` of a call.
     ///
     /// # Errors
-    /// A constraint that makes no sense, or that Stoa does not know.
+    /// A constraint is malformed or unsupported.
     pub fn of(body: &Value) -> Result<Self, String> {
         let suppressed = body["suppressed_roles"].as_array().into_iter().flatten();
         let suppressed = suppressed.filter_map(Value::as_str).map(str::to_owned);
         let roles = body["offer_constraints"]["role_constraints"].as_object();
-        let constraints = roles.into_iter().flatten().map(|(role, wish)| {
-            let groups = wish["groups"].as_array().into_iter().flatten();
+        let constraints = roles.into_iter().flatten().map(|(role, options)| {
+            let groups = options["groups"].as_array().into_iter().flatten();
             let groups: Vec<Vec<Constraint>> = groups.map(group).collect::<Result<_, _>>()?;
             if groups.is_empty() {
                 return Err(format!(
@@ -57,7 +57,7 @@ impl Wish {
     }
 }
 
-/// Constraints that have to hold together.
+/// Parses a group of constraints that must all hold.
 fn group(group: &Value) -> Result<Vec<Constraint>, String> {
     let list = group["attribute_constraints"]
         .as_array()
@@ -94,7 +94,8 @@ fn constraint(from: &Value) -> Result<Constraint, String> {
         "text_not_equals" => ConstraintOperator::NotIn,
         other => {
             return Err(format!(
-                "'offer_constraints' uses {other}: Stoa compares attributes with whole texts only"
+                "'offer_constraints' uses {other}: Stoa supports only exact text matches and \
+                 existence tests"
             ));
         }
     };
@@ -106,31 +107,33 @@ fn constraint(from: &Value) -> Result<Constraint, String> {
     })
 }
 
-/// The spec for this `FrameworkInfo`, from what it was before. `revived`: a number that grows.
+/// Returns the spec for a `FrameworkInfo`, based on the previous spec if there is one. `revived`
+/// must increase between subscriptions.
 #[must_use]
 pub fn spec(
     info: &Value,
-    wish: &Wish,
+    options: &OfferOptions,
     before: Option<&FrameworkSpec>,
     revived: i64,
 ) -> FrameworkSpec {
     let wanted = pools(&check::roles(info));
-    // The first pool of a framework never changes. If it has left that role, it gets no offers there.
+    // A framework's default pool is immutable. If the framework has dropped that role, offers for
+    // it are suppressed.
     let first = match before {
         Some(before) => before.pool.clone(),
         None => wanted
             .first()
             .cloned()
-            .unwrap_or_else(|| names::EVERYBODY.to_owned()),
+            .unwrap_or_else(|| names::DEFAULT_POOL.to_owned()),
     };
-    let mut silent = pools(&wish.suppressed);
-    if !wanted.contains(&first) && !silent.contains(&first) {
-        silent.push(first.clone());
+    let mut suppressed = pools(&options.suppressed);
+    if !wanted.contains(&first) && !suppressed.contains(&first) {
+        suppressed.push(first.clone());
     }
     let all = wanted
         .iter()
         .chain([&first])
-        .all(|pool| silent.contains(pool));
+        .all(|pool| suppressed.contains(pool));
     let timeout = info["failover_timeout"]
         .as_f64()
         .unwrap_or(0.0)
@@ -138,7 +141,7 @@ pub fn spec(
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
-        reason = "clamped, and milliseconds do"
+        reason = "clamped, and millisecond precision is enough"
     )]
     let timeout_ms = (timeout * 1_000.0) as u64;
     FrameworkSpec {
@@ -150,9 +153,9 @@ pub fn spec(
         offer_timeout: before.and_then(|before| before.offer_timeout),
         demand: Some(Demand {
             suppressed: all,
-            suppressed_pools: if all { Vec::new() } else { silent },
+            suppressed_pools: if all { Vec::new() } else { suppressed },
             revived,
-            constraints: wish.constraints.clone(),
+            constraints: options.constraints.clone(),
             minimum: minimum(info),
             ..before
                 .and_then(|before| before.demand.clone())
@@ -162,8 +165,8 @@ pub fn spec(
     }
 }
 
-/// The least that is worth offering, by `offer_filters`. Stoa has one such amount for a framework: it is taken from
-/// those that have one role, and name one amount.
+/// Returns the minimum offer size from `offer_filters`. Stoa has one minimum per framework, so it
+/// is set only for a framework with one role and one set of quantities.
 fn minimum(info: &Value) -> ResourceList {
     let roles = check::roles(info);
     let [role] = roles.as_slice() else {
@@ -180,8 +183,13 @@ fn minimum(info: &Value) -> ResourceList {
     mesos::amounts::from_mesos(&list.into()).unwrap_or_default()
 }
 
-/// SUPPRESS and REVIVE of these roles; none means all.
-pub fn ask(spec: &mut FrameworkSpec, roles: &[String], suppress: bool, revived: i64) {
+/// Applies SUPPRESS or REVIVE to these roles. An empty list means all roles.
+pub fn revive_or_suppress(
+    spec: &mut FrameworkSpec,
+    roles: &[String],
+    suppress: bool,
+    revived: i64,
+) {
     let info = spec.mesos.clone().unwrap_or_default();
     let own = pools(&check::roles(&info));
     let named = if roles.is_empty() {
@@ -191,25 +199,25 @@ pub fn ask(spec: &mut FrameworkSpec, roles: &[String], suppress: bool, revived: 
     };
     let left = !own.contains(&spec.pool);
     let demand = spec.demand.get_or_insert_default();
-    let mut silent = if demand.suppressed {
+    let mut suppressed = if demand.suppressed {
         own.clone()
     } else {
         std::mem::take(&mut demand.suppressed_pools)
     };
-    silent.retain(|pool| !named.contains(pool));
+    suppressed.retain(|pool| !named.contains(pool));
     if suppress {
-        silent.extend(named);
+        suppressed.extend(named);
     } else {
         demand.revived = revived.max(demand.revived + 1);
     }
-    if left && !silent.contains(&spec.pool) {
-        silent.push(spec.pool.clone());
+    if left && !suppressed.contains(&spec.pool) {
+        suppressed.push(spec.pool.clone());
     }
-    demand.suppressed = own.iter().all(|pool| silent.contains(pool));
+    demand.suppressed = own.iter().all(|pool| suppressed.contains(pool));
     demand.suppressed_pools = if demand.suppressed {
         Vec::new()
     } else {
-        silent
+        suppressed
     };
 }
 
@@ -229,7 +237,7 @@ mod tests {
 
     #[test]
     fn roles_become_pools() {
-        let spec = spec(&multi(&["eng/a", "b"]), &Wish::default(), None, 1);
+        let spec = spec(&multi(&["eng/a", "b"]), &OfferOptions::default(), None, 1);
         assert_eq!(
             (spec.pool.as_str(), spec.pools.as_slice()),
             ("eng.a", &["b".to_owned()][..])
@@ -237,7 +245,7 @@ mod tests {
         assert_eq!(spec.failover_timeout.unwrap().ms(), 1_500);
         assert!(!spec.demand.unwrap().suppressed);
         assert_eq!(
-            super::spec(&json!({}), &Wish::default(), None, 1).pool,
+            super::spec(&json!({}), &OfferOptions::default(), None, 1).pool,
             "default"
         );
     }
@@ -247,7 +255,7 @@ mod tests {
         let filter = json!({"quantities": [{"quantities": {"cpus": {"value": 1.5}}}]});
         let info =
             json!({"role": "a", "offer_filters": {"a": {"min_allocatable_resources": filter}}});
-        let minimum = spec(&info, &Wish::default(), None, 1)
+        let minimum = spec(&info, &OfferOptions::default(), None, 1)
             .demand
             .unwrap()
             .minimum;
@@ -257,7 +265,7 @@ mod tests {
     #[test]
     fn without_a_role_there_is_nothing_to_offer() {
         assert!(
-            spec(&multi(&[]), &Wish::default(), None, 1)
+            spec(&multi(&[]), &OfferOptions::default(), None, 1)
                 .demand
                 .unwrap()
                 .suppressed
@@ -265,9 +273,9 @@ mod tests {
     }
 
     #[test]
-    fn the_first_pool_stays_and_is_silent_once_its_role_is_left() {
-        let before = spec(&multi(&["a", "b"]), &Wish::default(), None, 1);
-        let after = spec(&multi(&["b"]), &Wish::default(), Some(&before), 2);
+    fn the_first_pool_stays_and_is_suppressed_once_its_role_is_left() {
+        let before = spec(&multi(&["a", "b"]), &OfferOptions::default(), None, 1);
+        let after = spec(&multi(&["b"]), &OfferOptions::default(), Some(&before), 2);
         assert_eq!(
             (after.pool.as_str(), after.pools.as_slice()),
             ("a", &["b".to_owned()][..])
@@ -283,9 +291,9 @@ mod tests {
                 {"selector": {"pseudoattribute_type": "ZONE"}, "predicate": {"exists": {}}},
             ]}]}}}})
         };
-        let wish = Wish::of(&body(json!({"text_equals": {"value": "r1"}}))).unwrap();
-        assert_eq!(wish.constraints[0].pool, "a.b");
-        let group = &wish.constraints[0].groups[0];
+        let options = OfferOptions::of(&body(json!({"text_equals": {"value": "r1"}}))).unwrap();
+        assert_eq!(options.constraints[0].pool, "a.b");
+        let group = &options.constraints[0].groups[0];
         assert_eq!(
             (group[0].attribute.as_str(), group[0].values[0].as_str()),
             ("rack", "r1")
@@ -294,24 +302,25 @@ mod tests {
             (group[1].attribute.as_str(), group[1].operator),
             ("zone", ConstraintOperator::Exists)
         );
-        let refused = Wish::of(&body(json!({"text_matches": {"regex": ".*"}}))).unwrap_err();
-        assert!(refused.contains("whole texts"), "{refused}");
+        let refused =
+            OfferOptions::of(&body(json!({"text_matches": {"regex": ".*"}}))).unwrap_err();
+        assert!(refused.contains("exact text matches"), "{refused}");
     }
 
     #[test]
     fn suppress_and_revive() {
-        let mut own = spec(&multi(&["a", "b"]), &Wish::default(), None, 1);
-        ask(&mut own, &roles(&["a"]), true, 0);
+        let mut own = spec(&multi(&["a", "b"]), &OfferOptions::default(), None, 1);
+        revive_or_suppress(&mut own, &roles(&["a"]), true, 0);
         assert_eq!(own.demand.clone().unwrap().suppressed_pools, ["a"]);
-        ask(&mut own, &[], true, 0);
+        revive_or_suppress(&mut own, &[], true, 0);
         assert!(own.demand.clone().unwrap().suppressed);
-        ask(&mut own, &roles(&["b"]), false, 0);
+        revive_or_suppress(&mut own, &roles(&["b"]), false, 0);
         let demand = own.demand.clone().unwrap();
         assert_eq!(
             (demand.suppressed, demand.suppressed_pools, demand.revived),
             (false, roles(&["a"]), 2)
         );
-        ask(&mut own, &[], false, 9);
+        revive_or_suppress(&mut own, &[], false, 9);
         let demand = own.demand.unwrap();
         assert_eq!((demand.suppressed_pools.len(), demand.revived), (0, 9));
     }

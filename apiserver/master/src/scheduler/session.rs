@@ -1,7 +1,8 @@
-//! `Session`: one framework's stream. Our objects go in as they change, Mesos's events come out.
+//! `SchedulerSession`: the state machine behind one framework's event stream. It takes object
+//! changes and returns Mesos events.
 //!
-//! Everything that must not be forgotten is in the objects. What a session remembers is what it has told on
-//! this very stream; the next stream begins anew from the objects.
+//! All durable state is in the objects. A session only remembers what it has sent on its own
+//! stream, and the next stream starts again from the objects.
 
 mod inverse;
 mod reconcile;
@@ -10,149 +11,155 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::kinds::{Framework, Offer, OfferPhase, Task};
 use manifests::lifecycle::TaskState;
-use mesos::status::{self, Abilities};
+use mesos::status::{self, FrameworkCapabilities};
 use serde_json::{Value, json};
 
-pub use self::inverse::Windows;
+pub use self::inverse::MaintenanceWindowsByAgent;
 use super::{check, events};
 
-/// Label of tasks that were launched as one group: when one ends badly, the others are stopped.
+/// Label of tasks launched as one group. If one of them fails, the others are killed.
 pub const GROUP: &str = "mesos.stoa.dev/group";
 
-/// Pause before an update is told again that was not acknowledged; doubled each time, as in Mesos.
-const AGAIN_MS: u64 = 10_000;
+/// Initial delay before an unacknowledged update is resent. It doubles each time, as in Mesos.
+const RESEND_MS: u64 = 10_000;
 
-/// Longest of those pauses.
-const AGAIN_MAX_MS: u64 = 600_000;
+/// Maximum resend delay.
+const RESEND_MAX_MS: u64 = 600_000;
 
-/// What a session asks of the edge.
+/// An effect that a session returns for the I/O layer to execute.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Out {
-    /// An event for the stream.
-    Tell(Value),
-    /// The update needs no acknowledgement by the framework: it does not know such states.
+pub enum SessionEffect {
+    /// Send this event on the stream.
+    Send(Value),
+    /// Acknowledge the update on the framework's behalf, because the framework does not support its
+    /// state.
     Acknowledge {
         /// Name of the Task.
         task: String,
-        /// Of the update.
+        /// The update's uuid.
         uuid: String,
     },
-    /// A message of an executor was told.
+    /// Remove an executor message from the outbox, because it has been sent.
     Delivered {
         /// Name of the executor's Task.
         task: String,
         /// Id of the message.
-        letter: String,
+        message_id: String,
     },
-    /// The task is to be stopped, because another of its group ended badly.
+    /// Kill the task, because another task in its group failed.
     Kill(String),
-    /// The framework is taken to be disconnected in this version of it, because its server was silent for a while.
-    /// It is not: it would get no offers, and its tasks would be stopped in the end.
-    Stay(String),
-    /// The stream ends with this event.
+    /// The framework is marked as disconnected at this resourceVersion, because its server's Lease
+    /// lapsed. Mark it as connected again, or it would get no offers and its tasks would eventually
+    /// be killed.
+    MarkConnected(String),
+    /// End the stream with this event.
     End(Value),
 }
 
-/// One framework's stream.
+/// The state of one framework's event stream.
 #[derive(Debug)]
-pub struct Session {
+pub struct SchedulerSession {
     stream: String,
-    /// How the framework describes itself.
+    /// The framework's `FrameworkInfo`.
     info: Value,
-    can: Abilities,
-    /// Role and pool of each, in the framework's words.
+    capabilities: FrameworkCapabilities,
+    /// Each role as the framework spells it, with its pool.
     roles: Vec<(String, String)>,
-    tasks: BTreeMap<String, Known>,
-    /// Names of tasks by their ids in Mesos.
+    tasks: BTreeMap<String, SessionTask>,
+    /// Task names by Mesos task id.
     ids: BTreeMap<String, String>,
-    /// Names of executors by their agents.
-    hosts: BTreeMap<String, BTreeSet<String>>,
-    /// Groups of which tasks ended badly, and those tasks.
-    broken: BTreeMap<String, BTreeSet<String>>,
-    /// Offers that the framework knows and has not answered.
+    /// Executor Task names by agent.
+    executors_by_agent: BTreeMap<String, BTreeSet<String>>,
+    /// The failed tasks of each group that has any.
+    failed_by_group: BTreeMap<String, BTreeSet<String>>,
+    /// Offers that were sent and not yet accepted or declined.
     offers: BTreeSet<String>,
-    /// Offers that it answered: their end is no news.
-    answered: BTreeSet<String>,
-    notices: inverse::Notices,
-    /// The version of the framework in which it is taken to be disconnected.
-    missed: Option<String>,
-    /// Updates wait: see [`Session::speak`].
-    quiet: bool,
+    /// Offers that were accepted or declined. Their removal needs no RESCIND.
+    resolved: BTreeSet<String>,
+    inverse_offers: inverse::InverseOffers,
+    /// The Framework's resourceVersion, if it is wrongly marked as disconnected.
+    disconnected_version: Option<String>,
+    /// True while updates are held back. See [`SchedulerSession::release_updates`].
+    holds_updates: bool,
 }
 
 /// A task of the framework.
 #[derive(Debug, Default)]
-struct Known {
-    /// Its id in Mesos; empty for an executor.
+struct SessionTask {
+    /// Its Mesos task id. Empty for an executor.
     id: String,
     agent: Option<String>,
     state: TaskState,
-    /// Its present status.
+    /// Its current status.
     status: Value,
-    /// What the framework has not acknowledged.
+    /// Unacknowledged status updates.
     updates: Vec<Value>,
-    told: Option<Told>,
+    last_sent: Option<SentUpdate>,
     group: Option<String>,
-    /// It was asked to stop.
+    /// True if a kill was requested.
     killed: bool,
-    /// The executor that it is.
+    /// Its executor id, if it is an executor.
     executor: Option<String>,
-    /// Messages that were told.
-    letters: BTreeSet<String>,
-    /// Not named yet by a list that has begun.
+    /// Ids of the messages that were sent.
+    sent_messages: BTreeSet<String>,
+    /// True if the list in progress has not included it yet.
     stale: bool,
 }
 
-/// The update that was told last.
+/// The last update sent, and when to resend it.
 #[derive(Debug)]
-struct Told {
+struct SentUpdate {
     uuid: String,
-    again_ms: u64,
-    pause_ms: u64,
+    resend_at_ms: u64,
+    backoff_ms: u64,
 }
 
-impl Session {
-    /// The stream of this id for a framework that describes itself so.
+impl SchedulerSession {
+    /// Creates the session for a stream id and a `FrameworkInfo`.
     #[must_use]
     pub fn new(stream: &str, info: &Value) -> Self {
         Self {
             stream: stream.to_owned(),
             info: info.clone(),
-            can: Abilities::of(info),
+            capabilities: FrameworkCapabilities::of(info),
             roles: roles(info),
             tasks: BTreeMap::new(),
             ids: BTreeMap::new(),
-            hosts: BTreeMap::new(),
-            broken: BTreeMap::new(),
+            executors_by_agent: BTreeMap::new(),
+            failed_by_group: BTreeMap::new(),
             offers: BTreeSet::new(),
-            answered: BTreeSet::new(),
-            notices: inverse::Notices::default(),
-            missed: None,
-            quiet: true,
+            resolved: BTreeSet::new(),
+            inverse_offers: inverse::InverseOffers::default(),
+            disconnected_version: None,
+            holds_updates: true,
         }
     }
 
-    /// The framework itself changed.
-    pub fn framework(&mut self, now: &Framework) -> Option<Out> {
+    /// Handles a change of the Framework.
+    pub fn framework(&mut self, now: &Framework) -> Option<SessionEffect> {
         if let Some(info) = &now.spec.mesos {
-            (self.can, self.roles) = (Abilities::of(info), roles(info));
+            (self.capabilities, self.roles) = (FrameworkCapabilities::of(info), roles(info));
             self.info.clone_from(info);
         }
         let status = now.status.clone().unwrap_or_default();
         if status.ended_at.is_some() || now.metadata.deletion_timestamp.is_some() {
-            return Some(Out::End(events::error("Framework has been removed")));
+            return Some(SessionEffect::End(events::error(
+                "Framework has been removed",
+            )));
         }
         let connection = status.connection?;
         if connection.stream != self.stream {
-            return Some(Out::End(events::error("Framework failed over")));
+            return Some(SessionEffect::End(events::error("Framework failed over")));
         }
         let version = now.metadata.resource_version.clone();
-        self.missed = version.filter(|_| !connection.connected);
-        self.missed.clone().map(Out::Stay)
+        self.disconnected_version = version.filter(|_| !connection.connected);
+        self.disconnected_version
+            .clone()
+            .map(SessionEffect::MarkConnected)
     }
 
-    /// An offer was made or has changed. `address`: of its agent.
-    pub fn offer(&mut self, offer: &Offer, address: &str) -> Option<Out> {
+    /// Handles a new or changed offer. `address` is that of its agent.
+    pub fn offer(&mut self, offer: &Offer, address: &str) -> Option<SessionEffect> {
         let name = offer.metadata.name.clone().unwrap_or_default();
         let phase = offer
             .status
@@ -163,24 +170,24 @@ impl Session {
         if !open {
             return self.offer_gone(&name);
         }
-        if self.answered.contains(&name) || !self.offers.insert(name.clone()) {
+        if self.resolved.contains(&name) || !self.offers.insert(name.clone()) {
             return None;
         }
         let pool = &offer.spec.pool;
         let own = self.roles.iter().find(|(_, own)| own == pool);
         let role = own.map_or_else(|| mesos::names::role(pool), |(role, _)| role.clone());
-        let mut shown = mesos::offer::of(&name, &offer.spec, &role, address, self.can);
+        let mut shown = mesos::offer::of(&name, &offer.spec, &role, address, self.capabilities);
         let executors = self.executors_on(&offer.spec.agent);
         let executors: Vec<Value> = executors.map(|(_, id)| json!({"value": id})).collect();
         if !executors.is_empty() {
             shown["executor_ids"] = executors.into();
         }
-        Some(Out::Tell(events::offer(&shown)))
+        Some(SessionEffect::Send(events::offer(&shown)))
     }
 
-    /// The executors on an agent that have not ended: the name of each, and its id.
+    /// Returns the Task name and executor id of each non-terminal executor on an agent.
     fn executors_on(&self, agent: &str) -> impl Iterator<Item = (&str, &str)> {
-        let names = self.hosts.get(agent).into_iter().flatten();
+        let names = self.executors_by_agent.get(agent).into_iter().flatten();
         names.filter_map(move |name| {
             let task = self.tasks.get(name)?;
             let id = task.executor.as_deref()?;
@@ -188,57 +195,57 @@ impl Session {
         })
     }
 
-    /// An offer is gone.
-    pub fn offer_gone(&mut self, name: &str) -> Option<Out> {
-        self.answered.remove(name);
+    /// Handles the removal of an offer.
+    pub fn offer_gone(&mut self, name: &str) -> Option<SessionEffect> {
+        self.resolved.remove(name);
         self.offers
             .remove(name)
-            .then(|| Out::Tell(events::rescind(name)))
+            .then(|| SessionEffect::Send(events::rescind(name)))
     }
 
-    /// The framework answers these offers.
-    pub fn answer<'a>(&mut self, offers: impl IntoIterator<Item = &'a str>) {
+    /// Records that the framework has accepted or declined these offers.
+    pub fn resolve_offers<'a>(&mut self, offers: impl IntoIterator<Item = &'a str>) {
         for offer in offers {
             if self.offers.remove(offer) {
-                self.answered.insert(offer.to_owned());
+                self.resolved.insert(offer.to_owned());
             }
         }
     }
 
-    /// The offers that stand: after a list, what it does not name is gone.
-    pub fn offers_are(&mut self, names: &BTreeSet<String>) -> Vec<Out> {
-        self.answered.retain(|name| names.contains(name));
+    /// Handles a complete list of offers. Those not in it are rescinded.
+    pub fn offers_listed(&mut self, names: &BTreeSet<String>) -> Vec<SessionEffect> {
+        self.resolved.retain(|name| names.contains(name));
         let gone: Vec<String> = self.offers.difference(names).cloned().collect();
         gone.iter()
             .filter_map(|name| self.offer_gone(name))
             .collect()
     }
 
-    /// A list of tasks begins.
-    pub fn tasks_begin(&mut self) {
+    /// Handles the start of a task list.
+    pub fn start_task_list(&mut self) {
         for task in self.tasks.values_mut() {
             task.stale = true;
         }
     }
 
-    /// A list of tasks is complete: what it did not name is gone.
-    pub fn tasks_end(&mut self) -> Vec<Out> {
-        // With nothing to tell there is nothing to wait for.
-        self.quiet &= self.tasks.values().any(|task| !task.updates.is_empty());
+    /// Handles the end of a task list. Tasks that it did not include are treated as deleted.
+    pub fn finish_task_list(&mut self) -> Vec<SessionEffect> {
+        // Without pending updates there is nothing to hold back.
+        self.holds_updates &= self.tasks.values().any(|task| !task.updates.is_empty());
         let gone = self.tasks.iter().filter(|(_, task)| task.stale);
         let gone: Vec<String> = gone.map(|(name, _)| name.clone()).collect();
         gone.iter().flat_map(|name| self.task_gone(name)).collect()
     }
 
-    /// A task was made or has changed.
-    pub fn task(&mut self, task: &Task, now_ms: u64) -> Vec<Out> {
+    /// Handles a new or changed task.
+    pub fn task(&mut self, task: &Task, now_ms: u64) -> Vec<SessionEffect> {
         let name = task.metadata.name.clone().unwrap_or_default();
         let info = task.spec.mesos.clone().unwrap_or_default();
         let from = task.status.clone().unwrap_or_default();
         let id = match &info.task {
             Some(info) => mesos::launch::id(info).to_owned(),
             None if info.executor.is_some() => String::new(),
-            // One that was made by other means; it is the framework's all the same.
+            // A task created outside the Mesos API still belongs to the framework.
             None => name.clone(),
         };
         let executor = info
@@ -259,16 +266,22 @@ impl Session {
         let group = labels.and_then(|labels| labels.get(GROUP).cloned());
         known.group.clone_from(&group);
         if let (Some(executor), Some(agent)) = (known.executor.clone(), known.agent.clone()) {
-            let here = self.hosts.entry(agent.clone()).or_default();
+            let here = self.executors_by_agent.entry(agent.clone()).or_default();
             here.insert(name.clone());
-            let there: BTreeSet<&String> = from.outbox.iter().map(|letter| &letter.id).collect();
-            known.letters.retain(|letter| there.contains(letter));
-            for letter in &from.outbox {
-                if known.letters.insert(letter.id.clone()) {
-                    out.push(Out::Tell(events::message(&agent, &executor, &letter.data)));
-                    out.push(Out::Delivered {
+            let there: BTreeSet<&String> = from.outbox.iter().map(|message| &message.id).collect();
+            known
+                .sent_messages
+                .retain(|message| there.contains(message));
+            for message in &from.outbox {
+                if known.sent_messages.insert(message.id.clone()) {
+                    out.push(SessionEffect::Send(events::message(
+                        &agent,
+                        &executor,
+                        &message.data,
+                    )));
+                    out.push(SessionEffect::Delivered {
                         task: name.clone(),
-                        letter: letter.id.clone(),
+                        message_id: message.id.clone(),
                     });
                 }
             }
@@ -277,75 +290,80 @@ impl Session {
                 let status = from
                     .signal
                     .unwrap_or_else(|| from.exit_code.unwrap_or(0) << 8);
-                out.push(Out::Tell(events::executor_lost(&agent, &executor, status)));
+                out.push(SessionEffect::Send(events::executor_lost(
+                    &agent, &executor, status,
+                )));
             }
         } else {
             self.ids.insert(id, name.clone());
-            out.extend(self.tell(&name, now_ms));
+            out.extend(self.next_update(&name, now_ms));
         }
         let failed = from.state.is_terminal() && from.state != TaskState::Finished;
         if let Some(group) = group.filter(|_| failed)
-            && self.broken.entry(group).or_default().insert(name)
+            && self.failed_by_group.entry(group).or_default().insert(name)
         {
             out.extend(self.stop_groups());
         }
         out
     }
 
-    /// Stops the tasks that were launched with one that ended badly.
-    fn stop_groups(&self) -> Vec<Out> {
-        if self.broken.is_empty() {
+    /// Kills the remaining tasks of groups in which a task failed.
+    fn stop_groups(&self) -> Vec<SessionEffect> {
+        if self.failed_by_group.is_empty() {
             return Vec::new();
         }
         let left = self.tasks.iter().filter(|(_, task)| {
             let is_left = !task.killed && !task.state.is_terminal();
             let mut group = task.group.iter().filter(|_| is_left);
-            group.any(|group| self.broken.contains_key(group))
+            group.any(|group| self.failed_by_group.contains_key(group))
         });
-        left.map(|(name, _)| Out::Kill(name.clone())).collect()
+        left.map(|(name, _)| SessionEffect::Kill(name.clone()))
+            .collect()
     }
 
-    /// Tells of updates from now on, beginning with those that wait. A framework that comes back may have
-    /// hundreds, and works on them one by one: offers that came behind them would wait for all.
-    pub fn speak(&mut self, now_ms: u64) -> Vec<Out> {
-        if !std::mem::take(&mut self.quiet) {
+    /// Stops holding back updates and sends the pending ones. A resubscribing framework may have
+    /// hundreds and processes them one by one, so its first offer is sent ahead of them.
+    pub fn release_updates(&mut self, now_ms: u64) -> Vec<SessionEffect> {
+        if !std::mem::take(&mut self.holds_updates) {
             return Vec::new();
         }
         let names: Vec<String> = self.tasks.keys().cloned().collect();
-        let told = names.iter().filter_map(|name| self.tell(name, now_ms));
-        told.collect()
+        let sent = names
+            .iter()
+            .filter_map(|name| self.next_update(name, now_ms));
+        sent.collect()
     }
 
-    /// Tells the oldest update that is not acknowledged, unless it was told.
-    fn tell(&mut self, name: &str, now_ms: u64) -> Option<Out> {
-        if self.quiet {
+    /// Sends the oldest unacknowledged update, unless it was sent and is not yet due for a resend.
+    fn next_update(&mut self, name: &str, now_ms: u64) -> Option<SessionEffect> {
+        if self.holds_updates {
             return None;
         }
         let task = self.tasks.get_mut(name)?;
         let update = task.updates.first()?;
         let uuid = update["uuid"].as_str().unwrap_or_default().to_owned();
-        let pause_ms = match &task.told {
-            Some(told) if told.uuid == uuid && now_ms < told.again_ms => return None,
-            Some(told) if told.uuid == uuid => (told.pause_ms * 2).min(AGAIN_MAX_MS),
-            Some(_) | None => AGAIN_MS,
+        let backoff_ms = match &task.last_sent {
+            Some(sent) if sent.uuid == uuid && now_ms < sent.resend_at_ms => return None,
+            Some(sent) if sent.uuid == uuid => (sent.backoff_ms * 2).min(RESEND_MAX_MS),
+            Some(_) | None => RESEND_MS,
         };
-        let told = status::for_framework(update, self.can);
-        task.told = Some(Told {
+        let sent = status::for_framework(update, self.capabilities);
+        task.last_sent = Some(SentUpdate {
             uuid: uuid.clone(),
-            again_ms: now_ms.saturating_add(pause_ms),
-            pause_ms,
+            resend_at_ms: now_ms.saturating_add(backoff_ms),
+            backoff_ms,
         });
-        Some(match told {
-            Some(status) => Out::Tell(events::update(&status)),
-            None => Out::Acknowledge {
+        Some(match sent {
+            Some(status) => SessionEffect::Send(events::update(&status)),
+            None => SessionEffect::Acknowledge {
                 task: name.to_owned(),
                 uuid,
             },
         })
     }
 
-    /// A task is gone, and its updates with it: what was not told is told now, and needs no acknowledgement.
-    pub fn task_gone(&mut self, name: &str) -> Vec<Out> {
+    /// Handles a deleted task. Its unsent updates are sent now, without requiring acknowledgement.
+    pub fn task_gone(&mut self, name: &str) -> Vec<SessionEffect> {
         let Some(task) = self.tasks.remove(name) else {
             return Vec::new();
         };
@@ -353,21 +371,23 @@ impl Session {
             self.ids.remove(&task.id);
         }
         if let Some(group) = &task.group
-            && let Some(ended) = self.broken.get_mut(group)
+            && let Some(ended) = self.failed_by_group.get_mut(group)
         {
             ended.remove(name);
             if ended.is_empty() {
-                self.broken.remove(group);
+                self.failed_by_group.remove(group);
             }
         }
         if task.executor.is_some() {
-            let here = task.agent.and_then(|agent| self.hosts.get_mut(&agent));
+            let here = task
+                .agent
+                .and_then(|agent| self.executors_by_agent.get_mut(&agent));
             _ = here.is_some_and(|here| here.remove(name));
             return Vec::new();
         }
-        let told = task.told.map(|told| told.uuid);
-        let is_told = |update: &&Value| told.as_deref() == update["uuid"].as_str();
-        let skip = usize::from(task.updates.first().filter(is_told).is_some());
+        let sent = task.last_sent.map(|sent| sent.uuid);
+        let is_sent = |update: &&Value| sent.as_deref() == update["uuid"].as_str();
+        let skip = usize::from(task.updates.first().filter(is_sent).is_some());
         let mut left: Vec<Value> = task.updates.into_iter().skip(skip).collect();
         if !task.state.is_terminal() {
             let mut gone = task.status;
@@ -378,53 +398,57 @@ impl Session {
         }
         let plain = left.into_iter().filter_map(|mut status| {
             _ = status.as_object_mut().and_then(|map| map.remove("uuid"));
-            status::for_framework(&status, self.can)
+            status::for_framework(&status, self.capabilities)
         });
         plain
-            .map(|status| Out::Tell(events::update(&status)))
+            .map(|status| SessionEffect::Send(events::update(&status)))
             .collect()
     }
 
-    /// Time has passed: updates that nobody acknowledged are told again, and tasks are stopped that were not known
-    /// when another of their group ended, or could not be stopped then.
-    pub fn tick(&mut self, now_ms: u64) -> Vec<Out> {
+    /// Periodic work: resends unacknowledged updates, and kills tasks of failed groups that were
+    /// unknown or could not be killed earlier.
+    pub fn tick(&mut self, now_ms: u64) -> Vec<SessionEffect> {
         let due = self.tasks.iter().filter(|(_, task)| {
-            let told = task.told.as_ref();
-            !task.updates.is_empty() && told.is_some_and(|told| told.again_ms <= now_ms)
+            let sent = task.last_sent.as_ref();
+            !task.updates.is_empty() && sent.is_some_and(|sent| sent.resend_at_ms <= now_ms)
         });
         let due: Vec<String> = due.map(|(name, _)| name.clone()).collect();
         let mut out = self.stop_groups();
-        out.extend(self.missed.clone().map(Out::Stay));
-        out.extend(due.iter().filter_map(|name| self.tell(name, now_ms)));
+        out.extend(
+            self.disconnected_version
+                .clone()
+                .map(SessionEffect::MarkConnected),
+        );
+        out.extend(due.iter().filter_map(|name| self.next_update(name, now_ms)));
         out
     }
 
-    /// How the framework describes itself.
+    /// Returns the `FrameworkInfo`.
     #[must_use]
     pub const fn info(&self) -> &Value {
         &self.info
     }
 
-    /// What the framework can cope with.
+    /// Returns the framework's capabilities.
     #[must_use]
-    pub const fn abilities(&self) -> Abilities {
-        self.can
+    pub const fn capabilities(&self) -> FrameworkCapabilities {
+        self.capabilities
     }
 
-    /// The name of the Task with this id.
+    /// Returns the Task name for a Mesos task id.
     #[must_use]
     pub fn name_of(&self, id: &str) -> Option<&str> {
         self.ids.get(id).map(String::as_str)
     }
 
-    /// The name of the executor's Task on that agent, if it has not ended.
+    /// Returns the Task name of a non-terminal executor on an agent.
     #[must_use]
     pub fn executor(&self, agent: &str, id: &str) -> Option<&str> {
         let mut here = self.executors_on(agent);
         here.find(|(_, own)| *own == id).map(|(name, _)| name)
     }
 
-    /// True if a Task of this name has ended.
+    /// Returns true if the Task with this name is terminal.
     #[must_use]
     pub fn has_ended(&self, name: &str) -> bool {
         let task = self.tasks.get(name);
@@ -432,7 +456,7 @@ impl Session {
     }
 }
 
-/// Each role of a framework, with its pool.
+/// Returns each role of a framework with its pool.
 fn roles(info: &Value) -> Vec<(String, String)> {
     let roles = check::roles(info).into_iter();
     let roles = roles.filter_map(|role| Some((mesos::names::pool(&role).ok()?, role)));

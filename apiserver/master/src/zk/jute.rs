@@ -1,47 +1,47 @@
-//! ZooKeeper's encoding, Jute: big-endian numbers, and bytes behind their length.
+//! Jute, ZooKeeper's encoding: big-endian integers and length-prefixed bytes.
 
-/// The request breaks off, or is none.
+/// The request is truncated or malformed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("not a request of ZooKeeper's protocol")]
-pub struct Garbled;
+#[error("malformed ZooKeeper request")]
+pub struct MalformedZkRequest;
 
 /// Reads the fields of a request.
 #[derive(Debug)]
-pub(super) struct Input<'a>(pub(super) &'a [u8]);
+pub(super) struct JuteReader<'a>(pub(super) &'a [u8]);
 
-impl<'a> Input<'a> {
-    pub(super) fn int(&mut self) -> Result<i32, Garbled> {
+impl<'a> JuteReader<'a> {
+    pub(super) fn int(&mut self) -> Result<i32, MalformedZkRequest> {
         self.array().map(i32::from_be_bytes)
     }
 
-    pub(super) fn long(&mut self) -> Result<i64, Garbled> {
+    pub(super) fn long(&mut self) -> Result<i64, MalformedZkRequest> {
         self.array().map(i64::from_be_bytes)
     }
 
-    /// Bytes. Some clients write -1 for the length of none.
-    pub(super) fn bytes(&mut self) -> Result<&'a [u8], Garbled> {
-        let length = usize::try_from(self.int()?.max(0)).map_err(|_negative| Garbled)?;
-        let (bytes, rest) = self.0.split_at_checked(length).ok_or(Garbled)?;
+    /// Reads length-prefixed bytes. Some clients encode empty as length -1.
+    pub(super) fn bytes(&mut self) -> Result<&'a [u8], MalformedZkRequest> {
+        let length = usize::try_from(self.int()?.max(0)).map_err(|_negative| MalformedZkRequest)?;
+        let (bytes, rest) = self.0.split_at_checked(length).ok_or(MalformedZkRequest)?;
         self.0 = rest;
         Ok(bytes)
     }
 
-    pub(super) fn text(&mut self) -> Result<&'a str, Garbled> {
-        std::str::from_utf8(self.bytes()?).map_err(|_other_encoding| Garbled)
+    pub(super) fn text(&mut self) -> Result<&'a str, MalformedZkRequest> {
+        std::str::from_utf8(self.bytes()?).map_err(|_other_encoding| MalformedZkRequest)
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], Garbled> {
-        let (head, rest) = self.0.split_first_chunk().ok_or(Garbled)?;
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], MalformedZkRequest> {
+        let (head, rest) = self.0.split_first_chunk().ok_or(MalformedZkRequest)?;
         self.0 = rest;
         Ok(*head)
     }
 }
 
-/// Writes the fields of an answer.
+/// Writes the fields of a response.
 #[derive(Debug, Default)]
-pub(super) struct Output(Vec<u8>);
+pub(super) struct JuteWriter(Vec<u8>);
 
-impl Output {
+impl JuteWriter {
     pub(super) fn int(mut self, number: i32) -> Self {
         self.0.extend(number.to_be_bytes());
         self
@@ -64,13 +64,13 @@ impl Output {
         output
     }
 
-    /// The fields of another one.
+    /// Appends the fields of another writer.
     pub(super) fn and(mut self, more: &Self) -> Self {
         self.0.extend_from_slice(&more.0);
         self
     }
 
-    /// The fields as a frame: behind their length.
+    /// Returns the fields as a length-prefixed frame.
     pub(super) fn frame(self) -> Vec<u8> {
         Self::default().bytes(&self.0).0
     }

@@ -12,13 +12,13 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::{PATIENCE, basic, send};
+use super::{TIMEOUT, basic, send};
 
 pub(crate) const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 pub(crate) const STOA: &str = "/apis/stoa.dev/v1";
 pub(crate) const FRAMEWORK_ROLE: &str = "stoa:mesos-frameworks";
 
-pub(crate) struct Cluster {
+pub(crate) struct MesosTenantFixture {
     pub(crate) handle: Handle,
     address: SocketAddr,
     _stop: DropGuard,
@@ -26,17 +26,17 @@ pub(crate) struct Cluster {
 }
 
 /// A response that is being read.
-pub(crate) struct Response {
+pub(crate) struct StreamedMesosResponse {
     socket: TcpStream,
     pub(crate) text: String,
 }
 
-impl Response {
-    /// Reads until the text holds `wanted`. Returns false if the response ends first.
+impl StreamedMesosResponse {
+    /// Reads until the text contains `wanted`. Returns false if the response ends first.
     pub(crate) async fn until(&mut self, wanted: &str) -> bool {
         let mut buffer = [0; 4096];
         while !self.text.contains(wanted) {
-            let read = timeout(PATIENCE, self.socket.read(&mut buffer)).await;
+            let read = timeout(TIMEOUT, self.socket.read(&mut buffer)).await;
             let length = read.expect(&self.text).unwrap();
             if length == 0 {
                 return false;
@@ -57,8 +57,9 @@ impl Response {
     }
 }
 
-impl Cluster {
-    /// The namespaces `team-a` and `team-b` each have the account `bot`, which may run frameworks, and its login.
+impl MesosTenantFixture {
+    /// Starts a cluster in which `team-a` and `team-b` each have an account `bot` that may run
+    /// frameworks, and a login for it.
     pub(crate) async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let loopback = "127.0.0.1:0".parse().unwrap();
@@ -73,11 +74,11 @@ impl Cluster {
         tokio::spawn(service.run(stop.clone()));
         let mut leadership = handle.leadership();
         let led = leadership.wait_for(|now| now.local);
-        drop(timeout(PATIENCE, led).await.unwrap().unwrap());
+        drop(timeout(TIMEOUT, led).await.unwrap().unwrap());
         let (acting, policy) = (handle.clone(), handle.clone());
         let options = master::Options {
             client: handle.client(),
-            acting: Arc::new(move |name, groups| acting.acting(name, groups)),
+            impersonate: Arc::new(move |name, groups| acting.acting(name, groups)),
             authorize: Arc::new(move |user, groups, verb, plural, object| {
                 policy.allows(user, groups, verb, plural, object)
             }),
@@ -121,7 +122,8 @@ impl Cluster {
         self.send("DELETE", path, &json!({})).await;
     }
 
-    /// Grants a ClusterRole in `namespace`, or everywhere, to the account of `team`. The binding has the team's name.
+    /// Binds a ClusterRole to the account of `team`, in `namespace` or cluster-wide. The binding is
+    /// named after the team.
     pub(crate) async fn bind(&self, namespace: &str, role: &str, team: &str) {
         let binding = json!({
             "metadata": {"name": team},
@@ -135,14 +137,14 @@ impl Cluster {
         self.create(&path, &binding).await;
     }
 
-    /// Sends a request to the Mesos endpoint. `headers` are whole lines.
+    /// Sends a request to the Mesos endpoint. `headers` are complete header lines.
     pub(crate) async fn request(
         &self,
         headers: &str,
         method: &str,
         path: &str,
         body: &str,
-    ) -> Response {
+    ) -> StreamedMesosResponse {
         let mut socket = TcpStream::connect(self.address).await.unwrap();
         let request = format!(
             "{method} {path} HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\nContent-Type: application/json\r\n\
@@ -150,7 +152,7 @@ impl Cluster {
             body.len()
         );
         socket.write_all(request.as_bytes()).await.unwrap();
-        Response {
+        StreamedMesosResponse {
             socket,
             text: String::new(),
         }
@@ -162,7 +164,7 @@ impl Cluster {
 
     pub(crate) async fn until_page(&self, headers: &str, path: &str, wanted: &str) {
         let shown = async { while !self.page(headers, path).await.contains(wanted) {} };
-        timeout(PATIENCE, shown).await.expect(wanted);
+        timeout(TIMEOUT, shown).await.expect(wanted);
     }
 
     pub(crate) async fn until_code(&self, headers: &str, code: u16) {
@@ -171,19 +173,24 @@ impl Cluster {
     }
 
     /// Subscribes a framework with this id.
-    pub(crate) async fn subscribe(&self, headers: &str, id: &str, role: &str) -> Response {
+    pub(crate) async fn subscribe(
+        &self,
+        headers: &str,
+        id: &str,
+        role: &str,
+    ) -> StreamedMesosResponse {
         let info = json!({"id": {"value": id}, "user": "root", "name": id, "role": role});
         let call = json!({"type": "SUBSCRIBE", "framework_id": info["id"], "subscribe": {"framework_info": info}});
         self.stream(headers, "/api/v1/scheduler", &call).await
     }
 
     /// Opens the operator API's event stream.
-    pub(crate) async fn events(&self, headers: &str) -> Response {
+    pub(crate) async fn events(&self, headers: &str) -> StreamedMesosResponse {
         self.stream(headers, "/api/v1", &json!({"type": "SUBSCRIBE"}))
             .await
     }
 
-    async fn stream(&self, headers: &str, path: &str, call: &Value) -> Response {
+    async fn stream(&self, headers: &str, path: &str, call: &Value) -> StreamedMesosResponse {
         let mut stream = self.request(headers, "POST", path, &call.to_string()).await;
         assert!(stream.until("SUBSCRIBED").await, "{}", stream.text);
         stream
@@ -203,7 +210,7 @@ impl Cluster {
     }
 }
 
-/// The HTTP code of a request to the API; 200 for every success.
+/// Returns the HTTP status of an API request, with 200 for every success.
 pub(crate) async fn code_of(
     client: &Client,
     method: &str,
@@ -218,7 +225,7 @@ pub(crate) async fn code_of(
     let request = request.body(body.to_string().into_bytes()).unwrap();
     match client.request::<Value>(request).await {
         Ok(_) => 200,
-        Err(error) => master::edge::objects::code(&error),
+        Err(error) => master::edge::subresources::code(&error),
     }
 }
 
@@ -243,7 +250,7 @@ pub(crate) fn authorization(username: &str, password: &str) -> String {
     format!("Authorization: {}\r\n", basic(username, password))
 }
 
-/// The header with a team's first login.
+/// Returns the `Authorization` header for a team's first login.
 pub(crate) fn password(team: &str) -> String {
     authorization(team, "password")
 }

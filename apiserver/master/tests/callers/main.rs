@@ -1,4 +1,4 @@
-//! Who calls, asked of a real API server: principals, tokens, and programs of this machine.
+//! Authentication against a real API server: principals, tokens and local programs.
 #![allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")]
 
 mod fixture;
@@ -11,19 +11,19 @@ use std::time::Duration;
 use apiserver::{Options, Service};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use door::Asked;
-use door::owner::{Origin, Owner};
 use http::{HeaderValue, Method, Request, StatusCode};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ServiceAccount;
 use kube::api::DeleteParams;
 use kube::{Api, Client};
-use master::Office;
-use master::callers::{Caller, Callers};
+use master::MasterContext;
+use master::auth::{MesosAuthenticator, MesosCaller};
+use mesos_listener::MesosRequest;
+use mesos_listener::owner::{ConnectionOrigin, SocketOwner};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const ACCOUNTS: &str = "/api/v1/namespaces/eng/serviceaccounts";
 const LOGIN: &str = "/api/v1/namespaces/eng/secrets/login";
 
@@ -41,15 +41,15 @@ async fn send(client: &Client, method: &str, path: &str, body: &Value) -> Value 
     client.request(request).await.unwrap()
 }
 
-/// The user that a client acts as, and its groups.
+/// Returns the user and groups that a client acts as.
 async fn whoami(client: &Client) -> Value {
     let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
     let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
     send(client, "POST", path, &review).await["status"]["userInfo"].take()
 }
 
-fn asked(peer: &str, credentials: Option<&str>) -> Asked {
-    let mut asked = Asked {
+fn request(peer: &str, credentials: Option<&str>) -> MesosRequest {
+    let mut request = MesosRequest {
         method: Method::POST,
         path: "/api/v1/scheduler".to_owned(),
         query: None,
@@ -62,36 +62,39 @@ fn asked(peer: &str, credentials: Option<&str>) -> Asked {
     };
     if let Some(credentials) = credentials {
         let value = HeaderValue::from_str(credentials).unwrap();
-        asked.headers.insert("authorization", value);
+        request.headers.insert("authorization", value);
     }
-    asked
+    request
 }
 
 fn basic(name: &str, secret: &str) -> String {
     format!("Basic {}", STANDARD.encode(format!("{name}:{secret}")))
 }
 
-struct Desk {
-    office: Office,
-    callers: Callers,
+struct AuthFixture {
+    context: MasterContext,
+    callers: MesosAuthenticator,
 }
 
-impl Desk {
-    /// The caller with these credentials, from another machine.
-    async fn of(&self, credentials: &str) -> Result<Caller, StatusCode> {
-        let asked = asked("192.0.2.1:1", Some(credentials));
-        let caller = self.callers.of(&self.office, &asked, "test").await;
-        caller.map_err(|answer| answer.status())
+impl AuthFixture {
+    /// Authenticates these credentials as coming from another host.
+    async fn of(&self, credentials: &str) -> Result<MesosCaller, StatusCode> {
+        let requested = request("192.0.2.1:1", Some(credentials));
+        let caller = self
+            .callers
+            .authenticate(&self.context, &requested, "test")
+            .await;
+        caller.map_err(|response| response.status())
     }
 
-    /// Waits until these credentials are refused.
+    /// Waits until these credentials are rejected.
     async fn refuses(&self, credentials: &str) {
         let refused = async {
             while self.of(credentials).await.is_ok() {
                 tokio::task::yield_now().await;
             }
         };
-        tokio::time::timeout(PATIENCE, refused)
+        tokio::time::timeout(TIMEOUT, refused)
             .await
             .expect(credentials);
         assert_eq!(
@@ -100,7 +103,7 @@ impl Desk {
         );
     }
 
-    async fn accepts(&self, credentials: &str) -> Caller {
+    async fn accepts(&self, credentials: &str) -> MesosCaller {
         let accepted = async {
             loop {
                 if let Ok(caller) = self.of(credentials).await {
@@ -109,7 +112,7 @@ impl Desk {
                 tokio::task::yield_now().await;
             }
         };
-        tokio::time::timeout(PATIENCE, accepted)
+        tokio::time::timeout(TIMEOUT, accepted)
             .await
             .expect(credentials)
     }
@@ -130,12 +133,12 @@ async fn callers_are_known_by_principals_tokens_and_processes() {
     let served = tokio::spawn(service.run(stop.clone()));
     let mut leadership = handle.leadership();
     let led = leadership.wait_for(|now| now.local);
-    drop(tokio::time::timeout(PATIENCE, led).await.unwrap().unwrap());
+    drop(tokio::time::timeout(TIMEOUT, led).await.unwrap().unwrap());
 
     let (acting, policy) = (handle.clone(), handle.clone());
-    let office = Office {
+    let context = MasterContext {
         client: handle.client(),
-        acting: Arc::new(move |name, groups| acting.acting(name, groups)),
+        impersonate: Arc::new(move |name, groups| acting.acting(name, groups)),
         authorize: Arc::new(move |user, groups, verb, plural, object| {
             policy.allows(user, groups, verb, plural, object)
         }),
@@ -143,28 +146,28 @@ async fn callers_are_known_by_principals_tokens_and_processes() {
         address: loopback,
         cluster: "c".to_owned(),
         started: Timestamp::UNIX_EPOCH,
-        mirror: master::operator::Mirror::default(),
+        cache: master::operator::OperatorCache::default(),
     };
-    let desk = Desk {
-        callers: Callers::new(&office),
-        office,
+    let fixture = AuthFixture {
+        callers: MesosAuthenticator::new(&context),
+        context,
     };
-    programs(&desk).await;
-    principals(&desk).await;
-    tokens(&desk).await;
-    programs_with_wrong_credentials(&desk).await;
+    programs(&fixture).await;
+    principals(&fixture).await;
+    tokens(&fixture).await;
+    programs_with_wrong_credentials(&fixture).await;
 
-    drop(desk);
+    drop(fixture);
     stop.cancel();
-    tokio::time::timeout(PATIENCE, served)
+    tokio::time::timeout(TIMEOUT, served)
         .await
         .unwrap()
         .unwrap()
         .unwrap();
 }
 
-async fn principals(desk: &Desk) {
-    let client = &desk.office.client;
+async fn principals(fixture: &AuthFixture) {
+    let client = &fixture.context.client;
     let object = |kind: &str, name: &str| json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}});
     let (namespace, robot) = (
         object("Namespace", "eng"),
@@ -180,7 +183,7 @@ async fn principals(desk: &Desk) {
     });
     send(client, "POST", "/api/v1/namespaces/eng/secrets", &login).await;
 
-    let caller = desk.accepts(&basic("spark", "old")).await;
+    let caller = fixture.accepts(&basic("spark", "old")).await;
     assert_eq!(caller.principal.as_deref(), Some("spark"));
     assert_eq!(caller.namespace, "eng");
     let user = whoami(&caller.client).await;
@@ -193,54 +196,58 @@ async fn principals(desk: &Desk) {
 
     let changed = json!({"stringData": {"password": "new"}});
     send(client, "PATCH", LOGIN, &changed).await;
-    desk.refuses(&basic("spark", "old")).await;
-    desk.accepts(&basic("spark", "new")).await;
-    assert!(desk.of(&basic("robot", "new")).await.is_err());
+    fixture.refuses(&basic("spark", "old")).await;
+    fixture.accepts(&basic("spark", "new")).await;
+    assert!(fixture.of(&basic("robot", "new")).await.is_err());
 }
 
-async fn tokens(desk: &Desk) {
-    let client = &desk.office.client;
-    let asked =
+async fn tokens(fixture: &AuthFixture) {
+    let client = &fixture.context.client;
+    let request =
         json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
-    let made = send(client, "POST", &format!("{ACCOUNTS}/robot/token"), &asked).await;
+    let made = send(client, "POST", &format!("{ACCOUNTS}/robot/token"), &request).await;
     let token = made["status"]["token"].as_str().unwrap();
     for credentials in [format!("Bearer {token}"), basic("robot", token)] {
-        let caller = desk.of(&credentials).await.unwrap();
+        let caller = fixture.of(&credentials).await.unwrap();
         assert_eq!(caller.principal.as_deref(), Some("robot"));
         assert_eq!(caller.namespace, "eng");
         let user = whoami(&caller.client).await;
         assert_eq!(user["username"], "system:serviceaccount:eng:robot");
     }
     assert!(
-        desk.of(&basic("another", token)).await.is_err(),
+        fixture.of(&basic("another", token)).await.is_err(),
         "the name must be its own"
     );
-    assert!(desk.of("Bearer nonsense").await.is_err());
+    assert!(fixture.of("Bearer nonsense").await.is_err());
 
-    // Without its account, neither the token nor the principal is worth anything.
+    // Once the account is deleted, both the token and the principal are invalid.
     let accounts: Api<ServiceAccount> = Api::namespaced(client.clone(), "eng");
     let deleted = accounts.delete("robot", &DeleteParams::default()).await;
     let _removed = deleted.unwrap();
-    desk.refuses(&format!("Bearer {token}")).await;
-    desk.refuses(&basic("spark", "new")).await;
+    fixture.refuses(&format!("Bearer {token}")).await;
+    fixture.refuses(&basic("spark", "new")).await;
 }
 
-async fn programs(desk: &Desk) {
+async fn programs(fixture: &AuthFixture) {
     let uid = std::fs::metadata("/proc/self").unwrap().uid();
-    let own = Some(Owner {
-        origin: Origin::Host,
-        ..Owner::new(uid, 1)
+    let own = Some(SocketOwner {
+        origin: ConnectionOrigin::Host,
+        ..SocketOwner::new(uid, 1)
     });
-    // Credentials that are nobody's do no harm while there are no tenants.
+    // Unknown credentials are ignored while there are no tenants.
     for credentials in [
         None,
         Some(basic("None", "None")),
         Some(basic("nobody", "wrong")),
     ] {
-        let mut asked = asked("127.0.0.1:1", credentials.as_deref());
-        asked.owner = own;
-        let caller = desk.callers.of(&desk.office, &asked, "test").await;
-        let caller = caller.unwrap_or_else(|answer| panic!("{credentials:?}: {}", answer.status()));
+        let mut requested = request("127.0.0.1:1", credentials.as_deref());
+        requested.owner = own;
+        let caller = fixture
+            .callers
+            .authenticate(&fixture.context, &requested, "test")
+            .await;
+        let caller =
+            caller.unwrap_or_else(|response| panic!("{credentials:?}: {}", response.status()));
         assert_eq!(
             (caller.principal, caller.namespace.as_str()),
             (None, "default")
@@ -256,27 +263,30 @@ async fn programs(desk: &Desk) {
     }
 }
 
-async fn programs_with_wrong_credentials(desk: &Desk) {
+async fn programs_with_wrong_credentials(fixture: &AuthFixture) {
     let uid = std::fs::metadata("/proc/self").unwrap().uid();
-    let own = Some(Owner {
-        origin: Origin::Host,
-        ..Owner::new(uid, 1)
+    let own = Some(SocketOwner {
+        origin: ConnectionOrigin::Host,
+        ..SocketOwner::new(uid, 1)
     });
-    // A framework whose login was changed or deleted must not become somebody else.
+    // A framework whose login was changed or deleted must not fall back to another identity.
     for credentials in [
         basic("spark", "wrong"),
         basic("nobody", "wrong"),
         "Bearer expired".to_owned(),
     ] {
-        let mut asked = asked("127.0.0.1:1", Some(&credentials));
-        asked.owner = own;
-        let refused = desk.callers.of(&desk.office, &asked, "test").await;
+        let mut requested = request("127.0.0.1:1", Some(&credentials));
+        requested.owner = own;
+        let refused = fixture
+            .callers
+            .authenticate(&fixture.context, &requested, "test")
+            .await;
         let status = refused.unwrap_err().status();
         assert_eq!(status, StatusCode::UNAUTHORIZED, "{credentials}");
     }
-    let stranger = desk
+    let stranger = fixture
         .callers
-        .of(&desk.office, &asked("127.0.0.1:1", None), "test")
+        .authenticate(&fixture.context, &request("127.0.0.1:1", None), "test")
         .await;
     let refused = stranger.unwrap_err();
     assert_eq!(refused.status(), StatusCode::UNAUTHORIZED);

@@ -1,10 +1,12 @@
-//! Tenants on the Mesos port: what they see, what they change, and when their credentials end.
+//! Tenant isolation on the Mesos port: what tenants can see and change, and when their credentials
+//! stop working.
 
 use serde_json::{Value, json};
 
-use super::PATIENCE;
+use super::TIMEOUT;
 use super::fixture::{
-    Cluster, FRAMEWORK_ROLE, RBAC, STOA, authorization, code_of, core, login, named, password,
+    FRAMEWORK_ROLE, MesosTenantFixture, RBAC, STOA, authorization, code_of, core, login, named,
+    password,
 };
 
 const JSON: &str = "application/json";
@@ -13,8 +15,8 @@ const MERGE: &str = "application/merge-patch+json";
 /// No credentials.
 const LOCAL: &str = "";
 
-/// Creates an agent, and a running task with its framework. All names hold `marker`.
-async fn populate(cluster: &Cluster, namespace: &str, marker: &str) {
+/// Creates an agent, and a running task with its framework. All names contain `marker`.
+async fn populate(cluster: &MesosTenantFixture, namespace: &str, marker: &str) {
     let (agent, own) = (
         format!("agent-{marker}"),
         format!("{STOA}/namespaces/{namespace}"),
@@ -46,8 +48,8 @@ async fn populate(cluster: &Cluster, namespace: &str, marker: &str) {
     }
 }
 
-/// Every page, and the response to every call without arguments.
-async fn everything(cluster: &Cluster, headers: &str) -> String {
+/// Returns the responses of all legacy endpoints and all calls without arguments.
+async fn everything(cluster: &MesosTenantFixture, headers: &str) -> String {
     let mut all = String::new();
     for path in master::paths() {
         all += &cluster.page(headers, path).await;
@@ -80,7 +82,7 @@ fn the_tables_name_every_call_of_the_protocol() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pages_and_calls_show_what_the_api_would_list() {
-    let cluster = Cluster::start().await;
+    let cluster = MesosTenantFixture::start().await;
     populate(&cluster, "team-a", "payroll").await;
     populate(&cluster, "default", "billing").await;
     let (a, b) = (password("team-a"), password("team-b"));
@@ -99,7 +101,7 @@ async fn pages_and_calls_show_what_the_api_would_list() {
         "{seen}"
     );
 
-    // Permissions count per kind, and in any namespace.
+    // Permissions apply per kind, in any namespace.
     let rule = json!({"apiGroups": ["stoa.dev"], "resources": ["frameworks"], "verbs": ["list"]});
     let role = json!({"metadata": {"name": "lister"}, "rules": [rule]});
     cluster.create(&format!("{RBAC}/clusterroles"), &role).await;
@@ -122,7 +124,7 @@ async fn pages_and_calls_show_what_the_api_would_list() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_event_stream_carries_permitted_events_and_ends_with_the_permission() {
-    let cluster = Cluster::start().await;
+    let cluster = MesosTenantFixture::start().await;
     let b = password("team-b");
     let mut events = cluster.events(&b).await;
     populate(&cluster, "team-a", "payroll").await;
@@ -142,7 +144,7 @@ async fn an_event_stream_carries_permitted_events_and_ends_with_the_permission()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn framework_ids_are_looked_up_in_the_callers_namespace() {
-    let cluster = Cluster::start().await;
+    let cluster = MesosTenantFixture::start().await;
     let (a, b) = (password("team-a"), password("team-b"));
     let _own = cluster.subscribe(&b, "spark", "*").await;
     cluster.until_page(&b, "/frameworks", "spark").await;
@@ -175,7 +177,7 @@ async fn framework_ids_are_looked_up_in_the_callers_namespace() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_local_client_stays_in_default_whatever_its_bindings() {
-    let cluster = Cluster::start().await;
+    let cluster = MesosTenantFixture::start().await;
     let binding = json!({
         "metadata": {"name": "local"},
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
@@ -203,7 +205,7 @@ async fn a_local_client_stays_in_default_whatever_its_bindings() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tenants_role_creates_no_pool() {
-    let cluster = Cluster::start().await;
+    let cluster = MesosTenantFixture::start().await;
     let a = password("team-a");
     let _streams = [
         cluster.subscribe(&a, "one", "invented").await,
@@ -218,7 +220,11 @@ async fn a_tenants_role_creates_no_pool() {
 }
 
 /// Opens both kinds of stream for `team-b`, makes a change, and expects them to end.
-async fn ends_streams(cluster: &Cluster, headers: &str, change: impl Future<Output = ()>) {
+async fn ends_streams(
+    cluster: &MesosTenantFixture,
+    headers: &str,
+    change: impl Future<Output = ()>,
+) {
     let scheduler = cluster.subscribe(headers, "spark", "*").await;
     cluster.until_page(headers, "/frameworks", "spark").await;
     let events = cluster.events(headers).await;
@@ -229,7 +235,7 @@ async fn ends_streams(cluster: &Cluster, headers: &str, change: impl Future<Outp
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_revocation_ends_passwords_that_were_written_before() {
-    let cluster = Cluster::start().await;
+    let cluster = MesosTenantFixture::start().await;
     let (b, secret) = (password("team-b"), core("team-b", "secrets/login"));
     let revoke = async {
         let revocation = json!({"metadata": {"name": "r"}, "spec": {"user": "system:serviceaccount:team-b:bot"}});
@@ -240,7 +246,7 @@ async fn a_revocation_ends_passwords_that_were_written_before() {
     ends_streams(&cluster, &b, revoke).await;
     cluster.until_code(&b, 401).await;
 
-    // Only the server says when a password was issued.
+    // Only the server sets a password's issue time.
     let dated =
         json!({"metadata": {"annotations": {"stoa.dev/login-issued-at": "2099-01-01T00:00:00Z"}}});
     let stored = cluster.send("PATCH", &secret, &dated).await;
@@ -251,7 +257,8 @@ async fn a_revocation_ends_passwords_that_were_written_before() {
         "{stored}"
     );
 
-    // A password from the very second of the revocation is revoked too, so write until one is later.
+    // A password issued in the same second as the revocation is revoked too, so retry until one is
+    // later.
     let renewed = async {
         for attempt in 0_u32.. {
             let new = format!("new-{attempt}");
@@ -267,12 +274,12 @@ async fn a_revocation_ends_passwords_that_were_written_before() {
             }
         }
     };
-    tokio::time::timeout(PATIENCE, renewed).await.unwrap();
+    tokio::time::timeout(TIMEOUT, renewed).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_recreated_account_does_not_inherit_logins() {
-    let cluster = Cluster::start().await;
+    let cluster = MesosTenantFixture::start().await;
     let (b, accounts) = (password("team-b"), core("team-b", "serviceaccounts"));
     let recreate = async {
         cluster.delete(&format!("{accounts}/bot")).await;
@@ -281,7 +288,7 @@ async fn a_recreated_account_does_not_inherit_logins() {
     ends_streams(&cluster, &b, recreate).await;
     cluster.until_code(&b, 401).await;
 
-    // A login that is written before its account is bound when the account appears.
+    // A login created before its account is bound to the account once it exists.
     cluster.delete(&format!("{accounts}/bot")).await;
     cluster
         .create(
@@ -303,12 +310,12 @@ async fn a_recreated_account_does_not_inherit_logins() {
             .contains(uid)
         {}
     };
-    tokio::time::timeout(PATIENCE, bound).await.unwrap();
+    tokio::time::timeout(TIMEOUT, bound).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn streams_end_with_their_login_token_or_permission() {
-    let cluster = Cluster::start().await;
+    let cluster = MesosTenantFixture::start().await;
     let (b, secret) = (password("team-b"), core("team-b", "secrets/login"));
     let change = async {
         cluster
@@ -355,7 +362,7 @@ async fn streams_end_with_their_login_token_or_permission() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copied_login_does_not_take_over_the_first() {
-    let cluster = Cluster::start().await;
+    let cluster = MesosTenantFixture::start().await;
     populate(&cluster, "team-b", "own").await;
     cluster
         .create(&core("team-b", "secrets"), &login("spark", "spark", "same"))
@@ -376,7 +383,7 @@ async fn a_copied_login_does_not_take_over_the_first() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writing_a_credential_takes_the_permission_to_act_as_its_account() {
-    let cluster = Cluster::start().await;
+    let cluster = MesosTenantFixture::start().await;
     let rules = json!([
         {"apiGroups": [""], "resources": ["secrets"], "verbs": ["*"]},
         {"apiGroups": [""], "resources": ["serviceaccounts"], "resourceNames": ["own"], "verbs": ["impersonate"]},
@@ -394,10 +401,10 @@ async fn writing_a_credential_takes_the_permission_to_act_as_its_account() {
     own["metadata"]["annotations"]["kubernetes.io/service-account.name"] = "own".into();
     let target =
         json!({"apiVersion": "v1", "resource": "secrets", "namespace": "team-b", "name": "new"});
-    let operation = manifests::bundle::Operation {
+    let operation = manifests::bundle::TransactionOperation {
         target: serde_json::from_value(target).unwrap(),
         subresource: None,
-        verb: manifests::bundle::Verb::Apply,
+        verb: manifests::bundle::TransactionVerb::Apply,
         body: new.clone(),
     };
     let transaction = json!(manifests::bundle::Transaction::new(

@@ -1,80 +1,85 @@
-//! The operator API over a real API server: what is written is seen at once, with the caller's rights.
+//! The operator API against a real API server: writes use the caller's permissions and are visible
+//! immediately.
 #![allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")]
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use apiserver::{Options, Service};
-use door::{Asked, Body};
 use http::{HeaderValue, Method, Request};
 use http_body_util::BodyExt;
 use jiff::Timestamp;
 use kube::Client;
-use master::callers::Caller;
-use master::{Office, operator};
+use master::auth::MesosCaller;
+use master::{MasterContext, operator};
+use mesos_listener::{MesosBody, MesosRequest};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// An operator, and what they ask.
-struct Desk {
-    office: Office,
-    caller: Caller,
+/// An operator API client for one user.
+struct OperatorFixture {
+    context: MasterContext,
+    caller: MesosCaller,
 }
 
-impl Desk {
-    fn new(office: &Office, user: &str, group: &str) -> Self {
-        let caller = Caller::authenticated(office, user, &[group.to_owned()]);
+impl OperatorFixture {
+    fn new(context: &MasterContext, user: &str, group: &str) -> Self {
+        let caller = MesosCaller::authenticated(context, user, &[group.to_owned()]);
         Self {
-            office: office.clone(),
+            context: context.clone(),
             caller,
         }
     }
 
-    async fn ask(&self, method: Method, path: &str, body: String) -> http::Response<Body> {
+    async fn request(&self, method: Method, path: &str, body: String) -> http::Response<MesosBody> {
         let (path, query) = path.split_once('?').unwrap_or((path, ""));
-        let mut asked = Asked {
+        let mut request = MesosRequest {
             method,
             path: path.to_owned(),
             query: Some(query.to_owned()),
             headers: http::HeaderMap::new(),
             body: body.into(),
-            peer: self.office.address,
-            local: self.office.address,
+            peer: self.context.address,
+            local: self.context.address,
             tls: false,
             owner: None,
         };
         let media = HeaderValue::from_static("application/json");
-        asked.headers.insert("content-type", media);
-        let answer = operator::answer(&self.office, &self.caller, &asked);
-        timeout(PATIENCE, answer).await.unwrap()
+        request.headers.insert("content-type", media);
+        let response = operator::handle(&self.context, &self.caller, &request);
+        timeout(TIMEOUT, response).await.unwrap()
     }
 
-    /// Code and body of a call.
+    /// Returns the status code and body of a call.
     async fn call(&self, call: &Value) -> (u16, Value) {
-        read(self.ask(Method::POST, "/api/v1", call.to_string()).await).await
+        read(
+            self.request(Method::POST, "/api/v1", call.to_string())
+                .await,
+        )
+        .await
     }
 
     async fn page(&self, path: &str) -> Value {
-        let (code, page) = read(self.ask(Method::GET, path, String::new()).await).await;
+        let (code, page) = read(self.request(Method::GET, path, String::new()).await).await;
         assert_eq!(code, 200, "{path}: {page}");
         page
     }
 }
 
-/// Code and body. Plain text is a JSON string.
-async fn read(answer: http::Response<Body>) -> (u16, Value) {
-    let code = answer.status().as_u16();
-    let bytes = answer.into_body().collect().await.unwrap().to_bytes();
+/// Returns the status code and body. Plain text becomes a JSON string.
+async fn read(response: http::Response<MesosBody>) -> (u16, Value) {
+    let code = response.status().as_u16();
+    let bytes = response.into_body().collect().await.unwrap().to_bytes();
     let text = String::from_utf8_lossy(&bytes).into_owned();
     (code, serde_json::from_str(&text).unwrap_or(text.into()))
 }
 
-/// The next event of a stream: one record in one piece.
-async fn event(stream: &mut Body) -> Value {
-    let frame = timeout(PATIENCE, stream.frame()).await.unwrap();
+/// Returns the next event of a stream. Each record arrives as one frame.
+async fn event(stream: &mut MesosBody) -> Value {
+    let frame = timeout(TIMEOUT, stream.frame()).await.unwrap();
     let record = frame.unwrap().unwrap().into_data().unwrap();
     let text = String::from_utf8(record.to_vec()).unwrap();
     let (length, event) = text.split_once('\n').unwrap();
@@ -82,8 +87,8 @@ async fn event(stream: &mut Body) -> Value {
     serde_json::from_str(event).unwrap()
 }
 
-/// The next event of this type.
-async fn event_of(stream: &mut Body, kind: &str) -> Value {
+/// Returns the next event of this type.
+async fn event_of(stream: &mut MesosBody, kind: &str) -> Value {
     loop {
         let event = event(stream).await;
         if event["type"] == kind {
@@ -125,12 +130,12 @@ async fn operators_see_and_change_the_cluster() {
     let served = tokio::spawn(service.run(stop.clone()));
     let mut leadership = handle.leadership();
     let led = leadership.wait_for(|now| now.local);
-    drop(timeout(PATIENCE, led).await.unwrap().unwrap());
+    drop(timeout(TIMEOUT, led).await.unwrap().unwrap());
 
     let (acting, policy) = (handle.clone(), handle.clone());
-    let office = Office {
+    let context = MasterContext {
         client: handle.client(),
-        acting: Arc::new(move |name, groups| acting.acting(name, groups)),
+        impersonate: Arc::new(move |name, groups| acting.acting(name, groups)),
         authorize: Arc::new(move |user, groups, verb, plural, object| {
             policy.allows(user, groups, verb, plural, object)
         }),
@@ -138,20 +143,20 @@ async fn operators_see_and_change_the_cluster() {
         address: "127.0.0.1:5050".parse().unwrap(),
         cluster: "m1".to_owned(),
         started: Timestamp::UNIX_EPOCH,
-        mirror: operator::Mirror::default(),
+        cache: operator::OperatorCache::default(),
     };
-    let desk = Desk::new(&office, "admin", "system:masters");
-    let nobody = Desk::new(&office, "nobody", "nobodies");
-    roles(&desk, &nobody).await;
-    events(&desk, &nobody).await;
-    agents(&desk).await;
+    let operator = OperatorFixture::new(&context, "admin", "system:masters");
+    let nobody = OperatorFixture::new(&context, "nobody", "nobodies");
+    roles(&operator, &nobody).await;
+    events(&operator, &nobody).await;
+    agents(&operator).await;
 
     stop.cancel();
-    timeout(PATIENCE, served).await.unwrap().unwrap().unwrap();
+    timeout(TIMEOUT, served).await.unwrap().unwrap().unwrap();
 }
 
-async fn roles(desk: &Desk, nobody: &Desk) {
-    let health = desk.call(&json!({"type": "GET_HEALTH"})).await;
+async fn roles(operator: &OperatorFixture, nobody: &OperatorFixture) {
+    let health = operator.call(&json!({"type": "GET_HEALTH"})).await;
     assert_eq!(
         health,
         (
@@ -163,29 +168,29 @@ async fn roles(desk: &Desk, nobody: &Desk) {
     let weights = json!({"weight_infos": [{"role": "eng/batch", "weight": 2.5}]});
     let update = json!({"type": "UPDATE_WEIGHTS", "update_weights": weights});
     assert_eq!(nobody.call(&update).await.0, 403);
-    assert_eq!(desk.call(&update).await, (200, json!("")));
-    let (_, seen) = desk.call(&json!({"type": "GET_WEIGHTS"})).await;
+    assert_eq!(operator.call(&update).await, (200, json!("")));
+    let (_, seen) = operator.call(&json!({"type": "GET_WEIGHTS"})).await;
     let seen = seen["get_weights"]["weight_infos"].as_array().unwrap();
     assert!(seen.contains(&weights["weight_infos"][0]), "{seen:?}");
 
     let config = json!({"role": "dev", "guarantees": {}, "limits": {"cpus": {"value": 2.0}}});
     let update = json!({"type": "UPDATE_QUOTA", "update_quota": {"quota_configs": [config]}});
-    assert_eq!(desk.call(&update).await, (200, json!("")));
-    assert_eq!(desk.page("/quota").await["configs"], json!([config]));
-    let remove = desk
-        .ask(Method::DELETE, "/master/quota/dev", String::new())
+    assert_eq!(operator.call(&update).await, (200, json!("")));
+    assert_eq!(operator.page("/quota").await["configs"], json!([config]));
+    let remove = operator
+        .request(Method::DELETE, "/master/quota/dev", String::new())
         .await;
     assert_eq!(read(remove).await, (200, json!("")));
-    assert_eq!(desk.page("/master/quota").await["configs"], json!([]));
+    assert_eq!(operator.page("/master/quota").await["configs"], json!([]));
 }
 
-async fn events(desk: &Desk, nobody: &Desk) {
+async fn events(operator: &OperatorFixture, nobody: &OperatorFixture) {
     let subscribe = || json!({"type": "SUBSCRIBE"}).to_string();
-    let answer = desk
-        .ask(Method::POST, "/api/v1/operator", subscribe())
+    let response = operator
+        .request(Method::POST, "/api/v1/operator", subscribe())
         .await;
-    assert_eq!(answer.headers()["content-type"], "application/json");
-    let mut stream = answer.into_body();
+    assert_eq!(response.headers()["content-type"], "application/json");
+    let mut stream = response.into_body();
     let first = event(&mut stream).await;
     assert_eq!(first["type"], "SUBSCRIBED");
     assert!(
@@ -197,7 +202,7 @@ async fn events(desk: &Desk, nobody: &Desk) {
     let info = json!({"user": "root", "name": "Spark", "role": "eng/batch"});
     let spec = json!({"pool": "eng.batch", "scheduler": "External", "mesos": info});
     let frameworks = "namespaces/default/frameworks";
-    let client = &desk.caller.client;
+    let client = &operator.caller.client;
     send(
         client,
         "POST",
@@ -212,38 +217,47 @@ async fn events(desk: &Desk, nobody: &Desk) {
     let teardown = json!({"type": "TEARDOWN", "teardown": {"framework_id": id}});
     assert_eq!(nobody.call(&teardown).await.0, 403);
     let form = "frameworkId=spark".to_owned();
-    let ended = desk.ask(Method::POST, "/master/teardown", form).await;
+    let ended = operator
+        .request(Method::POST, "/master/teardown", form)
+        .await;
     assert_eq!(read(ended).await, (200, json!("")));
     event_of(&mut stream, "FRAMEWORK_REMOVED").await;
-    assert_eq!(desk.call(&teardown).await.0, 400, "it has ended already");
-    let state = desk.page("/master/state.json").await;
+    assert_eq!(
+        operator.call(&teardown).await.0,
+        400,
+        "it has ended already"
+    );
+    let state = operator.page("/master/state.json").await;
     assert_eq!(state["completed_frameworks"][0]["id"], "spark");
 }
 
-async fn agents(desk: &Desk) {
-    let client = &desk.office.client;
+async fn agents(operator: &OperatorFixture) {
+    let client = &operator.context.client;
     send(client, "POST", "agents", &object("Agent", "a1", &json!({}))).await;
     let status = json!({"status": {"phase": "Ready", "allocatable": {"cpus": "4", "mem": "8Gi"}}});
     send(client, "PATCH", "agents/a1/status", &status).await;
     let listed = async {
-        while desk.page("/slaves").await["slaves"] == json!([]) {
+        while operator.page("/slaves").await["slaves"] == json!([]) {
             tokio::task::yield_now().await;
         }
     };
-    timeout(PATIENCE, listed).await.unwrap();
+    timeout(TIMEOUT, listed).await.unwrap();
 
     let id = json!({"value": "a1"});
     let on = |kind: &str| json!({"type": kind, kind.to_lowercase(): {"agent_id": id}});
-    assert_eq!(desk.call(&on("REACTIVATE_AGENT")).await.0, 400);
-    assert_eq!(desk.call(&on("DRAIN_AGENT")).await, (200, json!("")));
-    let slave = desk.page("/slaves?slave_id=a1").await["slaves"][0].take();
+    assert_eq!(operator.call(&on("REACTIVATE_AGENT")).await.0, 400);
+    assert_eq!(operator.call(&on("DRAIN_AGENT")).await, (200, json!("")));
+    let slave = operator.page("/slaves?slave_id=a1").await["slaves"][0].take();
     assert_eq!(slave["drain_info"]["state"], "DRAINED");
     assert_eq!(
         (&slave["active"], &slave["deactivated"]),
         (&json!(false), &json!(true))
     );
-    assert_eq!(desk.call(&on("REACTIVATE_AGENT")).await, (200, json!("")));
-    assert_eq!(desk.page("/slaves").await["slaves"][0]["active"], true);
+    assert_eq!(
+        operator.call(&on("REACTIVATE_AGENT")).await,
+        (200, json!(""))
+    );
+    assert_eq!(operator.page("/slaves").await["slaves"][0]["active"], true);
 
     let cpus = json!([{"name": "cpus", "type": "SCALAR", "scalar": {"value": 1.0},
         "reservations": [{"type": "DYNAMIC", "role": "dev"}]}]);
@@ -254,9 +268,12 @@ async fn agents(desk: &Desk) {
     ] {
         let mut call = on(kind);
         call[kind.to_lowercase()]["resources"] = cpus.clone();
-        assert_eq!(desk.call(&call).await.0, code, "{kind}");
+        assert_eq!(operator.call(&call).await.0, code, "{kind}");
     }
-    assert_eq!(desk.call(&on("MARK_AGENT_GONE")).await, (200, json!("")));
-    assert_eq!(desk.page("/slaves").await["slaves"], json!([]));
-    assert_eq!(desk.call(&on("MARK_AGENT_GONE")).await.0, 404);
+    assert_eq!(
+        operator.call(&on("MARK_AGENT_GONE")).await,
+        (200, json!(""))
+    );
+    assert_eq!(operator.page("/slaves").await["slaves"], json!([]));
+    assert_eq!(operator.call(&on("MARK_AGENT_GONE")).await.0, 404);
 }

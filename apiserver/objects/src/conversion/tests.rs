@@ -1,4 +1,4 @@
-//! One row for each wrong answer, with Kubernetes' error text.
+//! One row for each invalid webhook response, with Kubernetes' error text.
 
 use super::*;
 
@@ -6,7 +6,7 @@ fn foo(version: &str, metadata: &Value) -> Value {
     json!({"apiVersion": format!("example.com/{version}"), "kind": "Foo", "metadata": metadata})
 }
 
-fn answer(response: &Value) -> Result<Vec<Value>, String> {
+fn read_response(response: &Value) -> Result<Vec<Value>, String> {
     let sent = [foo(
         "v1",
         &json!({"name": "x", "uid": "1", "labels": {"a": "b"}, "generation": 7}),
@@ -18,7 +18,9 @@ fn answer(response: &Value) -> Result<Vec<Value>, String> {
 }
 
 fn converted(object: &Value) -> Result<Vec<Value>, String> {
-    answer(&json!({"uid": "u", "result": {"status": "Success"}, "convertedObjects": [object]}))
+    read_response(
+        &json!({"uid": "u", "result": {"status": "Success"}, "convertedObjects": [object]}),
+    )
 }
 
 #[test]
@@ -26,21 +28,23 @@ fn what_is_refused() {
     const WHO: &str = "conversion webhook for example.com/v1, Kind=Foo ";
     let ok = json!({"name": "x", "uid": "1"});
     for (found, text) in [
-        (answer(&Value::Null), "failed: no response provided"),
+        (read_response(&Value::Null), "failed: no response provided"),
         (
-            answer(&json!({"uid": "v"})),
+            read_response(&json!({"uid": "v"})),
             "failed: expected response.uid=\"u\", got \"v\"",
         ),
         (
-            answer(&json!({"uid": "u", "result": {"status": "Failed", "message": "no idea"}})),
+            read_response(
+                &json!({"uid": "u", "result": {"status": "Failed", "message": "no idea"}}),
+            ),
             "failed: no idea",
         ),
         (
-            answer(&json!({"uid": "u", "result": {}})),
+            read_response(&json!({"uid": "u", "result": {}})),
             "failed: response.result.status was '', not 'Success'",
         ),
         (
-            answer(&json!({"uid": "u", "result": {"status": "Success"}})),
+            read_response(&json!({"uid": "u", "result": {"status": "Success"}})),
             "returned 0 objects, expected 1",
         ),
         (
@@ -97,7 +101,7 @@ fn labels_and_annotations_change_and_nothing_else_of_the_metadata() {
 }
 
 #[test]
-fn nonsense_is_no_answer() {
+fn a_malformed_response_is_rejected() {
     let sent = [foo("v1", &json!({"name": "x"}))];
     for bytes in [
         &b""[..],

@@ -1,34 +1,34 @@
-//! Server-side apply: merges a configuration into an object in the name of its manager.
+//! Server-side apply: merges a configuration into an object on behalf of a field manager.
 
 use serde_json::{Map, Value};
 
 use super::conflict::Conflict;
-use super::ledger::{Claim, Ledger};
+use super::managers::{ManagedFields, ManagerWrite};
 use super::merge::merge;
 use super::prune::prune;
-use super::scope::Scope;
-use super::types::Type;
+use super::scope::WriteScope;
+use super::types::MergeType;
 
 /// The context of an apply.
 #[derive(Clone, Copy, Debug)]
 pub struct Applier<'a> {
     /// The type of the object.
-    pub type_: &'a Type,
-    /// The part of it that this request can write.
-    pub scope: Scope,
-    /// The manager.
-    pub claim: Claim<'a>,
+    pub type_: &'a MergeType,
+    /// The part of the object that this request can write.
+    pub scope: WriteScope,
+    /// The field manager.
+    pub claim: ManagerWrite<'a>,
 }
 
-/// The manager that owns all fields which were there before the first apply.
+/// The manager that owns all fields that existed before the first apply.
 pub const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 
 impl Applier<'_> {
-    /// The owners of an object that was never applied: one manager owns everything.
+    /// Returns the managed fields of an object that was never applied: one manager owns everything.
     #[must_use]
-    pub fn first(&self, live: &Value) -> Ledger {
-        let mut ledger = Ledger::default();
-        let claim = Claim {
+    pub fn first(&self, live: &Value) -> ManagedFields {
+        let mut ledger = ManagedFields::default();
+        let claim = ManagerWrite {
             manager: BEFORE_FIRST_APPLY,
             ..self.claim
         };
@@ -36,28 +36,27 @@ impl Applier<'_> {
         ledger
     }
 
-    /// The owners of an object that the configuration creates.
+    /// Returns the managed fields of an object that the configuration creates.
     #[must_use]
-    pub fn create(&self, config: &Value) -> Ledger {
-        let mut ledger = Ledger::default();
+    pub fn create(&self, config: &Value) -> ManagedFields {
+        let mut ledger = ManagedFields::default();
         ledger.claim(&self.claim, self.scope.owned(self.type_, config));
         ledger
     }
 
-    /// The object and its owners after the configuration is applied. Neither contains
-    /// managedFields.
+    /// Applies the configuration. Returns the new object, without managedFields, and its managers.
     ///
     /// # Errors
-    /// Fields of other managers that the configuration would change, unless it is forced.
+    /// Conflicts with other managers' fields, unless `force` is set.
     pub fn apply(
         &self,
         live: &Value,
         config: &Value,
-        mut ledger: Ledger,
+        mut ledger: ManagedFields,
         force: bool,
-    ) -> Result<(Value, Ledger), Vec<Conflict>> {
-        let said = self.scope.owned(self.type_, config);
-        let last = ledger.claim(&self.claim, said);
+    ) -> Result<(Value, ManagedFields), Vec<Conflict>> {
+        let declared = self.scope.owned(self.type_, config);
+        let last = ledger.claim(&self.claim, declared);
         let merged = merge(self.type_, live.clone(), config);
         let new = prune(self.type_, merged, &last, &ledger.owned());
         let changes = self.scope.changes(self.type_, Some(live), &new);
@@ -74,7 +73,7 @@ impl Applier<'_> {
 
 /// True if two objects differ only in managedFields.
 #[must_use]
-pub fn same_but_for_owners(a: &Value, b: &Value) -> bool {
+pub fn same_except_managed_fields(a: &Value, b: &Value) -> bool {
     let (Some(a), Some(b)) = (a.as_object(), b.as_object()) else {
         return a == b;
     };

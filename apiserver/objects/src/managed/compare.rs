@@ -1,4 +1,4 @@
-//! Compares two values: which places were added, modified and removed (structured-merge-diff,
+//! Compares two values: which field paths were added, modified and removed (structured-merge-diff,
 //! `typed/compare.go`).
 
 use serde_json::{Map as Fields, Value};
@@ -6,40 +6,48 @@ use serde_json::{Map as Fields, Value};
 use super::element::Element;
 use super::entries::by_element;
 use super::literal::same;
-use super::set::Set;
-use super::types::{List, Map, Nature, Type};
+use super::set::FieldSet;
+use super::types::{Granularity, MergeList, MergeMap, MergeType};
 
 /// The differences between two values.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Changes {
+pub struct FieldChanges {
     /// In the new value only.
-    pub added: Set,
+    pub added: FieldSet,
     /// In both, and different.
-    pub modified: Set,
+    pub modified: FieldSet,
     /// In the old value only.
-    pub removed: Set,
+    pub removed: FieldSet,
 }
 
-impl Changes {
+impl FieldChanges {
     /// True if nothing differs.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.added.is_empty() && self.modified.is_empty() && self.removed.is_empty()
     }
 
-    /// The places that the writer has set: added or modified.
+    /// Returns the paths that the writer has set: those added or modified.
     #[must_use]
-    pub fn set(&self) -> Set {
+    pub fn set(&self) -> FieldSet {
         self.modified.clone().union(self.added.clone())
     }
 
-    /// Adds the differences at and below a place one step away.
-    pub fn add(&mut self, element: &Element, at: Difference) {
+    /// Adds the differences at and below a child path.
+    pub fn add(&mut self, element: &Element, at: FieldDiff) {
         let is = |change| at.here == Some(change);
         for (set, member, below) in [
-            (&mut self.added, is(Change::Added), at.below.added),
-            (&mut self.modified, is(Change::Modified), at.below.modified),
-            (&mut self.removed, is(Change::Removed), at.below.removed),
+            (&mut self.added, is(FieldChangeKind::Added), at.below.added),
+            (
+                &mut self.modified,
+                is(FieldChangeKind::Modified),
+                at.below.modified,
+            ),
+            (
+                &mut self.removed,
+                is(FieldChangeKind::Removed),
+                at.below.removed,
+            ),
         ] {
             set.add(element.clone(), member, below);
         }
@@ -54,51 +62,51 @@ impl Changes {
     }
 }
 
-/// How a place itself changed.
+/// How the value at a path changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Change {
-    /// It was not there.
+pub enum FieldChangeKind {
+    /// It is new.
     Added,
-    /// It is another.
+    /// It has a different value.
     Modified,
-    /// It is not there any more.
+    /// It no longer exists.
     Removed,
 }
 
-/// The differences at a place and below it.
+/// The differences at a path and below it.
 #[derive(Debug, Default)]
-pub struct Difference {
-    /// How the place itself changed.
-    pub here: Option<Change>,
-    /// What differs below.
-    pub below: Changes,
+pub struct FieldDiff {
+    /// The change at the path itself.
+    pub here: Option<FieldChangeKind>,
+    /// The changes below it.
+    pub below: FieldChanges,
 }
 
-impl Difference {
-    fn of(here: Option<Change>) -> Self {
+impl FieldDiff {
+    fn of(here: Option<FieldChangeKind>) -> Self {
         Self {
             here,
-            below: Changes::default(),
+            below: FieldChanges::default(),
         }
     }
 }
 
-/// Compares the old and the new value of a place.
+/// Compares the old and the new value at a path.
 #[must_use]
-pub fn compare(type_: &Type, old: Option<&Value>, new: Option<&Value>) -> Difference {
+pub fn compare(type_: &MergeType, old: Option<&Value>, new: Option<&Value>) -> FieldDiff {
     match (old, new) {
-        (None, None) => Difference::default(),
-        (Some(before), None) => as_is(type_.nature(before), old, new),
-        (None, Some(after)) => as_is(type_.nature(after), old, new),
-        (Some(before), Some(after)) if before == after => Difference::default(),
+        (None, None) => FieldDiff::default(),
+        (Some(before), None) => compare_as(type_.granularity(before), old, new),
+        (None, Some(after)) => compare_as(type_.granularity(after), old, new),
+        (Some(before), Some(after)) if before == after => FieldDiff::default(),
         (Some(before), Some(after)) => {
-            let (was, is) = (type_.nature(before), type_.nature(after));
-            let difference = as_is(is, old, new);
+            let (was, is) = (type_.granularity(before), type_.granularity(after));
+            let difference = compare_as(is, old, new);
             if was.agrees(&is) {
                 return difference;
             }
-            let other = as_is(was, old, new);
-            Difference {
+            let other = compare_as(was, old, new);
+            FieldDiff {
                 here: difference.here.or(other.here),
                 below: difference.below.union(other.below),
             }
@@ -106,35 +114,35 @@ pub fn compare(type_: &Type, old: Option<&Value>, new: Option<&Value>) -> Differ
     }
 }
 
-fn as_is(nature: Nature<'_>, old: Option<&Value>, new: Option<&Value>) -> Difference {
+fn compare_as(nature: Granularity<'_>, old: Option<&Value>, new: Option<&Value>) -> FieldDiff {
     let below = match nature {
-        Nature::Leaf => return Difference::of(leaf(old, new)),
-        Nature::Map(map) => match (fields(old), fields(new)) {
-            (None, None) => return Difference::of(leaf(old, new)),
+        Granularity::Leaf => return FieldDiff::of(leaf(old, new)),
+        Granularity::Map(map) => match (fields(old), fields(new)) {
+            (None, None) => return FieldDiff::of(leaf(old, new)),
             (before, after) => of_maps(map, before, after, |_| true),
         },
-        Nature::List(list) => match (items(old), items(new)) {
-            ([], []) => return Difference::of(leaf(old, new)),
+        Granularity::List(list) => match (items(old), items(new)) {
+            ([], []) => return FieldDiff::of(leaf(old, new)),
             (before, after) => of_lists(list, before, after),
         },
     };
     let here = match (old, new) {
-        (None, _) => Some(Change::Added),
-        (_, None) => Some(Change::Removed),
+        (None, _) => Some(FieldChangeKind::Added),
+        (_, None) => Some(FieldChangeKind::Removed),
         (Some(_), Some(_)) => None,
     };
-    Difference { here, below }
+    FieldDiff { here, below }
 }
 
-fn leaf(old: Option<&Value>, new: Option<&Value>) -> Option<Change> {
+fn leaf(old: Option<&Value>, new: Option<&Value>) -> Option<FieldChangeKind> {
     match (old, new) {
-        (None, _) => Some(Change::Added),
-        (_, None) => Some(Change::Removed),
-        (Some(old), Some(new)) => (!same(old, new)).then_some(Change::Modified),
+        (None, _) => Some(FieldChangeKind::Added),
+        (_, None) => Some(FieldChangeKind::Removed),
+        (Some(old), Some(new)) => (!same(old, new)).then_some(FieldChangeKind::Modified),
     }
 }
 
-/// The fields of a map that is not empty.
+/// Returns the fields of a non-empty map.
 fn fields(value: Option<&Value>) -> Option<&Fields<String, Value>> {
     value?.as_object().filter(|fields| !fields.is_empty())
 }
@@ -144,14 +152,14 @@ fn items(value: Option<&Value>) -> &[Value] {
     items.map_or(&[], Vec::as_slice)
 }
 
-/// Compares the fields that are looked at.
+/// Compares the fields for which `look` returns true.
 pub fn of_maps(
-    map: &Map,
+    map: &MergeMap,
     old: Option<&Fields<String, Value>>,
     new: Option<&Fields<String, Value>>,
     look: impl Fn(&str) -> bool,
-) -> Changes {
-    let mut changes = Changes::default();
+) -> FieldChanges {
+    let mut changes = FieldChanges::default();
     let get = |fields: Option<&'_ Fields<String, Value>>, name: &str| {
         fields.and_then(|fields| fields.get(name)).is_some()
     };
@@ -171,14 +179,14 @@ pub fn of_maps(
     changes
 }
 
-fn of_lists(list: &List, old: &[Value], new: &[Value]) -> Changes {
-    let mut changes = Changes::default();
+fn of_lists(list: &MergeList, old: &[Value], new: &[Value]) -> FieldChanges {
+    let mut changes = FieldChanges::default();
     let (old, mut new) = (by_element(list, old), by_element(list, new));
     for (element, was) in &old {
         let is = new.remove(element).unwrap_or_default();
         changes.add(element, entry(list, was, &is));
         if was.len() > 1 && is.len() == 1 {
-            // One of many that looked the same is a new entry.
+            // A single entry that replaces duplicates counts as new.
             changes.add(element, compare(list.item(), None, is.first().copied()));
         }
         if was.len() == 1 && is.len() > 1 {
@@ -191,15 +199,15 @@ fn of_lists(list: &List, old: &[Value], new: &[Value]) -> Changes {
     changes
 }
 
-/// Compares the entries that have one element. Several that look the same are one value.
-fn entry(list: &List, was: &[&Value], is: &[&Value]) -> Difference {
+/// Compares the list entries that share a path element. Duplicates are treated as one value.
+fn entry(list: &MergeList, was: &[&Value], is: &[&Value]) -> FieldDiff {
     match (was, is) {
         ([] | [_], [] | [_]) => compare(list.item(), was.first().copied(), is.first().copied()),
         ([_, _, ..], [_, _, ..]) => {
             let equal = was.len() == is.len() && was.iter().zip(is).all(|(a, b)| same(a, b));
-            Difference::of((!equal).then_some(Change::Modified))
+            FieldDiff::of((!equal).then_some(FieldChangeKind::Modified))
         }
-        ([_, _, ..], _) => Difference::of(Some(Change::Removed)),
-        (_, [_, _, ..]) => Difference::of(Some(Change::Added)),
+        ([_, _, ..], _) => FieldDiff::of(Some(FieldChangeKind::Removed)),
+        (_, [_, _, ..]) => FieldDiff::of(Some(FieldChangeKind::Added)),
     }
 }

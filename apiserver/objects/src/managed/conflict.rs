@@ -1,35 +1,34 @@
-//! What keeps a configuration from being applied, in Kubernetes' words
-//! (`managedfields/internal/conflict.go`).
+//! Server-side apply conflicts, worded as in Kubernetes (`managedfields/internal/conflict.go`).
 
-use super::entry::Entry;
-use super::set::{Set, text};
-use crate::status::{Cause, Failure};
+use super::entry::ManagerEntry;
+use super::set::{FieldSet, text};
+use crate::status::{StatusCause, StatusError};
 
-/// A field that somebody else owns and the configuration would change.
+/// A field that another manager owns and the configuration would change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Conflict {
-    /// Who owns it, as texts name them.
+    /// The owning manager, as error messages name it.
     pub owner: String,
-    /// Which one.
+    /// The field's path.
     pub path: String,
-    /// The path as a set, to take it out of another.
-    pub place: Set,
+    /// The path as a set, for set operations.
+    pub path_set: FieldSet,
 }
 
 impl Conflict {
-    /// Every conflict by itself, in the order of the owners and of the fields of each.
+    /// Lists each conflict separately, ordered by owner and then by field.
     #[must_use]
-    pub fn list(conflicts: &[(&Entry, Set)]) -> Vec<Self> {
+    pub fn list(conflicts: &[(&ManagerEntry, FieldSet)]) -> Vec<Self> {
         let mut list = Vec::new();
         for (entry, set) in conflicts {
             set.for_each(&mut |path| {
-                let mut place = Set::default();
+                let mut path_set = FieldSet::default();
                 let steps: Vec<_> = path.iter().map(|step| (*step).clone()).collect();
-                place.insert(&steps);
+                path_set.insert(&steps);
                 list.push(Self {
                     owner: entry.described(),
                     path: text(path),
-                    place,
+                    path_set,
                 });
             });
         }
@@ -37,15 +36,15 @@ impl Conflict {
     }
 }
 
-/// The answer: 409 with one cause for each conflict.
+/// Builds the 409 response, with one cause per conflict.
 #[must_use]
-pub fn failure(conflicts: &[Conflict]) -> Failure {
-    let causes = conflicts.iter().map(|conflict| Cause {
+pub fn failure(conflicts: &[Conflict]) -> StatusError {
+    let causes = conflicts.iter().map(|conflict| StatusCause {
         reason: "FieldManagerConflict",
         message: format!("conflict with {}", conflict.owner),
         field: conflict.path.clone(),
     });
-    Failure::conflict_text(message(conflicts)).with_causes(causes.collect())
+    StatusError::conflict_text(message(conflicts)).with_causes(causes.collect())
 }
 
 fn message(conflicts: &[Conflict]) -> String {

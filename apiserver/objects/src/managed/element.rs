@@ -1,38 +1,38 @@
-//! One step of a path into an object: a field, or an entry of a list by its key, its value or its
-//! index.
+//! Path elements: a field, or a list entry identified by its key, its value or its index.
 
 use std::fmt;
 
 use serde_json::{Map, Value};
 
-use super::literal::Literal;
+use super::literal::OrderedJson;
 
-/// One step. Elements sort as in structured-merge-diff, because sets are written in that order.
+/// One element of a field path. Elements sort as in structured-merge-diff, because sets are
+/// serialised in that order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Element {
     /// `f:name`: a field of a map.
     Field(Box<str>),
-    /// `k:{"name":"x"}`: the entry of a list with these values of its key fields, by name.
-    Key(Vec<(Box<str>, Literal)>),
+    /// `k:{"name":"x"}`: the list entry with these key field values, sorted by name.
+    Key(Vec<(Box<str>, OrderedJson)>),
     /// `v:"x"`: the entry of a set.
-    Value(Literal),
+    Value(OrderedJson),
     /// `i:0`: an index in a list. This server never writes these; other servers may have.
     Index(i64),
 }
 
-/// Why a text is no element.
+/// Why a path element cannot be parsed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ElementError {
     /// An unknown kind of element. Kubernetes skips these.
     #[error("unknown path element type")]
     Unknown,
     /// A malformed element.
-    #[error("{0:?} is no path element")]
-    Broken(String),
+    #[error("{0:?} is not a valid path element")]
+    Malformed(String),
 }
 
 impl Element {
-    /// A field.
+    /// Creates a field element.
     #[must_use]
     pub fn field(name: &str) -> Self {
         Self::Field(name.into())
@@ -43,12 +43,12 @@ impl Element {
     /// # Errors
     /// The text is malformed, or its kind is unknown.
     pub fn parse(text: &str) -> Result<Self, ElementError> {
-        let broken = || ElementError::Broken(text.to_owned());
+        let broken = || ElementError::Malformed(text.to_owned());
         let (kind, rest) = text.split_at_checked(2).ok_or_else(broken)?;
         match kind {
             "f:" => Ok(Self::field(rest)),
             "v:" => value(rest)
-                .map(|value| Self::Value(Literal(value)))
+                .map(|value| Self::Value(OrderedJson(value)))
                 .ok_or_else(broken),
             "k:" => key(rest).ok_or_else(broken),
             "i:" => rest.parse().ok().map(Self::Index).ok_or_else(broken),
@@ -57,13 +57,13 @@ impl Element {
         }
     }
 
-    /// The element as FieldsV1 writes it.
+    /// Encodes the element for FieldsV1.
     #[must_use]
     pub fn encode(&self) -> String {
         match self {
             Self::Field(name) => format!("f:{name}"),
             Self::Key(fields) => {
-                let pair = |(name, value): &(Box<str>, Literal)| {
+                let pair = |(name, value): &(Box<str>, OrderedJson)| {
                     format!("{}:{}", Value::from(&**name), value.0)
                 };
                 let pairs: Vec<String> = fields.iter().map(pair).collect();
@@ -84,13 +84,13 @@ fn key(text: &str) -> Option<Element> {
     let fields: Map<String, Value> = serde_json::from_str(text).ok()?;
     let mut fields: Vec<_> = fields
         .into_iter()
-        .map(|(name, value)| (name.into_boxed_str(), Literal(value)))
+        .map(|(name, value)| (name.into_boxed_str(), OrderedJson(value)))
         .collect();
     fields.sort();
     Some(Element::Key(fields))
 }
 
-/// As conflicts print it: `.spec`, `[name="x"]`, `[="x"]`, `[0]`.
+/// Formats the element as conflict messages do: `.spec`, `[name="x"]`, `[="x"]`, `[0]`.
 impl fmt::Display for Element {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -152,7 +152,7 @@ mod tests {
             "i:99999999999999999999",
         ] {
             assert!(
-                matches!(Element::parse(text), Err(ElementError::Broken(_))),
+                matches!(Element::parse(text), Err(ElementError::Malformed(_))),
                 "{text}"
             );
         }

@@ -4,18 +4,18 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::fields::{self, FieldsError};
-use super::set::Set;
+use super::set::FieldSet;
 
-/// How a manager came to own fields. Entries are written in this order.
+/// The operation by which a manager acquired its fields. Entries are sorted in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Operation {
-    /// By applying a configuration.
+pub enum ManagedFieldsOperation {
+    /// Server-side apply.
     Apply,
-    /// By any other write.
+    /// Any other write.
     Update,
 }
 
-impl Operation {
+impl ManagedFieldsOperation {
     const fn as_str(self) -> &'static str {
         match self {
             Self::Apply => "Apply",
@@ -26,22 +26,22 @@ impl Operation {
 
 /// A manager and its fields.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Entry {
-    /// Their name.
+pub struct ManagerEntry {
+    /// The manager's name.
     pub manager: String,
-    /// How they came to own it.
-    pub operation: Operation,
-    /// The API version of their write.
+    /// The operation by which it acquired the fields.
+    pub operation: ManagedFieldsOperation,
+    /// The API version of its write.
     pub api_version: String,
-    /// The subresource that they wrote; empty for the object itself.
+    /// The subresource that it wrote. Empty for the object itself.
     pub subresource: String,
-    /// When, RFC 3339.
+    /// The time of the write, in RFC 3339.
     pub time: Option<String>,
-    /// What they own.
-    pub fields: Set,
+    /// The fields that it owns.
+    pub fields: FieldSet,
 }
 
-/// Why an entry cannot be read.
+/// Why an entry cannot be decoded.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EntryError {
     /// The list, or an entry, is of the wrong JSON type.
@@ -57,14 +57,14 @@ pub enum EntryError {
     #[error("invalid fieldsType {0:?} in managed fields entry")]
     FieldsType(String),
     /// Its time is not RFC 3339.
-    #[error("time {0:?} is no RFC 3339 time")]
+    #[error("time {0:?} is not an RFC 3339 time")]
     Time(String),
     /// The fields are malformed.
     #[error("error decoding set: {0}")]
     Fields(#[from] FieldsError),
 }
 
-impl Entry {
+impl ManagerEntry {
     /// Decodes an entry.
     ///
     /// # Errors
@@ -77,8 +77,8 @@ impl Entry {
             Some(_) => Err(EntryError::Shape),
         };
         let operation = match text("operation")? {
-            "Apply" => Operation::Apply,
-            "Update" => Operation::Update,
+            "Apply" => ManagedFieldsOperation::Apply,
+            "Update" => ManagedFieldsOperation::Update,
             _ => return Err(EntryError::Operation),
         };
         let (api_version, time) = (text("apiVersion")?, text("time")?);
@@ -98,7 +98,7 @@ impl Entry {
             api_version: api_version.to_owned(),
             subresource: text("subresource")?.to_owned(),
             time: Some(time.to_owned()).filter(|time| !time.is_empty()),
-            fields: fields.map_or(Ok(Set::default()), fields::decode)?,
+            fields: fields.map_or(Ok(FieldSet::default()), fields::decode)?,
         })
     }
 
@@ -118,17 +118,18 @@ impl Entry {
         entry
     }
 
-    /// What distinguishes entries. An applier is the same manager in every API version.
+    /// Returns the key that distinguishes entries. An applier is the same manager in every API
+    /// version.
     #[must_use]
-    pub fn identity(&self) -> (&str, Operation, &str, &str) {
+    pub fn identity(&self) -> (&str, ManagedFieldsOperation, &str, &str) {
         let version = match self.operation {
-            Operation::Apply => "",
-            Operation::Update => self.api_version.as_str(),
+            ManagedFieldsOperation::Apply => "",
+            ManagedFieldsOperation::Update => self.api_version.as_str(),
         };
         (&self.manager, self.operation, version, &self.subresource)
     }
 
-    /// Seconds since 1970; 0 if unknown.
+    /// Returns the entry's time in Unix seconds, or 0 if it has none.
     #[must_use]
     pub fn seconds(&self) -> i64 {
         let time = self
@@ -138,14 +139,14 @@ impl Entry {
         time.map_or(0, Timestamp::as_second)
     }
 
-    /// The manager as conflicts print it.
+    /// Describes the manager as conflict messages do.
     #[must_use]
     pub fn described(&self) -> String {
         let mut text = format!("{:?}", self.manager);
         if !self.subresource.is_empty() {
             text += &format!(" with subresource {:?}", self.subresource);
         }
-        if self.operation == Operation::Update {
+        if self.operation == ManagedFieldsOperation::Update {
             text += &format!(" using {}", self.api_version);
         }
         text

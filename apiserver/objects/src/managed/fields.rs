@@ -1,18 +1,18 @@
-//! FieldsV1: a set as nested JSON maps, `{"f:spec":{".":{},"f:x":{}}}`.
+//! Encodes and decodes FieldsV1: a field set as nested JSON maps, `{"f:spec":{".":{},"f:x":{}}}`.
 
 use serde_json::{Map, Value};
 
 use super::element::{Element, ElementError};
-use super::set::{Node, Set};
+use super::set::{FieldSet, FieldSetNode};
 use crate::object::DEPTH_MAX;
 
-/// Why a JSON value is no set.
+/// Why a JSON value is not valid FieldsV1.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FieldsError {
-    /// A value is no map.
+    /// A value is not an object.
     #[error("{0:?} must be an object")]
-    NoMap(String),
-    /// A key is no path element.
+    NotAnObject(String),
+    /// A key is not a path element.
     #[error("{0}")]
     Element(ElementError),
     /// Nested too deeply.
@@ -24,24 +24,24 @@ pub enum FieldsError {
 ///
 /// # Errors
 /// The set is malformed.
-pub fn decode(fields: &Value) -> Result<Set, FieldsError> {
+pub fn decode(fields: &Value) -> Result<FieldSet, FieldsError> {
     level(fields, "fieldsV1", 0).map(|(set, _)| set)
 }
 
-/// The set below a place, and whether the place itself is a member. It is one if the map contains
-/// `.` or is empty.
-fn level(fields: &Value, name: &str, depth: usize) -> Result<(Set, bool), FieldsError> {
+/// Decodes the set below a path, and whether the path itself is a member. It is one if the map
+/// contains `.` or is empty.
+fn level(fields: &Value, name: &str, depth: usize) -> Result<(FieldSet, bool), FieldsError> {
     if depth > DEPTH_MAX {
         return Err(FieldsError::Depth);
     }
     let map = match fields {
         Value::Object(map) => map,
-        Value::Null => return Ok((Set::default(), true)),
+        Value::Null => return Ok((FieldSet::default(), true)),
         Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Array(_) => {
-            return Err(FieldsError::NoMap(name.to_owned()));
+            return Err(FieldsError::NotAnObject(name.to_owned()));
         }
     };
-    let (mut set, mut member) = (Set::default(), false);
+    let (mut set, mut member) = (FieldSet::default(), false);
     for (key, value) in map {
         if key == "." {
             member = true;
@@ -53,7 +53,7 @@ fn level(fields: &Value, name: &str, depth: usize) -> Result<(Set, bool), Fields
                 set.add(element, is_member, below);
             }
             Err(ElementError::Unknown) => {}
-            Err(error @ ElementError::Broken(_)) => return Err(FieldsError::Element(error)),
+            Err(error @ ElementError::Malformed(_)) => return Err(FieldsError::Element(error)),
         }
     }
     member |= set.is_empty();
@@ -62,11 +62,11 @@ fn level(fields: &Value, name: &str, depth: usize) -> Result<(Set, bool), Fields
 
 /// Encodes a set.
 #[must_use]
-pub fn encode(set: &Set) -> Value {
+pub fn encode(set: &FieldSet) -> Value {
     Value::Object(set.nodes().iter().map(entry).collect())
 }
 
-fn entry(node: &Node) -> (String, Value) {
+fn entry(node: &FieldSetNode) -> (String, Value) {
     let mut below: Map<String, Value> = node.below.nodes().iter().map(entry).collect();
     if node.member && !below.is_empty() {
         below.insert(".".to_owned(), Value::Object(Map::new()));

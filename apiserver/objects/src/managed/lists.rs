@@ -1,39 +1,39 @@
-//! Merge rules for lists and maps of the built-in kinds. Kubernetes states them in comments of its
-//! Go types (`+listType`, `+mapType`, `patchMergeKey`), and the schemas of k8s-openapi lack them.
+//! Merge rules for lists and maps of the built-in kinds. Kubernetes declares them as markers on its
+//! Go types (`+listType`, `+mapType`, `patchMergeKey`), which the k8s-openapi schemas lack.
 //!
-//! A path consists of field names, joined by dots. `secrets` of a ServiceAccount is the path of the
-//! list and of each entry. Paths without a line here have the defaults: lists are atomic, maps
-//! granular.
+//! A path consists of field names joined by dots. A list and its entries have the same path, such
+//! as `secrets` in a ServiceAccount. Paths that are not listed here use the defaults: lists are
+//! atomic, and maps are granular.
 
 use serde_json::{Map, Value, json};
 
 /// How a list is merged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Treatment {
+pub enum ListMergeType {
     /// As one value, which is replaced as a whole.
     Atomic,
-    /// A list of plain values, each at most once.
+    /// A set of unique scalars.
     Set,
-    /// A list of maps that these fields identify.
+    /// A list of maps, identified by these key fields.
     Keyed(&'static [&'static str]),
 }
 
 /// The rules for one path in a kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Fact {
+pub struct MergeRule {
     kind: &'static str,
     path: &'static str,
     /// The rule for the list at this path. None: it is atomic, or there is no list.
-    pub list: Option<Treatment>,
-    /// The map at this path, or each map in the list, is one value.
+    pub list: Option<ListMergeType>,
+    /// Whether the map at this path, or each map in the list, is atomic.
     pub is_atomic_map: bool,
-    /// The key by which a strategic merge patch finds entries. Empty: a set of plain values. None:
-    /// a patch replaces the list.
+    /// The merge key for strategic merge patches. Empty for a set of scalars. `None` if a patch
+    /// replaces the list.
     pub merge_key: Option<&'static str>,
 }
 
-const fn fact(kind: &'static str, path: &'static str) -> Fact {
-    Fact {
+const fn default_rule(kind: &'static str, path: &'static str) -> MergeRule {
+    MergeRule {
         kind,
         path,
         list: None,
@@ -42,52 +42,57 @@ const fn fact(kind: &'static str, path: &'static str) -> Fact {
     }
 }
 
-/// A list of maps merged by keys when applied, and by the first of them in strategic patches.
-const fn keyed(kind: &'static str, path: &'static str, key: &'static [&'static str]) -> Fact {
-    Fact {
-        list: Some(Treatment::Keyed(key)),
+/// A list of maps that apply merges by all keys, and a strategic merge patch by the first.
+const fn keyed(kind: &'static str, path: &'static str, key: &'static [&'static str]) -> MergeRule {
+    MergeRule {
+        list: Some(ListMergeType::Keyed(key)),
         merge_key: Some(key[0]),
-        ..fact(kind, path)
+        ..default_rule(kind, path)
     }
 }
 
-/// A list of maps merged by key when applied, but replaced by strategic patches.
-const fn applied(kind: &'static str, path: &'static str, key: &'static [&'static str]) -> Fact {
-    Fact {
-        list: Some(Treatment::Keyed(key)),
-        ..fact(kind, path)
+/// A list of maps that apply merges by key, but a strategic merge patch replaces.
+const fn applied(
+    kind: &'static str,
+    path: &'static str,
+    key: &'static [&'static str],
+) -> MergeRule {
+    MergeRule {
+        list: Some(ListMergeType::Keyed(key)),
+        ..default_rule(kind, path)
     }
 }
 
-const fn atomic(kind: &'static str, path: &'static str) -> Fact {
-    Fact {
+const fn atomic(kind: &'static str, path: &'static str) -> MergeRule {
+    MergeRule {
         is_atomic_map: true,
-        ..fact(kind, path)
+        ..default_rule(kind, path)
     }
 }
 
 const NAME: &[&str] = &["name"];
 const TYPE: &[&str] = &["type"];
 
-/// Server-side apply finds a port by both. A strategic merge patch only names the number.
+/// Server-side apply identifies a port by both fields. A strategic merge patch uses only the
+/// number.
 const PORT: &[&str] = &["port", "protocol"];
 
-/// For every kind.
-const METADATA: [Fact; 2] = [
-    Fact {
-        list: Some(Treatment::Set),
+/// The rules for every kind.
+const METADATA: [MergeRule; 2] = [
+    MergeRule {
+        list: Some(ListMergeType::Set),
         merge_key: Some(""),
-        ..fact("", "metadata.finalizers")
+        ..default_rule("", "metadata.finalizers")
     },
-    Fact {
+    MergeRule {
         is_atomic_map: true,
         ..keyed("", "metadata.ownerReferences", &["uid"])
     },
 ];
 
-const FACTS: [Fact; 30] = [
+const RULES: [MergeRule; 30] = [
     keyed("Namespace", "status.conditions", TYPE),
-    Fact {
+    MergeRule {
         is_atomic_map: true,
         ..keyed("ServiceAccount", "secrets", NAME)
     },
@@ -129,40 +134,40 @@ const FACTS: [Fact; 30] = [
     applied("ValidatingAdmissionPolicy", "status.conditions", TYPE),
     atomic("ValidatingAdmissionPolicyBinding", "spec.paramRef"),
     atomic("ValidatingAdmissionPolicyBinding", "spec.matchResources"),
-    Fact {
-        list: Some(Treatment::Set),
-        ..fact("ValidatingAdmissionPolicyBinding", "spec.validationActions")
+    MergeRule {
+        list: Some(ListMergeType::Set),
+        ..default_rule("ValidatingAdmissionPolicyBinding", "spec.validationActions")
     },
 ];
 
-/// The rules for a path in a kind; none: the defaults.
+/// Returns the rules for a path in a kind, or `None` for the defaults.
 #[must_use]
-pub fn at(kind: &str, path: &str) -> Option<Fact> {
-    let common = METADATA.iter().find(|fact| fact.path == path);
-    let mut own = FACTS
+pub fn at(kind: &str, path: &str) -> Option<MergeRule> {
+    let common = METADATA.iter().find(|rule| rule.path == path);
+    let mut own = RULES
         .iter()
-        .filter(|fact| fact.kind == kind && fact.path == path);
+        .filter(|rule| rule.kind == kind && rule.path == path);
     let first = common.or_else(|| own.next()).copied()?;
-    // The list and the maps in it may have separate lines.
-    Some(own.fold(first, |known, fact| Fact {
-        list: known.list.or(fact.list),
-        is_atomic_map: known.is_atomic_map || fact.is_atomic_map,
-        merge_key: known.merge_key.or(fact.merge_key),
+    // The list and its entries may have separate rules.
+    Some(own.fold(first, |known, rule| MergeRule {
+        list: known.list.or(rule.list),
+        is_atomic_map: known.is_atomic_map || rule.is_atomic_map,
+        merge_key: known.merge_key.or(rule.merge_key),
         ..known
     }))
 }
 
-/// Adds the rules to a published schema. `path` is its place in the kind.
+/// Adds the rules to a published OpenAPI schema. `path` is the schema's path in the kind.
 ///
-/// Clients read from it which lists a patch merges. A client that took a list for one that is replaced
-/// would send all of it, and the server would merge it, so that nothing could be removed.
+/// Clients use them to decide which lists a patch merges. A client that assumed replacement would
+/// send the whole list, the server would merge it, and no entry could ever be removed.
 pub fn publish(kind: &str, path: &str, schema: &mut Value) {
     let Some(node) = schema.as_object_mut() else {
         return;
     };
-    let found = at(kind, path).unwrap_or(fact("", ""));
+    let found = at(kind, path).unwrap_or(default_rule("", ""));
     if node.contains_key("items") {
-        node.extend(words(&found));
+        node.extend(extensions(&found));
     } else if found.is_atomic_map {
         node.insert("x-kubernetes-map-type".into(), "atomic".into());
     }
@@ -178,16 +183,16 @@ pub fn publish(kind: &str, path: &str, schema: &mut Value) {
     }
 }
 
-/// The rules for a list in the words of Kubernetes' schemas.
-fn words(fact: &Fact) -> Map<String, Value> {
-    let mut words = match fact.list {
-        Some(Treatment::Set) => json!({"x-kubernetes-list-type": "set"}),
-        Some(Treatment::Keyed(keys)) => {
+/// Returns a list's rules as `x-kubernetes-*` schema extensions.
+fn extensions(rule: &MergeRule) -> Map<String, Value> {
+    let mut words = match rule.list {
+        Some(ListMergeType::Set) => json!({"x-kubernetes-list-type": "set"}),
+        Some(ListMergeType::Keyed(keys)) => {
             json!({"x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": keys})
         }
-        Some(Treatment::Atomic) | None => json!({"x-kubernetes-list-type": "atomic"}),
+        Some(ListMergeType::Atomic) | None => json!({"x-kubernetes-list-type": "atomic"}),
     };
-    if let Some(key) = fact.merge_key {
+    if let Some(key) = rule.merge_key {
         words["x-kubernetes-patch-strategy"] = "merge".into();
         if !key.is_empty() {
             words["x-kubernetes-patch-merge-key"] = key.into();
@@ -203,7 +208,7 @@ mod tests {
 
     use super::*;
     use crate::openapi;
-    use crate::registry::{Registry, builtin};
+    use crate::registry::{ResourceRegistry, builtin};
 
     /// What Kubernetes 1.36 publishes for the kinds served here, except within values that are atomic
     /// anyway. All other lists are atomic, and patches replace them. All other maps are granular.
@@ -286,7 +291,7 @@ mod tests {
 
     #[test]
     fn every_published_rule_is_that_of_kubernetes() {
-        let registry = Registry::new(builtin::descriptors().to_vec(), 1);
+        let registry = ResourceRegistry::new(builtin::descriptors().to_vec(), 1);
         let mut found = BTreeSet::new();
         for document in openapi::documents(&registry) {
             let document: Value = serde_json::from_str(&document.text).unwrap();
@@ -301,12 +306,12 @@ mod tests {
     #[test]
     fn a_users_kind_of_the_same_name_has_its_own_rules() {
         let ours = builtin::descriptors().iter().find(|d| d.kind == "Service");
-        let theirs = crate::registry::Descriptor {
+        let theirs = crate::registry::ResourceDescriptor {
             group: "example.com".into(),
-            origin: crate::registry::Origin::Definition,
+            origin: crate::registry::ResourceOrigin::Definition,
             ..(**ours.unwrap()).clone()
         };
-        let registry = Registry::new(vec![Arc::new(theirs)], 1);
+        let registry = ResourceRegistry::new(vec![Arc::new(theirs)], 1);
         let documents = openapi::documents(&registry);
         assert!(
             !documents[0]

@@ -1,5 +1,5 @@
-//! JSON values with a total order, for the keys of list entries: numbers by size, then strings,
-//! booleans, lists, maps and null (structured-merge-diff, `value/value.go`).
+//! JSON values with a total order, for the keys of list entries: numbers, then strings, booleans,
+//! lists, maps and null (structured-merge-diff, `value/value.go`).
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -8,30 +8,30 @@ use serde_json::{Map, Number, Value};
 
 /// A JSON value that can be sorted. `1` and `1.0` are equal.
 #[derive(Clone, Debug)]
-pub struct Literal(pub Value);
+pub struct OrderedJson(pub Value);
 
-impl PartialEq for Literal {
+impl PartialEq for OrderedJson {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other) == Ordering::Equal
     }
 }
 
-impl Eq for Literal {}
+impl Eq for OrderedJson {}
 
-impl PartialOrd for Literal {
+impl PartialOrd for OrderedJson {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for Literal {
+impl Ord for OrderedJson {
     fn cmp(&self, other: &Self) -> Ordering {
         compare(&self.0, &other.0)
     }
 }
 
-/// As errors print it: Go's `%v`, with quoted strings.
-impl fmt::Display for Literal {
+/// Formats the value as error messages do: Go's `%v`, with quoted strings.
+impl fmt::Display for OrderedJson {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
             Value::String(text) => write!(f, "{text:?}"),
@@ -48,7 +48,7 @@ impl fmt::Display for Literal {
     }
 }
 
-/// True if both values are equal. Numbers are compared by size.
+/// Whether two values are equal. Numbers are compared by value.
 #[must_use]
 pub fn same(a: &Value, b: &Value) -> bool {
     compare(a, b) == Ordering::Equal
@@ -76,7 +76,7 @@ fn rank(value: &Value) -> u8 {
     }
 }
 
-/// The order of two numbers. Integers that a float cannot represent exactly still differ.
+/// Compares two numbers. Integers that round to the same float are still distinguished.
 fn numbers(a: &Number, b: &Number) -> Ordering {
     // Adding zero turns -0 into 0.
     let float = |n: &Number| n.as_f64().unwrap_or_default() + 0.0;
@@ -156,7 +156,7 @@ mod tests {
             (json!([true, null]), "[true,null]"),
             (json!({"a": 1}), "a=1"),
         ] {
-            assert_eq!(Literal(value).to_string(), text);
+            assert_eq!(OrderedJson(value).to_string(), text);
         }
     }
 }

@@ -7,29 +7,29 @@ use serde_json::{Map as Fields, Value};
 
 use super::element::Element;
 use super::entries::element;
-use super::types::{List, Map, Nature, Type};
+use super::types::{Granularity, MergeList, MergeMap, MergeType};
 
-/// The live value with all fields of the configuration.
+/// Returns the live value with all fields of the configuration merged in.
 #[must_use]
-pub fn merge(type_: &Type, live: Value, config: &Value) -> Value {
-    let (was, is) = (type_.nature(&live), type_.nature(config));
+pub fn merge(type_: &MergeType, live: Value, config: &Value) -> Value {
+    let (was, is) = (type_.granularity(&live), type_.granularity(config));
     if !was.agrees(&is) {
         return config.clone();
     }
     match (is, live) {
-        (Nature::Map(map), Value::Object(fields)) if !fields.is_empty() => {
+        (Granularity::Map(map), Value::Object(fields)) if !fields.is_empty() => {
             of_maps(map, fields, config)
         }
-        (Nature::List(list), Value::Array(items)) if !items.is_empty() => {
+        (Granularity::List(list), Value::Array(items)) if !items.is_empty() => {
             let config = config.as_array().map_or(&[][..], Vec::as_slice);
             of_lists(list, items, config).into()
         }
-        (Nature::Leaf | Nature::Map(_) | Nature::List(_), _) => config.clone(),
+        (Granularity::Leaf | Granularity::Map(_) | Granularity::List(_), _) => config.clone(),
     }
 }
 
 /// Merges maps. A null in the configuration changes nothing.
-fn of_maps(map: &Map, mut fields: Fields<String, Value>, config: &Value) -> Value {
+fn of_maps(map: &MergeMap, mut fields: Fields<String, Value>, config: &Value) -> Value {
     for (name, value) in config.as_object().into_iter().flatten() {
         let merged = match fields.remove(name) {
             Some(live) => merge(map.field(name), live, value),
@@ -40,29 +40,34 @@ fn of_maps(map: &Map, mut fields: Fields<String, Value>, config: &Value) -> Valu
     fields.into()
 }
 
-/// A place in the live list.
-enum Slot {
+/// A position in the live list.
+enum LiveListSlot {
     /// An entry that only the live list has.
     Own(Value),
     /// An entry that both lists have.
     Shared(Element),
 }
 
-/// Entries of both lists, by element. None for duplicates, which the configuration replaces.
-type Kept = BTreeMap<Element, Option<Value>>;
+/// The live entries that are also in the configuration, by element. `None` for duplicates, which
+/// the configuration replaces.
+type SharedEntries = BTreeMap<Element, Option<Value>>;
 
-fn split(list: &List, live: Vec<Value>, wanted: &[Option<Element>]) -> (Vec<Slot>, Kept) {
+fn split(
+    list: &MergeList,
+    live: Vec<Value>,
+    wanted: &[Option<Element>],
+) -> (Vec<LiveListSlot>, SharedEntries) {
     let wanted: BTreeSet<&Element> = wanted.iter().flatten().collect();
-    let mut kept = Kept::new();
+    let mut kept = SharedEntries::new();
     let mut slots = Vec::with_capacity(live.len());
     for item in live {
         slots.push(match element(list, &item) {
             Some(element) if wanted.contains(&element) => {
                 let first = !kept.contains_key(&element);
                 kept.insert(element.clone(), first.then_some(item));
-                Slot::Shared(element)
+                LiveListSlot::Shared(element)
             }
-            Some(_) | None => Slot::Own(item),
+            Some(_) | None => LiveListSlot::Own(item),
         });
     }
     (slots, kept)
@@ -70,7 +75,7 @@ fn split(list: &List, live: Vec<Value>, wanted: &[Option<Element>]) -> (Vec<Slot
 
 /// Merges lists. Shared entries take the configuration's order. Entries that only the live list has
 /// keep their place among them, before new ones.
-fn of_lists(list: &List, live: Vec<Value>, config: &[Value]) -> Vec<Value> {
+fn of_lists(list: &MergeList, live: Vec<Value>, config: &[Value]) -> Vec<Value> {
     let wanted: Vec<_> = config.iter().map(|item| element(list, item)).collect();
     let (slots, mut kept) = split(list, live, &wanted);
     let mut slots = slots.into_iter().peekable();
@@ -79,7 +84,8 @@ fn of_lists(list: &List, live: Vec<Value>, config: &[Value]) -> Vec<Value> {
     let mut merged = Vec::new();
     for (element, item) in wanted.iter().zip(config) {
         let next = due.front().copied();
-        let is_next = |slot: &Slot| matches!(slot, Slot::Shared(e) if Some(e) == next);
+        let is_next =
+            |slot: &LiveListSlot| matches!(slot, LiveListSlot::Shared(e) if Some(e) == next);
         // A shared entry that is not next in the configuration's order is skipped here.
         while let Some(slot) = slots.next_if(|slot| !is_next(slot)) {
             merged.extend(own(slot));
@@ -98,30 +104,30 @@ fn of_lists(list: &List, live: Vec<Value>, config: &[Value]) -> Vec<Value> {
     merged
 }
 
-fn own(slot: Slot) -> Option<Value> {
+fn own(slot: LiveListSlot) -> Option<Value> {
     match slot {
-        Slot::Own(item) => Some(item),
-        Slot::Shared(_) => None,
+        LiveListSlot::Own(item) => Some(item),
+        LiveListSlot::Shared(_) => None,
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::managed::types::{Key, Relation, Rest, Scalar};
+    use crate::managed::types::{ElementType, ListKeyField, ListRelation, MergeScalar};
     use serde_json::json;
 
-    fn keyed() -> Type {
-        let key = Key {
+    fn keyed() -> MergeType {
+        let key = ListKeyField {
             name: "k".into(),
             default: None,
         };
-        Type::list(Type::deduced(), Relation::Keyed(vec![key]))
+        MergeType::list(MergeType::deduced(), ListRelation::Keyed(vec![key]))
     }
 
     #[test]
     fn maps() {
-        let type_ = Type::deduced();
+        let type_ = MergeType::deduced();
         for (live, config, merged) in [
             (
                 json!({"a": 1, "b": 2}),
@@ -148,7 +154,7 @@ mod tests {
                 "{live} {config}"
             );
         }
-        let atomic = Type::map(BTreeMap::new(), Rest::Deduced, true);
+        let atomic = MergeType::map(BTreeMap::new(), ElementType::Deduced, true);
         assert_eq!(
             merge(&atomic, json!({"a": 1}), &json!({"b": 1})),
             json!({"b": 1})
@@ -157,7 +163,7 @@ mod tests {
 
     #[test]
     fn sets_are_merged_in_the_order_of_the_configuration() {
-        let set = Type::list(Type::scalar(Scalar::Text), Relation::Set);
+        let set = MergeType::list(MergeType::scalar(MergeScalar::Text), ListRelation::Set);
         for (live, config, merged) in [
             ("", "a b", "a b"),
             ("a b", "", "a b"),

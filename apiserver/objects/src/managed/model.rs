@@ -1,5 +1,6 @@
-//! Compares apply with a naive model: paths as lists of words, ownership as plain sets, no trees.
-//! Over random schemas, objects and managers both must agree on objects, owners and conflicts.
+//! Property test that compares apply with a naive model, in which paths are string lists and
+//! ownership is plain sets. For random schemas, objects and managers, both must agree on objects,
+//! owners and conflicts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,21 +9,23 @@ use serde_json::{Value, json};
 
 use super::apply::Applier;
 use super::entries::element;
-use super::entry::Operation;
-use super::ledger::{Claim, Ledger};
-use super::scope::Scope;
-use super::types::{Key, List, Map, Relation, Rest, Scalar, Type};
+use super::entry::ManagedFieldsOperation;
+use super::managers::{ManagedFields, ManagerWrite};
+use super::scope::WriteScope;
+use super::types::{
+    ElementType, ListKeyField, ListRelation, MergeList, MergeMap, MergeScalar, MergeType,
+};
 
-type Path = Vec<String>;
+type ModelPath = Vec<String>;
 
-/// All paths of an object. Leaves have a value, inner places have none.
-type Places = BTreeMap<Path, Option<Value>>;
+/// All paths of an object. Leaves have a value, inner nodes have none.
+type ModelPaths = BTreeMap<ModelPath, Option<Value>>;
 
-type Owners = BTreeMap<(String, bool), BTreeSet<Path>>;
+type ModelOwners = BTreeMap<(String, bool), BTreeSet<ModelPath>>;
 
-fn places(type_: &Type, value: &Value, at: &[String], found: &mut Places) {
+fn places(type_: &MergeType, value: &Value, at: &[String], found: &mut ModelPaths) {
     let below = |step: String| [at, &[step]].concat();
-    let children: Vec<(Path, &Type, &Value)> = match (value, &type_.map, &type_.list) {
+    let children: Vec<(ModelPath, &MergeType, &Value)> = match (value, &type_.map, &type_.list) {
         (Value::Object(fields), Some(map), _) if !map.atomic => fields
             .iter()
             .map(|(name, value)| (below(format!(".{name}")), map.field(name), value))
@@ -48,15 +51,15 @@ fn places(type_: &Type, value: &Value, at: &[String], found: &mut Places) {
     }
 }
 
-fn all_places(type_: &Type, object: &Value) -> Places {
-    let mut found = Places::new();
+fn all_places(type_: &MergeType, object: &Value) -> ModelPaths {
+    let mut found = ModelPaths::new();
     places(type_, object, &[], &mut found);
-    found.remove(&Path::new());
+    found.remove(&ModelPath::new());
     found
 }
 
-/// Whether the schema declares a place, and whether it is a map.
-fn schema_at<'t>(type_: &'t Type, path: &[String]) -> (bool, Option<&'t Map>) {
+/// Whether the schema declares a path, and its map type if it is a map.
+fn schema_at<'t>(type_: &'t MergeType, path: &[String]) -> (bool, Option<&'t MergeMap>) {
     let (mut at, mut declared) = (type_, false);
     for step in path {
         declared = false;
@@ -66,14 +69,14 @@ fn schema_at<'t>(type_: &'t Type, path: &[String]) -> (bool, Option<&'t Map>) {
                 declared = map.fields.contains_key(name);
                 map.field(name)
             }
-            None => at.list.as_ref().map(List::item).unwrap(),
+            None => at.list.as_ref().map(MergeList::item).unwrap(),
         };
     }
     (declared, at.map.as_ref())
 }
 
-fn said(type_: &Type, places: &Places) -> BTreeSet<Path> {
-    let is_said = |(path, value): &(&Path, &Option<Value>)| {
+fn specified_paths(type_: &MergeType, places: &ModelPaths) -> BTreeSet<ModelPath> {
+    let is_said = |(path, value): &(&ModelPath, &Option<Value>)| {
         let (declared, map) = schema_at(type_, path);
         let is_empty = map.is_some() && !has_children(places, path);
         value.is_some() || is_empty || !declared
@@ -89,12 +92,12 @@ fn is_below(path: &[String], above: &[String]) -> bool {
     path.len() > above.len() && path.starts_with(above)
 }
 
-fn has_children(places: &Places, path: &[String]) -> bool {
+fn has_children(places: &ModelPaths, path: &[String]) -> bool {
     places.keys().any(|other| is_below(other, path))
 }
 
-/// The set with the declared fields above its members.
-fn with_fields(type_: &Type, set: &BTreeSet<Path>) -> BTreeSet<Path> {
+/// Returns the set plus the declared ancestor fields of its members.
+fn with_fields(type_: &MergeType, set: &BTreeSet<ModelPath>) -> BTreeSet<ModelPath> {
     let above = set
         .iter()
         .flat_map(|path| (1..path.len()).map(|n| path[..n].to_vec()));
@@ -102,12 +105,12 @@ fn with_fields(type_: &Type, set: &BTreeSet<Path>) -> BTreeSet<Path> {
     declared.chain(set.iter().cloned()).collect()
 }
 
-fn without(places: &Places, set: &BTreeSet<Path>) -> Places {
-    let gone = |path: &Path| set.iter().any(|s| s == path || is_below(path, s));
+fn without(places: &ModelPaths, set: &BTreeSet<ModelPath>) -> ModelPaths {
+    let gone = |path: &ModelPath| set.iter().any(|s| s == path || is_below(path, s));
     let mut left = places.clone();
     left.retain(|path, _| !gone(path));
-    // The deepest first: a place that has lost everything below it goes too.
-    let paths: Vec<Path> = left.keys().rev().cloned().collect();
+    // Deepest first: a path that has lost all its children is removed too.
+    let paths: Vec<ModelPath> = left.keys().rev().cloned().collect();
     for path in paths {
         let lost = set.iter().any(|s| is_below(s, &path));
         if left[&path].is_none() && lost && !has_children(&left, &path) {
@@ -117,12 +120,17 @@ fn without(places: &Places, set: &BTreeSet<Path>) -> Places {
     left
 }
 
-fn prune(type_: &Type, merged: &Places, last: &BTreeSet<Path>, owned: &BTreeSet<Path>) -> Places {
-    // An applier that gives nothing up removes nothing.
+fn prune(
+    type_: &MergeType,
+    merged: &ModelPaths,
+    last: &BTreeSet<ModelPath>,
+    owned: &BTreeSet<ModelPath>,
+) -> ModelPaths {
+    // An applier that drops no field removes nothing.
     if last.is_subset(owned) {
         return merged.clone();
     }
-    let said = |places: &Places| with_fields(type_, &said(type_, places));
+    let said = |places: &ModelPaths| with_fields(type_, &specified_paths(type_, places));
     let (last, owned) = (with_fields(type_, last), with_fields(type_, owned));
     let all = said(merged);
     let kept = &said(&without(merged, &last)) | &owned;
@@ -131,21 +139,21 @@ fn prune(type_: &Type, merged: &Places, last: &BTreeSet<Path>, owned: &BTreeSet<
 }
 
 /// The paths that were set, and those that were removed.
-fn changes(old: &Places, new: &Places) -> (BTreeSet<Path>, BTreeSet<Path>) {
-    let differs = |(path, value): &(&Path, &Option<Value>)| old.get(*path) != Some(*value);
+fn changes(old: &ModelPaths, new: &ModelPaths) -> (BTreeSet<ModelPath>, BTreeSet<ModelPath>) {
+    let differs = |(path, value): &(&ModelPath, &Option<Value>)| old.get(*path) != Some(*value);
     let set = new.iter().filter(differs).map(|(path, _)| path.clone());
     let removed = old.keys().filter(|path| !new.contains_key(*path)).cloned();
     (set.collect(), removed.collect())
 }
 
 #[derive(Clone, Debug, Default)]
-struct Model {
-    object: Places,
-    owners: Owners,
+struct ApplyModel {
+    object: ModelPaths,
+    owners: ModelOwners,
 }
 
-impl Model {
-    fn take(&mut self, old: &Places, but: Option<&(String, bool)>) -> BTreeSet<Path> {
+impl ApplyModel {
+    fn take(&mut self, old: &ModelPaths, but: Option<&(String, bool)>) -> BTreeSet<ModelPath> {
         let (set, removed) = changes(old, &self.object);
         for (who, owned) in &mut self.owners {
             if Some(who) != but {
@@ -156,7 +164,7 @@ impl Model {
         set
     }
 
-    fn update(&mut self, who: &str, new: Places) {
+    fn update(&mut self, who: &str, new: ModelPaths) {
         let old = std::mem::replace(&mut self.object, new);
         let set = self.take(&old, None);
         if !set.is_empty() {
@@ -167,12 +175,18 @@ impl Model {
         }
     }
 
-    fn apply(&mut self, type_: &Type, who: &str, config: &Places, force: bool) -> Vec<String> {
+    fn apply(
+        &mut self,
+        type_: &MergeType,
+        who: &str,
+        config: &ModelPaths,
+        force: bool,
+    ) -> Vec<String> {
         let mut next = self.clone();
         let key = (who.to_owned(), true);
         let last = next
             .owners
-            .insert(key.clone(), said(type_, config))
+            .insert(key.clone(), specified_paths(type_, config))
             .unwrap_or_default();
         for (path, value) in config {
             next.object.insert(path.clone(), value.clone());
@@ -200,24 +214,28 @@ impl Model {
 
 /// A step of a history.
 #[derive(Clone, Debug)]
-enum Step {
+enum ApplyModelStep {
     Apply(&'static str, Value, bool),
     Update(&'static str, Value),
 }
 
-fn text() -> Type {
-    Type::scalar(Scalar::Text)
+fn text() -> MergeType {
+    MergeType::scalar(MergeScalar::Text)
 }
 
-fn types() -> impl Strategy<Value = Type> {
+fn types() -> impl Strategy<Value = MergeType> {
     let leaf = prop_oneof![
         Just(text()),
-        Just(Type::list(text(), Relation::Atomic)),
-        Just(Type::list(text(), Relation::Set)),
-        Just(Type::map(BTreeMap::new(), Rest::Of(Box::new(text())), true)),
-        Just(Type::map(
+        Just(MergeType::list(text(), ListRelation::Atomic)),
+        Just(MergeType::list(text(), ListRelation::Set)),
+        Just(MergeType::map(
             BTreeMap::new(),
-            Rest::Of(Box::new(text())),
+            ElementType::Of(Box::new(text())),
+            true
+        )),
+        Just(MergeType::map(
+            BTreeMap::new(),
+            ElementType::Of(Box::new(text())),
             false
         )),
     ];
@@ -225,25 +243,29 @@ fn types() -> impl Strategy<Value = Type> {
         let declared = prop::collection::btree_map("[abc]", inner.clone(), 1..3);
         let keyed = prop::collection::btree_map("[abc]", inner.clone(), 0..3);
         prop_oneof![
-            declared.prop_map(|fields| Type::map(fields, Rest::Nothing, false)),
-            inner.prop_map(|rest| Type::map(BTreeMap::new(), Rest::Of(Box::new(rest)), false)),
+            declared.prop_map(|fields| MergeType::map(fields, ElementType::Nothing, false)),
+            inner.prop_map(|rest| MergeType::map(
+                BTreeMap::new(),
+                ElementType::Of(Box::new(rest)),
+                false
+            )),
             keyed.prop_map(|mut fields| {
                 fields.insert("k".into(), text());
-                let key = Key {
+                let key = ListKeyField {
                     name: "k".into(),
                     default: None,
                 };
-                let item = Type::map(fields, Rest::Nothing, false);
-                Type::list(item, Relation::Keyed(vec![key]))
+                let item = MergeType::map(fields, ElementType::Nothing, false);
+                MergeType::list(item, ListRelation::Keyed(vec![key]))
             }),
         ]
     })
 }
 
-fn values(type_: &Type) -> BoxedStrategy<Value> {
+fn values(type_: &MergeType) -> BoxedStrategy<Value> {
     match (&type_.map, &type_.list) {
         (Some(map), _) => map_values(map),
-        (_, Some(list)) if list.relation == Relation::Set => {
+        (_, Some(list)) if list.relation == ListRelation::Set => {
             let words = prop::sample::subsequence(vec!["x", "y", "z"], 0..=3).prop_shuffle();
             words.prop_map(|words| json!(words)).boxed()
         }
@@ -266,7 +288,7 @@ fn values(type_: &Type) -> BoxedStrategy<Value> {
     }
 }
 
-fn map_values(map: &Map) -> BoxedStrategy<Value> {
+fn map_values(map: &MergeMap) -> BoxedStrategy<Value> {
     if let Some(rest) = map.rest.get() {
         let fields = prop::collection::btree_map("[pqr]", values(rest), 0..3);
         return fields.prop_map(|fields| json!(fields)).boxed();
@@ -286,43 +308,47 @@ fn map_values(map: &Map) -> BoxedStrategy<Value> {
     all
 }
 
-fn histories() -> impl Strategy<Value = (Type, Vec<Step>)> {
+fn histories() -> impl Strategy<Value = (MergeType, Vec<ApplyModelStep>)> {
     types().prop_flat_map(|spec| {
         let fields = BTreeMap::from([("spec".to_owned(), spec)]);
-        let type_ = Type::map(fields, Rest::Nothing, false);
+        let type_ = MergeType::map(fields, ElementType::Nothing, false);
         let who = || prop::sample::select(vec!["ann", "bob", "eve"]);
         let apply = (who(), values(&type_), any::<bool>());
         let update = (who(), values(&type_));
         let step = prop_oneof![
-            3 => apply.prop_map(|(who, config, force)| Step::Apply(who, config, force)),
-            1 => update.prop_map(|(who, object)| Step::Update(who, object)),
+            3 => apply.prop_map(|(who, config, force)| ApplyModelStep::Apply(who, config, force)),
+            1 => update.prop_map(|(who, object)| ApplyModelStep::Update(who, object)),
         ];
         (Just(type_), prop::collection::vec(step, 1..10))
     })
 }
 
-fn owners(ledger: &Ledger) -> BTreeMap<(String, bool), BTreeSet<String>> {
+fn owners(ledger: &ManagedFields) -> BTreeMap<(String, bool), BTreeSet<String>> {
     let entries = ledger.entries().iter();
-    let owner = |entry: &super::entry::Entry| {
-        let who = (entry.manager.clone(), entry.operation == Operation::Apply);
+    let owner = |entry: &super::entry::ManagerEntry| {
+        let who = (
+            entry.manager.clone(),
+            entry.operation == ManagedFieldsOperation::Apply,
+        );
         (who, entry.fields.texts().into_iter().collect())
     };
     entries.map(owner).collect()
 }
 
-fn joined(owners: &Owners) -> BTreeMap<(String, bool), BTreeSet<String>> {
-    let texts = |set: &BTreeSet<Path>| set.iter().map(|path| path.concat()).collect();
+fn joined(owners: &ModelOwners) -> BTreeMap<(String, bool), BTreeSet<String>> {
+    let texts = |set: &BTreeSet<ModelPath>| set.iter().map(|path| path.concat()).collect();
     owners
         .iter()
         .map(|(who, set)| (who.clone(), texts(set)))
         .collect()
 }
 
-fn follow(type_: &Type, steps: &[Step]) {
-    let (mut model, mut object, mut ledger) = (Model::default(), json!({}), Ledger::default());
+fn follow(type_: &MergeType, steps: &[ApplyModelStep]) {
+    let (mut model, mut object, mut ledger) =
+        (ApplyModel::default(), json!({}), ManagedFields::default());
     for step in steps {
-        let (Step::Apply(who, ..) | Step::Update(who, _)) = step;
-        let claim = Claim {
+        let (ApplyModelStep::Apply(who, ..) | ApplyModelStep::Update(who, _)) = step;
+        let claim = ManagerWrite {
             manager: who,
             api_version: "v1",
             subresource: "",
@@ -330,16 +356,19 @@ fn follow(type_: &Type, steps: &[Step]) {
         };
         let applier = Applier {
             type_,
-            scope: Scope::Whole,
+            scope: WriteScope::Whole,
             claim,
         };
         match step {
-            Step::Update(who, value) => {
-                ledger.update(&Scope::Whole.changes(type_, Some(&object), value), &claim);
+            ApplyModelStep::Update(who, value) => {
+                ledger.update(
+                    &WriteScope::Whole.changes(type_, Some(&object), value),
+                    &claim,
+                );
                 object = value.clone();
                 model.update(who, all_places(type_, value));
             }
-            Step::Apply(who, value, force) => {
+            ApplyModelStep::Apply(who, value, force) => {
                 let expected = model.apply(type_, who, &all_places(type_, value), *force);
                 match applier.apply(&object, value, ledger.clone(), *force) {
                     Ok(done) => {
@@ -360,7 +389,11 @@ fn follow(type_: &Type, steps: &[Step]) {
         assert_eq!(all_places(type_, &object), model.object, "{step:?}");
         assert_eq!(owners(&ledger), joined(&model.owners), "{step:?}");
         let written = ledger.encode();
-        assert!(Ledger::decode(written.as_ref()).unwrap().agrees(&ledger));
+        assert!(
+            ManagedFields::decode(written.as_ref())
+                .unwrap()
+                .agrees(&ledger)
+        );
     }
 }
 

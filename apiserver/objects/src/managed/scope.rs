@@ -1,16 +1,16 @@
-//! The part of an object that a request can write. A request on the object leaves out the status,
-//! one on a subresource leaves out everything else, and nobody owns fields that only the server
-//! writes.
+//! The part of an object that a request can write. A request on the main resource excludes the
+//! status, and one on a subresource excludes everything else. Fields that only the server writes
+//! have no owner.
 
 use serde_json::{Map as Fields, Value};
 
-use super::compare::{Change, Changes, Difference, of_maps};
+use super::compare::{FieldChangeKind, FieldChanges, FieldDiff, of_maps};
 use super::element::Element;
-use super::set::Set;
-use super::types::{Map, Type};
+use super::set::FieldSet;
+use super::types::{MergeMap, MergeType};
 use super::walk::of_map;
 
-/// Metadata that nobody owns (`managedfields/internal/stripmeta.go`).
+/// Metadata fields that have no owner (`managedfields/internal/stripmeta.go`).
 const UNOWNED: [&str; 8] = [
     "creationTimestamp",
     "generation",
@@ -22,24 +22,24 @@ const UNOWNED: [&str; 8] = [
     "uid",
 ];
 
-/// A part of an object.
+/// The writable part of an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scope {
-    /// All of it.
+pub enum WriteScope {
+    /// The whole object.
     Whole,
-    /// All but the status.
+    /// Everything except the status.
     Main,
     /// Only this field.
     Only(&'static str),
 }
 
-impl Scope {
-    /// True if fields of the metadata can be owned here.
-    fn sees_metadata(self) -> bool {
-        self.sees("metadata")
+impl WriteScope {
+    /// Whether metadata fields can be owned in this scope.
+    fn includes_metadata(self) -> bool {
+        self.includes("metadata")
     }
 
-    fn sees(self, field: &str) -> bool {
+    fn includes(self, field: &str) -> bool {
         match self {
             Self::Whole => true,
             Self::Main => field != "status",
@@ -47,39 +47,41 @@ impl Scope {
         }
     }
 
-    /// True for fields in this part, without type and metadata.
+    /// Whether the field is in this scope and is not `apiVersion`, `kind` or `metadata`.
     fn is_content(self, field: &str) -> bool {
-        !matches!(field, "apiVersion" | "kind" | "metadata") && self.sees(field)
+        !matches!(field, "apiVersion" | "kind" | "metadata") && self.includes(field)
     }
 
-    /// The places that an object sets.
+    /// Returns the field paths that an object sets.
     #[must_use]
-    pub fn owned(self, type_: &Type, object: &Value) -> Set {
+    pub fn owned(self, type_: &MergeType, object: &Value) -> FieldSet {
         let (Some(map), Some(fields)) = (&type_.map, object.as_object()) else {
-            return Set::default();
+            return FieldSet::default();
         };
         let mut set = of_map(map, fields, |name| self.is_content(name));
-        if let (Some(map), Some(fields), true) =
-            (metadata_type(map), metadata(object), self.sees_metadata())
-        {
+        if let (Some(map), Some(fields), true) = (
+            metadata_type(map),
+            metadata(object),
+            self.includes_metadata(),
+        ) {
             let below = of_map(map, fields, is_owned);
             set.add(Element::field("metadata"), false, below);
         }
         set
     }
 
-    /// The differences from the old object; none: the object is new.
+    /// Returns the differences from the old object, which is `None` for a new one.
     #[must_use]
-    pub fn changes(self, type_: &Type, old: Option<&Value>, new: &Value) -> Changes {
+    pub fn changes(self, type_: &MergeType, old: Option<&Value>, new: &Value) -> FieldChanges {
         let Some(map) = &type_.map else {
-            return Changes::default();
+            return FieldChanges::default();
         };
         let before = old.and_then(Value::as_object);
         let mut changes = of_maps(map, before, new.as_object(), |name| self.is_content(name));
-        if let (Some(map), true) = (metadata_type(map), self.sees_metadata()) {
+        if let (Some(map), true) = (metadata_type(map), self.includes_metadata()) {
             let below = of_maps(map, old.and_then(metadata), metadata(new), is_owned);
-            let here: Option<Change> = None;
-            changes.add(&Element::field("metadata"), Difference { here, below });
+            let here: Option<FieldChangeKind> = None;
+            changes.add(&Element::field("metadata"), FieldDiff { here, below });
         }
         changes
     }
@@ -89,7 +91,7 @@ fn is_owned(field: &str) -> bool {
     !UNOWNED.contains(&field)
 }
 
-fn metadata_type(map: &Map) -> Option<&Map> {
+fn metadata_type(map: &MergeMap) -> Option<&MergeMap> {
     map.field("metadata").map.as_ref()
 }
 

@@ -1,45 +1,45 @@
-//! A set of places in an object: a tree that is sorted at every level (structured-merge-diff,
-//! `fieldpath/set.go`). Membership of a place says nothing about the places below it.
+//! A set of field paths, stored as a tree that is sorted at every level (structured-merge-diff,
+//! `fieldpath/set.go`). A path's membership is independent of that of its descendants.
 
 use super::element::Element;
 
-/// A set of places.
+/// A set of field paths.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Set {
-    nodes: Vec<Node>,
+pub struct FieldSet {
+    nodes: Vec<FieldSetNode>,
 }
 
-/// One place. It is a member, or has members below it, or both.
+/// One path in the tree. It is a member, has members below it, or both.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Node {
-    /// The last step of its path.
+pub struct FieldSetNode {
+    /// The last element of its path.
     pub element: Element,
-    /// True if the place itself is in the set.
+    /// Whether the path itself is in the set.
     pub member: bool,
     /// The members below it.
-    pub below: Set,
+    pub below: FieldSet,
 }
 
-impl Set {
+impl FieldSet {
     /// True if the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.nodes.is_empty()
     }
 
-    /// The places one step away, in order.
+    /// Returns the direct children, in order.
     #[must_use]
-    pub fn nodes(&self) -> &[Node] {
+    pub fn nodes(&self) -> &[FieldSetNode] {
         &self.nodes
     }
 
-    /// The place one step away.
+    /// Returns the direct child for an element.
     #[must_use]
-    pub fn node(&self, element: &Element) -> Option<&Node> {
+    pub fn node(&self, element: &Element) -> Option<&FieldSetNode> {
         self.find(element).ok().map(|at| &self.nodes[at])
     }
 
-    /// True if the place one step away is a member.
+    /// Whether the direct child for an element is a member.
     #[must_use]
     pub fn has(&self, element: &Element) -> bool {
         self.node(element).is_some_and(|node| node.member)
@@ -55,7 +55,8 @@ impl Set {
         }
     }
 
-    /// Adds a place one step away with the members below it. Without either, nothing is added.
+    /// Adds a direct child and the members below it. Does nothing if it is not a member and has
+    /// none below it.
     pub fn add(&mut self, element: Element, member: bool, below: Self) {
         if !member && below.is_empty() {
             return;
@@ -68,7 +69,7 @@ impl Set {
             }
             Err(at) => self.nodes.insert(
                 at,
-                Node {
+                FieldSetNode {
                     element,
                     member,
                     below,
@@ -77,7 +78,7 @@ impl Set {
         }
     }
 
-    /// Adds a place by its whole path. An empty path adds nothing.
+    /// Adds a full path. An empty path adds nothing.
     pub fn insert(&mut self, path: &[Element]) {
         if let [first, rest @ ..] = path {
             let mut below = Self::default();
@@ -86,7 +87,7 @@ impl Set {
         }
     }
 
-    /// The places that are in either set.
+    /// Returns the paths that are in either set.
     #[must_use]
     pub fn union(mut self, other: Self) -> Self {
         if self.is_empty() {
@@ -98,7 +99,7 @@ impl Set {
         self
     }
 
-    /// The places that are in both sets.
+    /// Returns the paths that are in both sets.
     #[must_use]
     pub fn intersection(&self, other: &Self) -> Self {
         self.pairwise(other, |node, other| match other {
@@ -110,7 +111,8 @@ impl Set {
         })
     }
 
-    /// The places that are only in this set. Places below a member of the other set stay.
+    /// Returns the paths that are only in this set. Descendants of the other set's members are
+    /// kept.
     #[must_use]
     pub fn difference(&self, other: &Self) -> Self {
         self.pairwise(other, |node, other| match other {
@@ -122,7 +124,11 @@ impl Set {
         })
     }
 
-    fn pairwise(&self, other: &Self, keep: impl Fn(&Node, Option<&Node>) -> (bool, Self)) -> Self {
+    fn pairwise(
+        &self,
+        other: &Self,
+        keep: impl Fn(&FieldSetNode, Option<&FieldSetNode>) -> (bool, Self),
+    ) -> Self {
         let mut kept = Self::default();
         let mut others = other.nodes.iter().peekable();
         for node in &self.nodes {
@@ -133,7 +139,7 @@ impl Set {
             let twin = others.peek().filter(|other| other.element == node.element);
             let (member, below) = keep(node, twin.copied());
             if member || !below.is_empty() {
-                kept.nodes.push(Node {
+                kept.nodes.push(FieldSetNode {
                     element: node.element.clone(),
                     member,
                     below,
@@ -146,7 +152,7 @@ impl Set {
     /// The members that have no members below them.
     #[must_use]
     pub fn leaves(&self) -> Self {
-        let leaf = |node: &Node| Node {
+        let leaf = |node: &FieldSetNode| FieldSetNode {
             element: node.element.clone(),
             member: node.member && node.below.is_empty(),
             below: node.below.leaves(),
@@ -156,7 +162,7 @@ impl Set {
         }
     }
 
-    /// Keeps only the places one step away for which `keep` holds.
+    /// Keeps only the direct children for which `keep` holds.
     pub fn retain(&mut self, keep: impl Fn(&Element) -> bool) {
         self.nodes.retain(|node| keep(&node.element));
     }
@@ -180,7 +186,7 @@ impl Set {
         }
     }
 
-    /// True if the place is a member.
+    /// Whether the path is a member.
     #[must_use]
     pub fn contains(&self, path: &[&Element]) -> bool {
         match path {
@@ -192,7 +198,7 @@ impl Set {
         }
     }
 
-    /// Every member as conflicts print it, in order.
+    /// Formats every member as conflict messages do, in order.
     #[must_use]
     pub fn texts(&self) -> Vec<String> {
         let mut texts = Vec::new();
@@ -201,7 +207,7 @@ impl Set {
     }
 }
 
-/// A path as conflicts print it: `.spec.list[name="x"].image`.
+/// Formats a path as conflict messages do: `.spec.list[name="x"].image`.
 #[must_use]
 pub fn text(path: &[&Element]) -> String {
     path.iter().map(ToString::to_string).collect()
@@ -212,8 +218,8 @@ mod tests {
     use super::*;
 
     /// `a.b c` is the set of `.a.b` and `.c`.
-    fn set(text: &str) -> Set {
-        let mut set = Set::default();
+    fn set(text: &str) -> FieldSet {
+        let mut set = FieldSet::default();
         for path in text.split_whitespace() {
             let path: Vec<Element> = path.split('.').map(Element::field).collect();
             set.insert(&path);

@@ -1,5 +1,5 @@
-//! The parts of a schema that ownership needs: which parts of a value can have an owner of their
-//! own. Compiled once per resource, because every tracked write uses it.
+//! The structured-merge-diff view of a schema: which parts of a value can be owned separately. It
+//! is compiled once per resource, because every tracked write uses it.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -8,106 +8,106 @@ use serde_json::Value;
 
 pub mod compile;
 
-/// The forms that a value may take. A place can allow several.
+/// The forms that a value may take. A path can allow several.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Type {
-    /// As a plain value.
-    pub scalar: Option<Scalar>,
+pub struct MergeType {
+    /// As a scalar.
+    pub scalar: Option<MergeScalar>,
     /// As a list.
-    pub list: Option<List>,
+    pub list: Option<MergeList>,
     /// As a map.
-    pub map: Option<Map>,
+    pub map: Option<MergeMap>,
 }
 
-/// Plain values.
+/// A scalar type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scalar {
+pub enum MergeScalar {
     /// Integers and numbers.
     Number,
     /// Strings.
     Text,
     /// Booleans.
     Boolean,
-    /// Any plain value.
+    /// Any scalar.
     Any,
 }
 
-/// A list.
+/// A list type.
 #[derive(Clone, Debug, PartialEq)]
-pub struct List {
-    /// Its entries.
-    pub items: Rest,
+pub struct MergeList {
+    /// The type of its entries.
+    pub items: ElementType,
     /// How its entries are identified.
-    pub relation: Relation,
+    pub relation: ListRelation,
 }
 
 /// How the entries of a list are identified.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Relation {
-    /// Not at all: the list is one value.
+pub enum ListRelation {
+    /// Entries have no identity: the list is atomic.
     Atomic,
     /// By their value, which occurs at most once.
     Set,
     /// By these fields.
-    Keyed(Vec<Key>),
+    Keyed(Vec<ListKeyField>),
 }
 
-/// A field that identifies entries.
+/// A key field of a keyed list.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Key {
+pub struct ListKeyField {
     /// Its name.
     pub name: String,
-    /// The value that an entry without the field is taken to have.
+    /// The default for an entry that omits the field.
     pub default: Option<Value>,
 }
 
-/// A map.
+/// A map type.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Map {
-    /// Fields that are declared.
-    pub fields: BTreeMap<String, Type>,
-    /// All other fields.
-    pub rest: Rest,
-    /// True if the map is one value.
+pub struct MergeMap {
+    /// The declared fields.
+    pub fields: BTreeMap<String, MergeType>,
+    /// The type of all other fields.
+    pub rest: ElementType,
+    /// Whether the map is atomic.
     pub atomic: bool,
 }
 
 /// The type of undeclared fields or entries.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Rest {
+pub enum ElementType {
     /// They are not allowed.
     Nothing,
-    /// Of this type.
-    Of(Box<Type>),
-    /// Unknown: maps are owned field by field, and lists as a whole.
+    /// They have this type.
+    Of(Box<MergeType>),
+    /// Deduced from the value: maps are granular and lists are atomic.
     Deduced,
 }
 
 /// The type of a value without a schema.
-static DEDUCED: LazyLock<Type> = LazyLock::new(|| Type {
-    scalar: Some(Scalar::Any),
-    list: Some(List {
-        items: Rest::Deduced,
-        relation: Relation::Atomic,
+static DEDUCED: LazyLock<MergeType> = LazyLock::new(|| MergeType {
+    scalar: Some(MergeScalar::Any),
+    list: Some(MergeList {
+        items: ElementType::Deduced,
+        relation: ListRelation::Atomic,
     }),
-    map: Some(Map {
+    map: Some(MergeMap {
         fields: BTreeMap::new(),
-        rest: Rest::Deduced,
+        rest: ElementType::Deduced,
         atomic: false,
     }),
 });
 
 /// The type of a field that the schema does not have.
-static UNKNOWN: Type = Type {
+static UNKNOWN: MergeType = MergeType {
     scalar: None,
     list: None,
     map: None,
 };
 
-impl Rest {
-    /// The type; none if nothing is allowed here.
+impl ElementType {
+    /// Returns the type, or `None` if no value is allowed.
     #[must_use]
-    pub fn get(&self) -> Option<&Type> {
+    pub fn get(&self) -> Option<&MergeType> {
         match self {
             Self::Nothing => None,
             Self::Of(type_) => Some(type_),
@@ -116,65 +116,65 @@ impl Rest {
     }
 }
 
-impl List {
+impl MergeList {
     /// The type of an entry.
     #[must_use]
-    pub fn item(&self) -> &Type {
+    pub fn item(&self) -> &MergeType {
         self.items.get().unwrap_or(&UNKNOWN)
     }
 
-    /// True if the list is one value.
+    /// Whether the list is atomic.
     #[must_use]
     pub fn is_atomic(&self) -> bool {
-        self.relation == Relation::Atomic
+        self.relation == ListRelation::Atomic
     }
 }
 
-impl Map {
+impl MergeMap {
     /// The type of a field. A field that is not in the schema has an empty type.
     #[must_use]
-    pub fn field(&self, name: &str) -> &Type {
+    pub fn field(&self, name: &str) -> &MergeType {
         self.known(name).unwrap_or(&UNKNOWN)
     }
 
     /// The type of a field, if the schema has it.
     #[must_use]
-    pub fn known(&self, name: &str) -> Option<&Type> {
+    pub fn known(&self, name: &str) -> Option<&MergeType> {
         self.fields.get(name).or_else(|| self.rest.get())
     }
 
     /// True if nothing is declared.
     #[must_use]
     pub fn is_deduced(&self) -> bool {
-        self.fields.is_empty() && self.rest == Rest::Deduced
+        self.fields.is_empty() && self.rest == ElementType::Deduced
     }
 }
 
-impl Type {
-    /// A plain value.
+impl MergeType {
+    /// Creates a scalar type.
     #[must_use]
-    pub fn scalar(scalar: Scalar) -> Self {
+    pub fn scalar(scalar: MergeScalar) -> Self {
         Self {
             scalar: Some(scalar),
             ..Self::default()
         }
     }
 
-    /// A list.
+    /// Creates a list type.
     #[must_use]
-    pub fn list(items: Self, relation: Relation) -> Self {
-        let items = Rest::Of(Box::new(items));
+    pub fn list(items: Self, relation: ListRelation) -> Self {
+        let items = ElementType::Of(Box::new(items));
         Self {
-            list: Some(List { items, relation }),
+            list: Some(MergeList { items, relation }),
             ..Self::default()
         }
     }
 
-    /// A map.
+    /// Creates a map type.
     #[must_use]
-    pub fn map(fields: BTreeMap<String, Self>, rest: Rest, atomic: bool) -> Self {
+    pub fn map(fields: BTreeMap<String, Self>, rest: ElementType, atomic: bool) -> Self {
         Self {
-            map: Some(Map {
+            map: Some(MergeMap {
                 fields,
                 rest,
                 atomic,
@@ -189,47 +189,47 @@ impl Type {
         DEDUCED.clone()
     }
 
-    /// How ownership treats a value. A value that does not fit its type counts as one plain value:
-    /// it was stored under another schema.
+    /// Returns how a value is owned. A value that does not match its type was stored under another
+    /// schema, and counts as a leaf.
     #[must_use]
-    pub fn nature(&self, value: &Value) -> Nature<'_> {
+    pub fn granularity(&self, value: &Value) -> Granularity<'_> {
         match value {
             Value::Object(_) => self.as_map(),
             Value::Array(_) => self.as_list(),
             // Null stands for an empty container where one is declared.
             Value::Null if self.map.is_some() => self.as_map(),
             Value::Null if self.scalar.is_none() => self.as_list(),
-            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Nature::Leaf,
+            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Granularity::Leaf,
         }
     }
 
-    fn as_map(&self) -> Nature<'_> {
+    fn as_map(&self) -> Granularity<'_> {
         match &self.map {
-            Some(map) if !map.atomic => Nature::Map(map),
-            Some(_) | None => Nature::Leaf,
+            Some(map) if !map.atomic => Granularity::Map(map),
+            Some(_) | None => Granularity::Leaf,
         }
     }
 
-    fn as_list(&self) -> Nature<'_> {
+    fn as_list(&self) -> Granularity<'_> {
         match &self.list {
-            Some(list) if !list.is_atomic() => Nature::List(list),
-            Some(_) | None => Nature::Leaf,
+            Some(list) if !list.is_atomic() => Granularity::List(list),
+            Some(_) | None => Granularity::Leaf,
         }
     }
 }
 
-/// How ownership treats a value.
+/// The granularity at which a value is owned.
 #[derive(Clone, Copy, Debug)]
-pub enum Nature<'t> {
-    /// As one value.
+pub enum Granularity<'t> {
+    /// As a whole.
     Leaf,
     /// Field by field.
-    Map(&'t Map),
+    Map(&'t MergeMap),
     /// Entry by entry.
-    List(&'t List),
+    List(&'t MergeList),
 }
 
-impl Nature<'_> {
+impl Granularity<'_> {
     /// True if both values are treated the same way. They must come from the same type.
     #[must_use]
     pub fn agrees(&self, other: &Self) -> bool {

@@ -1,60 +1,63 @@
-//! Collects the places that a value sets: every leaf, and every entry of a list
+//! Collects the field paths that a value sets: every leaf and every list entry
 //! (structured-merge-diff, `typed/tofieldset.go`).
 
 use serde_json::{Map as Fields, Value};
 
 use super::element::Element;
 use super::entries::by_element;
-use super::set::Set;
-use super::types::{List, Map, Nature, Type};
+use super::set::FieldSet;
+use super::types::{Granularity, MergeList, MergeMap, MergeType};
 
-/// The places that a value sets.
+/// The field paths that a value sets.
 #[derive(Debug, Default)]
-pub struct Said {
-    /// The value is a leaf.
+pub struct SpecifiedFields {
+    /// Whether the value is a leaf.
     pub leaf: bool,
-    /// The places below it.
-    pub below: Set,
+    /// The paths below it.
+    pub below: FieldSet,
 }
 
-/// The places that a value of this type sets.
+/// Returns the field paths that a value of this type sets.
 #[must_use]
-pub fn said(type_: &Type, value: &Value) -> Said {
-    let below = match (type_.nature(value), value) {
-        (Nature::Map(map), Value::Object(fields)) => of_map(map, fields, |_| true),
-        (Nature::List(list), Value::Array(items)) => of_list(list, items),
-        (Nature::Map(_) | Nature::List(_), _) => Set::default(),
-        (Nature::Leaf, _) => {
-            return Said {
+pub fn specified_fields(type_: &MergeType, value: &Value) -> SpecifiedFields {
+    let below = match (type_.granularity(value), value) {
+        (Granularity::Map(map), Value::Object(fields)) => of_map(map, fields, |_| true),
+        (Granularity::List(list), Value::Array(items)) => of_list(list, items),
+        (Granularity::Map(_) | Granularity::List(_), _) => FieldSet::default(),
+        (Granularity::Leaf, _) => {
+            return SpecifiedFields {
                 leaf: true,
-                below: Set::default(),
+                below: FieldSet::default(),
             };
         }
     };
-    Said { leaf: false, below }
+    SpecifiedFields { leaf: false, below }
 }
 
-/// The places that some fields of a map set. `look` chooses the fields.
-pub fn of_map(map: &Map, fields: &Fields<String, Value>, look: impl Fn(&str) -> bool) -> Set {
-    let mut set = Set::default();
+/// Returns the paths set by those fields of a map for which `look` returns true.
+pub fn of_map(
+    map: &MergeMap,
+    fields: &Fields<String, Value>,
+    look: impl Fn(&str) -> bool,
+) -> FieldSet {
+    let mut set = FieldSet::default();
     for (name, value) in fields.iter().filter(|(name, _)| look(name)) {
-        let said = said(map.field(name), value);
+        let specified = specified_fields(map.field(name), value);
         let is_empty = value.is_null() || value.as_object().is_some_and(Fields::is_empty);
-        // A field that the schema does not name exists only because somebody set it, so it is a
-        // member.
-        let member = said.leaf || is_empty || !map.fields.contains_key(name);
-        set.add(Element::field(name), member, said.below);
+        // An undeclared field exists only because a manager set it, so it is a member.
+        let member = specified.leaf || is_empty || !map.fields.contains_key(name);
+        set.add(Element::field(name), member, specified.below);
     }
     set
 }
 
-fn of_list(list: &List, items: &[Value]) -> Set {
-    let mut set = Set::default();
+fn of_list(list: &MergeList, items: &[Value]) -> FieldSet {
+    let mut set = FieldSet::default();
     for (element, found) in by_element(list, items) {
         let below = match found.as_slice() {
-            [only] => said(list.item(), only).below,
-            // Duplicate entries cannot be told apart, so nobody owns a part of them.
-            _ => Set::default(),
+            [only] => specified_fields(list.item(), only).below,
+            // Duplicate entries cannot be distinguished, so their parts have no owner.
+            _ => FieldSet::default(),
         };
         set.add(element, true, below);
     }

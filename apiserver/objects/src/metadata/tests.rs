@@ -1,4 +1,4 @@
-//! What metadata may hold, and what is said about the rest.
+//! Tests of metadata validation and its error messages.
 
 use super::*;
 
@@ -34,10 +34,10 @@ fn found(metadata: &Value, old: Option<&Value>) -> Vec<String> {
     let whole = |metadata: &Value| json!({"metadata": metadata});
     let old = old.map(whole);
     let causes = problems(&whole(metadata), old.as_ref(), names::dns_subdomain);
-    causes.iter().map(Cause::line).collect()
+    causes.iter().map(StatusCause::line).collect()
 }
 
-/// Checks that a new object with this metadata has these mistakes, each with this beginning.
+/// Asserts that a new object with this metadata has errors that start with these texts.
 fn check(metadata: &Value, expected: &[&str]) {
     let found = found(metadata, None);
     let pairs = found.iter().zip(expected);

@@ -5,21 +5,25 @@ use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use serde_json::{Map, Value};
 
-use super::tables::{Field, Message, Other, Shape, Tables, Type};
-use super::wire::{Malformed, Reader, Wire, text};
+use super::tables::{
+    EitherAlternative, KubeFieldCardinality, KubeFieldType, KubeProtoField, KubeProtoMessage,
+    KubeProtoTables,
+};
+use super::wire::{KubeProtoError, KubeWireReader, KubeWireValue, text};
 use crate::object::DEPTH_MAX;
 
-/// Most fields of one body. Two bytes of protobuf can produce a hundred bytes of JSON.
+/// Maximum number of fields in one body. Two bytes of protobuf can expand to a hundred bytes of
+/// JSON.
 const FIELDS_MAX: usize = 1 << 19;
 
 /// Reads a whole message into an object.
 pub(super) fn read(
-    tables: &Tables,
-    message: &Message,
+    tables: &KubeProtoTables,
+    message: &KubeProtoMessage,
     bytes: &[u8],
     into: &mut Map<String, Value>,
-) -> Result<(), Malformed> {
-    let mut decoder = Decoder {
+) -> Result<(), KubeProtoError> {
+    let mut decoder = ProtobufDecoder {
         tables,
         fields: FIELDS_MAX,
         depth: DEPTH_MAX - 1,
@@ -27,25 +31,28 @@ pub(super) fn read(
     decoder.message(message, bytes, into)
 }
 
-struct Decoder<'t> {
-    tables: &'t Tables,
+struct ProtobufDecoder<'t> {
+    tables: &'t KubeProtoTables,
     /// How many more fields are allowed.
     fields: usize,
     /// How many more levels are allowed.
     depth: usize,
 }
 
-impl Decoder<'_> {
+impl ProtobufDecoder<'_> {
     fn message(
         &mut self,
-        message: &Message,
+        message: &KubeProtoMessage,
         bytes: &[u8],
         into: &mut Map<String, Value>,
-    ) -> Result<(), Malformed> {
-        self.depth = self.depth.checked_sub(1).ok_or(Malformed::Deep)?;
-        let mut reader = Reader::new(bytes);
+    ) -> Result<(), KubeProtoError> {
+        self.depth = self.depth.checked_sub(1).ok_or(KubeProtoError::TooDeep)?;
+        let mut reader = KubeWireReader::new(bytes);
         while let Some((number, wire)) = reader.next()? {
-            self.fields = self.fields.checked_sub(1).ok_or(Malformed::Many)?;
+            self.fields = self
+                .fields
+                .checked_sub(1)
+                .ok_or(KubeProtoError::TooManyFields)?;
             if let Some(field) = message.field(number) {
                 self.field(field, wire, into)?;
             }
@@ -56,42 +63,44 @@ impl Decoder<'_> {
 
     fn field(
         &mut self,
-        field: &Field,
-        wire: Wire<'_>,
+        field: &KubeProtoField,
+        wire: KubeWireValue<'_>,
         into: &mut Map<String, Value>,
-    ) -> Result<(), Malformed> {
+    ) -> Result<(), KubeProtoError> {
         match field.shape {
-            Shape::One => self.one(field, wire, into),
-            Shape::Many => {
+            KubeFieldCardinality::One => self.one(field, wire, into),
+            KubeFieldCardinality::Many => {
                 let value = self.value(field, wire, None)?.unwrap_or_default();
                 let list = into
                     .entry(field.name)
                     .or_insert_with(|| Value::Array(Vec::new()));
-                let list = list.as_array_mut().ok_or(Malformed::Misfit(field.name))?;
+                let list = list
+                    .as_array_mut()
+                    .ok_or(KubeProtoError::WrongWireType(field.name))?;
                 list.push(value);
                 Ok(())
             }
-            Shape::Map => self.entry(field, wire, into),
-            Shape::Inline => {
-                let (Type::Message(at), Wire::Bytes(bytes)) = (field.type_, wire) else {
-                    return Err(Malformed::Misfit(field.name));
+            KubeFieldCardinality::Map => self.entry(field, wire, into),
+            KubeFieldCardinality::Inline => {
+                let (KubeFieldType::Message(at), KubeWireValue::Bytes(bytes)) = (field.type_, wire)
+                else {
+                    return Err(KubeProtoError::WrongWireType(field.name));
                 };
                 self.message(self.tables.message(at), bytes, into)
             }
         }
     }
 
-    /// Sets a field that occurs once. A repeated one replaces the first, and repeated messages are
-    /// merged.
+    /// Sets a singular field. If it occurs again, a scalar is replaced and a message is merged.
     fn one(
         &mut self,
-        field: &Field,
-        wire: Wire<'_>,
+        field: &KubeProtoField,
+        wire: KubeWireValue<'_>,
         into: &mut Map<String, Value>,
-    ) -> Result<(), Malformed> {
+    ) -> Result<(), KubeProtoError> {
         let present = into.remove(field.name);
         let value = self.value(field, wire, present)?;
-        if let Some(value) = value.filter(|value| field.kept || !is_zero(value)) {
+        if let Some(value) = value.filter(|value| field.emit_empty || !is_zero(value)) {
             into.insert(field.name.to_owned(), value);
         }
         Ok(())
@@ -100,18 +109,18 @@ impl Decoder<'_> {
     /// An entry of a map: a message of key (1) and value (2).
     fn entry(
         &mut self,
-        field: &Field,
-        wire: Wire<'_>,
+        field: &KubeProtoField,
+        wire: KubeWireValue<'_>,
         into: &mut Map<String, Value>,
-    ) -> Result<(), Malformed> {
-        let Wire::Bytes(bytes) = wire else {
-            return Err(Malformed::Misfit(field.name));
+    ) -> Result<(), KubeProtoError> {
+        let KubeWireValue::Bytes(bytes) = wire else {
+            return Err(KubeProtoError::WrongWireType(field.name));
         };
         let (mut key, mut value) = ("", None);
-        let mut reader = Reader::new(bytes);
+        let mut reader = KubeWireReader::new(bytes);
         while let Some((number, wire)) = reader.next()? {
             match (number, wire) {
-                (1, Wire::Bytes(bytes)) => key = text(bytes, field.name)?,
+                (1, KubeWireValue::Bytes(bytes)) => key = text(bytes, field.name)?,
                 (2, wire) => value = self.value(field, wire, value)?,
                 _ => {}
             }
@@ -120,42 +129,56 @@ impl Decoder<'_> {
             Some(value) => value,
             // Go always writes the value. Other clients leave an empty one out.
             None => self
-                .value(field, Wire::Bytes(&[]), None)?
+                .value(field, KubeWireValue::Bytes(&[]), None)?
                 .unwrap_or_default(),
         };
         let map = into.entry(field.name).or_insert_with(|| Map::new().into());
-        let map = map.as_object_mut().ok_or(Malformed::Misfit(field.name))?;
+        let map = map
+            .as_object_mut()
+            .ok_or(KubeProtoError::WrongWireType(field.name))?;
         map.insert(key.to_owned(), value);
         Ok(())
     }
 
-    /// Converts one value; none if it stands for an absent one.
+    /// Converts one value. Returns `None` if it represents an absent field.
     fn value(
         &mut self,
-        field: &Field,
-        wire: Wire<'_>,
+        field: &KubeProtoField,
+        wire: KubeWireValue<'_>,
         present: Option<Value>,
-    ) -> Result<Option<Value>, Malformed> {
+    ) -> Result<Option<Value>, KubeProtoError> {
         let name = field.name;
         match (field.type_, wire) {
-            (Type::Text, Wire::Bytes(bytes)) => Ok(Some(text(bytes, name)?.into())),
-            (Type::Bytes, Wire::Bytes(bytes)) => Ok(Some(STANDARD.encode(bytes).into())),
+            (KubeFieldType::Text, KubeWireValue::Bytes(bytes)) => {
+                Ok(Some(text(bytes, name)?.into()))
+            }
+            (KubeFieldType::Bytes, KubeWireValue::Bytes(bytes)) => {
+                Ok(Some(STANDARD.encode(bytes).into()))
+            }
             // Negative 32-bit numbers are written with 64 bits.
-            (Type::Int, Wire::Number(number)) => Ok(Some((number as i64).into())),
-            (Type::Bool, Wire::Number(number)) => Ok(Some((number != 0).into())),
-            (Type::Double, Wire::Double(number)) => Ok(Some(double(number))),
-            (Type::Time, Wire::Bytes(bytes)) => time(bytes, name, "%Y-%m-%dT%H:%M:%SZ"),
-            (Type::MicroTime, Wire::Bytes(bytes)) => time(bytes, name, "%Y-%m-%dT%H:%M:%S.%6fZ"),
-            (Type::Quantity, Wire::Bytes(bytes)) => {
+            (KubeFieldType::Int, KubeWireValue::Number(number)) => Ok(Some((number as i64).into())),
+            (KubeFieldType::Bool, KubeWireValue::Number(number)) => Ok(Some((number != 0).into())),
+            (KubeFieldType::Double, KubeWireValue::Double(number)) => Ok(Some(double(number))),
+            (KubeFieldType::Time, KubeWireValue::Bytes(bytes)) => {
+                time(bytes, name, "%Y-%m-%dT%H:%M:%SZ")
+            }
+            (KubeFieldType::MicroTime, KubeWireValue::Bytes(bytes)) => {
+                time(bytes, name, "%Y-%m-%dT%H:%M:%S.%6fZ")
+            }
+            (KubeFieldType::Quantity, KubeWireValue::Bytes(bytes)) => {
                 let quantity = single(bytes, name)?;
                 Ok(Some(
                     if quantity.is_empty() { "0" } else { quantity }.into(),
                 ))
             }
-            (Type::IntOrString, Wire::Bytes(bytes)) => int_or_string(bytes, name).map(Some),
-            (Type::Json, Wire::Bytes(bytes)) => json(bytes, name),
-            (Type::Words, Wire::Bytes(bytes)) => self.words(bytes, name).map(Some),
-            (Type::Message(at), wire) => {
+            (KubeFieldType::IntOrString, KubeWireValue::Bytes(bytes)) => {
+                int_or_string(bytes, name).map(Some)
+            }
+            (KubeFieldType::Json, KubeWireValue::Bytes(bytes)) => json(bytes, name),
+            (KubeFieldType::StringList, KubeWireValue::Bytes(bytes)) => {
+                self.string_list(bytes, name).map(Some)
+            }
+            (KubeFieldType::Message(at), wire) => {
                 let object = match present {
                     Some(Value::Object(object)) => object,
                     _ => Map::new(),
@@ -163,10 +186,10 @@ impl Decoder<'_> {
                 self.object(at, wire, object, name)
                     .map(|it| Some(it.into()))
             }
-            (Type::Either(at, other), Wire::Bytes(bytes)) => {
+            (KubeFieldType::Either(at, other), KubeWireValue::Bytes(bytes)) => {
                 self.either(at, other, bytes, name).map(Some)
             }
-            _ => Err(Malformed::Misfit(name)),
+            _ => Err(KubeProtoError::WrongWireType(name)),
         }
     }
 
@@ -174,59 +197,73 @@ impl Decoder<'_> {
     fn object(
         &mut self,
         at: usize,
-        wire: Wire<'_>,
+        wire: KubeWireValue<'_>,
         mut object: Map<String, Value>,
         name: &'static str,
-    ) -> Result<Map<String, Value>, Malformed> {
-        let Wire::Bytes(bytes) = wire else {
-            return Err(Malformed::Misfit(name));
+    ) -> Result<Map<String, Value>, KubeProtoError> {
+        let KubeWireValue::Bytes(bytes) = wire else {
+            return Err(KubeProtoError::WrongWireType(name));
         };
         self.message(self.tables.message(at), bytes, &mut object)?;
         Ok(object)
     }
 
-    /// A message that holds another message or an alternative, of which JSON writes the one that is
-    /// set. Go prefers the list and the words to the message, and the message to the flag.
+    /// Decodes a union of a message and an alternative, of which JSON has only the one that is set.
+    /// Go prefers a list to the message, and the message to the boolean.
     fn either(
         &mut self,
         at: usize,
-        other: Other,
+        other: EitherAlternative,
         bytes: &[u8],
         name: &'static str,
-    ) -> Result<Value, Malformed> {
+    ) -> Result<Value, KubeProtoError> {
         let (mut one, mut many, mut flag) = (None, Vec::<Value>::new(), false);
-        let (one_at, other_at) = if other == Other::Bool { (2, 1) } else { (1, 2) };
-        let mut reader = Reader::new(bytes);
+        let (one_at, other_at) = if other == EitherAlternative::Bool {
+            (2, 1)
+        } else {
+            (1, 2)
+        };
+        let mut reader = KubeWireReader::new(bytes);
         while let Some((number, wire)) = reader.next()? {
-            self.fields = self.fields.checked_sub(1).ok_or(Malformed::Many)?;
+            self.fields = self
+                .fields
+                .checked_sub(1)
+                .ok_or(KubeProtoError::TooManyFields)?;
             if number == one_at {
                 one = Some(self.object(at, wire, one.unwrap_or_default(), name)?);
             } else if number == other_at {
                 match (other, wire) {
-                    (Other::List, wire) => {
+                    (EitherAlternative::List, wire) => {
                         many.push(self.object(at, wire, Map::new(), name)?.into());
                     }
-                    (Other::Words, Wire::Bytes(bytes)) => many.push(text(bytes, name)?.into()),
-                    (Other::Bool, Wire::Number(number)) => flag = number != 0,
-                    (Other::Words | Other::Bool, _) => return Err(Malformed::Misfit(name)),
+                    (EitherAlternative::StringList, KubeWireValue::Bytes(bytes)) => {
+                        many.push(text(bytes, name)?.into())
+                    }
+                    (EitherAlternative::Bool, KubeWireValue::Number(number)) => flag = number != 0,
+                    (EitherAlternative::StringList | EitherAlternative::Bool, _) => {
+                        return Err(KubeProtoError::WrongWireType(name));
+                    }
                 }
             }
         }
         Ok(match (many.is_empty(), one, other) {
             (false, ..) => many.into(),
             (true, Some(one), _) => one.into(),
-            (true, None, Other::Bool) => flag.into(),
-            (true, None, Other::List | Other::Words) => Value::Null,
+            (true, None, EitherAlternative::Bool) => flag.into(),
+            (true, None, EitherAlternative::List | EitherAlternative::StringList) => Value::Null,
         })
     }
 
     /// A message with only `repeated string items = 1`, which JSON writes as a list.
-    fn words(&mut self, bytes: &[u8], name: &'static str) -> Result<Value, Malformed> {
+    fn string_list(&mut self, bytes: &[u8], name: &'static str) -> Result<Value, KubeProtoError> {
         let mut words = Vec::new();
-        let mut reader = Reader::new(bytes);
+        let mut reader = KubeWireReader::new(bytes);
         while let Some((number, wire)) = reader.next()? {
-            self.fields = self.fields.checked_sub(1).ok_or(Malformed::Many)?;
-            if let (1, Wire::Bytes(bytes)) = (number, wire) {
+            self.fields = self
+                .fields
+                .checked_sub(1)
+                .ok_or(KubeProtoError::TooManyFields)?;
+            if let (1, KubeWireValue::Bytes(bytes)) = (number, wire) {
                 words.push(text(bytes, name)?.into());
             }
         }
@@ -234,7 +271,7 @@ impl Decoder<'_> {
     }
 }
 
-/// A number as Go writes it: whole numbers without a fraction. A number that JSON cannot express
+/// Converts a double as Go writes it: integers have no fraction. A number that JSON cannot express
 /// becomes null.
 fn double(number: f64) -> Value {
     const EXACT: f64 = 9_007_199_254_740_992.0;
@@ -254,30 +291,31 @@ fn is_zero(value: &Value) -> bool {
     }
 }
 
-/// Seconds (1) and nanoseconds (2). An empty message is Go's zero time and gives none.
-fn time(bytes: &[u8], name: &'static str, format: &str) -> Result<Option<Value>, Malformed> {
+/// Decodes a time from seconds (1) and nanoseconds (2). An empty message is Go's zero time and
+/// yields `None`.
+fn time(bytes: &[u8], name: &'static str, format: &str) -> Result<Option<Value>, KubeProtoError> {
     if bytes.is_empty() {
         return Ok(None);
     }
     let (mut seconds, mut nanos) = (0, 0);
-    let mut reader = Reader::new(bytes);
+    let mut reader = KubeWireReader::new(bytes);
     while let Some((number, wire)) = reader.next()? {
         match (number, wire) {
-            (1, Wire::Number(number)) => seconds = number as i64,
-            (2, Wire::Number(number)) => nanos = number as i32,
+            (1, KubeWireValue::Number(number)) => seconds = number as i64,
+            (2, KubeWireValue::Number(number)) => nanos = number as i32,
             _ => {}
         }
     }
-    let time = Timestamp::new(seconds, nanos).map_err(|_range| Malformed::Time(name))?;
+    let time = Timestamp::new(seconds, nanos).map_err(|_range| KubeProtoError::Time(name))?;
     Ok(Some(time.strftime(format).to_string().into()))
 }
 
 /// The text in field 1 of a message that has no other field.
-fn single<'a>(bytes: &'a [u8], name: &'static str) -> Result<&'a str, Malformed> {
+fn single<'a>(bytes: &'a [u8], name: &'static str) -> Result<&'a str, KubeProtoError> {
     let mut found = "";
-    let mut reader = Reader::new(bytes);
+    let mut reader = KubeWireReader::new(bytes);
     while let Some((number, wire)) = reader.next()? {
-        if let (1, Wire::Bytes(bytes)) = (number, wire) {
+        if let (1, KubeWireValue::Bytes(bytes)) = (number, wire) {
             found = text(bytes, name)?;
         }
     }
@@ -285,14 +323,14 @@ fn single<'a>(bytes: &'a [u8], name: &'static str) -> Result<&'a str, Malformed>
 }
 
 /// Type (1: 0 for a number, 1 for a string), number (2), string (3).
-fn int_or_string(bytes: &[u8], name: &'static str) -> Result<Value, Malformed> {
+fn int_or_string(bytes: &[u8], name: &'static str) -> Result<Value, KubeProtoError> {
     let (mut is_text, mut number, mut word) = (false, 0, "");
-    let mut reader = Reader::new(bytes);
+    let mut reader = KubeWireReader::new(bytes);
     while let Some((at, wire)) = reader.next()? {
         match (at, wire) {
-            (1, Wire::Number(type_)) => is_text = type_ == 1,
-            (2, Wire::Number(value)) => number = value as i64,
-            (3, Wire::Bytes(bytes)) => word = text(bytes, name)?,
+            (1, KubeWireValue::Number(type_)) => is_text = type_ == 1,
+            (2, KubeWireValue::Number(value)) => number = value as i64,
+            (3, KubeWireValue::Bytes(bytes)) => word = text(bytes, name)?,
             _ => {}
         }
     }
@@ -300,11 +338,11 @@ fn int_or_string(bytes: &[u8], name: &'static str) -> Result<Value, Malformed> {
 }
 
 /// JSON in field 1. serde_json bounds its depth.
-fn json(bytes: &[u8], name: &'static str) -> Result<Option<Value>, Malformed> {
+fn json(bytes: &[u8], name: &'static str) -> Result<Option<Value>, KubeProtoError> {
     let text = single(bytes, name)?;
     if text.is_empty() {
         return Ok(None);
     }
-    let value = serde_json::from_str(text).map_err(|_invalid| Malformed::Json(name))?;
+    let value = serde_json::from_str(text).map_err(|_invalid| KubeProtoError::Json(name))?;
     Ok(Some(value))
 }

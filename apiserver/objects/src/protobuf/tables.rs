@@ -1,26 +1,26 @@
-//! The fields of each message. `kinds.txt` has the tables as text, in the order of the groups, one
-//! message per line:
+//! Protobuf field tables for the Kubernetes kinds. `kinds.txt` holds them as text, ordered by API
+//! group, one message per line:
 //!
 //! ```text
 //! kind Lease: metadata 1 ObjectMeta, spec 2 LeaseSpec
 //! LeaseSpec: holderIdentity 1 string?, acquireTime 3 MicroTime, ...
 //! ```
 //!
-//! `?` marks fields that JSON writes even when they are empty (pointers, and fields without
-//! `omitempty`), `[]` a repeated field, `{}` a map from strings, and `<>` a message whose fields
-//! JSON writes in its place. `A|list` is a message that holds one `A` or several, of which JSON
-//! writes the one or the list; `A|bool` and `A|words` work likewise. `-` stands for no fields.
-//! Field numbers come from the `generated.proto` files of k8s.io/api, k8s.io/apimachinery and
-//! k8s.io/apiextensions-apiserver.
+//! `?` marks a field that appears in JSON even when it is empty (pointers, and fields without
+//! `omitempty`), `[]` a repeated field, `{}` a map with string keys, and `<>` a message whose
+//! fields are inlined in JSON. `A|list` is a message that holds either one `A` or several, and
+//! appears in JSON as the value or the list; `A|bool` and `A|words` (a list of strings) work
+//! likewise. `-` means no fields. Field numbers come from the `generated.proto` files of
+//! k8s.io/api, k8s.io/apimachinery and k8s.io/apiextensions-apiserver.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 const TEXT: &str = include_str!("kinds.txt");
 
-/// The type of a field, or of an entry of it.
+/// The type of a field, or of its elements if it is repeated or a map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Type {
+pub(super) enum KubeFieldType {
     Text,
     Bool,
     Int,
@@ -33,68 +33,68 @@ pub(super) enum Type {
     /// A message that holds JSON: FieldsV1, RawExtension.
     Json,
     /// A message that holds a list of strings: ExtraValue.
-    Words,
+    StringList,
     /// Another message.
     Message(usize),
-    /// A message that holds another message or an alternative.
-    Either(usize, Other),
+    /// A message that holds either another message or an alternative value.
+    Either(usize, EitherAlternative),
 }
 
-/// The alternative to the message.
+/// The alternative in a field of type `Either`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Other {
-    /// A list of it.
+pub(super) enum EitherAlternative {
+    /// A list of that message.
     List,
     Bool,
-    Words,
+    StringList,
 }
 
-/// Whether a field occurs once, repeatedly or as a map.
+/// Whether a field is singular, repeated, a map or inlined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Shape {
+pub(super) enum KubeFieldCardinality {
     One,
     Many,
     Map,
     Inline,
 }
 
-/// A field.
+/// One field of a protobuf message.
 #[derive(Clone, Debug)]
-pub(super) struct Field {
+pub(super) struct KubeProtoField {
     pub(super) number: u32,
     pub(super) name: &'static str,
-    pub(super) shape: Shape,
-    pub(super) type_: Type,
-    /// JSON writes it even when it is empty.
-    pub(super) kept: bool,
+    pub(super) shape: KubeFieldCardinality,
+    pub(super) type_: KubeFieldType,
+    /// True if the field appears in JSON even when it is empty.
+    pub(super) emit_empty: bool,
 }
 
-/// A message.
+/// The fields of one protobuf message.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Message {
-    fields: Vec<Field>,
+pub(super) struct KubeProtoMessage {
+    fields: Vec<KubeProtoField>,
 }
 
-impl Message {
-    pub(super) fn field(&self, number: u32) -> Option<&Field> {
+impl KubeProtoMessage {
+    pub(super) fn field(&self, number: u32) -> Option<&KubeProtoField> {
         self.fields.iter().find(|field| field.number == number)
     }
 }
 
-/// All messages.
+/// The field tables of all messages.
 #[derive(Debug, Default)]
-pub(super) struct Tables {
-    messages: Vec<Message>,
-    /// By apiVersion and kind. A kind without an apiVersion exists in every group.
+pub(super) struct KubeProtoTables {
+    messages: Vec<KubeProtoMessage>,
+    /// Message index by apiVersion and kind. A kind without an apiVersion exists in every group.
     kinds: BTreeMap<(&'static str, &'static str), usize>,
 }
 
-impl Tables {
-    pub(super) fn message(&self, at: usize) -> &Message {
+impl KubeProtoTables {
+    pub(super) fn message(&self, at: usize) -> &KubeProtoMessage {
         &self.messages[at]
     }
 
-    pub(super) fn kind(&self, api_version: &str, kind: &str) -> Option<&Message> {
+    pub(super) fn kind(&self, api_version: &str, kind: &str) -> Option<&KubeProtoMessage> {
         let at = self
             .kinds
             .get(&(api_version, kind))
@@ -103,25 +103,25 @@ impl Tables {
     }
 }
 
-/// The tables.
-pub(super) fn tables() -> &'static Tables {
-    static TABLES: OnceLock<Tables> = OnceLock::new();
+/// Returns the tables, which are parsed on first use.
+pub(super) fn tables() -> &'static KubeProtoTables {
+    static TABLES: OnceLock<KubeProtoTables> = OnceLock::new();
     TABLES.get_or_init(|| parse(TEXT).expect("the tables are constant, and a test reads them"))
 }
 
-/// One line of the text: a message's name, and its fields unparsed.
-struct Line {
+/// One line of `kinds.txt`: a message's name and its unparsed fields.
+struct KindsTableLine {
     api_version: &'static str,
     name: &'static str,
     is_kind: bool,
     fields: &'static str,
 }
 
-/// Parses the text. The error is the word that does not parse.
-fn parse(text: &'static str) -> Result<Tables, &'static str> {
+/// Parses the tables. The error is the token that does not parse.
+fn parse(text: &'static str) -> Result<KubeProtoTables, &'static str> {
     let lines = lines(text)?;
     let mut names = BTreeMap::new();
-    let mut tables = Tables::default();
+    let mut tables = KubeProtoTables::default();
     for (at, line) in lines.iter().enumerate() {
         names.insert(line.name, at);
         if line.is_kind {
@@ -132,12 +132,12 @@ fn parse(text: &'static str) -> Result<Tables, &'static str> {
         let words = line.fields.split(", ").filter(|word| *word != "-");
         let fields = words.map(|word| field(word, &names));
         let fields = fields.collect::<Result<_, _>>()?;
-        tables.messages.push(Message { fields });
+        tables.messages.push(KubeProtoMessage { fields });
     }
     Ok(tables)
 }
 
-fn lines(text: &'static str) -> Result<Vec<Line>, &'static str> {
+fn lines(text: &'static str) -> Result<Vec<KindsTableLine>, &'static str> {
     let mut api_version = "";
     let mut lines = Vec::new();
     for line in text
@@ -150,7 +150,7 @@ fn lines(text: &'static str) -> Result<Vec<Line>, &'static str> {
         }
         let (head, fields) = line.split_once(": ").ok_or(line)?;
         let kind = head.strip_prefix("kind ");
-        lines.push(Line {
+        lines.push(KindsTableLine {
             api_version,
             name: kind.unwrap_or(head),
             is_kind: kind.is_some(),
@@ -160,66 +160,69 @@ fn lines(text: &'static str) -> Result<Vec<Line>, &'static str> {
     Ok(lines)
 }
 
-/// Parses `name number type`, the type with its marks.
-fn field(word: &'static str, names: &BTreeMap<&'static str, usize>) -> Result<Field, &'static str> {
+/// Parses `name number type`, including the type's markers.
+fn field(
+    word: &'static str,
+    names: &BTreeMap<&'static str, usize>,
+) -> Result<KubeProtoField, &'static str> {
     let mut parts = word.split(' ');
     let (Some(name), Some(number), Some(type_), None) =
         (parts.next(), parts.next(), parts.next(), parts.next())
     else {
         return Err(word);
     };
-    const SHAPES: [(&str, Shape); 3] = [
-        ("[]", Shape::Many),
-        ("{}", Shape::Map),
-        ("<>", Shape::Inline),
+    const SHAPES: [(&str, KubeFieldCardinality); 3] = [
+        ("[]", KubeFieldCardinality::Many),
+        ("{}", KubeFieldCardinality::Map),
+        ("<>", KubeFieldCardinality::Inline),
     ];
     let marked = SHAPES
         .iter()
         .find_map(|(mark, shape)| Some((type_.strip_prefix(mark)?, *shape)));
-    let (plain, shape) = marked.unwrap_or((type_, Shape::One));
-    let (plain, kept) = match plain.strip_suffix('?') {
+    let (plain, shape) = marked.unwrap_or((type_, KubeFieldCardinality::One));
+    let (plain, emit_empty) = match plain.strip_suffix('?') {
         Some(plain) => (plain, true),
         None => (plain, false),
     };
-    Ok(Field {
+    Ok(KubeProtoField {
         number: number.parse().map_err(|_not_a_number| word)?,
         name,
         shape,
         type_: type_of(plain)
             .or_else(|| message_of(plain, names))
             .ok_or(word)?,
-        kept,
+        emit_empty,
     })
 }
 
-fn type_of(word: &str) -> Option<Type> {
+fn type_of(word: &str) -> Option<KubeFieldType> {
     Some(match word {
-        "string" => Type::Text,
-        "bool" => Type::Bool,
-        "int" => Type::Int,
-        "double" => Type::Double,
-        "bytes" => Type::Bytes,
-        "Time" => Type::Time,
-        "MicroTime" => Type::MicroTime,
-        "Quantity" => Type::Quantity,
-        "IntOrString" => Type::IntOrString,
-        "Json" => Type::Json,
-        "Words" => Type::Words,
+        "string" => KubeFieldType::Text,
+        "bool" => KubeFieldType::Bool,
+        "int" => KubeFieldType::Int,
+        "double" => KubeFieldType::Double,
+        "bytes" => KubeFieldType::Bytes,
+        "Time" => KubeFieldType::Time,
+        "MicroTime" => KubeFieldType::MicroTime,
+        "Quantity" => KubeFieldType::Quantity,
+        "IntOrString" => KubeFieldType::IntOrString,
+        "Json" => KubeFieldType::Json,
+        "Words" => KubeFieldType::StringList,
         _ => return None,
     })
 }
 
-fn message_of(word: &str, names: &BTreeMap<&'static str, usize>) -> Option<Type> {
+fn message_of(word: &str, names: &BTreeMap<&'static str, usize>) -> Option<KubeFieldType> {
     let Some((name, other)) = word.split_once('|') else {
-        return Some(Type::Message(*names.get(word)?));
+        return Some(KubeFieldType::Message(*names.get(word)?));
     };
     let other = match other {
-        "list" => Other::List,
-        "bool" => Other::Bool,
-        "words" => Other::Words,
+        "list" => EitherAlternative::List,
+        "bool" => EitherAlternative::Bool,
+        "words" => EitherAlternative::StringList,
         _ => return None,
     };
-    Some(Type::Either(*names.get(name)?, other))
+    Some(KubeFieldType::Either(*names.get(name)?, other))
 }
 
 #[cfg(test)]

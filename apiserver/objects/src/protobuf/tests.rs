@@ -1,4 +1,4 @@
-//! Bodies exactly as kubectl 1.32 sends them, bodies that no kubectl sends, and random bytes.
+//! Decodes bodies captured from kubectl 1.32, handcrafted bodies, and random bytes.
 
 use serde_json::json;
 
@@ -9,7 +9,8 @@ fn bytes(hex: &str) -> Vec<u8> {
     (0..hex.len()).step_by(2).map(digit).collect()
 }
 
-/// Bodies that kubectl sends for `create` and `auth`, and the objects that they encode.
+/// Returns the bodies that kubectl sends for `create` and `auth`, with the objects that they
+/// encode.
 fn captured() -> Vec<(&'static str, Value)> {
     vec![
         // create configmap game --from-literal=a=b --from-literal=c=
@@ -90,7 +91,7 @@ fn what_kubectl_sends() {
     }
 }
 
-/// A length-delimited field.
+/// Encodes a length-delimited field.
 fn field(number: u64, value: impl AsRef<[u8]>) -> Vec<u8> {
     let value = value.as_ref();
     [
@@ -190,8 +191,8 @@ fn inline_messages_and_repetitions() {
         expected
     );
 
-    // Repeated messages are merged, the last of repeated strings counts, and unknown fields are
-    // skipped.
+    // Repeated occurrences of a message are merged, the last occurrence of a string wins, and
+    // unknown fields are skipped.
     let twice = [
         field(1, field(1, "a")),
         field(1, [field(1, "b"), field(3, "n")].concat()),
@@ -221,7 +222,7 @@ fn double(number: u64, value: f64) -> Vec<u8> {
     [varint(number << 3 | 1), value.to_le_bytes().to_vec()].concat()
 }
 
-/// A schema with every construct that has an encoding of its own.
+/// Encodes a schema with every construct that has a special encoding.
 fn schema() -> Vec<u8> {
     let property = |name: &str, schema: &[Vec<u8>]| {
         let entry = [field(1, name), field(2, schema.concat())].concat();
@@ -269,7 +270,7 @@ fn schema() -> Vec<u8> {
     schema.concat()
 }
 
-/// The JSON of that schema.
+/// Returns the JSON form of `schema`.
 fn read_schema() -> Value {
     json!({
         "type": "object", "required": ["share"], "$ref": "#/definitions/x",
@@ -350,7 +351,7 @@ fn refusals() {
             "v1",
             "ConfigMap",
             vec![0x0a],
-            "400 the protobuf body does not decode: it breaks off",
+            "400 the protobuf body does not decode: the data ends",
         ),
         ("v1", "ConfigMap", vec![0x0a, 0x05, 0x00], "400"),
         ("v1", "ConfigMap", vec![0xff; 11], "400"),
@@ -383,10 +384,10 @@ fn refusals() {
     assert_eq!(decode(&packed).unwrap_err().code(), 415);
 }
 
-/// Pseudo-random numbers that are the same in every run (Marsaglia's xorshift).
-struct Dice(u64);
+/// A deterministic pseudo-random generator (Marsaglia's xorshift).
+struct ProtobufTestRng(u64);
 
-impl Dice {
+impl ProtobufTestRng {
     fn roll(&mut self, sides: usize) -> usize {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -397,7 +398,7 @@ impl Dice {
 
 #[test]
 fn garbage_is_refused_or_read_but_never_harms() {
-    let mut dice = Dice(0x5701);
+    let mut dice = ProtobufTestRng(0x5701);
     let mut bodies: Vec<Vec<u8>> = captured().iter().map(|(hex, _)| bytes(hex)).collect();
     bodies.push(body(
         "apiextensions.k8s.io/v1",

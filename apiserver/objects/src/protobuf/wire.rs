@@ -1,79 +1,80 @@
-//! Reads the wire format: numbered fields, one after another. It knows no message.
+//! Reads the protobuf wire format as a sequence of numbered fields, without a schema.
 
 use thiserror::Error;
 
-/// Why bytes do not decode.
+/// Why a protobuf body cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub(super) enum Malformed {
-    #[error("it breaks off within a field")]
+pub(super) enum KubeProtoError {
+    #[error("the data ends in the middle of a field")]
     Truncated,
-    #[error("a number has more than ten bytes")]
+    #[error("a varint is longer than ten bytes")]
     Varint,
     #[error("field number {0} is not allowed")]
     Number(u64),
     #[error("wire type {0} is not used by Kubernetes")]
     WireType(u8),
-    #[error("{0}: the wire type does not fit the field")]
-    Misfit(&'static str),
-    #[error("{0}: the text is not UTF-8")]
+    #[error("{0}: wrong wire type for this field")]
+    WrongWireType(&'static str),
+    #[error("{0}: the string is not valid UTF-8")]
     Utf8(&'static str),
-    #[error("{0}: the bytes are not JSON")]
+    #[error("{0}: the bytes are not valid JSON")]
     Json(&'static str),
     #[error("{0}: the time is out of range")]
     Time(&'static str),
-    #[error("it is nested too deeply")]
-    Deep,
-    #[error("it has too many fields")]
-    Many,
+    #[error("the message is nested too deeply")]
+    TooDeep,
+    #[error("the message has too many fields")]
+    TooManyFields,
 }
 
 /// The value of one field.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Wire<'a> {
+pub(super) enum KubeWireValue<'a> {
     Number(u64),
     Double(f64),
     Bytes(&'a [u8]),
-    /// Four bytes. No known field is written this way.
-    Four,
+    /// A 32-bit fixed-width value. No known field uses this wire type.
+    Fixed32,
 }
 
 /// Reads the fields of one message.
 #[derive(Debug)]
-pub(super) struct Reader<'a> {
+pub(super) struct KubeWireReader<'a> {
     rest: &'a [u8],
 }
 
-impl<'a> Reader<'a> {
+impl<'a> KubeWireReader<'a> {
     pub(super) const fn new(bytes: &'a [u8]) -> Self {
         Self { rest: bytes }
     }
 
-    /// The next field and its number; none at the end.
-    pub(super) fn next(&mut self) -> Result<Option<(u32, Wire<'a>)>, Malformed> {
+    /// Returns the next field's number and value, or `None` at the end of the message.
+    pub(super) fn next(&mut self) -> Result<Option<(u32, KubeWireValue<'a>)>, KubeProtoError> {
         if self.rest.is_empty() {
             return Ok(None);
         }
         let tag = self.varint()?;
         let number = u32::try_from(tag >> 3).ok().filter(|n| *n > 0);
-        let number = number.ok_or(Malformed::Number(tag >> 3))?;
+        let number = number.ok_or(KubeProtoError::Number(tag >> 3))?;
         let wire = match (tag & 7) as u8 {
-            0 => Wire::Number(self.varint()?),
-            1 => Wire::Double(f64::from_le_bytes(self.array()?)),
+            0 => KubeWireValue::Number(self.varint()?),
+            1 => KubeWireValue::Double(f64::from_le_bytes(self.array()?)),
             2 => {
                 let length = self.varint()?;
-                let length = usize::try_from(length).map_err(|_too_long| Malformed::Truncated)?;
-                Wire::Bytes(self.take(length)?)
+                let length =
+                    usize::try_from(length).map_err(|_too_long| KubeProtoError::Truncated)?;
+                KubeWireValue::Bytes(self.take(length)?)
             }
             5 => {
                 self.take(4)?;
-                Wire::Four
+                KubeWireValue::Fixed32
             }
-            other => return Err(Malformed::WireType(other)),
+            other => return Err(KubeProtoError::WireType(other)),
         };
         Ok(Some((number, wire)))
     }
 
-    fn varint(&mut self) -> Result<u64, Malformed> {
+    fn varint(&mut self) -> Result<u64, KubeProtoError> {
         let mut value = 0;
         for n in 0..10 {
             let [byte] = self.array()?;
@@ -82,26 +83,29 @@ impl<'a> Reader<'a> {
                 return Ok(value);
             }
         }
-        Err(Malformed::Varint)
+        Err(KubeProtoError::Varint)
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
-        let (head, rest) = self.rest.split_first_chunk().ok_or(Malformed::Truncated)?;
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], KubeProtoError> {
+        let (head, rest) = self
+            .rest
+            .split_first_chunk()
+            .ok_or(KubeProtoError::Truncated)?;
         self.rest = rest;
         Ok(*head)
     }
 
-    fn take(&mut self, length: usize) -> Result<&'a [u8], Malformed> {
+    fn take(&mut self, length: usize) -> Result<&'a [u8], KubeProtoError> {
         let (head, rest) = self
             .rest
             .split_at_checked(length)
-            .ok_or(Malformed::Truncated)?;
+            .ok_or(KubeProtoError::Truncated)?;
         self.rest = rest;
         Ok(head)
     }
 }
 
-/// The value of a string field.
-pub(super) fn text<'a>(bytes: &'a [u8], field: &'static str) -> Result<&'a str, Malformed> {
-    std::str::from_utf8(bytes).map_err(|_invalid| Malformed::Utf8(field))
+/// Decodes the value of a string field.
+pub(super) fn text<'a>(bytes: &'a [u8], field: &'static str) -> Result<&'a str, KubeProtoError> {
+    std::str::from_utf8(bytes).map_err(|_invalid| KubeProtoError::Utf8(field))
 }

@@ -1,4 +1,5 @@
-//! The built-in Kubernetes kinds, as far as clients need them. Their schemas come from k8s-openapi.
+//! Descriptors of the built-in Kubernetes kinds that clients need. Their schemas come from
+//! k8s-openapi.
 
 pub mod admission;
 
@@ -18,23 +19,23 @@ use std::sync::{Arc, OnceLock};
 
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret, ServiceAccount};
-use manifests::jsonpath::Path;
+use manifests::jsonpath::JsonPathExpr;
 use schemars::JsonSchema;
 use schemars::generate::SchemaSettings;
 use serde_json::{Value, json};
 
-use super::{Column, Descriptor, Origin, Source, Special, Subresources};
+use super::{Column, ColumnSource, ResourceDescriptor, ResourceOrigin, SpecialKind, Subresources};
 
-/// Group of definitions.
+/// API group of CustomResourceDefinitions.
 pub const DEFINITIONS_GROUP: &str = "apiextensions.k8s.io";
 
-/// Plural of definitions.
+/// Plural of CustomResourceDefinition.
 pub const DEFINITIONS: &str = "customresourcedefinitions";
 
-/// All built-in kinds, in the order of discovery.
+/// Returns all built-in kinds in discovery order.
 #[must_use]
-pub fn descriptors() -> &'static [Arc<Descriptor>] {
-    static ALL: OnceLock<Vec<Arc<Descriptor>>> = OnceLock::new();
+pub fn descriptors() -> &'static [Arc<ResourceDescriptor>] {
+    static ALL: OnceLock<Vec<Arc<ResourceDescriptor>>> = OnceLock::new();
     ALL.get_or_init(|| {
         let all = [
             namespace(),
@@ -55,7 +56,7 @@ pub fn descriptors() -> &'static [Arc<Descriptor>] {
     })
 }
 
-fn base(group: &str, kind: &str, plural: &str, schema: Value) -> Descriptor {
+fn base(group: &str, kind: &str, plural: &str, schema: Value) -> ResourceDescriptor {
     const VERBS: [&str; 8] = [
         "create",
         "delete",
@@ -66,7 +67,7 @@ fn base(group: &str, kind: &str, plural: &str, schema: Value) -> Descriptor {
         "update",
         "watch",
     ];
-    Descriptor {
+    ResourceDescriptor {
         group: group.to_owned(),
         version: "v1".to_owned(),
         storage_version: "v1".to_owned(),
@@ -79,8 +80,8 @@ fn base(group: &str, kind: &str, plural: &str, schema: Value) -> Descriptor {
         schema: Some(Arc::new(schema)),
         unconditional_update: true,
         strategic_merge: true,
-        origin: Origin::BuiltIn,
-        ..Descriptor::default()
+        origin: ResourceOrigin::BuiltIn,
+        ..ResourceDescriptor::default()
     }
 }
 
@@ -95,8 +96,8 @@ fn schema_of<T: JsonSchema>() -> Value {
         .to_value()
 }
 
-fn namespace() -> Descriptor {
-    Descriptor {
+fn namespace() -> ResourceDescriptor {
+    ResourceDescriptor {
         short_names: vec!["ns".into()],
         namespaced: false,
         subresources: Subresources {
@@ -107,35 +108,35 @@ fn namespace() -> Descriptor {
         columns: vec![path("Status", "string", ".status.phase"), age()],
         selectable: vec!["status.phase".into()],
         returns_deleted: true,
-        special: Special::Namespace,
+        special: SpecialKind::Namespace,
         ..base("", "Namespace", "namespaces", schema_of::<Namespace>())
     }
 }
 
-fn config_map() -> Descriptor {
-    Descriptor {
+fn config_map() -> ResourceDescriptor {
+    ResourceDescriptor {
         short_names: vec!["cm".into()],
         columns: vec![count("Data", ".data"), age()],
-        special: Special::ConfigMap,
+        special: SpecialKind::ConfigMap,
         ..base("", "ConfigMap", "configmaps", schema_of::<ConfigMap>())
     }
 }
 
-fn secret() -> Descriptor {
-    Descriptor {
+fn secret() -> ResourceDescriptor {
+    ResourceDescriptor {
         columns: vec![
             path("Type", "string", ".type"),
             count("Data", ".data"),
             age(),
         ],
         selectable: vec!["type".into()],
-        special: Special::Secret,
+        special: SpecialKind::Secret,
         ..base("", "Secret", "secrets", schema_of::<Secret>())
     }
 }
 
-fn service_account() -> Descriptor {
-    Descriptor {
+fn service_account() -> ResourceDescriptor {
+    ResourceDescriptor {
         short_names: vec!["sa".into()],
         columns: vec![count("Secrets", ".secrets"), age()],
         returns_deleted: true,
@@ -143,7 +144,7 @@ fn service_account() -> Descriptor {
             extra: vec!["token"],
             ..Subresources::default()
         },
-        special: Special::Account,
+        special: SpecialKind::Account,
         ..base(
             "",
             "ServiceAccount",
@@ -153,12 +154,12 @@ fn service_account() -> Descriptor {
     }
 }
 
-fn lease() -> Descriptor {
-    Descriptor {
+fn lease() -> ResourceDescriptor {
+    ResourceDescriptor {
         columns: vec![path("Holder", "string", ".spec.holderIdentity"), age()],
         create_on_update: true,
         unconditional_update: false,
-        special: Special::Lease,
+        special: SpecialKind::Lease,
         ..base(
             "coordination.k8s.io",
             "Lease",
@@ -168,9 +169,9 @@ fn lease() -> Descriptor {
     }
 }
 
-/// The kind CustomResourceDefinition. Code checks it (`special/definition.rs`), because its own
-/// schema is recursive, and structural schemas cannot be.
-fn definition() -> Descriptor {
+/// Describes CustomResourceDefinition. It is validated in code, because its own schema is
+/// recursive, which a structural schema cannot express.
+fn definition() -> ResourceDescriptor {
     // kubectl computes patches from the schema, and warns about fields that it does not find there.
     let open = |fields: Value| {
         json!({
@@ -210,7 +211,7 @@ fn definition() -> Descriptor {
             })),
         },
     });
-    Descriptor {
+    ResourceDescriptor {
         short_names: vec!["crd".into(), "crds".into()],
         categories: vec!["api-extensions".into()],
         namespaced: false,
@@ -222,7 +223,7 @@ fn definition() -> Descriptor {
         returns_deleted: true,
         unconditional_update: false,
         generation: true,
-        special: Special::Definition,
+        special: SpecialKind::Definition,
         ..base(
             DEFINITIONS_GROUP,
             "CustomResourceDefinition",
@@ -232,11 +233,11 @@ fn definition() -> Descriptor {
     }
 }
 
-fn parse(text: &str) -> Path {
-    Path::parse(text).expect("paths of built-in columns are constants")
+fn parse(text: &str) -> JsonPathExpr {
+    JsonPathExpr::parse(text).expect("paths of built-in columns are constants")
 }
 
-fn column(name: &str, type_: &str, source: Source) -> Column {
+fn column(name: &str, type_: &str, source: ColumnSource) -> Column {
     Column {
         name: name.to_owned(),
         type_: type_.to_owned(),
@@ -246,11 +247,11 @@ fn column(name: &str, type_: &str, source: Source) -> Column {
 }
 
 fn path(name: &str, type_: &str, json_path: &str) -> Column {
-    column(name, type_, Source::First(vec![parse(json_path)]))
+    column(name, type_, ColumnSource::First(vec![parse(json_path)]))
 }
 
 fn count(name: &str, json_path: &str) -> Column {
-    column(name, "integer", Source::Count(parse(json_path)))
+    column(name, "integer", ColumnSource::Count(parse(json_path)))
 }
 
 fn wide(column: Column) -> Column {
@@ -260,7 +261,7 @@ fn wide(column: Column) -> Column {
     }
 }
 
-/// The last column of every kind.
+/// Returns the Age column, which is the last column of most kinds.
 #[must_use]
 pub fn age() -> Column {
     path("Age", "date", ".metadata.creationTimestamp")

@@ -1,4 +1,4 @@
-//! Makes descriptors from a stored CustomResourceDefinition, one for each served version.
+//! Builds a descriptor for each served version of a stored CustomResourceDefinition (CRD).
 
 mod check;
 mod columns;
@@ -11,27 +11,29 @@ mod path;
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use manifests::jsonpath::Path;
+use manifests::jsonpath::JsonPathExpr;
 use serde_json::Value;
 
-use super::family::Family;
-use super::{Column, Descriptor, Origin, Scale, Source, Special, Subresources};
+use super::crd_versions::CrdVersions;
+use super::{
+    Column, ColumnSource, ResourceDescriptor, ResourceOrigin, ScalePaths, SpecialKind, Subresources,
+};
 use crate::metadata;
-use crate::rules::Rules;
-use crate::running::{INSIDE, QUESTIONS};
-use crate::status::Cause;
-use crate::webhook::Webhook;
+use crate::rules::ValidationRules;
+use crate::status::StatusCause;
+use crate::task_subresources::{SESSION_SUBRESOURCES, STREAM_SUBRESOURCES};
+use crate::webhook::ConversionWebhook;
 
 pub use check::spec as check_spec;
 
-/// The place of the schema in a version.
+/// JSON pointer to the schema within a version.
 const SCHEMA: &str = "/schema/openAPIV3Schema";
 
-/// The descriptors of a definition, best version first. Parts that do not parse are left out,
-/// because the definition was checked when it was written. `defined_at` is the definition's
-/// revision, if it is stored.
+/// Returns the descriptors of a CRD, preferred version first. Parts that do not parse are skipped,
+/// because the CRD was validated when it was written. `defined_at` is the CRD's revision, if it is
+/// stored.
 #[must_use]
-pub fn descriptors(definition: &Value, defined_at: Option<u64>) -> Vec<Descriptor> {
+pub fn descriptors(definition: &Value, defined_at: Option<u64>) -> Vec<ResourceDescriptor> {
     if !is_established(definition) {
         return Vec::new();
     }
@@ -42,13 +44,18 @@ pub fn descriptors(definition: &Value, defined_at: Option<u64>) -> Vec<Descripto
         .find(|v| v["storage"] == true)
         .map(|v| string(v, "/name"));
     let served = versions.iter().filter(|version| version["served"] == true);
-    // Our own kinds have one version, and their readers know the defaults.
-    let family = (spec["group"] != manifests::kinds::GROUP)
-        .then(|| Arc::new(Family::of(spec, Webhook::of(spec), defined_at)));
-    let mut found: Vec<Descriptor> = served
-        .map(|version| Descriptor {
+    // Stoa's own kinds have one version, and their readers apply the defaults themselves.
+    let family = (spec["group"] != manifests::kinds::GROUP).then(|| {
+        Arc::new(CrdVersions::of(
+            spec,
+            ConversionWebhook::of(spec),
+            defined_at,
+        ))
+    });
+    let mut found: Vec<ResourceDescriptor> = served
+        .map(|version| ResourceDescriptor {
             storage_version: storage.clone().unwrap_or_else(|| string(version, "/name")),
-            family: family.clone(),
+            crd_versions: family.clone(),
             defined_at,
             ..descriptor(definition, spec, version)
         })
@@ -57,8 +64,8 @@ pub fn descriptors(definition: &Value, defined_at: Option<u64>) -> Vec<Descripto
     found
 }
 
-/// False while another kind has one of the names. Our own definitions have no status and are always
-/// established.
+/// Returns false while one of the CRD's names conflicts with another kind. Stoa's own CRDs have no
+/// status and are always established.
 fn is_established(definition: &Value) -> bool {
     let conditions = definition
         .pointer("/status/conditions")
@@ -69,14 +76,17 @@ fn is_established(definition: &Value) -> bool {
     })
 }
 
-fn descriptor(definition: &Value, spec: &Value, version: &Value) -> Descriptor {
+fn descriptor(definition: &Value, spec: &Value, version: &Value) -> ResourceDescriptor {
     let (group, kind) = (string(spec, "/group"), string(spec, "/names/kind"));
     let version_name = string(version, "/name");
     let schema = version.pointer(SCHEMA).cloned();
-    let rules = schema
-        .as_ref()
-        .and_then(|schema| Rules::compile(schema, "").ok().flatten().map(Arc::new));
-    Descriptor {
+    let rules = schema.as_ref().and_then(|schema| {
+        ValidationRules::compile(schema, "")
+            .ok()
+            .flatten()
+            .map(Arc::new)
+    });
+    ResourceDescriptor {
         special: special(&group, &kind),
         subresources: subresources(&group, &kind, version),
         list_kind: or(string(spec, "/names/listKind"), || format!("{kind}List")),
@@ -90,13 +100,13 @@ fn descriptor(definition: &Value, spec: &Value, version: &Value) -> Descriptor {
         rules,
         columns: columns(version),
         selectable: selectable(version),
-        origin: Origin::Definition,
+        origin: ResourceOrigin::Definition,
         deprecation: deprecation(&group, &version_name, &kind, version),
         generation: true,
         group,
         kind,
         version: version_name,
-        ..Descriptor::default()
+        ..ResourceDescriptor::default()
     }
 }
 
@@ -120,15 +130,15 @@ fn strings(value: &Value, path: &str) -> Vec<String> {
         .collect()
 }
 
-fn special(group: &str, kind: &str) -> Special {
+fn special(group: &str, kind: &str) -> SpecialKind {
     match (group, kind) {
-        (manifests::kinds::GROUP, "Task") => Special::Task,
-        (manifests::kinds::GROUP, "Offer") => Special::Offer,
-        _ => Special::None,
+        (manifests::kinds::GROUP, "Task") => SpecialKind::Task,
+        (manifests::kinds::GROUP, "Offer") => SpecialKind::Offer,
+        _ => SpecialKind::None,
     }
 }
 
-/// The verbs of the kind. A definition that is being deleted accepts no new objects.
+/// Returns the verbs of a custom resource. A terminating CRD accepts no new objects.
 fn verbs(terminating: bool) -> Vec<String> {
     const ALL: [&str; 8] = [
         "delete",
@@ -151,31 +161,31 @@ fn subresources(group: &str, kind: &str, version: &Value) -> Subresources {
     let scale = declared
         .get("scale")
         .filter(|scale| scale.is_object())
-        .map(|scale| Scale {
+        .map(|scale| ScalePaths {
             spec: string(scale, "/specReplicasPath"),
             status: string(scale, "/statusReplicasPath"),
             selector: Some(string(scale, "/labelSelectorPath")).filter(|path| !path.is_empty()),
         });
     let extra = match special(group, kind) {
-        Special::Offer => vec!["accept", "decline"],
-        Special::Task => {
-            let questions = QUESTIONS.iter().map(|question| question.name);
-            let inside = INSIDE.iter().copied();
+        SpecialKind::Offer => vec!["accept", "decline"],
+        SpecialKind::Task => {
+            let questions = STREAM_SUBRESOURCES.iter().map(|question| question.name);
+            let inside = SESSION_SUBRESOURCES.iter().copied();
             questions.chain(inside).chain(["binding"]).collect()
         }
-        Special::None
-        | Special::Namespace
-        | Special::Account
-        | Special::ConfigMap
-        | Special::Secret
-        | Special::Event
-        | Special::Admission
-        | Special::Service
-        | Special::Lease
-        | Special::Definition
-        | Special::Rbac
-        | Special::Csr
-        | Special::Review => Vec::new(),
+        SpecialKind::None
+        | SpecialKind::Namespace
+        | SpecialKind::Account
+        | SpecialKind::ConfigMap
+        | SpecialKind::Secret
+        | SpecialKind::Event
+        | SpecialKind::Admission
+        | SpecialKind::Service
+        | SpecialKind::Lease
+        | SpecialKind::Definition
+        | SpecialKind::Rbac
+        | SpecialKind::Csr
+        | SpecialKind::Review => Vec::new(),
     };
     Subresources {
         status: declared.get("status").is_some_and(Value::is_object),
@@ -195,14 +205,14 @@ fn columns(version: &Value) -> Vec<Column> {
 }
 
 fn column(declared: &Value) -> Column {
-    let path = Path::parse(&string(declared, "/jsonPath")).ok();
+    let path = JsonPathExpr::parse(&string(declared, "/jsonPath")).ok();
     Column {
         name: string(declared, "/name"),
         type_: string(declared, "/type"),
         format: string(declared, "/format"),
         description: string(declared, "/description"),
         priority: declared["priority"].as_i64().unwrap_or(0),
-        source: Source::First(path.into_iter().collect()),
+        source: ColumnSource::First(path.into_iter().collect()),
     }
 }
 
@@ -226,7 +236,7 @@ fn deprecation(group: &str, version: &str, kind: &str, declared: &Value) -> Opti
     deprecated.then(|| or(own, || format!("{group}/{version} {kind} is deprecated")))
 }
 
-/// Kubernetes' order of versions: v2 before v1 before v1beta1 before v1alpha1, others by name.
+/// Orders versions by Kubernetes priority: v2, v1, v1beta1, v1alpha1, then all others by name.
 #[must_use]
 pub fn by_priority(a: &str, b: &str) -> Ordering {
     match (rank(a), rank(b)) {
@@ -237,7 +247,7 @@ pub fn by_priority(a: &str, b: &str) -> Ordering {
     }
 }
 
-/// Stability (3: stable), major, minor.
+/// Parses a version into its stability (3 is stable), major and minor number.
 fn rank(version: &str) -> Option<(u8, u32, u32)> {
     let rest = version.strip_prefix('v')?;
     let digits = rest
@@ -258,11 +268,11 @@ fn rank(version: &str) -> Option<(u8, u32, u32)> {
     Some((stability, major, minor))
 }
 
-/// `Unsupported value: "x": supported values: "a", "b"`.
-fn unsupported(field: String, value: &str, supported: &[&str]) -> Cause {
+/// Returns the cause `Unsupported value: "x": supported values: "a", "b"`.
+fn unsupported(field: String, value: &str, supported: &[&str]) -> StatusCause {
     let supported: Vec<String> = supported.iter().map(|word| format!("{word:?}")).collect();
     let supported = supported.join(", ");
-    Cause::of(
+    StatusCause::of(
         field,
         format!("Unsupported value: {value:?}: supported values: {supported}"),
     )

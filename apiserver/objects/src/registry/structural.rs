@@ -6,23 +6,23 @@ mod logic;
 use cel::flag;
 use serde_json::Value;
 
-use crate::status::Cause;
+use crate::status::StatusCause;
 
-/// Deepest schema.
+/// Maximum nesting depth of a schema.
 const DEPTH_MAX: usize = 64;
 
-/// The level of a node in a schema.
+/// The position of a node in a schema.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Level {
+enum SchemaLevel {
     Root,
     Item,
     Field,
 }
 
-/// Adds every violation, ordered by text.
-pub fn check(schema: &Value, field: &str, causes: &mut Vec<Cause>) {
+/// Appends every violation to `causes`, sorted by field and message.
+pub fn check(schema: &Value, field: &str, causes: &mut Vec<StatusCause>) {
     let mut found = Vec::new();
-    node(schema, field, Level::Root, 0, &mut found);
+    node(schema, field, SchemaLevel::Root, 0, &mut found);
     if found.is_empty() {
         logic::complete(schema, schema, field, field, &mut found);
     }
@@ -34,18 +34,24 @@ fn word<'s>(schema: &'s Value, name: &str) -> &'s str {
     schema.get(name).and_then(Value::as_str).unwrap_or_default()
 }
 
-fn node(schema: &Value, field: &str, level: Level, depth: usize, causes: &mut Vec<Cause>) {
+fn node(
+    schema: &Value,
+    field: &str,
+    level: SchemaLevel,
+    depth: usize,
+    causes: &mut Vec<StatusCause>,
+) {
     if depth > DEPTH_MAX {
         let text = format!("Invalid value: deeper than {DEPTH_MAX} levels");
-        causes.push(Cause::of(field, text));
+        causes.push(StatusCause::of(field, text));
         return;
     }
     if !schema.is_object() {
-        causes.push(Cause::of(field, "Invalid value: must be an object"));
+        causes.push(StatusCause::of(field, "Invalid value: must be an object"));
         return;
     }
     if word(schema, "type") == "array" && schema.get("items").is_none() {
-        causes.push(Cause::required(
+        causes.push(StatusCause::required(
             format!("{field}.items"),
             "must be specified",
         ));
@@ -57,12 +63,18 @@ fn node(schema: &Value, field: &str, level: Level, depth: usize, causes: &mut Ve
     metadata(schema, field, level, causes);
 }
 
-fn children(schema: &Value, field: &str, level: Level, depth: usize, causes: &mut Vec<Cause>) {
+fn children(
+    schema: &Value,
+    field: &str,
+    level: SchemaLevel,
+    depth: usize,
+    causes: &mut Vec<StatusCause>,
+) {
     if let Some(child) = schema.get("items").filter(|child| !child.is_array()) {
         node(
             child,
             &format!("{field}.items"),
-            Level::Item,
+            SchemaLevel::Item,
             depth + 1,
             causes,
         );
@@ -70,7 +82,7 @@ fn children(schema: &Value, field: &str, level: Level, depth: usize, causes: &mu
     let properties = schema.get("properties").and_then(Value::as_object);
     for (name, child) in properties.into_iter().flatten() {
         let place = format!("{field}.properties[{name}]");
-        node(child, &place, Level::Field, depth + 1, causes);
+        node(child, &place, SchemaLevel::Field, depth + 1, causes);
     }
     let Some(rest) = schema
         .get("additionalProperties")
@@ -79,15 +91,18 @@ fn children(schema: &Value, field: &str, level: Level, depth: usize, causes: &mu
         return;
     };
     let place = format!("{field}.additionalProperties");
-    if level == Level::Root {
-        causes.push(Cause::forbidden(&place, "must not be used at the root"));
+    if level == SchemaLevel::Root {
+        causes.push(StatusCause::forbidden(
+            &place,
+            "must not be used at the root",
+        ));
     }
     if rest.is_object() {
-        node(rest, &place, Level::Field, depth + 1, causes);
+        node(rest, &place, SchemaLevel::Field, depth + 1, causes);
     }
 }
 
-fn extensions(schema: &Value, field: &str, causes: &mut Vec<Cause>) {
+fn extensions(schema: &Value, field: &str, causes: &mut Vec<StatusCause>) {
     if !flag(schema, "x-kubernetes-int-or-string") {
         return;
     }
@@ -97,7 +112,7 @@ fn extensions(schema: &Value, field: &str, causes: &mut Vec<Cause>) {
     ] {
         if flag(schema, word) {
             const TEXT: &str = "must be false if x-kubernetes-int-or-string is true";
-            causes.push(Cause::invalid(
+            causes.push(StatusCause::invalid(
                 format!("{field}.{word}"),
                 &true.into(),
                 TEXT,
@@ -106,7 +121,7 @@ fn extensions(schema: &Value, field: &str, causes: &mut Vec<Cause>) {
     }
 }
 
-fn typed(schema: &Value, field: &str, level: Level, causes: &mut Vec<Cause>) {
+fn typed(schema: &Value, field: &str, level: SchemaLevel, causes: &mut Vec<StatusCause>) {
     let kind = word(schema, "type");
     let place = format!("{field}.type");
     let embedded = flag(schema, "x-kubernetes-embedded-resource");
@@ -115,24 +130,24 @@ fn typed(schema: &Value, field: &str, level: Level, causes: &mut Vec<Cause>) {
     if embedded && kind != "object" {
         const TEXT: &str = "must be object if x-kubernetes-embedded-resource is true";
         causes.push(match kind {
-            "" => Cause::required(&place, TEXT),
-            other => Cause::invalid(&place, &other.into(), TEXT),
+            "" => StatusCause::required(&place, TEXT),
+            other => StatusCause::invalid(&place, &other.into(), TEXT),
         });
     } else if kind.is_empty() && !open {
         let text = match level {
-            Level::Root => "must not be empty at the root",
-            Level::Item => "must not be empty for specified array items",
-            Level::Field => "must not be empty for specified object fields",
+            SchemaLevel::Root => "must not be empty at the root",
+            SchemaLevel::Item => "must not be empty for specified array items",
+            SchemaLevel::Field => "must not be empty for specified object fields",
         };
-        causes.push(Cause::required(&place, text));
+        causes.push(StatusCause::required(&place, text));
     }
     if embedded && schema.get("additionalProperties").is_some() {
         let place = format!("{field}.additionalProperties");
         let text = "must not be used if x-kubernetes-embedded-resource is set";
-        causes.push(Cause::forbidden(place, text));
+        causes.push(StatusCause::forbidden(place, text));
     }
-    if level == Level::Root && !matches!(kind, "" | "object") {
-        causes.push(Cause::invalid(
+    if level == SchemaLevel::Root && !matches!(kind, "" | "object") {
+        causes.push(StatusCause::invalid(
             &place,
             &kind.into(),
             "must be object at the root",
@@ -144,13 +159,13 @@ fn typed(schema: &Value, field: &str, level: Level, causes: &mut Vec<Cause>) {
         .is_none_or(|all| all.is_empty());
     if embedded && bare && !flag(schema, "x-kubernetes-preserve-unknown-fields") {
         const TEXT: &str = "must not be empty if x-kubernetes-embedded-resource is true without x-kubernetes-preserve-unknown-fields";
-        causes.push(Cause::required(format!("{field}.properties"), TEXT));
+        causes.push(StatusCause::required(format!("{field}.properties"), TEXT));
     }
 }
 
-/// Checks the schema of metadata. It may only restrict the names.
-fn metadata(schema: &Value, field: &str, level: Level, causes: &mut Vec<Cause>) {
-    let checked = level == Level::Root || flag(schema, "x-kubernetes-embedded-resource");
+/// Validates the schema of `metadata`, which may restrict only `name` and `generateName`.
+fn metadata(schema: &Value, field: &str, level: SchemaLevel, causes: &mut Vec<StatusCause>) {
+    let checked = level == SchemaLevel::Root || flag(schema, "x-kubernetes-embedded-resource");
     let property = |name: &str| schema.get("properties").and_then(|all| all.get(name));
     for name in ["kind", "apiVersion"].into_iter().filter(|_| checked) {
         if let Some(kind) = property(name)
@@ -158,7 +173,7 @@ fn metadata(schema: &Value, field: &str, level: Level, causes: &mut Vec<Cause>) 
             .filter(|kind| *kind != "string")
         {
             let place = format!("{field}.properties[{name}].type");
-            causes.push(Cause::invalid(place, &kind.into(), "must be string"));
+            causes.push(StatusCause::invalid(place, &kind.into(), "must be string"));
         }
     }
     let Some(own) = property("metadata").filter(|_| checked) else {
@@ -167,15 +182,15 @@ fn metadata(schema: &Value, field: &str, level: Level, causes: &mut Vec<Cause>) 
     let place = format!("{field}.properties[metadata]");
     if word(own, "type") != "object" {
         let kind = word(own, "type").into();
-        causes.push(Cause::invalid(
+        causes.push(StatusCause::invalid(
             format!("{place}.type"),
             &kind,
             "must be object",
         ));
     }
-    if level == Level::Root && !only_names(own) {
+    if level == SchemaLevel::Root && !only_names(own) {
         const TEXT: &str = "must not specify anything other than name and generateName, but metadata is implicitly specified";
-        causes.push(Cause::forbidden(place, TEXT));
+        causes.push(StatusCause::forbidden(place, TEXT));
     }
 }
 
@@ -261,7 +276,7 @@ mod tests {
         ] {
             let mut causes = Vec::new();
             check(&schema, "s", &mut causes);
-            let found: Vec<_> = causes.iter().map(Cause::line).collect();
+            let found: Vec<_> = causes.iter().map(StatusCause::line).collect();
             let found = found.join("\n");
             assert!(
                 found.starts_with(text) && found.is_empty() == text.is_empty(),

@@ -1,30 +1,30 @@
-//! Resources that show the objects of another resource with other field names: events.k8s.io/v1
-//! Event shows core/v1 Event. Objects are stored in one form; a view knows how to convert.
+//! Resources that serve another resource's objects with different field names: events.k8s.io/v1
+//! Event is a view of core/v1 Event. Objects are stored in one form, and the view converts them.
 
 use std::borrow::Cow;
 use std::sync::Arc;
 
 use serde_json::Value;
 
-use super::{Descriptor, Special};
+use super::{ResourceDescriptor, SpecialKind};
 
 /// How a view differs from the stored resource.
 #[derive(Clone, Debug)]
-pub struct View {
-    /// The resource that stores them.
-    pub stored: Arc<Descriptor>,
+pub struct ResourceView {
+    /// The resource that stores the objects.
+    pub stored: Arc<ResourceDescriptor>,
     /// Field names in this view, and their stored names.
     pub renames: &'static [(&'static str, &'static str)],
 }
 
-impl Descriptor {
-    /// The resource that stores the objects: itself, unless it is a view.
+impl ResourceDescriptor {
+    /// Returns the resource that stores the objects, which is this one unless it is a view.
     #[must_use]
     pub fn stored(&self) -> &Self {
         self.view.as_ref().map_or(self, |view| &view.stored)
     }
 
-    /// True if stored bytes can be shown unchanged.
+    /// Returns true if stored bytes can be served unchanged.
     #[must_use]
     pub fn is_as_stored(&self) -> bool {
         self.version == self.storage_version && self.view.is_none()
@@ -39,7 +39,7 @@ impl Descriptor {
     }
 
     /// Converts a stored object to this view. Other values stay unchanged.
-    pub fn to_shown(&self, object: &mut Value) {
+    pub fn to_view(&self, object: &mut Value) {
         if let Some(view) = self.view.as_ref().filter(|_| object["kind"] == *self.kind) {
             rename(
                 object,
@@ -49,11 +49,11 @@ impl Descriptor {
         }
     }
 
-    /// The path of a field in the stored object, given its path in this view.
+    /// Translates a field path in this view to the path in the stored object.
     #[must_use]
     pub fn stored_path<'a>(&self, path: &'a str) -> Cow<'a, str> {
-        // In core/v1 the field lies inside another one.
-        if self.special == Special::Event && path == "source" {
+        // In core/v1 the selectable field `source` means `source.component`.
+        if self.special == SpecialKind::Event && path == "source" {
             return Cow::Borrowed("source.component");
         }
         let Some(view) = &self.view else {

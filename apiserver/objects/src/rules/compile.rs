@@ -1,19 +1,19 @@
-//! Compiles the rules of a schema and reports their mistakes.
+//! Compiles the CEL rules of a schema and reports their errors.
 
 use std::collections::BTreeMap;
 
-use cel::{Program, Type, entries, flag};
+use cel::{CelProgram, CelType, entries, flag};
 use serde_json::Value as Json;
 
-use crate::status::Cause;
+use crate::status::StatusCause;
 
 /// One `x-kubernetes-validations` entry.
 #[derive(Debug)]
-pub(super) struct Rule {
-    pub(super) program: Program,
+pub(super) struct ValidationRule {
+    pub(super) program: CelProgram,
     pub(super) rule: String,
     pub(super) message: String,
-    pub(super) message_expression: Option<(Program, String)>,
+    pub(super) message_expression: Option<(CelProgram, String)>,
     pub(super) reason: String,
     /// Relative to the node, without a leading dot.
     pub(super) field_path: String,
@@ -21,37 +21,42 @@ pub(super) struct Rule {
     pub(super) optional_old: bool,
 }
 
-/// The rules of a schema's node and of the nodes below. Nodes without rules are left out.
+/// The rules of a schema node and its descendants. Nodes without rules are omitted.
 #[derive(Debug, Default)]
-pub(super) struct Node {
-    pub(super) rules: Vec<Rule>,
-    pub(super) properties: BTreeMap<String, Node>,
-    pub(super) items: Option<Box<Node>>,
-    pub(super) rest: Option<Box<Node>>,
+pub(super) struct RuleNode {
+    pub(super) rules: Vec<ValidationRule>,
+    pub(super) properties: BTreeMap<String, RuleNode>,
+    pub(super) items: Option<Box<RuleNode>>,
+    pub(super) additional_properties: Option<Box<RuleNode>>,
 }
 
-impl Node {
+impl RuleNode {
     pub(super) fn is_empty(&self) -> bool {
         self.rules.is_empty()
             && self.properties.is_empty()
             && self.items.is_none()
-            && self.rest.is_none()
+            && self.additional_properties.is_none()
     }
 
-    /// Notes the patterns in rules that do not compile. A definition that is stored keeps its other rules all the same.
-    pub(super) fn check_patterns(&self, field: &str, causes: &mut Vec<Cause>) {
+    /// Reports regular expression literals that do not compile. This is separate from compilation,
+    /// so that a stored CRD keeps its other rules.
+    pub(super) fn check_patterns(&self, field: &str, causes: &mut Vec<StatusCause>) {
         for (n, rule) in self.rules.iter().enumerate() {
             if let Some(problem) = rule.program.broken_pattern() {
                 let place = format!("{field}.x-kubernetes-validations[{n}].rule");
                 let text = format!("program instantiation failed: {problem}");
-                causes.push(Cause::invalid(place, &rule.rule.as_str().into(), &text));
+                causes.push(StatusCause::invalid(
+                    place,
+                    &rule.rule.as_str().into(),
+                    &text,
+                ));
             }
         }
         for (name, below) in &self.properties {
             below.check_patterns(&format!("{field}.properties[{name}]"), causes);
         }
         let rest = self
-            .rest
+            .additional_properties
             .iter()
             .map(|below| (below, "additionalProperties"));
         let below = self.items.iter().map(|below| (below, "items")).chain(rest);
@@ -61,23 +66,23 @@ impl Node {
     }
 }
 
-/// Compiles a schema. `apart` is the outermost list above whose old and new items cannot be matched,
-/// if there is one.
+/// Compiles the rules of a schema. `uncorrelatable` is the outermost enclosing list whose old and
+/// new items cannot be correlated, if any.
 pub(super) fn node(
     schema: &Json,
     root: bool,
     field: &str,
-    apart: Option<&str>,
-    causes: &mut Vec<Cause>,
-) -> Node {
-    let mut made = Node::default();
+    uncorrelatable: Option<&str>,
+    causes: &mut Vec<StatusCause>,
+) -> RuleNode {
+    let mut made = RuleNode::default();
     let own = schema
         .get("x-kubernetes-validations")
         .and_then(Json::as_array);
     for (n, entry) in own.into_iter().flatten().enumerate() {
         let place = format!("{field}.x-kubernetes-validations[{n}]");
         made.rules
-            .extend(rule(schema, root, entry, &place, apart, causes));
+            .extend(rule(schema, root, entry, &place, uncorrelatable, causes));
     }
     let properties = schema.get("properties").and_then(Json::as_object);
     for (name, inner) in properties.into_iter().flatten() {
@@ -85,7 +90,7 @@ pub(super) fn node(
             inner,
             false,
             &format!("{field}.properties[{name}]"),
-            apart,
+            uncorrelatable,
             causes,
         );
         if !below.is_empty() {
@@ -94,8 +99,18 @@ pub(super) fn node(
     }
     if let Some(inner) = schema.get("items").filter(|inner| inner.is_object()) {
         let keyed = schema.get("x-kubernetes-list-type") == Some(&Json::from("map"));
-        let apart = if keyed { apart } else { apart.or(Some(field)) };
-        let below = node(inner, false, &format!("{field}.items"), apart, causes);
+        let uncorrelatable = if keyed {
+            uncorrelatable
+        } else {
+            uncorrelatable.or(Some(field))
+        };
+        let below = node(
+            inner,
+            false,
+            &format!("{field}.items"),
+            uncorrelatable,
+            causes,
+        );
         made.items = Some(Box::new(below)).filter(|below| !below.is_empty());
     }
     if let Some(inner) = entries(schema) {
@@ -103,10 +118,10 @@ pub(super) fn node(
             inner,
             false,
             &format!("{field}.additionalProperties"),
-            apart,
+            uncorrelatable,
             causes,
         );
-        made.rest = Some(Box::new(below)).filter(|below| !below.is_empty());
+        made.additional_properties = Some(Box::new(below)).filter(|below| !below.is_empty());
     }
     made
 }
@@ -116,34 +131,34 @@ fn rule(
     root: bool,
     entry: &Json,
     place: &str,
-    apart: Option<&str>,
-    causes: &mut Vec<Cause>,
-) -> Option<Rule> {
+    uncorrelatable: Option<&str>,
+    causes: &mut Vec<StatusCause>,
+) -> Option<ValidationRule> {
     let word = |name: &str| {
         let word = entry.get(name).and_then(Json::as_str);
         word.unwrap_or_default().to_owned()
     };
     let rule = word("rule");
     if rule.trim().is_empty() {
-        causes.push(Cause::required(
+        causes.push(StatusCause::required(
             format!("{place}.rule"),
             "rule is not specified",
         ));
         return None;
     }
     let optional_old = flag(entry, "optionalOldSelf");
-    let of_self = Type::of(schema, root).unwrap_or(Type::Dyn);
+    let of_self = CelType::of(schema, root).unwrap_or(CelType::Dyn);
     let old = if optional_old {
-        Type::optional(of_self.clone())
+        CelType::optional(of_self.clone())
     } else {
         of_self.clone()
     };
     let variables = [("self", of_self), ("oldSelf", old)];
     let mut refuse = |part: &str, text: String| {
         let text = format!("Invalid value: {}: {text}", shown(entry));
-        causes.push(Cause::of(format!("{place}.{part}"), text));
+        causes.push(StatusCause::of(format!("{place}.{part}"), text));
     };
-    let program = match Program::typed(&rule, &variables) {
+    let program = match CelProgram::typed(&rule, &variables) {
         Ok((program, gives)) if gives.shown == "bool" => program,
         Ok(_) => {
             refuse("rule", "cel expression must evaluate to a bool".to_owned());
@@ -155,7 +170,7 @@ fn rule(
         }
     };
     let expression = word("messageExpression");
-    let message_expression = match Program::typed(&expression, &variables) {
+    let message_expression = match CelProgram::typed(&expression, &variables) {
         _ if expression.is_empty() => None,
         Ok((program, gives)) if gives.shown == "string" => Some((program, expression)),
         Ok(_) => {
@@ -174,8 +189,8 @@ fn rule(
         }
     };
     let reads_old = program.mentions("oldSelf");
-    check_old(entry, &rule, reads_old, place, apart, causes);
-    Some(Rule {
+    check_old(entry, &rule, reads_old, place, uncorrelatable, causes);
+    Some(ValidationRule {
         program,
         message: word("message").trim().to_owned(),
         message_expression,
@@ -192,18 +207,22 @@ fn check_old(
     rule: &str,
     reads_old: bool,
     place: &str,
-    apart: Option<&str>,
-    causes: &mut Vec<Cause>,
+    uncorrelatable: Option<&str>,
+    causes: &mut Vec<StatusCause>,
 ) {
-    if let (true, Some(apart)) = (reads_old, apart) {
+    if let (true, Some(uncorrelatable)) = (reads_old, uncorrelatable) {
         let text = format!(
-            "oldSelf cannot be used on the uncorrelatable portion of the schema within {apart}"
+            "oldSelf cannot be used on the uncorrelatable portion of the schema within {uncorrelatable}"
         );
-        causes.push(Cause::invalid(format!("{place}.rule"), &rule.into(), &text));
+        causes.push(StatusCause::invalid(
+            format!("{place}.rule"),
+            &rule.into(),
+            &text,
+        ));
     }
     if let (false, Some(flag)) = (reads_old, entry.get("optionalOldSelf")) {
         let text = "may not be set if oldSelf is not used in rule";
-        causes.push(Cause::invalid(
+        causes.push(StatusCause::invalid(
             format!("{place}.optionalOldSelf"),
             flag,
             text,
@@ -211,7 +230,7 @@ fn check_old(
     }
 }
 
-/// The rule as Kubernetes prints it: all fields, with the names of its Go type.
+/// Formats the rule as Kubernetes does: all fields, named as in its Go type.
 fn shown(entry: &Json) -> String {
     let text = |name: &str| entry.get(name).cloned().unwrap_or_else(|| "".into());
     let other = |name: &str| entry.get(name).cloned().unwrap_or_default();

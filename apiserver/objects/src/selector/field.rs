@@ -2,30 +2,30 @@
 
 use serde_json::Value;
 
-use crate::registry::Descriptor;
-use crate::status::Failure;
+use crate::registry::ResourceDescriptor;
+use crate::status::StatusError;
 
 /// One requirement on a field.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Requirement {
+pub struct FieldRequirement {
     /// JSON path without a leading dot, e.g. `spec.agent`.
     pub path: String,
-    /// True: must equal the value. False: must differ.
+    /// True if the field must equal the value, false if it must differ.
     pub equal: bool,
     /// The expected value. An absent field equals the empty string.
     pub value: String,
 }
 
-impl Requirement {
-    /// True if the object meets the requirement.
+impl FieldRequirement {
+    /// Returns true if the object meets the requirement.
     #[must_use]
     pub fn holds(&self, object: &Value) -> bool {
         (value_at(object, &self.path) == self.value) == self.equal
     }
 }
 
-/// The text of a field for selectors: strings unchanged, numbers and booleans as JSON, everything
-/// else (also an absent field) as the empty string.
+/// Returns a field's value as selectors compare it: strings unchanged, numbers and booleans as
+/// JSON, and anything else, including an absent field, as the empty string.
 #[must_use]
 pub fn value_at(object: &Value, path: &str) -> String {
     let mut place = object;
@@ -38,7 +38,7 @@ pub fn value_at(object: &Value, path: &str) -> String {
     text_of(place)
 }
 
-/// The text of a value for selectors.
+/// Formats a value as selectors compare it.
 #[must_use]
 pub fn text_of(value: &Value) -> String {
     match value {
@@ -52,7 +52,10 @@ pub fn text_of(value: &Value) -> String {
 ///
 /// # Errors
 /// 400 when it does not parse or names a field that is not selectable.
-pub fn parse(text: &str, resource: &Descriptor) -> Result<Vec<Requirement>, Failure> {
+pub fn parse(
+    text: &str,
+    resource: &ResourceDescriptor,
+) -> Result<Vec<FieldRequirement>, StatusError> {
     let terms = split(text, ',');
     let filled = terms.iter().filter(|term| !term.is_empty());
     filled
@@ -60,10 +63,10 @@ pub fn parse(text: &str, resource: &Descriptor) -> Result<Vec<Requirement>, Fail
         .collect()
 }
 
-/// The name that every selected object must have, for authorisation. None for a selector with
-/// escapes, because names need none.
+/// Returns the name that every selected object must have, for authorisation. Returns `None` for a
+/// selector with escapes, because names never need them.
 #[must_use]
-pub fn demanded_name(text: &str) -> Option<String> {
+pub fn required_name(text: &str) -> Option<String> {
     let exact = |term: &str| {
         let value = term.strip_prefix("metadata.name=")?;
         let value = value.strip_prefix('=').unwrap_or(value);
@@ -75,30 +78,34 @@ pub fn demanded_name(text: &str) -> Option<String> {
         .flatten()
 }
 
-fn requirement(term: &str, text: &str, resource: &Descriptor) -> Result<Requirement, Failure> {
+fn requirement(
+    term: &str,
+    text: &str,
+    resource: &ResourceDescriptor,
+) -> Result<FieldRequirement, StatusError> {
     let parsed = ["!=", "==", "="].into_iter().find_map(|op| {
         let (path, value) = term.split_once(op)?;
         Some((path, op, value))
     });
-    // `a==b` also contains `=`, and `!=` must win over `=`: the order of the table decides.
+    // The order matters: `!=` and `==` both contain `=`, so they are tried first.
     let Some((path, op, raw)) = parsed else {
         let message = format!("invalid selector: '{text}'; can't understand '{term}'");
-        return Err(Failure::bad_request(message));
+        return Err(StatusError::bad_request(message));
     };
     let selectable = matches!(path, "metadata.name" | "metadata.namespace")
         || resource.selectable.iter().any(|own| own == path);
     if !selectable {
-        return Err(Failure::bad_request(unknown(path, resource)));
+        return Err(StatusError::bad_request(unknown(path, resource)));
     }
-    Ok(Requirement {
+    Ok(FieldRequirement {
         path: resource.stored_path(path).into_owned(),
         equal: op != "!=",
         value: unescape(raw, text)?,
     })
 }
 
-/// The error for a field that is not selectable.
-fn unknown(path: &str, resource: &Descriptor) -> String {
+/// Returns the error message for a field that is not selectable.
+fn unknown(path: &str, resource: &ResourceDescriptor) -> String {
     if resource.strategic_merge && resource.selectable.is_empty() {
         format!(
             "\"{path}\" is not a known field selector: only \"metadata.name\", \"metadata.namespace\""
@@ -123,7 +130,7 @@ fn split(text: &str, separator: char) -> Vec<String> {
     terms
 }
 
-fn unescape(raw: &str, text: &str) -> Result<String, Failure> {
+fn unescape(raw: &str, text: &str) -> Result<String, StatusError> {
     let mut plain = String::with_capacity(raw.len());
     let mut chars = raw.chars();
     while let Some(c) = chars.next() {
@@ -134,13 +141,13 @@ fn unescape(raw: &str, text: &str) -> Result<String, Failure> {
                     let shown = other.map(String::from).unwrap_or_default();
                     let message =
                         format!("invalid field selector: invalid escape sequence: \\{shown}");
-                    return Err(Failure::bad_request(message));
+                    return Err(StatusError::bad_request(message));
                 }
             },
             '=' => {
                 let message =
                     format!("invalid field selector: unescaped character in value: = in '{text}'");
-                return Err(Failure::bad_request(message));
+                return Err(StatusError::bad_request(message));
             }
             other => plain.push(other),
         }
@@ -152,10 +159,10 @@ fn unescape(raw: &str, text: &str) -> Result<String, Failure> {
 mod tests {
     use super::*;
 
-    fn tasks() -> Descriptor {
-        Descriptor {
+    fn tasks() -> ResourceDescriptor {
+        ResourceDescriptor {
             selectable: vec!["spec.agent".into()],
-            ..Descriptor::default()
+            ..ResourceDescriptor::default()
         }
     }
 
@@ -195,7 +202,7 @@ mod tests {
             (r"spec.agent=a\,metadata.name=x", None),
             ("", None),
         ] {
-            assert_eq!(demanded_name(text).as_deref(), name, "{text}");
+            assert_eq!(required_name(text).as_deref(), name, "{text}");
         }
     }
 

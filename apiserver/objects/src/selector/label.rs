@@ -2,11 +2,11 @@
 
 use serde_json::{Map, Value};
 
-use crate::status::Failure;
+use crate::status::StatusError;
 
 /// How a requirement compares a label with its values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Operator {
+pub enum LabelOperator {
     /// Present, with one of the values.
     In,
     /// Absent, or with none of the values.
@@ -23,44 +23,44 @@ pub enum Operator {
 
 /// One requirement on a label.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Requirement {
+pub struct LabelRequirement {
     /// The label's key.
     pub key: String,
     /// The comparison.
-    pub operator: Operator,
+    pub operator: LabelOperator,
     /// The values; none for Exists and DoesNotExist.
     pub values: Vec<String>,
 }
 
-impl Requirement {
-    /// True if the labels meet the requirement.
+impl LabelRequirement {
+    /// Returns true if the labels meet the requirement.
     #[must_use]
     pub fn holds(&self, labels: Option<&Map<String, Value>>) -> bool {
         let value = labels
             .and_then(|all| all.get(&self.key))
             .and_then(Value::as_str);
         match self.operator {
-            Operator::In => value.is_some_and(|v| self.has(v)),
-            Operator::NotIn => value.is_none_or(|v| !self.has(v)),
-            Operator::Exists => value.is_some(),
-            Operator::DoesNotExist => value.is_none(),
-            Operator::Greater => self.compare(value).is_some_and(|(own, bound)| own > bound),
-            Operator::Less => self.compare(value).is_some_and(|(own, bound)| own < bound),
+            LabelOperator::In => value.is_some_and(|v| self.has(v)),
+            LabelOperator::NotIn => value.is_none_or(|v| !self.has(v)),
+            LabelOperator::Exists => value.is_some(),
+            LabelOperator::DoesNotExist => value.is_none(),
+            LabelOperator::Greater => self.compare(value).is_some_and(|(own, bound)| own > bound),
+            LabelOperator::Less => self.compare(value).is_some_and(|(own, bound)| own < bound),
         }
     }
 
-    /// The only value that the label may have, if there is exactly one.
+    /// Returns the value that the label must have, if exactly one is allowed.
     #[must_use]
     pub fn exact(&self) -> Option<&str> {
         match (self.operator, self.values.as_slice()) {
-            (Operator::In, [one]) => Some(one),
+            (LabelOperator::In, [one]) => Some(one),
             (
-                Operator::In
-                | Operator::NotIn
-                | Operator::Exists
-                | Operator::DoesNotExist
-                | Operator::Greater
-                | Operator::Less,
+                LabelOperator::In
+                | LabelOperator::NotIn
+                | LabelOperator::Exists
+                | LabelOperator::DoesNotExist
+                | LabelOperator::Greater
+                | LabelOperator::Less,
                 [..],
             ) => None,
         }
@@ -79,8 +79,8 @@ impl Requirement {
 ///
 /// # Errors
 /// 400 with the token that was found and those that were expected.
-pub fn parse(text: &str) -> Result<Vec<Requirement>, Failure> {
-    let mut parser = Parser {
+pub fn parse(text: &str) -> Result<Vec<LabelRequirement>, StatusError> {
+    let mut parser = LabelSelectorParser {
         tokens: tokens(text),
         next: 0,
     };
@@ -89,11 +89,11 @@ pub fn parse(text: &str) -> Result<Vec<Requirement>, Failure> {
     Ok(requirements)
 }
 
-fn fail(message: &str) -> Failure {
-    Failure::bad_request(format!("unable to parse requirement: {message}"))
+fn fail(message: &str) -> StatusError {
+    StatusError::bad_request(format!("unable to parse requirement: {message}"))
 }
 
-/// Splits a text into words and punctuation. White space separates them.
+/// Splits a selector into identifiers and punctuation, dropping whitespace.
 fn tokens(text: &str) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
     let mut in_word = false;
@@ -120,12 +120,12 @@ fn tokens(text: &str) -> Vec<String> {
     found
 }
 
-struct Parser {
+struct LabelSelectorParser {
     tokens: Vec<String>,
     next: usize,
 }
 
-impl Parser {
+impl LabelSelectorParser {
     fn peek(&self) -> &str {
         self.tokens.get(self.next).map_or("", String::as_str)
     }
@@ -136,7 +136,7 @@ impl Parser {
         token
     }
 
-    fn requirements(&mut self) -> Result<Vec<Requirement>, Failure> {
+    fn requirements(&mut self) -> Result<Vec<LabelRequirement>, StatusError> {
         let mut found = Vec::new();
         while !self.peek().is_empty() {
             found.push(self.requirement()?);
@@ -156,23 +156,23 @@ impl Parser {
         Ok(found)
     }
 
-    fn requirement(&mut self) -> Result<Requirement, Failure> {
+    fn requirement(&mut self) -> Result<LabelRequirement, StatusError> {
         let negated = self.peek() == "!";
         if negated {
             self.take();
         }
         let key = self.word("identifier")?;
         if negated {
-            return Ok(Requirement {
+            return Ok(LabelRequirement {
                 key,
-                operator: Operator::DoesNotExist,
+                operator: LabelOperator::DoesNotExist,
                 values: Vec::new(),
             });
         }
         if matches!(self.peek(), "" | ",") {
-            return Ok(Requirement {
+            return Ok(LabelRequirement {
                 key,
-                operator: Operator::Exists,
+                operator: LabelOperator::Exists,
                 values: Vec::new(),
             });
         }
@@ -182,21 +182,21 @@ impl Parser {
         } else {
             vec![self.value()]
         };
-        Ok(Requirement {
+        Ok(LabelRequirement {
             key,
             operator,
             values,
         })
     }
 
-    fn operator(&mut self) -> Result<(Operator, bool), Failure> {
+    fn operator(&mut self) -> Result<(LabelOperator, bool), StatusError> {
         Ok(match self.take().as_str() {
-            "=" | "==" => (Operator::In, false),
-            "!=" => (Operator::NotIn, false),
-            ">" => (Operator::Greater, false),
-            "<" => (Operator::Less, false),
-            "in" => (Operator::In, true),
-            "notin" => (Operator::NotIn, true),
+            "=" | "==" => (LabelOperator::In, false),
+            "!=" => (LabelOperator::NotIn, false),
+            ">" => (LabelOperator::Greater, false),
+            "<" => (LabelOperator::Less, false),
+            "in" => (LabelOperator::In, true),
+            "notin" => (LabelOperator::NotIn, true),
             other => {
                 const WANTED: &str = "expected: in, notin, =, ==, !=, gt, lt";
                 return Err(fail(&format!("found '{other}', {WANTED}")));
@@ -204,9 +204,9 @@ impl Parser {
         })
     }
 
-    fn word(&mut self, wanted: &str) -> Result<String, Failure> {
+    fn word(&mut self, wanted: &str) -> Result<String, StatusError> {
         let token = self.take();
-        if token.is_empty() || is_mark(&token) {
+        if token.is_empty() || is_punctuation(&token) {
             return Err(fail(&format!("found '{token}', expected: {wanted}")));
         }
         Ok(token)
@@ -214,14 +214,14 @@ impl Parser {
 
     /// A value may be empty: `a=`.
     fn value(&mut self) -> String {
-        if is_mark(self.peek()) {
+        if is_punctuation(self.peek()) {
             String::new()
         } else {
             self.take()
         }
     }
 
-    fn list(&mut self) -> Result<Vec<String>, Failure> {
+    fn list(&mut self) -> Result<Vec<String>, StatusError> {
         let open = self.take();
         if open != "(" {
             return Err(fail(&format!("found '{open}', expected: '('")));
@@ -238,16 +238,19 @@ impl Parser {
     }
 }
 
-fn is_mark(token: &str) -> bool {
+fn is_punctuation(token: &str) -> bool {
     matches!(token, "=" | "==" | "!" | "!=" | "(" | ")" | "," | "<" | ">")
 }
 
-fn check(requirement: &Requirement) -> Result<(), Failure> {
+fn check(requirement: &LabelRequirement) -> Result<(), StatusError> {
     if let Some(problem) = manifests::names::label_key(&requirement.key) {
         let key = &requirement.key;
         return Err(fail(&format!("key: Invalid value: \"{key}\": {problem}")));
     }
-    if matches!(requirement.operator, Operator::Greater | Operator::Less) {
+    if matches!(
+        requirement.operator,
+        LabelOperator::Greater | LabelOperator::Less
+    ) {
         let integers = requirement
             .values
             .iter()

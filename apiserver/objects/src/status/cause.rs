@@ -1,18 +1,18 @@
-//! The parts that errors name: a resource, and a field with its mistake.
+//! The details of an API error: the group and resource, and the errors of individual fields.
 
 use serde_json::Value;
 
-/// Group and plural of a resource, as errors name it.
+/// The API group and plural of a resource, as error messages name it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Gr {
+pub struct GroupResource {
     /// API group; empty for the core group.
     pub group: String,
     /// Plural, e.g. `tasks`.
     pub resource: String,
 }
 
-impl Gr {
-    /// Names a resource.
+impl GroupResource {
+    /// Creates a reference to the resource with this group and plural.
     #[must_use]
     pub fn new(group: &str, resource: &str) -> Self {
         Self {
@@ -22,7 +22,7 @@ impl Gr {
     }
 }
 
-impl std::fmt::Display for Gr {
+impl std::fmt::Display for GroupResource {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write_dotted(f, &self.resource, &self.group)
     }
@@ -40,19 +40,19 @@ pub(super) fn write_dotted(
     }
 }
 
-/// One field's mistake.
+/// An error in one field.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Cause {
-    /// `FieldValueInvalid` and the like.
+pub struct StatusCause {
+    /// The reason, such as `FieldValueInvalid`.
     pub reason: &'static str,
-    /// The mistake, without the field's name.
+    /// The error message, without the field's name.
     pub message: String,
     /// JSON path, e.g. `spec.resources.cpus`.
     pub field: String,
 }
 
-impl Cause {
-    /// A cause whose message begins with one of Kubernetes' phrases, which determines the reason.
+impl StatusCause {
+    /// Creates a cause, and derives its reason from the standard Kubernetes prefix of the message.
     #[must_use]
     pub fn of(field: impl Into<String>, message: impl Into<String>) -> Self {
         let message = message.into();
@@ -63,20 +63,20 @@ impl Cause {
         }
     }
 
-    /// `field: Invalid value: "value": detail`.
+    /// Creates the cause `field: Invalid value: "value": detail`.
     #[must_use]
     pub fn invalid(field: impl Into<String>, value: &Value, detail: &str) -> Self {
         Self::of(field, format!("Invalid value: {value}: {detail}"))
     }
 
-    /// `field: Required value: detail`.
+    /// Creates the cause `field: Required value: detail`.
     #[must_use]
     pub fn required(field: impl Into<String>, detail: &str) -> Self {
         let colon = if detail.is_empty() { "" } else { ": " };
         Self::of(field, format!("Required value{colon}{detail}"))
     }
 
-    /// `field: Forbidden: detail`.
+    /// Creates the cause `field: Forbidden: detail`.
     #[must_use]
     pub fn forbidden(field: impl Into<String>, detail: &str) -> Self {
         Self::of(field, format!("Forbidden: {detail}"))

@@ -1,12 +1,12 @@
-//! Constructors of all failures, each with Kubernetes' code, reason and text.
+//! Constructors of API errors, each with the same code, reason and message as in Kubernetes.
 
 use super::cause::write_dotted;
-use super::{Cause, Failure, Gr};
+use super::{GroupResource, StatusCause, StatusError};
 
-impl Failure {
+impl StatusError {
     /// The object does not exist.
     #[must_use]
-    pub fn not_found(gr: &Gr, name: &str) -> Self {
+    pub fn not_found(gr: &GroupResource, name: &str) -> Self {
         Self::new(404, "NotFound", format!("{gr} \"{name}\" not found")).about(gr, name)
     }
 
@@ -20,9 +20,9 @@ impl Failure {
         )
     }
 
-    /// Another object has the name.
+    /// An object with this name already exists.
     #[must_use]
-    pub fn already_exists(gr: &Gr, name: &str) -> Self {
+    pub fn already_exists(gr: &GroupResource, name: &str) -> Self {
         Self::new(
             409,
             "AlreadyExists",
@@ -31,9 +31,9 @@ impl Failure {
         .about(gr, name)
     }
 
-    /// An object that is being deleted still has the name.
+    /// An object with this name still exists, but is being deleted.
     #[must_use]
-    pub fn still_exists(gr: &Gr, name: &str) -> Self {
+    pub fn still_exists(gr: &GroupResource, name: &str) -> Self {
         let mut failure = Self::already_exists(gr, name);
         failure.0.message = format!("object is being deleted: {}", failure.0.message);
         failure
@@ -41,7 +41,7 @@ impl Failure {
 
     /// A precondition of the request does not hold.
     #[must_use]
-    pub fn conflict(gr: &Gr, name: &str, message: &str) -> Self {
+    pub fn conflict(gr: &GroupResource, name: &str, message: &str) -> Self {
         let text = format!("Operation cannot be fulfilled on {gr} \"{name}\": {message}");
         Self::new(409, "Conflict", text).about(gr, name)
     }
@@ -54,19 +54,19 @@ impl Failure {
 
     /// The object changed since the client read it.
     #[must_use]
-    pub fn modified(gr: &Gr, name: &str) -> Self {
+    pub fn modified(gr: &GroupResource, name: &str) -> Self {
         const TEXT: &str = "the object has been modified; please apply your changes to the latest \
                             version and try again";
         Self::conflict(gr, name, TEXT)
     }
 
-    /// The object breaks rules; `kind` is the Kind, not the plural.
+    /// The object fails validation. `kind` is the Kind, not the plural.
     #[must_use]
-    pub fn invalid(group: &str, kind: &str, name: &str, causes: Vec<Cause>) -> Self {
+    pub fn invalid(group: &str, kind: &str, name: &str, causes: Vec<StatusCause>) -> Self {
         let mut qualified = String::new();
         // Writing to a String cannot fail.
         let _infallible = write_dotted(&mut qualified, kind, group);
-        let lines: Vec<String> = causes.iter().map(Cause::line).collect();
+        let lines: Vec<String> = causes.iter().map(StatusCause::line).collect();
         let text = match lines.as_slice() {
             [one] => one.clone(),
             many => format!("[{}]", many.join(", ")),
@@ -76,14 +76,19 @@ impl Failure {
             "Invalid",
             format!("{qualified} \"{name}\" is invalid: {text}"),
         )
-        .about(&Gr::new(group, kind), name)
+        .about(&GroupResource::new(group, kind), name)
         .with_causes(causes)
     }
 
-    /// A query parameter breaks a rule.
+    /// A query parameter fails validation.
     #[must_use]
     pub fn invalid_options(kind: &str, field: &str, message: &str) -> Self {
-        Self::invalid("meta.k8s.io", kind, "", vec![Cause::of(field, message)])
+        Self::invalid(
+            "meta.k8s.io",
+            kind,
+            "",
+            vec![StatusCause::of(field, message)],
+        )
     }
 
     /// The request does not parse.
@@ -92,9 +97,9 @@ impl Failure {
         Self::new(400, "BadRequest", message)
     }
 
-    /// The user may not do this. `text` is everything after `is forbidden: `.
+    /// The user lacks the permission. `text` is the part of the message after `is forbidden: `.
     #[must_use]
-    pub fn forbidden(gr: &Gr, name: &str, text: &str) -> Self {
+    pub fn forbidden(gr: &GroupResource, name: &str, text: &str) -> Self {
         let named = if name.is_empty() {
             gr.to_string()
         } else {
@@ -103,7 +108,7 @@ impl Failure {
         Self::new(403, "Forbidden", format!("{named} is forbidden: {text}")).about(gr, name)
     }
 
-    /// The user may not reach this path, which is no resource.
+    /// The user lacks the permission for a non-resource URL.
     #[must_use]
     pub fn forbidden_text(message: impl Into<String>) -> Self {
         Self::new(403, "Forbidden", message)
@@ -115,15 +120,15 @@ impl Failure {
         Self::new(401, "Unauthorized", "Unauthorized")
     }
 
-    /// The credential is no longer valid, and why.
+    /// The credential is no longer valid, for the reason in `message`.
     #[must_use]
     pub fn unauthorized_text(message: impl Into<String>) -> Self {
         Self::new(401, "Unauthorized", message)
     }
 
-    /// The resource has no such verb.
+    /// The resource does not support the verb.
     #[must_use]
-    pub fn method_not_allowed(gr: &Gr, verb: &str) -> Self {
+    pub fn method_not_allowed(gr: &GroupResource, verb: &str) -> Self {
         let text = format!("{verb} is not supported on resources of kind \"{gr}\"");
         Self::new(405, "MethodNotAllowed", text).about(gr, "")
     }
@@ -138,7 +143,7 @@ impl Failure {
         Self::new(406, "NotAcceptable", text)
     }
 
-    /// The body's media type is not understood here.
+    /// The body's media type is not supported.
     #[must_use]
     pub fn unsupported_media(accepted: &[&str]) -> Self {
         let text = format!(
@@ -156,11 +161,11 @@ impl Failure {
 
     /// The requested revision was compacted.
     #[must_use]
-    pub fn expired(asked: u64, oldest: u64) -> Self {
+    pub fn expired(requested: u64, oldest: u64) -> Self {
         Self::new(
             410,
             "Expired",
-            format!("too old resource version: {asked} ({oldest})"),
+            format!("too old resource version: {requested} ({oldest})"),
         )
     }
 
@@ -177,11 +182,11 @@ impl Failure {
         failure
     }
 
-    /// The requested revision did not arrive in time.
+    /// This replica did not reach the requested revision in time.
     #[must_use]
-    pub fn timeout_too_new(asked: u64, current: u64) -> Self {
-        let text = format!("Too large resource version: {asked}, current: {current}");
-        let cause = Cause {
+    pub fn timeout_too_new(requested: u64, current: u64) -> Self {
+        let text = format!("Too large resource version: {requested}, current: {current}");
+        let cause = StatusCause {
             reason: "ResourceVersionTooLarge",
             message: "Too large resource version".to_owned(),
             field: String::new(),
@@ -204,13 +209,13 @@ impl Failure {
         Self::new(500, "InternalError", text)
     }
 
-    /// A 500 without a reason, with which Kubernetes answers some mistakes of clients.
+    /// A 500 without a reason, which Kubernetes returns for some client errors.
     #[must_use]
     pub fn bare_500(message: &str) -> Self {
         Self::new(500, "", message)
     }
 
-    /// The server cannot answer now.
+    /// The server is temporarily unavailable.
     #[must_use]
     pub fn unavailable(message: impl Into<String>) -> Self {
         Self::new(503, "ServiceUnavailable", message).retry_after(1)

@@ -1,28 +1,33 @@
-//! Lists in strategic merge patches: replaced, merged as words, or merged by key; and their order.
+//! Lists in strategic merge patches: replacement, merging as a set or by key, and ordering.
 
 use serde_json::{Map, Value};
 
-use super::{ORDER, PATCH, Place, directive, maps, plain, twins};
-use crate::status::Failure;
+use super::{ORDER, PATCH, PatchContext, directive, duplicate_keys, merge_map, without_directives};
+use crate::status::StatusError;
 
-/// The strings a directive lists.
-pub(super) fn words<'a>(directive: &str, said: &'a Value) -> Result<Vec<&'a str>, Failure> {
-    let list = said
+/// Returns the strings that a directive lists.
+pub(super) fn directive_strings<'a>(
+    directive: &str,
+    value: &'a Value,
+) -> Result<Vec<&'a str>, StatusError> {
+    let list = value
         .as_array()
         .and_then(|list| list.iter().map(Value::as_str).collect());
-    let wrong = || Failure::bad_request(format!("{directive} must be a list of strings"));
+    let wrong = || StatusError::bad_request(format!("{directive} must be a list of strings"));
     list.ok_or_else(wrong)
 }
 
-/// Takes words out of a list.
-pub(super) fn delete_words(
+/// Removes values from a list of primitives.
+pub(super) fn delete_primitives(
     map: &mut Map<String, Value>,
     field: &str,
     directive: &str,
-    said: &Value,
-) -> Result<(), Failure> {
-    let Some(gone) = said.as_array() else {
-        return Err(Failure::bad_request(format!("{directive} must be a list")));
+    value: &Value,
+) -> Result<(), StatusError> {
+    let Some(gone) = value.as_array() else {
+        return Err(StatusError::bad_request(format!(
+            "{directive} must be a list"
+        )));
     };
     if let Some(Value::Array(present)) = map.get_mut(field) {
         present.retain(|word| !gone.contains(word));
@@ -30,13 +35,13 @@ pub(super) fn delete_words(
     Ok(())
 }
 
-/// Merges a list into what stands here.
+/// Merges the entries of a patch into the list `present`.
 pub(super) fn merge(
-    place: &Place<'_>,
+    place: &PatchContext<'_>,
     present: &mut Value,
     entries: &[Value],
     order: Option<&Value>,
-) -> Result<(), Failure> {
+) -> Result<(), StatusError> {
     let Some(key) = place.merge_key() else {
         *present = Value::Array(entries.iter().map(cleared).collect());
         return Ok(());
@@ -48,7 +53,7 @@ pub(super) fn merge(
         return Ok(());
     };
     if key.is_empty() {
-        add_words(present, entries);
+        add_primitives(present, entries);
     } else {
         keyed(place, present, entries, key, order)?;
     }
@@ -56,10 +61,12 @@ pub(super) fn merge(
 }
 
 fn cleared(value: &Value) -> Value {
-    value.as_object().map_or_else(|| value.clone(), plain)
+    value
+        .as_object()
+        .map_or_else(|| value.clone(), without_directives)
 }
 
-fn add_words(present: &mut Vec<Value>, words: &[Value]) {
+fn add_primitives(present: &mut Vec<Value>, words: &[Value]) {
     for word in words {
         if !present.contains(word) {
             present.push(word.clone());
@@ -67,35 +74,36 @@ fn add_words(present: &mut Vec<Value>, words: &[Value]) {
     }
 }
 
-/// Merges entries found by their key. `{$patch: replace}` among them replaces the whole list,
-/// `{$patch: delete, key: ...}` takes one out.
+/// Merges entries by their merge key. An entry `{$patch: replace}` replaces the whole list, and
+/// `{$patch: delete, key: ...}` removes one entry.
 fn keyed(
-    place: &Place<'_>,
+    place: &PatchContext<'_>,
     present: &mut Vec<Value>,
     entries: &[Value],
     key: &str,
     order: Option<&Value>,
-) -> Result<(), Failure> {
+) -> Result<(), StatusError> {
     let mut said = Vec::with_capacity(entries.len());
     for entry in entries {
-        let wrong = || Failure::bad_request(format!("{} must hold maps", place.path));
+        let wrong =
+            || StatusError::bad_request(format!("{} must be a list of objects", place.path));
         let entry = entry.as_object().ok_or_else(wrong)?;
         said.push((directive(entry)?, entry));
     }
     if said.iter().any(|(said, _)| *said == Some("replace")) {
         let kept = said.iter().filter(|(said, _)| said.is_none());
-        *present = kept.map(|(_, entry)| plain(entry)).collect();
+        *present = kept.map(|(_, entry)| without_directives(entry)).collect();
         return Ok(());
     }
     if let Some((_, entry)) = said.iter().find(|(_, entry)| !entry.contains_key(key)) {
         let text = format!(
             "map: {} does not contain declared merge key: {key}",
-            plain(entry)
+            without_directives(entry)
         );
-        return Err(Failure::bad_request(text));
+        return Err(StatusError::bad_request(text));
     }
-    if !place.further_keys().is_empty() {
-        return twins::merge(place, present, &said, key, order);
+    if !place.secondary_keys().is_empty() {
+        return duplicate_keys::merge(place, present, &said, key, order);
     }
     for (said, entry) in said {
         let is_it = |other: &Value| other.get(key) == entry.get(key);
@@ -109,26 +117,26 @@ fn keyed(
     Ok(())
 }
 
-/// Merges an entry of a patch into the one at this index, or adds it.
+/// Merges a patch entry into the entry at `index`, or appends it if `index` is `None`.
 pub(super) fn change(
-    place: &Place<'_>,
+    place: &PatchContext<'_>,
     present: &mut Vec<Value>,
     index: Option<usize>,
     entry: &Map<String, Value>,
-) -> Result<(), Failure> {
+) -> Result<(), StatusError> {
     let index = index.unwrap_or_else(|| {
         present.push(Value::Object(Map::new()));
         present.len() - 1
     });
-    maps(place, &mut present[index], entry)
+    merge_map(place, &mut present[index], entry)
 }
 
-/// Orders of lists whose entries the patch does not touch.
+/// Applies `$setElementOrder` to lists whose entries the patch does not change.
 pub(super) fn order_untouched(
-    place: &Place<'_>,
+    place: &PatchContext<'_>,
     map: &mut Map<String, Value>,
     patch: &Map<String, Value>,
-) -> Result<(), Failure> {
+) -> Result<(), StatusError> {
     for (directive, order) in patch.iter().filter(|(key, _)| *key != PATCH) {
         let Some(field) = directive
             .strip_prefix(ORDER)
@@ -144,19 +152,19 @@ pub(super) fn order_untouched(
     Ok(())
 }
 
-/// Puts the entries an order names into that order. The others keep their places relative to the
-/// entries before them, as upstream does for what only the server has.
+/// Sorts the entries that `$setElementOrder` lists. Each other entry stays behind its predecessor,
+/// as upstream does for entries that exist only on the server.
 fn sort(
-    place: &Place<'_>,
+    place: &PatchContext<'_>,
     present: &mut Vec<Value>,
     key: &str,
     order: Option<&Value>,
-) -> Result<(), Failure> {
+) -> Result<(), StatusError> {
     let Some(order) = order else {
         return Ok(());
     };
     let Some(order) = order.as_array() else {
-        return Err(Failure::bad_request(format!(
+        return Err(StatusError::bad_request(format!(
             "{ORDER}{} must be a list",
             place.path
         )));
@@ -170,7 +178,8 @@ fn sort(
     };
     let wanted: Vec<Value> = order.iter().filter_map(id).collect();
     let mut taken = vec![false; wanted.len()];
-    // Entries may share their merge key: the second takes the second place of that key.
+    // Entries may share a merge key: the second such entry takes the key's second position in the
+    // order.
     let mut rank = |entry: &Value| {
         let id = id(entry)?;
         let places = || (0..wanted.len()).filter(|&n| wanted[n] == id);
@@ -180,7 +189,7 @@ fn sort(
         taken[rank] = true;
         Some(rank)
     };
-    // What is not named follows what stood before it.
+    // An unlisted entry moves together with the entry before it.
     let (mut first, mut named) = (Vec::new(), Vec::new());
     for entry in present.drain(..) {
         match rank(&entry) {

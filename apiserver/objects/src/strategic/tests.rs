@@ -1,4 +1,4 @@
-//! Tables: what was there, what a patch says, and what comes of it.
+//! Table tests: the original object, the patch, and the expected result.
 
 use serde_json::json;
 
@@ -157,7 +157,7 @@ fn contradictions_are_refused() {
         (
             "ServiceAccount",
             json!({"secrets": ["a"]}),
-            "400 secrets must hold maps",
+            "400 secrets must be a list of objects",
         ),
         (
             "ServiceAccount",
@@ -180,7 +180,7 @@ fn contradictions_are_refused() {
     }
 }
 
-/// `53/TCP/a 80/TCP/b`: number, protocol and name of each port.
+/// Builds a Service from `53/TCP/a 80/TCP/b`: the number, protocol and name of each port.
 fn service(ports: &str) -> Value {
     let port = |text: &str| {
         let words: Vec<&str> = text.split('/').collect();
@@ -191,7 +191,7 @@ fn service(ports: &str) -> Value {
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "one table, one row for each patch")]
-fn ports_with_one_number_are_told_apart() {
+fn ports_with_the_same_number_are_distinguished() {
     const THREE: &str = "53/TCP/a 53/UDP/b 80/TCP/c";
     let order = |numbers: &[u16]| -> Value {
         numbers
@@ -199,7 +199,7 @@ fn ports_with_one_number_are_told_apart() {
             .map(|number| json!({ "port": number }))
             .collect()
     };
-    // `kubectl edit` and `kubectl apply` send an order, a person who writes a patch does not.
+    // `kubectl edit` and `kubectl apply` send `$setElementOrder`, but handwritten patches do not.
     for (before, ordered, ports, after, is_doubtful) in [
         // Another port is changed.
         (
@@ -209,7 +209,7 @@ fn ports_with_one_number_are_told_apart() {
             "53/TCP/a 53/UDP/b 80/TCP/w",
             false,
         ),
-        // One of the two is changed, and nobody can know which.
+        // One of the two is changed, and the patch is ambiguous.
         (
             THREE,
             order(&[53, 53, 80]),
@@ -217,7 +217,7 @@ fn ports_with_one_number_are_told_apart() {
             "53/TCP/w 53/UDP/b 80/TCP/c",
             true,
         ),
-        // kubectl leaves out what does not differ: this cannot be the first.
+        // kubectl omits unchanged fields, so this cannot refer to the first port.
         (
             THREE,
             order(&[53, 53, 80]),
@@ -225,7 +225,7 @@ fn ports_with_one_number_are_told_apart() {
             "53/TCP/a 53/SCTP/a 80/TCP/c",
             false,
         ),
-        // Both are changed, the last first.
+        // Both are changed, in reverse order.
         (
             THREE,
             order(&[53, 53, 80]),
@@ -264,7 +264,7 @@ fn ports_with_one_number_are_told_apart() {
             "53/TCP/a 80/TCP/c",
             false,
         ),
-        // All with the number are removed.
+        // All ports with this number are removed.
         (
             THREE,
             order(&[80]),
@@ -296,7 +296,7 @@ fn ports_with_one_number_are_told_apart() {
             "53/TCP/a 80/TCP/c 53/UDP/b",
             false,
         ),
-        // By hand.
+        // Handwritten patches.
         (
             THREE,
             Value::Null,
@@ -339,7 +339,7 @@ fn ports_with_one_number_are_told_apart() {
             "53/TCP/a 53/UDP/b",
             false,
         ),
-        // The merge key is the number: this is a change of the protocol.
+        // The merge key is the number, so this changes the protocol.
         (
             "53/TCP/a",
             Value::Null,

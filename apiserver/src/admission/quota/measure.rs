@@ -10,17 +10,17 @@ use crate::admission::limits::amounts;
 
 /// What one entry of a quota counts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Measure {
+pub enum QuotaMeasure {
     /// Objects of a resource in any state: group and plural.
     Count(String, String),
-    /// Tasks that have not ended.
+    /// Non-terminal tasks.
     Tasks,
-    /// The requests of tasks that have not ended.
+    /// The sum of the requests of non-terminal tasks.
     Requests(String),
-    /// The limits of tasks that have not ended.
+    /// The sum of the limits of non-terminal tasks.
     Limits(String),
-    /// Something that does not exist here.
-    Nothing,
+    /// A Kubernetes resource that Stoa does not have. Its usage is always zero.
+    Unsupported,
 }
 
 /// Core resources whose entries may leave out `count/`.
@@ -34,8 +34,8 @@ const PLAIN: [&str; 7] = [
     "services",
 ];
 
-/// Resources of Kubernetes that do not exist here.
-const ELSEWHERE: [&str; 5] = [
+/// Kubernetes quota resources that Stoa does not have.
+const UNSUPPORTED: [&str; 5] = [
     "ephemeral-storage",
     "requests.ephemeral-storage",
     "requests.storage",
@@ -43,8 +43,8 @@ const ELSEWHERE: [&str; 5] = [
     "services.nodeports",
 ];
 
-impl Measure {
-    /// What the entry of this name counts; none if no quota has such an entry.
+impl QuotaMeasure {
+    /// Parses the name of a quota entry. Returns `None` if the name is invalid.
     #[must_use]
     pub fn of(name: &str) -> Option<Self> {
         if let Some(resource) = name.strip_prefix("count/") {
@@ -54,8 +54,8 @@ impl Measure {
         if PLAIN.contains(&name) {
             return Some(Self::Count(String::new(), name.to_owned()));
         }
-        if ELSEWHERE.contains(&name) {
-            return Some(Self::Nothing);
+        if UNSUPPORTED.contains(&name) {
+            return Some(Self::Unsupported);
         }
         if name == "tasks" {
             return Some(Self::Tasks);
@@ -71,10 +71,10 @@ impl Measure {
         own.then(|| Self::Requests(canonical(name).to_owned()))
     }
 
-    /// The amount in an entry.
+    /// Parses the quantity of an entry.
     ///
     /// # Errors
-    /// What is wrong with the amount.
+    /// The quantity is malformed, negative, or a fractional count.
     pub fn amount(&self, value: &Value) -> Result<Milli, String> {
         let text = value
             .as_str()
@@ -98,24 +98,25 @@ impl Measure {
     pub fn text(&self, amount: Milli) -> String {
         match self {
             Self::Requests(name) | Self::Limits(name) => amount_text(name, amount),
-            Self::Count(..) | Self::Tasks | Self::Nothing => amount.to_string(),
+            Self::Count(..) | Self::Tasks | Self::Unsupported => amount.to_string(),
         }
     }
 
-    /// How much one object uses of it.
-    pub(super) fn taken(&self, group: &str, plural: &str, usage: Option<&Usage>) -> Milli {
+    /// Returns how much one object counts towards this entry.
+    pub(super) fn taken(&self, group: &str, plural: &str, usage: Option<&TaskQuotaUsage>) -> Milli {
         let live = usage.filter(|usage| usage.live);
         match self {
             Self::Count(own_group, own_plural) if own_group == group && own_plural == plural => ONE,
             Self::Tasks if live.is_some() => ONE,
             Self::Requests(name) => live.map_or(Milli::ZERO, |usage| usage.request(name)),
             Self::Limits(name) => live.map_or(Milli::ZERO, |usage| usage.limit(name)),
-            Self::Count(..) | Self::Tasks | Self::Nothing => Milli::ZERO,
+            Self::Count(..) | Self::Tasks | Self::Unsupported => Milli::ZERO,
         }
     }
 
-    /// True if a task names no amount for it and would thus escape the quota.
-    pub(super) fn is_unsaid(&self, usage: &Usage) -> bool {
+    /// Returns true if the task does not specify this resource and would therefore escape the
+    /// quota.
+    pub(super) fn is_unspecified(&self, usage: &TaskQuotaUsage) -> bool {
         match self {
             Self::Requests(name) => {
                 [CPUS, MEM].contains(&name.as_str()) && !usage.requests.contains_key(name)
@@ -124,7 +125,7 @@ impl Measure {
                 let by_request = name == MEM && usage.requests.contains_key(MEM);
                 !(usage.limits.contains_key(name) || by_request)
             }
-            Self::Count(..) | Self::Tasks | Self::Nothing => false,
+            Self::Count(..) | Self::Tasks | Self::Unsupported => false,
         }
     }
 }
@@ -136,14 +137,14 @@ pub(super) const ONE: Milli = match Milli::whole(1) {
 
 /// The resources that a task uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Usage {
+pub struct TaskQuotaUsage {
     pub(super) live: bool,
     requests: BTreeMap<String, Milli>,
     limits: BTreeMap<String, Milli>,
 }
 
-impl Usage {
-    /// The usage of a task, stored or about to be.
+impl TaskQuotaUsage {
+    /// Returns the usage of a stored or incoming task.
     #[must_use]
     pub fn of(task: &Value) -> Self {
         let state = task.pointer("/status/state");
@@ -159,7 +160,7 @@ impl Usage {
         self.requests.get(name).copied().unwrap_or_default()
     }
 
-    /// The limit of a resource. Without another limit, memory is limited to the requested amount.
+    /// Returns the limit of a resource. The memory limit defaults to the request.
     fn limit(&self, name: &str) -> Milli {
         let named = self.limits.get(name).copied();
         named.unwrap_or_else(|| {

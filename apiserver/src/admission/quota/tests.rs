@@ -1,4 +1,4 @@
-//! Quotas by tables: what is charged, what is refused, and in which words.
+//! Table tests for quotas: what is charged, what is rejected, and the error messages.
 
 use super::measure::ONE;
 use super::*;
@@ -9,33 +9,36 @@ fn names_of_entries() {
     for (name, measure) in [
         (
             "count/tasks.stoa.dev",
-            Some(Measure::Count(text("stoa.dev"), text("tasks"))),
+            Some(QuotaMeasure::Count(text("stoa.dev"), text("tasks"))),
         ),
         (
             "count/configmaps",
-            Some(Measure::Count(text(""), text("configmaps"))),
+            Some(QuotaMeasure::Count(text(""), text("configmaps"))),
         ),
-        ("secrets", Some(Measure::Count(text(""), text("secrets")))),
-        ("tasks", Some(Measure::Tasks)),
-        ("cpu", Some(Measure::Requests(text("cpus")))),
-        ("requests.memory", Some(Measure::Requests(text("mem")))),
-        ("limits.mem", Some(Measure::Limits(text("mem")))),
+        (
+            "secrets",
+            Some(QuotaMeasure::Count(text(""), text("secrets"))),
+        ),
+        ("tasks", Some(QuotaMeasure::Tasks)),
+        ("cpu", Some(QuotaMeasure::Requests(text("cpus")))),
+        ("requests.memory", Some(QuotaMeasure::Requests(text("mem")))),
+        ("limits.mem", Some(QuotaMeasure::Limits(text("mem")))),
         (
             "requests.example.com/fpga",
-            Some(Measure::Requests(text("example.com/fpga"))),
+            Some(QuotaMeasure::Requests(text("example.com/fpga"))),
         ),
-        ("services.nodeports", Some(Measure::Nothing)),
+        ("services.nodeports", Some(QuotaMeasure::Unsupported)),
         ("count/", None),
         ("limits.", None),
         ("fridges", None),
     ] {
-        assert_eq!(Measure::of(name), measure, "{name}");
+        assert_eq!(QuotaMeasure::of(name), measure, "{name}");
     }
 }
 
 #[test]
 fn amounts_of_entries() {
-    let count = Measure::of("count/tasks.stoa.dev").unwrap();
+    let count = QuotaMeasure::of("count/tasks.stoa.dev").unwrap();
     for (measure, value, expected) in [
         (&count, json!("10"), Ok(10_000)),
         (&count, json!(3), Ok(3_000)),
@@ -45,7 +48,7 @@ fn amounts_of_entries() {
             json!("-1"),
             Err("must be greater than or equal to 0"),
         ),
-        (&Measure::of("cpus").unwrap(), json!("500m"), Ok(500)),
+        (&QuotaMeasure::of("cpus").unwrap(), json!("500m"), Ok(500)),
     ] {
         let found = measure.amount(&value).map(Milli::get);
         assert_eq!(found, expected.map_err(str::to_owned), "{value}");
@@ -61,15 +64,15 @@ fn task(resources: &Value, state: &str) -> Value {
 }
 
 fn outcome(quota: &Value, old: Option<&Value>, new: &Value) -> Result<Value, String> {
-    let change = Change {
+    let change = QuotaChange {
         group: GROUP,
         plural: "tasks",
         namespace: "default",
         old,
         new,
     };
-    let usage = Usage::of(new);
-    let before = old.map(Usage::of);
+    let usage = TaskQuotaUsage::of(new);
+    let before = old.map(TaskQuotaUsage::of);
     let wanted = requested(quota, &change, Some(&usage), before.as_ref())?;
     charged(quota, &wanted).map(|charged| charged["status"]["used"].clone())
 }
@@ -79,16 +82,16 @@ fn charges() {
     let hard = json!({"count/tasks.stoa.dev": "2", "cpus": "1", "mem": "1Gi"});
     let used = json!({"count/tasks.stoa.dev": "1", "cpus": "0.5", "mem": "512Mi"});
     let own = quota(&hard, &used);
-    let asks = |cpus: &str, mem: &str| task(&json!({"cpus": cpus, "mem": mem}), "Pending");
+    let requests = |cpus: &str, mem: &str| task(&json!({"cpus": cpus, "mem": mem}), "Pending");
     for (old, new, expected) in [
         (
             None,
-            asks("500m", "512Mi"),
+            requests("500m", "512Mi"),
             Ok(json!({"count/tasks.stoa.dev": "2", "cpus": "1", "mem": "1Gi"})),
         ),
         (
             None,
-            asks("501m", "1Gi"),
+            requests("501m", "1Gi"),
             Err(
                 "exceeded quota: q, requested: cpus=0.501,mem=1Gi, used: cpus=0.5,mem=512Mi, \
                  limited: cpus=1,mem=1Gi",
@@ -100,11 +103,15 @@ fn charges() {
             Err("failed quota: q: must specify mem"),
         ),
         (
-            Some(asks("250m", "512Mi")),
-            asks("500m", "512Mi"),
+            Some(requests("250m", "512Mi")),
+            requests("500m", "512Mi"),
             Ok(json!({"count/tasks.stoa.dev": "1", "cpus": "0.75", "mem": "512Mi"})),
         ),
-        (Some(asks("2", "1Gi")), asks("1", "1Gi"), Ok(used.clone())),
+        (
+            Some(requests("2", "1Gi")),
+            requests("1", "1Gi"),
+            Ok(used.clone()),
+        ),
     ] {
         let found = outcome(&own, old.as_ref(), &new);
         assert_eq!(found, expected.map_err(str::to_owned), "{new}");
@@ -113,13 +120,13 @@ fn charges() {
 
 #[test]
 fn what_has_ended_takes_nothing() {
-    let ended = Usage::of(&task(&json!({"cpus": 4}), "Finished"));
-    let measure = Measure::of("cpus").unwrap();
+    let ended = TaskQuotaUsage::of(&task(&json!({"cpus": 4}), "Finished"));
+    let measure = QuotaMeasure::of("cpus").unwrap();
     assert_eq!(measure.taken(GROUP, "tasks", Some(&ended)), Milli::ZERO);
-    let counted = Measure::of("count/tasks.stoa.dev").unwrap();
+    let counted = QuotaMeasure::of("count/tasks.stoa.dev").unwrap();
     assert_eq!(counted.taken(GROUP, "tasks", Some(&ended)), ONE);
-    let running = Usage::of(&task(&json!({"mem": "1Gi"}), "Running"));
-    let limits = Measure::of("limits.mem").unwrap();
+    let running = TaskQuotaUsage::of(&task(&json!({"mem": "1Gi"}), "Running"));
+    let limits = QuotaMeasure::of("limits.mem").unwrap();
     assert_eq!(
         limits.text(limits.taken(GROUP, "tasks", Some(&running))),
         "1Gi"

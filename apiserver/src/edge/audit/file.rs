@@ -1,4 +1,4 @@
-//! The audit log's file: appends records, starts a new file when it is full, and removes old ones.
+//! The audit log file: appends records, rotates the file when it is full, and removes old ones.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, Write};
@@ -13,7 +13,7 @@ use crate::ambient;
 
 /// The open file.
 #[derive(Debug)]
-pub(super) struct Log {
+pub(super) struct AuditFile {
     path: PathBuf,
     file: BufWriter<File>,
     bytes: u64,
@@ -23,13 +23,13 @@ pub(super) struct Log {
     backups: usize,
     age: Duration,
     /// The last write failed, and the failure was logged.
-    ails: bool,
+    is_failing: bool,
 }
 
-impl Log {
+impl AuditFile {
     pub(super) fn open(options: &Options) -> io::Result<Self> {
-        if let Some(folder) = options.path.parent().filter(|p| !p.as_os_str().is_empty()) {
-            fs::create_dir_all(folder)?;
+        if let Some(dir) = options.path.parent().filter(|p| !p.as_os_str().is_empty()) {
+            fs::create_dir_all(dir)?;
         }
         let (file, bytes) = open(&options.path)?;
         let log = Self {
@@ -40,20 +40,20 @@ impl Log {
             file_bytes: options.file_bytes.max(1),
             backups: options.backups,
             age: options.age,
-            ails: false,
+            is_failing: false,
         };
         log.prune(ambient::now());
         Ok(log)
     }
 
-    /// Appends a record. Answers false if it is lost.
+    /// Appends a record. Returns false if it was lost.
     pub(super) fn append(&mut self, line: &[u8]) -> bool {
         if self.bytes > 0 && self.bytes + line.len() as u64 > self.file_bytes {
             let rotated = self.rotate(ambient::now());
-            self.note(rotated.as_ref().err());
+            self.log_result(rotated.as_ref().err());
         }
         let written = self.file.write_all(line);
-        self.note(written.as_ref().err());
+        self.log_result(written.as_ref().err());
         if written.is_ok() {
             self.bytes += line.len() as u64;
             self.unflushed += 1;
@@ -61,16 +61,16 @@ impl Log {
         written.is_ok()
     }
 
-    /// Writes the buffer. Answers the number of lost records: those since the last flush, if this
-    /// one fails.
+    /// Flushes the buffer. Returns the number of lost records, which on failure is all since the
+    /// last flush.
     pub(super) fn flush(&mut self) -> u64 {
         let flushed = self.file.flush();
-        self.note(flushed.as_ref().err());
+        self.log_result(flushed.as_ref().err());
         let unflushed = std::mem::take(&mut self.unflushed);
         if flushed.is_ok() {
             return 0;
         }
-        // The rest of the buffer could be written twice or never, so the file is opened anew.
+        // It is unknown how much of the buffer was written, so discard it and reopen the file.
         if let Ok((file, bytes)) = open(&self.path) {
             let stuck = std::mem::replace(&mut self.file, file);
             let (_file, _unwritten) = stuck.into_parts();
@@ -82,7 +82,7 @@ impl Log {
     fn rotate(&mut self, now: Timestamp) -> io::Result<()> {
         self.file.flush()?;
         self.unflushed = 0;
-        fs::rename(&self.path, aside(&self.path, now))?;
+        fs::rename(&self.path, rotated_path(&self.path, now))?;
         (self.file, self.bytes) = open(&self.path)?;
         self.prune(now);
         Ok(())
@@ -92,31 +92,32 @@ impl Log {
     fn prune(&self, now: Timestamp) {
         for path in superfluous(older(&self.path), self.backups, self.oldest(now).as_deref()) {
             if let Err(error) = fs::remove_file(&path) {
-                tracing::warn!(path = %path.display(), %error, "an old audit log cannot be removed");
+                tracing::warn!(path = %path.display(), %error, "cannot remove an old audit log");
             }
         }
     }
 
-    /// The lowest name that a kept file may have.
+    /// Returns the file name that corresponds to the age limit. Files that sort before it have
+    /// expired.
     fn oldest(&self, now: Timestamp) -> Option<String> {
         let age = jiff::SignedDuration::try_from(self.age).ok()?;
         let limit = now.checked_sub(age).ok().filter(|_| !self.age.is_zero())?;
-        let path = aside(&self.path, limit);
+        let path = rotated_path(&self.path, limit);
         path.file_name()
             .map(|name| name.to_string_lossy().into_owned())
     }
 
     /// Logs the first failure, and the first success after it.
-    fn note(&mut self, error: Option<&io::Error>) {
+    fn log_result(&mut self, error: Option<&io::Error>) {
         let path = self.path.display();
         match error {
-            Some(error) if !self.ails => {
-                tracing::error!(%path, %error, "the audit log cannot be written: notes are lost");
+            Some(error) if !self.is_failing => {
+                tracing::error!(%path, %error, "cannot write the audit log; records are being lost");
             }
-            None if self.ails => tracing::info!(%path, "the audit log is written again"),
+            None if self.is_failing => tracing::info!(%path, "writing the audit log works again"),
             Some(_) | None => {}
         }
-        self.ails = error.is_some();
+        self.is_failing = error.is_some();
     }
 }
 
@@ -128,7 +129,7 @@ fn open(path: &Path) -> io::Result<(BufWriter<File>, u64)> {
 }
 
 /// `audit.log` becomes `audit-2026-01-31T12-00-00.000.log`.
-fn aside(path: &Path, now: Timestamp) -> PathBuf {
+fn rotated_path(path: &Path, now: Timestamp) -> PathBuf {
     let (stem, extension) = parts(path);
     let time = now.strftime("%Y-%m-%dT%H-%M-%S%.3f");
     path.with_file_name(format!("{stem}-{time}{extension}"))
@@ -141,12 +142,12 @@ fn parts(path: &Path) -> (String, String) {
     (stem, extension)
 }
 
-/// The older files, oldest first.
+/// Returns the rotated files, oldest first.
 fn older(path: &Path) -> Vec<PathBuf> {
     let (stem, extension) = parts(path);
     let prefix = format!("{stem}-");
-    let folder = path.parent().filter(|p| !p.as_os_str().is_empty());
-    let entries = fs::read_dir(folder.unwrap_or(Path::new(".")));
+    let dir = path.parent().filter(|p| !p.as_os_str().is_empty());
+    let entries = fs::read_dir(dir.unwrap_or(Path::new(".")));
     let named = |entry: &fs::DirEntry| {
         let name = entry.file_name().to_string_lossy().into_owned();
         let time = name.strip_prefix(&prefix)?.strip_suffix(&extension)?;
@@ -163,7 +164,7 @@ fn older(path: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// The older files that exceed the number or the age.
+/// Returns the rotated files that exceed the count or age limit.
 fn superfluous(older: Vec<PathBuf>, backups: usize, oldest: Option<&str>) -> Vec<PathBuf> {
     let excess = match backups {
         0 => 0,
@@ -183,12 +184,12 @@ fn superfluous(older: Vec<PathBuf>, backups: usize, oldest: Option<&str>) -> Vec
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::audit::Policy;
+    use crate::audit::AuditPolicy;
 
     fn options(path: PathBuf) -> Options {
         Options {
             path,
-            policy: Policy::usual(),
+            policy: AuditPolicy::builtin(),
             file_bytes: 10,
             backups: 2,
             age: Duration::ZERO,
@@ -199,7 +200,7 @@ mod tests {
     fn long_files_are_set_aside() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log/audit.log");
-        let mut log = Log::open(&options(path.clone())).unwrap();
+        let mut log = AuditFile::open(&options(path.clone())).unwrap();
         for line in ["one\n", "two\n", "three\n"] {
             assert!(log.append(line.as_bytes()));
         }
@@ -208,7 +209,7 @@ mod tests {
         let kept = older(&path);
         assert_eq!(fs::read_to_string(&kept[0]).unwrap(), "one\ntwo\n");
         drop(log);
-        let mut log = Log::open(&options(path.clone())).unwrap();
+        let mut log = AuditFile::open(&options(path.clone())).unwrap();
         assert!(log.append(b"x\n"));
         assert_eq!(log.flush(), 0);
         assert_eq!(fs::read_to_string(&path).unwrap(), "three\nx\n");
@@ -218,7 +219,7 @@ mod tests {
     fn what_is_removed() {
         let at = |second: i64| {
             let time = Timestamp::from_second(second).unwrap();
-            aside(Path::new("/l/audit.log"), time)
+            rotated_path(Path::new("/l/audit.log"), time)
         };
         assert_eq!(at(0), PathBuf::from("/l/audit-1970-01-01T00-00-00.000.log"));
         let all = || vec![at(0), at(10), at(20)];

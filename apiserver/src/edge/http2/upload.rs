@@ -1,5 +1,5 @@
-//! The body of a request: the connection adds pieces, and the handler reads them. Reading grants
-//! the peer more bytes.
+//! A request body as a channel: the connection pushes chunks and the handler reads them. Reading
+//! opens the peer's flow-control window.
 
 use std::collections::VecDeque;
 use std::io;
@@ -11,52 +11,52 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 
-use super::bells::Bell;
+use super::wakers::StreamWaker;
 
 /// The connection is woken only after this many bytes were read. Most bodies are shorter.
-const TOLD: usize = 64 << 10;
+const WAKE_BYTES: usize = 64 << 10;
 
 /// The connection's end.
 #[derive(Debug)]
-pub(super) struct Upload(Arc<Channel>);
+pub(super) struct Upload(Arc<UploadChannel>);
 
 /// The handler's end.
 #[derive(Debug)]
-pub(super) struct Reader {
-    channel: Arc<Channel>,
-    /// Bytes that are still missing, if their number was declared.
+pub(super) struct UploadReader {
+    channel: Arc<UploadChannel>,
+    /// The remaining bytes, if the length was declared.
     length: Option<u64>,
 }
 
 #[derive(Debug)]
-struct Channel {
-    state: Mutex<State>,
-    bell: Arc<Bell>,
+struct UploadChannel {
+    state: Mutex<UploadState>,
+    waker: Arc<StreamWaker>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct UploadState {
     pieces: VecDeque<Bytes>,
-    end: Option<End>,
-    /// Bytes that were read since the connection last asked.
+    end: Option<UploadEnd>,
+    /// Bytes read since the connection last took the count.
     read: usize,
     reader: Option<Waker>,
     is_unread: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum End {
-    Whole,
+enum UploadEnd {
+    Complete,
     Broken,
 }
 
-/// Makes both ends of a body. `bell` wakes the connection.
-pub(super) fn upload(bell: &Arc<Bell>, length: Option<u64>) -> (Upload, Reader) {
-    let channel = Arc::new(Channel {
+/// Creates both ends of a body. `waker` wakes the connection.
+pub(super) fn upload(waker: &Arc<StreamWaker>, length: Option<u64>) -> (Upload, UploadReader) {
+    let channel = Arc::new(UploadChannel {
         state: Mutex::default(),
-        bell: Arc::clone(bell),
+        waker: Arc::clone(waker),
     });
-    let reader = Reader {
+    let reader = UploadReader {
         channel: Arc::clone(&channel),
         length,
     };
@@ -64,7 +64,7 @@ pub(super) fn upload(bell: &Arc<Bell>, length: Option<u64>) -> (Upload, Reader) 
 }
 
 impl Upload {
-    /// Adds a piece. Answers how many of its bytes nobody will read.
+    /// Adds a chunk. Returns how many of its bytes will never be read.
     pub(super) fn put(&self, piece: Bytes, ends: bool) -> usize {
         let mut state = self.0.lock();
         let unread = if state.is_unread { piece.len() } else { 0 };
@@ -72,7 +72,7 @@ impl Upload {
             state.pieces.push_back(piece);
         }
         if ends {
-            state.end.get_or_insert(End::Whole);
+            state.end.get_or_insert(UploadEnd::Complete);
         }
         state.wake();
         unread
@@ -93,27 +93,27 @@ impl Upload {
 impl Drop for Upload {
     fn drop(&mut self) {
         let mut state = self.0.lock();
-        state.end.get_or_insert(End::Broken);
+        state.end.get_or_insert(UploadEnd::Broken);
         state.wake();
     }
 }
 
 impl Upload {
-    /// The number of bytes that were received and not yet granted again.
+    /// Returns the number of bytes received but not yet released to flow control.
     pub(super) fn outstanding(&self) -> usize {
         let state = self.0.lock();
         state.read + state.pieces.iter().map(Bytes::len).sum::<usize>()
     }
 }
 
-impl Channel {
-    /// After a panic the queue is still complete.
-    fn lock(&self) -> MutexGuard<'_, State> {
+impl UploadChannel {
+    /// The queue stays consistent after a panic, so poisoning is ignored.
+    fn lock(&self) -> MutexGuard<'_, UploadState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
+impl UploadState {
     fn wake(&mut self) {
         if let Some(reader) = self.reader.take() {
             reader.wake();
@@ -121,7 +121,7 @@ impl State {
     }
 }
 
-impl Body for Reader {
+impl Body for UploadReader {
     type Data = Bytes;
     type Error = io::Error;
 
@@ -133,8 +133,10 @@ impl Body for Reader {
         let mut state = channel.lock();
         let Some(piece) = state.pieces.pop_front() else {
             return match state.end {
-                Some(End::Whole) => Poll::Ready(None),
-                Some(End::Broken) => Poll::Ready(Some(Err(io::ErrorKind::ConnectionReset.into()))),
+                Some(UploadEnd::Complete) => Poll::Ready(None),
+                Some(UploadEnd::Broken) => {
+                    Poll::Ready(Some(Err(io::ErrorKind::ConnectionReset.into())))
+                }
                 None => {
                     state.reader = Some(cx.waker().clone());
                     Poll::Pending
@@ -142,10 +144,10 @@ impl Body for Reader {
             };
         };
         state.read += piece.len();
-        let tells = state.read >= TOLD;
+        let wakes = state.read >= WAKE_BYTES;
         drop(state);
-        if tells {
-            channel.bell.ring();
+        if wakes {
+            channel.waker.notify();
         }
         self.length = self
             .length
@@ -155,7 +157,7 @@ impl Body for Reader {
 
     fn is_end_stream(&self) -> bool {
         let state = self.channel.lock();
-        state.pieces.is_empty() && state.end == Some(End::Whole)
+        state.pieces.is_empty() && state.end == Some(UploadEnd::Complete)
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -164,7 +166,7 @@ impl Body for Reader {
     }
 }
 
-impl Drop for Reader {
+impl Drop for UploadReader {
     fn drop(&mut self) {
         let mut state = self.channel.lock();
         state.is_unread = true;
@@ -173,11 +175,11 @@ impl Drop for Reader {
             .drain(..)
             .map(|piece| piece.len())
             .sum::<usize>();
-        // A complete body needs no more room.
+        // A complete body needs no window update.
         let matters = state.end.is_none();
         drop(state);
         if matters {
-            self.channel.bell.ring();
+            self.channel.waker.notify();
         }
     }
 }
@@ -186,11 +188,14 @@ impl Drop for Reader {
 mod tests {
     use http_body_util::BodyExt;
 
-    use super::super::bells::Bells;
+    use super::super::wakers::ReadyList;
     use super::*;
 
-    fn ends(length: Option<u64>) -> (Upload, Reader) {
-        upload(&Bell::new(1, &Arc::new(Bells::default())), length)
+    fn ends(length: Option<u64>) -> (Upload, UploadReader) {
+        upload(
+            &StreamWaker::new(1, &Arc::new(ReadyList::default())),
+            length,
+        )
     }
 
     #[tokio::test]

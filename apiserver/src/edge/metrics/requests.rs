@@ -7,23 +7,24 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use http::{Method, StatusCode};
-use objects::registry::Registry as Resources;
+use objects::registry::ResourceRegistry as Resources;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
-use crate::edge::info::{self, Target};
+use crate::edge::request_info::{self, PathTarget};
 
-/// Most sets of labels. Users may define as many resources as they like; those beyond the bound count as `other`.
+/// Maximum number of label sets. Users can define any number of resources; those beyond the limit
+/// count as `other`.
 const SETS_MAX: usize = 2_000;
 
-/// From a read of a small object to the limit of a request.
+/// Histogram buckets, from the read of a small object up to the request timeout.
 const SECONDS: [f64; 14] = [
     0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.1, 0.25, 1.0, 5.0, 15.0, 60.0,
 ];
 
-/// Resources that are served without a description.
+/// Resources that are served without a descriptor.
 const OWN: [&str; 6] = [
     "transactions",
     "join",
@@ -39,16 +40,16 @@ type ByAll = (
     [(&'static str, u16); 1],
 );
 
-/// What a request asks for, in the words of its labels.
+/// The metric labels of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Aim {
+pub(crate) struct RequestLabels {
     verb: &'static str,
-    /// Empty for paths that are no resources.
+    /// Empty for non-resource paths.
     resource: Cow<'static, str>,
 }
 
-impl Default for Aim {
-    /// A request whose path nobody has looked at yet.
+impl Default for RequestLabels {
+    /// The labels of a request whose path has not been parsed yet.
     fn default() -> Self {
         Self {
             verb: "unknown",
@@ -57,10 +58,10 @@ impl Default for Aim {
     }
 }
 
-impl Aim {
-    /// Reads it from the request.
-    pub(crate) fn of(method: &Method, target: &Target, query: &str) -> Self {
-        let Target::Resource(place) = target else {
+impl RequestLabels {
+    /// Derives the labels from a request.
+    pub(crate) fn of(method: &Method, target: &PathTarget, query: &str) -> Self {
+        let PathTarget::Resource(place) = target else {
             let is_read = matches!(*method, Method::GET | Method::HEAD);
             return Self {
                 verb: if is_read { "get" } else { "other" },
@@ -73,12 +74,12 @@ impl Aim {
             // The most frequent of all requests of a large cluster.
             ("agents", Some("heartbeat")) => Cow::Borrowed("agents/heartbeat"),
             ("agents", Some("metrics")) => Cow::Borrowed("agents/metrics"),
-            // Logs take as long as their reader wants.
+            // A log request lasts as long as the client keeps reading.
             ("tasks", Some("log")) => Cow::Borrowed("tasks/log"),
             (resource, _) => Cow::Owned(resource.to_owned()),
         };
         Self {
-            verb: info::verb(method, place, watches).unwrap_or("other"),
+            verb: request_info::verb(method, place, watches).unwrap_or("other"),
             resource,
         }
     }
@@ -90,31 +91,31 @@ impl Aim {
     }
 }
 
-/// The counts. Cloning is cheap.
+/// The request counters and latency histograms. Cloning is cheap.
 #[derive(Clone, Debug)]
-pub(crate) struct Requests {
-    answered: Family<ByAll, Counter>,
+pub(crate) struct RequestMetrics {
+    total: Family<ByAll, Counter>,
     /// How many sets of labels there are.
     sets: Arc<AtomicUsize>,
     took: Family<ByVerb, Histogram, fn() -> Histogram>,
 }
 
-impl Default for Requests {
+impl Default for RequestMetrics {
     fn default() -> Self {
         Self {
-            answered: Family::default(),
+            total: Family::default(),
             sets: Arc::default(),
             took: Family::new_with_constructor(|| Histogram::new(SECONDS)),
         }
     }
 }
 
-impl Requests {
-    /// The answer to a request begins. `resources` is asked only for labels that are new: a path that names no
-    /// resource gets no label of its own.
-    pub(crate) fn answered(
+impl RequestMetrics {
+    /// Records a request when its response starts. `resources` is called only for new label sets: a
+    /// path that names no known resource gets no label of its own.
+    pub(crate) fn observe(
         &self,
-        aim: &Aim,
+        aim: &RequestLabels,
         code: StatusCode,
         took: Duration,
         resources: impl FnOnce() -> Arc<Resources>,
@@ -128,24 +129,24 @@ impl Requests {
             (texts, [("code", code.as_u16())])
         };
         let exact = labels(aim.resource.clone());
-        if let Some(count) = self.answered.get(&exact) {
+        if let Some(count) = self.total.get(&exact) {
             count.inc();
             return;
         }
-        let has_room = self.sets.load(Relaxed) < SETS_MAX;
-        let admitted = if has_room && aim.is_known(&resources()) {
+        let has_capacity = self.sets.load(Relaxed) < SETS_MAX;
+        let admitted = if has_capacity && aim.is_known(&resources()) {
             self.sets.fetch_add(1, Relaxed);
             exact
         } else {
             labels(Cow::Borrowed("other"))
         };
-        self.answered.get_or_create(&admitted).inc();
+        self.total.get_or_create(&admitted).inc();
     }
 
     pub(super) fn register(&self, to: &mut Registry) {
-        let of = "Requests answered, by verb, resource and status code";
-        to.register("stoa_requests", of, self.answered.clone());
-        let of = "From the arrival of a request until its answer begins";
+        let of = "Requests handled, by verb, resource and status code";
+        to.register("stoa_requests", of, self.total.clone());
+        let of = "Time from the arrival of a request to the start of its response";
         to.register("stoa_request_seconds", of, self.took.clone());
     }
 }
@@ -179,7 +180,7 @@ mod tests {
                 "agents/heartbeat",
             ),
         ] {
-            let aim = Aim::of(&method, &info::target(path), query);
+            let aim = RequestLabels::of(&method, &request_info::target(path), query);
             assert_eq!(
                 (aim.verb, &*aim.resource),
                 (verb, resource),
@@ -190,7 +191,7 @@ mod tests {
 
     #[test]
     fn only_resources_get_labels() {
-        let requests = Requests::default();
+        let requests = RequestMetrics::default();
         let none = || Arc::new(Resources::new(Vec::new(), 0));
         for (path, code) in [
             ("/apis/stoa.dev/v1/members", StatusCode::OK),
@@ -198,8 +199,8 @@ mod tests {
             ("/api/v1/garbage-1", StatusCode::NOT_FOUND),
             ("/api/v1/garbage-2", StatusCode::NOT_FOUND),
         ] {
-            let aim = Aim::of(&Method::GET, &info::target(path), "");
-            requests.answered(&aim, code, Duration::from_micros(300), none);
+            let aim = RequestLabels::of(&Method::GET, &request_info::target(path), "");
+            requests.observe(&aim, code, Duration::from_micros(300), none);
         }
         let mut registry = Registry::default();
         requests.register(&mut registry);

@@ -1,5 +1,5 @@
-//! The body of a watch. Each poll makes the next piece. This struct is all that an idle watch keeps
-//! in memory.
+//! The response body of a watch. Each poll produces the next chunk. This struct is all that an idle
+//! watch keeps in memory.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -13,17 +13,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http_body::{Body, Frame};
-use objects::status::Failure;
+use objects::status::StatusError;
 use objects::{keys, object};
-use store::{Item, Revision, Store, View};
+use store::{KvItem, ReplicatedStore, Revision, StoreView};
 use tokio::time::{Instant, Sleep};
 
-use super::begin::{Begun, Start};
-use super::lines::{self, Lines};
+use super::encoder::{self, WatchEncoder};
+use super::starting_point::{InitialEvents, StartedWatch};
 use crate::ambient;
-use crate::edge::turns::Seat;
-use crate::hub::{Cut, Event, Hub, Interest, Joined, Kind};
-use crate::scope::Scope;
+use crate::edge::flow_control::RequestPermit;
+use crate::hub::{Event, HubSubscription, WatchCloseReason, WatchEventType, WatchFilter, WatchHub};
+use crate::scope::ReadScope;
 
 /// The time between bookmarks. It is much shorter than the kept history, so that an idle watcher's
 /// revision never expires.
@@ -32,52 +32,52 @@ const BOOKMARK: Duration = Duration::from_secs(60);
 /// How long before the deadline the last bookmark is sent.
 const LAST_BOOKMARK: Duration = Duration::from_secs(2);
 
-/// Bytes per piece.
+/// Bytes per chunk.
 const PIECE: usize = 64 << 10;
 
-/// Objects that are processed before other tasks of this thread have their turn.
-const STRETCH: usize = 256;
+/// How many objects are processed before yielding to other tasks.
+const BATCH: usize = 256;
 
-/// An empty queue keeps room for this many events.
+/// An empty queue keeps capacity for this many events.
 const KEPT: usize = 16;
 
-pub(super) enum Phase {
-    Begin(BoxFuture<'static, Result<Begun, Failure>>),
+pub(super) enum WatchPhase {
+    Begin(BoxFuture<'static, Result<StartedWatch, StatusError>>),
     State {
-        joined: Joined,
-        view: View,
+        joined: HubSubscription,
+        view: StoreView,
         /// Only the objects with these keys can match.
         among: Option<Arc<[Bytes]>>,
         last: Option<Bytes>,
     },
     Live {
-        joined: Joined,
+        joined: HubSubscription,
         pending: VecDeque<Arc<Event>>,
     },
     End,
 }
 
-pub(super) struct Watch {
-    pub(super) store: Store,
-    pub(super) hub: Hub,
-    /// Every object must lie within it, however it was found.
-    pub(super) scope: Scope,
-    pub(super) lines: Lines,
+pub(super) struct WatchBody {
+    pub(super) store: ReplicatedStore,
+    pub(super) hub: WatchHub,
+    /// Every object sent must be within this scope, however it was found.
+    pub(super) scope: ReadScope,
+    pub(super) lines: WatchEncoder,
     pub(super) bookmarks: bool,
     /// True if the client expects a bookmark at the end of the initial state.
     pub(super) marks_initial: bool,
-    pub(super) phase: Phase,
-    /// All events up to this revision were sent or do not concern this watch.
+    pub(super) phase: WatchPhase,
+    /// All events up to this revision have been sent or do not match this watch.
     pub(super) sent: Revision,
     pub(super) next_bookmark: Instant,
     pub(super) deadline: Instant,
     /// Fires at the next bookmark or at the end.
     pub(super) alarm: Option<Pin<Box<Sleep>>>,
     #[expect(dead_code, reason = "held until the watch ends")]
-    pub(super) seat: Seat,
+    pub(super) permit: RequestPermit,
 }
 
-impl Body for Watch {
+impl Body for WatchBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -86,8 +86,7 @@ impl Body for Watch {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         match self.get_mut().poll_piece(cx) {
-            // Many events may not concern this watch. Other tasks of this thread have their turn in
-            // between.
+            // Many events may not match this watch, so yield to other tasks in between.
             Poll::Ready(Some(piece)) if piece.is_empty() => {
                 cx.waker().wake_by_ref();
                 Poll::Pending
@@ -99,56 +98,56 @@ impl Body for Watch {
     }
 }
 
-impl Watch {
-    /// The next piece of the body, which may be empty; none when the watch is over.
+impl WatchBody {
+    /// Returns the next chunk of the body, which may be empty, or `None` when the watch is over.
     fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
-        match mem::replace(&mut self.phase, Phase::End) {
-            Phase::Begin(mut future) => match future.as_mut().poll(cx) {
+        match mem::replace(&mut self.phase, WatchPhase::End) {
+            WatchPhase::Begin(mut future) => match future.as_mut().poll(cx) {
                 Poll::Pending => {
-                    self.phase = Phase::Begin(future);
+                    self.phase = WatchPhase::Begin(future);
                     Poll::Pending
                 }
                 Poll::Ready(Ok(begun)) => {
                     self.enter(begun);
                     Poll::Ready(Some(Bytes::new()))
                 }
-                Poll::Ready(Err(failure)) => Poll::Ready(Some(lines::error(&failure))),
+                Poll::Ready(Err(failure)) => Poll::Ready(Some(encoder::error(&failure))),
             },
-            Phase::State {
+            WatchPhase::State {
                 joined,
                 view,
                 among,
                 last,
             } => Poll::Ready(Some(self.state(joined, (view, among), last))),
-            Phase::Live { joined, pending } => self.poll_live(joined, pending, cx),
-            Phase::End => Poll::Ready(None),
+            WatchPhase::Live { joined, pending } => self.poll_live(joined, pending, cx),
+            WatchPhase::End => Poll::Ready(None),
         }
     }
 
     // Begin → State | Live
-    fn enter(&mut self, begun: Begun) {
-        let Begun {
+    fn enter(&mut self, begun: StartedWatch) {
+        let StartedWatch {
             joined,
             sent,
             start,
         } = begun;
         self.sent = sent;
         self.phase = match start {
-            Start::State(view, among) => Phase::State {
+            InitialEvents::State(view, among) => WatchPhase::State {
                 joined,
                 view,
                 among,
                 last: None,
             },
-            Start::Live(pending) => Phase::Live { joined, pending },
+            InitialEvents::Live(pending) => WatchPhase::Live { joined, pending },
         };
     }
 
     // State → State | Live
     fn state(
         &mut self,
-        joined: Joined,
-        (view, among): (View, Option<Arc<[Bytes]>>),
+        joined: HubSubscription,
+        (view, among): (StoreView, Option<Arc<[Bytes]>>),
         mut last: Option<Bytes>,
     ) -> Bytes {
         let interest = joined.interest();
@@ -160,11 +159,11 @@ impl Watch {
             let item = self.hub.vault().open(item);
             seen += 1;
             if self.scope.contains(&item.key) && selects(interest, &item) {
-                piece.extend_from_slice(&self.lines.encode(Kind::Added, &item));
+                piece.extend_from_slice(&self.lines.encode(WatchEventType::Added, &item));
             }
             last = Some(item.key);
-            if seen == STRETCH || piece.len() > PIECE {
-                self.phase = Phase::State {
+            if seen == BATCH || piece.len() > PIECE {
+                self.phase = WatchPhase::State {
                     view: view.clone(),
                     among: among.clone(),
                     joined,
@@ -177,14 +176,14 @@ impl Watch {
             piece.extend_from_slice(&self.lines.bookmark(self.sent, true));
         }
         let pending = VecDeque::new();
-        self.phase = Phase::Live { joined, pending };
+        self.phase = WatchPhase::Live { joined, pending };
         piece.into()
     }
 
     // Live → Live | End
     fn poll_live(
         &mut self,
-        mut joined: Joined,
+        mut joined: HubSubscription,
         mut pending: VecDeque<Arc<Event>>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Bytes>> {
@@ -196,26 +195,26 @@ impl Watch {
             self.schedule_bookmark(now);
             self.alarm = None;
             let piece = self.progress(&mut joined, &mut pending);
-            self.phase = Phase::Live { joined, pending };
+            self.phase = WatchPhase::Live { joined, pending };
             return Poll::Ready(Some(piece));
         }
         if pending.is_empty() {
             match joined.poll_take(cx, &mut pending) {
                 Poll::Ready(Ok(())) => {}
-                Poll::Ready(Err(Cut::Resume)) => return Poll::Ready(None),
-                Poll::Ready(Err(Cut::Expired)) => {
+                Poll::Ready(Err(WatchCloseReason::Resume)) => return Poll::Ready(None),
+                Poll::Ready(Err(WatchCloseReason::Expired)) => {
                     let current = self.store.view().revision();
-                    let failure = Failure::expired(self.sent, current);
-                    return Poll::Ready(Some(lines::error(&failure)));
+                    let failure = StatusError::expired(self.sent, current);
+                    return Poll::Ready(Some(encoder::error(&failure)));
                 }
                 Poll::Pending => {
-                    self.phase = Phase::Live { joined, pending };
+                    self.phase = WatchPhase::Live { joined, pending };
                     return Poll::Pending;
                 }
             }
         }
         let piece = self.piece(joined.interest(), &mut pending);
-        self.phase = Phase::Live { joined, pending };
+        self.phase = WatchPhase::Live { joined, pending };
         Poll::Ready(Some(piece))
     }
 
@@ -231,9 +230,9 @@ impl Watch {
         alarm.as_mut().poll(cx)
     }
 
-    /// The lines of the waiting events, as many as fit. All watchers share the line of a single
-    /// event.
-    fn piece(&mut self, interest: &Interest, pending: &mut VecDeque<Arc<Event>>) -> Bytes {
+    /// Encodes as many pending events as fit in one chunk. If there is only one, its line is shared
+    /// with other watchers, not copied.
+    fn piece(&mut self, interest: &WatchFilter, pending: &mut VecDeque<Arc<Event>>) -> Bytes {
         let mut first = Bytes::new();
         let mut more = Vec::new();
         while more.len() < PIECE
@@ -257,10 +256,14 @@ impl Watch {
         if more.is_empty() { first } else { more.into() }
     }
 
-    /// The waiting events, then a bookmark after them.
-    fn progress(&mut self, joined: &mut Joined, pending: &mut VecDeque<Arc<Event>>) -> Bytes {
-        // Read before the queue: all events up to this revision are in the queue by now, or do not
-        // concern this watch.
+    /// Encodes the pending events, followed by a bookmark.
+    fn progress(
+        &mut self,
+        joined: &mut HubSubscription,
+        pending: &mut VecDeque<Arc<Event>>,
+    ) -> Bytes {
+        // Read before the queue: all events up to this revision are queued by now, or do not match
+        // this watch.
         let reached = self.hub.progress();
         joined.take(pending);
         let mut piece = Vec::new();
@@ -284,8 +287,8 @@ impl Watch {
         self.next_bookmark = last.map_or(usual, |last| usual.min(last));
     }
 
-    /// The line for an event; empty if it does not concern this watch.
-    fn line(&mut self, interest: &Interest, event: &Event) -> Bytes {
+    /// Returns the line for an event; empty if it does not match this watch.
+    fn line(&mut self, interest: &WatchFilter, event: &Event) -> Bytes {
         if event.revision() <= self.sent {
             return Bytes::new();
         }
@@ -300,10 +303,10 @@ impl Watch {
 
 /// The objects of a view after a key: all with a prefix, or only those with certain keys.
 fn rest<'a>(
-    view: &'a View,
+    view: &'a StoreView,
     (prefix, among): (&'a Bytes, Option<&'a [Bytes]>),
     after: Option<&'a Bytes>,
-) -> impl Iterator<Item = Item> + use<'a> {
+) -> impl Iterator<Item = KvItem> + use<'a> {
     let start = match after {
         Some(key) => Bound::Excluded(&key[..]),
         None => Bound::Included(&prefix[..]),
@@ -320,7 +323,7 @@ fn rest<'a>(
     all.chain(some)
 }
 
-fn selects(interest: &Interest, item: &Item) -> bool {
+fn selects(interest: &WatchFilter, item: &KvItem) -> bool {
     let selector = &interest.selector;
     selector.is_everything()
         || selector.may_match(object::text(item)) && selector.matches(&object::decode(item))

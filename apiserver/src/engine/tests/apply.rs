@@ -1,12 +1,12 @@
 //! Server-side apply, end to end: creating, co-owning, conflicts, force and removal.
 
-use objects::body::{Body, Media};
+use objects::body::{Media, RawBody};
 use objects::params::Params;
-use objects::status::Failure;
+use objects::status::StatusError;
 use serde_json::{Value, json};
 
-use super::rig::{Rig, config_map, task};
-use crate::call::{Call, Verb};
+use super::rig::{EngineFixture, config_map, task};
+use crate::call::{RequestVerb, ResourceCall};
 
 pub(super) fn data(pairs: &[(&str, &str)]) -> Value {
     let data: serde_json::Map<String, Value> = pairs
@@ -16,21 +16,21 @@ pub(super) fn data(pairs: &[(&str, &str)]) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "c"}, "data": data})
 }
 
-impl Rig {
-    /// PATCH with apply; `query` names the manager at least.
+impl EngineFixture {
+    /// Sends an apply PATCH; `query` must at least name the manager.
     pub(super) async fn apply(
         &self,
         plural: &str,
         subresource: &str,
         config: &Value,
         query: &str,
-    ) -> Result<Value, Failure> {
-        let adjust = |call: &mut Call| {
-            call.verb = Verb::Patch;
+    ) -> Result<Value, StatusError> {
+        let adjust = |call: &mut ResourceCall| {
+            call.verb = RequestVerb::Patch;
             call.name = config["metadata"]["name"].as_str().map(String::from);
             call.subresource = Some(subresource.to_owned()).filter(|sub| !sub.is_empty());
             call.params = Params::parse(query).unwrap();
-            call.body = Body {
+            call.body = RawBody {
                 bytes: config.to_string().into(),
                 media: Media::Apply,
             };
@@ -38,13 +38,13 @@ impl Rig {
         self.object(plural, adjust).await
     }
 
-    async fn applied(&self, manager: &str, pairs: &[(&str, &str)]) -> Result<Value, Failure> {
+    async fn applied(&self, manager: &str, pairs: &[(&str, &str)]) -> Result<Value, StatusError> {
         let query = format!("fieldManager={manager}");
         self.apply("configmaps", "", &data(pairs), &query).await
     }
 }
 
-/// `manager operation subresource: fields`, as text, of every entry.
+/// Returns every managedFields entry as `manager operation subresource: fields`.
 pub(super) fn owners(object: &Value) -> Vec<String> {
     let entries = object["metadata"]["managedFields"].as_array();
     let word = |entry: &Value, field: &str| entry[field].as_str().unwrap_or_default().to_owned();
@@ -61,7 +61,7 @@ pub(super) fn owners(object: &Value) -> Vec<String> {
 
 #[tokio::test]
 async fn an_absent_object_is_made() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let made = rig.applied("a", &[("x", "1")]).await.unwrap();
     assert_eq!(made["data"], json!({"x": "1"}));
     let entry = json!([{
@@ -91,7 +91,7 @@ async fn an_absent_object_is_made() {
 
 #[tokio::test]
 async fn what_two_apply_belongs_to_both_and_what_one_leaves_out_goes() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     rig.applied("a", &[("x", "1"), ("y", "1")]).await.unwrap();
     let both = rig.applied("b", &[("x", "1"), ("z", "1")]).await.unwrap();
     assert_eq!(
@@ -117,7 +117,7 @@ async fn what_two_apply_belongs_to_both_and_what_one_leaves_out_goes() {
 
 #[tokio::test]
 async fn who_applied_a_list_as_one_value_can_remove_its_entries() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let service = |port: u16| {
         json!({
             "apiVersion": "v1", "kind": "Service", "metadata": {"name": "s"},
@@ -127,7 +127,7 @@ async fn who_applied_a_list_as_one_value_can_remove_its_entries() {
     rig.apply("services", "", &service(80), "fieldManager=a")
         .await
         .unwrap();
-    // As an older release noted it.
+    // As an older release recorded it.
     let whole = json!([{
         "op": "replace", "path": "/metadata/managedFields/0/fieldsV1",
         "value": {"f:spec": {"f:ports": {}}},
@@ -147,7 +147,7 @@ async fn who_applied_a_list_as_one_value_can_remove_its_entries() {
 
 #[tokio::test]
 async fn conflicts_and_force() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     rig.applied("a", &[("x", "1"), ("y", "1")]).await.unwrap();
     let failure = rig.applied("b", &[("x", "2")]).await.unwrap_err();
     let status = failure.to_status();
@@ -185,7 +185,7 @@ async fn conflicts_and_force() {
 
 #[tokio::test]
 async fn conflicts_with_updates_name_version_and_subresource() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     rig.create_with("tasks", task("t"), "fieldManager=maker")
         .await
         .unwrap();
@@ -224,7 +224,7 @@ async fn conflicts_with_updates_name_version_and_subresource() {
 
 #[tokio::test]
 async fn what_changes_nothing_writes_nothing() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let made = rig.applied("a", &[("x", "1")]).await.unwrap();
     assert_eq!(rig.applied("a", &[("x", "1")]).await.unwrap(), made);
     let shared = rig.applied("b", &[("x", "1")]).await.unwrap();
@@ -244,7 +244,7 @@ async fn what_changes_nothing_writes_nothing() {
 
 #[tokio::test]
 async fn what_was_there_before_the_first_apply() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let bundle = json!({"operations": [{
         "verb": "create", "apiVersion": "v1", "resource": "configmaps", "namespace": "default",
         "body": config_map("c", "1"),
@@ -270,7 +270,7 @@ async fn what_was_there_before_the_first_apply() {
 
 #[tokio::test]
 async fn bodies() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let good = data(&[("x", "1")]);
     let with = |path: &str, value: Value| {
         let mut config = good.clone();
@@ -321,7 +321,7 @@ async fn bodies() {
 
 #[tokio::test]
 async fn options() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let good = data(&[("x", "1")]);
     let failure = rig.apply("configmaps", "", &good, "").await.unwrap_err();
     assert_eq!(
@@ -333,7 +333,7 @@ async fn options() {
     );
     rig.applied("a", &[("x", "1")]).await.unwrap();
     let forced = rig.call("configmaps", Some("default"), |call| {
-        call.verb = Verb::Patch;
+        call.verb = RequestVerb::Patch;
         call.name = Some("c".into());
         call.params = Params::parse("force=false").unwrap();
         call.body.media = Media::MergePatch;

@@ -1,12 +1,12 @@
-//! What a change of a spec does, as far as the server decides it: rows of `lifecycle::CHANGES`.
+//! How the server handles spec updates, for each row of `lifecycle::CHANGES`.
 
 use manifests::kinds::{TaskSpec, TaskStatus};
 use manifests::lifecycle::{self, CHANGES, Effect};
 use serde_json::{Value, json};
 
-use super::rig::{Rig, task};
+use super::rig::{EngineFixture, task};
 
-/// An object, and a change of this field of its spec.
+/// Returns an object and a change to this field of its spec.
 fn example(kind: &str, field: &str) -> (&'static str, Value, Value) {
     let resources = json!({"cpus": "1"});
     let member = json!({"name": "m", "spec": {"command": ["true"]}});
@@ -66,7 +66,7 @@ fn example(kind: &str, field: &str) -> (&'static str, Value, Value) {
 
 #[tokio::test]
 async fn what_the_table_refuses_is_refused_with_what_to_do_instead() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let refused = CHANGES.iter().filter(|c| c.waiting == Effect::Refused);
     for (n, row) in refused.enumerate() {
         let (plural, spec, change) = example(row.kind, row.field);
@@ -89,9 +89,9 @@ async fn what_the_table_refuses_is_refused_with_what_to_do_instead() {
     }
 }
 
-/// Two agents, and task x of 1 cpu on the first of them.
-async fn cluster() -> Rig {
-    let rig = Rig::start().await;
+/// Two agents, and task x with 1 CPU on the first.
+async fn cluster() -> EngineFixture {
+    let rig = EngineFixture::start().await;
     for (name, cpus, mem, rack) in [("a1", "2", "8Gi", "r1"), ("a2", "4", "1Gi", "r2")] {
         let agent = json!({"apiVersion": "stoa.dev/v1", "kind": "Agent", "metadata": {"name": name},
                            "spec": {"attributes": {"rack": rack}}});
@@ -123,7 +123,7 @@ async fn cluster() -> Rig {
     let mut object = task("x");
     object["spec"]["resources"] = json!({"cpu": "1"});
     rig.create("tasks", object).await.unwrap();
-    let accepted = rig.answer_offer("o", "accept", json!({"tasks": [{"name": "x"}]}));
+    let accepted = rig.respond_to_offer("o", "accept", json!({"tasks": [{"name": "x"}]}));
     accepted.await.unwrap();
     rig
 }
@@ -138,16 +138,19 @@ async fn a_running_task_is_not_changed_to_what_no_agent_could_run() {
     for (change, said) in [
         (
             json!({"resources": {"cpu": "50"}}),
-            r#"spec.resources.cpu: Invalid value: "50": the largest agent has 4 cpus: ask for less"#,
+            r#"spec.resources.cpu: Invalid value: "50": the largest agent has 4 cpus: request less"#,
         ),
-        (json!({"constraints": rack("r9")}), "no agent meets them"),
+        (
+            json!({"constraints": rack("r9")}),
+            "no agent meets these constraints",
+        ),
         (
             json!({"constraints": rack("r1"), "resources": {"cpu": "3"}}),
             "the largest agent has 2 cpus",
         ),
         (
             json!({"resources": {"cpu": "3", "mem": "2Gi"}}),
-            "no agent has all of it together",
+            "no single agent has all of these resources",
         ),
         (
             json!({"resources": {"cpu": "3500m"}}),
@@ -161,7 +164,7 @@ async fn a_running_task_is_not_changed_to_what_no_agent_could_run() {
     }
     let fits = json!({"spec": {"resources": {"cpu": "3"}}});
     rig.merge("tasks", "x", "", fits).await.unwrap();
-    // One that waits may ask for anything: it is told why it waits.
+    // A pending task may request anything: its status says why it is pending.
     rig.create("tasks", task("y")).await.unwrap();
     let large = json!({"spec": {"resources": {"cpus": "50"}}});
     rig.merge("tasks", "y", "", large).await.unwrap();
@@ -191,8 +194,8 @@ async fn nor_is_a_member_of_a_running_group() {
     assert!(failure.message().contains(place), "{failure}");
 }
 
-/// The task after changes, one after the other.
-async fn changed(rig: &Rig, changes: &[(&str, Value)]) -> (TaskSpec, TaskStatus) {
+/// Returns the task after applying the changes in order.
+async fn changed(rig: &EngineFixture, changes: &[(&str, Value)]) -> (TaskSpec, TaskStatus) {
     let mut task = Value::Null;
     for (subresource, patch) in changes {
         task = rig
@@ -207,7 +210,7 @@ async fn changed(rig: &Rig, changes: &[(&str, Value)]) -> (TaskSpec, TaskStatus)
 
 #[tokio::test]
 #[expect(clippy::too_many_lines, reason = "most of it is a table")]
-async fn a_change_that_asks_for_another_process_shows() {
+async fn a_change_that_needs_a_restart_shows_in_the_status() {
     let state = |state: &str| ("status", json!({"status": {"state": state}}));
     let spec = |change: Value| ("", json!({"spec": change}));
     let killed = |killed: bool| spec(json!({"killed": killed}));
@@ -252,7 +255,7 @@ async fn a_change_that_asks_for_another_process_shows() {
             false,
         ),
         (
-            "a kill taken back that the command had answered with exit code 0",
+            "a revoked kill after which the command exited with code 0",
             vec![
                 killed(true),
                 (
@@ -316,7 +319,7 @@ async fn a_run_of_a_release_that_did_not_note_its_process_is_replaced_too() {
 
 #[tokio::test]
 async fn a_task_killed_before_it_ran_runs_once_the_kill_is_taken_back() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     rig.create("tasks", task("x")).await.unwrap();
     let end = ("status", json!({"status": {"state": "Killed"}}));
     let killed = |killed: bool| ("", json!({"spec": {"killed": killed}}));

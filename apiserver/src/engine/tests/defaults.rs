@@ -1,8 +1,8 @@
-//! Objects that are older than their definition show its fields and defaults, wherever they are read.
+//! Objects that are older than their definition get its fields and defaults on every read path.
 
 use serde_json::{Value, json};
 
-use super::rig::Rig;
+use super::rig::EngineFixture;
 
 fn definition(properties: Value) -> Value {
     let schema = json!({"type": "object", "properties": {
@@ -22,7 +22,7 @@ fn foo(name: &str, spec: Value) -> Value {
     json!({"apiVersion": "example.com/v1", "kind": "Foo", "metadata": {"name": name}, "spec": spec})
 }
 
-async fn define(rig: &Rig, properties: Value) {
+async fn define(rig: &EngineFixture, properties: Value) {
     let definition = definition(properties);
     let made = rig
         .create("customresourcedefinitions", definition.clone())
@@ -35,8 +35,8 @@ async fn define(rig: &Rig, properties: Value) {
     }
 }
 
-/// Spec as it lies in the store.
-fn stored(rig: &Rig, name: &str) -> Value {
+/// Returns the spec as stored.
+fn stored(rig: &EngineFixture, name: &str) -> Value {
     let view = rig.engine.store().view();
     let key = objects::keys::object("example.com", "foos", Some("default"), name);
     objects::object::decode(&view.get(&key).unwrap())["spec"].clone()
@@ -44,7 +44,7 @@ fn stored(rig: &Rig, name: &str) -> Value {
 
 #[tokio::test]
 async fn reads_fill_in_and_writes_keep() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     define(&rig, json!({"a": {"type": "string"}})).await;
     for name in ["x", "y", "z"] {
         rig.create("foos", foo(name, json!({"a": name})))
@@ -58,7 +58,7 @@ async fn reads_fill_in_and_writes_keep() {
     let full = |name: &str| json!({"a": name, "n": 3, "m": 1});
     assert_eq!(rig.get("foos", "x").await.unwrap()["spec"], full("x"));
     let all = rig
-        .object("foos", |call| call.verb = crate::call::Verb::List)
+        .object("foos", |call| call.verb = crate::call::RequestVerb::List)
         .await
         .unwrap();
     let specs: Vec<Value> = all
@@ -69,7 +69,8 @@ async fn reads_fill_in_and_writes_keep() {
         .collect();
     assert_eq!(specs, ["x", "y", "z"].map(full));
 
-    // A patch is of what its writer reads, and a transition rule knows the default as the old value.
+    // A patch applies to the defaulted object, and a transition rule sees the default as the old
+    // value.
     let test = json!([{"op": "test", "path": "/spec/n", "value": 3}, {"op": "replace", "path": "/spec/a", "value": "b"}]);
     let patched = rig.patch("foos", "x", "json-patch", &test).await.unwrap();
     assert_eq!(
@@ -86,7 +87,7 @@ async fn reads_fill_in_and_writes_keep() {
         "{failure}"
     );
 
-    // Writing what was read changes nothing anybody could see.
+    // Writing back what was read causes no visible change.
     let read = rig.get("foos", "z").await.unwrap();
     let written = rig.update("foos", read.clone()).await.unwrap();
     assert_eq!(
@@ -97,7 +98,7 @@ async fn reads_fill_in_and_writes_keep() {
 
 #[tokio::test]
 async fn the_storage_version_may_change() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     define(&rig, json!({"a": {"type": "string"}})).await;
     rig.create("foos", foo("x", json!({"a": "x"})))
         .await
@@ -123,7 +124,7 @@ async fn the_storage_version_may_change() {
             .unwrap();
         let shown = rig.object("foos", |call| {
             call.resource = resource;
-            call.verb = crate::call::Verb::Get;
+            call.verb = crate::call::RequestVerb::Get;
             call.name = Some("x".into());
         });
         assert_eq!(
@@ -135,7 +136,7 @@ async fn the_storage_version_may_change() {
 
 #[tokio::test]
 async fn fields_that_are_no_longer_known_are_not_shown() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let both = json!({"a": {"type": "string"}, "b": {"type": "string"}});
     define(&rig, both).await;
     for name in ["x", "y"] {
@@ -148,7 +149,7 @@ async fn fields_that_are_no_longer_known_are_not_shown() {
         rig.get("foos", "x").await.unwrap()["spec"],
         json!({"a": "x"})
     );
-    let all = rig.object("foos", |call| call.verb = crate::call::Verb::List);
+    let all = rig.object("foos", |call| call.verb = crate::call::RequestVerb::List);
     let all = all.await.unwrap();
     assert_eq!(all[1]["spec"], json!({"a": "y"}));
 
@@ -164,7 +165,7 @@ async fn fields_that_are_no_longer_known_are_not_shown() {
 
 #[tokio::test]
 async fn a_version_shows_its_own_fields_alone() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let mut both = definition(json!({"a": {"type": "string"}, "one": {"type": "string"}}));
     let mut newer = definition(json!({"a": {"type": "string"}, "two": {"type": "string"}}))["spec"]
         ["versions"][0]
@@ -187,12 +188,12 @@ async fn a_version_shows_its_own_fields_alone() {
         call.resource = std::sync::Arc::clone(&in_two);
         call.body = super::rig::json_body(&new);
     });
-    // The stored version has no place for it.
+    // The stored version has no such field.
     assert_eq!(made.await.unwrap()["spec"], json!({"a": "y"}));
     assert_eq!(stored(&rig, "y"), json!({"a": "y"}));
     let shown = rig.object("foos", |call| {
         call.resource = in_two;
-        call.verb = crate::call::Verb::Get;
+        call.verb = crate::call::RequestVerb::Get;
         call.name = Some("x".into());
     });
     assert_eq!(shown.await.unwrap()["spec"], json!({"a": "x"}));

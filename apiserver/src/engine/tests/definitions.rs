@@ -1,4 +1,5 @@
-//! CustomResourceDefinitions: served by the write that makes them, gone with their objects.
+//! CustomResourceDefinitions: served as soon as they are created, and deleted together with their
+//! objects.
 
 use serde_json::{Value, json};
 
@@ -6,8 +7,8 @@ use std::sync::Arc;
 
 use objects::body::Media;
 
-use super::rig::{Rig, json_body};
-use crate::call::{Call, Reply, Verb};
+use super::rig::{EngineFixture, json_body};
+use crate::call::{EngineReply, RequestVerb, ResourceCall};
 use crate::render;
 
 fn definition(schema: Value) -> Value {
@@ -45,7 +46,7 @@ fn foo(name: &str, spec: Value) -> Value {
 
 #[tokio::test]
 async fn a_kind_comes_and_goes() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let made = rig
         .create("customresourcedefinitions", definition(schema()))
         .await
@@ -94,7 +95,7 @@ async fn a_kind_comes_and_goes() {
 
 #[tokio::test]
 async fn versions_are_views_of_one_object() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     rig.create("customresourcedefinitions", definition(schema()))
         .await
         .unwrap();
@@ -106,19 +107,20 @@ async fn versions_are_views_of_one_object() {
         .registry()
         .lookup("example.com", "v1beta1", "foos")
         .unwrap();
-    let get = |call: &mut Call| {
+    let get = |call: &mut ResourceCall| {
         call.resource = Arc::clone(&beta);
-        call.verb = Verb::Get;
+        call.verb = RequestVerb::Get;
         call.name = Some("x".into());
     };
-    let Reply::Object { object, .. } = rig.call("foos", Some("default"), get).await.unwrap() else {
-        panic!("an object was asked for")
+    let EngineReply::Object { object, .. } = rig.call("foos", Some("default"), get).await.unwrap()
+    else {
+        panic!("expected an object")
     };
     let shown: Value = serde_json::from_slice(&render::object(&beta, &object)).unwrap();
     assert_eq!(shown["apiVersion"], "example.com/v1beta1");
-    let patch = |call: &mut Call| {
+    let patch = |call: &mut ResourceCall| {
         get(call);
-        call.verb = Verb::Patch;
+        call.verb = RequestVerb::Patch;
         call.body = json_body(&json!({"spec": {"n": 8}}));
         call.body.media = Media::MergePatch;
     };
@@ -132,7 +134,7 @@ async fn versions_are_views_of_one_object() {
 
 #[tokio::test]
 async fn a_kind_waits_for_held_objects() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     rig.create("customresourcedefinitions", definition(schema()))
         .await
         .unwrap();
@@ -168,12 +170,12 @@ async fn a_kind_waits_for_held_objects() {
 
 #[tokio::test]
 async fn nothing_is_left_behind() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let make = || rig.create("customresourcedefinitions", definition(schema()));
     make().await.unwrap();
     let foos = rig.engine.registry();
     let foos = foos.lookup("example.com", "v1", "foos").unwrap();
-    // Requests that have found the kind are under way while it is deleted.
+    // Requests that have already resolved the kind are in flight while it is deleted.
     let late = |name: String, finalizers: Value| {
         let mut object = foo(&name, json!({}));
         object["metadata"]["finalizers"] = finalizers;
@@ -196,7 +198,7 @@ async fn nothing_is_left_behind() {
     assert!(rig.engine.registry().iter().all(|d| d.kind != "Foo"));
     assert_eq!(late("y".into(), json!([])).await.unwrap_err().code(), 404);
 
-    // Two held objects let go at once; and nobody lets go of the definition before.
+    // Two objects lose their finalizers at once, and the definition is not released before that.
     make().await.unwrap();
     late("a".into(), json!(["e.x/hold"])).await.unwrap();
     late("b".into(), json!(["e.x/hold"])).await.unwrap();
@@ -225,7 +227,7 @@ async fn nothing_is_left_behind() {
 #[tokio::test]
 #[expect(clippy::too_many_lines, reason = "one table, one row for each rule")]
 async fn bad_definitions_are_refused() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let with = |path: &str, value: Value| {
         let mut object = definition(schema());
         let (parent, key) = path.rsplit_once('/').unwrap();
@@ -346,7 +348,7 @@ async fn bad_definitions_are_refused() {
 
 #[tokio::test]
 async fn a_definition_that_is_not_served_can_be_deleted() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let create = |definition: Value| rig.create("customresourcedefinitions", definition);
     create(definition(schema())).await.unwrap();
     let mut second = definition(schema());
@@ -366,7 +368,7 @@ async fn a_definition_that_is_not_served_can_be_deleted() {
 
 #[tokio::test]
 async fn names_that_are_taken_are_not_served() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let create = |definition: Value| rig.create("customresourcedefinitions", definition);
     create(definition(schema())).await.unwrap();
     let mut second = definition(schema());
@@ -422,7 +424,7 @@ async fn names_that_are_taken_are_not_served() {
 
 #[tokio::test]
 async fn a_version_that_was_stored_stays_in_the_definition() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     rig.create("customresourcedefinitions", definition(schema()))
         .await
         .unwrap();
@@ -444,7 +446,7 @@ async fn a_version_that_was_stored_stays_in_the_definition() {
 
 #[tokio::test]
 async fn rules_are_evaluated_unless_what_they_read_may_be_missing() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let schema = json!({"type": "object", "properties": {"spec": {
         "type": "object", "required": ["n"],
         "x-kubernetes-validations": [{"rule": "self.n < 5", "message": "too many"}],

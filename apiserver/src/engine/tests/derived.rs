@@ -3,28 +3,28 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use objects::derived::{Derive, Derived, Mark};
-use store::{Item, Op, Txn, View};
+use objects::derived::{Derive, Derived, KeyRevision};
+use store::{KvItem, StoreView, Txn, TxnOp};
 
-use super::rig::Rig;
-use super::shelves::Dice;
+use super::field_indexes::IndexTestRng;
+use super::rig::EngineFixture;
 
 /// All texts under one prefix.
 #[derive(Debug, PartialEq)]
-struct Texts(Vec<(Bytes, Bytes)>);
+struct TextsByKey(Vec<(Bytes, Bytes)>);
 
-impl Derive for Texts {
+impl Derive for TextsByKey {
     type Part = Bytes;
 
     fn prefix() -> Bytes {
         Bytes::from_static(b"/texts/")
     }
 
-    fn part(item: &Item) -> Bytes {
+    fn part(item: &KvItem) -> Bytes {
         item.value.clone()
     }
 
-    fn whole(parts: &[(Mark, Arc<Bytes>)]) -> Self {
+    fn whole(parts: &[(KeyRevision, Arc<Bytes>)]) -> Self {
         let texts = parts
             .iter()
             .map(|((key, _), text)| (key.clone(), Bytes::clone(text)));
@@ -32,26 +32,26 @@ impl Derive for Texts {
     }
 }
 
-fn agree(derived: &Derived<Texts>, view: &View) {
+fn agree(derived: &Derived<TextsByKey>, view: &StoreView) {
     let seen = view.prefix(b"/texts/").map(|item| (item.key, item.value));
-    let seen = Texts(seen.collect());
+    let seen = TextsByKey(seen.collect());
     assert_eq!(*derived.at(view), seen, "at {}", view.revision());
 }
 
 #[tokio::test]
 async fn kept_values_are_those_of_the_view() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let store = rig.engine.store();
-    let derived = Arc::new(Derived::<Texts>::default());
-    let mut dice = Dice(11);
+    let derived = Arc::new(Derived::<TextsByKey>::default());
+    let mut dice = IndexTestRng(11);
     let mut views = vec![store.view()];
     for _ in 0..300 {
         let place = ["texts", "other"][dice.roll(2) as usize];
         let key = Bytes::from(format!("/{place}/{}", dice.roll(9)));
         let value = dice.roll(4).to_string().into();
         let op = match dice.roll(3) {
-            0 => Op::Delete { key },
-            _ => Op::Put { key, value },
+            0 => TxnOp::Delete { key },
+            _ => TxnOp::Put { key, value },
         };
         let txn = Txn {
             request_id: 0,
@@ -69,7 +69,7 @@ async fn kept_values_are_those_of_the_view() {
     let threads = (0..4).map(|seed| {
         let (derived, views) = (Arc::clone(&derived), Arc::clone(&views));
         std::thread::spawn(move || {
-            let mut dice = Dice(seed);
+            let mut dice = IndexTestRng(seed);
             for _ in 0..2_000 {
                 agree(&derived, &views[dice.roll(views.len() as u64) as usize]);
             }

@@ -1,9 +1,9 @@
-//! What the server says to a change of a group, and how its members follow it.
+//! How the server validates an update to a group, and how its members are updated.
 
 use objects::user::User;
 use serde_json::{Value, json};
 
-use super::rig::Rig;
+use super::rig::EngineFixture;
 
 fn group() -> Value {
     json!({
@@ -14,7 +14,7 @@ fn group() -> Value {
 
 #[tokio::test]
 async fn placement_stays_once_members_have_run() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     rig.create("taskgroups", group()).await.unwrap();
     let placement = |placement: &str| json!({"spec": {"placement": placement}});
     let phase = |phase: &str| json!({"status": {"phase": phase}});
@@ -43,7 +43,7 @@ async fn placement_stays_once_members_have_run() {
 /// The controllers write a member in two steps, because a merge keeps the keys of a map.
 #[tokio::test]
 async fn a_member_has_only_what_its_entry_names() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let task = json!({
         "apiVersion": "stoa.dev/v1", "kind": "Task", "metadata": {"name": "t"},
         "spec": {
@@ -71,10 +71,10 @@ async fn a_member_has_only_what_its_entry_names() {
     );
 }
 
-/// A person has changed the group: neither defaults nor bounds of the namespace are left out.
+/// When a user changes the group, the namespace's defaults and limits still apply to its members.
 #[tokio::test]
-async fn a_member_that_is_written_anew_is_completed_and_judged_like_a_new_one() {
-    let rig = Rig::start().await;
+async fn a_rewritten_member_is_defaulted_and_validated_like_a_new_one() {
+    let rig = EngineFixture::start().await;
     let limits =
         json!([{"type": "Task", "max": {"mem": "1Gi"}, "defaultRequest": {"cpus": "100m"}}]);
     let range = json!({"apiVersion": "v1", "kind": "LimitRange", "metadata": {"name": "r"},

@@ -1,12 +1,12 @@
-//! Values as people write them: Base64 with line breaks, megabytes without a unit. No refusal of a
-//! Secret holds a value.
+//! Values as users write them: base64 with line breaks, megabytes without a unit. No error about a
+//! Secret contains its data.
 
-use objects::body::{Body, Media};
+use objects::body::{Media, RawBody};
 use objects::params::Params;
 use serde_json::{Value, json};
 
-use super::rig::{Rig, task};
-use crate::call::Verb;
+use super::rig::{EngineFixture, task};
+use crate::call::RequestVerb;
 
 fn secret(name: &str, data: Value) -> Value {
     json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "data": data})
@@ -14,7 +14,7 @@ fn secret(name: &str, data: Value) -> Value {
 
 #[tokio::test]
 async fn base64_may_have_line_breaks() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let pasted = secret("s", json!({"k": "c2VjcmV0\nIHZhbHVl\r\n"}));
     let made = rig.create("secrets", pasted.clone()).await.unwrap();
     assert_eq!(made["data"], json!({"k": "c2VjcmV0IHZhbHVl"}));
@@ -25,16 +25,16 @@ async fn base64_may_have_line_breaks() {
 #[tokio::test]
 async fn no_refusal_holds_a_value_of_a_secret() {
     const VALUE: &str = "xq7Jw9vK2";
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     rig.create("secrets", secret("old", json!({"k": "eHE3Snc5dksy"})))
         .await
         .unwrap();
     let applied = |text: String| {
         rig.object("secrets", |call| {
-            call.verb = Verb::Patch;
+            call.verb = RequestVerb::Patch;
             call.name = Some("old".into());
             call.params = Params::parse("fieldManager=me").unwrap();
-            call.body = Body {
+            call.body = RawBody {
                 bytes: text.into(),
                 media: Media::Apply,
             };
@@ -67,8 +67,8 @@ async fn no_refusal_holds_a_value_of_a_secret() {
 }
 
 #[tokio::test]
-async fn megabytes_without_a_unit_are_asked_about() {
-    let rig = Rig::start().await;
+async fn megabytes_without_a_unit_are_flagged() {
+    let rig = EngineFixture::start().await;
     let mut small = task("x");
     small["spec"]["resources"]["mem"] = json!(128);
     let (made, warnings) = rig.create_warned("tasks", small).await;

@@ -1,8 +1,9 @@
-//! Names of kinds: who has one, who waits for it, and who gets it next.
+//! Name conflicts between definitions: which one has a name, which ones wait for it, and which gets
+//! it next.
 
 use serde_json::{Value, json};
 
-use super::rig::Rig;
+use super::rig::EngineFixture;
 
 fn definition(plural: &str, kind: &str) -> Value {
     json!({
@@ -17,7 +18,7 @@ fn definition(plural: &str, kind: &str) -> Value {
     })
 }
 
-async fn define(rig: &Rig, plural: &str, kind: &str) -> Value {
+async fn define(rig: &EngineFixture, plural: &str, kind: &str) -> Value {
     let definition = definition(plural, kind);
     rig.create("customresourcedefinitions", definition)
         .await
@@ -25,7 +26,7 @@ async fn define(rig: &Rig, plural: &str, kind: &str) -> Value {
 }
 
 /// Status of `NamesAccepted` and `Established`.
-async fn standing(rig: &Rig, plural: &str) -> [Value; 2] {
+async fn conditions(rig: &EngineFixture, plural: &str) -> [Value; 2] {
     let name = format!("{plural}.example.com");
     let found = rig.get("customresourcedefinitions", &name).await.unwrap();
     [0, 1].map(|n| found["status"]["conditions"][n]["status"].clone())
@@ -33,19 +34,19 @@ async fn standing(rig: &Rig, plural: &str) -> [Value; 2] {
 
 #[tokio::test]
 async fn who_waits_for_a_name_gets_it_when_it_is_free() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     define(&rig, "foos", "Foo").await;
     define(&rig, "fums", "Foo").await;
     define(&rig, "fees", "Foo").await;
-    assert_eq!(standing(&rig, "foos").await, ["True", "True"]);
-    assert_eq!(standing(&rig, "fums").await, ["False", "False"]);
+    assert_eq!(conditions(&rig, "foos").await, ["True", "True"]);
+    assert_eq!(conditions(&rig, "fums").await, ["False", "False"]);
     rig.delete("customresourcedefinitions", "foos.example.com", json!(null))
         .await
         .unwrap();
     rig.reconcile().await;
-    // One of those that wait, and no more than one.
-    assert_eq!(standing(&rig, "fees").await, ["True", "True"]);
-    assert_eq!(standing(&rig, "fums").await, ["False", "False"]);
+    // Exactly one of the waiting definitions gets it.
+    assert_eq!(conditions(&rig, "fees").await, ["True", "True"]);
+    assert_eq!(conditions(&rig, "fums").await, ["False", "False"]);
     let registry = rig.engine.registry();
     assert!(registry.lookup("example.com", "v1", "fees").is_some());
     assert!(registry.lookup("example.com", "v1", "fums").is_none());
@@ -53,12 +54,12 @@ async fn who_waits_for_a_name_gets_it_when_it_is_free() {
         .await
         .unwrap();
     rig.reconcile().await;
-    assert_eq!(standing(&rig, "fums").await, ["True", "True"]);
+    assert_eq!(conditions(&rig, "fums").await, ["True", "True"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_at_once_do_not_both_get_a_name() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     for round in 0..8 {
         let kind = format!("Kind{round}");
         let plurals = ["a", "b", "c"].map(|word| format!("{word}{round}s"));
@@ -66,7 +67,7 @@ async fn two_at_once_do_not_both_get_a_name() {
         futures::future::join_all(made).await;
         let mut accepted = 0;
         for plural in &plurals {
-            accepted += usize::from(standing(&rig, plural).await == ["True", "True"]);
+            accepted += usize::from(conditions(&rig, plural).await == ["True", "True"]);
         }
         assert_eq!(accepted, 1, "round {round}");
     }

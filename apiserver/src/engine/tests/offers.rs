@@ -1,8 +1,8 @@
-//! Offers: accepted once, within what they offer.
+//! An offer can be accepted only once, and only within its resources.
 
 use serde_json::{Value, json};
 
-use super::rig::{Rig, task};
+use super::rig::{EngineFixture, task};
 
 fn offer(name: &str) -> Value {
     json!({
@@ -14,12 +14,12 @@ fn offer(name: &str) -> Value {
 
 #[tokio::test]
 async fn accepting_binds_once() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let made = rig.create("offers", offer("o")).await.unwrap();
     assert_eq!(made["status"]["phase"], "Open");
     let waiting = rig.create("tasks", task("x")).await.unwrap();
     let accepted = rig
-        .answer_offer(
+        .respond_to_offer(
             "o",
             "accept",
             json!({"tasks": [
@@ -43,12 +43,12 @@ async fn accepting_binds_once() {
         .unwrap();
     assert_eq!(bound.names().len(), 2);
     let again = rig
-        .answer_offer("o", "accept", json!({"tasks": []}))
+        .respond_to_offer("o", "accept", json!({"tasks": []}))
         .await
         .unwrap_err();
     assert_eq!((again.code(), again.reason()), (409, "Conflict"));
     assert_eq!(
-        rig.answer_offer("o", "decline", json!({}))
+        rig.respond_to_offer("o", "decline", json!({}))
             .await
             .unwrap_err()
             .code(),
@@ -58,7 +58,7 @@ async fn accepting_binds_once() {
 
 #[tokio::test]
 async fn what_cannot_be_accepted_changes_nothing() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     rig.create("offers", offer("o")).await.unwrap();
     rig.create("tasks", task("x")).await.unwrap();
     let large = json!({"metadata": {"name": "z"}, "spec": {"command": ["true"], "resources": {"cpus": "4"}}});
@@ -75,7 +75,7 @@ async fn what_cannot_be_accepted_changes_nothing() {
         (json!([]), 400),
     ] {
         let failure = rig
-            .answer_offer("o", "accept", body.clone())
+            .respond_to_offer("o", "accept", body.clone())
             .await
             .unwrap_err();
         assert_eq!(failure.code(), code, "{body}: {failure}");
@@ -86,7 +86,7 @@ async fn what_cannot_be_accepted_changes_nothing() {
         "Pending"
     );
     let declined = rig
-        .answer_offer("o", "decline", json!({"refuseSeconds": -1}))
+        .respond_to_offer("o", "decline", json!({"refuseSeconds": -1}))
         .await
         .unwrap();
     assert_eq!(
@@ -97,7 +97,7 @@ async fn what_cannot_be_accepted_changes_nothing() {
 
 #[tokio::test]
 async fn a_mesos_framework_accepts_several_offers_for_one_of_its_pools() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let framework = json!({
         "apiVersion": "stoa.dev/v1", "kind": "Framework", "metadata": {"name": "m"},
         "spec": {"pool": "p", "pools": ["q"], "scheduler": "External", "mesos": {}},
@@ -112,7 +112,7 @@ async fn a_mesos_framework_accepts_several_offers_for_one_of_its_pools() {
     let spec = json!({"command": ["true"], "resources": {"cpus": "2"}});
     let task = json!({"metadata": {"name": "t"}, "spec": spec});
     let body = json!({"tasks": [task], "offers": ["o2"]});
-    let accepted = rig.answer_offer("o1", "accept", body).await.unwrap();
+    let accepted = rig.respond_to_offer("o1", "accept", body).await.unwrap();
     assert_eq!(accepted["status"]["accepted"]["cpus"], "2");
     let other = rig.get("offers", "o2").await.unwrap();
     assert_eq!(other["status"]["acceptedWith"], "o1");
@@ -124,7 +124,7 @@ async fn a_mesos_framework_accepts_several_offers_for_one_of_its_pools() {
 
 #[tokio::test]
 async fn two_who_accept_at_once() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     for round in 0..5 {
         let name = format!("o{round}");
         rig.create("offers", offer(&name)).await.unwrap();
@@ -133,8 +133,8 @@ async fn two_who_accept_at_once() {
         rig.create("tasks", object).await.unwrap();
         let body = json!({"tasks": [{"name": format!("t{round}")}]});
         let (one, two) = futures::join!(
-            rig.answer_offer(&name, "accept", body.clone()),
-            rig.answer_offer(&name, "accept", body.clone())
+            rig.respond_to_offer(&name, "accept", body.clone()),
+            rig.respond_to_offer(&name, "accept", body.clone())
         );
         assert!(one.is_ok() != two.is_ok(), "exactly one wins");
     }
@@ -142,7 +142,7 @@ async fn two_who_accept_at_once() {
 
 #[tokio::test]
 async fn people_do_not_bind_by_hand() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let mut bound = task("x");
     bound["spec"]["agent"] = json!("a1");
     let failure = rig.create("tasks", bound).await.unwrap_err();

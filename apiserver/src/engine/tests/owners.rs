@@ -1,15 +1,15 @@
-//! Who owns what after writes that are no apply, and over several versions and subresources.
+//! Field ownership after writes other than apply, and across versions and subresources.
 
 use objects::params::Params;
 use objects::user::{AGENTS, User};
 use serde_json::{Value, json};
 
 use super::apply::{data, owners};
-use super::rig::{Rig, config_map, task};
+use super::rig::{EngineFixture, config_map, task};
 
 #[tokio::test]
 async fn every_write_is_tracked() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let made = rig
         .create_with("configmaps", config_map("c", "1"), "fieldManager=a")
         .await
@@ -42,7 +42,7 @@ async fn every_write_is_tracked() {
 
 #[tokio::test]
 async fn the_status_is_owned_apart() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let mut object = task("t");
     object["status"] = json!({"message": "mine"});
     let made = rig
@@ -62,7 +62,7 @@ async fn the_status_is_owned_apart() {
 
 #[tokio::test]
 async fn the_cluster_s_own_programs_own_nothing() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let operation = |value: &str| {
         json!({"operations": [{
             "verb": "apply", "apiVersion": "v1", "resource": "configmaps", "namespace": "default",
@@ -74,7 +74,7 @@ async fn the_cluster_s_own_programs_own_nothing() {
         .unwrap();
     let made = rig.get("configmaps", "c").await.unwrap();
     assert_eq!(made["metadata"].get("managedFields"), None);
-    // Nor does an update begin to track it: only an apply does.
+    // An update does not start tracking it either: only an apply does.
     let patched = rig
         .merge("configmaps", "c", "", json!({"data": {"v": "2"}}))
         .await
@@ -99,13 +99,13 @@ async fn the_cluster_s_own_programs_own_nothing() {
 
 #[tokio::test]
 async fn managed_fields_can_be_edited_and_reset() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let made = rig
         .create_with("configmaps", config_map("c", "1"), "fieldManager=a")
         .await
         .unwrap()
         .0;
-    // What kubectl does when it goes over to server-side apply.
+    // What kubectl does when it migrates to server-side apply.
     let mut entries = made["metadata"]["managedFields"].clone();
     entries[0]["manager"] = "kubectl".into();
     entries[0]["operation"] = "Apply".into();
@@ -123,7 +123,7 @@ async fn managed_fields_can_be_edited_and_reset() {
         [r#"kubectl Apply: {"f:data":{".":{},"f:v":{}}}"#]
     );
     assert_eq!(moved["data"], made["data"]);
-    // Who sends nonsense, or nothing, changes nothing.
+    // Sending invalid or empty managedFields changes nothing.
     for nonsense in [json!([{"manager": "x"}]), json!([1]), Value::Null] {
         let mut object = moved.clone();
         object["metadata"]["managedFields"] = nonsense;
@@ -138,13 +138,13 @@ async fn managed_fields_can_be_edited_and_reset() {
 
 #[tokio::test]
 async fn an_eleventh_update_joins_the_oldest() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     rig.create_with("configmaps", config_map("c", "1"), "fieldManager=m00")
         .await
         .unwrap();
     for n in 1..=11 {
         rig.call("configmaps", Some("default"), |call| {
-            call.verb = crate::call::Verb::Patch;
+            call.verb = crate::call::RequestVerb::Patch;
             call.name = Some("c".into());
             call.params = Params::parse(&format!("fieldManager=m{n:02}")).unwrap();
             call.now += jiff::SignedDuration::from_secs(n);
@@ -200,7 +200,7 @@ fn foo(version: &str, spec: Value) -> Value {
 
 #[tokio::test]
 async fn lists_of_entries_are_owned_entry_by_entry() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     rig.create("customresourcedefinitions", definition())
         .await
         .unwrap();
@@ -238,7 +238,7 @@ async fn lists_of_entries_are_owned_entry_by_entry() {
 
 #[tokio::test]
 async fn scale_owns_its_number_alone() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     rig.create("customresourcedefinitions", definition())
         .await
         .unwrap();
@@ -275,7 +275,7 @@ async fn scale_owns_its_number_alone() {
 
 #[tokio::test]
 async fn entries_keep_the_version_their_manager_spoke() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     rig.create("customresourcedefinitions", definition())
         .await
         .unwrap();
@@ -290,7 +290,7 @@ async fn entries_keep_the_version_their_manager_spoke() {
     let old = rig.call("foos", Some("default"), |call| {
         let registry = rig.engine.registry();
         call.resource = registry.lookup("example.com", "v1", "foos").unwrap();
-        call.verb = crate::call::Verb::Patch;
+        call.verb = crate::call::RequestVerb::Patch;
         call.name = Some("f".into());
         call.params = Params::parse("fieldManager=b").unwrap();
         call.body.bytes = foo("v1", json!({"n": 3})).to_string().into();
@@ -300,7 +300,7 @@ async fn entries_keep_the_version_their_manager_spoke() {
         old.await.unwrap_err().message(),
         "Apply failed with 1 conflict: conflict with \"unknown\" using example.com/v2: .spec.n"
     );
-    // A version that is served no more takes its entries with it.
+    // The entries of a version that is no longer served are dropped.
     let mut changed = rig
         .get("customresourcedefinitions", "foos.example.com")
         .await

@@ -3,7 +3,7 @@
 use objects::user::User;
 use serde_json::{Value, json};
 
-use super::rig::{Rig, config_map, json_body, task};
+use super::rig::{EngineFixture, config_map, json_body, task};
 use crate::call::Annotations;
 
 fn policy(spec: Value) -> Value {
@@ -29,7 +29,7 @@ fn binding(spec: Value) -> Value {
            "metadata": {"name": "b"}, "spec": whole})
 }
 
-async fn set(rig: &Rig, own: Value, bound: Value) {
+async fn set(rig: &EngineFixture, own: Value, bound: Value) {
     rig.create("validatingadmissionpolicies", policy(own))
         .await
         .unwrap();
@@ -38,11 +38,11 @@ async fn set(rig: &Rig, own: Value, bound: Value) {
         .unwrap();
 }
 
-/// What the creation of a task comes to.
-async fn said(rig: &Rig, priority: i64) -> (u16, String) {
-    let mut asked = task("x");
-    asked["spec"]["priority"] = json!(priority);
-    match rig.create_with("tasks", asked, "dryRun=All").await {
+/// Creates a task and returns the status code and message.
+async fn create_task(rig: &EngineFixture, priority: i64) -> (u16, String) {
+    let mut requested = task("x");
+    requested["spec"]["priority"] = json!(priority);
+    match rig.create_with("tasks", requested, "dryRun=All").await {
         Ok((_, warnings)) => (200, warnings.join("; ")),
         Err(failure) => (failure.code(), failure.message().to_owned()),
     }
@@ -85,7 +85,7 @@ async fn a_policy_refuses_with_its_words() {
             "elsewhere",
         ),
     ] {
-        let rig = Rig::start().await;
+        let rig = EngineFixture::start().await;
         let made = rig
             .create(
                 "validatingadmissionpolicies",
@@ -96,14 +96,14 @@ async fn a_policy_refuses_with_its_words() {
         assert_eq!(made["spec"]["failurePolicy"], "Fail");
         assert_eq!(made["status"]["observedGeneration"], 1);
         assert_eq!(
-            said(&rig, 9).await.0,
+            create_task(&rig, 9).await.0,
             200,
             "a policy without a binding says nothing"
         );
         rig.create("validatingadmissionpolicybindings", binding(json!({})))
             .await
             .unwrap();
-        let found = said(&rig, 9).await;
+        let found = create_task(&rig, 9).await;
         assert_eq!(found.0, code, "{}", found.1);
         assert!(
             found.1.starts_with(&format!("{DENIED}{text}")),
@@ -114,16 +114,16 @@ async fn a_policy_refuses_with_its_words() {
 }
 
 #[tokio::test]
-async fn actions_conditions_and_who_is_not_asked() {
-    let rig = Rig::start().await;
+async fn actions_conditions_and_exemptions() {
+    let rig = EngineFixture::start().await;
     let own = json!({
         "validations": [{"expression": "object.spec.priority < 5", "message": "no"}],
         "matchConditions": [{"name": "not-me", "expression": "object.metadata.name != 'me'"}],
     });
     set(&rig, own, json!({"validationActions": ["Warn", "Audit"]})).await;
     let warning = "Validation failed for ValidatingAdmissionPolicy 'p' with binding 'b': no";
-    assert_eq!(said(&rig, 9).await, (200, warning.to_owned()));
-    assert_eq!(said(&rig, 1).await, (200, String::new()));
+    assert_eq!(create_task(&rig, 9).await, (200, warning.to_owned()));
+    assert_eq!(create_task(&rig, 1).await, (200, String::new()));
     let deny = json!({"spec": {"validationActions": ["Deny"]}});
     rig.merge("validatingadmissionpolicybindings", "b", "", deny)
         .await
@@ -140,7 +140,7 @@ async fn actions_conditions_and_who_is_not_asked() {
         rig.create("tasks", mine.clone()).await.unwrap_err().code(),
         422
     );
-    // Bundles and other kinds: judged, and left alone.
+    // Policies apply to transactions, and leave other kinds alone.
     let op = json!({"apiVersion": "stoa.dev/v1", "resource": "tasks", "namespace": "default", "verb": "create", "body": mine});
     let failure = rig
         .transaction(json!({"operations": [op]}))
@@ -161,7 +161,7 @@ async fn actions_conditions_and_who_is_not_asked() {
 
 #[tokio::test]
 async fn parameters_and_variables() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let own = json!({
         "paramKind": {"apiVersion": "v1", "kind": "ConfigMap"},
         "variables": [
@@ -175,23 +175,29 @@ async fn parameters_and_variables() {
     let missing = format!(
         "{DENIED}failed to configure binding: no params found for policy binding with `Deny` parameterNotFoundAction"
     );
-    assert_eq!(said(&rig, 1).await, (422, missing));
+    assert_eq!(create_task(&rig, 1).await, (422, missing));
     let allow = json!({"spec": {"paramRef": {"parameterNotFoundAction": "Allow"}}});
     rig.merge("validatingadmissionpolicybindings", "b", "", allow)
         .await
         .unwrap();
-    assert_eq!(said(&rig, 9).await.0, 200);
+    assert_eq!(create_task(&rig, 9).await.0, 200);
     rig.create("configmaps", config_map("limit", "4"))
         .await
         .unwrap();
-    assert_eq!(said(&rig, 4).await.0, 200);
-    assert_eq!(said(&rig, 5).await, (422, format!("{DENIED}most is 4")));
+    assert_eq!(create_task(&rig, 4).await.0, 200);
+    assert_eq!(
+        create_task(&rig, 5).await,
+        (422, format!("{DENIED}most is 4"))
+    );
     rig.merge("configmaps", "limit", "", json!({"data": {"v": "x"}}))
         .await
         .unwrap();
     let broken = "expression '!variables.over' resulted in error: composited variable \"over\" fails to evaluate: \
                   composited variable \"most\" fails to evaluate: type conversion error from 'string' to 'int'";
-    assert_eq!(said(&rig, 5).await, (422, format!("{DENIED}{broken}")));
+    assert_eq!(
+        create_task(&rig, 5).await,
+        (422, format!("{DENIED}{broken}"))
+    );
     let labelled = json!({"metadata": {"labels": {"kind": "limit"}}, "data": {"v": "7"}});
     rig.merge("configmaps", "limit", "", labelled)
         .await
@@ -200,21 +206,24 @@ async fn parameters_and_variables() {
     rig.merge("validatingadmissionpolicybindings", "b", "", selected)
         .await
         .unwrap();
-    assert_eq!(said(&rig, 7).await.0, 200);
-    assert_eq!(said(&rig, 8).await, (422, format!("{DENIED}most is 7")));
+    assert_eq!(create_task(&rig, 7).await.0, 200);
+    assert_eq!(
+        create_task(&rig, 8).await,
+        (422, format!("{DENIED}most is 7"))
+    );
 }
 
 #[tokio::test]
 async fn a_policy_that_fails_open_does_not_refuse_by_failing() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let own = json!({"failurePolicy": "Ignore", "validations": [{"expression": "object.spec.nothing < 5"}]});
     set(&rig, own, json!({})).await;
-    assert_eq!(said(&rig, 1).await, (200, String::new()));
+    assert_eq!(create_task(&rig, 1).await, (200, String::new()));
 }
 
 #[tokio::test]
 async fn a_policy_can_always_be_undone() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let everything = json!({"resourceRules": [{"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"]}]});
     set(
         &rig,
@@ -235,7 +244,7 @@ async fn a_policy_can_always_be_undone() {
 
 #[tokio::test]
 async fn wrong_policies_are_refused() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let failure = rig
         .create("validatingadmissionpolicies", policy(json!({
             "variables": [{"name": "in", "expression": "1"}],
@@ -268,31 +277,32 @@ async fn wrong_policies_are_refused() {
 
 #[tokio::test]
 async fn variables_keep_their_types_and_are_composed_once() {
-    let rig = Rig::start().await;
-    // A chain longer than any stack is deep, and values that JSON cannot say.
+    let rig = EngineFixture::start().await;
+    // A chain too long for recursion, and values that JSON cannot represent.
     let mut variables =
         vec![json!({"name": "v0", "expression": "quantity(object.spec.resources.cpus)"})];
     for n in 1..3_000 {
         let expression = format!("variables.v{}", n - 1);
         variables.push(json!({"name": format!("v{n}"), "expression": expression}));
     }
-    variables.push(json!({"name": "asked", "expression": "timestamp('2026-01-01T00:00:00Z') + duration('1h')"}));
+    variables.push(json!({"name": "later", "expression": "timestamp('2026-01-01T00:00:00Z') + duration('1h')"}));
     variables.push(json!({"name": "unread", "expression": "1 / 0"}));
     let own = json!({
         "variables": variables,
         "validations": [
             {"expression": "variables.v2999.isLessThan(quantity('1'))"},
-            {"expression": "variables.asked.getHours() == 1 && has(variables.unread)"},
+            {"expression": "variables.later.getHours() == 1 && has(variables.unread)"},
             {"expression": "variables.unread == 1 || true"},
         ],
     });
     set(&rig, own, json!({})).await;
-    assert_eq!(said(&rig, 1).await, (200, String::new()));
+    assert_eq!(create_task(&rig, 1).await, (200, String::new()));
 }
 
 #[tokio::test]
 async fn what_a_policy_costs_is_bounded() {
-    // Each check is dear, so that an expression may have two, and a policy as many as upstream.
+    // Each authorizer check is costly: an expression may have two, and a policy as many as in
+    // Kubernetes.
     let check = "authorizer.requestResource.check('get').allowed()";
     let pair = format!("{check} && {check}");
     let many = |n: usize| vec![json!({"expression": pair}); n];
@@ -309,22 +319,22 @@ async fn what_a_policy_costs_is_bounded() {
             (422, format!("{DENIED}{text}")),
         ),
     ] {
-        let rig = Rig::start().await;
+        let rig = EngineFixture::start().await;
         set(&rig, json!({"validations": validations}), json!({})).await;
-        assert_eq!(said(&rig, 1).await, expected);
+        assert_eq!(create_task(&rig, 1).await, expected);
     }
 }
 
 #[tokio::test]
 async fn a_condition_that_fails_is_weighed_by_the_actions() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let own = json!({
         "validations": [{"expression": "false"}],
         "matchConditions": [{"name": "a", "expression": "object.spec.nothing == 1"},
                             {"name": "b", "expression": "object.spec.neither == 1"}],
     });
     set(&rig, own, json!({"validationActions": ["Warn"]})).await;
-    let (code, warning) = said(&rig, 1).await;
+    let (code, warning) = create_task(&rig, 1).await;
     let failed = |field: &str| {
         format!("expression 'object.spec.{field} == 1' resulted in error: no such key: {field}")
     };
@@ -336,13 +346,13 @@ async fn a_condition_that_fails_is_weighed_by_the_actions() {
     );
 }
 
-/// What the creation of a task leaves in the audit log.
-async fn noted(rig: &Rig, priority: i64) -> (u16, Vec<(String, String)>) {
-    let mut asked = task("x");
-    asked["spec"]["priority"] = json!(priority);
+/// Creates a task and returns the status code and its audit annotations.
+async fn audit_annotations(rig: &EngineFixture, priority: i64) -> (u16, Vec<(String, String)>) {
+    let mut requested = task("x");
+    requested["spec"]["priority"] = json!(priority);
     let annotations = Annotations::default();
     let reply = rig.call("tasks", Some("default"), |call| {
-        call.body = json_body(&asked);
+        call.body = json_body(&requested);
         call.params.dry_run = true;
         call.annotations = annotations.clone();
     });
@@ -352,7 +362,7 @@ async fn noted(rig: &Rig, priority: i64) -> (u16, Vec<(String, String)>) {
 
 #[tokio::test]
 async fn policies_leave_notes() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let own = json!({
         "validations": [
             {"expression": "object.spec.priority < 5", "message": "too <important>"},
@@ -366,7 +376,10 @@ async fn policies_leave_notes() {
     });
     set(&rig, own, json!({"validationActions": ["Deny", "Audit"]})).await;
     let priority = |text: &str| ("p/priority".to_owned(), text.to_owned());
-    assert_eq!(noted(&rig, 1).await, (201, vec![priority("it is 1")]));
+    assert_eq!(
+        audit_annotations(&rig, 1).await,
+        (201, vec![priority("it is 1")])
+    );
     let failure = |message: &str, index: usize| {
         let actions = r#"["Deny","Audit"]"#;
         format!(
@@ -375,9 +388,9 @@ async fn policies_leave_notes() {
     };
     let key = "validation.policy.admission.k8s.io/validation_failure".to_owned();
     let one = format!("[{}]", failure("too <important>", 0));
-    // What is denied is noted as well, and every policy has its say.
+    // A denied request is annotated too, and every policy is evaluated.
     assert_eq!(
-        noted(&rig, 5).await,
+        audit_annotations(&rig, 5).await,
         (422, vec![priority("it is 5"), (key.clone(), one)])
     );
     let both = format!(
@@ -386,7 +399,7 @@ async fn policies_leave_notes() {
         failure("far too important", 1)
     );
     assert_eq!(
-        noted(&rig, 9).await,
+        audit_annotations(&rig, 9).await,
         (422, vec![priority("it is 9"), (key, both)])
     );
 }
@@ -398,18 +411,18 @@ async fn a_note_that_cannot_be_made_denies_unless_the_policy_fails_open() {
         ("Fail", (422, format!("{DENIED}{text}"))),
         ("Ignore", (200, String::new())),
     ] {
-        let rig = Rig::start().await;
+        let rig = EngineFixture::start().await;
         let own = json!({"failurePolicy": failure_policy, "auditAnnotations": [
             {"key": "k", "valueExpression": "string(object.spec.nothing)"},
         ]});
         set(&rig, own, json!({"validationActions": ["Audit"]})).await;
-        assert_eq!(said(&rig, 1).await, expected);
+        assert_eq!(create_task(&rig, 1).await, expected);
     }
 }
 
 #[tokio::test]
 async fn wrong_notes_and_kinds_of_parameters_are_refused() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let long = format!("'{}'", "x".repeat(6_000));
     let failure = rig
         .create(

@@ -1,8 +1,8 @@
-//! Promises to pools that the server refuses, because they cannot be kept.
+//! The server rejects pool guarantees that cannot be met.
 
 use serde_json::{Value, json};
 
-use super::rig::Rig;
+use super::rig::EngineFixture;
 
 fn pool(name: &str, quota: &Value) -> Value {
     json!({"apiVersion": "stoa.dev/v1", "kind": "ResourcePool", "metadata": {"name": name},
@@ -11,9 +11,9 @@ fn pool(name: &str, quota: &Value) -> Value {
 
 #[tokio::test]
 async fn a_promise_that_cannot_be_kept_is_refused_with_the_arithmetic() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let cpus = |cpus: &str| json!({"guarantees": {"cpus": cpus}});
-    // Nobody knows yet what agents there will be.
+    // No agents are known yet.
     rig.create("resourcepools", pool("eng", &cpus("4")))
         .await
         .unwrap();
@@ -32,17 +32,19 @@ async fn a_promise_that_cannot_be_kept_is_refused_with_the_arithmetic() {
         (
             "eng.b",
             cpus("2"),
-            "the pools right below eng are guaranteed 5 cpus together (eng.a 3 + eng.b 2), and eng itself 4",
+            "the pools directly below eng are guaranteed 5 cpus together (eng.a 3 + eng.b 2), but \
+             eng itself only 4",
         ),
         (
             "ops.x",
             cpus("3"),
-            "the pools right below ops are guaranteed 3 cpus together (ops.x 3), and ops may have 2",
+            "the pools directly below ops are guaranteed 3 cpus together (ops.x 3), but the limit \
+             of ops is 2",
         ),
         (
             "big",
             cpus("5"),
-            "all pools are guaranteed 9 cpus together (big 5 + eng 4), and all agents have 8",
+            "all pools are guaranteed 9 cpus together (big 5 + eng 4), but all agents together have 8",
         ),
         ("..", cpus("1"), "metadata.name"),
         (".a", cpus("1"), "metadata.name"),
@@ -58,7 +60,8 @@ async fn a_promise_that_cannot_be_kept_is_refused_with_the_arithmetic() {
     rig.create("resourcepools", pool("big", &forced))
         .await
         .unwrap();
-    // A parent cannot take back what its children were promised; what is too much already may become less.
+    // A parent cannot take back what is guaranteed to its children; an existing overcommitment may
+    // be reduced.
     let patch = |cpus: &str| json!({"spec": {"quota": {"guarantees": {"cpus": cpus}}}});
     let refused = rig.merge("resourcepools", "eng", "", patch("2")).await;
     assert_eq!(refused.unwrap_err().code(), 422);
@@ -72,7 +75,7 @@ async fn a_promise_that_cannot_be_kept_is_refused_with_the_arithmetic() {
 
 #[tokio::test]
 async fn numbers_below_nothing_are_refused_and_change_nothing() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let priced = json!({"apiVersion": "stoa.dev/v1", "kind": "Task", "metadata": {"name": "t"},
                         "spec": {"framework": "f", "command": ["true"], "bid": -1}});
     let weighted = json!({"apiVersion": "stoa.dev/v1", "kind": "ResourcePool", "metadata": {"name": "p"},

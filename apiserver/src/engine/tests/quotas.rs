@@ -1,24 +1,25 @@
-//! Quotas and limit ranges: exactly as much as is allowed, however many ask at once.
+//! ResourceQuota and LimitRange: exactly the allowed amount is admitted, however many requests
+//! race.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::rig::{Rig, config_map, task};
+use super::rig::{EngineFixture, config_map, task};
 use crate::reconcilers::tests::count;
 
 fn quota(hard: &Value) -> Value {
     json!({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": "q"}, "spec": {"hard": hard}})
 }
 
-async fn used(rig: &Rig) -> Value {
+async fn used(rig: &EngineFixture) -> Value {
     rig.get("resourcequotas", "q").await.unwrap()["status"]["used"].clone()
 }
 
 #[tokio::test]
 async fn a_quota_counts_what_is_there_and_refuses_what_is_more() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     rig.create("configmaps", config_map("a", "1"))
         .await
         .unwrap();
@@ -50,7 +51,7 @@ async fn a_quota_counts_what_is_there_and_refuses_what_is_more() {
              configmaps=2, limited: configmaps=2"
         )
     );
-    // Nothing of a bundle is made when one part is too much.
+    // No part of a transaction is applied if one part exceeds the quota.
     let op = |name: &str| {
         json!({"apiVersion": "stoa.dev/v1", "resource": "tasks", "namespace": "default", "verb": "create",
                "body": task(name)})
@@ -68,7 +69,7 @@ async fn a_quota_counts_what_is_there_and_refuses_what_is_more() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn of_a_hundred_creators_exactly_as_many_as_allowed_succeed() {
-    let rig = Arc::new(Rig::start().await);
+    let rig = Arc::new(EngineFixture::start().await);
     let hard = json!({"configmaps": "37"});
     rig.create("resourcequotas", quota(&hard)).await.unwrap();
     let creators = (0..100).map(|n| {
@@ -93,8 +94,8 @@ async fn of_a_hundred_creators_exactly_as_many_as_allowed_succeed() {
     assert_eq!(rig.list("configmaps", "").await.unwrap().names().len(), 37);
 }
 
-/// Waits for the level, with a bound.
-async fn until(rig: &Rig, expected: &Value) {
+/// Waits, with a timeout, until the usage has this value.
+async fn until(rig: &EngineFixture, expected: &Value) {
     let store = rig.engine.store();
     let mut changes = store.changes(store.view().revision()).unwrap();
     let reached = async {
@@ -108,7 +109,7 @@ async fn until(rig: &Rig, expected: &Value) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_ends_is_released_and_what_is_wrong_is_mended() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let hard = json!({"count/tasks.stoa.dev": "5", "tasks": "5", "cpus": "1"});
     rig.create("resourcequotas", quota(&hard)).await.unwrap();
     let counting = count(&rig.engine);
@@ -120,7 +121,7 @@ async fn what_ends_is_released_and_what_is_wrong_is_mended() {
     rig.create("tasks", sized("a")).await.unwrap();
     rig.create("tasks", sized("b")).await.unwrap();
     rig.create("tasks", sized("c")).await.unwrap_err();
-    // An end is reported, and never refused.
+    // A terminal status update is never rejected.
     rig.merge(
         "tasks",
         "a",
@@ -141,7 +142,7 @@ async fn what_ends_is_released_and_what_is_wrong_is_mended() {
         &json!({"count/tasks.stoa.dev": "2", "tasks": "1", "cpus": "0.5"}),
     )
     .await;
-    // Somebody writes nonsense into the status.
+    // A client writes a wrong value into the status.
     let nonsense = json!({"status": {"used": {"cpus": "77"}}});
     rig.merge("resourcequotas", "q", "status", nonsense)
         .await
@@ -154,10 +155,10 @@ async fn what_ends_is_released_and_what_is_wrong_is_mended() {
     counting.abort();
 }
 
-/// A new leader counts what was deleted while there was none.
+/// A new leader accounts for what was deleted while there was no leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_leader_counts_what_the_last_one_missed() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let hard = json!({"configmaps": "3"});
     rig.create("resourcequotas", quota(&hard)).await.unwrap();
     for name in ["a", "b", "c"] {
@@ -177,7 +178,7 @@ async fn a_new_leader_counts_what_the_last_one_missed() {
 
 #[tokio::test]
 async fn limit_ranges_fill_and_bound() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let limits =
         json!([{"type": "Task", "max": {"mem": "1Gi"}, "defaultRequest": {"cpus": "100m"}}]);
     let range = json!({"apiVersion": "v1", "kind": "LimitRange", "metadata": {"name": "r"},
@@ -211,7 +212,7 @@ async fn limit_ranges_fill_and_bound() {
 
 #[tokio::test]
 async fn wrong_quotas_are_refused() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let failure = rig
         .create(
             "resourcequotas",

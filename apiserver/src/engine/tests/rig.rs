@@ -1,60 +1,61 @@
-//! A store of one replica in a temporary directory, an engine over it, and short names for calls.
+//! Test fixture: a single-replica store in a temporary directory, an engine on top of it, and
+//! helpers for calls.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use jiff::Timestamp;
-use objects::body::{Body, Media};
+use objects::body::{Media, RawBody};
 use objects::object;
 use objects::params::Params;
-use objects::status::Failure;
+use objects::status::StatusError;
 use objects::user::{MASTERS, User};
 use serde_json::{Value, json};
-use store::{Bootstrap, Limits, Options, PeerTls, Store};
+use store::{Options, PeerTls, ReplicatedStore, StoreBootstrap, StoreLimits};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::authorize::Policy;
+use crate::authorize::AuthorizationMode;
 use crate::bootstrap::ensure_system_objects;
-use crate::call::{Annotations, Call, List, Reply, TransactionCall, Verb};
-use crate::engine::Engine;
-use crate::pki::{self, Authority, Subject};
+use crate::call::{Annotations, EngineReply, ListPage, RequestVerb, ResourceCall, TransactionCall};
+use crate::engine::ApiEngine;
+use crate::pki::{self, CertSubject, ClusterCa};
 use crate::reconcilers::tests::settle;
 
-/// An engine to try things on.
-pub(crate) struct Rig {
-    pub(crate) engine: Engine,
+/// An engine for tests.
+pub(crate) struct EngineFixture {
+    pub(crate) engine: ApiEngine,
     pub(super) user: User,
     seeds: AtomicU64,
     stop: CancellationToken,
     _directory: tempfile::TempDir,
 }
 
-impl Drop for Rig {
+impl Drop for EngineFixture {
     fn drop(&mut self) {
         self.stop.cancel();
     }
 }
 
-/// A page, with its names at hand.
+/// A page of a list, with a helper for its names.
 #[derive(Debug)]
-pub(super) struct Page {
+pub(super) struct TestPage {
     pub(super) remaining: Option<u64>,
     pub(super) continue_: Option<String>,
     pub(super) revision: u64,
     names: Vec<String>,
 }
 
-impl Page {
+impl TestPage {
     pub(super) fn names(&self) -> Vec<String> {
         self.names.clone()
     }
 }
 
-impl From<List> for Page {
-    fn from(list: List) -> Self {
-        let name = |item: &store::Item| objects::keys::parse(&item.key).unwrap().name.to_owned();
+impl From<ListPage> for TestPage {
+    fn from(list: ListPage) -> Self {
+        let name = |item: &store::KvItem| objects::keys::parse(&item.key).unwrap().name.to_owned();
         let names = list.items.iter().map(name).collect();
         Self {
             remaining: list.remaining,
@@ -69,8 +70,8 @@ pub(super) fn now() -> Timestamp {
     "2026-01-01T00:00:10.25Z".parse().unwrap()
 }
 
-pub(super) fn json_body(value: &Value) -> Body {
-    Body {
+pub(super) fn json_body(value: &Value) -> RawBody {
+    RawBody {
         bytes: value.to_string().into(),
         media: Media::Json,
     }
@@ -87,18 +88,22 @@ pub(crate) fn config_map(name: &str, value: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"v": value}})
 }
 
-async fn store(directory: &std::path::Path, stop: &CancellationToken, limits: Limits) -> Store {
+async fn store(
+    directory: &std::path::Path,
+    stop: &CancellationToken,
+    limits: StoreLimits,
+) -> ReplicatedStore {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let now_s = u64::try_from(Timestamp::now().as_second()).unwrap();
-    let authority = Authority::create(now_s).unwrap();
+    let ca = ClusterCa::create(now_s).unwrap();
     let sans = ["127.0.0.1".to_owned(), store::PEER_SERVER_NAME.to_owned()];
-    let pair = authority
-        .issue(&Subject::Server("a".into()), &sans, now_s)
+    let pair = ca
+        .issue(&CertSubject::Server("a".into()), &sans, now_s)
         .unwrap();
     let tls = PeerTls {
-        server: Arc::new(pki::peer_server(&authority, &pair).unwrap()),
-        client: Arc::new(pki::peer_client(&authority, &pair).unwrap()),
+        server: Arc::new(pki::peer_server(&ca, &pair).unwrap()),
+        client: Arc::new(pki::peer_client(&ca, &pair).unwrap()),
     };
     let options = Options {
         name: "a".into(),
@@ -106,28 +111,28 @@ async fn store(directory: &std::path::Path, stop: &CancellationToken, limits: Li
         peer_listener: listener,
         peer_addr: address.clone(),
         api_addr: "127.0.0.1:1".into(),
-        bootstrap: Bootstrap::Static {
+        bootstrap: StoreBootstrap::Static {
             initial: vec![("a".into(), address)],
         },
         tls,
         limits,
         faults: store::Faults::default(),
     };
-    let (store, service) = Store::start(options).await.unwrap();
+    let (store, service) = ReplicatedStore::start(options).await.unwrap();
     tokio::spawn(service.run(stop.clone()));
     store
 }
 
-impl Rig {
+impl EngineFixture {
     pub(crate) async fn start() -> Self {
-        Self::start_with(Limits::default()).await
+        Self::start_with(StoreLimits::default()).await
     }
 
-    pub(crate) async fn start_with(limits: Limits) -> Self {
+    pub(crate) async fn start_with(limits: StoreLimits) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let stop = CancellationToken::new();
         let store = store(directory.path(), &stop, limits).await;
-        let engine = Engine::new(store, Policy::open());
+        let engine = ApiEngine::new(store, AuthorizationMode::open());
         ensure_system_objects(&engine, now(), 1).await.unwrap();
         settle(&engine).await;
         let user = User::new("admin", MASTERS);
@@ -144,29 +149,29 @@ impl Rig {
         u128::from(self.seeds.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Runs the reconcilers, which a leader runs by itself.
+    /// Runs the reconcilers, as a leader would.
     pub(super) async fn reconcile(&self) {
         settle(&self.engine).await;
     }
 
-    /// A POST, unless `adjust` makes something else of it.
+    /// Sends a POST, unless `adjust` changes the call.
     pub(super) async fn call(
         &self,
         plural: &str,
         namespace: Option<&str>,
-        adjust: impl FnOnce(&mut Call),
-    ) -> Result<Reply, Failure> {
+        adjust: impl FnOnce(&mut ResourceCall),
+    ) -> Result<EngineReply, StatusError> {
         let registry = self.engine.registry();
         let resource = Arc::clone(registry.iter().find(|d| d.plural == plural).unwrap());
-        let mut call = Call {
-            verb: Verb::Create,
+        let mut call = ResourceCall {
+            verb: RequestVerb::Create,
             namespace: namespace.filter(|_| resource.namespaced).map(String::from),
             resource,
             name: None,
             subresource: None,
             params: Params::default(),
             user: self.user.clone(),
-            body: Body::default(),
+            body: RawBody::default(),
             now: now(),
             seed: self.seed(),
             annotations: Annotations::default(),
@@ -178,14 +183,14 @@ impl Rig {
     pub(super) async fn object(
         &self,
         plural: &str,
-        adjust: impl FnOnce(&mut Call),
-    ) -> Result<Value, Failure> {
+        adjust: impl FnOnce(&mut ResourceCall),
+    ) -> Result<Value, StatusError> {
         self.call(plural, Some("default"), adjust)
             .await
             .map(|reply| value(reply).0)
     }
 
-    pub(crate) async fn create(&self, plural: &str, object: Value) -> Result<Value, Failure> {
+    pub(crate) async fn create(&self, plural: &str, object: Value) -> Result<Value, StatusError> {
         self.object(plural, |call| call.body = json_body(&object))
             .await
     }
@@ -195,7 +200,7 @@ impl Rig {
         plural: &str,
         object: Value,
         query: &str,
-    ) -> Result<(Value, Vec<String>), Failure> {
+    ) -> Result<(Value, Vec<String>), StatusError> {
         let reply = self.call(plural, Some("default"), |call| {
             call.params = Params::parse(query).unwrap();
             call.body = json_body(&object);
@@ -212,10 +217,10 @@ impl Rig {
         plural: &str,
         bytes: &'static [u8],
         query: &str,
-    ) -> Result<Value, Failure> {
-        let adjust = |call: &mut Call| {
+    ) -> Result<Value, StatusError> {
+        let adjust = |call: &mut ResourceCall| {
             call.params = Params::parse(query).unwrap();
-            call.body = Body {
+            call.body = RawBody {
                 bytes: Bytes::from_static(bytes),
                 media: Media::Json,
             };
@@ -223,15 +228,15 @@ impl Rig {
         self.object(plural, adjust).await
     }
 
-    pub(crate) async fn get(&self, plural: &str, name: &str) -> Result<Value, Failure> {
-        let adjust = |call: &mut Call| {
-            call.verb = Verb::Get;
+    pub(crate) async fn get(&self, plural: &str, name: &str) -> Result<Value, StatusError> {
+        let adjust = |call: &mut ResourceCall| {
+            call.verb = RequestVerb::Get;
             call.name = Some(name.into());
         };
         self.object(plural, adjust).await
     }
 
-    pub(super) async fn update(&self, plural: &str, object: Value) -> Result<Value, Failure> {
+    pub(super) async fn update(&self, plural: &str, object: Value) -> Result<Value, StatusError> {
         self.put(plural, "", object).await
     }
 
@@ -240,9 +245,9 @@ impl Rig {
         plural: &str,
         subresource: &str,
         object: Value,
-    ) -> Result<Value, Failure> {
-        let adjust = |call: &mut Call| {
-            call.verb = Verb::Update;
+    ) -> Result<Value, StatusError> {
+        let adjust = |call: &mut ResourceCall| {
+            call.verb = RequestVerb::Update;
             call.name = object["metadata"]["name"].as_str().map(String::from);
             call.subresource = Some(subresource.into());
             call.body = json_body(&object);
@@ -256,12 +261,12 @@ impl Rig {
         name: &str,
         subresource: &str,
         patch: Value,
-    ) -> Result<Value, Failure> {
-        let adjust = |call: &mut Call| {
-            call.verb = Verb::Patch;
+    ) -> Result<Value, StatusError> {
+        let adjust = |call: &mut ResourceCall| {
+            call.verb = RequestVerb::Patch;
             call.name = Some(name.into());
             call.subresource = Some(subresource.into());
-            call.body = Body {
+            call.body = RawBody {
                 bytes: patch.to_string().into(),
                 media: Media::MergePatch,
             };
@@ -275,16 +280,16 @@ impl Rig {
         name: &str,
         kind: &str,
         patch: &Value,
-    ) -> Result<Value, Failure> {
+    ) -> Result<Value, StatusError> {
         let media = match kind {
             "json-patch" => Media::JsonPatch,
             "strategic" => Media::StrategicMerge,
             _ => Media::MergePatch,
         };
-        let adjust = |call: &mut Call| {
-            call.verb = Verb::Patch;
+        let adjust = |call: &mut ResourceCall| {
+            call.verb = RequestVerb::Patch;
             call.name = Some(name.into());
-            call.body = Body {
+            call.body = RawBody {
                 bytes: patch.to_string().into(),
                 media,
             };
@@ -297,9 +302,9 @@ impl Rig {
         plural: &str,
         name: &str,
         options: Value,
-    ) -> Result<Value, Failure> {
-        let adjust = |call: &mut Call| {
-            call.verb = Verb::Delete;
+    ) -> Result<Value, StatusError> {
+        let adjust = |call: &mut ResourceCall| {
+            call.verb = RequestVerb::Delete;
             call.name = Some(name.into());
             call.body = json_body(&options);
         };
@@ -310,35 +315,37 @@ impl Rig {
         &self,
         plural: &str,
         query: &str,
-    ) -> Result<Value, Failure> {
-        let adjust = |call: &mut Call| {
-            call.verb = Verb::DeleteCollection;
+    ) -> Result<Value, StatusError> {
+        let adjust = |call: &mut ResourceCall| {
+            call.verb = RequestVerb::DeleteCollection;
             call.params = Params::parse(query).unwrap();
         };
         self.object(plural, adjust).await
     }
 
-    pub(super) async fn list(&self, plural: &str, query: &str) -> Result<Page, Failure> {
+    pub(super) async fn list(&self, plural: &str, query: &str) -> Result<TestPage, StatusError> {
         let reply = self.call(plural, Some("default"), |call| {
-            call.verb = Verb::List;
+            call.verb = RequestVerb::List;
             call.params = Params::parse(query).unwrap();
         });
         match reply.await? {
-            Reply::List(list) => Ok(list.into()),
-            Reply::Object { .. } | Reply::Status { .. } | Reply::Encoded { .. } => {
+            EngineReply::List(list) => Ok(list.into()),
+            EngineReply::Object { .. }
+            | EngineReply::Status { .. }
+            | EngineReply::Encoded { .. } => {
                 panic!("no list")
             }
         }
     }
 
     /// POST of `offers/NAME/accept` or `decline`.
-    pub(super) async fn answer_offer(
+    pub(super) async fn respond_to_offer(
         &self,
         name: &str,
         how: &str,
         body: Value,
-    ) -> Result<Value, Failure> {
-        let adjust = |call: &mut Call| {
+    ) -> Result<Value, StatusError> {
+        let adjust = |call: &mut ResourceCall| {
             call.name = Some(name.into());
             call.subresource = Some(how.into());
             call.body = json_body(&body);
@@ -346,11 +353,15 @@ impl Rig {
         self.object("offers", adjust).await
     }
 
-    pub(super) async fn transaction(&self, bundle: Value) -> Result<Value, Failure> {
+    pub(super) async fn transaction(&self, bundle: Value) -> Result<Value, StatusError> {
         self.transaction_as(self.user.clone(), bundle).await
     }
 
-    pub(super) async fn transaction_as(&self, user: User, bundle: Value) -> Result<Value, Failure> {
+    pub(super) async fn transaction_as(
+        &self,
+        user: User,
+        bundle: Value,
+    ) -> Result<Value, StatusError> {
         let mut bundle = bundle;
         bundle["apiVersion"] = json!("stoa.dev/v1");
         bundle["kind"] = json!("Transaction");
@@ -369,14 +380,16 @@ impl Rig {
     }
 }
 
-fn value(reply: Reply) -> (Value, Vec<String>) {
+fn value(reply: EngineReply) -> (Value, Vec<String>) {
     match reply {
-        Reply::Object {
+        EngineReply::Object {
             object, warnings, ..
         } => (object.to_value(), warnings),
-        Reply::Status { status, .. } => (status, Vec::new()),
-        Reply::Encoded { json, warnings, .. } => (serde_json::from_slice(&json).unwrap(), warnings),
-        Reply::List(list) => (
+        EngineReply::Status { status, .. } => (status, Vec::new()),
+        EngineReply::Encoded { json, warnings, .. } => {
+            (serde_json::from_slice(&json).unwrap(), warnings)
+        }
+        EngineReply::List(list) => (
             list.items
                 .iter()
                 .map(object::decode)

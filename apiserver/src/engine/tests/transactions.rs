@@ -1,9 +1,9 @@
-//! Transactions: all or nothing, once, and fenced.
+//! Transactions are atomic, applied once, and fenced.
 
 use objects::user::{AGENTS, User};
 use serde_json::{Value, json};
 
-use super::rig::{Rig, config_map, task};
+use super::rig::{EngineFixture, config_map, task};
 
 fn operation(verb: &str, resource: &str, name: &str, body: Value) -> Value {
     let api_version = if resource == "configmaps" {
@@ -17,7 +17,7 @@ fn operation(verb: &str, resource: &str, name: &str, body: Value) -> Value {
 
 #[tokio::test]
 async fn all_or_nothing() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     rig.create("configmaps", config_map("there", "1"))
         .await
         .unwrap();
@@ -48,7 +48,7 @@ async fn all_or_nothing() {
 
 #[tokio::test]
 async fn later_operations_see_earlier_ones() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let result = rig
         .transaction(json!({"operations": [
             operation("create", "configmaps", "c", config_map("c", "1")),
@@ -72,7 +72,7 @@ async fn later_operations_see_earlier_ones() {
 
 #[tokio::test]
 async fn a_request_id_applies_once() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let mut generated = config_map("", "1");
     generated["metadata"] = json!({"generateName": "g-"});
     let bundle = json!({
@@ -88,14 +88,14 @@ async fn a_request_id_applies_once() {
 
 /// The generated name is taken when the retry is planned.
 #[tokio::test]
-async fn a_retry_answers_with_the_name_that_was_generated() {
-    let rig = Rig::start().await;
+async fn a_retry_returns_the_name_that_was_generated() {
+    let rig = EngineFixture::start().await;
     let mut generated = config_map("", "1");
     generated["metadata"] = json!({"generateName": "g-"});
     let create = operation("create", "configmaps", "", generated);
     let bundle = json!({"requestId": "once", "operations": [create]});
     let first = rig.transaction(bundle.clone()).await.unwrap();
-    // At once, and after another write.
+    // Immediately, and after another write.
     for other in ["a", "b"] {
         let again = rig.transaction(bundle.clone()).await.unwrap();
         assert_eq!(again, first);
@@ -107,7 +107,7 @@ async fn a_retry_answers_with_the_name_that_was_generated() {
 
 #[tokio::test]
 async fn a_request_that_failed_may_succeed_under_its_id() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let patch = operation("patch", "configmaps", "c", json!({"data": {"w": "2"}}));
     let bundle = json!({"requestId": "again", "operations": [patch]});
     let failure = rig.transaction(bundle.clone()).await.unwrap_err();
@@ -121,7 +121,7 @@ async fn a_request_that_failed_may_succeed_under_its_id() {
 
 #[tokio::test]
 async fn users_share_no_request_ids() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     for (user, name) in [("ann", "c"), ("bob", "d")] {
         let create = operation("create", "configmaps", name, config_map(name, "1"));
         let bundle = json!({"requestId": "same", "operations": [create]});
@@ -133,8 +133,9 @@ async fn users_share_no_request_ids() {
 
 #[tokio::test]
 async fn agents_learn_nothing_of_others_from_guards() {
-    let mut rig = Rig::start().await;
-    rig.engine = crate::engine::Engine::new(rig.engine.store().clone(), crate::authorize::policy());
+    let mut rig = EngineFixture::start().await;
+    rig.engine =
+        crate::engine::ApiEngine::new(rig.engine.store().clone(), crate::authorize::policy());
     rig.create("tasks", task("x")).await.unwrap();
     let target = json!({"apiVersion": "stoa.dev/v1", "resource": "tasks", "namespace": "default", "name": "x"});
     let bundle = json!({"guards": [{"exists": [target, null]}], "operations": []});
@@ -145,7 +146,7 @@ async fn agents_learn_nothing_of_others_from_guards() {
 
 #[tokio::test]
 async fn guards_hold() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let stored = rig
         .create("configmaps", config_map("c", "1"))
         .await
@@ -183,7 +184,7 @@ async fn guards_hold() {
 
 #[tokio::test]
 async fn what_does_not_decode_changes_nothing() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     for (bundle, code) in [
         (json!({"operations": "x"}), 400),
         (json!({}), 400),
@@ -210,7 +211,7 @@ async fn what_does_not_decode_changes_nothing() {
 
 #[tokio::test]
 async fn ten_thousand_operations_are_one_commit() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let operations: Vec<Value> = (0..10_000)
         .map(|n| {
             operation(
@@ -232,8 +233,9 @@ async fn ten_thousand_operations_are_one_commit() {
 
 #[tokio::test]
 async fn agents_move_only_their_own_tasks_and_only_forward() {
-    let mut rig = Rig::start().await;
-    rig.engine = crate::engine::Engine::new(rig.engine.store().clone(), crate::authorize::policy());
+    let mut rig = EngineFixture::start().await;
+    rig.engine =
+        crate::engine::ApiEngine::new(rig.engine.store().clone(), crate::authorize::policy());
     rig.create("tasks", task("x")).await.unwrap();
     let controllers = User::controllers();
     let bind = json!({"operations": [

@@ -1,11 +1,11 @@
-//! What a policy's status says of the types its expressions take for granted.
+//! Type-checking warnings in a policy's status.
 
 use serde_json::{Value, json};
 
-use super::rig::Rig;
+use super::rig::EngineFixture;
 
-/// The policy as stored; what it is about, and what it has besides.
-async fn checked(rig: &Rig, resources: &Value, own: &Value) -> Value {
+/// Returns the stored policy for these resources and these extra spec fields.
+async fn checked(rig: &EngineFixture, resources: &Value, own: &Value) -> Value {
     let rules = json!([{
         "operations": ["CREATE"], "apiGroups": ["stoa.dev", ""], "apiVersions": ["v1"], "resources": resources,
     }]);
@@ -23,8 +23,8 @@ async fn checked(rig: &Rig, resources: &Value, own: &Value) -> Value {
 }
 
 #[tokio::test]
-async fn what_is_wrong_about_a_kind_is_told() {
-    let rig = Rig::start().await;
+async fn type_errors_are_reported_per_kind() {
+    let rig = EngineFixture::start().await;
     let own = json!({
         "paramKind": {"apiVersion": "v1", "kind": "ConfigMap"},
         "variables": [{"name": "important", "expression": "object.spec.priority > 5"}],
@@ -60,7 +60,7 @@ async fn what_is_wrong_about_a_kind_is_told() {
         ),
     ]);
     assert_eq!(found, expected);
-    // Two kinds: each is told apart. Wildcards and kinds that are not there are nobody's business.
+    // With two kinds, each is reported separately. Wildcards and unknown kinds are not checked.
     let own = json!({"validations": [{"expression": "object.spec.priority < 5"}]});
     let found = checked(
         &rig,
@@ -82,7 +82,7 @@ async fn what_is_wrong_about_a_kind_is_told() {
 
 #[tokio::test]
 async fn a_policy_of_very_many_expressions_is_not_looked_at() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let many =
         |n: usize| json!({"validations": vec![json!({"expression": "object.nothing == 1"}); n]});
     let few = checked(&rig, &json!(["tasks"]), &many(256)).await;

@@ -1,4 +1,4 @@
-//! Webhooks over real HTTPS: they allow, refuse, change, keep silent and talk nonsense.
+//! Webhooks over real HTTPS that allow, deny, patch, hang or return garbage.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use http_body_util::{BodyExt, Full};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use objects::body::{Body, Media};
+use objects::body::{Media, RawBody};
 use objects::params::Params;
 use objects::user::User;
 use rustls::ServerConfig;
@@ -19,21 +19,21 @@ use rustls_pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
-use super::rig::{Rig, config_map, json_body, now, task};
-use crate::call::{Annotations, Call, Verb};
+use super::rig::{EngineFixture, config_map, json_body, now, task};
+use crate::call::{Annotations, RequestVerb, ResourceCall};
 
-/// Runs once, before a webhook answers.
-type Meanwhile = Arc<Mutex<Option<BoxFuture<'static, ()>>>>;
+/// Runs once, before a webhook responds.
+type BeforeResponse = Arc<Mutex<Option<BoxFuture<'static, ()>>>>;
 
-/// What the server was asked, and answers by path.
-struct Hooks {
+/// A webhook server that records its requests and responds according to the path.
+struct TestWebhookServer {
     url: String,
     ca_bundle: String,
-    asked: Arc<Mutex<Vec<Value>>>,
-    meanwhile: Meanwhile,
+    received: Arc<Mutex<Vec<Value>>>,
+    meanwhile: BeforeResponse,
 }
 
-fn answer(path: &str, request: &Value) -> Option<Vec<u8>> {
+fn respond(path: &str, request: &Value) -> Option<Vec<u8>> {
     if path == "/convert" {
         return Some(converted(request).to_string().into());
     }
@@ -75,7 +75,7 @@ fn converted(request: &Value) -> Value {
     json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "ConversionReview", "response": response})
 }
 
-async fn serve(asked: Arc<Mutex<Vec<Value>>>, meanwhile: Meanwhile) -> Hooks {
+async fn serve(received: Arc<Mutex<Vec<Value>>>, meanwhile: BeforeResponse) -> TestWebhookServer {
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()));
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -91,7 +91,7 @@ async fn serve(asked: Arc<Mutex<Vec<Value>>>, meanwhile: Meanwhile) -> Hooks {
         "https://localhost:{}",
         listener.local_addr().unwrap().port()
     );
-    let (seen, during) = (Arc::clone(&asked), Arc::clone(&meanwhile));
+    let (seen, during) = (Arc::clone(&received), Arc::clone(&meanwhile));
     tokio::spawn(async move {
         loop {
             let (socket, _) = listener.accept().await.unwrap();
@@ -112,7 +112,7 @@ async fn serve(asked: Arc<Mutex<Vec<Value>>>, meanwhile: Meanwhile) -> Hooks {
                         if let Some(happens) = happens {
                             happens.await;
                         }
-                        match answer(&path, &review["request"]) {
+                        match respond(&path, &review["request"]) {
                             Some(bytes) => Ok::<_, std::convert::Infallible>(hyper::Response::new(
                                 Full::new(Bytes::from(bytes)),
                             )),
@@ -126,31 +126,31 @@ async fn serve(asked: Arc<Mutex<Vec<Value>>>, meanwhile: Meanwhile) -> Hooks {
             });
         }
     });
-    Hooks {
+    TestWebhookServer {
         url,
         ca_bundle: STANDARD.encode(made.cert.pem()),
-        asked,
+        received,
         meanwhile,
     }
 }
 
-impl Hooks {
+impl TestWebhookServer {
     async fn start() -> Self {
         serve(Arc::default(), Arc::default()).await
     }
 
-    /// Has a controller patch a ConfigMap before the next answer.
-    fn meanwhile(&self, rig: &Rig, name: &'static str, patch: Value) {
+    /// Makes a controller patch a ConfigMap before the next response.
+    fn meanwhile(&self, rig: &EngineFixture, name: &'static str, patch: Value) {
         let resource = rig.engine.registry().by_plural("", "configmaps").unwrap();
-        let call = Call {
-            verb: Verb::Patch,
+        let call = ResourceCall {
+            verb: RequestVerb::Patch,
             resource,
             namespace: Some("default".into()),
             name: Some(name.into()),
             subresource: None,
             params: Params::default(),
             user: User::controllers(),
-            body: Body {
+            body: RawBody {
                 bytes: patch.to_string().into(),
                 media: Media::MergePatch,
             },
@@ -180,50 +180,53 @@ impl Hooks {
                "webhooks": hooks.collect::<Vec<_>>()})
     }
 
-    async fn validating(&self, rig: &Rig, paths: &[&str], more: Value) {
+    async fn validating(&self, rig: &EngineFixture, paths: &[&str], more: Value) {
         let own = self.configuration("ValidatingWebhookConfiguration", "v", paths, &more);
         rig.create("validatingwebhookconfigurations", own)
             .await
             .unwrap();
     }
 
-    async fn mutating(&self, rig: &Rig, name: &str, paths: &[&str], more: Value) {
+    async fn mutating(&self, rig: &EngineFixture, name: &str, paths: &[&str], more: Value) {
         let own = self.configuration("MutatingWebhookConfiguration", name, paths, &more);
         rig.create("mutatingwebhookconfigurations", own)
             .await
             .unwrap();
     }
 
-    fn asked(&self) -> Vec<Value> {
-        std::mem::take(&mut self.asked.lock().unwrap())
+    fn received(&self) -> Vec<Value> {
+        std::mem::take(&mut self.received.lock().unwrap())
     }
 }
 
 #[tokio::test]
 async fn validating_webhooks_allow_and_refuse() {
-    let (rig, hooks) = (Rig::start().await, Hooks::start().await);
+    let (rig, hooks) = (
+        EngineFixture::start().await,
+        TestWebhookServer::start().await,
+    );
     hooks.validating(&rig, &["/allow"], json!({})).await;
     let (_, warnings) = rig.create_warned("configmaps", config_map("a", "1")).await;
     assert_eq!(warnings, ["mind the gap"]);
-    let asked = hooks.asked();
-    assert_eq!(asked.len(), 1);
-    assert_eq!(asked[0]["operation"], "CREATE");
+    let received = hooks.received();
+    assert_eq!(received.len(), 1);
+    assert_eq!(received[0]["operation"], "CREATE");
     assert_eq!(
-        asked[0]["resource"],
+        received[0]["resource"],
         json!({"group": "", "version": "v1", "resource": "configmaps"})
     );
-    assert_eq!(asked[0]["object"]["data"], json!({"v": "1"}));
-    assert_eq!(asked[0]["userInfo"]["username"], "admin");
+    assert_eq!(received[0]["object"]["data"], json!({"v": "1"}));
+    assert_eq!(received[0]["userInfo"]["username"], "admin");
     assert_eq!(
-        (&asked[0]["oldObject"], &asked[0]["dryRun"]),
+        (&received[0]["oldObject"], &received[0]["dryRun"]),
         (&Value::Null, &json!(false))
     );
-    // Other kinds, and what steers admission, are nobody's business.
+    // Other kinds, and the admission configuration itself, are not sent to the webhook.
     rig.create("tasks", task("t")).await.unwrap();
     rig.delete("validatingwebhookconfigurations", "v", json!({}))
         .await
         .unwrap();
-    assert!(hooks.asked().is_empty());
+    assert!(hooks.received().is_empty());
     hooks
         .validating(&rig, &["/allow", "/deny"], json!({}))
         .await;
@@ -247,22 +250,25 @@ async fn validating_webhooks_allow_and_refuse() {
         );
     }
     let operations: Vec<Value> = hooks
-        .asked()
+        .received()
         .iter()
         .map(|one| one["operation"].clone())
         .collect();
     assert_eq!(operations.iter().filter(|one| *one == "DELETE").count(), 4);
-    // What the controllers create is admitted like anybody's.
+    // Objects that the controllers create go through admission like any others.
     let mut rig = rig;
     rig.user = User::controllers();
     let refused = rig.create("configmaps", config_map("own", "1")).await;
     assert_eq!(refused.unwrap_err().code(), 403);
-    assert!(!hooks.asked().is_empty());
+    assert!(!hooks.received().is_empty());
 }
 
 #[tokio::test]
 async fn mutating_webhooks_change_what_they_may() {
-    let (rig, hooks) = (Rig::start().await, Hooks::start().await);
+    let (rig, hooks) = (
+        EngineFixture::start().await,
+        TestWebhookServer::start().await,
+    );
     hooks
         .mutating(
             &rig,
@@ -285,12 +291,15 @@ async fn mutating_webhooks_change_what_they_may() {
         .await
         .unwrap();
     assert!(plain["metadata"].get("labels").is_none());
-    assert_eq!(hooks.asked().len(), 1);
+    assert_eq!(hooks.received().len(), 1);
 }
 
 #[tokio::test]
-async fn those_who_want_to_see_the_end_are_asked_again() {
-    let (rig, hooks) = (Rig::start().await, Hooks::start().await);
+async fn if_needed_webhooks_are_reinvoked() {
+    let (rig, hooks) = (
+        EngineFixture::start().await,
+        TestWebhookServer::start().await,
+    );
     hooks
         .mutating(
             &rig,
@@ -306,7 +315,7 @@ async fn those_who_want_to_see_the_end_are_asked_again() {
         .unwrap();
     assert_eq!(made["data"]["n"], "3");
     assert_eq!(
-        hooks.asked().len(),
+        hooks.received().len(),
         3,
         "each question is put once, however often the write is computed"
     );
@@ -319,15 +328,18 @@ async fn those_who_want_to_see_the_end_are_asked_again() {
     rig.transaction(json!({"operations": bundle}))
         .await
         .unwrap();
-    assert_eq!(hooks.asked().len(), 6);
+    assert_eq!(hooks.received().len(), 6);
     assert_eq!(rig.get("configmaps", "d").await.unwrap()["data"]["n"], "3");
 }
 
-/// After the answer the write is planned on the latest state. The webhook is asked again only if its question
-/// differs then.
+/// After the response, the write is planned on the latest state. The webhook is called again only
+/// if its request has changed.
 #[tokio::test]
 async fn a_question_is_put_again_only_if_it_changed() {
-    let (rig, hooks) = (Rig::start().await, Hooks::start().await);
+    let (rig, hooks) = (
+        EngineFixture::start().await,
+        TestWebhookServer::start().await,
+    );
     for name in ["a", "b"] {
         rig.create("configmaps", config_map(name, "1"))
             .await
@@ -338,19 +350,23 @@ async fn a_question_is_put_again_only_if_it_changed() {
     let other = || json!({"data": {"other": "1"}});
     hooks.meanwhile(&rig, "b", other());
     rig.merge("configmaps", "a", "", own()).await.unwrap();
-    assert_eq!(hooks.asked().len(), 1, "another object is not its business");
+    assert_eq!(
+        hooks.received().len(),
+        1,
+        "another object is not its business"
+    );
     hooks.meanwhile(&rig, "b", json!({"data": {"other": "2"}}));
     let merged = rig.merge("configmaps", "b", "", own()).await.unwrap();
     let both = json!({"v": "1", "own": "1", "other": "2"});
     assert_eq!(merged["data"], both, "nobody's write is lost");
-    let asked = hooks.asked();
-    let objects: Vec<&Value> = asked.iter().map(|one| &one["object"]["data"]).collect();
+    let received = hooks.received();
+    let objects: Vec<&Value> = received.iter().map(|one| &one["object"]["data"]).collect();
     let first = json!({"v": "1", "own": "1", "other": "1"});
     assert_eq!(objects, [&first, &both]);
 }
 
 /// A kind with two versions that the webhook converts.
-fn doors(hooks: &Hooks) -> Value {
+fn two_versions(hooks: &TestWebhookServer) -> Value {
     let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
     let version = |name: &str| {
         let schema = json!({"openAPIV3Schema": schema});
@@ -359,9 +375,9 @@ fn doors(hooks: &Hooks) -> Value {
     let client = json!({"url": format!("{}/convert", hooks.url), "caBundle": hooks.ca_bundle});
     json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
-        "metadata": {"name": "doors.example.com"},
+        "metadata": {"name": "gates.example.com"},
         "spec": {
-            "group": "example.com", "scope": "Namespaced", "names": {"plural": "doors", "kind": "Door"},
+            "group": "example.com", "scope": "Namespaced", "names": {"plural": "gates", "kind": "Gate"},
             "versions": [version("v1"), version("v2")],
             "conversion": {"strategy": "Webhook",
                            "webhook": {"clientConfig": client, "conversionReviewVersions": ["v1"]}},
@@ -369,12 +385,15 @@ fn doors(hooks: &Hooks) -> Value {
     })
 }
 
-/// Writes under a quota take turns. A turn ends before a webhook is asked, also if that converts the answer:
-/// otherwise this webhook would wait for the write that waits for it.
+/// Writes under a quota are serialized. The lock is released before any webhook is called,
+/// including one that converts the response; otherwise this webhook and the write would deadlock.
 #[tokio::test]
 async fn a_webhook_may_write_under_the_same_quota() {
-    let (rig, hooks) = (Arc::new(Rig::start().await), Hooks::start().await);
-    let definition = rig.create("customresourcedefinitions", doors(&hooks));
+    let (rig, hooks) = (
+        Arc::new(EngineFixture::start().await),
+        TestWebhookServer::start().await,
+    );
+    let definition = rig.create("customresourcedefinitions", two_versions(&hooks));
     definition.await.unwrap();
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"configmaps": "9"}}});
     rig.create("resourcequotas", quota).await.unwrap();
@@ -389,16 +408,19 @@ async fn a_webhook_may_write_under_the_same_quota() {
         *next.lock().unwrap() = Some(second.boxed());
     };
     *hooks.meanwhile.lock().unwrap() = Some(both.boxed());
-    let v2 = rig.engine.registry().lookup("example.com", "v2", "doors");
-    let door =
-        json!({"apiVersion": "example.com/v2", "kind": "Door", "metadata": {"name": "front"}});
-    let made = rig.object("doors", |call| {
+    let v2 = rig.engine.registry().lookup("example.com", "v2", "gates");
+    let gate =
+        json!({"apiVersion": "example.com/v2", "kind": "Gate", "metadata": {"name": "front"}});
+    let made = rig.object("gates", |call| {
         call.resource = v2.unwrap();
-        call.body = json_body(&door);
+        call.body = json_body(&gate);
     });
     made.await.unwrap();
-    let asked = hooks.asked();
-    let versions: Vec<&Value> = asked.iter().map(|one| &one["desiredAPIVersion"]).collect();
+    let received = hooks.received();
+    let versions: Vec<&Value> = received
+        .iter()
+        .map(|one| &one["desiredAPIVersion"])
+        .collect();
     assert_eq!(versions, ["example.com/v1", "example.com/v2"]);
     let maps = rig.list("configmaps", "").await.unwrap();
     assert_eq!(maps.names(), ["a", "b"]);
@@ -418,7 +440,10 @@ async fn silence_and_nonsense_are_judged_by_the_failure_policy() {
         ),
     ]);
     for (path, text) in expected {
-        let (rig, hooks) = (Rig::start().await, Hooks::start().await);
+        let (rig, hooks) = (
+            EngineFixture::start().await,
+            TestWebhookServer::start().await,
+        );
         hooks.validating(&rig, &[path], json!({})).await;
         let failure = rig
             .create("configmaps", config_map("a", "1"))
@@ -442,14 +467,17 @@ async fn silence_and_nonsense_are_judged_by_the_failure_policy() {
 
 #[tokio::test]
 async fn conditions_spare_a_webhook() {
-    let (rig, hooks) = (Rig::start().await, Hooks::start().await);
+    let (rig, hooks) = (
+        EngineFixture::start().await,
+        TestWebhookServer::start().await,
+    );
     let only =
         json!({"matchConditions": [{"name": "big", "expression": "object.data.v == 'big'"}]});
     hooks.validating(&rig, &["/deny"], only).await;
     rig.create("configmaps", config_map("a", "small"))
         .await
         .unwrap();
-    assert!(hooks.asked().is_empty());
+    assert!(hooks.received().is_empty());
     rig.create("configmaps", config_map("b", "big"))
         .await
         .unwrap_err();
@@ -471,7 +499,10 @@ async fn conditions_spare_a_webhook() {
 
 #[tokio::test]
 async fn nobody_there_and_nobody_trusted() {
-    let (rig, hooks) = (Rig::start().await, Hooks::start().await);
+    let (rig, hooks) = (
+        EngineFixture::start().await,
+        TestWebhookServer::start().await,
+    );
     let other = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let foreign = json!({"url": format!("{}/allow", hooks.url), "caBundle": STANDARD.encode(other.cert.pem())});
     hooks
@@ -485,8 +516,8 @@ async fn nobody_there_and_nobody_trusted() {
         failure.message().contains("failed to call webhook: Post"),
         "{failure}"
     );
-    assert!(hooks.asked().is_empty());
-    // A dry run asks too, and says so.
+    assert!(hooks.received().is_empty());
+    // A dry run calls the webhook too, with `dryRun` set.
     rig.delete("validatingwebhookconfigurations", "v", json!({}))
         .await
         .unwrap();
@@ -494,13 +525,13 @@ async fn nobody_there_and_nobody_trusted() {
     rig.create_with("configmaps", config_map("a", "1"), "dryRun=All")
         .await
         .unwrap();
-    assert_eq!(hooks.asked()[0]["dryRun"], true);
+    assert_eq!(hooks.received()[0]["dryRun"], true);
     assert_eq!(rig.get("configmaps", "a").await.unwrap_err().code(), 404);
 }
 
 #[tokio::test]
 async fn wrong_configurations_are_refused() {
-    let rig = Rig::start().await;
+    let rig = EngineFixture::start().await;
     let wrong = json!({
         "apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingWebhookConfiguration",
         "metadata": {"name": "w"},
@@ -527,7 +558,7 @@ async fn wrong_configurations_are_refused() {
         "webhooks[0].clientConfig.url: Invalid value: \"http\": 'https' is the only allowed URL scheme; desired format: https://host[/path]",
         "webhooks[0].clientConfig.url: Invalid value: \"z\": query parameters are not permitted in the URL",
         "webhooks[1].admissionReviewVersions: Invalid value: [\"v2\"]: must include at least one of v1",
-        "webhooks[1].clientConfig.service: Forbidden: there are no Services here",
+        "webhooks[1].clientConfig.service: Forbidden: service references are not supported",
     ] {
         assert!(failure.message().contains(text), "{text}\n{failure}");
     }

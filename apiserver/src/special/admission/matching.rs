@@ -2,7 +2,7 @@
 
 use manifests::names;
 use objects::selector::label;
-use objects::status::Cause;
+use objects::status::StatusCause;
 use serde_json::{Map, Value, json};
 
 use super::{default, duplicate, items, not_supported, word};
@@ -32,7 +32,7 @@ pub(super) fn complete(map: &mut Map<String, Value>, rules: &[&str]) {
 }
 
 /// Checks rules, selectors and match policy. `rules` names the fields with lists of rules.
-pub(super) fn check(value: &Value, rules: &[&str], place: &str, causes: &mut Vec<Cause>) {
+pub(super) fn check(value: &Value, rules: &[&str], place: &str, causes: &mut Vec<StatusCause>) {
     super::one_of(
         value,
         "matchPolicy",
@@ -51,26 +51,28 @@ pub(super) fn check(value: &Value, rules: &[&str], place: &str, causes: &mut Vec
 }
 
 /// Checks a label selector.
-pub(super) fn selector(value: Option<&Value>, place: &str, causes: &mut Vec<Cause>) {
+pub(super) fn selector(value: Option<&Value>, place: &str, causes: &mut Vec<StatusCause>) {
     let Some(value) = value.filter(|value| !value.is_null()) else {
         return;
     };
     let requirements = match labels::requirements(value) {
         Ok(requirements) => requirements,
-        Err(problem) => return causes.push(Cause::of(place, format!("Invalid value: {problem}"))),
+        Err(problem) => {
+            return causes.push(StatusCause::of(place, format!("Invalid value: {problem}")));
+        }
     };
-    for label::Requirement { key, values, .. } in &requirements {
+    for label::LabelRequirement { key, values, .. } in &requirements {
         let words = values.iter().map(|word| names::label_value(word));
         for problem in std::iter::once(names::label_key(key))
             .chain(words)
             .flatten()
         {
-            causes.push(Cause::invalid(place, &key.as_str().into(), &problem));
+            causes.push(StatusCause::invalid(place, &key.as_str().into(), &problem));
         }
     }
 }
 
-fn rule(rule: &Value, place: &str, causes: &mut Vec<Cause>) {
+fn rule(rule: &Value, place: &str, causes: &mut Vec<StatusCause>) {
     let operations = words(rule, "operations");
     listed(&operations, place, "operations", "operations", causes);
     for (n, operation) in operations.iter().enumerate() {
@@ -84,7 +86,10 @@ fn rule(rule: &Value, place: &str, causes: &mut Vec<Cause>) {
     let versions = words(rule, "apiVersions");
     listed(&versions, place, "apiVersions", "API versions", causes);
     for (n, _) in versions.iter().enumerate().filter(|(_, v)| v.is_empty()) {
-        causes.push(Cause::required(format!("{place}.apiVersions[{n}]"), ""));
+        causes.push(StatusCause::required(
+            format!("{place}.apiVersions[{n}]"),
+            "",
+        ));
     }
     resources(&words(rule, "resources"), place, causes);
     let scope = word(rule, "scope");
@@ -105,32 +110,32 @@ fn words<'a>(rule: &'a Value, field: &str) -> Vec<&'a str> {
     all.map(|word| word.as_str().unwrap_or_default()).collect()
 }
 
-fn listed(words: &[&str], place: &str, field: &str, what: &str, causes: &mut Vec<Cause>) {
+fn listed(words: &[&str], place: &str, field: &str, what: &str, causes: &mut Vec<StatusCause>) {
     let place = format!("{place}.{field}");
     if words.is_empty() {
-        causes.push(Cause::required(place, ""));
+        causes.push(StatusCause::required(place, ""));
     } else if words.len() > 1 && words.contains(&"*") {
         let text = format!("if '*' is present, must not specify other {what}");
-        causes.push(Cause::invalid(place, &json!(words), &text));
+        causes.push(StatusCause::invalid(place, &json!(words), &text));
     }
 }
 
-fn resources(words: &[&str], place: &str, causes: &mut Vec<Cause>) {
+fn resources(words: &[&str], place: &str, causes: &mut Vec<StatusCause>) {
     let place = format!("{place}.resources");
     if words.is_empty() {
-        return causes.push(Cause::required(place, ""));
+        return causes.push(StatusCause::required(place, ""));
     }
     let (mut of_all, mut all_of) = (Vec::new(), Vec::new());
     for (n, found) in words.iter().enumerate() {
         if found.is_empty() {
-            causes.push(Cause::required(format!("{place}[{n}]"), ""));
+            causes.push(StatusCause::required(format!("{place}[{n}]"), ""));
         }
         let Some((resource, sub)) = found.split_once('/') else {
             continue;
         };
         let mut covered = |by: String| {
             let text = format!("if '{by}' is present, must not specify {found}");
-            causes.push(Cause::invalid(
+            causes.push(StatusCause::invalid(
                 format!("{place}[{n}]"),
                 &json!(found),
                 &text,
@@ -151,12 +156,12 @@ fn resources(words: &[&str], place: &str, causes: &mut Vec<Cause>) {
     }
     if words.len() > 1 && words.contains(&"*/*") {
         const TEXT: &str = "if '*/*' is present, must not specify other resources";
-        causes.push(Cause::invalid(place.clone(), &json!(words), TEXT));
+        causes.push(StatusCause::invalid(place.clone(), &json!(words), TEXT));
     }
     let plain = |word: &&str| *word != "*" && !word.contains('/');
     if words.contains(&"*") && words.iter().any(plain) {
         const TEXT: &str =
             "if '*' is present, must not specify other resources without subresources";
-        causes.push(Cause::invalid(place, &json!(words), TEXT));
+        causes.push(StatusCause::invalid(place, &json!(words), TEXT));
     }
 }

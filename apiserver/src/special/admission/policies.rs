@@ -1,11 +1,11 @@
 //! ValidatingAdmissionPolicy and ValidatingAdmissionPolicyBinding.
 
 use manifests::names;
-use objects::status::Cause;
+use objects::status::StatusCause;
 use serde_json::{Value, json};
 
 use super::{default, duplicate, items, matching, not_supported, one_of, word};
-use crate::admission::expression::{self, Composed, Expression, Known, Wanted};
+use crate::admission::expression::{self, Declarations, ExpectedType, Expression, VariableTypes};
 
 const RULES: [&str; 2] = ["resourceRules", "excludeResourceRules"];
 
@@ -16,10 +16,10 @@ const REASONS: [&str; 4] = [
     "Unauthorized",
 ];
 
-/// Most match conditions of a webhook or policy, as in Kubernetes.
+/// Maximum number of match conditions of a webhook or policy, as in Kubernetes.
 const CONDITIONS_MAX: usize = 64;
 
-/// Most audit annotations of a policy, as in Kubernetes.
+/// Maximum number of audit annotations of a policy, as in Kubernetes.
 const ANNOTATIONS_MAX: usize = 20;
 
 /// Longest expression for the value of an annotation, as in Kubernetes.
@@ -48,8 +48,8 @@ pub(super) fn complete_binding(object: &mut Value) {
     }
 }
 
-/// All mistakes in a policy.
-pub(super) fn check(object: &Value) -> Vec<Cause> {
+/// Returns all validation errors of a policy.
+pub(super) fn check(object: &Value) -> Vec<StatusCause> {
     let spec = &object["spec"];
     let mut causes = Vec::new();
     one_of(
@@ -67,32 +67,35 @@ pub(super) fn check(object: &Value) -> Vec<Cause> {
         .get("matchConstraints")
         .filter(|value| value.is_object())
     {
-        None => causes.push(Cause::required("spec.matchConstraints", "")),
+        None => causes.push(StatusCause::required("spec.matchConstraints", "")),
         Some(constraints) => {
             matching::check(constraints, &RULES, "spec.matchConstraints", &mut causes);
             if items(constraints, "resourceRules").is_empty() {
-                causes.push(Cause::required("spec.matchConstraints.resourceRules", ""));
+                causes.push(StatusCause::required(
+                    "spec.matchConstraints.resourceRules",
+                    "",
+                ));
             }
         }
     }
     conditions(spec, "spec", params.is_some(), &mut causes);
     let composed = variables(spec, params.is_some(), &mut causes);
-    let known = Known {
+    let known = Declarations {
         params: params.is_some(),
         authorizer: true,
         variables: Some(&composed),
-        ..Known::default()
+        ..Declarations::default()
     };
     validations(spec, known, &mut causes);
     annotations(object, known, &mut causes);
     causes
 }
 
-fn param_kind(param: &Value, causes: &mut Vec<Cause>) {
+fn param_kind(param: &Value, causes: &mut Vec<StatusCause>) {
     const API_VERSION: &str = "spec.paramKind.apiVersion";
     const KIND: &str = "spec.paramKind.kind";
     let mut wrong = |place: &str, found: &str, problem: &str| {
-        causes.push(Cause::invalid(place, &found.into(), problem));
+        causes.push(StatusCause::invalid(place, &found.into(), problem));
     };
     let (whole, kind) = (word(param, "apiVersion"), word(param, "kind"));
     let (group, version) = whole.split_once('/').unwrap_or(("", whole));
@@ -119,12 +122,12 @@ fn param_kind(param: &Value, causes: &mut Vec<Cause>) {
         .into_iter()
         .filter(|(_, found)| found.is_empty())
     {
-        causes.push(Cause::required(place, ""));
+        causes.push(StatusCause::required(place, ""));
     }
 }
 
 /// Checks the `matchConditions` of a webhook or policy.
-pub(super) fn conditions(value: &Value, place: &str, params: bool, causes: &mut Vec<Cause>) {
+pub(super) fn conditions(value: &Value, place: &str, params: bool, causes: &mut Vec<StatusCause>) {
     let all = items(value, "matchConditions");
     let place = format!("{place}.matchConditions");
     if all.len() > CONDITIONS_MAX {
@@ -132,26 +135,30 @@ pub(super) fn conditions(value: &Value, place: &str, params: bool, causes: &mut 
             "Too many: {}: must have at most {CONDITIONS_MAX} items",
             all.len()
         );
-        causes.push(Cause::of(place.clone(), text));
+        causes.push(StatusCause::of(place.clone(), text));
     }
     let mut names = Vec::new();
     for (n, condition) in all.iter().enumerate() {
         let at = format!("{place}[{n}]");
-        let known = Known {
+        let known = Declarations {
             params,
             authorizer: true,
             variables: None,
-            ..Known::default()
+            ..Declarations::default()
         };
-        let wanted = ("expression", Wanted::Bool);
+        let wanted = ("expression", ExpectedType::Bool);
         compiles(condition, wanted, "", known, &at, causes);
         let name = word(condition, "name");
         if name.is_empty() {
-            causes.push(Cause::required(format!("{at}.name"), ""));
+            causes.push(StatusCause::required(format!("{at}.name"), ""));
         } else if names.contains(&name) {
             causes.push(duplicate(format!("{at}.name"), name));
         } else if let Some(problem) = names::label_key(name) {
-            causes.push(Cause::invalid(format!("{at}.name"), &name.into(), &problem));
+            causes.push(StatusCause::invalid(
+                format!("{at}.name"),
+                &name.into(),
+                &problem,
+            ));
         }
         names.push(name);
     }
@@ -160,16 +167,16 @@ pub(super) fn conditions(value: &Value, place: &str, params: bool, causes: &mut 
 /// Checks that an expression exists, compiles, and has the wanted type.
 fn compiles(
     value: &Value,
-    (field, wanted): (&str, Wanted),
+    (field, wanted): (&str, ExpectedType),
     missing: &str,
-    known: Known<'_>,
+    known: Declarations<'_>,
     place: &str,
-    causes: &mut Vec<Cause>,
+    causes: &mut Vec<StatusCause>,
 ) -> Option<Expression> {
     let text = word(value, field);
     let at = format!("{place}.{field}");
     if text.trim().is_empty() {
-        causes.push(Cause::required(at, missing));
+        causes.push(StatusCause::required(at, missing));
         return None;
     }
     let made = Expression::compile(text, known, wanted);
@@ -177,86 +184,90 @@ fn compiles(
         Some(problem) => Err(problem),
         None => Ok(made),
     });
-    made.map_err(|problem| causes.push(Cause::invalid(at, &text.into(), &problem)))
+    made.map_err(|problem| causes.push(StatusCause::invalid(at, &text.into(), &problem)))
         .ok()
 }
 
-/// Checks the variables. Each can read those before it. Answers them all.
-fn variables(spec: &Value, params: bool, causes: &mut Vec<Cause>) -> Composed {
-    let mut composed = Composed::default();
+/// Validates the variables and returns their types. Each can read those before it.
+fn variables(spec: &Value, params: bool, causes: &mut Vec<StatusCause>) -> VariableTypes {
+    let mut composed = VariableTypes::default();
     for (n, variable) in items(spec, "variables").iter().enumerate() {
         let place = format!("spec.variables[{n}]");
         let name = word(variable, "name");
         if name.trim().is_empty() {
-            causes.push(Cause::required(
+            causes.push(StatusCause::required(
                 format!("{place}.name"),
                 "name is not specified",
             ));
         } else if !expression::is_identifier(name) {
             const TEXT: &str = "name is not a valid CEL identifier";
-            causes.push(Cause::invalid(format!("{place}.name"), &name.into(), TEXT));
+            causes.push(StatusCause::invalid(
+                format!("{place}.name"),
+                &name.into(),
+                TEXT,
+            ));
         }
-        let known = Known {
+        let known = Declarations {
             params,
             authorizer: true,
             variables: Some(&composed),
-            ..Known::default()
+            ..Declarations::default()
         };
         const MISSING: &str = "expression is not specified";
-        let wanted = ("expression", Wanted::Anything);
+        let wanted = ("expression", ExpectedType::Anything);
         let made = compiles(variable, wanted, MISSING, known, &place, causes);
         composed.add(name, made.as_ref());
     }
     composed
 }
 
-fn validations(spec: &Value, known: Known<'_>, causes: &mut Vec<Cause>) {
+fn validations(spec: &Value, known: Declarations<'_>, causes: &mut Vec<StatusCause>) {
     const NONE: &str = "validations or auditAnnotations must contain at least one item";
     let all = items(spec, "validations");
     if all.is_empty() && items(spec, "auditAnnotations").is_empty() {
-        causes.push(Cause::required("spec.validations", NONE));
-        causes.push(Cause::required("spec.auditAnnotations", NONE));
+        causes.push(StatusCause::required("spec.validations", NONE));
+        causes.push(StatusCause::required("spec.auditAnnotations", NONE));
     }
     // Messages cannot use the authorizer.
-    let spoken = Known {
+    let for_message = Declarations {
         authorizer: false,
         ..known
     };
     for (n, validation) in all.iter().enumerate() {
         let place = format!("spec.validations[{n}]");
         const MISSING: &str = "expression is not specified";
-        let wanted = ("expression", Wanted::Bool);
+        let wanted = ("expression", ExpectedType::Bool);
         compiles(validation, wanted, MISSING, known, &place, causes);
         let message = word(validation, "message");
         let at = format!("{place}.message");
         if !message.is_empty() && message.trim().is_empty() {
             const TEXT: &str = "message must be non-empty if specified";
-            causes.push(Cause::invalid(at, &message.into(), TEXT));
+            causes.push(StatusCause::invalid(at, &message.into(), TEXT));
         } else if message.trim().contains(['\n', '\r']) {
             const TEXT: &str = "message must not contain line breaks";
-            causes.push(Cause::invalid(at, &message.into(), TEXT));
+            causes.push(StatusCause::invalid(at, &message.into(), TEXT));
         }
         let words = word(validation, "messageExpression");
         if !words.is_empty() && words.trim().is_empty() {
             const TEXT: &str = "must be non-empty if specified";
-            causes.push(Cause::invalid(
+            causes.push(StatusCause::invalid(
                 format!("{place}.messageExpression"),
                 &words.into(),
                 TEXT,
             ));
         } else if !words.is_empty() {
-            let wanted = ("messageExpression", Wanted::Text);
-            compiles(validation, wanted, "", spoken, &place, causes);
+            let wanted = ("messageExpression", ExpectedType::Text);
+            compiles(validation, wanted, "", for_message, &place, causes);
         }
         one_of(validation, "reason", &REASONS, &place, causes);
     }
 }
 
-fn annotations(object: &Value, known: Known<'_>, causes: &mut Vec<Cause>) {
+fn annotations(object: &Value, known: Declarations<'_>, causes: &mut Vec<StatusCause>) {
     let all = items(&object["spec"], "auditAnnotations");
     if all.len() > ANNOTATIONS_MAX {
         let text = format!("must not have more than {ANNOTATIONS_MAX} auditAnnotations");
-        causes.push(Cause::invalid(
+        causes.push(StatusCause::invalid(
             "spec.auditAnnotations",
             &json!("..."),
             &text,
@@ -273,7 +284,7 @@ fn annotations(object: &Value, known: Known<'_>, causes: &mut Vec<Cause>) {
             _ => names::label_key(&whole).map(|problem| (&*whole, problem)),
         };
         if let Some((found, problem)) = problem {
-            causes.push(Cause::invalid(
+            causes.push(StatusCause::invalid(
                 format!("{place}.key"),
                 &found.into(),
                 &problem,
@@ -282,10 +293,10 @@ fn annotations(object: &Value, known: Known<'_>, causes: &mut Vec<Cause>) {
         let at = format!("{place}.valueExpression");
         if word(annotation, "valueExpression").trim().len() > ANNOTATION_BYTES_MAX {
             let text = format!("must not exceed {ANNOTATION_BYTES_MAX} bytes in length");
-            causes.push(Cause::required(at, &text));
+            causes.push(StatusCause::required(at, &text));
         } else {
             const MISSING: &str = "valueExpression is not specified";
-            let wanted = ("valueExpression", Wanted::TextOrNull);
+            let wanted = ("valueExpression", ExpectedType::TextOrNull);
             compiles(annotation, wanted, MISSING, known, &place, causes);
         }
         if keys.contains(&key) {
@@ -295,15 +306,19 @@ fn annotations(object: &Value, known: Known<'_>, causes: &mut Vec<Cause>) {
     }
 }
 
-/// All mistakes in a binding.
-pub(super) fn check_binding(object: &Value) -> Vec<Cause> {
+/// Returns all validation errors of a binding.
+pub(super) fn check_binding(object: &Value) -> Vec<StatusCause> {
     let spec = &object["spec"];
     let mut causes = Vec::new();
     let policy = word(spec, "policyName");
     if policy.is_empty() {
-        causes.push(Cause::required("spec.policyName", ""));
+        causes.push(StatusCause::required("spec.policyName", ""));
     } else if let Some(problem) = names::dns_subdomain(policy) {
-        causes.push(Cause::invalid("spec.policyName", &policy.into(), &problem));
+        causes.push(StatusCause::invalid(
+            "spec.policyName",
+            &policy.into(),
+            &problem,
+        ));
     }
     if let Some(reference) = spec.get("paramRef").filter(|value| value.is_object()) {
         check_reference(reference, &mut causes);
@@ -316,25 +331,31 @@ pub(super) fn check_binding(object: &Value) -> Vec<Cause> {
     causes
 }
 
-fn check_reference(reference: &Value, causes: &mut Vec<Cause>) {
+fn check_reference(reference: &Value, causes: &mut Vec<StatusCause>) {
     let name = word(reference, "name");
     let selector = reference.get("selector").filter(|value| !value.is_null());
     matching::selector(selector, "spec.paramRef.selector", causes);
     match (name.is_empty(), selector) {
         (true, None) => {
             const TEXT: &str = "one of name or selector must be specified";
-            causes.push(Cause::required("spec.paramRef", TEXT));
+            causes.push(StatusCause::required("spec.paramRef", TEXT));
         }
         (false, Some(_)) => {
             const TEXT: &str = "name and selector are mutually exclusive";
             for field in ["name", "selector"] {
-                causes.push(Cause::forbidden(format!("spec.paramRef.{field}"), TEXT));
+                causes.push(StatusCause::forbidden(
+                    format!("spec.paramRef.{field}"),
+                    TEXT,
+                ));
             }
         }
         (true, Some(_)) | (false, None) => {}
     }
     if word(reference, "parameterNotFoundAction").is_empty() {
-        causes.push(Cause::required("spec.paramRef.parameterNotFoundAction", ""));
+        causes.push(StatusCause::required(
+            "spec.paramRef.parameterNotFoundAction",
+            "",
+        ));
     }
     let words = ["Deny", "Allow"];
     one_of(
@@ -346,7 +367,7 @@ fn check_reference(reference: &Value, causes: &mut Vec<Cause>) {
     );
 }
 
-fn actions(all: &[Value], causes: &mut Vec<Cause>) {
+fn actions(all: &[Value], causes: &mut Vec<StatusCause>) {
     const PLACE: &str = "spec.validationActions";
     const ACTIONS: [&str; 3] = ["Audit", "Deny", "Warn"];
     let words: Vec<&str> = all
@@ -364,10 +385,10 @@ fn actions(all: &[Value], causes: &mut Vec<Cause>) {
     if words.contains(&"Deny") && words.contains(&"Warn") {
         const TEXT: &str = "must not contain both Deny and Warn (repeating the same validation failure \
                             information in the API response and headers serves no purpose)";
-        causes.push(Cause::invalid(PLACE, &json!(words), TEXT));
+        causes.push(StatusCause::invalid(PLACE, &json!(words), TEXT));
     }
     if words.is_empty() {
-        causes.push(Cause::required(
+        causes.push(StatusCause::required(
             PLACE,
             "at least one validation action is required",
         ));

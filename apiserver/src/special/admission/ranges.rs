@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::resources::Milli;
-use objects::status::Cause;
+use objects::status::StatusCause;
 use serde_json::{Map, Value, json};
 
 use super::{amounts_as_text, default, duplicate, items, items_mut, word};
@@ -44,14 +44,14 @@ fn follow(item: &mut Map<String, Value>, from: &str, to: &str) {
 }
 
 /// Checks that amounts parse and do not contradict each other.
-pub(super) fn check(object: &Value) -> Vec<Cause> {
+pub(super) fn check(object: &Value) -> Vec<StatusCause> {
     let mut causes = Vec::new();
     let mut types = Vec::new();
     for (n, item) in items(&object["spec"], "limits").iter().enumerate() {
         let place = format!("spec.limits[{n}]");
         let type_ = word(item, "type");
         if type_.is_empty() {
-            causes.push(Cause::required(format!("{place}.type"), ""));
+            causes.push(StatusCause::required(format!("{place}.type"), ""));
         } else if types.contains(&type_) {
             causes.push(duplicate(format!("{place}.type"), type_));
         }
@@ -61,10 +61,10 @@ pub(super) fn check(object: &Value) -> Vec<Cause> {
     causes
 }
 
-type Amounts<'a> = BTreeMap<&'a str, (&'a str, Milli)>;
+type LimitRangeAmounts<'a> = BTreeMap<&'a str, (&'a str, Milli)>;
 
-fn one(item: &Value, place: &str, causes: &mut Vec<Cause>) {
-    let mut lists: BTreeMap<&str, Amounts<'_>> = BTreeMap::new();
+fn one(item: &Value, place: &str, causes: &mut Vec<StatusCause>) {
+    let mut lists: BTreeMap<&str, LimitRangeAmounts<'_>> = BTreeMap::new();
     for list in LISTS {
         let entries = item.get(list).and_then(Value::as_object);
         for (name, amount) in entries.into_iter().flatten() {
@@ -73,7 +73,7 @@ fn one(item: &Value, place: &str, causes: &mut Vec<Cause>) {
                 Ok(milli) => _ = lists.entry(list).or_default().insert(name, (text, milli)),
                 Err(error) => {
                     let at = format!("{place}.{list}[{name}]");
-                    causes.push(Cause::invalid(at, amount, &error.to_string()));
+                    causes.push(StatusCause::invalid(at, amount, &error.to_string()));
                 }
             }
         }
@@ -120,14 +120,14 @@ fn one(item: &Value, place: &str, causes: &mut Vec<Cause>) {
                 let value = get(field).map_or("", |(text, _)| text);
                 let text = format!("{less_words} {small} is greater than {more_words} {large}");
                 let at = format!("{place}.{field}[{name}]");
-                causes.push(Cause::invalid(at, &value.into(), &text));
+                causes.push(StatusCause::invalid(at, &value.into(), &text));
             }
         }
         if let Some((text, ratio)) = get("maxLimitRequestRatio")
             && Milli::whole(1).is_some_and(|one| ratio < one)
         {
             let at = format!("{place}.maxLimitRequestRatio[{name}]");
-            causes.push(Cause::invalid(
+            causes.push(StatusCause::invalid(
                 at,
                 &text.into(),
                 &format!("ratio {text} is less than 1"),

@@ -1,7 +1,7 @@
 //! ValidatingWebhookConfiguration and MutatingWebhookConfiguration.
 
 use manifests::names;
-use objects::status::Cause;
+use objects::status::StatusCause;
 use objects::webhook::check_client;
 use serde_json::{Value, json};
 
@@ -26,8 +26,8 @@ pub(super) fn complete(object: &mut Value, mutating: bool) {
     }
 }
 
-/// All mistakes in a configuration.
-pub(super) fn check(object: &Value, mutating: bool) -> Vec<Cause> {
+/// Returns all validation errors of a configuration.
+pub(super) fn check(object: &Value, mutating: bool) -> Vec<StatusCause> {
     let mut causes = Vec::new();
     let mut names = Vec::new();
     for (n, hook) in items(object, "webhooks").iter().enumerate() {
@@ -42,7 +42,7 @@ pub(super) fn check(object: &Value, mutating: bool) -> Vec<Cause> {
     causes
 }
 
-fn one(hook: &Value, place: &str, mutating: bool, causes: &mut Vec<Cause>) {
+fn one(hook: &Value, place: &str, mutating: bool, causes: &mut Vec<StatusCause>) {
     qualified(word(hook, "name"), place, causes);
     matching::check(hook, &["rules"], place, causes);
     one_of(hook, "failurePolicy", &["Fail", "Ignore"], place, causes);
@@ -54,14 +54,14 @@ fn one(hook: &Value, place: &str, mutating: bool, causes: &mut Vec<Cause>) {
     let at = format!("{place}.sideEffects");
     if effects.is_empty() {
         let text = format!("must specify one of {}", SIDE_EFFECTS.join(", "));
-        causes.push(Cause::required(at, &text));
+        causes.push(StatusCause::required(at, &text));
     } else if !SIDE_EFFECTS.contains(&effects) {
         causes.push(not_supported(&at, effects, &SIDE_EFFECTS));
     }
     let timeout = hook.get("timeoutSeconds").and_then(Value::as_i64);
     if let Some(seconds) = timeout.filter(|s| !(1..=TIMEOUT_S_MAX).contains(s)) {
         const TEXT: &str = "the timeout value must be between 1 and 30 seconds";
-        causes.push(Cause::invalid(
+        causes.push(StatusCause::invalid(
             format!("{place}.timeoutSeconds"),
             &seconds.into(),
             TEXT,
@@ -76,26 +76,29 @@ fn one(hook: &Value, place: &str, mutating: bool, causes: &mut Vec<Cause>) {
     );
 }
 
-fn qualified(name: &str, place: &str, causes: &mut Vec<Cause>) {
+fn qualified(name: &str, place: &str, causes: &mut Vec<StatusCause>) {
     let place = format!("{place}.name");
     if name.is_empty() {
-        return causes.push(Cause::required(place, ""));
+        return causes.push(StatusCause::required(place, ""));
     }
     if let Some(problem) = names::dns_subdomain(name) {
-        causes.push(Cause::invalid(place, &name.into(), &problem));
+        causes.push(StatusCause::invalid(place, &name.into(), &problem));
     } else if name.split('.').count() < 3 {
         const TEXT: &str = "should be a domain with at least three segments separated by dots";
-        causes.push(Cause::invalid(place, &name.into(), TEXT));
+        causes.push(StatusCause::invalid(place, &name.into(), TEXT));
     }
 }
 
-fn versions(hook: &Value, place: &str, causes: &mut Vec<Cause>) {
+fn versions(hook: &Value, place: &str, causes: &mut Vec<StatusCause>) {
     let all = items(hook, "admissionReviewVersions");
     if all.is_empty() {
-        causes.push(Cause::required(place, "must specify one of v1, v1beta1"));
+        causes.push(StatusCause::required(
+            place,
+            "must specify one of v1, v1beta1",
+        ));
     } else if !all.iter().any(|version| version == "v1") {
         // This server speaks v1 only, and so does every current webhook.
-        causes.push(Cause::invalid(
+        causes.push(StatusCause::invalid(
             place,
             &json!(all),
             "must include at least one of v1",

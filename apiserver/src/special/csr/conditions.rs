@@ -1,11 +1,12 @@
-//! The conditions of a CertificateSigningRequest: which of them a write may change, and their times.
+//! The conditions of a CertificateSigningRequest: which of them a write may change, and their
+//! timestamps.
 
 use jiff::Timestamp;
 use objects::metadata;
-use objects::status::Cause;
+use objects::status::StatusCause;
 use serde_json::Value;
 
-/// Conditions that decide about a request.
+/// The conditions that approve or deny a request.
 const DECISIONS: [&str; 2] = ["Approved", "Denied"];
 
 /// Conditions that are never removed, and always true.
@@ -29,7 +30,8 @@ pub(super) fn is(object: &Value, kind: &str) -> bool {
     of(object).any(|one| one["type"] == kind && one["status"] == "True")
 }
 
-/// Restores the decision in a write that only repeats it. Added and removed decisions stay, and are refused.
+/// Restores the stored Approved or Denied condition in a write that only repeats it. An added or
+/// removed one is left in place, so that validation rejects it.
 pub(super) fn keep_decisions(old: &Value, new: &mut Value) {
     for kind in DECISIONS {
         let before = of(old).filter(|one| one["type"] == kind);
@@ -67,8 +69,9 @@ pub(super) fn stamp(old: &Value, new: &mut Value, now: Timestamp) {
     }
 }
 
-/// What a write may not do to the conditions. `decides`: it may add decisions.
-pub(super) fn changes(old: &Value, new: &Value, decides: bool) -> Vec<Cause> {
+/// Returns an error for each forbidden change to the conditions. `decides` allows adding Approved
+/// or Denied.
+pub(super) fn changes(old: &Value, new: &Value, decides: bool) -> Vec<StatusCause> {
     let count = |object: &Value, kind: &str| of(object).filter(|one| one["type"] == kind).count();
     let mut causes = Vec::new();
     for kind in FINAL {
@@ -81,42 +84,42 @@ pub(super) fn changes(old: &Value, new: &Value, decides: bool) -> Vec<Cause> {
             continue;
         };
         let text = format!("updates may not {what} a condition of type {kind:?}");
-        causes.push(Cause::forbidden(FIELD, &text));
+        causes.push(StatusCause::forbidden(FIELD, &text));
     }
     causes
 }
 
-/// All mistakes in the conditions.
-pub(super) fn check(object: &Value) -> Vec<Cause> {
+/// Returns all validation errors of the conditions.
+pub(super) fn check(object: &Value) -> Vec<StatusCause> {
     let mut causes = Vec::new();
     for (n, condition) in of(object).enumerate() {
         let kind = condition["type"].as_str().unwrap_or_default();
         let status = condition["status"].as_str().unwrap_or_default();
         let place = |field: &str| format!("{FIELD}[{n}].{field}");
         if kind.is_empty() {
-            causes.push(Cause::required(place("type"), ""));
+            causes.push(StatusCause::required(place("type"), ""));
         }
         let statuses: &[&str] = match FINAL.contains(&kind) {
             true => &["True"],
             false => &["False", "True", "Unknown"],
         };
         if status.is_empty() {
-            causes.push(Cause::required(place("status"), ""));
+            causes.push(StatusCause::required(place("status"), ""));
         } else if !statuses.contains(&status) {
             let known: Vec<String> = statuses.iter().map(|one| format!("{one:?}")).collect();
             let known = known.join(", ");
             let text = format!("Unsupported value: {status:?}: supported values: {known}");
-            causes.push(Cause::of(place("status"), text));
+            causes.push(StatusCause::of(place("status"), text));
         }
         let mut earlier = of(object).take(n);
         let is_opposite =
             |one: &Value| one["type"] != kind && DECISIONS.iter().any(|word| one["type"] == *word);
         if DECISIONS.contains(&kind) && earlier.clone().any(is_opposite) {
             const TEXT: &str = "Approved and Denied conditions are mutually exclusive";
-            causes.push(Cause::invalid(place("type"), &kind.into(), TEXT));
+            causes.push(StatusCause::invalid(place("type"), &kind.into(), TEXT));
         }
         if earlier.any(|one| one["type"] == condition["type"]) {
-            causes.push(Cause::of(
+            causes.push(StatusCause::of(
                 place("type"),
                 format!("Duplicate value: {kind:?}"),
             ));
@@ -158,7 +161,7 @@ mod tests {
         ] {
             for (decides, expected) in [(true, approval), (false, status)] {
                 let found = changes(&request(before), &request(after), decides);
-                let short = |cause: &Cause| {
+                let short = |cause: &StatusCause| {
                     let text = cause.message.replace("Forbidden: updates may not ", "");
                     text.replace("a condition of type ", "").replace('"', "")
                 };

@@ -1,17 +1,18 @@
 //! Secrets that are credentials of a ServiceAccount: logins for the Mesos API, and token Secrets.
 //!
-//! Whoever writes one can act as the account, so the write needs that permission. The server records when a login was
-//! issued and for which account, so that a Revocation and the deletion of the account end it.
+//! A user who writes one can act as the account, so the write requires that permission. The server
+//! records when a login was issued and for which account, so that a Revocation or the deletion of
+//! the account invalidates it.
 
-use objects::registry::Special;
-use objects::status::Failure;
-use objects::user::Attributes;
+use objects::registry::SpecialKind;
+use objects::status::StatusError;
+use objects::user::RequestAttributes;
 use objects::{keys, metadata};
 use serde_json::Value;
 
 use crate::special::token::{self, NAME, UID};
-use crate::world::World;
-use crate::write::{Context, Write};
+use crate::staged_txn::StagedTxn;
+use crate::write::{ObjectWrite, WriteContext};
 
 /// The type of a login.
 const TYPE: &str = "kubernetes.io/basic-auth";
@@ -26,14 +27,14 @@ const ACCOUNTS: &str = "serviceaccounts";
 /// # Errors
 /// 403 if the user may not act as the account.
 pub fn admit(
-    world: &mut World,
-    write: &Write,
-    context: &Context<'_>,
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
     secret: &mut Value,
     old: Option<&Value>,
-) -> Result<(), Failure> {
+) -> Result<(), StatusError> {
     let is_login = secret["type"] == TYPE;
-    if write.resource.special != Special::Secret || !is_login && secret["type"] != token::TYPE {
+    if write.resource.special != SpecialKind::Secret || !is_login && secret["type"] != token::TYPE {
         return Ok(());
     }
     let Some(account) = annotation(secret, NAME).map(str::to_owned) else {
@@ -53,7 +54,7 @@ pub fn admit(
         }
         None => (
             Some(context.now.to_string()),
-            account_uid(world, secret, &account),
+            account_uid(staged, secret, &account),
         ),
     };
     annotate(secret, ISSUED_AT, issued_at);
@@ -68,14 +69,14 @@ pub fn unbound_account(secret: &Value) -> Option<&str> {
 }
 
 /// The login with the uid of its account. None if it has one already, or the account does not exist.
-pub fn bound(world: &mut World, secret: &Value) -> Option<Value> {
-    let uid = account_uid(world, secret, unbound_account(secret)?)?;
+pub fn bound(staged: &mut StagedTxn, secret: &Value) -> Option<Value> {
+    let uid = account_uid(staged, secret, unbound_account(secret)?)?;
     let mut bound = secret.clone();
     annotate(&mut bound, UID, Some(uid));
     Some(bound)
 }
 
-/// The fields that decide who can act as whom.
+/// The fields that determine who can act as which account.
 fn credential(secret: &Value) -> [&Value; 4] {
     let (annotations, data) = (&secret["metadata"]["annotations"], &secret["data"]);
     let (holder, proof) = if secret["type"] == TYPE {
@@ -87,21 +88,21 @@ fn credential(secret: &Value) -> [&Value; 4] {
 }
 
 fn authorize(
-    write: &Write,
-    context: &Context<'_>,
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
     secret: &Value,
     account: &str,
-) -> Result<(), Failure> {
+) -> Result<(), StatusError> {
     let namespace = write.namespace.as_deref().unwrap_or_default();
     let may = |verb: &str, subresource: &str| {
-        let attributes = Attributes {
+        let attributes = RequestAttributes {
             verb: verb.to_owned(),
             version: "v1".to_owned(),
             resource: ACCOUNTS.to_owned(),
             subresource: subresource.to_owned(),
             namespace: namespace.to_owned(),
             name: account.to_owned(),
-            ..Attributes::default()
+            ..RequestAttributes::default()
         };
         context.authorizer.why(context.user, &attributes).is_some()
     };
@@ -114,12 +115,16 @@ fn authorize(
         context.user.name,
     );
     let name = metadata::text(secret, "name");
-    Err(Failure::forbidden(&write.resource.gr(), name, &text))
+    Err(StatusError::forbidden(
+        &write.resource.group_resource(),
+        name,
+        &text,
+    ))
 }
 
-fn account_uid(world: &mut World, secret: &Value, account: &str) -> Option<String> {
+fn account_uid(staged: &mut StagedTxn, secret: &Value, account: &str) -> Option<String> {
     let namespace = metadata::text(secret, "namespace");
-    let account = world.read(&keys::object("", ACCOUNTS, Some(namespace), account))?;
+    let account = staged.read(&keys::object("", ACCOUNTS, Some(namespace), account))?;
     Some(metadata::text(&account, "uid").to_owned())
 }
 

@@ -1,14 +1,15 @@
-//! The processes of a task, each with the security settings that hold for it: its own, or else the task's.
+//! The processes of a task, each with its effective security context: its own settings, or else the
+//! task's.
 
 use k8s_openapi::api::core::v1::{Capabilities, Container};
 use manifests::kinds::{Security, TaskSpec};
-use manifests::validate::uris::{self, Place};
+use manifests::validate::uris::{self, UriSource};
 
-/// How an image on the agent's disk is named.
+/// The prefixes of image references on the agent's disk.
 const LOCAL_IMAGES: [&str; 3] = ["oci:", "oci-archive:", "docker-archive:"];
 
 /// The command of a task, or one of its containers.
-pub(super) struct Process<'a> {
+pub(super) struct TaskProcessSpec<'a> {
     /// Its path in the spec, with a final dot; empty for the command.
     path: String,
     pub(super) image: Option<&'a str>,
@@ -17,12 +18,12 @@ pub(super) struct Process<'a> {
 }
 
 /// A setting, and the path in the spec of the field that it comes from.
-pub(super) type Setting<T> = Option<(String, T)>;
+pub(super) type SecuritySetting<T> = Option<(String, T)>;
 
 /// The processes of a task. One that runs in a custom executor has none.
-pub(super) fn all(spec: &TaskSpec) -> Vec<Process<'_>> {
+pub(super) fn all(spec: &TaskSpec) -> Vec<TaskProcessSpec<'_>> {
     let is_command = spec.containers.is_empty() && spec.executor.is_none();
-    let command = is_command.then(|| Process {
+    let command = is_command.then(|| TaskProcessSpec {
         path: String::new(),
         image: spec.image.as_deref(),
         own: None,
@@ -33,12 +34,15 @@ pub(super) fn all(spec: &TaskSpec) -> Vec<Process<'_>> {
         ("containers", &spec.containers),
     ];
     let containers = lists.into_iter().flat_map(|(list, containers)| {
-        containers.iter().enumerate().map(move |(n, own)| Process {
-            path: format!("{list}[{n}]."),
-            image: own.image.as_deref(),
-            own: Some(own),
-            spec,
-        })
+        containers
+            .iter()
+            .enumerate()
+            .map(move |(n, own)| TaskProcessSpec {
+                path: format!("{list}[{n}]."),
+                image: own.image.as_deref(),
+                own: Some(own),
+                spec,
+            })
     });
     command.into_iter().chain(containers).collect()
 }
@@ -48,7 +52,8 @@ pub(super) fn host_paths(spec: &TaskSpec) -> Vec<String> {
     let volumes = spec.volumes.iter().enumerate();
     let volumes = volumes.filter(|(_, volume)| volume.host_path.is_some());
     let files = spec.uris.iter().enumerate();
-    let files = files.filter(|(_, uri)| !matches!(uris::place(&uri.value), Ok(Place::Web(_))));
+    let files =
+        files.filter(|(_, uri)| !matches!(uris::parse_source(&uri.value), Ok(UriSource::Web(_))));
     let is_local = |image: &str| {
         let mut forms = LOCAL_IMAGES.iter();
         forms.any(|form| image.trim_start().starts_with(form))
@@ -62,9 +67,12 @@ pub(super) fn host_paths(spec: &TaskSpec) -> Vec<String> {
         .collect()
 }
 
-/// A field that a command without an image cannot have as the unprivileged user of its namespace.
+/// Returns a field that conflicts with running an imageless command as its namespace's unprivileged
+/// user.
 pub(super) fn conflict(spec: &TaskSpec) -> Option<String> {
-    all(spec).iter().find_map(Process::beyond_namespace_user)
+    all(spec)
+        .iter()
+        .find_map(TaskProcessSpec::beyond_namespace_user)
 }
 
 /// A setting of the container's `securityContext`, or else of the task's.
@@ -80,7 +88,7 @@ macro_rules! setting {
     }};
 }
 
-impl<'a> Process<'a> {
+impl<'a> TaskProcessSpec<'a> {
     /// The path of one of its fields.
     pub(super) fn field(&self, name: &str) -> String {
         format!("{}{name}", self.path)
@@ -102,19 +110,20 @@ impl<'a> Process<'a> {
         (self.image.is_some() && profile.type_ == "Unconfined").then_some(field)
     }
 
-    pub(super) fn escalation(&self) -> Setting<&'a bool> {
+    pub(super) fn escalation(&self) -> SecuritySetting<&'a bool> {
         setting!(self, allow_privilege_escalation, "allowPrivilegeEscalation")
     }
 
-    pub(super) fn non_root(&self) -> Setting<&'a bool> {
+    pub(super) fn non_root(&self) -> SecuritySetting<&'a bool> {
         setting!(self, run_as_non_root, "runAsNonRoot")
     }
 
-    pub(super) fn capabilities(&self) -> Setting<&'a Capabilities> {
+    pub(super) fn capabilities(&self) -> SecuritySetting<&'a Capabilities> {
         setting!(self, capabilities, "capabilities")
     }
 
-    /// The field that adds a capability which is not among `allowed`. The task's own list counts in any case.
+    /// Returns the field that adds a capability that is not `allowed`. The task's own list is
+    /// always checked too.
     pub(super) fn adds_beyond(&self, allowed: impl Fn(&str) -> bool) -> Option<String> {
         let shared = self.shared().and_then(|task| task.capabilities.as_ref());
         let shared = shared.map(|list| ("securityContext.capabilities".to_owned(), list));
@@ -139,7 +148,7 @@ impl<'a> Process<'a> {
             .or_else(|| groups.then(|| "securityContext".to_owned()))
     }
 
-    /// The field that asks for root.
+    /// Returns the field that requests root.
     pub(super) fn root(&self) -> Option<String> {
         if let Some((field, uid)) = setting!(self, run_as_user, "runAsUser") {
             return (*uid == 0).then_some(field);
@@ -148,7 +157,8 @@ impl<'a> Process<'a> {
         (user == "root" || user.parse() == Ok(0_u32)).then(|| "user".to_owned())
     }
 
-    /// The field that asks for more than the unprivileged user of a namespace has, if it has no image.
+    /// For a process without an image, returns the field that requests more than the namespace's
+    /// unprivileged user has.
     fn beyond_namespace_user(&self) -> Option<String> {
         if self.image.is_some() {
             return None;
@@ -160,7 +170,7 @@ impl<'a> Process<'a> {
             .or(escalates.map(|(field, _)| field))
     }
 
-    /// The field that binds a port of the host by its number.
+    /// Returns the field that binds a fixed host port.
     pub(super) fn host_port(&self) -> Option<String> {
         let own = self
             .own

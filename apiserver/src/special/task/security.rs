@@ -1,31 +1,31 @@
-//! Admission of what a task, or each member of a group, may have of the host. [`confine`] chooses less privilege where
-//! the spec leaves the choice open. [`check`] then holds the result against the writer's permissions and the
-//! namespace's security levels.
+//! Admission of host access for a task or each member of a group. [`confine`] picks the less
+//! privileged option where the spec leaves the choice open. [`check`] then checks the result
+//! against the writer's permissions and the namespace's Pod Security levels.
 //!
-//! Both skip a process that stays as it was, so that others may stop a task or change its priority.
+//! Both skip unchanged processes, so that other users may stop a task or change its priority.
 
 use std::collections::BTreeMap;
 
 use manifests::kinds::{GROUP, TaskSpec};
 use manifests::lifecycle;
-use objects::registry::Descriptor;
-use objects::status::Failure;
+use objects::registry::ResourceDescriptor;
+use objects::status::StatusError;
 use objects::{keys, metadata};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::level::{self, Level, Levels};
+use super::host_permissions::{self, AGENT_USERS};
+use super::pod_security::{self, PodSecurityLevel, PodSecurityLevels};
 use super::process::{self, conflict};
-use super::rights::{self, AGENT_USERS};
-use crate::authorize::is_all_powerful;
-use crate::world::World;
-use crate::write::{Context, Write};
+use crate::authorize::is_superuser;
+use crate::staged_txn::StagedTxn;
+use crate::write::{ObjectWrite, WriteContext};
 
 const NAMESPACE_USER: &str = "namespaceUser";
 
 /// Keeps `namespaceUser: true` if an update leaves it out. Otherwise an administrator who applies a tenant's manifest
 /// again would run its command as root.
-pub fn keep(resource: &Descriptor, object: &mut Value, old: &Value) {
+pub fn keep(resource: &ResourceDescriptor, object: &mut Value, old: &Value) {
     let confined = specs(resource, object, Some(old)).into_iter();
     let confined =
         confined.filter(|spec| spec.before.is_some_and(|old| old[NAMESPACE_USER] == true));
@@ -40,14 +40,14 @@ pub fn keep(resource: &Descriptor, object: &mut Value, old: &Value) {
 /// Runs commands without an image as the namespace's user, unless the writer and the namespace allow the agent's.
 /// Gives images a network of their own where the namespace forbids the host's.
 pub fn confine(
-    world: &mut World,
-    write: &Write,
-    context: &Context<'_>,
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
     object: &mut Value,
     old: Option<&Value>,
 ) {
-    let is_enforced = levels(world, write).enforce > Level::Privileged;
-    if !is_enforced && rights::may_use(write, context, AGENT_USERS) {
+    let is_enforced = levels(staged, write).enforce > PodSecurityLevel::Privileged;
+    if !is_enforced && host_permissions::may_use(write, context, AGENT_USERS) {
         return;
     }
     for (pointer, _, spec) in changed(&write.resource, object, old) {
@@ -64,33 +64,35 @@ pub fn confine(
     }
 }
 
-/// Checks the processes that a write sets. Returns warnings.
+/// Checks the processes that a write creates or changes. Returns warnings.
 ///
 /// # Errors
-/// 403 with the permissions that are missing, or with what violates the enforced level.
+/// 403, listing the missing permissions or the violations of the enforced level.
 pub fn check(
-    world: &mut World,
-    write: &Write,
-    context: &Context<'_>,
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
     object: &Value,
     old: Option<&Value>,
-) -> Result<Vec<String>, Failure> {
+) -> Result<Vec<String>, StatusError> {
     let (resource, name) = (&write.resource, metadata::text(object, "name"));
-    let levels = levels(world, write);
-    if levels == Levels::default() && is_all_powerful(context.requester()) {
+    let levels = levels(staged, write);
+    if levels == PodSecurityLevels::default() && is_superuser(context.requester()) {
         return Ok(Vec::new());
     }
     let specs = changed(resource, object, old).into_iter();
     let specs: Vec<(String, TaskSpec)> = specs.map(|(_, path, spec)| (path, spec)).collect();
-    let forbidden = |text: &str| Failure::forbidden(&resource.gr(), name, text);
-    if let Some(text) = rights::missing(write, context, &specs) {
+    let forbidden = |text: &str| StatusError::forbidden(&resource.group_resource(), name, text);
+    if let Some(text) = host_permissions::missing(write, context, &specs) {
         return Err(forbidden(&text));
     }
     if let Some(text) = violations(levels.audit, &specs)
-        && let Some(rulings) = context.desk.rulings
+        && let Some(webhook_calls) = context.admission.webhook_calls
     {
         let text = format!("would violate {text}");
-        rulings.note(|notes| notes.publish(level::PREFIX, "audit-violations", &text));
+        webhook_calls.with_annotations(|notes| {
+            notes.publish(pod_security::PREFIX, "audit-violations", &text)
+        });
     }
     if let Some(text) = violations(levels.enforce, &specs) {
         return Err(forbidden(&format!("violates {text}")));
@@ -99,26 +101,26 @@ pub fn check(
     Ok(warning.into_iter().collect())
 }
 
-fn levels(world: &mut World, write: &Write) -> Levels {
+fn levels(staged: &mut StagedTxn, write: &ObjectWrite) -> PodSecurityLevels {
     let name = write.namespace.as_deref().unwrap_or_default();
-    let namespace = world.read(&keys::object("", "namespaces", None, name));
+    let namespace = staged.read(&keys::object("", "namespaces", None, name));
     namespace
-        .map(|found| Levels::of(&found))
+        .map(|found| PodSecurityLevels::of(&found))
         .unwrap_or_default()
 }
 
 /// The level and what violates it, in Kubernetes' form.
-fn violations(level: Level, specs: &[(String, TaskSpec)]) -> Option<String> {
+fn violations(level: PodSecurityLevel, specs: &[(String, TaskSpec)]) -> Option<String> {
     let found = specs.iter().flat_map(|(path, spec)| {
         let found = level.violations(spec).into_iter();
         found.map(move |violation| format!("{path}.{violation}"))
     });
-    let found = rights::listed(found)?;
+    let found = host_permissions::listed(found)?;
     Some(format!("PodSecurity \"{level}:latest\": {found}"))
 }
 
 /// The spec of a task in an object.
-struct Spec<'a> {
+struct EmbeddedTaskSpec<'a> {
     /// Its JSON pointer.
     pointer: String,
     /// Its path, as messages name it.
@@ -126,9 +128,13 @@ struct Spec<'a> {
     before: Option<&'a Value>,
 }
 
-fn specs<'a>(resource: &Descriptor, object: &Value, old: Option<&'a Value>) -> Vec<Spec<'a>> {
+fn specs<'a>(
+    resource: &ResourceDescriptor,
+    object: &Value,
+    old: Option<&'a Value>,
+) -> Vec<EmbeddedTaskSpec<'a>> {
     match (resource.group.as_str(), resource.kind.as_str()) {
-        (GROUP, "Task") => vec![Spec {
+        (GROUP, "Task") => vec![EmbeddedTaskSpec {
             pointer: "/spec".to_owned(),
             path: "spec".to_owned(),
             before: old.map(|old| &old["spec"]),
@@ -136,11 +142,13 @@ fn specs<'a>(resource: &Descriptor, object: &Value, old: Option<&'a Value>) -> V
         (GROUP, "TaskGroup") => {
             let known = old.into_iter().flat_map(members);
             let known: BTreeMap<_, _> = known.map(|one| (one["name"].as_str(), one)).collect();
-            let specs = members(object).enumerate().map(|(n, member)| Spec {
-                pointer: format!("/spec/tasks/{n}/spec"),
-                path: format!("spec.tasks[{n}].spec"),
-                before: known.get(&member["name"].as_str()).map(|&one| &one["spec"]),
-            });
+            let specs = members(object)
+                .enumerate()
+                .map(|(n, member)| EmbeddedTaskSpec {
+                    pointer: format!("/spec/tasks/{n}/spec"),
+                    path: format!("spec.tasks[{n}].spec"),
+                    before: known.get(&member["name"].as_str()).map(|&one| &one["spec"]),
+                });
             specs.collect()
         }
         _ => Vec::new(),
@@ -151,17 +159,17 @@ fn members(group: &Value) -> impl Iterator<Item = &Value> {
     group["spec"]["tasks"].as_array().into_iter().flatten()
 }
 
-/// Pointer, path and content of the specs whose process is new or has changed in more than its size. What does not
-/// decode is refused by the schema.
+/// Returns the pointer, path and content of each spec whose process is new or has changed in more
+/// than its resources. A spec that cannot be decoded is rejected by the schema.
 fn changed(
-    resource: &Descriptor,
+    resource: &ResourceDescriptor,
     object: &Value,
     old: Option<&Value>,
 ) -> Vec<(String, String, TaskSpec)> {
     let changed = specs(resource, object, old).into_iter().filter_map(|spec| {
         let now = object.pointer(&spec.pointer)?;
         let mut shaping =
-            lifecycle::shaping().filter(|name| !matches!(*name, "resources" | "limits"));
+            lifecycle::restarting_fields().filter(|name| !matches!(*name, "resources" | "limits"));
         if spec
             .before
             .is_some_and(|old| shaping.all(|name| old.get(name) == now.get(name)))

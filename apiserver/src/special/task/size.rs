@@ -1,4 +1,5 @@
-//! The size of a task of several processes: what its containers ask for together, unless it says so itself.
+//! The resources of a multi-container task: the sum of its containers' requests, unless the task
+//! sets its own.
 
 use manifests::kinds::TaskSpec;
 use manifests::resources::ResourceList;
@@ -6,19 +7,19 @@ use manifests::sizes;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-type Reckon = fn(&TaskSpec) -> ResourceList;
+type SizeFn = fn(&TaskSpec) -> ResourceList;
 
-/// The fields, and how each is reckoned.
-const SIZES: [(&str, Reckon); 2] = [("resources", sizes::resources), ("limits", sizes::limits)];
+/// The fields, and how each is computed.
+const SIZES: [(&str, SizeFn); 2] = [("resources", sizes::resources), ("limits", sizes::limits)];
 
-/// Fills in `resources` and `limits` where they are absent. Where they still are what the containers asked for
-/// before, they follow them, and go with the last of them.
+/// Fills in `resources` and `limits` where they are absent. If they still equal the containers'
+/// previous sum, they are recomputed, and removed with the last container.
 pub(super) fn complete(object: &mut Value, old: &Value) {
     let is_several = has_containers(object);
     if !(is_several || has_containers(old)) || object["spec"] == old["spec"] {
         return;
     }
-    // What does not decode is refused by the checks that follow.
+    // A spec that cannot be decoded is rejected by later validation.
     let Ok(spec) = TaskSpec::deserialize(&object["spec"]) else {
         return;
     };
@@ -26,11 +27,11 @@ pub(super) fn complete(object: &mut Value, old: &Value) {
     for (field, of) in SIZES {
         let (has, had) = (&object["spec"][field], &old["spec"][field]);
         let is_absent = has.is_null() || has.as_object().is_some_and(Map::is_empty);
-        let was_reckoned = || {
+        let was_computed = || {
             let before = before.as_ref().map(|before| json!(of(before)));
             has == had && before.as_ref() == Some(had)
         };
-        if !is_absent && !was_reckoned() {
+        if !is_absent && !was_computed() {
             continue;
         }
         let size = match is_several {

@@ -6,25 +6,25 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use manifests::kinds::{Acceptance, TaskSpec, TaskStatus};
 use manifests::lifecycle;
-use manifests::ports::Taken;
+use manifests::ports::TaskAllocation;
 use manifests::resources::Resources;
 use objects::metadata;
-use objects::status::Cause;
+use objects::status::StatusCause;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::room;
-use super::seat::Seat;
+use super::fit;
+use super::placement::TaskPlacement;
 
-/// Default seconds without similar offers, as in Mesos.
+/// The default `refuse_seconds` of the offer filter, as in Mesos.
 const REFUSE_SECONDS: f64 = 5.0;
 
-/// Most seconds without similar offers: 365 days, as in Mesos.
+/// The maximum `refuse_seconds`: 365 days, as in Mesos.
 const REFUSE_SECONDS_MAX: f64 = 31_536_000.0;
 
-/// What a framework accepts, and what is known around it.
+/// The offers that a framework accepts, and the executors on their agent.
 #[derive(Clone, Debug)]
-pub struct Accepted<'a> {
+pub struct AcceptedOffers<'a> {
     /// The offer that the request is about.
     pub offer: &'a Value,
     /// The offers that are accepted with it.
@@ -35,9 +35,9 @@ pub struct Accepted<'a> {
 
 /// Offers and tasks after the binding.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Bound {
-    /// The accepted offers. The one that names the tasks is the last, so that whoever follows them knows all
-    /// that was accepted by then.
+pub struct BindResult {
+    /// The accepted offers. The one that lists the tasks is last, so that a watcher has seen all
+    /// the others by then.
     pub offers: Vec<Value>,
     /// The tasks in state Staging, in the order of the request.
     pub tasks: Vec<Value>,
@@ -45,22 +45,22 @@ pub struct Bound {
 
 /// Why nothing is bound.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum BindError {
     /// Offers or tasks have changed since the caller read them.
     Stale(String),
     /// The request is invalid.
-    Invalid(Vec<Cause>),
+    Invalid(Vec<StatusCause>),
 }
 
 /// A task to bind.
-pub(super) struct Candidate {
+pub(super) struct TaskToBind {
     task: Value,
     pub(super) spec: TaskSpec,
-    /// What is left of earlier runs.
+    /// The status left by earlier runs.
     before: TaskStatus,
 }
 
-impl Candidate {
+impl TaskToBind {
     pub(super) fn name(&self) -> &str {
         metadata::text(&self.task, "name")
     }
@@ -69,39 +69,39 @@ impl Candidate {
 /// Binds the tasks to the offer's agent.
 ///
 /// # Errors
-/// An offer is not open, a task is not waiting, or they do not fit.
+/// An offer is not open, a task is not pending, or the tasks do not fit.
 pub fn bind(
-    accepted: &Accepted<'_>,
+    accepted: &AcceptedOffers<'_>,
     tasks: Vec<Value>,
     acceptance: &Acceptance,
     now: Timestamp,
-) -> Result<Bound, Refusal> {
+) -> Result<BindResult, BindError> {
     check_open(accepted.offer, now)?;
     for (n, offer) in accepted.further.iter().enumerate() {
         check_open(offer, now).map_err(|refusal| refusal.of(n))?;
     }
     let tasks = tasks.into_iter().enumerate();
     let tasks = tasks.map(|(n, task)| candidate(n, task));
-    let tasks: Vec<Candidate> = tasks.collect::<Result<_, _>>()?;
-    for Candidate { task, spec, before } in &tasks {
-        check_waits(task, spec, before, now)?;
+    let tasks: Vec<TaskToBind> = tasks.collect::<Result<_, _>>()?;
+    for TaskToBind { task, spec, before } in &tasks {
+        check_pending(task, spec, before, now)?;
     }
     let mut causes = Vec::new();
-    let room = room::of(accepted, &mut causes);
+    let offered_resources = fit::of(accepted, &mut causes);
     let taker = taker(accepted.offer, acceptance);
     check_taker(accepted, taker, &mut causes);
     check_tasks(taker, &tasks, &mut causes);
-    let taken = room::check(&room, &tasks, &accepted.executors, &mut causes);
+    let taken = fit::check(&offered_resources, &tasks, &accepted.executors, &mut causes);
     if !causes.is_empty() {
-        return Err(Refusal::Invalid(causes));
+        return Err(BindError::Invalid(causes));
     }
     let tasks: Vec<Value> = tasks
         .into_iter()
         .zip(taken)
         .map(|(task, taken)| staged(task, &taken, accepted, now))
         .collect();
-    let offers = answered(accepted, &room, &tasks, acceptance);
-    Ok(Bound { offers, tasks })
+    let offers = mark_accepted(accepted, &offered_resources, &tasks, acceptance);
+    Ok(BindResult { offers, tasks })
 }
 
 /// The framework that accepts: the one that the acceptance names, or else the one that the offer was made for.
@@ -111,8 +111,8 @@ pub fn taker<'a>(offer: &'a Value, acceptance: &'a Acceptance) -> &'a str {
     acceptance.framework.as_deref().unwrap_or(addressee)
 }
 
-impl Refusal {
-    /// The same of one of the further offers.
+impl BindError {
+    /// Attributes the error to the n-th additional offer.
     fn of(self, n: usize) -> Self {
         match self {
             Self::Stale(text) => Self::Stale(format!("offers[{n}]: {text}")),
@@ -121,10 +121,10 @@ impl Refusal {
     }
 }
 
-/// The offers as they are now.
-fn answered(
-    accepted: &Accepted<'_>,
-    room: &Resources,
+/// Returns the offers with their status set to Accepted.
+fn mark_accepted(
+    accepted: &AcceptedOffers<'_>,
+    offered_resources: &Resources,
     tasks: &[Value],
     acceptance: &Acceptance,
 ) -> Vec<Value> {
@@ -146,7 +146,7 @@ fn answered(
         offer["status"]["acceptedBy"] = taker.into();
     }
     if !offers.is_empty() {
-        offer["status"]["accepted"] = json!(room.to_list());
+        offer["status"]["accepted"] = json!(offered_resources.to_list());
     }
     offers.push(offer);
     offers
@@ -156,39 +156,39 @@ fn answered(
 ///
 /// # Errors
 /// `Stale`.
-pub fn check_open(offer: &Value, now: Timestamp) -> Result<(), Refusal> {
+pub fn check_open(offer: &Value, now: Timestamp) -> Result<(), BindError> {
     let phase = offer
         .pointer("/status/phase")
         .and_then(Value::as_str)
         .unwrap_or("Open");
     if phase != "Open" {
-        return Err(Refusal::Stale(format!(
+        return Err(BindError::Stale(format!(
             "the offer is {phase}, no longer Open"
         )));
     }
     if metadata::is_deleting(offer) {
-        return Err(Refusal::Stale("the offer is being withdrawn".to_owned()));
+        return Err(BindError::Stale("the offer is being withdrawn".to_owned()));
     }
     let expires = offer.pointer("/spec/expiresAt").and_then(Value::as_str);
     match expires.map(str::parse::<Timestamp>) {
-        Some(Ok(at)) if at <= now => Err(Refusal::Stale(format!("the offer expired at {at}"))),
+        Some(Ok(at)) if at <= now => Err(BindError::Stale(format!("the offer expired at {at}"))),
         Some(Ok(_) | Err(_)) | None => Ok(()),
     }
 }
 
-/// Limits the seconds to Mesos' bounds.
+/// Applies Mesos's default and maximum to `refuse_seconds`.
 #[must_use]
-pub fn refuse_seconds(asked: Option<f64>) -> f64 {
-    match asked {
+pub fn refuse_seconds(requested: Option<f64>) -> f64 {
+    match requested {
         Some(seconds) if seconds >= 0.0 => seconds.min(REFUSE_SECONDS_MAX),
         Some(_) | None => REFUSE_SECONDS,
     }
 }
 
-fn candidate(n: usize, task: Value) -> Result<Candidate, Refusal> {
+fn candidate(n: usize, task: Value) -> Result<TaskToBind, BindError> {
     let spec = TaskSpec::deserialize(&task["spec"]).map_err(|error| {
         let text = format!("Invalid value: {error}");
-        Refusal::Invalid(vec![Cause::of(format!("tasks[{n}].spec"), text)])
+        BindError::Invalid(vec![StatusCause::of(format!("tasks[{n}].spec"), text)])
     })?;
     // Only what binding needs: this is the hot path.
     let status = &task["status"];
@@ -199,30 +199,30 @@ fn candidate(n: usize, task: Value) -> Result<Candidate, Refusal> {
         process: Option::deserialize(&status["process"]).unwrap_or_default(),
         ..TaskStatus::default()
     };
-    Ok(Candidate { task, spec, before })
+    Ok(TaskToBind { task, spec, before })
 }
 
-/// Checks that the task waits to be placed, and that its pause is over.
-pub(super) fn check_waits(
+/// Checks that the task is pending and that its restart backoff has passed.
+pub(super) fn check_pending(
     task: &Value,
     spec: &TaskSpec,
     before: &TaskStatus,
     now: Timestamp,
-) -> Result<(), Refusal> {
+) -> Result<(), BindError> {
     let name = metadata::text(task, "name");
     let word = |path: &str| task.pointer(path).and_then(Value::as_str);
     let state = word("/status/state").unwrap_or("Pending");
-    let stale = |text: String| Err(Refusal::Stale(format!("task {name} {text}")));
+    let stale = |text: String| Err(BindError::Stale(format!("task {name} {text}")));
     if state != "Pending" {
         return stale(format!("is {state}, not Pending"));
     }
     if metadata::is_deleting(task) || spec.killed {
-        return stale("is to end".to_owned());
+        return stale("is being killed or deleted".to_owned());
     }
     let now_ms = u64::try_from(now.as_millisecond()).unwrap_or(0);
     match &before.not_before {
-        // A longer pause than the task asks for is the mistake of a clock: it holds nobody up.
-        Some(at) if at.0 > now && lifecycle::overlong_pause(spec, before, now_ms).is_none() => {
+        // A backoff longer than the task's policy allows comes from a wrong clock, and is ignored.
+        Some(at) if at.0 > now && lifecycle::overlong_backoff(spec, before, now_ms).is_none() => {
             stale(format!("waits until {} before its next run", at.0))
         }
         Some(_) | None => Ok(()),
@@ -230,7 +230,7 @@ pub(super) fn check_waits(
 }
 
 /// Checks that every offer was made for the framework, or is shared with it.
-fn check_taker(accepted: &Accepted<'_>, taker: &str, causes: &mut Vec<Cause>) {
+fn check_taker(accepted: &AcceptedOffers<'_>, taker: &str, causes: &mut Vec<StatusCause>) {
     let is_for = |offer: &Value| {
         let spec = &offer["spec"];
         let mut others = spec["sharedWith"].as_array().into_iter().flatten();
@@ -239,24 +239,24 @@ fn check_taker(accepted: &Accepted<'_>, taker: &str, causes: &mut Vec<Cause>) {
     if !is_for(accepted.offer) {
         let addressee = &accepted.offer["spec"]["framework"];
         let text = format!("the offer is for framework {addressee}, and not shared with this one");
-        causes.push(Cause::invalid("framework", &json!(taker), &text));
+        causes.push(StatusCause::invalid("framework", &json!(taker), &text));
         return;
     }
     let further = accepted.further.iter().enumerate();
     for (n, offer) in further.filter(|(_, offer)| !is_for(offer)) {
         let name = metadata::text(offer, "name");
-        let text = format!("Invalid value: {name:?}: it is of another framework");
-        causes.push(Cause::of(format!("offers[{n}]"), text));
+        let text = format!("Invalid value: {name:?}: it belongs to another framework");
+        causes.push(StatusCause::of(format!("offers[{n}]"), text));
     }
 }
 
-fn check_tasks(framework: &str, tasks: &[Candidate], causes: &mut Vec<Cause>) {
+fn check_tasks(framework: &str, tasks: &[TaskToBind], causes: &mut Vec<StatusCause>) {
     let mut uids = BTreeSet::new();
-    for (n, Candidate { task, .. }) in tasks.iter().enumerate() {
+    for (n, TaskToBind { task, .. }) in tasks.iter().enumerate() {
         let own = &task["spec"]["framework"];
         if own != framework {
             let text = format!("the offer is for framework {framework:?}");
-            causes.push(Cause::invalid(
+            causes.push(StatusCause::invalid(
                 format!("tasks[{n}].spec.framework"),
                 own,
                 &text,
@@ -264,23 +264,28 @@ fn check_tasks(framework: &str, tasks: &[Candidate], causes: &mut Vec<Cause>) {
         }
         if !uids.insert(metadata::text(task, "uid")) {
             let text = format!("Duplicate value: {:?}", metadata::text(task, "name"));
-            causes.push(Cause::of(format!("tasks[{n}].name"), text));
+            causes.push(StatusCause::of(format!("tasks[{n}].name"), text));
         }
     }
 }
 
 /// Pending → Staging.
-fn staged(candidate: Candidate, taken: &Taken, accepted: &Accepted<'_>, now: Timestamp) -> Value {
-    let Candidate { task, spec, before } = candidate;
+fn staged(
+    candidate: TaskToBind,
+    taken: &TaskAllocation,
+    accepted: &AcceptedOffers<'_>,
+    now: Timestamp,
+) -> Value {
+    let TaskToBind { task, spec, before } = candidate;
     let offered = &accepted.offer["spec"];
-    let seat = Seat {
+    let placement = TaskPlacement {
         agent: &offered["agent"],
         reservation: offered.get("reservation").filter(|name| !name.is_null()),
         pool: offered.get("pool"),
         reason: "OfferAccepted",
         taken,
     };
-    seat.take(task, &spec, &before, now)
+    placement.bind(task, &spec, &before, now)
 }
 
 fn launched(task: &Value) -> Value {
@@ -292,7 +297,7 @@ fn launched(task: &Value) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use super::super::seat::AGENT_FINALIZER;
+    use super::super::placement::AGENT_FINALIZER;
     use super::*;
 
     fn now() -> Timestamp {
@@ -306,8 +311,8 @@ mod tests {
         }})
     }
 
-    fn accept(offer: &Value, tasks: Vec<Value>) -> Result<Bound, Refusal> {
-        let accepted = Accepted {
+    fn accept(offer: &Value, tasks: Vec<Value>) -> Result<BindResult, BindError> {
+        let accepted = AcceptedOffers {
             offer,
             further: &[],
             executors: BTreeSet::new(),
@@ -357,7 +362,7 @@ mod tests {
         assert!(!lifecycle::is_outdated(&spec, &status));
         spec.command = vec!["other".to_owned()];
         assert!(lifecycle::is_outdated(&spec, &status));
-        // The next run of the same shape counts on from the first.
+        // The next run with the same spec continues the count from the first.
         bound["status"]["state"] = "Pending".into();
         bound["status"]["attempt"] = 2.into();
         let again = accept(bound).unwrap().tasks.remove(0);
@@ -442,7 +447,7 @@ mod tests {
             ),
         ] {
             let refusal = accept(&offer, tasks).unwrap_err();
-            assert_eq!(matches!(refusal, Refusal::Stale(_)), stale, "{refusal:?}");
+            assert_eq!(matches!(refusal, BindError::Stale(_)), stale, "{refusal:?}");
         }
     }
 }

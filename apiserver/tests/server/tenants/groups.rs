@@ -1,24 +1,28 @@
-//! The members that the controllers make for a group are admitted as its author's own tasks.
+//! The members that the controllers create for a group are admitted as if its author had created
+//! them.
 
-use apiserver::pki::Subject;
+use apiserver::pki::CertSubject;
 use serde_json::{Value, json};
 
-use super::{ADMIN, JANE, MERGE, TASKS, Tenant, assert_refused};
+use super::{ADMIN, JANE, MERGE, TASKS, TenantFixture, assert_refused};
 use crate::rig::raw;
 
 const GROUPS: &str = "/apis/stoa.dev/v1/namespaces/b/taskgroups";
 const ADMISSION: &str = "/apis/admissionregistration.k8s.io/v1";
 
 /// Jane's group, and a client with the controllers' permissions.
-async fn start() -> (Tenant, kube::Client) {
-    let tenant = Tenant::start().await;
+async fn start() -> (TenantFixture, kube::Client) {
+    let tenant = TenantFixture::start().await;
     let group = json!({
         "metadata": {"name": "g"}, "spec": {"framework": "f", "tasks": [{"name": "a", "spec": {"command": ["id"]}}]},
     });
     let group = tenant.create(JANE, GROUPS, &group).await;
     assert_eq!(group["status"]["author"]["username"], JANE);
     assert_eq!(group["spec"]["tasks"][0]["spec"]["namespaceUser"], true);
-    let controllers = tenant.rig.as_subject(&Subject::Server("s".into())).await;
+    let controllers = tenant
+        .rig
+        .as_subject(&CertSubject::Server("s".into()))
+        .await;
     (tenant, controllers)
 }
 
@@ -92,7 +96,7 @@ async fn a_webhook_that_is_down_refuses_members_and_lets_tasks_end() {
             .0,
         201
     );
-    // Bound, and not listening.
+    // The port is bound but not listening.
     let closed = tokio::net::TcpSocket::new_v4().unwrap();
     closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let hooks = json!({"metadata": {"name": "down"}, "webhooks": [{
@@ -111,7 +115,7 @@ async fn a_webhook_that_is_down_refuses_members_and_lets_tasks_end() {
         ("DELETE", "g-a", json!({})),
     ] {
         let headers: Vec<_> = (method == "PATCH").then_some(MERGE).into_iter().collect();
-        let (code, answer) = raw(
+        let (code, response) = raw(
             &controllers,
             method,
             &format!("{TASKS}/{path}"),
@@ -119,7 +123,7 @@ async fn a_webhook_that_is_down_refuses_members_and_lets_tasks_end() {
             body.to_string(),
         )
         .await;
-        assert_eq!(code, 200, "{method} {path}: {answer}");
+        assert_eq!(code, 200, "{method} {path}: {response}");
     }
     let response = make_member(&controllers, json!({"command": ["id"]})).await;
     assert_refused(&response, 403, "down.example.com");

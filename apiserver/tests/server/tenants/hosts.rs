@@ -1,8 +1,8 @@
-//! What a tenant's tasks may have of the hosts: by permission, and by the namespace's security level.
+//! A tenant's host access, as limited by permissions and by the namespace's Pod Security level.
 
 use serde_json::{Value, json};
 
-use super::{ADMIN, JANE, TASKS, Tenant, assert_refused};
+use super::{ADMIN, JANE, TASKS, TenantFixture, assert_refused};
 
 fn task(name: &str, more: &Value) -> Value {
     let mut task =
@@ -11,12 +11,12 @@ fn task(name: &str, more: &Value) -> Value {
     task
 }
 
-async fn dry_run(tenant: &Tenant, user: &str, more: &Value) -> (u16, Value) {
+async fn dry_run(tenant: &TenantFixture, user: &str, more: &Value) -> (u16, Value) {
     let path = format!("{TASKS}?dryRun=All");
     tenant.send(user, "POST", &path, &task("t", more)).await
 }
 
-async fn label(tenant: &Tenant, mode: &str, level: &str) -> (u16, Value) {
+async fn label(tenant: &TenantFixture, mode: &str, level: &str) -> (u16, Value) {
     let labels = json!({format!("pod-security.kubernetes.io/{mode}"): level});
     let patch = json!({"metadata": {"labels": labels}});
     tenant
@@ -26,7 +26,7 @@ async fn label(tenant: &Tenant, mode: &str, level: &str) -> (u16, Value) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_runs_as_the_namespace_user_without_the_permission() {
-    let tenant = Tenant::start().await;
+    let tenant = TenantFixture::start().await;
     let confined = |task: &Value| task["spec"]["namespaceUser"].as_bool();
     let hers = tenant.create(JANE, TASKS, &task("hers", &json!({}))).await;
     let his = tenant.create(ADMIN, TASKS, &task("his", &json!({}))).await;
@@ -63,7 +63,7 @@ async fn a_command_runs_as_the_namespace_user_without_the_permission() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_opens_the_host_needs_a_permission() {
-    let tenant = Tenant::start().await;
+    let tenant = TenantFixture::start().await;
     let adds = |name: &str| json!({"capabilities": {"add": [name]}});
     for (spec, words) in [
         (
@@ -96,7 +96,7 @@ async fn what_opens_the_host_needs_a_permission() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_enforced_level_holds_for_everybody() {
-    let tenant = Tenant::start().await;
+    let tenant = TenantFixture::start().await;
     let image = json!({"image": "app"});
     tenant.create(ADMIN, TASKS, &task("earlier", &image)).await;
     assert_refused(
@@ -168,7 +168,7 @@ async fn the_enforced_level_holds_for_everybody() {
 async fn the_other_levels_warn_and_are_audited() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("audit.log");
-    let tenant = Tenant::audited(dir, apiserver::audit::Policy::usual()).await;
+    let tenant = TenantFixture::audited(dir, apiserver::audit::AuditPolicy::builtin()).await;
     label(&tenant, "warn", "baseline").await;
     label(&tenant, "audit", "restricted").await;
     let body = task("t", &json!({"image": "app"})).to_string().into_bytes();

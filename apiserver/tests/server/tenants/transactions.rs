@@ -1,9 +1,9 @@
-//! Each operation of a transaction is a request of its own.
+//! Each operation of a transaction is treated as a separate request.
 
-use apiserver::audit::Policy;
+use apiserver::audit::AuditPolicy;
 use serde_json::{Value, json};
 
-use super::{ADMIN, JANE, Tenant, assert_refused};
+use super::{ADMIN, JANE, TenantFixture, assert_refused};
 
 const SECRETS: &str = "/api/v1/namespaces/b/secrets";
 
@@ -11,7 +11,12 @@ fn creation(resource: &str, name: &str, body: &Value) -> Value {
     json!({"apiVersion": "v1", "resource": resource, "namespace": "b", "name": name, "verb": "create", "body": body})
 }
 
-async fn submit(tenant: &Tenant, user: &str, id: &str, operations: &[Value]) -> (u16, Value) {
+async fn submit(
+    tenant: &TenantFixture,
+    user: &str,
+    id: &str,
+    operations: &[Value],
+) -> (u16, Value) {
     let body = json!({"apiVersion": "stoa.dev/v1", "kind": "Transaction", "requestId": id, "operations": operations});
     let path = "/apis/stoa.dev/v1/transactions";
     tenant.send(user, "POST", path, &body).await
@@ -19,7 +24,7 @@ async fn submit(tenant: &Tenant, user: &str, id: &str, operations: &[Value]) -> 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_repeated_request_id_returns_only_its_own_objects() {
-    let tenant = Tenant::start().await;
+    let tenant = TenantFixture::start().await;
     let rule = json!({"apiGroups": [""], "resources": ["secrets"], "verbs": ["create"]});
     tenant.grant("bot", "maker", rule).await;
     let secret = json!({"metadata": {"name": "db", "annotations": {"a": "marker"}}});
@@ -46,7 +51,7 @@ async fn a_repeated_request_id_returns_only_its_own_objects() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_name_that_is_taken_is_not_replaced_by_a_generated_one() {
-    let tenant = Tenant::start().await;
+    let tenant = TenantFixture::start().await;
     let rule = json!({"apiGroups": [""], "resources": ["secrets"], "resourceNames": ["settings"], "verbs": ["create"]});
     tenant.grant("bot", "one", rule).await;
     let secret = json!({"metadata": {"name": "settings"}});
@@ -75,7 +80,7 @@ rules:
 async fn each_operation_is_audited_at_the_level_of_its_resource() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("audit.log");
-    let tenant = Tenant::audited(dir, Policy::parse(POLICY).unwrap()).await;
+    let tenant = TenantFixture::audited(dir, AuditPolicy::parse(POLICY).unwrap()).await;
     let secret =
         json!({"metadata": {"annotations": {"a": "marker"}}, "stringData": {"password": "marker"}});
     let generated = json!({"metadata": {"generateName": "map-"}, "data": {"a": "public"}});

@@ -1,16 +1,17 @@
-//! Requests hidden in bodies and behind the end of a connection; and what is framed well, which is served.
+//! Requests hidden in bodies or after the end of a connection are not executed; correctly framed
+//! ones are.
 
 use serde_json::json;
 
 use super::smuggling::{MAPS, hides_nothing, quick, shape};
-use super::{TENANT, admins, get, post, smuggled, stranger, town};
+use super::{TENANT, admins, anonymous, get, populated_server, post, smuggled};
+use crate::raw_client::RawDialer;
 use crate::rig::raw;
-use crate::socket::Door;
 
-/// The hidden request is a body, or stands where the connection has ended.
+/// The hidden request is a body, or follows the end of the connection.
 #[tokio::test(flavor = "multi_thread")]
 async fn bodies_that_look_like_requests() {
-    let (rig, admin) = town(quick).await;
+    let (rig, admin) = populated_server(quick).await;
     let hidden = smuggled();
     let length = hidden.len();
     let own = "/api/v1/namespaces/a/configmaps/own";
@@ -77,11 +78,11 @@ async fn bodies_that_look_like_requests() {
     rig.stop().await;
 }
 
-/// And the same server takes two requests in a row for what they are.
+/// The same server does serve two pipelined requests.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_framed_well_is_served() {
-    let (rig, admin) = town(|_| {}).await;
-    let door = admins(&rig);
+    let (rig, admin) = populated_server(|_| {}).await;
+    let dialer = admins(&rig);
     let own = "GET /api/v1/namespaces/a/configmaps/own HTTP/1.1\r\nHost: x\r\n\r\n";
     let body = json!({"metadata": {"name": "chunked"}}).to_string();
     let (head, tail) = body.split_at(7);
@@ -91,34 +92,42 @@ async fn what_is_framed_well_is_served() {
     );
     let chunked = shape("Transfer-Encoding: chunked\r\n", &chunks);
     let in_row = [own, &chunked, "\r\n", own, &post("last")].concat();
-    let answers = door.ask(in_row.as_bytes()).await;
-    assert_eq!(answers.codes(), [200, 201, 200, 201], "{}", answers.text());
+    let responses = dialer.send_request(in_row.as_bytes()).await;
+    assert_eq!(
+        responses.codes(),
+        [200, 201, 200, 201],
+        "{}",
+        responses.text()
+    );
     for name in ["chunked", "last"] {
         let code = raw(&admin, "GET", &format!("{MAPS}/{name}"), &[], "")
             .await
             .0;
         assert_eq!(code, 200, "{name}");
     }
-    expects(&door, &stranger(&rig)).await;
+    expects(&dialer, &anonymous(&rig)).await;
     rig.stop().await;
 }
 
-/// A body is asked for only of those who may send it.
-async fn expects(door: &Door, stranger: &Door) {
+/// `100 Continue` is sent only to clients that may send the body.
+async fn expects(dialer: &RawDialer, anonymous: &RawDialer) {
     let waits = |name: &str| post(name).replacen("Host", "Expect: 100-continue\r\nHost", 1);
-    let answers = door.ask(waits("asked").as_bytes()).await;
-    assert_eq!(answers.codes(), [100, 201], "{}", answers.text());
-    let answers = stranger.ask(waits("smuggled").as_bytes()).await;
-    assert_eq!(answers.codes(), [401], "{}", answers.text());
+    let responses = dialer.send_request(waits("continued").as_bytes()).await;
+    assert_eq!(responses.codes(), [100, 201], "{}", responses.text());
+    let responses = anonymous.send_request(waits("smuggled").as_bytes()).await;
+    assert_eq!(responses.codes(), [401], "{}", responses.text());
     let odd = post("odd").replacen("Host", "Expect: the-unexpected\r\nHost", 1);
-    let answers = door.ask(odd.as_bytes()).await;
+    let responses = dialer.send_request(odd.as_bytes()).await;
     assert!(
-        matches!(answers.codes()[..], [201 | 417]),
+        matches!(responses.codes()[..], [201 | 417]),
         "{}",
-        answers.text()
+        responses.text()
     );
-    let get = get(stranger, "/version", "Expect: 100-continue\r\n").await;
+    let get = get(anonymous, "/version", "Expect: 100-continue\r\n").await;
     assert_eq!(get.codes(), [200]);
     let tenants = post("tenants").replacen("Host", &format!("{TENANT}Host"), 1);
-    assert_eq!(stranger.ask(tenants.as_bytes()).await.codes(), [201]);
+    assert_eq!(
+        anonymous.send_request(tenants.as_bytes()).await.codes(),
+        [201]
+    );
 }

@@ -1,14 +1,14 @@
-//! Tokens where they do not belong, and tokens written oddly. What is forged, expired or revoked is in
-//! `tokens.rs`, certificates are in `hostile.rs`.
+//! Tokens in the wrong place, and oddly formatted tokens. Forged, expired and revoked ones are in
+//! `tokens.rs`; certificates are in `hostile.rs`.
 
-use super::{get, stranger, town};
+use super::{anonymous, get, populated_server};
 
 const OWN: &str = "/api/v1/namespaces/a/configmaps/own";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn odd_bearers() {
-    let (rig, _admin) = town(|_| {}).await;
-    let door = stranger(&rig);
+    let (rig, _admin) = populated_server(|_| {}).await;
+    let dialer = anonymous(&rig);
     let long = "x".repeat(48 << 10);
     for (value, code) in [
         ("Bearer tenant-token", 200),
@@ -38,8 +38,8 @@ async fn odd_bearers() {
         (&*format!("Bearer {long}"), 401),
         (&*format!("Bearer tenant-token{}", ".".repeat(9_000)), 401),
     ] {
-        let answers = get(&door, OWN, &format!("Authorization: {value}\r\n")).await;
-        assert_eq!(answers.codes(), [code], "{value}");
+        let responses = get(&dialer, OWN, &format!("Authorization: {value}\r\n")).await;
+        assert_eq!(responses.codes(), [code], "{value}");
     }
     for query in [
         "access_token=tenant-token",
@@ -48,11 +48,11 @@ async fn odd_bearers() {
         "Authorization=Bearer%20tenant-token",
         "Impersonate-User=tenant",
     ] {
-        let answers = get(&door, &format!("{OWN}?{query}"), "").await;
-        assert_eq!(answers.codes(), [401], "{query}");
+        let responses = get(&dialer, &format!("{OWN}?{query}"), "").await;
+        assert_eq!(responses.codes(), [401], "{query}");
     }
     let protocol = "base64url.bearer.authorization.k8s.io.dGVuYW50LXRva2Vu";
     let socket = format!("Upgrade: websocket\r\nSec-WebSocket-Protocol: {protocol}\r\n");
-    assert_eq!(get(&door, OWN, &socket).await.codes(), [401]);
+    assert_eq!(get(&dialer, OWN, &socket).await.codes(), [401]);
     rig.stop().await;
 }

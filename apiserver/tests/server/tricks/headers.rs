@@ -1,24 +1,24 @@
-//! Headers that claim to know who asks, and headers without measure.
+//! Headers that claim an identity, and oversized headers.
 
-use apiserver::pki::Subject;
+use apiserver::pki::CertSubject;
 
-use super::{PROXY, TENANT, admins, get, stranger, town, unharmed};
+use super::{PROXY, TENANT, admins, anonymous, get, populated_server, unharmed};
+use crate::raw_client::{RawDialer, RawResponses};
 use crate::rig::raw;
-use crate::socket::{Answers, Door};
 
 const WHOAMI: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
 
-/// The code, and who the server thinks is asking.
-async fn whoami(door: &Door, headers: &str) -> (u16, String) {
+/// Returns the status code and the user that the server sees.
+async fn whoami(dialer: &RawDialer, headers: &str) -> (u16, String) {
     let request = format!(
         "POST {WHOAMI} HTTP/1.1\r\nHost: x\r\n{headers}Content-Type: application/json\r\n\
          Content-Length: 2\r\nConnection: close\r\n\r\n{{}}"
     );
-    let answers = door.ask(request.as_bytes()).await;
-    let text = answers.text();
+    let responses = dialer.send_request(request.as_bytes()).await;
+    let text = responses.text();
     let after = text.split_once("\"username\":\"");
     let name = after.and_then(|(_, rest)| rest.split('"').next());
-    (answers.codes()[0], name.unwrap_or_default().to_owned())
+    (responses.codes()[0], name.unwrap_or_default().to_owned())
 }
 
 const AS_TENANT: &str = "Impersonate-User: tenant\r\n";
@@ -26,9 +26,9 @@ const AS_ADMIN: &str = "Impersonate-User: admin\r\n";
 const UNKNOWN: &str = "Authorization: Bearer no-token\r\n";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_asks_is_said_once() {
-    let (rig, _admin) = town(|_| {}).await;
-    let nobody = stranger(&rig);
+async fn credentials_are_given_once() {
+    let (rig, _admin) = populated_server(|_| {}).await;
+    let nobody = anonymous(&rig);
     for (headers, code, name) in [
         (&[TENANT][..], 201, "tenant"),
         (&[TENANT, UNKNOWN], 401, ""),
@@ -41,7 +41,7 @@ async fn who_asks_is_said_once() {
         let found = whoami(&nobody, &headers.concat()).await;
         assert_eq!(found, (code, name.to_owned()), "{headers:?}");
     }
-    // A token outranks the certificate, and a bad one does not fall back to it.
+    // A token takes precedence over the certificate, and an invalid token does not fall back to it.
     let admin = admins(&rig);
     for (headers, code, name) in [
         (&[][..], 201, "admin"),
@@ -58,9 +58,9 @@ async fn who_asks_is_said_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_acts_as_another_needs_the_right_to_all_of_him() {
-    let (rig, _admin) = town(|_| {}).await;
-    let nobody = stranger(&rig);
+async fn impersonation_needs_permission_for_every_attribute() {
+    let (rig, _admin) = populated_server(|_| {}).await;
+    let nobody = anonymous(&rig);
     assert_eq!(whoami(&admins(&rig), AS_TENANT).await.1, "tenant");
     let group = "Impersonate-Group: system:masters\r\n";
     for (headers, code, name) in [
@@ -85,8 +85,8 @@ async fn who_acts_as_another_needs_the_right_to_all_of_him() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_proxies_claim_is_not_heard() {
-    let (rig, _admin) = town(|_| {}).await;
-    let nobody = stranger(&rig);
+    let (rig, _admin) = populated_server(|_| {}).await;
+    let nobody = anonymous(&rig);
     for claim in [
         "X-Remote-User: admin\r\nX-Remote-Group: system:masters\r\n",
         "X_Remote_User: admin\r\n",
@@ -106,8 +106,8 @@ async fn what_proxies_claim_is_not_heard() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn headers_that_change_the_request_elsewhere_change_nothing_here() {
-    let (rig, admin) = town(|_| {}).await;
-    let door = stranger(&rig);
+    let (rig, admin) = populated_server(|_| {}).await;
+    let dialer = anonymous(&rig);
     let own = "/api/v1/namespaces/a/configmaps/own";
     for header in [
         "X-HTTP-Method-Override: DELETE\r\n",
@@ -117,9 +117,9 @@ async fn headers_that_change_the_request_elsewhere_change_nothing_here() {
         "X-Forwarded-Host: b\r\nX-Forwarded-Prefix: /api/v1/namespaces/b\r\n",
         "Upgrade: h2c\r\nHTTP2-Settings: AAMAAABkAAQAAP__\r\n",
     ] {
-        let answers = get(&door, own, &format!("{TENANT}{header}")).await;
-        assert_eq!(answers.codes(), [200], "{header}");
-        assert!(answers.text().contains("\"name\":\"own\""), "{header}");
+        let responses = get(&dialer, own, &format!("{TENANT}{header}")).await;
+        assert_eq!(responses.codes(), [200], "{header}");
+        assert!(responses.text().contains("\"name\":\"own\""), "{header}");
     }
     assert_eq!(raw(&admin, "GET", own, &[], "").await.0, 200);
     for (hosts, code) in [
@@ -132,7 +132,7 @@ async fn headers_that_change_the_request_elsewhere_change_nothing_here() {
     ] {
         let request = format!("GET {own} HTTP/1.1\r\n{hosts}{TENANT}Connection: close\r\n\r\n");
         assert_eq!(
-            door.ask(request.as_bytes()).await.codes(),
+            dialer.send_request(request.as_bytes()).await.codes(),
             [code],
             "{hosts}"
         );
@@ -140,17 +140,18 @@ async fn headers_that_change_the_request_elsewhere_change_nothing_here() {
     rig.stop().await;
 }
 
-/// Refused, or the connection was closed before the refusal could be read.
-fn refused(answers: &Answers) -> bool {
-    let codes = answers.codes();
+/// Returns true if the request was rejected, or the connection closed before the rejection could be
+/// read.
+fn refused(responses: &RawResponses) -> bool {
+    let codes = responses.codes();
     codes.iter().all(|code| matches!(code, 400 | 414 | 431)) && codes.len() < 2
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heads_have_a_measure() {
-    let (rig, admin) = town(|_| {}).await;
-    let (door, witness) = (stranger(&rig), Door::of(&rig, &Subject::Admin));
-    // What is read at once may go beyond the limit, but not so far.
+async fn headers_have_a_size_limit() {
+    let (rig, admin) = populated_server(|_| {}).await;
+    let (dialer, witness) = (anonymous(&rig), RawDialer::of(&rig, &CertSubject::Admin));
+    // A single read may exceed the limit, but not by this much.
     let long = "x".repeat(256 << 10);
     let many: String = (0..5_000).map(|n| format!("X-{n}: y\r\n")).collect();
     let huge = "x".repeat(8 << 20);
@@ -167,8 +168,8 @@ async fn heads_have_a_measure() {
         ("a long query", &*format!("/version?{long}"), String::new()),
         ("eight megabytes", "/version", format!("X: {huge}\r\n")),
     ] {
-        let answers = get(&door, target, &headers).await;
-        assert!(refused(&answers), "{what}: {}", answers.text());
+        let responses = get(&dialer, target, &headers).await;
+        assert!(refused(&responses), "{what}: {}", responses.text());
         assert_eq!(
             get(&witness, "/apis", "").await.codes(),
             [200],
@@ -176,7 +177,7 @@ async fn heads_have_a_measure() {
         );
     }
     let method = format!("{long} / HTTP/1.1\r\nHost: x\r\n\r\n");
-    assert!(refused(&door.ask(method.as_bytes()).await));
+    assert!(refused(&dialer.send_request(method.as_bytes()).await));
     unharmed(&admin, "long heads").await;
     rig.stop().await;
 }

@@ -1,13 +1,13 @@
-//! However a path is written, it is judged as what is then served.
+//! However a path is spelled, the path that is authorized is the one that is served.
 
-use apiserver::pki::Subject;
+use apiserver::pki::CertSubject;
 use serde_json::{Value, json};
 
-use super::{TENANT, THEIRS, get, stranger, town};
-use crate::rig::{Rig, raw};
-use crate::socket::Door;
+use super::{TENANT, THEIRS, anonymous, get, populated_server};
+use crate::raw_client::RawDialer;
+use crate::rig::{TestApiServer, raw};
 
-/// Ways to write something of namespace `b`, or what may be mistaken for it; `{}` is what is wanted there.
+/// Spellings of a path in namespace `b`, or that could be mistaken for one; `{}` is the resource.
 const SPELLINGS: &[&str] = &[
     "/api/v1/namespaces/b/{}",
     "/api/v1/namespaces/%62/{}",
@@ -87,7 +87,7 @@ const SPELLINGS: &[&str] = &[
 
 const WANTED: [&str; 4] = ["configmaps", "configmaps/x", "secrets", "secrets/x"];
 
-/// One after the other over one connection: reads, and then everything that writes.
+/// Pipelined requests for one connection: reads first, then every kind of write.
 fn requests(target: &str, who: &str) -> String {
     let request = |method: &str, media: &str, body: &str, end: &str| {
         let length = body.len();
@@ -119,24 +119,24 @@ async fn theirs(admin: &kube::Client) -> Vec<Value> {
         "/api/v1/namespaces/b/configmaps",
         "/api/v1/namespaces/b/secrets",
     ] {
-        let (code, mut answer) = raw(admin, "GET", path, &[], "").await;
-        assert_eq!(code, 200, "{answer}");
-        if answer["items"].is_array() {
-            answer = answer["items"].take();
+        let (code, mut response) = raw(admin, "GET", path, &[], "").await;
+        assert_eq!(code, 200, "{response}");
+        if response["items"].is_array() {
+            response = response["items"].take();
         }
-        all.push(answer);
+        all.push(response);
     }
     all
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_spelling_leads_into_another_namespace() {
-    let (rig, admin) = town(|_| {}).await;
-    let door = stranger(&rig);
-    let own = get(&door, "/api/v1/namespaces/a/configmaps/own", TENANT).await;
+    let (rig, admin) = populated_server(|_| {}).await;
+    let dialer = anonymous(&rig);
+    let own = get(&dialer, "/api/v1/namespaces/a/configmaps/own", TENANT).await;
     assert_eq!(own.codes(), [200], "the tenant's own is served");
     let before = theirs(&admin).await;
-    // What else there is in `a` may be seen there, and would only confuse us.
+    // Other objects in `a` are visible there, and would only confuse the check.
     let other = json!({"data": {"k": "ours"}}).to_string();
     let merge = [("content-type", "application/merge-patch+json")];
     let path = "/api/v1/namespaces/a/configmaps/other";
@@ -146,27 +146,27 @@ async fn no_spelling_leads_into_another_namespace() {
         for wanted in WANTED {
             let target = spelling.replace("{}", wanted);
             for who in [TENANT, ""] {
-                let answers = door.ask(requests(&target, who).as_bytes()).await;
-                let text = answers.text();
+                let responses = dialer.send_request(requests(&target, who).as_bytes()).await;
+                let text = responses.text();
                 assert!(!text.contains(THEIRS), "{target}: {text}");
-                assert!(!answers.codes().contains(&500), "{target}: {text}");
+                assert!(!responses.codes().contains(&500), "{target}: {text}");
             }
         }
         let target = spelling.replace("{}", "configmaps");
         let and = if target.contains('?') { "&" } else { "?" };
         let target = format!("{target}{and}watch=true&timeoutSeconds=1");
-        let seen = get(&door, &target, TENANT).await.text();
+        let seen = get(&dialer, &target, TENANT).await.text();
         assert!(!seen.contains(THEIRS), "{target}: {seen}");
         assert_eq!(theirs(&admin).await, before, "{spelling}");
     }
     rig.stop().await;
 }
 
-/// Programs of ours may ask for what tells which kinds there are, and for nothing that shows the whole.
+/// Stoa's components may read discovery, but no path that exposes the whole cluster.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_spelling_shows_everything() {
-    let rig = Rig::start().await;
-    let agent = Door::of(&rig, &Subject::Agent("a1".to_owned()));
+    let rig = TestApiServer::start().await;
+    let agent = RawDialer::of(&rig, &CertSubject::Agent("a1".to_owned()));
     assert_eq!(get(&agent, "/apis", "").await.codes(), [200]);
     for path in [
         "/metrics",
@@ -182,9 +182,9 @@ async fn no_spelling_shows_everything() {
         "/version/../stoa/v1/snapshot",
         "https://localhost/%73toa/v1/snapshot",
     ] {
-        for door in [&agent, &stranger(&rig)] {
-            let answers = get(door, path, "").await;
-            let code = answers.codes()[0];
+        for dialer in [&agent, &anonymous(&rig)] {
+            let responses = get(dialer, path, "").await;
+            let code = responses.codes()[0];
             assert!(matches!(code, 401 | 403 | 404), "{path}: {code}");
         }
     }

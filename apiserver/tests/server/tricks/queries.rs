@@ -1,16 +1,16 @@
-//! Parameters said twice, said elsewhere or spelled oddly: what is judged is what is done.
+//! Duplicate, misplaced or oddly spelled query parameters: what is authorized is what is executed.
 
 use serde_json::json;
 
-use super::{NARROW, THEIRS, get, make, stranger, town};
+use super::{NARROW, THEIRS, anonymous, get, make, populated_server};
 use crate::rig::raw;
 
 const MAPS: &str = "/api/v1/namespaces/a/configmaps";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_selector_that_is_judged_is_the_one_that_selects() {
-    let (rig, _admin) = town(|_| {}).await;
-    let door = stranger(&rig);
+    let (rig, _admin) = populated_server(|_| {}).await;
+    let dialer = anonymous(&rig);
     const OWN: &str = "fieldSelector=metadata.name=own";
     const OTHER: &str = "fieldSelector=metadata.name=other";
     for (query, code) in [
@@ -42,9 +42,9 @@ async fn a_selector_that_is_judged_is_the_one_that_selects() {
         (format!("{OWN}&watch=true&w%61tch=0"), 400),
         (format!("{OWN}&watch=true&timeoutSeconds=1"), 200),
     ] {
-        let answers = get(&door, &format!("{MAPS}?{query}"), NARROW).await;
-        let text = answers.text();
-        assert_eq!(answers.codes(), [code], "{query}: {text}");
+        let responses = get(&dialer, &format!("{MAPS}?{query}"), NARROW).await;
+        let text = responses.text();
+        assert_eq!(responses.codes(), [code], "{query}: {text}");
         assert!(!text.contains(THEIRS), "{query}: {text}");
     }
     let body = OWN;
@@ -53,13 +53,13 @@ async fn a_selector_that_is_judged_is_the_one_that_selects() {
         "GET {MAPS} HTTP/1.1\r\nHost: x\r\n{NARROW}Content-Type: application/x-www-form-urlencoded\r\n\
          Content-Length: {length}\r\nConnection: close\r\n\r\n{body}"
     );
-    assert_eq!(door.ask(form.as_bytes()).await.codes(), [403]);
+    assert_eq!(dialer.send_request(form.as_bytes()).await.codes(), [403]);
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dry_run_stays_dry() {
-    let (rig, admin) = town(|_| {}).await;
+    let (rig, admin) = populated_server(|_| {}).await;
     let json = ("content-type", "application/json");
     let form = ("content-type", "application/x-www-form-urlencoded");
     let object = || json!({"metadata": {"name": "dry"}}).to_string();
@@ -75,8 +75,8 @@ async fn a_dry_run_stays_dry() {
         ("", form, "dryRun=All&metadata.name=dry".to_owned(), 415),
     ] {
         let path = format!("{MAPS}{query}");
-        let (found, answer) = raw(&admin, "POST", &path, &[media], body).await;
-        assert_eq!(found, code, "{query}: {answer}");
+        let (found, response) = raw(&admin, "POST", &path, &[media], body).await;
+        assert_eq!(found, code, "{query}: {response}");
         let made = raw(&admin, "GET", &format!("{MAPS}/dry"), &[], "").await.0;
         assert_eq!(made, 404, "{query}");
     }
@@ -89,8 +89,8 @@ async fn a_dry_run_stays_dry() {
     ] {
         let path = format!("{MAPS}/dry");
         let all = format!("{path}{query}");
-        let (code, answer) = raw(&admin, "DELETE", &all, &[json], body.to_string()).await;
-        assert_eq!(code, 200, "{query} {body}: {answer}");
+        let (code, response) = raw(&admin, "DELETE", &all, &[json], body.to_string()).await;
+        assert_eq!(code, 200, "{query} {body}: {response}");
         let stays = raw(&admin, "GET", &path, &[], "").await.0;
         assert_eq!(stays, 200, "{query} {body}");
     }

@@ -1,4 +1,4 @@
-//! Clients that take their time: they hold a connection each, and not for long.
+//! Slow clients (slowloris): each holds one connection, and not for long.
 
 use std::future::Future;
 use std::time::Duration;
@@ -11,24 +11,24 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
-use super::{TENANT, admins, get, make, stranger, town};
+use super::{TENANT, admins, anonymous, get, make, populated_server};
 use crate::frames::{
-    Conversation, END_HEADERS, END_STREAM, HEADERS, PREFACE, RESET, block, frame, request,
+    END_HEADERS, END_STREAM, HEADERS, PREFACE, RESET, RawH2Connection, block, frame, request,
 };
-use crate::rig::PATIENCE;
-use crate::socket::Door;
+use crate::raw_client::RawDialer;
+use crate::rig::TIMEOUT;
 
 const CONNECTIONS: usize = 8;
 
 const MAPS: &str = "/api/v1/namespaces/a/configmaps";
 
-/// How slow clients write.
+/// The interval at which slow clients write.
 const PACE: Duration = Duration::from_millis(20);
 
-/// The shortest time after which the server may cut a slow client.
+/// The shortest time after which the server may disconnect a slow client.
 const LIMIT: Duration = Duration::from_millis(500);
 
-/// Room for few, and little time.
+/// Sets a low connection limit and short timeouts.
 fn narrow(options: &mut Options) {
     options.limits.connections = CONNECTIONS;
     options.limits.handshake = LIMIT * 2;
@@ -37,40 +37,40 @@ fn narrow(options: &mut Options) {
     options.limits.drain = LIMIT;
 }
 
-/// Slow clients hold all connections there may be. Another client is served all the same, but not
-/// before the server may cut one of them.
-async fn are_cut<F, S>(what: &str, door: &Door, hold: impl Fn() -> F)
+/// Slow clients hold all available connections. Another client is still served, but only after the
+/// server may disconnect one of them.
+async fn are_cut<F, S>(what: &str, dialer: &RawDialer, hold: impl Fn() -> F)
 where
     F: Future<Output = std::io::Result<S>>,
 {
     let served = async {
         let (began, held) = loop {
             let began = Instant::now();
-            // On a busy machine a client that means well, too, may be too slow for such limits.
+            // On a busy host, even a well-behaved client may be too slow for these limits.
             if let Ok(held) = try_join_all((0..CONNECTIONS).map(|_| hold())).await {
                 break (began, held);
             }
         };
-        while get(door, "/readyz", "").await.codes() != [200] {}
+        while get(dialer, "/readyz", "").await.codes() != [200] {}
         drop(held);
         began.elapsed()
     };
-    let waited = tokio::time::timeout(PATIENCE, served).await.expect(what);
+    let waited = tokio::time::timeout(TIMEOUT, served).await.expect(what);
     assert!(
         waited >= LIMIT,
         "{what}: the slow clients did not hold all connections"
     );
 }
 
-/// A connection that has sent this, and then says nothing.
-async fn said(door: &Door, bytes: &[u8]) -> std::io::Result<impl AsyncWrite + use<>> {
-    let mut stream = door.dial().await?;
+/// Returns a connection that has sent these bytes and then stays silent.
+async fn said(dialer: &RawDialer, bytes: &[u8]) -> std::io::Result<impl AsyncWrite + use<>> {
+    let mut stream = dialer.dial().await?;
     stream.write_all(bytes).await?;
     stream.flush().await?;
     Ok(stream)
 }
 
-/// Keeps on writing these bytes, one at a time; dropping it ends that.
+/// Keeps writing these bytes, one at a time, until it is dropped.
 struct Trickle(AbortHandle);
 
 impl Drop for Trickle {
@@ -79,8 +79,12 @@ impl Drop for Trickle {
     }
 }
 
-async fn trickle(door: &Door, first: &str, again: &'static [u8]) -> std::io::Result<Trickle> {
-    let mut stream = door.dial().await?;
+async fn trickle(
+    dialer: &RawDialer,
+    first: &str,
+    again: &'static [u8],
+) -> std::io::Result<Trickle> {
+    let mut stream = dialer.dial().await?;
     stream.write_all(first.as_bytes()).await?;
     let writes = async move {
         let mut pace = tokio::time::interval(PACE);
@@ -100,27 +104,27 @@ fn begun(more: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_is_slow_in_tls_or_http1_is_cut() {
-    let (rig, _admin) = town(narrow).await;
-    let door = &stranger(&rig);
+    let (rig, _admin) = populated_server(narrow).await;
+    let dialer = &anonymous(&rig);
     let admin = &admins(&rig);
-    are_cut("silence", door, || door.knock()).await;
-    are_cut("half a handshake", door, || async {
-        let mut tcp = door.knock().await?;
+    are_cut("silence", dialer, || dialer.connect_tcp()).await;
+    are_cut("half a handshake", dialer, || async {
+        let mut tcp = dialer.connect_tcp().await?;
         tcp.write_all(&[0x16, 3, 1, 2, 0, 1]).await?;
         Ok(tcp)
     })
     .await;
-    are_cut("silence in TLS", door, || said(door, b"")).await;
-    are_cut("half a head", door, || {
-        said(door, b"GET / HTTP/1.1\r\nHost")
+    are_cut("silence in TLS", dialer, || said(dialer, b"")).await;
+    are_cut("half a head", dialer, || {
+        said(dialer, b"GET / HTTP/1.1\r\nHost")
     })
     .await;
-    are_cut("a head by bytes", door, || {
-        trickle(door, "GET / HTTP/1.1\r\nHost: x\r\n", b"X: y\r\n")
+    are_cut("a head by bytes", dialer, || {
+        trickle(dialer, "GET / HTTP/1.1\r\nHost: x\r\n", b"X: y\r\n")
     })
     .await;
-    are_cut("silence after an answer", door, || {
-        said(door, b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n")
+    are_cut("silence after a response", dialer, || {
+        said(dialer, b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n")
     })
     .await;
     let sized = format!("{}Content-Length: 9000\r\n\r\n", begun(""));
@@ -131,7 +135,7 @@ async fn who_is_slow_in_tls_or_http1_is_cut() {
     );
     for head in [&sized, &chunked, &expects] {
         are_cut("half a body", admin, || said(admin, head.as_bytes())).await;
-        let refused = door.ask(head.as_bytes()).await;
+        let refused = dialer.send_request(head.as_bytes()).await;
         assert_eq!(
             refused.codes(),
             [401],
@@ -148,13 +152,13 @@ async fn who_is_slow_in_tls_or_http1_is_cut() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_is_slow_in_http2_is_cut() {
-    let (rig, _admin) = town(narrow).await;
-    let strangers = &stranger(&rig);
-    let door = &strangers.http2();
-    are_cut("silence", strangers, || said(door, b"")).await;
-    are_cut("half a preface", strangers, || said(door, &PREFACE[..9])).await;
-    are_cut("a preface alone", strangers, || said(door, PREFACE)).await;
-    let begin = || async { Conversation::begin(door.dial().await?).await };
+    let (rig, _admin) = populated_server(narrow).await;
+    let strangers = &anonymous(&rig);
+    let dialer = &strangers.http2();
+    are_cut("silence", strangers, || said(dialer, b"")).await;
+    are_cut("half a preface", strangers, || said(dialer, &PREFACE[..9])).await;
+    are_cut("a preface alone", strangers, || said(dialer, PREFACE)).await;
+    let begin = || async { RawH2Connection::begin(dialer.dial().await?).await };
     are_cut("a hello alone", strangers, begin).await;
     let headers = block(&request(
         "POST",
@@ -168,9 +172,9 @@ async fn who_is_slow_in_http2_is_cut() {
     })
     .await;
     let admin = &admins(&rig).http2();
-    for door in [admin, door] {
+    for dialer in [admin, dialer] {
         are_cut("half a body", strangers, || async {
-            let mut talk = Conversation::begin(door.dial().await?).await?;
+            let mut talk = RawH2Connection::begin(dialer.dial().await?).await?;
             talk.send(&frame(HEADERS, END_HEADERS, 1, &headers)).await?;
             Ok(talk)
         })
@@ -181,17 +185,17 @@ async fn who_is_slow_in_http2_is_cut() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_does_not_read_is_cut() {
-    let (rig, admin) = town(narrow).await;
+    let (rig, admin) = populated_server(narrow).await;
     for n in 0..20 {
         let large =
             json!({"metadata": {"name": format!("m{n}")}, "data": {"k": "x".repeat(50_000)}});
         make(&admin, MAPS, large).await;
     }
-    let door = &admins(&rig);
-    // Far more than what lies between here and there.
+    let dialer = &admins(&rig);
+    // Far more than the socket buffers hold.
     let lists = format!("GET {MAPS} HTTP/1.1\r\nHost: x\r\n\r\n").repeat(64);
-    are_cut("lists that nobody reads", door, || async {
-        let mut stream = door.dial_narrow().await?;
+    are_cut("lists that nobody reads", dialer, || async {
+        let mut stream = dialer.dial_narrow().await?;
         stream.write_all(lists.as_bytes()).await?;
         stream.flush().await?;
         Ok(stream)
@@ -200,17 +204,17 @@ async fn who_does_not_read_is_cut() {
     rig.stop().await;
 }
 
-/// One stream that nobody reads is reset, and lets go of what it held; the connection goes on.
+/// A stream that is not read is reset and releases its resources; the connection stays open.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_that_nobody_reads_is_reset() {
-    let (rig, admin) = town(|options| {
+    let (rig, admin) = populated_server(|options| {
         options.limits.head = Duration::from_secs(1);
     })
     .await;
     let large = json!({"metadata": {"name": "large"}, "data": {"k": "x".repeat(900_000)}});
     make(&admin, MAPS, large).await;
-    let door = admins(&rig).http2();
-    let mut talk = Conversation::begin(door.dial().await.unwrap())
+    let dialer = admins(&rig).http2();
+    let mut talk = RawH2Connection::begin(dialer.dial().await.unwrap())
         .await
         .unwrap();
     let get = |stream: u32, path: &str| {
@@ -219,7 +223,7 @@ async fn a_stream_that_nobody_reads_is_reset() {
     };
     let watch = format!("{MAPS}?watch=true&resourceVersion=0");
     let one = format!("{MAPS}/large");
-    // The window of the connection is enough for none of them, and is never opened.
+    // The connection window is too small for any of them, and is never opened.
     for (stream, path) in [(1, MAPS), (3, one.as_str()), (5, watch.as_str())] {
         talk.send(&get(stream, path)).await.unwrap();
     }
@@ -232,39 +236,39 @@ async fn a_stream_that_nobody_reads_is_reset() {
     }
     let idle = format!("{MAPS}?watch=true&resourceVersion=999999999");
     talk.send(&get(7, &idle)).await.unwrap();
-    let answered = talk.next().await.expect("it still answers");
-    assert_eq!((answered.kind, answered.stream), (HEADERS, 7));
+    let responded = talk.next().await.expect("it still responds");
+    assert_eq!((responded.kind, responded.stream), (HEADERS, 7));
     rig.stop().await;
 }
 
-/// A watch is long, and no slow client: it stays, though nothing happens on its connection.
+/// A watch is long-running, not slow: it stays open although its connection is idle.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_waits_for_news_is_not_cut() {
-    let (rig, admin) = town(narrow).await;
+async fn an_idle_watch_is_not_disconnected() {
+    let (rig, admin) = populated_server(narrow).await;
     let path = format!("{MAPS}?watch=true&timeoutSeconds=60");
     let request = http::Request::get(path).body(kube::client::Body::empty());
     let response = admin.send(request.unwrap()).await.unwrap();
     let mut watch = response.into_body();
-    let door = stranger(&rig);
-    let slow = try_join_all((0..3).map(|_| said(&door, b""))).await;
+    let dialer = anonymous(&rig);
+    let slow = try_join_all((0..3).map(|_| said(&dialer, b""))).await;
     let _slow = slow.expect("slow clients beside the watch");
-    // Others come and go, for much longer than anybody may idle.
+    // Other clients come and go for much longer than the idle timeout.
     let until = Instant::now() + LIMIT * 4;
     let mut served = 0;
     while Instant::now() < until {
-        served += usize::from(get(&door, MAPS, TENANT).await.codes() == [200]);
+        served += usize::from(get(&dialer, MAPS, TENANT).await.codes() == [200]);
     }
     assert!(served > 0, "others are served");
-    make(&admin, MAPS, json!({"metadata": {"name": "news"}})).await;
-    let news = async {
+    make(&admin, MAPS, json!({"metadata": {"name": "fresh"}})).await;
+    let events = async {
         let mut text = String::new();
-        while !text.contains("\"name\":\"news\"") {
+        while !text.contains("\"name\":\"fresh\"") {
             let frame = watch.frame().await.expect("the watch goes on").unwrap();
             text += &String::from_utf8_lossy(frame.data_ref().unwrap());
         }
     };
-    tokio::time::timeout(PATIENCE, news)
+    tokio::time::timeout(TIMEOUT, events)
         .await
-        .expect("news in time");
+        .expect("an event in time");
     rig.stop().await;
 }

@@ -1,37 +1,37 @@
-//! Requests whose end two readers would see in different places: whatever lies behind the end that one
-//! of them sees is never taken for a request by the other.
+//! Request smuggling: where two parsers could disagree on the end of a request, the bytes after
+//! either end are never executed as a request.
 
-use super::{admins, smuggled, town, unharmed};
-use crate::rig::Rig;
+use super::{admins, populated_server, smuggled, unharmed};
+use crate::rig::TestApiServer;
 
 pub(super) const MAPS: &str = "/api/v1/namespaces/a/configmaps";
 
-/// A POST with these headers of framing, and this behind its head.
+/// Returns a POST with these framing headers and this body.
 pub(super) fn shape(headers: &str, body: &str) -> String {
     format!(
         "POST {MAPS} HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n{headers}\r\n{body}"
     )
 }
 
-/// The hidden request is neither executed nor answered.
+/// Checks that the hidden request is not executed and gets no response.
 pub(super) async fn hides_nothing(
-    rig: &Rig,
+    rig: &TestApiServer,
     admin: &kube::Client,
     what: &str,
     bytes: &str,
     codes: &[u16],
 ) {
-    let answers = admins(rig).ask(bytes.as_bytes()).await;
-    let found = answers.codes();
-    assert!(found.len() <= 1, "{what}: {}", answers.text());
+    let responses = admins(rig).send_request(bytes.as_bytes()).await;
+    let found = responses.codes();
+    assert!(found.len() <= 1, "{what}: {}", responses.text());
     let expected = found.first().is_none_or(|code| codes.contains(code));
-    assert!(expected, "{what}: {}", answers.text());
+    assert!(expected, "{what}: {}", responses.text());
     unharmed(admin, what).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lengths_that_contradict_each_other() {
-    let (rig, admin) = town(quick).await;
+    let (rig, admin) = populated_server(quick).await;
     let hidden = smuggled();
     let length = hidden.len();
     for lengths in [
@@ -68,7 +68,7 @@ async fn lengths_that_contradict_each_other() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn codings_that_are_not_the_one_we_know() {
-    let (rig, admin) = town(quick).await;
+    let (rig, admin) = populated_server(quick).await;
     let hidden = smuggled();
     let ended = format!("0\r\n\r\n{hidden}");
     for headers in [
@@ -101,7 +101,7 @@ async fn codings_that_are_not_the_one_we_know() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn codings_and_lengths_together() {
-    let (rig, admin) = town(quick).await;
+    let (rig, admin) = populated_server(quick).await;
     let ended = format!("0\r\n\r\n{}", smuggled());
     let whole = format!("Content-Length: {}\r\n", ended.len());
     let (short, chunked) = ("Content-Length: 5\r\n", "Transfer-Encoding: chunked\r\n");
@@ -112,7 +112,7 @@ async fn codings_and_lengths_together() {
         &[chunked, short],
         &[chunked, &whole],
         &[chunked, "Content-Length: x\r\n"],
-        // What these hide is a body.
+        // In these cases the hidden request is a body.
         &["Transfer-Encoding: identity\r\n", chunked, close],
         &["Transfer_Encoding: chunked\r\n", &whole, close],
         &["Connection: Content-Length, close\r\n", &whole],
@@ -125,7 +125,7 @@ async fn codings_and_lengths_together() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn chunks_that_are_none() {
-    let (rig, admin) = town(quick).await;
+    let (rig, admin) = populated_server(quick).await;
     let hidden = smuggled();
     for chunks in [
         "-1\r\n",
@@ -169,7 +169,7 @@ async fn chunks_that_are_none() {
     rig.stop().await;
 }
 
-/// Whoever promises more than he sends is waited for, but not long.
+/// Shortens the time that the server waits for a body that is shorter than declared.
 pub(super) fn quick(options: &mut apiserver::Options) {
     options.limits.head = std::time::Duration::from_millis(500);
     options.limits.body = std::time::Duration::from_millis(500);

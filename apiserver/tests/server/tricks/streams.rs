@@ -1,15 +1,15 @@
-//! HTTP/2 that no decent client speaks: malformed requests are not requests, broken connections end,
-//! and floods are theirs alone.
+//! Invalid HTTP/2: malformed requests are rejected, broken connections are closed, and floods
+//! affect only their sender.
 
-use apiserver::pki::Subject;
+use apiserver::pki::CertSubject;
 
-use super::{THEIRS, admins, get, stranger, town, unharmed};
+use super::{THEIRS, admins, anonymous, get, populated_server, unharmed};
 use crate::frames::{
-    CONTINUATION, Conversation, DATA, END_HEADERS, END_STREAM, HEADERS, PING, RESET, SETTINGS,
+    CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, PING, RESET, RawH2Connection, SETTINGS,
     WINDOW, block, frame, request,
 };
-use crate::rig::{PATIENCE, Rig, raw};
-use crate::socket::Door;
+use crate::raw_client::RawDialer;
+use crate::rig::{TIMEOUT, TestApiServer, raw};
 
 const OWN: &str = "/api/v1/namespaces/a/configmaps/own";
 const B: &str = "/api/v1/namespaces/b/configmaps/x";
@@ -17,9 +17,9 @@ const MAPS: &str = "/api/v1/namespaces/a/configmaps";
 const TENANT: (&str, &str) = ("authorization", "Bearer tenant-token");
 const NARROW: (&str, &str) = ("authorization", "Bearer narrow-token");
 
-/// What the first stream of a connection is answered with.
-async fn answer(door: &Door, headers: &[(&str, &str)], body: Option<&str>) -> String {
-    let mut talk = Conversation::begin(door.dial().await.unwrap())
+/// Returns the response on the first stream of a connection.
+async fn response(dialer: &RawDialer, headers: &[(&str, &str)], body: Option<&str>) -> String {
+    let mut talk = RawH2Connection::begin(dialer.dial().await.unwrap())
         .await
         .unwrap();
     let end = if body.is_none() { END_STREAM } else { 0 };
@@ -33,10 +33,14 @@ async fn answer(door: &Door, headers: &[(&str, &str)], body: Option<&str>) -> St
 
 #[tokio::test(flavor = "multi_thread")]
 async fn malformed_requests_are_none() {
-    let (rig, admin) = town(|_| {}).await;
-    let door = stranger(&rig).http2();
+    let (rig, admin) = populated_server(|_| {}).await;
+    let dialer = anonymous(&rig).http2();
     let own = request("GET", OWN, &[TENANT]);
-    assert!(answer(&door, &own, None).await.contains("\"ConfigMap\""));
+    assert!(
+        response(&dialer, &own, None)
+            .await
+            .contains("\"ConfigMap\"")
+    );
     let and = |more: &[(&'static str, &'static str)]| [&own[..], more].concat();
     let but = |name: &str, value: &'static str| {
         let change = |(own, old): &(&'static str, &'static str)| match *own == name {
@@ -85,7 +89,7 @@ async fn malformed_requests_are_none() {
         and(&[NARROW]),
         and(&[("host", "x"), ("host", "y")]),
     ] {
-        let text = answer(&door, &headers, None).await;
+        let text = response(&dialer, &headers, None).await;
         assert!(!text.contains("\"ConfigMap\""), "{headers:?}: {text}");
         assert!(!text.contains(THEIRS), "{headers:?}: {text}");
     }
@@ -96,7 +100,7 @@ async fn malformed_requests_are_none() {
         but(":scheme", "http"),
         but(":path", "/api/v1/namespaces/a/configmaps/own?x=/../../b"),
     ] {
-        let text = answer(&door, &headers, None).await;
+        let text = response(&dialer, &headers, None).await;
         assert!(text.contains("\"name\":\"own\""), "{headers:?}: {text}");
     }
     assert_eq!(raw(&admin, "GET", OWN, &[], "").await.0, 200);
@@ -104,9 +108,9 @@ async fn malformed_requests_are_none() {
     rig.stop().await;
 }
 
-/// Bodies of another length than was said, and rights that come too late.
-async fn bodies(rig: &Rig, admin: &kube::Client) {
-    let door = admins(rig).http2();
+/// Bodies that differ from their declared length, and credentials that arrive too late.
+async fn bodies(rig: &TestApiServer, admin: &kube::Client) {
+    let dialer = admins(rig).http2();
     let json = ("content-type", "application/json");
     let body = r#"{"metadata":{"name":"smuggled"}}"#;
     for length in [
@@ -120,15 +124,15 @@ async fn bodies(rig: &Rig, admin: &kube::Client) {
         "4000000",
     ] {
         let headers = request("POST", MAPS, &[json, ("content-length", length)]);
-        _ = answer(&door, &headers, Some(body)).await;
+        _ = response(&dialer, &headers, Some(body)).await;
         unharmed(admin, length).await;
     }
     let twice = [json, ("content-length", "32"), ("content-length", "2")];
-    _ = answer(&door, &request("POST", MAPS, &twice), Some(body)).await;
+    _ = response(&dialer, &request("POST", MAPS, &twice), Some(body)).await;
     unharmed(admin, "two lengths").await;
 
-    let dialled = stranger(rig).http2().dial().await.unwrap();
-    let mut talk = Conversation::begin(dialled).await.unwrap();
+    let dialled = anonymous(rig).http2().dial().await.unwrap();
+    let mut talk = RawH2Connection::begin(dialled).await.unwrap();
     let late = [
         frame(
             HEADERS,
@@ -147,8 +151,8 @@ async fn bodies(rig: &Rig, admin: &kube::Client) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn broken_connections_end() {
-    let (rig, _admin) = town(|_| {}).await;
-    let door = admins(&rig).http2();
+    let (rig, _admin) = populated_server(|_| {}).await;
+    let dialer = admins(&rig).http2();
     let own = block(&request("GET", OWN, &[]));
     let end = END_HEADERS | END_STREAM;
     for (what, bytes) in [
@@ -190,11 +194,11 @@ async fn broken_connections_end() {
             .concat(),
         ),
     ] {
-        let dialled = door.dial().await.unwrap();
-        let mut talk = Conversation::begin(dialled).await.unwrap();
+        let dialled = dialer.dial().await.unwrap();
+        let mut talk = RawH2Connection::begin(dialled).await.unwrap();
         // It may have closed already.
         _ = talk.send(&bytes).await;
-        tokio::time::timeout(PATIENCE, talk.closes())
+        tokio::time::timeout(TIMEOUT, talk.closes())
             .await
             .expect(what);
     }
@@ -202,9 +206,9 @@ async fn broken_connections_end() {
     rig.stop().await;
 }
 
-/// Sends this again and again, and reads nothing, until the server cuts it off.
-async fn flood(door: &Door, first: &[u8], again: impl Fn(u32) -> Vec<u8>) {
-    let mut talk = Conversation::begin(door.dial().await.unwrap())
+/// Sends this repeatedly without reading, until the server disconnects.
+async fn flood(dialer: &RawDialer, first: &[u8], again: impl Fn(u32) -> Vec<u8>) {
+    let mut talk = RawH2Connection::begin(dialer.dial().await.unwrap())
         .await
         .unwrap();
     let sent = async {
@@ -214,17 +218,17 @@ async fn flood(door: &Door, first: &[u8], again: impl Fn(u32) -> Vec<u8>) {
         }
         Ok::<(), std::io::Error>(())
     };
-    let sent = tokio::time::timeout(PATIENCE * 2, sent).await;
+    let sent = tokio::time::timeout(TIMEOUT * 2, sent).await;
     assert!(sent.expect("it is cut").is_err());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn floods_are_cut_and_others_served() {
-    let (rig, admin) = town(|options| {
+    let (rig, admin) = populated_server(|options| {
         options.limits.head = std::time::Duration::from_secs(1);
     })
     .await;
-    let door = admins(&rig).http2();
+    let dialer = admins(&rig).http2();
     let get_own = block(&request("GET", OWN, &[]));
     let streams = |round: u32| (0..100).map(move |n| (round * 100 + n) * 2 + 1);
     let resets = |round| {
@@ -239,15 +243,15 @@ async fn floods_are_cut_and_others_served() {
     let more = frame(CONTINUATION, 0, 1, &block(&[("x", "y")]));
     let floods = async {
         tokio::join!(
-            flood(&door, &[], resets),
-            flood(&door, &[], many(frame(PING, 0, 0, &[0; 8]))),
-            flood(&door, &[], many(frame(SETTINGS, 0, 0, &[]))),
-            flood(&door, &half, many(more.clone())),
-            flood(&door, &half, many(frame(CONTINUATION, 0, 1, &[]))),
-            flood(&door, &[], many(frame(DATA, 0, 1, &[]))),
+            flood(&dialer, &[], resets),
+            flood(&dialer, &[], many(frame(PING, 0, 0, &[0; 8]))),
+            flood(&dialer, &[], many(frame(SETTINGS, 0, 0, &[]))),
+            flood(&dialer, &half, many(more.clone())),
+            flood(&dialer, &half, many(frame(CONTINUATION, 0, 1, &[]))),
+            flood(&dialer, &[], many(frame(DATA, 0, 1, &[]))),
         )
     };
-    let witness = Door::of(&rig, &Subject::Server("s9".to_owned()));
+    let witness = RawDialer::of(&rig, &CertSubject::Server("s9".to_owned()));
     let others = async {
         loop {
             assert_eq!(get(&witness, OWN, "").await.codes(), [200]);
@@ -258,16 +262,16 @@ async fn floods_are_cut_and_others_served() {
         () = others => {}
     }
     let long = "x".repeat(70 << 10);
-    measure(&door, &block(&request("GET", OWN, &[("x", &long)]))).await;
+    measure(&dialer, &block(&request("GET", OWN, &[("x", &long)]))).await;
     let many: Vec<(&str, &str)> = (0..5_000).map(|_| ("x", "y")).collect();
-    measure(&door, &block(&request("GET", OWN, &many))).await;
+    measure(&dialer, &block(&request("GET", OWN, &many))).await;
     assert_eq!(raw(&admin, "GET", OWN, &[], "").await.0, 200);
     rig.stop().await;
 }
 
-/// A block of headers beyond measure is no request.
-async fn measure(door: &Door, block: &[u8]) {
-    let mut talk = Conversation::begin(door.dial().await.unwrap())
+/// Checks that an oversized header block is rejected.
+async fn measure(dialer: &RawDialer, block: &[u8]) {
+    let mut talk = RawH2Connection::begin(dialer.dial().await.unwrap())
         .await
         .unwrap();
     let (first, rest) = block.split_at(16_000);

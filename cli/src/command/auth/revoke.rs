@@ -1,4 +1,4 @@
-//! `stoa auth revoke`: ends credentials before their time.
+//! `stoa auth revoke`: revokes credentials before they expire.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -13,9 +13,9 @@ use manifests::kinds::{API_VERSION, RevocationSpec};
 use manifests::token::JoinToken;
 use serde_json::{Value, json};
 
-use crate::cluster::Ask;
-use crate::connect::Connect;
-use crate::exit::{Failure, Outcome};
+use crate::cluster::CliRequest;
+use crate::connect::ConnectionFlags;
+use crate::exit::{CliError, CliResult};
 use crate::output;
 
 const PATH: &str = "/apis/stoa.dev/v1/revocations";
@@ -24,55 +24,56 @@ const PATH: &str = "/apis/stoa.dev/v1/revocations";
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    what: What,
-    /// Why, for whoever reads the list
+    what: RevokeTarget,
+    /// Reason, recorded in the Revocation object
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
-    /// With a user, an agent or joiners: what was issued later stays good [default: now]
+    /// With --user, --agent or --joiners: revoke only credentials issued before this time [default:
+    /// now]
     #[arg(long, value_name = "TIME", conflicts_with_all = ["certificate", "serial", "token_file"])]
     issued_before: Option<String>,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectionFlags,
 }
 
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
-struct What {
-    /// The certificate in this file: PEM, or a kubeconfig that holds it
+struct RevokeTarget {
+    /// Revoke the certificate in this PEM file or kubeconfig
     #[arg(long, value_name = "FILE")]
     certificate: Option<PathBuf>,
-    /// The certificate with this serial number, as `openssl x509 -noout -serial` shows it
+    /// Revoke the certificate with this serial number, as printed by `openssl x509 -noout -serial`
     #[arg(long, value_name = "HEX")]
     serial: Option<String>,
-    /// The join token or service account's token in this file; `-` is standard input
+    /// Revoke the join token or service account token in this file; `-` reads standard input
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// All that this user was given until now
+    /// Revoke all credentials issued to this user so far
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
-    /// All certificates this agent was given until now
+    /// Revoke all certificates issued to this agent so far
     #[arg(long, value_name = "NAME")]
     agent: Option<String>,
-    /// All join tokens of this role that were made until now
+    /// Revoke all join tokens issued for this role so far
     #[arg(long, value_name = "ROLE")]
-    joiners: Option<Role>,
+    joiners: Option<RevokedJoinRole>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Role {
+enum RevokedJoinRole {
     Agent,
     Server,
 }
 
 /// Runs `auth revoke`.
-pub(super) async fn run(args: Args, outer: &Connect) -> Outcome {
+pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let mut spec = spec(&args.what)?;
-    let mut said = serde_json::to_value(&spec).unwrap_or_default();
+    let mut spec_json = serde_json::to_value(&spec).unwrap_or_default();
     if let Some(time) = &args.issued_before {
-        said["issuedBefore"] = time.as_str().into();
+        spec_json["issuedBefore"] = time.as_str().into();
     }
     if let Some(reason) = args.reason {
-        said["reason"] = reason.into();
+        spec_json["reason"] = reason.into();
     }
     let metadata = match (spec.serial.take(), spec.token.take()) {
         (Some(serial), _) => json!({"name": format!("certificate-{serial}")}),
@@ -80,15 +81,15 @@ pub(super) async fn run(args: Args, outer: &Connect) -> Outcome {
         (None, None) => json!({"generateName": "user-"}),
     };
     let object = json!({
-        "apiVersion": API_VERSION, "kind": "Revocation", "metadata": metadata, "spec": said,
+        "apiVersion": API_VERSION, "kind": "Revocation", "metadata": metadata, "spec": spec_json,
     });
     let cluster = args.connect.or(outer).cluster().await?;
-    let made = cluster.fetch(Ask::post(PATH, &object)).await?;
+    let made = cluster.fetch(CliRequest::post(PATH, &object)).await?;
     let name = made["metadata"]["name"].as_str().unwrap_or_default();
     output::line(&format!("revocation/{name} created"))
 }
 
-fn spec(what: &What) -> Outcome<RevocationSpec> {
+fn spec(what: &RevokeTarget) -> CliResult<RevocationSpec> {
     let mut spec = RevocationSpec::default();
     if let Some(path) = &what.certificate {
         spec.serial = Some(certificate(&read(path)?, path)?);
@@ -100,8 +101,8 @@ fn spec(what: &What) -> Outcome<RevocationSpec> {
         spec.user = Some(format!("stoa:agent:{agent}"));
     } else if let Some(role) = what.joiners {
         let role = match role {
-            Role::Agent => "agent",
-            Role::Server => "server",
+            RevokedJoinRole::Agent => "agent",
+            RevokedJoinRole::Server => "server",
         };
         spec.user = Some(format!("stoa:joiner:{role}"));
     } else {
@@ -110,8 +111,8 @@ fn spec(what: &What) -> Outcome<RevocationSpec> {
     Ok(spec)
 }
 
-fn read(path: &Path) -> Outcome<String> {
-    let unreadable = || Failure::new(format!("cannot read {}", path.display()));
+fn read(path: &Path) -> CliResult<String> {
+    let unreadable = || CliError::new(format!("cannot read {}", path.display()));
     let mut bytes = Vec::new();
     let done = match path.to_str() {
         Some("-") => std::io::stdin().read_to_end(&mut bytes).map(|_| bytes),
@@ -121,10 +122,10 @@ fn read(path: &Path) -> Outcome<String> {
     decode::text(&bytes).map_err(|e| unreadable().because(e))
 }
 
-fn certificate(text: &str, path: &Path) -> Outcome<String> {
+fn certificate(text: &str, path: &Path) -> CliResult<String> {
     let wrong = || {
-        Failure::new(format!("{} holds no certificate", path.display()))
-            .hint("give a file in PEM, or a kubeconfig with client-certificate-data")
+        CliError::new(format!("{} contains no certificate", path.display()))
+            .hint("pass a PEM file, or a kubeconfig with client-certificate-data")
     };
     if let Ok(serial) = serial_of_pem(text) {
         return Ok(serial);
@@ -138,14 +139,14 @@ fn certificate(text: &str, path: &Path) -> Outcome<String> {
         [] => Err(wrong()),
         [one, others @ ..] if others.iter().all(|other| other == one) => Ok(one.clone()),
         _ => Err(
-            Failure::new(format!("{} holds several certificates", path.display()))
-                .hint("name one of them by --serial"),
+            CliError::new(format!("{} contains several certificates", path.display()))
+                .hint("select one with --serial"),
         ),
     }
 }
 
-/// The public name that tells a token from others.
-fn token(text: &str) -> Outcome<String> {
+/// Returns the token's public ID: a join token's nonce, or a JWT's `jti`.
+fn token(text: &str) -> CliResult<String> {
     if let Ok(join) = JoinToken::parse(text) {
         return Ok(join.nonce);
     }
@@ -155,8 +156,9 @@ fn token(text: &str) -> Outcome<String> {
         .and_then(|claims| serde_json::from_slice(&claims).ok())
         .unwrap_or_default();
     claims["jti"].as_str().map(str::to_owned).ok_or_else(|| {
-        Failure::new("this is neither a join token nor a service account's token").hint(
-            "a static token ends with its line in the file, a bootstrap token with its Secret",
+        CliError::new("this is neither a join token nor a service account token").hint(
+            "to revoke a static token, remove its line from the token file; to revoke a bootstrap \
+             token, delete its Secret",
         )
     })
 }
@@ -166,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_by_what_tells_them_apart() {
+    fn tokens_are_identified_by_public_id() {
         let hex = "ab".repeat(32);
         let join = format!("stoa.agent.1700000000.0123456789abcdef.{hex}.{hex}");
         assert_eq!(token(&join).unwrap(), "0123456789abcdef");
@@ -180,12 +182,12 @@ mod tests {
     #[test]
     fn certificates_alone_and_in_a_kubeconfig() {
         let now_s = 1_800_000_000;
-        let authority = apiserver::pki::Authority::create(now_s).unwrap();
-        let subject = apiserver::pki::Subject::Admin;
-        let pair = authority.issue(&subject, &[], now_s).unwrap();
+        let ca = apiserver::pki::ClusterCa::create(now_s).unwrap();
+        let subject = apiserver::pki::CertSubject::Admin;
+        let pair = ca.issue(&subject, &[], now_s).unwrap();
         let alone = certificate(&pair.certificate, Path::new("f")).unwrap();
         assert_eq!(alone.len(), 28);
-        let text = apiserver::pki::kubeconfig(&authority, &pair, "https://h:1");
+        let text = apiserver::pki::kubeconfig(&ca, &pair, "https://h:1");
         assert_eq!(certificate(&text, Path::new("f")).unwrap(), alone);
         assert!(certificate("nonsense", Path::new("f")).is_err());
     }

@@ -1,95 +1,101 @@
-//! `stoa auth rotate-ca`: gives the cluster a new CA while it works.
+//! `stoa auth rotate-ca`: rotates the cluster's CA without downtime.
 
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::{Ask, Cluster};
-use crate::connect::Connect;
-use crate::exit::{Code, Failure, Outcome};
+use crate::cluster::{CliRequest, ClusterConnection};
+use crate::connect::ConnectionFlags;
+use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::output;
 
 const PATH: &str = "/apis/stoa.dev/v1/authorities";
 
-/// Longest wait for the servers. They need a second or two for each stage.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// How long to wait for the servers. Each stage takes a second or two.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Pause between two looks.
-const PAUSE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What to do about the agents that a finished rotation has left behind.
+/// Hint for agents that a finished rotation has locked out.
 const REJOIN: &str = "  restart a locked-out agent with a fresh join token (`stoa token create`): it rejoins under its \
                       name and keeps its running tasks";
 
 /// Flags of `auth rotate-ca`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Drop the old CA, once agents and people have new certificates
+    /// Remove the old CA, once agents and users have new certificates
     #[arg(long)]
     finish: bool,
-    /// With --finish: lock out the agents and people that lack the new CA
+    /// With --finish: lock out agents and users that still have certificates from the old CA
     #[arg(long, requires = "finish")]
     force: bool,
-    /// Only show the stage, and who lacks the new CA
+    /// Only show the current stage, and who still uses the old CA
     #[arg(long, conflicts_with = "finish")]
     status: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectionFlags,
 }
 
 /// Runs `auth rotate-ca`.
-pub(super) async fn run(args: Args, outer: &Connect) -> Outcome {
+pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.or(outer).cluster().await?;
     if args.status {
-        return output::line(&told(&cluster.fetch(Ask::get(PATH)).await?));
+        return output::line(&format_status(&cluster.fetch(CliRequest::get(PATH)).await?));
     }
     let (path, goal) = match args.finish {
         true => (format!("{PATH}/new/finish"), "Done"),
         false => (PATH.to_owned(), "Issue"),
     };
     let body = json!({"force": args.force});
-    let begun = cluster.fetch(Ask::post(path, &body)).await?;
-    let change = settled(&cluster, begun, goal).await?;
-    output::line(&told(&change))?;
+    let begun = cluster.fetch(CliRequest::post(path, &body)).await?;
+    let change = wait_for_stage(&cluster, begun, goal).await?;
+    output::line(&format_status(&change))?;
     if is_at(&change, goal) {
         return Ok(());
     }
-    Err(Failure::new("not all servers have followed in time")
-        .with_code(Code::Timeout)
-        .hint("they go on by themselves: look with `stoa auth rotate-ca --status`"))
+    Err(CliError::new("timed out waiting for all servers to reach the next stage")
+        .with_code(CliExitCode::Timeout)
+        .hint("the rotation continues in the background; check it with `stoa auth rotate-ca --status`"))
 }
 
-/// The change once all servers have reached this stage, or when patience ends.
-async fn settled(cluster: &Cluster, mut change: Value, goal: &str) -> Outcome<Value> {
-    let deadline = Instant::now() + PATIENCE;
+/// Polls until all servers have reached the stage or the timeout expires, and returns the last
+/// status.
+async fn wait_for_stage(
+    cluster: &ClusterConnection,
+    mut change: Value,
+    goal: &str,
+) -> CliResult<Value> {
+    let deadline = Instant::now() + TIMEOUT;
     while !is_at(&change, goal) && Instant::now() < deadline {
-        sleep(PAUSE).await;
-        change = cluster.fetch(Ask::get(PATH)).await?;
+        sleep(POLL_INTERVAL).await;
+        change = cluster.fetch(CliRequest::get(PATH)).await?;
     }
     Ok(change)
 }
 
-/// True if the change has got this far on every server. One that is further on is not waited for.
+/// Returns true if the rotation has reached or passed this stage on every server.
 fn is_at(change: &Value, goal: &str) -> bool {
     let status = &change["status"];
     let is_there = status["stage"] == goal || (status["stage"] == "Show" && goal == "Issue");
     is_there && status["behind"].as_array().is_none_or(Vec::is_empty)
 }
 
-/// What people read about a change.
-fn told(change: &Value) -> String {
+/// Formats the status of a rotation.
+fn format_status(change: &Value) -> String {
     let status = &change["status"];
-    let mut lines = vec![match status["stage"].as_str().unwrap_or_default() {
-        "Trust" => "the servers learn to trust the new CA",
+    let mut lines =
+        vec![match status["stage"].as_str().unwrap_or_default() {
+        "Trust" => "the servers are adding the new CA to their trust bundles",
         "Issue" => {
-            "all servers trust the new CA, and it signs for agents and people. Agents renew their certificates by \
-             themselves. Replace copies of kubeconfigs by the fresh one in a server's data directory, and ca.crt \
-             where other programs have it. Then: stoa auth rotate-ca --finish"
+            "all servers trust the new CA, which now signs agent and user certificates. Agents \
+             renew theirs automatically. Replace copied kubeconfigs with the new one from a \
+             server's data directory, and update ca.crt in other programs. Then run: stoa auth \
+             rotate-ca --finish"
         }
-        "Show" => "the servers change to certificates of the new CA",
-        "Done" => "the cluster has its new CA, and the old one counts no more",
-        _ => "the CA has never been replaced",
+        "Show" => "the servers are switching to certificates from the new CA",
+        "Done" => "the rotation is complete, and the old CA is no longer trusted",
+        _ => "the CA has never been rotated",
     }
     .to_owned()];
     for server in status["behind"].as_array().into_iter().flatten() {
@@ -115,7 +121,7 @@ mod tests {
 
     #[test]
     fn a_stage_is_reached_when_no_server_is_behind() {
-        let behind = json!([{"name": "s3", "reason": "it has not got there yet"}]);
+        let behind = json!([{"name": "s3", "reason": "it has not reached this stage yet"}]);
         for (stage, behind, goal, expected) in [
             ("Trust", json!([]), "Issue", false),
             ("Issue", json!([]), "Issue", true),
@@ -130,15 +136,15 @@ mod tests {
         let change = json!({"status": {
             "stage": "Issue", "behind": behind, "late": ["jane"], "lateCount": 3,
         }});
-        let text = told(&change);
+        let text = format_status(&change);
         assert!(
-            text.contains("server s3: it has not got there yet"),
+            text.contains("server s3: it has not reached this stage yet"),
             "{text}"
         );
         assert!(
             text.contains("3 still with an old certificate: jane"),
             "{text}"
         );
-        assert_eq!(told(&json!({})), "the CA has never been replaced");
+        assert_eq!(format_status(&json!({})), "the CA has never been rotated");
     }
 }

@@ -3,23 +3,23 @@
 use std::time::Duration;
 
 use clap::{ArgGroup, ValueEnum};
-use client::transaction::{Doubt, PATH};
-use client::{Backoff, Refused, submit};
-use manifests::bundle::{Operation, Target, Transaction, Verb};
+use client::transaction::{PATH, UnresolvedTransaction};
+use client::{ApiRequestError, Backoff, submit};
+use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
 use manifests::kinds::pool::POOLS_ANNOTATION;
 use manifests::kinds::{API_VERSION, Quota};
 use manifests::names;
 use manifests::resources::ResourceList;
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, query};
+use crate::cluster::{ClusterConnection, query};
 use crate::command::apply::DryRun;
-use crate::connect::Connect;
-use crate::exit::{Failure, Outcome};
-use crate::output::{self, Form, form};
+use crate::connect::ConnectionFlags;
+use crate::exit::{CliError, CliResult};
+use crate::output::{self, OutputFormat, format};
 
-/// How long the command asks what became of a transaction whose response was lost: ample for an election.
-const SETTLE: Duration = Duration::from_secs(30);
+/// How long to retry a transaction whose response was lost. Long enough for a leader election.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 
@@ -54,11 +54,11 @@ pub(super) struct Args {
     /// Only show what would be created: without a server (client), or as the server would (server)
     #[arg(long, default_value = "none", num_args = 0..=1, require_equals = true, default_missing_value = "client", value_name = "WHERE")]
     dry_run: DryRun,
-    /// Form of the result: yaml, json, name or jsonpath=TEMPLATE
+    /// Output format: yaml, json, name or jsonpath=TEMPLATE
     #[arg(short, long, value_name = "FORM")]
-    pub(super) output: Option<Form>,
+    pub(super) output: Option<OutputFormat>,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectionFlags,
 }
 
 /// The levels of Kubernetes' Pod Security Standards.
@@ -89,15 +89,15 @@ fn amounts(text: &str) -> Result<ResourceList, String> {
 }
 
 /// Runs `create tenant`.
-pub(super) async fn run(args: Args, outer: &Connect) -> Outcome {
+pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     if let Some(problem) = names::dns_label(&args.name) {
-        return Err(Failure::usage(format!(
+        return Err(CliError::usage(format!(
             "{:?} cannot name a tenant: {problem}",
             args.name
         )));
     }
     if !(args.weight.is_finite() && args.weight > 0.0) {
-        return Err(Failure::usage("--weight must be a number greater than 0"));
+        return Err(CliError::usage("--weight must be a number greater than 0"));
     }
     let operations = operations(&args);
     let (objects, suffix) = match args.dry_run {
@@ -117,7 +117,7 @@ pub(super) async fn run(args: Args, outer: &Connect) -> Outcome {
     print(&objects, args.output.as_ref(), suffix)
 }
 
-fn operations(args: &Args) -> Vec<Operation> {
+fn operations(args: &Args) -> Vec<TransactionOperation> {
     let name = &args.name;
     let namespace = json!({
         "apiVersion": "v1", "kind": "Namespace",
@@ -162,42 +162,49 @@ fn operations(args: &Args) -> Vec<Operation> {
     ]
 }
 
-fn creation(resource: &str, body: Value) -> Operation {
+fn creation(resource: &str, body: Value) -> TransactionOperation {
     let text = |value: &Value| value.as_str().map(str::to_owned);
-    Operation {
-        target: Target {
+    TransactionOperation {
+        target: TransactionTarget {
             api_version: text(&body["apiVersion"]).unwrap_or_default(),
             resource: resource.to_owned(),
             namespace: text(&body["metadata"]["namespace"]),
             name: text(&body["metadata"]["name"]).unwrap_or_default(),
         },
         subresource: None,
-        verb: Verb::Create,
+        verb: TransactionVerb::Create,
         body,
     }
 }
 
 /// Creates all objects or none. Returns them as stored.
-async fn create(cluster: &Cluster, path: &str, operations: Vec<Operation>) -> Outcome<Vec<Value>> {
+async fn create(
+    cluster: &ClusterConnection,
+    path: &str,
+    operations: Vec<TransactionOperation>,
+) -> CliResult<Vec<Value>> {
     let transaction = Transaction::new(Vec::new(), operations);
     let path = query(path, &[("fieldValidation", "Strict")]);
-    let retry = |doubt: &Doubt| doubt.may_be_written && doubt.elapsed < SETTLE;
+    let retry =
+        |doubt: &UnresolvedTransaction| doubt.may_be_written && doubt.elapsed < RETRY_TIMEOUT;
     let backoff = Backoff::doubling(100, 1_000);
     let (what, refused) = match submit(cluster.client(), &path, transaction, backoff, retry).await {
-        client::Outcome::Applied(result) => return Ok(result.results),
-        client::Outcome::Refused(denial) => ("nothing was created", Refused::from(denial)),
-        client::Outcome::Open(doubt) if doubt.may_be_written => {
+        client::TransactionOutcome::Applied(result) => return Ok(result.results),
+        client::TransactionOutcome::Refused(denial) => {
+            ("nothing was created", ApiRequestError::from(denial))
+        }
+        client::TransactionOutcome::Unknown(doubt) if doubt.may_be_written => {
             ("it is not known whether the tenant was created", doubt.last)
         }
-        client::Outcome::Open(doubt) => ("nothing was created", doubt.last),
+        client::TransactionOutcome::Unknown(doubt) => ("nothing was created", doubt.last),
     };
     let failure = cluster.explain(refused);
-    Err(Failure::new(format!("{what}: {}", failure.text())).with_code(failure.code()))
+    Err(CliError::new(format!("{what}: {}", failure.text())).with_code(failure.code()))
 }
 
-fn print(objects: &[Value], output: Option<&Form>, suffix: &str) -> Outcome {
-    if let Some(whole @ (Form::Yaml(_) | Form::Json(_))) = output {
-        return whole.print(&form::list(objects), "");
+fn print(objects: &[Value], output: Option<&OutputFormat>, suffix: &str) -> CliResult {
+    if let Some(whole @ (OutputFormat::Yaml(_) | OutputFormat::Json(_))) = output {
+        return whole.print(&format::list(objects), "");
     }
     objects.iter().try_for_each(|object| {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_lowercase();

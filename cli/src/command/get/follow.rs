@@ -1,32 +1,38 @@
-//! `stoa get -w`: the list, then each change as it comes.
+//! `stoa get -w`: lists objects, then watches for changes.
 
-use client::Change;
+use client::ListWatchUpdate;
 use serde_json::Value;
 
 use super::Args;
-use crate::cluster::{Cluster, JSON, TABLE};
-use crate::exit::Outcome;
-use crate::follow::Feed;
-use crate::output::table::{self, Style};
-use crate::output::{self, Form, Grid};
-use crate::target::Target;
+use crate::cluster::{ClusterConnection, JSON, TABLE};
+use crate::exit::CliResult;
+use crate::follow::ChangeFeed;
+use crate::output::table::{self, TableStyle};
+use crate::output::{self, Grid, OutputFormat};
+use crate::target::ResourceArg;
 
-/// Prints what there is and what changes, until the user has seen enough.
-pub(super) async fn run(cluster: &Cluster, args: &Args, target: &Target) -> Outcome {
+/// Prints the current objects and every change, until interrupted.
+pub(super) async fn run(
+    cluster: &ClusterConnection,
+    args: &Args,
+    target: &ResourceArg,
+) -> CliResult {
     let mut printer = Printer::new(args, target);
     let path = args.collection(cluster, target);
-    let mut feed = Feed::new(cluster, path, printer.accept);
+    let mut feed = ChangeFeed::new(cluster, path, printer.accept);
     loop {
         match feed.next().await? {
-            Change::Item(shown) | Change::Gone(shown) => printer.show(&shown)?,
-            Change::Reset | Change::Synced(_) => {}
+            ListWatchUpdate::Item(shown) | ListWatchUpdate::Deleted(shown) => {
+                printer.show(&shown)?
+            }
+            ListWatchUpdate::Reset | ListWatchUpdate::Synced(_) => {}
         }
     }
 }
 
 struct Printer<'a> {
     args: &'a Args,
-    target: &'a Target,
+    target: &'a ResourceArg,
     accept: &'static str,
     grid: Grid,
     columns: Value,
@@ -34,8 +40,8 @@ struct Printer<'a> {
 }
 
 impl<'a> Printer<'a> {
-    fn new(args: &'a Args, target: &'a Target) -> Self {
-        let as_table = matches!(args.output, None | Some(Form::Wide));
+    fn new(args: &'a Args, target: &'a ResourceArg) -> Self {
+        let as_table = matches!(args.output, None | Some(OutputFormat::Wide));
         let accept = if as_table { TABLE } else { JSON };
         Self {
             args,
@@ -47,12 +53,12 @@ impl<'a> Printer<'a> {
         }
     }
 
-    fn style(&self) -> Style<'static> {
+    fn style(&self) -> TableStyle<'static> {
         self.args.style(&self.target.kind, "")
     }
 
-    /// Prints an object, or a table with one row for each.
-    fn show(&mut self, shown: &Value) -> Outcome {
+    /// Prints an object or the rows of a table.
+    fn show(&mut self, shown: &Value) -> CliResult {
         if self.accept == TABLE {
             self.table(shown)
         } else {
@@ -60,7 +66,7 @@ impl<'a> Printer<'a> {
         }
     }
 
-    fn table(&mut self, table: &Value) -> Outcome {
+    fn table(&mut self, table: &Value) -> CliResult {
         let style = self.style();
         // Only the first table of a watch carries the columns.
         if table["columnDefinitions"]
@@ -81,10 +87,10 @@ impl<'a> Printer<'a> {
             .try_for_each(|line| output::line(line))
     }
 
-    fn object(&self, object: &Value) -> Outcome {
+    fn object(&self, object: &Value) -> CliResult {
         let object = super::typed(object.clone(), &self.target.kind);
         match &self.args.output {
-            Some(form @ Form::Yaml(_)) => {
+            Some(form @ OutputFormat::Yaml(_)) => {
                 output::line("---")?;
                 form.print(&object, "")
             }

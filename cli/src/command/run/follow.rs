@@ -1,54 +1,54 @@
-//! A task that is followed: what it waits for, what each of its runs writes, and its end.
+//! Follows a task: prints why it is pending and the output of each run, until it finishes.
 
 use std::io::{self, Write};
 
-use client::Change;
+use client::ListWatchUpdate;
 use manifests::kinds::Task;
 use manifests::lifecycle::TaskState;
 
 use super::collection;
-use crate::cluster::{Cluster, JSON, query};
-use crate::exit::{Code, Failure, Outcome};
-use crate::follow::Feed;
-use crate::resume::{self, Gap};
-use crate::{ending, output};
+use crate::cluster::{ClusterConnection, JSON, query};
+use crate::exit::{CliError, CliExitCode, CliResult};
+use crate::follow::ChangeFeed;
+use crate::resume::{self, LogStreamError};
+use crate::{final_state, output};
 
-/// One task and its story so far.
-pub(super) struct Follower<'a> {
-    cluster: &'a Cluster,
+/// Watches one task.
+pub(super) struct TaskFollower<'a> {
+    cluster: &'a ClusterConnection,
     name: &'a str,
-    feed: Feed,
+    feed: ChangeFeed,
     task: Option<Task>,
-    /// A server that is behind may not know of it at first.
+    /// Whether the task has been seen. A lagging server may not have it at first.
     was_seen: bool,
-    /// What was said last of its waiting.
-    told: String,
+    /// The last pending reason that was printed.
+    last_reason: String,
 }
 
-impl<'a> Follower<'a> {
-    /// Nothing is asked yet.
-    pub(super) fn new(cluster: &'a Cluster, name: &'a str) -> Self {
+impl<'a> TaskFollower<'a> {
+    /// Creates a follower. Sends no request yet.
+    pub(super) fn new(cluster: &'a ClusterConnection, name: &'a str) -> Self {
         let field = format!("metadata.name={name}");
         let path = query(&collection(cluster, "tasks"), &[("fieldSelector", &field)]);
         Self {
             cluster,
             name,
-            feed: Feed::new(cluster, path, JSON).patient(),
+            feed: ChangeFeed::new(cluster, path, JSON).retry_forever(),
             task: None,
             was_seen: false,
-            told: String::new(),
+            last_reason: String::new(),
         }
     }
 
-    /// Prints what each run writes, until the task has ended for good.
-    pub(super) async fn end(mut self) -> Outcome<Task> {
+    /// Prints the output of each run until the task terminates and will not be restarted.
+    pub(super) async fn follow_to_end(mut self) -> CliResult<Task> {
         let mut next = 0;
         loop {
             let task = self
-                .until(|task| has_ended(task) || has_begun(task, next))
+                .until(|task| has_ended(task) || has_started(task, next))
                 .await?;
             let attempt = attempt(&task);
-            // A task that never started has written nothing.
+            // A task that never started has no output.
             if task
                 .status
                 .is_some_and(|status| status.started_at.is_some())
@@ -65,8 +65,8 @@ impl<'a> Follower<'a> {
         }
     }
 
-    /// Waits until the task runs, or has ended without that.
-    pub(super) async fn begin(mut self) -> Outcome<Task> {
+    /// Waits until the task is running or has terminated.
+    pub(super) async fn wait_until_running(mut self) -> CliResult<Task> {
         let runs = |task: &Task| {
             let status = task.status.as_ref();
             status.is_some_and(|status| status.state == TaskState::Running)
@@ -74,39 +74,40 @@ impl<'a> Follower<'a> {
         self.until(|task| has_ended(task) || runs(task)).await
     }
 
-    /// Reads on until this holds of the task.
-    async fn until(&mut self, holds: impl Fn(&Task) -> bool) -> Outcome<Task> {
+    /// Reads watch events until the predicate holds for the task.
+    async fn until(&mut self, holds: impl Fn(&Task) -> bool) -> CliResult<Task> {
         let mut is_listed = true;
         loop {
             if let Some(task) = self.task.as_ref().filter(|task| is_listed && holds(task)) {
                 return Ok(task.clone());
             }
             match self.feed.next().await? {
-                Change::Reset => (is_listed, self.task) = (false, None),
-                Change::Item(object) => {
+                ListWatchUpdate::Reset => (is_listed, self.task) = (false, None),
+                ListWatchUpdate::Item(object) => {
                     let task: Task = serde_json::from_value(object).map_err(|e| {
-                        Failure::new("the server's object is not understood").because(e)
+                        CliError::new("cannot decode the object that the server returned")
+                            .because(e)
                     })?;
-                    self.tell(&task);
+                    self.report_pending(&task);
                     (self.task, self.was_seen) = (Some(task), true);
                 }
-                Change::Gone(_) => return Err(self.deleted()),
-                Change::Synced(_) if self.was_seen && self.task.is_none() => {
+                ListWatchUpdate::Deleted(_) => return Err(self.deleted()),
+                ListWatchUpdate::Synced(_) if self.was_seen && self.task.is_none() => {
                     return Err(self.deleted());
                 }
-                Change::Synced(_) => is_listed = true,
+                ListWatchUpdate::Synced(_) => is_listed = true,
             }
         }
     }
 
-    fn deleted(&self) -> Failure {
-        Failure::new(format!("task/{} was deleted", self.name)).with_code(Code::NotFound)
+    fn deleted(&self) -> CliError {
+        CliError::new(format!("task/{} was deleted", self.name)).with_code(CliExitCode::NotFound)
     }
 
-    /// Says on standard error what holds up the start, once for each reason.
-    fn tell(&mut self, task: &Task) {
+    /// Prints to standard error why the task has not started, once per reason.
+    fn report_pending(&mut self, task: &Task) {
         let Some(status) = &task.status else { return };
-        let said = match status.state {
+        let reason = match status.state {
             TaskState::Pending => status.waiting.as_ref().map(|waiting| &waiting.summary),
             TaskState::Starting => status.message.as_ref(),
             TaskState::Staging
@@ -123,14 +124,14 @@ impl<'a> Follower<'a> {
             | TaskState::GoneByOperator
             | TaskState::Unknown => None,
         };
-        if let Some(said) = said.filter(|said| **said != self.told) {
-            eprintln!("task/{}: {said}", self.name);
-            self.told.clone_from(said);
+        if let Some(reason) = reason.filter(|reason| **reason != self.last_reason) {
+            eprintln!("task/{}: {reason}", self.name);
+            self.last_reason.clone_from(reason);
         }
     }
 
-    /// Prints both outputs of a run as they come, each where it belongs.
-    async fn print(&self, attempt: u32) -> Outcome {
+    /// Streams a run's stdout and stderr to this process's stdout and stderr.
+    async fn print(&self, attempt: u32) -> CliResult {
         let out = self.copy("Stdout", attempt, output::raw);
         let err = self.copy("Stderr", attempt, |bytes| {
             Ok(io::stderr().lock().write_all(bytes)?)
@@ -139,9 +140,14 @@ impl<'a> Follower<'a> {
         out.and(err)
     }
 
-    /// Prints an output of a run. Where a server breaks off, the next one is asked for the rest. A log that cannot be
-    /// read does not end the task: the reader goes on waiting for that.
-    async fn copy(&self, stream: &str, attempt: u32, write: impl Fn(&[u8]) -> Outcome) -> Outcome {
+    /// Streams one output of a run, resuming from another server if the connection drops. An
+    /// unreadable log is only a warning, because the task keeps running.
+    async fn copy(
+        &self,
+        stream: &str,
+        attempt: u32,
+        write: impl Fn(&[u8]) -> CliResult,
+    ) -> CliResult {
         let path = format!("{}/{}/log", collection(self.cluster, "tasks"), self.name);
         let attempt = attempt.to_string();
         let how = [
@@ -152,30 +158,33 @@ impl<'a> Follower<'a> {
         let path = query(&path, &how);
         match resume::copy(self.cluster, &path, write).await? {
             None => {}
-            Some(Gap::Refused(refused)) => {
-                eprintln!("warning: no log: {}", self.cluster.explain(refused).text());
+            Some(LogStreamError::Refused(refused)) => {
+                eprintln!(
+                    "warning: cannot read the log: {}",
+                    self.cluster.explain(refused).text()
+                );
             }
-            Some(Gap::Broken(why)) => {
-                let again = format!("`stoa logs {}` has all of it", self.name);
-                eprintln!("warning: the log broke off: {why}; {again}");
+            Some(LogStreamError::Broken(why)) => {
+                let again = format!("`stoa logs {}` shows the full log", self.name);
+                eprintln!("warning: the log stream was interrupted: {why}; {again}");
             }
         }
         Ok(())
     }
 }
 
-/// True once no further run follows.
+/// Returns true if the task has terminated and will not be restarted.
 fn has_ended(task: &Task) -> bool {
-    ending::of_task(task).is_some()
+    final_state::of_task(task).is_some()
 }
 
-/// Number of the present or last run, from 0.
+/// Returns the number of the latest attempt, from 0.
 fn attempt(task: &Task) -> u32 {
     task.status.as_ref().map_or(0, |status| status.attempt)
 }
 
-/// True once this run, or a later one, was started.
-fn has_begun(task: &Task, attempt: u32) -> bool {
+/// Returns true once this attempt or a later one has started.
+fn has_started(task: &Task, attempt: u32) -> bool {
     let state = task.status.as_ref().map(|status| status.state);
     let waits = matches!(
         state.unwrap_or_default(),

@@ -1,59 +1,61 @@
-//! From flags, as users of Docker and kubectl know them, to the manifest of a task.
+//! Builds a Task manifest from Docker- and kubectl-style flags.
 
 use std::net::IpAddr;
 
 use manifests::kinds::API_VERSION;
 use serde_json::{Map, Value, json};
 
-use super::HOME;
-use crate::exit::{Failure, Outcome};
+use super::DEFAULT_FRAMEWORK;
+use crate::exit::{CliError, CliResult};
 
-/// Flags that say what runs, and in which surroundings.
+/// Flags that define the task's command and environment.
 #[derive(Clone, Debug, Default, clap::Args)]
-pub(super) struct Shape {
-    /// Run in this image: of a registry, or oci:DIR, oci-archive:FILE, docker-archive:FILE on the agent
+pub(super) struct TaskFlags {
+    /// Image to run: a registry reference, or oci:DIR, oci-archive:FILE or docker-archive:FILE on
+    /// the agent
     #[arg(long, value_name = "IMAGE")]
     pub(super) image: Option<String>,
-    /// When the image is pulled: Always, IfNotPresent or Never
+    /// Image pull policy: Always, IfNotPresent or Never
     #[arg(long, value_name = "WHEN")]
     pull: Option<String>,
-    /// Run this in place of the image's own program
+    /// Override the image's entrypoint
     #[arg(long, value_name = "PROGRAM", requires = "image")]
     entrypoint: Option<String>,
-    /// Who schedules the task; `default` is made if it is missing
-    #[arg(long, value_name = "NAME", default_value = HOME)]
+    /// Framework that schedules the task; `default` is created if it does not exist
+    #[arg(long, value_name = "NAME", default_value = DEFAULT_FRAMEWORK)]
     framework: String,
-    /// Processor cores, e.g. 0.5
+    /// CPU cores, e.g. 0.5
     #[arg(long, value_name = "N", default_value = "0.1")]
     cpus: String,
-    /// Memory, which is also the most that it may take, e.g. 512m or 2Gi
+    /// Memory request and limit, e.g. 512m or 2Gi
     #[arg(short, long, visible_alias = "memory", value_name = "SIZE")]
     mem: Option<String>,
-    /// Whole graphics processors
+    /// Number of whole GPUs
     #[arg(long, value_name = "N")]
     gpus: Option<String>,
-    /// An environment variable, KEY=VALUE, or KEY with the value it has here; may be repeated
+    /// Set an environment variable: KEY=VALUE, or KEY to copy its local value; may be repeated
     #[arg(short, long, value_name = "KEY=VALUE")]
     env: Vec<String>,
-    /// Publish a port: [[ADDRESS:]PORT:]PORT-IN-THE-TASK[/udp]; may be repeated
+    /// Publish a port: [[ADDRESS:]HOST_PORT:]TASK_PORT[/udp]; may be repeated
     #[arg(short, long, value_name = "PORT:PORT")]
     publish: Vec<String>,
-    /// A path of the agent, PATH:PATH-IN-THE-TASK[:ro], or an empty folder, PATH-IN-THE-TASK; may be repeated
+    /// Mount a path of the agent (HOST_PATH:TASK_PATH[:ro]) or an empty directory (TASK_PATH); may
+    /// be repeated
     #[arg(short, long, value_name = "PATH:PATH")]
     volume: Vec<String>,
-    /// Run as this user: a name or number, with :GROUP or without
+    /// Run as this user: a name or UID, optionally with :GROUP
     #[arg(short, long, value_name = "USER")]
     user: Option<String>,
-    /// Start in this folder
+    /// Working directory
     #[arg(short, long, value_name = "DIR")]
     workdir: Option<String>,
     /// host, none, bridge, or a CNI configuration [default: bridge with --publish, else host]
     #[arg(long, value_name = "MODE")]
     network: Option<String>,
-    /// Nothing in the root file system can be written to
+    /// Mount the root file system read-only
     #[arg(long)]
     read_only: bool,
-    /// May do what root may do on the machine
+    /// Run with full root privileges on the host
     #[arg(long)]
     privileged: bool,
     /// Add a capability; may be repeated
@@ -62,19 +64,19 @@ pub(super) struct Shape {
     /// Drop a capability, or ALL; may be repeated
     #[arg(long, value_name = "NAME")]
     cap_drop: Vec<String>,
-    /// What happens after the end: Never, OnFailure or Always, or as Docker has it: on-failure:5
+    /// Restart policy: Never, OnFailure or Always, or Docker's form, e.g. on-failure:5
     #[arg(long, value_name = "POLICY", default_value = "Never")]
     restart: String,
-    /// A label, KEY=VALUE; may be repeated
+    /// Set a label, KEY=VALUE; may be repeated
     #[arg(short, long, value_name = "KEY=VALUE")]
     label: Vec<String>,
 }
 
-/// The task that the flags describe.
+/// Returns the Task manifest that the flags describe.
 ///
 /// # Errors
-/// A flag that is not understood, and how it is written.
-pub(super) fn task(shape: &Shape, name: Option<&str>, command: &[String]) -> Outcome<Value> {
+/// A flag has an invalid value. The error shows the expected form.
+pub(super) fn task(shape: &TaskFlags, name: Option<&str>, command: &[String]) -> CliResult<Value> {
     let mut spec = Map::new();
     let mut set = |field: &str, value: Value| {
         let is_empty = match &value {
@@ -119,7 +121,7 @@ pub(super) fn task(shape: &Shape, name: Option<&str>, command: &[String]) -> Out
     set("workingDir", json!(shape.workdir));
     set("securityContext", security(shape));
     let (policy, runs) =
-        restart(&shape.restart).map_err(|why| wrong("--restart", &shape.restart, &why))?;
+        restart(&shape.restart).map_err(|why| invalid_flag("--restart", &shape.restart, &why))?;
     set("restartPolicy", json!(policy));
     set(
         "retry",
@@ -136,21 +138,21 @@ pub(super) fn task(shape: &Shape, name: Option<&str>, command: &[String]) -> Out
     Ok(json!({"apiVersion": API_VERSION, "kind": "Task", "metadata": metadata, "spec": spec}))
 }
 
-/// Reads every value of a flag.
+/// Parses every value of a repeated flag.
 fn each<T>(
     flag: &str,
     values: &[String],
     read: impl Fn(&str) -> Result<T, String>,
-) -> Outcome<Vec<T>> {
-    let read = |value: &String| read(value).map_err(|why| wrong(flag, value, &why));
+) -> CliResult<Vec<T>> {
+    let read = |value: &String| read(value).map_err(|why| invalid_flag(flag, value, &why));
     values.iter().map(read).collect()
 }
 
-fn wrong(flag: &str, value: &str, why: &str) -> Failure {
-    Failure::usage(format!("{flag} {value}: {why}"))
+fn invalid_flag(flag: &str, value: &str, why: &str) -> CliError {
+    CliError::usage(format!("{flag} {value}: {why}"))
 }
 
-fn resources(shape: &Shape) -> Value {
+fn resources(shape: &TaskFlags) -> Value {
     let mem = shape.mem.as_deref().map(bytes);
     let all = [
         ("cpus", Some(shape.cpus.clone())),
@@ -163,7 +165,8 @@ fn resources(shape: &Shape) -> Value {
     Value::Object(given.collect())
 }
 
-/// Docker's `512m` is half a gigabyte, where a quantity would be half a byte.
+/// Converts Docker's size suffixes. `512m` means 512 MiB to Docker, but 0.512 bytes as a Kubernetes
+/// quantity.
 fn bytes(size: &str) -> String {
     let (number, unit) = size.split_at(
         size.trim_end_matches(|c: char| c.is_ascii_lowercase())
@@ -187,18 +190,18 @@ fn environment(pairs: &[String]) -> Map<String, Value> {
 }
 
 fn label(pair: &str) -> Result<(String, Value), String> {
-    let pair = pair.split_once('=').ok_or("is not KEY=VALUE")?;
+    let pair = pair.split_once('=').ok_or("expected KEY=VALUE")?;
     Ok((pair.0.to_owned(), json!(pair.1)))
 }
 
-/// `[[ADDRESS:]PORT:]PORT[/PROTOCOL]`.
+/// Parses `[[ADDRESS:]PORT:]PORT[/PROTOCOL]`.
 fn port(text: &str) -> Result<Value, String> {
     let (text, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     let (outer, inner) = text.rsplit_once(':').unwrap_or(("", text));
     let (address, outer) = outer.rsplit_once(':').unwrap_or(("", outer));
     let number = |text: &str| {
         let port = text.parse::<u16>();
-        port.map_err(|_digits| format!("{text:?} is no port; write for example 8080:80"))
+        port.map_err(|_digits| format!("{text:?} is not a valid port; expected e.g. 8080:80"))
     };
     let outer = if outer.is_empty() { 0 } else { number(outer)? };
     let mut port = json!({"containerPort": number(inner)?, "hostPort": outer});
@@ -214,14 +217,14 @@ fn port(text: &str) -> Result<Value, String> {
     Ok(port)
 }
 
-/// A volume and its place, both without a name.
+/// Parses `--volume` into a volume and its mount, both still unnamed.
 fn volume(text: &str) -> Result<(Value, Value), String> {
     let parts: Vec<&str> = text.split(':').collect();
     let (source, place, mode) = match parts.as_slice() {
         [place] => (None, *place, ""),
         [source, place] => (Some(*source), *place, ""),
         [source, place, mode] => (Some(*source), *place, *mode),
-        _ => return Err("is not PATH:PATH-IN-THE-TASK[:ro]".to_owned()),
+        _ => return Err("expected HOST_PATH:TASK_PATH[:ro]".to_owned()),
     };
     let mut mount = json!({ "mountPath": place });
     match mode {
@@ -233,12 +236,12 @@ fn volume(text: &str) -> Result<(Value, Value), String> {
         None => Ok((json!({"emptyDir": {}}), mount)),
         Some(path) if path.starts_with('/') => Ok((json!({"hostPath": {"path": path}}), mount)),
         Some(other) => Err(format!(
-            "{other:?} is no full path on the agent; Stoa has no volumes of their own names"
+            "{other:?} is not an absolute path on the agent; named volumes are not supported"
         )),
     }
 }
 
-fn network(shape: &Shape, is_published: bool) -> Value {
+fn network(shape: &TaskFlags, is_published: bool) -> Value {
     let mode = match shape.network.as_deref() {
         None if is_published => "Bridge",
         None => return Value::Null,
@@ -250,7 +253,7 @@ fn network(shape: &Shape, is_published: bool) -> Value {
     json!({ "mode": mode })
 }
 
-fn security(shape: &Shape) -> Value {
+fn security(shape: &TaskFlags) -> Value {
     let mut context = json!({});
     if shape.read_only {
         context["readOnlyRootFilesystem"] = json!(true);
@@ -266,21 +269,21 @@ fn security(shape: &Shape) -> Value {
     context
 }
 
-/// The policy, and how many runs there may be.
+/// Parses `--restart` into the policy and the maximum number of attempts.
 fn restart(text: &str) -> Result<(&'static str, Option<u32>), String> {
     let (word, count) = text.split_once(':').unwrap_or((text, ""));
     let policy = match word {
         "Never" | "never" | "no" => "Never",
         "OnFailure" | "on-failure" => "OnFailure",
         "Always" | "always" | "unless-stopped" => "Always",
-        _ => return Err("write Never, OnFailure or Always".to_owned()),
+        _ => return Err("expected Never, OnFailure or Always".to_owned()),
     };
     if count.is_empty() {
         return Ok((policy, None));
     }
-    // Docker counts what follows the first run.
+    // Docker counts restarts, not attempts.
     let again = count.parse::<u32>();
-    let again = again.map_err(|_digits| format!("{count:?} is no number of restarts"))?;
+    let again = again.map_err(|_digits| format!("{count:?} is not a valid restart count"))?;
     Ok((policy, Some(again.saturating_add(1))))
 }
 
@@ -291,23 +294,23 @@ mod tests {
     use super::*;
 
     #[derive(Parser)]
-    struct Line {
+    struct TaskFlagsParser {
         #[command(flatten)]
-        shape: Shape,
+        shape: TaskFlags,
         #[arg(last = true)]
         command: Vec<String>,
     }
 
     fn spec(line: &str) -> Result<Value, String> {
         let words = std::iter::once("run").chain(line.split_whitespace());
-        let line = Line::try_parse_from(words).unwrap();
+        let line = TaskFlagsParser::try_parse_from(words).unwrap();
         let task = task(&line.shape, Some("x"), &line.command);
         let mut task = task.map_err(|failure| failure.text())?;
         let found = manifests::validate::validate("Task", &task);
         assert_eq!(found, [], "{task}");
         let mut spec = task["spec"].take();
         let fields = spec.as_object_mut().unwrap();
-        // What is the same for all.
+        // Ignore the fields that all cases share.
         for (field, usual) in [
             ("framework", json!("default")),
             ("resources", json!({"cpus": "0.1"})),
@@ -371,23 +374,26 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_understood_is_told_with_its_flag() {
+    fn errors_name_the_invalid_flag() {
         for (line, expected) in [
-            ("-p http:80 -- a", "--publish http:80: \"http\" is no port"),
+            (
+                "-p http:80 -- a",
+                "--publish http:80: \"http\" is not a valid port",
+            ),
             ("-p 1:2:3:4 -- a", "--publish 1:2:3:4: invalid IP address"),
             (
                 "-v data:/data -- a",
-                "--volume data:/data: \"data\" is no full path on the agent",
+                "--volume data:/data: \"data\" is not an absolute path on the agent",
             ),
             (
                 "-v /a:/b:rx -- a",
                 "--volume /a:/b:rx: \"rx\" is neither ro nor rw",
             ),
-            ("--restart often -- a", "--restart often: write Never"),
-            ("-l a -- a", "--label a: is not KEY=VALUE"),
+            ("--restart often -- a", "--restart often: expected Never"),
+            ("-l a -- a", "--label a: expected KEY=VALUE"),
         ] {
-            let told = spec(line).unwrap_err();
-            assert!(told.starts_with(expected), "{line}: {told}");
+            let reported = spec(line).unwrap_err();
+            assert!(reported.starts_with(expected), "{line}: {reported}");
         }
     }
 }

@@ -1,60 +1,61 @@
-//! `stoa run -it`: a command that this process types to, and whose exit code becomes the task's.
+//! `stoa run -it`: runs an interactive command whose exit code becomes the task's.
 //!
-//! The process of a task writes into files, and has no terminal. So a shell keeps the task, and waits for an exit code.
-//! The command runs beside it, as `stoa exec` runs one, and the shell is told how that ended.
+//! A task's process writes to files and has no terminal. So the task runs a placeholder shell that
+//! waits for an exit code on stdin. The command runs through exec, and its exit code is then sent
+//! to that shell.
 
-use client::channel::{ERROR, Ending, Frame, STDIN};
+use client::channel::{ChannelFrame, ERROR, ExecResult, STDIN};
 use manifests::lifecycle::TaskState;
 use serde_json::{Map, Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::follow::Follower;
-use super::{end, stop};
-use crate::cluster::Cluster;
-use crate::command::inside::{self, Ends};
-use crate::exit::{Code, Failure, Outcome};
+use super::follow::TaskFollower;
+use super::{exit_with_task_status, stop};
+use crate::cluster::ClusterConnection;
+use crate::command::task_stream::{self, LocalStreams};
+use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::runtime;
 
-/// Ends with the number that it reads.
-const KEEPER: [&str; 3] = ["/bin/sh", "-c", r#"read -r code && exit "$code""#];
+/// The placeholder: reads a number and exits with it.
+const PLACEHOLDER: [&str; 3] = ["/bin/sh", "-c", r#"read -r code && exit "$code""#];
 
-/// What runs in an image if nobody says: the image's own program is not known here.
+/// The default command in an image, because the client does not know the image's entrypoint.
 const SHELL: &str = "sh";
 
-/// Exit code after Ctrl-C, as shells have it.
+/// Exit code after SIGINT, as in shells.
 const INTERRUPTED: u8 = 130;
 
-/// The same after the terminal was closed.
+/// Exit code after SIGHUP.
 const HUNG_UP: u8 = 129;
 
-/// Flags that connect the command with this process.
+/// Flags for running the command interactively.
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub(super) struct Typing {
-    /// Pass standard input on to the command. An image needs /bin/sh for this, and for -t
+pub(super) struct InteractiveFlags {
+    /// Pass standard input to the command. -i and -t need /bin/sh in the image
     #[arg(short = 'i', long, visible_alias = "interactive")]
     stdin: bool,
-    /// Give the command a terminal, as in `-it -- bash`
+    /// Allocate a terminal, e.g. `-it -- bash`
     #[arg(short, long)]
     tty: bool,
 }
 
-impl Typing {
-    pub(super) const fn ends(self) -> Ends {
-        Ends {
+impl InteractiveFlags {
+    pub(super) const fn ends(self) -> LocalStreams {
+        LocalStreams {
             stdin: self.stdin,
             tty: self.tty,
         }
     }
 }
 
-/// Puts the keeper in the place of the command in a task's spec. Answers with the command.
+/// Replaces the command in a task's spec with the placeholder, and returns the original command.
 ///
 /// # Errors
-/// The task would run again without anybody at its terminal.
-pub(super) fn prepare(spec: &mut Map<String, Value>) -> Outcome<Vec<String>> {
+/// The restart policy is not `Never`: a restarted task would have no terminal attached.
+pub(super) fn prepare(spec: &mut Map<String, Value>) -> CliResult<Vec<String>> {
     if spec.get("restartPolicy").is_some_and(|it| it != "Never") {
-        let hint = "leave out --restart, or -i and -t";
-        return Err(Failure::usage("a task that is typed to runs once").hint(hint));
+        let hint = "omit --restart, or -i and -t";
+        return Err(CliError::usage("an interactive task cannot be restarted").hint(hint));
     }
     let mut words = Vec::new();
     for field in ["command", "args"] {
@@ -65,70 +66,85 @@ pub(super) fn prepare(spec: &mut Map<String, Value>) -> Outcome<Vec<String>> {
     if words.is_empty() {
         words.push(SHELL.to_owned());
     }
-    let mut keeper = Map::new();
-    keeper.insert("name".to_owned(), json!("main"));
-    keeper.insert("command".to_owned(), json!(KEEPER));
-    keeper.insert("stdin".to_owned(), json!(true));
+    let mut placeholder = Map::new();
+    placeholder.insert("name".to_owned(), json!("main"));
+    placeholder.insert("command".to_owned(), json!(PLACEHOLDER));
+    placeholder.insert("stdin".to_owned(), json!(true));
     for field in ["image", "imagePullPolicy", "workingDir", "volumeMounts"] {
-        keeper.extend(spec.remove(field).map(|value| (field.to_owned(), value)));
+        placeholder.extend(spec.remove(field).map(|value| (field.to_owned(), value)));
     }
     if let Some(Value::Object(env)) = spec.remove("env") {
         let env = env.into_iter();
         let env = env.map(|(name, value)| json!({"name": name, "value": value}));
-        keeper.insert("env".to_owned(), Value::Array(env.collect()));
+        placeholder.insert("env".to_owned(), Value::Array(env.collect()));
     }
-    spec.insert("containers".to_owned(), json!([keeper]));
+    spec.insert("containers".to_owned(), json!([placeholder]));
     Ok(words)
 }
 
-/// Runs the command in the task as soon as that runs, and ends as the command has ended. A task whose command could
-/// not be run, or was left alone, is stopped.
-pub(super) async fn talk(cluster: &Cluster, name: &str, words: &[String], ends: Ends) -> Outcome {
-    // While the terminal belongs to the command, Ctrl-C is a key like any other.
+/// Runs the command once the task is running, and exits with its exit code. Stops the task if the
+/// command could not run or was interrupted.
+pub(super) async fn run_interactive(
+    cluster: &ClusterConnection,
+    name: &str,
+    words: &[String],
+    ends: LocalStreams,
+) -> CliResult {
+    // In raw mode, Ctrl-C goes to the command and raises no signal here.
     let interrupted = runtime::shutdown(false)?;
     let mut hung_up = signal(SignalKind::hangup())?;
     let ending = tokio::select! {
         ending = Box::pin(enter(cluster, name, words, ends)) => ending,
-        () = interrupted.cancelled() => Err(Failure::exit(INTERRUPTED)),
-        _ = hung_up.recv() => Err(Failure::exit(HUNG_UP)),
+        () = interrupted.cancelled() => Err(CliError::exit(INTERRUPTED)),
+        _ = hung_up.recv() => Err(CliError::exit(HUNG_UP)),
     };
-    let is_told = match &ending {
-        Ok(Ending::Exit(code)) => tell(cluster, name, *code).await.is_ok(),
-        Ok(Ending::Failed(_)) | Err(_) => false,
+    let is_reported = match &ending {
+        Ok(ExecResult::Exit(code)) => send_exit_code(cluster, name, *code).await.is_ok(),
+        Ok(ExecResult::Failed(_)) | Err(_) => false,
     };
-    if !is_told
+    if !is_reported
         && let Err(failure) = stop(cluster, name).await
-        && failure.code() != Code::NotFound
+        && failure.code() != CliExitCode::NotFound
     {
-        eprintln!("warning: task/{name} may still run: {}", failure.text());
+        eprintln!(
+            "warning: task/{name} may still be running: {}",
+            failure.text()
+        );
     }
-    inside::end(ending?)
+    task_stream::exit_with(ending?)
 }
 
-/// Waits for the task, and runs the command in it.
-async fn enter(cluster: &Cluster, name: &str, words: &[String], ends: Ends) -> Outcome<Ending> {
-    let task = Follower::new(cluster, name).begin().await?;
+/// Waits for the task to start, then execs the command in it.
+async fn enter(
+    cluster: &ClusterConnection,
+    name: &str,
+    words: &[String],
+    ends: LocalStreams,
+) -> CliResult<ExecResult> {
+    let task = TaskFollower::new(cluster, name)
+        .wait_until_running()
+        .await?;
     let state = task.status.as_ref().map(|status| status.state);
     if state != Some(TaskState::Running) {
-        end(name, &task)?;
-        let why = format!("task/{name} has ended before the command could run");
-        return Err(Failure::new(why));
+        exit_with_task_status(name, &task)?;
+        let why = format!("task/{name} terminated before the command could run");
+        return Err(CliError::new(why));
     }
     let words = words.iter().map(|word| ("command", word.as_str()));
     let pairs: Vec<(&str, &str)> = words.chain(ends.pairs()).collect();
-    let talk = inside::open(cluster, name, "exec", &pairs).await?;
+    let talk = task_stream::open(cluster, name, "exec", &pairs).await?;
     talk.run(ends).await
 }
 
-/// Tells the keeper how the command has ended, and waits until it has ended so, too.
-async fn tell(cluster: &Cluster, name: &str, code: i32) -> Outcome {
+/// Sends the command's exit code to the placeholder, and waits for it to exit.
+async fn send_exit_code(cluster: &ClusterConnection, name: &str, code: i32) -> CliResult {
     let pairs = [("stdin", "true"), ("stdout", "true")];
-    let mut talk = inside::open(cluster, name, "attach", &pairs).await?;
-    let word = Frame::Data(STDIN, format!("{code}\n").into());
-    let said = talk.mouth.say(&word).await;
-    said.ok_or_else(|| Failure::new("the connection to the task broke"))?;
-    while let Some(frame) = talk.ear.hear().await {
-        if matches!(frame, Frame::Data(ERROR, _)) {
+    let mut talk = task_stream::open(cluster, name, "attach", &pairs).await?;
+    let word = ChannelFrame::Data(STDIN, format!("{code}\n").into());
+    let said = talk.writer.send_frame(&word).await;
+    said.ok_or_else(|| CliError::new("lost the connection to the task"))?;
+    while let Some(frame) = talk.reader.recv_frame().await {
+        if matches!(frame, ChannelFrame::Data(ERROR, _)) {
             break;
         }
     }
@@ -158,13 +174,13 @@ mod tests {
                 json!({"image": "app"}),
             ),
         ];
-        for (mut spec, words, mut keeper) in table {
+        for (mut spec, words, mut placeholder) in table {
             let spec = spec.as_object_mut().unwrap();
             assert_eq!(prepare(spec).unwrap().join(" "), words);
-            keeper["name"] = json!("main");
-            keeper["stdin"] = json!(true);
-            keeper["command"] = json!(KEEPER);
-            assert_eq!(spec["containers"], json!([keeper]));
+            placeholder["name"] = json!("main");
+            placeholder["stdin"] = json!(true);
+            placeholder["command"] = json!(PLACEHOLDER);
+            assert_eq!(spec["containers"], json!([placeholder]));
             for moved in ["command", "args", "image", "env", "workingDir"] {
                 assert!(!spec.contains_key(moved), "{moved}");
             }

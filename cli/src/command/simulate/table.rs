@@ -1,17 +1,17 @@
-//! The report as people read it.
+//! Formats a simulation report as text tables.
 
-use controllers::sim::replay::{Report, Wait};
+use controllers::sim::replay::{ReplayReport, WaitStats};
 
 use crate::output::Grid;
 
-/// Pools and classes in a table; `-o json` has all.
+/// Maximum pools or classes per table. `-o json` includes all.
 const ROWS_MAX: usize = 30;
 
-/// The whole report, a table for each question.
-pub(super) fn text(report: &Report) -> String {
+/// Formats the whole report.
+pub(super) fn text(report: &ReplayReport) -> String {
     let tasks = &report.tasks;
     let mut parts = vec![format!(
-        "{}: {} tasks came, {} ended, {} run and {} wait at the end",
+        "{}: {} tasks arrived, {} finished, {} running and {} pending at the end",
         report.lasted, tasks.arrived, tasks.finished, tasks.running, tasks.waiting
     )];
     let mut resources = Grid::new(&["RESOURCE", "MEAN", "PEAK"]);
@@ -54,20 +54,20 @@ pub(super) fn text(report: &Report) -> String {
         .map(|(reason, count)| format!("{count} {reason}"))
         .collect();
     parts.push(if evictions.is_empty() {
-        "stopped for others: none".to_owned()
+        "evictions: none".to_owned()
     } else {
         let (which, lost) = (evictions.join(", "), report.lost);
-        format!("stopped for others: {which}, after {lost} of work that was lost")
+        format!("evictions: {which}; {lost} of work was lost")
     });
     parts.join("\n\n")
 }
 
-fn row(name: &str, waits: &Wait) -> Vec<String> {
+fn row(name: &str, waits: &WaitStats) -> Vec<String> {
     let name = std::iter::once(name.to_owned());
     name.chain(cells(waits)).collect()
 }
 
-fn cells(waits: &Wait) -> [String; 5] {
+fn cells(waits: &WaitStats) -> [String; 5] {
     [
         waits.count.to_string(),
         waits.p50.to_string(),
@@ -77,7 +77,7 @@ fn cells(waits: &Wait) -> [String; 5] {
     ]
 }
 
-/// One cell: without spaces, so that scripts can split lines.
+/// Formats a percentage without spaces, so that scripts can split columns.
 fn percent(part: f64) -> String {
     format!("{:.1}%", part * 100.0)
 }

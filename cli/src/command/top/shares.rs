@@ -1,4 +1,4 @@
-//! `stoa top pools` and `stoa top frameworks`: who has what of the cluster, who waits, and since when.
+//! `stoa top pools` and `stoa top frameworks`: cluster shares, pending tasks and wait times.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -7,25 +7,25 @@ use jiff::Timestamp;
 use manifests::kinds::{Framework, ResourcePool};
 use manifests::resources::{Milli, ResourceList};
 
-use super::Order;
+use super::TopSortOrder;
 use crate::ambient;
-use crate::cluster::{Ask, Cluster, items};
+use crate::cluster::{CliRequest, ClusterConnection, items};
 use crate::command::events::age;
-use crate::exit::Outcome;
+use crate::exit::CliResult;
 use crate::explain::pool::{lineage, name, text};
 use crate::output::{self, Grid};
 
 const POOLS: &str = "/apis/stoa.dev/v1/resourcepools";
 
-/// A line of the table.
+/// A table row, with its sort keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Row {
+struct ShareRow {
     cells: Vec<String>,
     cpus: Milli,
     mem: Milli,
 }
 
-impl Row {
+impl ShareRow {
     fn new(cells: Vec<String>, used: &ResourceList) -> Self {
         let used = used.exact().unwrap_or_default();
         let (cpus, mem) = (used.get("cpus"), used.get("mem"));
@@ -34,10 +34,10 @@ impl Row {
 }
 
 /// Prints the pools.
-pub(super) async fn pools(cluster: &Cluster, order: Order) -> Outcome {
-    let pools: Vec<ResourcePool> = items(cluster.fetch(Ask::get(POOLS)).await?);
-    // Who may not read all frameworks is not told since when tasks wait.
-    let frameworks = cluster.fetch(Ask::get("/apis/stoa.dev/v1/frameworks"));
+pub(super) async fn pools(cluster: &ClusterConnection, order: TopSortOrder) -> CliResult {
+    let pools: Vec<ResourcePool> = items(cluster.fetch(CliRequest::get(POOLS)).await?);
+    // Without permission to list all frameworks, wait times are omitted.
+    let frameworks = cluster.fetch(CliRequest::get("/apis/stoa.dev/v1/frameworks"));
     let frameworks: Vec<Framework> = frameworks.await.map(items).unwrap_or_default();
     let headings = [
         "NAME",
@@ -58,14 +58,18 @@ pub(super) async fn pools(cluster: &Cluster, order: Order) -> Outcome {
 }
 
 /// Prints the frameworks, of one namespace or of all.
-pub(super) async fn frameworks(cluster: &Cluster, everywhere: bool, order: Order) -> Outcome {
+pub(super) async fn frameworks(
+    cluster: &ClusterConnection,
+    everywhere: bool,
+    order: TopSortOrder,
+) -> CliResult {
     let path = if everywhere {
         "/apis/stoa.dev/v1/frameworks".to_owned()
     } else {
         let namespace = &cluster.namespace;
         format!("/apis/stoa.dev/v1/namespaces/{namespace}/frameworks")
     };
-    let frameworks: Vec<Framework> = items(cluster.fetch(Ask::get(path)).await?);
+    let frameworks: Vec<Framework> = items(cluster.fetch(CliRequest::get(path)).await?);
     let headings = [
         "NAMESPACE",
         "NAME",
@@ -81,11 +85,11 @@ pub(super) async fn frameworks(cluster: &Cluster, everywhere: bool, order: Order
     print(headings, rows.collect(), order)
 }
 
-fn print(headings: &[&str], mut rows: Vec<Row>, order: Order) -> Outcome {
+fn print(headings: &[&str], mut rows: Vec<ShareRow>, order: TopSortOrder) -> CliResult {
     match order {
-        Order::Name => rows.sort_by(|one, other| one.cells.cmp(&other.cells)),
-        Order::Cpu => rows.sort_by_key(|row| Reverse(row.cpus)),
-        Order::Memory => rows.sort_by_key(|row| Reverse(row.mem)),
+        TopSortOrder::Name => rows.sort_by(|one, other| one.cells.cmp(&other.cells)),
+        TopSortOrder::Cpu => rows.sort_by_key(|row| Reverse(row.cpus)),
+        TopSortOrder::Memory => rows.sort_by_key(|row| Reverse(row.mem)),
     }
     let mut grid = Grid::new(headings);
     for row in rows {
@@ -94,7 +98,7 @@ fn print(headings: &[&str], mut rows: Vec<Row>, order: Order) -> Outcome {
     output::line(&grid.text())
 }
 
-fn pool_rows(pools: &[ResourcePool], frameworks: &[Framework], now: Timestamp) -> Vec<Row> {
+fn pool_rows(pools: &[ResourcePool], frameworks: &[Framework], now: Timestamp) -> Vec<ShareRow> {
     let mut oldest: BTreeMap<&str, Timestamp> = BTreeMap::new();
     for framework in frameworks {
         let Some(since) = since(framework) else {
@@ -119,12 +123,12 @@ fn pool_rows(pools: &[ResourcePool], frameworks: &[Framework], now: Timestamp) -
             status.waiting.to_string(),
             waited(oldest.get(name(pool)).copied(), now),
         ];
-        Row::new(cells, &status.allocated)
+        ShareRow::new(cells, &status.allocated)
     };
     pools.iter().map(row).collect()
 }
 
-fn framework_row(of: &Framework, with_namespace: bool, now: Timestamp) -> Row {
+fn framework_row(of: &Framework, with_namespace: bool, now: Timestamp) -> ShareRow {
     let status = of.status.clone().unwrap_or_default();
     let metadata = &of.metadata;
     let cells = [
@@ -137,7 +141,7 @@ fn framework_row(of: &Framework, with_namespace: bool, now: Timestamp) -> Row {
         waited(since(of), now),
     ];
     let cells = cells.into_iter().skip(usize::from(!with_namespace));
-    Row::new(cells.collect(), &status.used)
+    ShareRow::new(cells.collect(), &status.used)
 }
 
 fn since(framework: &Framework) -> Option<Timestamp> {
@@ -149,7 +153,7 @@ fn waited(since: Option<Timestamp>, now: Timestamp) -> String {
     since.map_or_else(|| "-".to_owned(), |since| age(since, now))
 }
 
-/// One cell: without spaces, so that scripts can split lines.
+/// Formats amounts without spaces, so that scripts can split columns.
 fn amounts(list: &ResourceList) -> String {
     if list.is_empty() {
         return "-".to_owned();

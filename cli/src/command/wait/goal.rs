@@ -1,46 +1,47 @@
-//! What an object is waited for to be, and whether it is, may yet be, or will never be. Pure.
+//! The goals of `stoa wait --for`, and whether an object meets one, may still meet it, or never
+//! will. No I/O.
 
 use std::fmt;
 use std::str::FromStr;
 
-use manifests::jsonpath::Template;
+use manifests::jsonpath::JsonPathTemplate;
 use serde_json::Value;
 
-use crate::ending::{self, End, Outlook};
-use crate::kinds::Kind;
+use crate::final_state::{self, FinalResult, StatusFinality};
+use crate::kinds::DiscoveredKind;
 
-/// What an object is waited for to be.
+/// The state to wait for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Goal {
-    /// `status.conditions` has this one at this status.
+pub(crate) enum WaitGoal {
+    /// `status.conditions` has this condition with this status.
     Condition { name: String, value: String },
-    /// It does not exist, or is another object of the same name.
+    /// The object does not exist, or was recreated with another UID.
     Deleted { uid: Option<String> },
-    /// It exists.
+    /// The object exists.
     Created,
-    /// A template finds this value; none: anything.
+    /// A JSONPath template yields this value, or any value if `value` is `None`.
     Path {
-        /// As it was written.
+        /// The template as the user typed it.
         text: String,
-        template: Template,
+        template: JsonPathTemplate,
         value: Option<String>,
     },
-    /// A task that was begun, so that it has a log.
+    /// The task has started, so it has logs.
     Started,
 }
 
-/// How an object stands to a goal.
+/// Whether an object meets a goal.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    /// It is as wished.
+pub(crate) enum GoalStatus {
+    /// The goal is met.
     Met,
-    /// It may yet be.
+    /// The goal may still be met.
     Open,
-    /// It will not be, since it has ended in this way.
-    Never(End),
+    /// The goal will never be met, because the object has terminated with this result.
+    Never(FinalResult),
 }
 
-impl FromStr for Goal {
+impl FromStr for WaitGoal {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -61,7 +62,7 @@ impl FromStr for Goal {
                 "use condition=NAME[=VALUE], delete, create or jsonpath={.path}=VALUE".into(),
             );
         };
-        // Filters hold `==` inside the braces; the value comes after the last brace.
+        // Filters contain `==` inside the braces, so the value starts after the last brace.
         let (template, value) = match path.rsplit_once('}') {
             Some((inside, rest)) => (format!("{inside}}}"), rest.strip_prefix('=')),
             None => (
@@ -70,14 +71,14 @@ impl FromStr for Goal {
             ),
         };
         Ok(Self::Path {
-            template: Template::parse(&template)?,
+            template: JsonPathTemplate::parse(&template)?,
             text: template,
             value: value.map(|v| v.trim_matches(['"', '\'']).to_owned()),
         })
     }
 }
 
-impl fmt::Display for Goal {
+impl fmt::Display for WaitGoal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Condition { name, value } if value.eq_ignore_ascii_case("true") => {
@@ -95,9 +96,10 @@ impl fmt::Display for Goal {
     }
 }
 
-impl Goal {
-    /// The goal for this very object: one that is made anew later does not stand for a deleted one.
-    pub(super) fn about(&self, object: Option<&Value>) -> Self {
+impl WaitGoal {
+    /// Pins a deletion goal to this object's UID, so that a recreated object does not hide the
+    /// deletion.
+    pub(super) fn pinned_to(&self, object: Option<&Value>) -> Self {
         match (self, object) {
             (Self::Deleted { uid: None }, Some(object)) => Self::Deleted {
                 uid: object["metadata"]["uid"].as_str().map(str::to_owned),
@@ -106,7 +108,7 @@ impl Goal {
         }
     }
 
-    /// True when the object, or its absence, is as wished.
+    /// Returns true if the object, or its absence, meets the goal.
     pub(crate) fn met(&self, object: Option<&Value>) -> bool {
         let Some(object) = object else {
             return matches!(self, Self::Deleted { .. });
@@ -135,29 +137,34 @@ impl Goal {
         }
     }
 
-    /// How an object of this kind stands to the goal. What has ended for good stays as it is, and what
-    /// is told of an earlier run does not count.
-    pub(super) fn judge(&self, kind: &str, object: &Value) -> Verdict {
+    /// Evaluates the goal against an object of this kind. A terminal status is final, and the
+    /// status of an earlier run is ignored.
+    pub(super) fn evaluate(&self, kind: &str, object: &Value) -> GoalStatus {
         let met = self.met(Some(object));
-        let open = if met { Verdict::Met } else { Verdict::Open };
+        let open = if met {
+            GoalStatus::Met
+        } else {
+            GoalStatus::Open
+        };
         if !self.is_about_status() {
             return open;
         }
-        match ending::outlook(kind, object) {
-            Outlook::Open => open,
-            Outlook::Stale => Verdict::Open,
-            Outlook::Final(end, conditions) => {
-                if self.follows(&conditions).unwrap_or(met) {
-                    Verdict::Met
+        match final_state::finality(kind, object) {
+            StatusFinality::Open => open,
+            StatusFinality::Stale => GoalStatus::Open,
+            StatusFinality::Final(end, conditions) => {
+                if self.met_by_conditions(&conditions).unwrap_or(met) {
+                    GoalStatus::Met
                 } else {
-                    Verdict::Never(end)
+                    GoalStatus::Never(end)
                 }
             }
         }
     }
 
-    /// Whether the goal is met by the conditions that follow from an end; none if they do not say.
-    fn follows(&self, conditions: &[manifests::condition::Condition]) -> Option<bool> {
+    /// Returns whether the conditions implied by a terminal state meet the goal, or `None` if they
+    /// do not decide it.
+    fn met_by_conditions(&self, conditions: &[manifests::condition::Condition]) -> Option<bool> {
         let Self::Condition { name, value } = self else {
             return None;
         };
@@ -175,17 +182,17 @@ impl Goal {
         }
     }
 
-    /// True when an absent object may yet come.
-    pub(super) const fn outlives_absence(&self) -> bool {
+    /// Returns true if the goal applies to an object that does not exist.
+    pub(super) const fn allows_missing_object(&self) -> bool {
         match self {
             Self::Created | Self::Deleted { .. } => true,
             Self::Condition { .. } | Self::Path { .. } | Self::Started => false,
         }
     }
 
-    /// A remark for whoever has waited in vain: the goal may name something that the kind does not
-    /// have.
-    pub(super) fn doubt(&self, kind: &Kind, object: &Value) -> Option<String> {
+    /// Returns a hint for a failed wait if the goal names a condition or field that the kind does
+    /// not have.
+    pub(super) fn typo_hint(&self, kind: &DiscoveredKind, object: &Value) -> Option<String> {
         match self {
             Self::Condition { name, .. } => {
                 let known = conditions(&kind.kind, object);
@@ -198,7 +205,7 @@ impl Goal {
             Self::Path { text, template, .. } if template.render(object).is_empty() => {
                 let kind = &kind.singular;
                 Some(format!(
-                    "{text} finds nothing; `stoa explain {kind} --recursive` lists all fields"
+                    "{text} matches nothing; `stoa explain {kind} --recursive` lists all fields"
                 ))
             }
             Self::Path { .. } | Self::Created | Self::Deleted { .. } | Self::Started => None,
@@ -207,15 +214,15 @@ impl Goal {
 }
 
 fn holds(condition: &Value, name: &str, value: &str) -> bool {
-    let is = |key: &str, wish: &str| {
+    let is = |key: &str, expected: &str| {
         condition[key]
             .as_str()
-            .is_some_and(|text| text.eq_ignore_ascii_case(wish))
+            .is_some_and(|text| text.eq_ignore_ascii_case(expected))
     };
     is("type", name) && is("status", value)
 }
 
-/// The conditions that objects of a kind can have, as far as known.
+/// Returns the known condition types of a kind.
 fn conditions(kind: &str, object: &Value) -> Vec<String> {
     let usual: &[&str] = match kind {
         "Task" => &["Scheduled", "Started", "Complete", "Failed"],
@@ -264,14 +271,14 @@ mod tests {
             ),
         ];
         for (text, present, absent) in table {
-            let goal: Goal = text.parse().unwrap();
+            let goal: WaitGoal = text.parse().unwrap();
             assert_eq!(goal.met(Some(&object)), present, "{text}");
             assert_eq!(goal.met(None), absent, "{text} without an object");
         }
-        let gone: Goal = "Delete".parse().unwrap();
-        let gone = gone.about(Some(&json!({"metadata": {"uid": "u0"}})));
+        let gone: WaitGoal = "Delete".parse().unwrap();
+        let gone = gone.pinned_to(Some(&json!({"metadata": {"uid": "u0"}})));
         assert!(gone.met(Some(&object)), "another object of the same name");
-        assert!("ready".parse::<Goal>().is_err());
+        assert!("ready".parse::<WaitGoal>().is_err());
     }
 
     #[test]
@@ -292,16 +299,16 @@ mod tests {
             (
                 "task",
                 "jsonpath={.status.stat}=x",
-                Some("{.status.stat} finds nothing"),
+                Some("{.status.stat} matches nothing"),
             ),
             ("task", "jsonpath={.status.conditions[0].type}=x", None),
             ("task", "create", None),
         ] {
-            let goal: Goal = goal.parse().unwrap();
-            let told = goal.doubt(kinds.resolve(kind).unwrap(), &object);
+            let goal: WaitGoal = goal.parse().unwrap();
+            let reported = goal.typo_hint(kinds.resolve(kind).unwrap(), &object);
             match expected {
-                None => assert_eq!(told, None, "{goal}"),
-                Some(words) => assert!(told.unwrap().contains(words), "{goal}"),
+                None => assert_eq!(reported, None, "{goal}"),
+                Some(words) => assert!(reported.unwrap().contains(words), "{goal}"),
             }
         }
     }

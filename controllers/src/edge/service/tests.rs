@@ -1,20 +1,21 @@
-//! The whole service against a small server: every transaction it sends names its Lease.
+//! Runs the whole service against a fake server, and checks that every transaction is guarded by
+//! the Lease.
 
 use std::time::Duration;
 
 use http::{Method, Request, Response};
 use http_body_util::BodyExt;
 use kube::client::Body;
-use manifests::bundle::{Guard, Target, Transaction};
+use manifests::bundle::{Transaction, TransactionGuard, TransactionTarget};
 use serde_json::{Value, json};
 
 use super::*;
 
-/// The version the server gives to whatever is written, the Lease included.
+/// The resourceVersion that the server assigns to every write, including the Lease.
 const VERSION: &str = "7";
 
-/// What is there: a framework whose status is not written yet, and an event that has had its time.
-/// The core has to write the first, the sweep has to delete the second.
+/// The initial objects: a framework without a status, which the core must write, and an expired
+/// Event, which the sweeper must delete.
 fn listed(path: &str) -> Option<Value> {
     match path.rsplit_once('/')? {
         ("/apis/stoa.dev/v1", "frameworks") => Some(json!([{
@@ -38,19 +39,22 @@ fn listed(path: &str) -> Option<Value> {
     }
 }
 
-async fn answer(request: Request<Body>, sent: mpsc::UnboundedSender<Transaction>) -> (u16, Value) {
+async fn response(
+    request: Request<Body>,
+    sent: mpsc::UnboundedSender<Transaction>,
+) -> (u16, Value) {
     if request.method() == Method::POST {
         let body = request.into_body().collect().await.unwrap().to_bytes();
         let transaction: Transaction = serde_json::from_slice(&body).unwrap();
         let result = json!({ "metadata": { "resourceVersion": VERSION } });
         let results = vec![result; transaction.operations.len()];
-        // The test may have seen enough and be gone.
+        // The test may already have finished.
         sent.send(transaction).ok();
-        let answer = json!({
+        let response = json!({
             "apiVersion": "stoa.dev/v1", "kind": "TransactionResult",
             "revision": VERSION, "results": results,
         });
-        return (200, answer);
+        return (200, response);
     }
     if request.uri().query().unwrap_or_default().contains("watch") {
         return std::future::pending().await;
@@ -77,7 +81,7 @@ fn server() -> (Client, mpsc::UnboundedReceiver<Transaction>) {
     let service = tower::service_fn(move |request: Request<Body>| {
         let sent = sent.clone();
         async move {
-            let (code, body) = answer(request, sent).await;
+            let (code, body) = response(request, sent).await;
             let response = Response::builder().status(code);
             Ok::<_, std::io::Error>(
                 response
@@ -100,17 +104,17 @@ async fn every_write_is_guarded_by_the_epoch_and_the_lease_of_the_run() {
         next.await.expect("another transaction").unwrap()
     };
     let first = next().await;
-    assert_eq!(first.guards, [Guard::Epoch(4)]);
+    assert_eq!(first.guards, [TransactionGuard::Epoch(4)]);
     assert_eq!(first.operations[0].target.resource, "leases");
-    let lease = Target {
+    let lease = TransactionTarget {
         api_version: "coordination.k8s.io/v1".to_owned(),
         resource: "leases".to_owned(),
         namespace: Some("kube-system".to_owned()),
         name: "stoa-controllers".to_owned(),
     };
     let guards = [
-        Guard::Epoch(4),
-        Guard::Exists(lease, Some(VERSION.to_owned())),
+        TransactionGuard::Epoch(4),
+        TransactionGuard::Exists(lease, Some(VERSION.to_owned())),
     ];
     let mut awaited = vec!["frameworks", "events"];
     while !awaited.is_empty() {
@@ -127,10 +131,13 @@ async fn every_write_is_guarded_by_the_epoch_and_the_lease_of_the_run() {
 async fn a_run_whose_wall_clock_was_set_ends_and_the_next_begins_by_the_new_time() {
     let (client, mut seen) = server();
     let (options, shutdown) = (Options::new(client, 4), CancellationToken::new());
-    let run = reign(&options, Clock::ahead(7_200_000), &shutdown);
+    let run = run_once(&options, MonotonicClock::ahead(7_200_000), &shutdown);
     let end = tokio::time::timeout(Duration::from_secs(20), run).await;
-    assert_eq!(end.expect("the run ends by itself"), Ok(End::ClockSet));
-    // It has put up its fence, and nothing was written by the old time.
+    assert_eq!(
+        end.expect("the run ends by itself"),
+        Ok(ControllerExit::ClockStepped)
+    );
+    // The run acquired its fence, but wrote nothing based on the stale clock.
     let written = seen.recv().await.unwrap();
     assert_eq!(written.operations[0].target.resource, "leases");
 }

@@ -1,21 +1,21 @@
-//! The condition `Drained`: how far a drain is, and what holds it up.
+//! The `Drained` condition: a drain's progress and what blocks it.
 
 use manifests::condition::{self, Condition};
 use manifests::kinds::agent::DRAINED;
 
-use super::fate::Stay;
-use super::orders::{in_force, told};
-use crate::effect::Record;
-use crate::model::{Agent, Key};
+use super::decision::DrainBlocker;
+use super::transitions::{agent_event, in_force};
+use crate::effect::EventRecord;
+use crate::model::{CachedAgent, ObjectKey};
 use crate::ops;
 
-/// Tasks that are named; the others are counted.
+/// Maximum tasks named in the message. The rest are counted.
 const EXAMPLES: usize = 3;
 
-/// The agent's conditions, if they have to change. `left`: the tasks that are still there.
+/// Returns the agent's new conditions if they changed. `left` lists the tasks that are still on it.
 pub(super) fn condition(
-    agent: &Agent,
-    left: Vec<(Stay, &Key)>,
+    agent: &CachedAgent,
+    left: Vec<(DrainBlocker, &ObjectKey)>,
     now_ms: u64,
 ) -> Option<Vec<Condition>> {
     let mut conditions = agent.conditions.clone();
@@ -38,7 +38,7 @@ pub(super) fn condition(
     condition::set(&mut conditions, wanted).then_some(conditions)
 }
 
-fn summary(mut left: Vec<(Stay, &Key)>, now_ms: u64) -> String {
+fn summary(mut left: Vec<(DrainBlocker, &ObjectKey)>, now_ms: u64) -> String {
     left.sort();
     let count = match left.len() {
         0 => return "no task is left".to_owned(),
@@ -54,9 +54,9 @@ fn summary(mut left: Vec<(Stay, &Key)>, now_ms: u64) -> String {
     format!("{count}: {}", parts.join("; "))
 }
 
-/// The event that the agent is empty, if these conditions are the first to say so.
-pub(super) fn record(agent: &Agent, conditions: &[Condition]) -> Option<Record> {
+/// Returns the `AgentDrained` Event if the condition has just become true.
+pub(super) fn record(agent: &CachedAgent, conditions: &[Condition]) -> Option<EventRecord> {
     let is_true = |known: &Condition| known.kind == DRAINED && known.status == "True";
     let turned = conditions.iter().any(is_true) && !agent.conditions.iter().any(is_true);
-    turned.then(|| told(agent, "AgentDrained", "no task is left".to_owned()))
+    turned.then(|| agent_event(agent, "AgentDrained", "no task is left".to_owned()))
 }

@@ -1,48 +1,53 @@
-//! Taints with the effect `NoExecute`, as Kubernetes has them: a task that does not tolerate one leaves at once, and one
-//! that tolerates it for so many seconds leaves after them.
+//! `NoExecute` taints, as in Kubernetes: a task without a toleration is evicted immediately, and
+//! one with `tolerationSeconds` after that time.
 
 use k8s_openapi::api::core::v1::{Taint, Toleration};
 
-use crate::model::Task;
+use crate::model::CachedTask;
 
-/// The effect that stops tasks.
+/// The taint effect that evicts running tasks.
 const NO_EXECUTE: &str = "NoExecute";
 
-/// Whether the taint stops tasks that run.
+/// Whether the taint evicts running tasks.
 pub(super) fn evicts(taint: &Taint) -> bool {
     taint.effect == NO_EXECUTE
 }
 
-/// The taint for which the task has to leave first, and when that is; `None`: it tolerates all.
-pub(super) fn leave<'a>(task: &Task, taints: &'a [Taint], now_ms: u64) -> Option<(u64, &'a Taint)> {
-    let wishes = task.shape.wishes.as_deref();
-    let tolerations = wishes.map(|wishes| wishes.tolerations.as_slice());
+/// Returns the taint that evicts the task first, and when. `None` if the task tolerates all of
+/// them.
+pub(super) fn first_eviction<'a>(
+    task: &CachedTask,
+    taints: &'a [Taint],
+    now_ms: u64,
+) -> Option<(u64, &'a Taint)> {
+    let rules = task.shape.rules.as_deref();
+    let tolerations = rules.map(|rules| rules.tolerations.as_slice());
     let stopping = taints.iter().filter(|taint| evicts(taint));
     let due = stopping.filter_map(|taint| {
         let since = taint.time_added.as_ref();
         let since_ms = since.and_then(|time| u64::try_from(time.0.as_millisecond()).ok());
-        let patience_ms = patience_ms(tolerations.unwrap_or_default(), taint)?;
+        let tolerated_ms = toleration_ms(tolerations.unwrap_or_default(), taint)?;
         Some((
-            since_ms.unwrap_or(now_ms).saturating_add(patience_ms),
+            since_ms.unwrap_or(now_ms).saturating_add(tolerated_ms),
             taint,
         ))
     });
     due.min_by_key(|(at_ms, _)| *at_ms)
 }
 
-/// For how long the taint is tolerated; `None`: for ever.
-fn patience_ms(tolerations: &[Toleration], taint: &Taint) -> Option<u64> {
+/// Returns how long the taint is tolerated. `None` means forever.
+fn toleration_ms(tolerations: &[Toleration], taint: &Taint) -> Option<u64> {
     let mut fitting = tolerations.iter().filter(|one| tolerates(one, taint));
     let Some(first) = fitting.next() else {
         return Some(0);
     };
     let limits = std::iter::once(first).chain(fitting);
     let seconds = limits.filter_map(|one| one.toleration_seconds).min()?;
-    // Below zero means at once.
+    // A negative value means immediate eviction.
     Some(u64::try_from(seconds).unwrap_or(0).saturating_mul(1_000))
 }
 
-/// Whether the toleration is about this taint.
+/// Whether the toleration matches the taint.
 fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     let own = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
     let exists = toleration.operator.as_deref() == Some("Exists");
@@ -64,7 +69,7 @@ mod tests {
     fn a_taint_is_tolerated_as_in_kubernetes() {
         let taint = json!({ "key": "gpu", "value": "old", "effect": NO_EXECUTE });
         let taint: Taint = serde_json::from_value(taint).unwrap();
-        for (tolerations, patience_ms_expected) in [
+        for (tolerations, timeout_ms_expected) in [
             (json!([]), Some(0)),
             (json!([{ "operator": "Exists" }]), None),
             (json!([{ "key": "gpu", "operator": "Exists" }]), None),
@@ -85,8 +90,8 @@ mod tests {
         ] {
             let read: Vec<Toleration> = serde_json::from_value(tolerations.clone()).unwrap();
             assert_eq!(
-                patience_ms(&read, &taint),
-                patience_ms_expected,
+                toleration_ms(&read, &taint),
+                timeout_ms_expected,
                 "{tolerations}"
             );
         }

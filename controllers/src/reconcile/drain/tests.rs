@@ -1,26 +1,26 @@
-//! When drains begin and end, and what becomes of tasks.
+//! Tests when drains start and end, and what happens to the tasks.
 
 use manifests::kinds::{self, Afterwards};
 use serde_json::{Value, json};
 
-use super::fate::{Fate, Stay, fate};
-use super::orders::{Order, order};
-use crate::model::{Agent, Kept, Key, Task};
+use super::decision::{DrainBlocker, DrainDecision, decide};
+use super::transitions::{DrainTransition, next_transition};
+use crate::model::{Cacheable, CachedAgent, CachedTask, ObjectKey};
 
-/// All times here are in the minute after this one.
+/// All times in these tests are within a minute after this.
 const NOW_MS: u64 = 1_000_000;
 
-fn agent(spec: &Value) -> Agent {
+fn agent(spec: &Value) -> CachedAgent {
     let meta = json!({ "name": "n1" });
     let status = json!({ "phase": "Ready" });
     let kind: kinds::Agent = serde_json::from_value(json!({
         "apiVersion": "stoa.dev/v1", "kind": "Agent", "metadata": meta, "spec": spec, "status": status,
     }))
     .unwrap();
-    Agent::parse(kind, NOW_MS)
+    CachedAgent::parse(kind, NOW_MS)
 }
 
-/// So many seconds from now.
+/// Returns the time this many seconds from now.
 fn time(seconds: i64) -> String {
     let now = jiff::Timestamp::from_second(1_000 + seconds);
     now.unwrap().to_string()
@@ -72,9 +72,9 @@ fn drains_begin_and_end_as_the_spec_says() {
             "-",
         ),
     ] {
-        let told = match order(&agent(&spec), NOW_MS) {
+        let reported = match next_transition(&agent(&spec), NOW_MS) {
             None => "-".to_owned(),
-            Some(Order::Begin(drain)) => {
+            Some(DrainTransition::Start(drain)) => {
                 let reason = drain.reason.map_or(String::new(), |why| format!(" {why}"));
                 let then = match drain.afterwards {
                     None => "",
@@ -83,12 +83,12 @@ fn drains_begin_and_end_as_the_spec_says() {
                 };
                 format!("begin{reason}{then}")
             }
-            Some(Order::CallOff) => "call off".to_owned(),
-            Some(Order::Return(Afterwards::Uncordon)) => "uncordon".to_owned(),
-            Some(Order::Return(Afterwards::StayCordoned)) => "stay".to_owned(),
-            Some(Order::Date) => "date".to_owned(),
+            Some(DrainTransition::Cancel) => "call off".to_owned(),
+            Some(DrainTransition::EndMaintenance(Afterwards::Uncordon)) => "uncordon".to_owned(),
+            Some(DrainTransition::EndMaintenance(Afterwards::StayCordoned)) => "stay".to_owned(),
+            Some(DrainTransition::TimestampTaints) => "date".to_owned(),
         };
-        assert_eq!(told, expected, "{spec}");
+        assert_eq!(reported, expected, "{spec}");
     }
 }
 
@@ -109,10 +109,10 @@ fn a_task_leaves_when_nothing_keeps_it_or_the_deadline_has_passed() {
             "spec": spec, "status": { "state": "Running" },
         }))
         .unwrap();
-        Task::parse(kind, NOW_MS)
+        CachedTask::parse(kind, NOW_MS)
     };
-    let budget = Key::new("n", "b");
-    let leaves = Fate::Leaves("agent n1 is drained".to_owned());
+    let budget = ObjectKey::new("n", "b");
+    let leaves = DrainDecision::Evict("agent n1 is drained".to_owned());
     for (restart, killed, is_kept, deadline, expected) in [
         ("Always", false, false, "1h", leaves.clone()),
         (
@@ -120,15 +120,30 @@ fn a_task_leaves_when_nothing_keeps_it_or_the_deadline_has_passed() {
             false,
             true,
             "1h",
-            Fate::Held(Stay::Budget(budget.clone())),
+            DrainDecision::Blocked(DrainBlocker::Budget(budget.clone())),
         ),
         ("Always", false, true, "9s", leaves.clone()),
-        ("Never", false, false, "1h", Fate::Held(Stay::Ends)),
+        (
+            "Never",
+            false,
+            false,
+            "1h",
+            DrainDecision::Blocked(DrainBlocker::RunsToCompletion),
+        ),
         ("Never", false, true, "9s", leaves),
-        ("Always", true, true, "9s", Fate::Held(Stay::Stops(None))),
+        (
+            "Always",
+            true,
+            true,
+            "9s",
+            DrainDecision::Blocked(DrainBlocker::Stopping(None)),
+        ),
     ] {
-        let may_stop = |_: &Task| if is_kept { Err(budget.clone()) } else { Ok(()) };
-        let told = fate(&task(restart, killed), &drained(deadline), may_stop, NOW_MS);
-        assert_eq!(told, expected, "{restart} {killed} {is_kept} {deadline}");
+        let may_stop = |_: &CachedTask| if is_kept { Err(budget.clone()) } else { Ok(()) };
+        let reported = decide(&task(restart, killed), &drained(deadline), may_stop, NOW_MS);
+        assert_eq!(
+            reported, expected,
+            "{restart} {killed} {is_kept} {deadline}"
+        );
     }
 }

@@ -1,33 +1,34 @@
-//! `History`: what has ended and is still remembered, and what is too old for that. The numbers are those of
-//! Mesos.
+//! `CompletedHistory`: bounds the history of terminated frameworks and tasks. The limits are
+//! Mesos's defaults.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::model::{Framework, Key, Task};
-use crate::world::World;
+use crate::model::{CachedFramework, CachedTask, ObjectKey};
+use crate::object_cache::ObjectCache;
 
-/// Ended frameworks that are remembered in each namespace.
+/// Maximum terminated frameworks kept per namespace.
 const FRAMEWORKS_MAX: usize = 50;
 
-/// Ended tasks that are remembered for each framework.
+/// Maximum terminated tasks kept per framework.
 const TASKS_MAX: usize = 1_000;
 
-/// Ended tasks of Mesos frameworks.
+/// The terminated tasks of Mesos frameworks.
 #[derive(Debug, Default)]
-pub(super) struct History {
-    /// By framework, the oldest first.
-    kept: BTreeMap<Key, BTreeSet<(u64, Key)>>,
-    /// No longer remembered.
-    dropped: BTreeSet<Key>,
+pub(super) struct CompletedHistory {
+    /// By framework, oldest first.
+    kept: BTreeMap<ObjectKey, BTreeSet<(u64, ObjectKey)>>,
+    /// Tasks that were displaced from the history and must be deleted.
+    dropped: BTreeSet<ObjectKey>,
 }
 
-impl History {
-    /// Notes a task that has ended. Returns another that is no longer remembered for it. `is_over`: its framework
-    /// has ended, and acknowledges nothing more. Otherwise a task stays until it has heard of its end.
-    pub(super) fn note(&mut self, task: &Task, is_over: bool) -> Option<Key> {
-        let heard = task.mesos.filter(|heard| heard.all || is_over)?;
+impl CompletedHistory {
+    /// Adds a terminated task, and returns an older one that it displaces. A task is added only
+    /// once its updates are acknowledged, or if `is_over`: its framework has terminated and will
+    /// acknowledge nothing.
+    pub(super) fn note(&mut self, task: &CachedTask, is_over: bool) -> Option<ObjectKey> {
+        let heard = task.mesos.filter(|heard| heard.all_acked || is_over)?;
         if !task.state.is_terminal() || task.meta.deleting || self.dropped.contains(&task.key) {
             return None;
         }
@@ -41,8 +42,8 @@ impl History {
         Some(oldest)
     }
 
-    /// Takes back what was noted of a task as it was.
-    pub(super) fn forget(&mut self, task: &Task) {
+    /// Removes the entry for an old version of a task.
+    pub(super) fn forget(&mut self, task: &CachedTask) {
         let Some(heard) = task.mesos else { return };
         if let Some(kept) = self.kept.get_mut(&task.framework) {
             kept.remove(&(heard.finished_ms, task.key.clone()));
@@ -52,22 +53,22 @@ impl History {
         }
     }
 
-    /// The task is gone.
-    pub(super) fn gone(&mut self, task: &Key) {
+    /// Handles the deletion of a task.
+    pub(super) fn gone(&mut self, task: &ObjectKey) {
         self.dropped.remove(task);
     }
 
-    /// True of a task that is to go, because newer ones are remembered.
-    pub(super) fn drops(&self, task: &Key) -> bool {
+    /// Whether the task was displaced and must be deleted.
+    pub(super) fn drops(&self, task: &ObjectKey) -> bool {
         self.dropped.contains(task)
     }
 }
 
-/// The ended Mesos frameworks of a namespace that are too old to be remembered. A framework that somebody else made
-/// stays until they delete it.
-pub(super) fn forgotten(world: &World, namespace: &str) -> Vec<Key> {
-    let ended = |f: &&Arc<Framework>| *f.key.namespace == *namespace && f.speaks_mesos;
-    let frameworks = world.frameworks.iter().filter(ended);
+/// Returns the namespace's terminated Mesos frameworks that exceed the history limit. Other
+/// frameworks stay until their creator deletes them.
+pub(super) fn forgotten(cache: &ObjectCache, namespace: &str) -> Vec<ObjectKey> {
+    let ended = |f: &&Arc<CachedFramework>| *f.key.namespace == *namespace && f.is_mesos;
+    let frameworks = cache.frameworks.iter().filter(ended);
     let ended = frameworks.filter_map(|f| Some((Reverse(f.status.ended_at.as_ref()?.0), &f.key)));
     let mut ended: Vec<_> = ended.collect();
     ended.sort();
@@ -81,11 +82,11 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::model::Kept;
+    use crate::model::Cacheable;
+    use crate::object_cache::{ListWatchEvent, WatchedEvent};
     use crate::ops;
-    use crate::world::{Seen, Watched};
 
-    fn task(name: &str, at_ms: u64, updates: &Value) -> Task {
+    fn task(name: &str, at_ms: u64, updates: &Value) -> CachedTask {
         let object = json!({
             "apiVersion": "stoa.dev/v1", "kind": "Task",
             "metadata": { "name": name, "namespace": "n" },
@@ -93,20 +94,20 @@ mod tests {
             "status": { "state": "Finished", "finishedAt": ops::micro_time(at_ms), "updates": updates },
         });
         let task: kinds::Task = serde_json::from_value(object).unwrap();
-        Task::parse(task, at_ms)
+        CachedTask::parse(task, at_ms)
     }
 
     #[test]
     fn the_newest_tasks_are_remembered_and_those_of_which_nobody_has_heard() {
-        let (mut history, none) = (History::default(), json!([]));
+        let (mut history, none) = (CompletedHistory::default(), json!([]));
         let unheard = task("unheard", 1, &json!([{}]));
         assert_eq!(history.note(&unheard, false), None);
         for n in 0..TASKS_MAX as u64 {
-            // The oldest is seen last.
+            // The oldest task is observed last.
             let one = task(&format!("t{n}"), 9_000 - n, &none);
             assert_eq!(history.note(&one, false), None);
         }
-        let oldest = Key::new("n", "t999");
+        let oldest = ObjectKey::new("n", "t999");
         assert_eq!(
             history.note(&task("new", 9_999, &none), false),
             Some(oldest.clone())
@@ -122,7 +123,7 @@ mod tests {
 
     #[test]
     fn the_newest_frameworks_of_a_namespace_are_remembered() {
-        let mut world = World::default();
+        let mut cache = ObjectCache::default();
         for n in 0..FRAMEWORKS_MAX as u64 + 2 {
             for (namespace, mesos) in [("a", json!({})), ("b", Value::Null)] {
                 let object = json!({
@@ -132,11 +133,11 @@ mod tests {
                     "status": { "endedAt": ops::micro_time(1_000 + n) },
                 });
                 let framework = serde_json::from_value(object).unwrap();
-                world.apply(Watched::Framework(Seen::Item(framework)), 0);
+                cache.apply(WatchedEvent::Framework(ListWatchEvent::Item(framework)), 0);
             }
         }
-        let old = ["f1", "f0"].map(|name| Key::new("a", name));
-        assert_eq!(forgotten(&world, "a"), old);
-        assert_eq!(forgotten(&world, "b"), []);
+        let old = ["f1", "f0"].map(|name| ObjectKey::new("a", name));
+        assert_eq!(forgotten(&cache, "a"), old);
+        assert_eq!(forgotten(&cache, "b"), []);
     }
 }

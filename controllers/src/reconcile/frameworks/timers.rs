@@ -1,19 +1,19 @@
-//! `Timers`: when each framework has to be looked at again.
+//! `FrameworkTimers`: when to reconcile each framework again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::model::Key;
+use crate::model::ObjectKey;
 
-/// One time for each framework at most.
+/// At most one timer per framework.
 #[derive(Debug, Default)]
-pub(super) struct Timers {
-    times: BTreeMap<Key, u64>,
-    order: BTreeSet<(u64, Key)>,
+pub(super) struct FrameworkTimers {
+    times: BTreeMap<ObjectKey, u64>,
+    order: BTreeSet<(u64, ObjectKey)>,
 }
 
-impl Timers {
-    /// Sets the time of a framework; `None`: it needs none.
-    pub(super) fn set(&mut self, of: &Key, at_ms: Option<u64>) {
+impl FrameworkTimers {
+    /// Sets or clears a framework's timer.
+    pub(super) fn set(&mut self, of: &ObjectKey, at_ms: Option<u64>) {
         if let Some(before) = self.times.remove(of) {
             self.order.remove(&(before, of.clone()));
         }
@@ -23,15 +23,15 @@ impl Timers {
         }
     }
 
-    /// A framework whose time has come. It has no time any more.
-    pub(super) fn ring(&mut self, now_ms: u64) -> Option<Key> {
+    /// Removes and returns a framework whose timer has expired.
+    pub(super) fn pop_expired(&mut self, now_ms: u64) -> Option<ObjectKey> {
         self.order.first().filter(|(at, _)| *at <= now_ms)?;
         let (_, key) = self.order.pop_first()?;
         self.times.remove(&key);
         Some(key)
     }
 
-    /// The next time.
+    /// Returns the earliest expiry.
     pub(super) fn next_ms(&self) -> Option<u64> {
         self.order.first().map(|(at, _)| *at)
     }

@@ -1,58 +1,60 @@
-//! Objects that are being deleted and wait for the garbage collector: after their dependents, or after
-//! these were set free. None waits without a word.
+//! Completes foreground and orphaning deletions, by deleting or orphaning the dependents and then
+//! removing the finalizer. A blocked deletion is reported as an Event.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Garbage, waits, write, writes};
-use crate::effect::Outcome;
+use super::{GarbageCollector, waits, write, writes};
+use crate::effect::WriteOutcome;
 use crate::model::{
-    AGENT_FINALIZER, FOREGROUND_FINALIZER, Key, Meta, ORPHAN_FINALIZER, Sort, Thing,
+    AGENT_FINALIZER, CachedMeta, FOREGROUND_FINALIZER, ORPHAN_FINALIZER, ObjectKey, ObjectRef,
+    ResourceType,
 };
-use crate::reconcile::{Agenda, Write};
-use crate::world::World;
+use crate::object_cache::ObjectCache;
+use crate::reconcile::{ReconcileWrite, WorkQueue};
 
-/// Every kind is listed within moments of a new leader. One that is not after this cannot be.
-const PATIENCE_MS: u64 = 30_000;
+/// A new leader lists every kind within moments. A kind that takes longer than this is reported as
+/// blocking.
+const LIST_TIMEOUT_MS: u64 = 30_000;
 
-/// What people were told of deletions that wait.
+/// Tracks the Events about blocked deletions.
 #[derive(Debug)]
-pub(super) struct Told {
-    /// To be told.
-    news: BTreeMap<Thing, String>,
-    /// The last message about an object, by uid.
+pub(super) struct BlockedDeletionReports {
+    /// Messages to record.
+    pending: BTreeMap<ObjectRef, String>,
+    /// The last message for each object, by uid.
     last: BTreeMap<String, String>,
-    /// Deletions that wait until every kind was listed.
-    unlisted: Agenda<Thing>,
-    waiting: BTreeSet<Thing>,
+    /// Deletions that wait for all kinds to be listed.
+    unlisted: WorkQueue<ObjectRef>,
+    waiting: BTreeSet<ObjectRef>,
 }
 
-impl Default for Told {
+impl Default for BlockedDeletionReports {
     fn default() -> Self {
         Self {
-            news: BTreeMap::new(),
+            pending: BTreeMap::new(),
             last: BTreeMap::new(),
-            unlisted: Agenda::with_pause(PATIENCE_MS),
+            unlisted: WorkQueue::with_retry_delay(LIST_TIMEOUT_MS),
             waiting: BTreeSet::new(),
         }
     }
 }
 
-impl Told {
-    /// A write was answered. One that was refused for good is what a deletion waits for.
-    pub(super) fn settled(&mut self, about: &Thing, outcome: &Outcome) {
+impl BlockedDeletionReports {
+    /// Handles a write result. A permanent rejection is reported as blocking the deletion.
+    pub(super) fn settled(&mut self, about: &ObjectRef, outcome: &WriteOutcome) {
         if let Err(refusal) = outcome
             && matches!(refusal.code, 400 | 403 | 413 | 422)
-            && about.sort.kind != "Event"
+            && about.resource_type.kind != "Event"
         {
             let text = format!(
-                "the server refuses what has to come first: {}",
+                "the deletion is blocked by a rejected write: {}",
                 refusal.message
             );
-            self.news.insert(about.clone(), text);
+            self.pending.insert(about.clone(), text);
         }
     }
 
-    /// The object is gone.
+    /// Drops the state of a deleted object.
     pub(super) fn forget(&mut self, uid: &str) {
         self.last.remove(uid);
     }
@@ -62,97 +64,113 @@ impl Told {
     }
 }
 
-impl Garbage {
-    /// What lets the object go, or brings that nearer.
+impl GarbageCollector {
+    /// Returns the writes that advance the object's deletion.
     pub(super) fn release(
         &mut self,
-        world: &World,
-        thing: &Thing,
-        meta: &Meta,
+        cache: &ObjectCache,
+        object: &ObjectRef,
+        meta: &CachedMeta,
         now_ms: u64,
-    ) -> Vec<Write> {
+    ) -> Vec<ReconcileWrite> {
         let orphans = meta.finalizers.iter().any(|f| f == ORPHAN_FINALIZER);
         if !waits(meta) && !orphans {
             return Vec::new();
         }
-        if !self.is_whole() {
-            self.held.insert(thing.clone());
-            if self.told.waiting.insert(thing.clone()) {
-                self.told.unlisted.postpone(thing.clone(), now_ms);
+        if !self.is_synced() {
+            self.held.insert(object.clone());
+            if self.reports.waiting.insert(object.clone()) {
+                self.reports.unlisted.postpone(object.clone(), now_ms);
             }
             return Vec::new();
         }
         if waits(meta) {
-            self.outlast(world, thing, meta)
+            self.delete_foreground(cache, object, meta)
         } else {
-            self.orphan(world, thing, meta)
+            self.orphan(cache, object, meta)
         }
     }
 
-    /// Foreground: the object goes after the dependents that ask for it.
-    fn outlast(&mut self, world: &World, thing: &Thing, meta: &Meta) -> Vec<Write> {
-        let blocking = self.blocking(world, thing, meta);
+    /// Foreground deletion: deletes the blocking dependents first, then removes the finalizer.
+    fn delete_foreground(
+        &mut self,
+        cache: &ObjectCache,
+        object: &ObjectRef,
+        meta: &CachedMeta,
+    ) -> Vec<ReconcileWrite> {
+        let blocking = self.blocking(cache, object, meta);
         if blocking.is_empty() {
-            let free = writes::unfinalize(thing, meta, FOREGROUND_FINALIZER);
-            return vec![write(thing, free)];
+            let free = writes::unfinalize(object, meta, FOREGROUND_FINALIZER);
+            return vec![write(object, free)];
         }
         let mut writes = Vec::new();
         for (one, dependent) in blocking {
             if !dependent.deleting {
-                let operation = self.judge(world, &one, &dependent);
-                writes.extend(operation.map(|operation| write(thing, operation)));
+                let operation = self.check_owners(cache, &one, &dependent);
+                writes.extend(operation.map(|operation| write(object, operation)));
             } else if let Some(finalizer) = foreign(&dependent) {
-                let (kind, name) = (&one.sort.kind, &one.key.name);
-                // Events about an owner without a namespace are kept in `default`.
-                let is_near =
-                    thing.sort.namespaced || ["", "default"].contains(&&*one.key.namespace);
+                let (kind, name) = (&one.resource_type.kind, &one.key.name);
+                // Events about a cluster-scoped owner go to the `default` namespace.
+                let is_near = object.resource_type.namespaced
+                    || ["", "default"].contains(&&*one.key.namespace);
                 let text = if is_near {
                     format!(
-                        "waits for {kind} {name}, which the finalizer {finalizer} keeps: whoever set it has to \
-                         take it off"
+                        "waits for {kind} {name}, which has the finalizer {finalizer}: the \
+                         controller that added it must remove it"
                     )
                 } else {
                     format!(
-                        "waits for a {kind} of another namespace (uid {}), which a finalizer keeps",
+                        "waits for a {kind} of another namespace (uid {}), which has a finalizer",
                         dependent.uid
                     )
                 };
-                self.told.news.insert(thing.clone(), text);
+                self.reports.pending.insert(object.clone(), text);
             }
         }
         writes
     }
 
-    fn orphan(&self, world: &World, thing: &Thing, meta: &Meta) -> Vec<Write> {
-        // An object of another namespace that names this uid is no dependent.
-        let is_near =
-            |one: &&Thing| !thing.sort.namespaced || one.key.namespace == thing.key.namespace;
+    fn orphan(
+        &self,
+        cache: &ObjectCache,
+        object: &ObjectRef,
+        meta: &CachedMeta,
+    ) -> Vec<ReconcileWrite> {
+        // An object in another namespace that cites this uid is not a dependent.
+        let is_near = |one: &&ObjectRef| {
+            !object.resource_type.namespaced || one.key.namespace == object.key.namespace
+        };
         let dependents = self.dependents.get(&meta.uid).into_iter().flatten();
         let mut dependents = dependents.filter(is_near).peekable();
         if dependents.peek().is_none() {
-            let free = writes::unfinalize(thing, meta, ORPHAN_FINALIZER);
-            return vec![write(thing, free)];
+            let free = writes::unfinalize(object, meta, ORPHAN_FINALIZER);
+            return vec![write(object, free)];
         }
         let each = dependents.filter_map(|one| {
-            let dependent = self.meta(world, one)?;
-            Some(writes::set_free(one, dependent, &[&meta.uid]))
+            let dependent = self.meta(cache, one)?;
+            Some(writes::remove_owners(one, dependent, &[&meta.uid]))
         });
-        each.map(|operation| write(thing, operation)).collect()
+        each.map(|operation| write(object, operation)).collect()
     }
 
-    /// The dependents that have to go first. One that waits for this object itself does not: in a circle
-    /// of owners nobody would ever go.
-    fn blocking(&self, world: &World, thing: &Thing, meta: &Meta) -> Vec<(Thing, Meta)> {
+    /// Returns the dependents that block the deletion. One that itself waits for this object is
+    /// excluded, or an ownership cycle would deadlock.
+    fn blocking(
+        &self,
+        cache: &ObjectCache,
+        object: &ObjectRef,
+        meta: &CachedMeta,
+    ) -> Vec<(ObjectRef, CachedMeta)> {
         let dependents = self.dependents.get(&meta.uid).into_iter().flatten();
-        let known = dependents.filter_map(|one| Some((one, self.meta(world, one)?)));
-        let blocks = |(one, dependent): &(&Thing, &Meta)| {
+        let known = dependents.filter_map(|one| Some((one, self.meta(cache, one)?)));
+        let blocks = |(one, dependent): &(&ObjectRef, &CachedMeta)| {
             let mut owners = dependent.owners.iter();
-            let asks = owners.any(|owner| {
+            let blocks_owner = owners.any(|owner| {
                 owner.uid == meta.uid
                     && owner.block_owner_deletion == Some(true)
-                    && self.resolve(owner, one).as_ref() == Some(thing)
+                    && self.resolve(owner, one).as_ref() == Some(object)
             });
-            asks && !self.waits_for(world, one, &meta.uid)
+            blocks_owner && !self.waits_for(cache, one, &meta.uid)
         };
         let blocking = known.filter(blocks);
         blocking
@@ -160,11 +178,12 @@ impl Garbage {
             .collect()
     }
 
-    /// True if `thing` is the object of this uid, or goes after it, perhaps after others between them.
-    fn waits_for(&self, world: &World, thing: &Thing, uid: &str) -> bool {
-        let (mut open, mut known) = (vec![thing], BTreeSet::new());
-        while let Some(thing) = open.pop() {
-            let Some(meta) = self.meta(world, thing) else {
+    /// Whether `object` has this uid, or waits for the deletion of the object that has, directly or
+    /// transitively.
+    fn waits_for(&self, cache: &ObjectCache, object: &ObjectRef, uid: &str) -> bool {
+        let (mut open, mut known) = (vec![object], BTreeSet::new());
+        while let Some(object) = open.pop() {
+            let Some(meta) = self.meta(cache, object) else {
                 continue;
             };
             if meta.uid == uid {
@@ -177,66 +196,70 @@ impl Garbage {
         false
     }
 
-    /// Notes the deletions that have waited long for a kind whose objects cannot be listed.
-    pub(super) fn complain(&mut self, now_ms: u64) {
-        for thing in self.told.unlisted.take(now_ms) {
-            self.told.waiting.remove(&thing);
-            if let Some(sort) = self.unlisted().filter(|_| self.held.contains(&thing)) {
+    /// Reports the deletions that have waited too long for a kind to be listed.
+    pub(super) fn report_unlisted(&mut self, now_ms: u64) {
+        for object in self.reports.unlisted.take(now_ms) {
+            self.reports.waiting.remove(&object);
+            if let Some(resource_type) = self.unlisted().filter(|_| self.held.contains(&object)) {
                 let text = format!(
-                    "waits until all {} can be listed, which may depend on it",
-                    resource(sort)
+                    "waits until all {} can be listed, because they may be its dependents",
+                    resource(resource_type)
                 );
-                self.told.news.insert(thing, text);
+                self.reports.pending.insert(object, text);
             }
         }
     }
 
-    /// The last message about an object.
+    /// Returns the last message for an object.
     #[cfg(test)]
-    pub(super) fn told_of(&self, uid: &str) -> Option<&String> {
-        self.told.last.get(uid)
+    pub(super) fn last_report(&self, uid: &str) -> Option<&String> {
+        self.reports.last.get(uid)
     }
 
-    /// Events with what there is to tell.
-    pub(super) fn tell(&mut self, world: &World, now_ms: u64) -> Vec<Write> {
+    /// Returns the Event writes for the pending messages.
+    pub(super) fn flush_reports(
+        &mut self,
+        cache: &ObjectCache,
+        now_ms: u64,
+    ) -> Vec<ReconcileWrite> {
         let mut writes = Vec::new();
-        for (thing, text) in std::mem::take(&mut self.told.news) {
-            let Some(meta) = self.meta(world, &thing).filter(|meta| meta.deleting) else {
+        for (object, text) in std::mem::take(&mut self.reports.pending) {
+            let Some(meta) = self.meta(cache, &object).filter(|meta| meta.deleting) else {
                 continue;
             };
             let uid = meta.uid.clone();
-            if self.told.last.get(&uid) == Some(&text) {
+            if self.reports.last.get(&uid) == Some(&text) {
                 continue;
             }
-            let operation = writes::event(&thing, &uid, &text, now_ms);
-            let about = Thing {
-                sort: Sort {
+            let operation = writes::event(&object, &uid, &text, now_ms);
+            let about = ObjectRef {
+                resource_type: ResourceType {
                     api_version: "v1".to_owned(),
                     kind: "Event".to_owned(),
                     plural: "events".to_owned(),
                     namespaced: true,
                 }
                 .into(),
-                key: Key::new("", &operation.target.name),
+                key: ObjectKey::new("", &operation.target.name),
             };
             writes.push(write(&about, operation));
-            self.told.last.insert(uid, text);
+            self.reports.last.insert(uid, text);
         }
         writes
     }
 }
 
-/// A finalizer that nobody here takes off.
-fn foreign(meta: &Meta) -> Option<&String> {
+/// Returns a finalizer that these controllers do not remove.
+fn foreign(meta: &CachedMeta) -> Option<&String> {
     let ours = [FOREGROUND_FINALIZER, ORPHAN_FINALIZER, AGENT_FINALIZER];
     let mut finalizers = meta.finalizers.iter();
     finalizers.find(|finalizer| !ours.contains(&finalizer.as_str()))
 }
 
-/// `tasks.stoa.dev`.
-fn resource(sort: &Sort) -> String {
-    match sort.group() {
-        "" => sort.plural.clone(),
-        group => format!("{}.{group}", sort.plural),
+/// Formats the qualified resource name, such as `tasks.stoa.dev`.
+fn resource(resource_type: &ResourceType) -> String {
+    match resource_type.group() {
+        "" => resource_type.plural.clone(),
+        group => format!("{}.{group}", resource_type.plural),
     }
 }

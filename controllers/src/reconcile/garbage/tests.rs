@@ -1,4 +1,4 @@
-//! Owners and dependents of kinds that the world does not keep.
+//! Tests garbage collection of kinds that are not in the object cache.
 
 use kube::core::PartialObjectMeta;
 use serde_json::{Value, json};
@@ -7,11 +7,11 @@ use super::*;
 use crate::fairness::Shares;
 use crate::ledger::Ledger;
 use crate::model::ORPHAN_FINALIZER;
-use crate::offers::Filters;
-use crate::world::Seen;
+use crate::object_cache::ListWatchEvent;
+use crate::offers::DeclineFilters;
 
-fn sort(kind: &str, plural: &str) -> Arc<Sort> {
-    Arc::new(Sort {
+fn resource_type(kind: &str, plural: &str) -> Arc<ResourceType> {
+    Arc::new(ResourceType {
         api_version: "v1".to_owned(),
         kind: kind.to_owned(),
         plural: plural.to_owned(),
@@ -19,80 +19,92 @@ fn sort(kind: &str, plural: &str) -> Arc<Sort> {
     })
 }
 
-struct Rig {
-    garbage: Garbage,
-    maps: Arc<Sort>,
-    secrets: Arc<Sort>,
-    /// Owners that the server was asked for.
-    asked: Vec<Owner>,
+struct GarbageFixture {
+    garbage: GarbageCollector,
+    maps: Arc<ResourceType>,
+    secrets: Arc<ResourceType>,
+    /// Owners that were looked up.
+    looked_up: Vec<OwnerRef>,
     now_ms: u64,
 }
 
-impl Rig {
-    /// Both kinds listed, and nothing there.
+impl GarbageFixture {
+    /// Creates a fixture in which both kinds are listed and empty.
     fn new() -> Self {
-        let (maps, secrets) = (sort("ConfigMap", "configmaps"), sort("Secret", "secrets"));
+        let (maps, secrets) = (
+            resource_type("ConfigMap", "configmaps"),
+            resource_type("Secret", "secrets"),
+        );
         let mut rig = Self {
-            garbage: Garbage::default(),
+            garbage: GarbageCollector::default(),
             maps: Arc::clone(&maps),
             secrets: Arc::clone(&secrets),
-            asked: Vec::new(),
+            looked_up: Vec::new(),
             now_ms: 0,
         };
-        rig.garbage.sorts(vec![maps.clone(), secrets.clone()]);
-        rig.garbage.head(&maps, &Seen::Synced(1));
-        rig.garbage.head(&secrets, &Seen::Synced(1));
+        rig.garbage
+            .set_resource_types(vec![maps.clone(), secrets.clone()]);
+        rig.garbage
+            .apply_metadata_event(&maps, &ListWatchEvent::Synced(1));
+        rig.garbage
+            .apply_metadata_event(&secrets, &ListWatchEvent::Synced(1));
         rig
     }
 
-    fn map(&mut self, wrap: fn(Box<PartialObjectMeta>) -> Seen<PartialObjectMeta>, more: &Value) {
+    fn map(
+        &mut self,
+        wrap: fn(Box<PartialObjectMeta>) -> ListWatchEvent<PartialObjectMeta>,
+        more: &Value,
+    ) {
         let head = head("root", "uid-root", more);
-        self.garbage.head(&self.maps, &wrap(head));
+        self.garbage.apply_metadata_event(&self.maps, &wrap(head));
     }
 
-    /// A Secret that the ConfigMap owns.
+    /// Adds a Secret that the ConfigMap owns.
     fn secret(&mut self) {
         self.secret_of(&["root"], &json!({}));
     }
 
-    /// A Secret with these owners, each a ConfigMap that waits for it.
+    /// Adds a Secret owned by these ConfigMaps, with `blockOwnerDeletion`.
     fn secret_of(&mut self, owners: &[&str], more: &Value) {
         let mut more = more.clone();
         more["ownerReferences"] = owners.iter().map(|owner| reference(owner)).collect();
         let head = head("leaf", "uid-leaf", &more);
-        self.garbage.head(&self.secrets, &Seen::Item(head));
+        self.garbage
+            .apply_metadata_event(&self.secrets, &ListWatchEvent::Item(head));
     }
 
-    /// Names of what is written about, with the verb. The server takes every write.
+    /// Returns the name and verb of each write. All writes succeed.
     fn writes(&mut self) -> Vec<String> {
-        let cluster = Cluster {
-            world: &World::default(),
+        let cluster = ReconcileContext {
+            cache: &ObjectCache::default(),
             ledger: &mut Ledger::default(),
             usage: &Shares::default(),
-            filters: &Filters::default(),
+            filters: &DeclineFilters::default(),
         };
-        let tended = self.garbage.tend(cluster, self.now_ms);
-        for effect in tended.effects {
+        let result = self.garbage.reconcile(cluster, self.now_ms);
+        for effect in result.effects {
             let Effect::Verify(owners) = effect else {
                 panic!("not the garbage collector's: {effect:?}")
             };
-            self.asked.extend(owners);
+            self.looked_up.extend(owners);
         }
-        for write in &tended.writes {
-            self.garbage.settled(&write.about, &Ok(Vec::new()), 0);
+        for write in &result.writes {
+            self.garbage
+                .on_write_result(&write.about, &Ok(Vec::new()), 0);
         }
-        let operations = tended.writes.iter().flat_map(|write| &write.operations);
+        let operations = result.writes.iter().flat_map(|write| &write.operations);
         operations
             .map(|o| format!("{:?} {}", o.verb, o.target.name))
             .collect()
     }
 
-    /// The server answers for the one owner that it was asked for.
+    /// Delivers the result of the one pending owner lookup.
     fn verify(&mut self, there: Option<bool>) {
-        let asked = std::mem::take(&mut self.asked);
-        assert_eq!(asked.len(), 1);
-        let answers: Vec<_> = asked.into_iter().map(|owner| (owner, there)).collect();
-        self.garbage.verified(&answers, self.now_ms);
+        let looked_up = std::mem::take(&mut self.looked_up);
+        assert_eq!(looked_up.len(), 1);
+        let responses: Vec<_> = looked_up.into_iter().map(|owner| (owner, there)).collect();
+        self.garbage.verified(&responses, self.now_ms);
     }
 }
 
@@ -103,7 +115,7 @@ fn reference(owner: &str) -> Value {
     })
 }
 
-/// Metadata of an object that is being deleted, held by these finalizers.
+/// Returns the metadata of a terminating object with these finalizers.
 fn going(finalizers: &[&str]) -> Value {
     json!({ "deletionTimestamp": "2026-01-01T00:00:00Z", "finalizers": finalizers })
 }
@@ -118,25 +130,25 @@ fn head(name: &str, uid: &str, more: &Value) -> Box<PartialObjectMeta> {
 
 #[test]
 fn a_dependent_goes_when_its_owner_is_seen_to_go() {
-    let mut rig = Rig::new();
-    rig.map(Seen::Item, &json!({}));
+    let mut rig = GarbageFixture::new();
+    rig.map(ListWatchEvent::Item, &json!({}));
     rig.secret();
     assert_eq!(rig.writes(), [""; 0]);
     rig.verify(Some(true));
     assert_eq!(rig.writes(), [""; 0]);
-    rig.map(Seen::Gone, &json!({}));
+    rig.map(ListWatchEvent::Gone, &json!({}));
     assert_eq!(rig.writes(), ["Delete leaf"]);
 }
 
 #[test]
-fn an_owner_that_was_not_seen_is_asked_for_before_anything_is_concluded() {
-    let mut rig = Rig::new();
+fn an_unseen_owner_is_looked_up_before_anything_is_deleted() {
+    let mut rig = GarbageFixture::new();
     rig.secret();
     assert_eq!(rig.writes(), [""; 0]);
-    // No answer says nothing: the server is asked again after a pause.
+    // A failed lookup proves nothing, and is retried after a delay.
     rig.verify(None);
     assert_eq!(rig.writes(), [""; 0]);
-    assert_eq!(rig.asked, []);
+    assert_eq!(rig.looked_up, []);
     rig.now_ms += 1_000;
     assert_eq!(rig.writes(), [""; 0]);
     rig.verify(Some(false));
@@ -144,14 +156,16 @@ fn an_owner_that_was_not_seen_is_asked_for_before_anything_is_concluded() {
 }
 
 #[test]
-fn what_was_there_before_a_gap_in_the_watch_is_asked_for_again() {
-    let mut rig = Rig::new();
+fn owners_are_looked_up_again_after_a_gap_in_the_watch() {
+    let mut rig = GarbageFixture::new();
     rig.secret();
     rig.writes();
     rig.verify(Some(true));
     let maps = Arc::clone(&rig.maps);
-    rig.garbage.head(&maps, &Seen::Reset);
-    rig.garbage.head(&maps, &Seen::Synced(9));
+    rig.garbage
+        .apply_metadata_event(&maps, &ListWatchEvent::Reset);
+    rig.garbage
+        .apply_metadata_event(&maps, &ListWatchEvent::Synced(9));
     rig.writes();
     rig.verify(Some(false));
     assert_eq!(rig.writes(), ["Delete leaf"]);
@@ -163,52 +177,56 @@ fn a_held_owner_waits_for_its_dependents_or_sets_them_free() {
         (FOREGROUND_FINALIZER, "Delete leaf"),
         (ORPHAN_FINALIZER, "Patch leaf"),
     ] {
-        let mut rig = Rig::new();
+        let mut rig = GarbageFixture::new();
         rig.secret();
         rig.writes();
         rig.verify(Some(true));
-        rig.map(Seen::Item, &going(&[finalizer]));
+        rig.map(ListWatchEvent::Item, &going(&[finalizer]));
         assert_eq!(rig.writes(), [first], "{finalizer}");
         let secrets = Arc::clone(&rig.secrets);
         let leaf = head("leaf", "uid-leaf", &json!({}));
-        rig.garbage.head(&secrets, &Seen::Gone(leaf));
+        rig.garbage
+            .apply_metadata_event(&secrets, &ListWatchEvent::Gone(leaf));
         assert_eq!(rig.writes(), ["Patch root"], "{finalizer}");
     }
 }
 
 #[test]
 fn a_held_owner_stays_until_every_kind_was_listed() {
-    let mut rig = Rig::new();
-    let late = sort("Lease", "leases");
+    let mut rig = GarbageFixture::new();
+    let late = resource_type("Lease", "leases");
     let (maps, secrets) = (rig.maps.clone(), rig.secrets.clone());
-    rig.garbage.sorts(vec![maps, secrets, late.clone()]);
-    rig.map(Seen::Item, &going(&[ORPHAN_FINALIZER]));
+    rig.garbage
+        .set_resource_types(vec![maps, secrets, late.clone()]);
+    rig.map(ListWatchEvent::Item, &going(&[ORPHAN_FINALIZER]));
     assert_eq!(rig.writes(), [""; 0]);
-    rig.garbage.head(&late, &Seen::Synced(1));
+    rig.garbage
+        .apply_metadata_event(&late, &ListWatchEvent::Synced(1));
     assert_eq!(rig.writes(), ["Patch root"]);
 }
 
 #[test]
 fn a_kind_that_cannot_be_listed_is_named() {
-    let mut rig = Rig::new();
-    let broken = sort("Kite", "kites");
+    let mut rig = GarbageFixture::new();
+    let broken = resource_type("Kite", "kites");
     let (maps, secrets) = (rig.maps.clone(), rig.secrets.clone());
-    rig.garbage.sorts(vec![maps, secrets, broken]);
-    rig.map(Seen::Item, &going(&[FOREGROUND_FINALIZER]));
+    rig.garbage.set_resource_types(vec![maps, secrets, broken]);
+    rig.map(ListWatchEvent::Item, &going(&[FOREGROUND_FINALIZER]));
     assert_eq!(rig.writes(), [""; 0]);
     rig.now_ms += 30_000;
     assert_eq!(rig.writes(), ["Apply configmaps.uid-root"]);
-    assert_eq!(rig.writes(), [""; 0], "it is told once");
+    assert_eq!(rig.writes(), [""; 0], "it is reported once");
 }
 
 #[test]
 fn what_somebody_else_owns_too_outlives_a_foreground_deletion() {
-    let mut rig = Rig::new();
+    let mut rig = GarbageFixture::new();
     rig.secret_of(&["root", "other"], &json!({}));
     let other = head("other", "uid-other", &going(&["example.com/kept"]));
     let maps = rig.maps.clone();
-    rig.garbage.head(&maps, &Seen::Item(other));
-    rig.map(Seen::Item, &going(&[FOREGROUND_FINALIZER]));
+    rig.garbage
+        .apply_metadata_event(&maps, &ListWatchEvent::Item(other));
+    rig.map(ListWatchEvent::Item, &going(&[FOREGROUND_FINALIZER]));
     assert_eq!(rig.writes(), ["Patch leaf"]);
     rig.secret_of(&["other"], &json!({}));
     assert_eq!(rig.writes(), ["Patch root"]);
@@ -216,76 +234,78 @@ fn what_somebody_else_owns_too_outlives_a_foreground_deletion() {
 
 #[test]
 fn a_dependent_that_blocks_nobody_goes_afterwards() {
-    let mut rig = Rig::new();
+    let mut rig = GarbageFixture::new();
     let mut owner = reference("root");
     owner["blockOwnerDeletion"] = false.into();
     let leaf = head("leaf", "uid-leaf", &json!({ "ownerReferences": [owner] }));
     let secrets = rig.secrets.clone();
-    rig.garbage.head(&secrets, &Seen::Item(leaf));
-    rig.map(Seen::Item, &going(&[FOREGROUND_FINALIZER]));
+    rig.garbage
+        .apply_metadata_event(&secrets, &ListWatchEvent::Item(leaf));
+    rig.map(ListWatchEvent::Item, &going(&[FOREGROUND_FINALIZER]));
     assert_eq!(rig.writes(), ["Patch root"]);
-    rig.map(Seen::Gone, &json!({}));
+    rig.map(ListWatchEvent::Gone, &json!({}));
     assert_eq!(rig.writes(), ["Delete leaf"]);
 }
 
 #[test]
 fn a_circle_of_owners_holds_nobody() {
-    // Each owns the other, and each is to go after its dependents.
-    let mut rig = Rig::new();
+    // Each owns the other, and both are in foreground deletion.
+    let mut rig = GarbageFixture::new();
     let mut more = going(&[FOREGROUND_FINALIZER]);
     more["ownerReferences"] = json!([{
         "apiVersion": "v1", "kind": "Secret", "name": "leaf", "uid": "uid-leaf",
         "blockOwnerDeletion": true,
     }]);
-    rig.map(Seen::Item, &more);
+    rig.map(ListWatchEvent::Item, &more);
     rig.secret_of(&["root"], &going(&[FOREGROUND_FINALIZER]));
     assert_eq!(rig.writes(), ["Patch root", "Patch leaf"]);
-    // One that owns itself.
-    let mut rig = Rig::new();
+    // An object that owns itself.
+    let mut rig = GarbageFixture::new();
     more["ownerReferences"] = json!([reference("root")]);
-    rig.map(Seen::Item, &more);
+    rig.map(ListWatchEvent::Item, &more);
     assert_eq!(rig.writes(), ["Patch root"]);
 }
 
 #[test]
-fn what_a_deletion_waits_for_is_told() {
-    let mut rig = Rig::new();
-    rig.map(Seen::Item, &going(&[FOREGROUND_FINALIZER]));
+fn a_blocked_deletion_is_reported() {
+    let mut rig = GarbageFixture::new();
+    rig.map(ListWatchEvent::Item, &going(&[FOREGROUND_FINALIZER]));
     rig.secret_of(&["root"], &going(&["example.com/hold"]));
     assert_eq!(rig.writes(), ["Apply configmaps.uid-root"]);
-    let told = rig.garbage.told_of("uid-root").unwrap();
+    let reported = rig.garbage.last_report("uid-root").unwrap();
     assert!(
-        told.contains("Secret leaf") && told.contains("example.com/hold"),
-        "{told}"
+        reported.contains("Secret leaf") && reported.contains("example.com/hold"),
+        "{reported}"
     );
-    // The server refuses to let the dependent go.
-    let mut rig = Rig::new();
+    // The server rejects the deletion of the dependent.
+    let mut rig = GarbageFixture::new();
     rig.secret();
     rig.writes();
     rig.verify(Some(true));
-    rig.map(Seen::Item, &going(&[FOREGROUND_FINALIZER]));
+    rig.map(ListWatchEvent::Item, &going(&[FOREGROUND_FINALIZER]));
     assert_eq!(rig.writes(), ["Delete leaf"]);
-    let refusal = Refusal {
+    let refusal = WriteRejection {
         code: 403,
         message: "not today".to_owned(),
         at: None,
     };
-    let root = Thing {
-        sort: rig.maps.clone(),
-        key: Key::new("n", "root"),
+    let root = ObjectRef {
+        resource_type: rig.maps.clone(),
+        key: ObjectKey::new("n", "root"),
     };
-    rig.garbage.settled(&root, &Err(refusal), rig.now_ms);
+    rig.garbage
+        .on_write_result(&root, &Err(refusal), rig.now_ms);
     assert!(
         rig.writes()
             .contains(&"Apply configmaps.uid-root".to_owned())
     );
-    let told = rig.garbage.told_of("uid-root").unwrap();
-    assert!(told.contains("not today"), "{told}");
+    let reported = rig.garbage.last_report("uid-root").unwrap();
+    assert!(reported.contains("not today"), "{reported}");
 }
 
 #[test]
 fn naming_the_uid_of_another_namespace_deletes_nothing_there() {
-    let mut rig = Rig::new();
+    let mut rig = GarbageFixture::new();
     rig.secret();
     rig.writes();
     rig.verify(Some(true));
@@ -293,9 +313,10 @@ fn naming_the_uid_of_another_namespace_deletes_nothing_there() {
     let more = json!({ "ownerReferences": [reference("root")] });
     let mut stray = head("stray", "uid-stray", &more);
     stray.metadata.namespace = Some("elsewhere".to_owned());
-    // As under a new leader, which has verified nothing.
+    // As with a new leader, which has not looked up any owner yet.
     rig.garbage.alive.clear();
-    rig.garbage.head(&rig.secrets, &Seen::Item(stray));
+    rig.garbage
+        .apply_metadata_event(&rig.secrets, &ListWatchEvent::Item(stray));
     rig.writes();
     rig.verify(Some(false));
     assert_eq!(rig.writes(), ["Delete stray"]);

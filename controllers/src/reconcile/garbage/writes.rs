@@ -1,47 +1,60 @@
-//! What is written about dependents and owners.
+//! Builds the garbage collector's write operations.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use manifests::bundle::{Operation, Verb};
+use manifests::bundle::{TransactionOperation, TransactionVerb};
 use serde_json::{Value, json};
 
-use crate::model::{FOREGROUND_FINALIZER, Key, Meta, ORPHAN_FINALIZER, Thing};
+use crate::model::{CachedMeta, FOREGROUND_FINALIZER, ORPHAN_FINALIZER, ObjectKey, ObjectRef};
 use crate::ops;
 
-/// Deletes a dependent. `first`: its own dependents go before it. What it says itself of its dependents
-/// holds too.
-pub(super) fn remove(thing: &Thing, meta: &Meta, first: bool) -> Operation {
+/// Deletes a dependent, in the foreground if `first` is set. The object's own orphan or foreground
+/// finalizer is honoured.
+pub(super) fn remove(object: &ObjectRef, meta: &CachedMeta, first: bool) -> TransactionOperation {
     let has = |finalizer: &str| meta.finalizers.iter().any(|f| f == finalizer);
     let policy = match (has(ORPHAN_FINALIZER), first || has(FOREGROUND_FINALIZER)) {
         (true, _) => "Orphan",
         (false, true) => "Foreground",
         (false, false) => "Background",
     };
-    let mut operation = ops::delete_of(ops::thing(thing), &meta.uid, None);
+    let mut operation = ops::delete_of(ops::object_target(object), &meta.uid, None);
     operation.body["propagationPolicy"] = policy.into();
     operation
 }
 
-pub(super) fn unfinalize(thing: &Thing, meta: &Meta, finalizer: &str) -> Operation {
+pub(super) fn unfinalize(
+    object: &ObjectRef,
+    meta: &CachedMeta,
+    finalizer: &str,
+) -> TransactionOperation {
     let kept: Vec<&String> = meta.finalizers.iter().filter(|f| *f != finalizer).collect();
-    metadata(thing, meta, "finalizers", json!(kept))
+    metadata(object, meta, "finalizers", json!(kept))
 }
 
-/// Takes these owners away from a dependent.
-pub(super) fn set_free(thing: &Thing, meta: &Meta, owners: &[&str]) -> Operation {
+/// Removes these owner references from a dependent.
+pub(super) fn remove_owners(
+    object: &ObjectRef,
+    meta: &CachedMeta,
+    owners: &[&str],
+) -> TransactionOperation {
     let kept = meta.owners.iter().filter(|o| !owners.contains(&&*o.uid));
     let kept: Vec<&OwnerReference> = kept.collect();
-    metadata(thing, meta, "ownerReferences", json!(kept))
+    metadata(object, meta, "ownerReferences", json!(kept))
 }
 
-fn metadata(thing: &Thing, meta: &Meta, field: &str, value: Value) -> Operation {
+fn metadata(
+    object: &ObjectRef,
+    meta: &CachedMeta,
+    field: &str,
+    value: Value,
+) -> TransactionOperation {
     let mut metadata = ops::unchanged(meta);
     metadata[field] = value;
-    ops::patch_thing(thing, json!({ "metadata": metadata }))
+    ops::patch_object(object, json!({ "metadata": metadata }))
 }
 
-/// An event for people about an object of any kind, written anew when there is more to say.
-pub(super) fn event(of: &Thing, uid: &str, message: &str, now_ms: u64) -> Operation {
-    let name = format!("{}.{uid}", of.sort.plural);
+/// Builds an Event about an object of any kind. A newer message overwrites it.
+pub(super) fn event(of: &ObjectRef, uid: &str, message: &str, now_ms: u64) -> TransactionOperation {
+    let name = format!("{}.{uid}", of.resource_type.plural);
     let namespace = match &*of.key.namespace {
         // As in Kubernetes.
         "" => "default",
@@ -49,18 +62,18 @@ pub(super) fn event(of: &Thing, uid: &str, message: &str, now_ms: u64) -> Operat
     };
     let now = ops::time(now_ms);
     let mut involved = json!({
-        "apiVersion": of.sort.api_version,
-        "kind": of.sort.kind,
+        "apiVersion": of.resource_type.api_version,
+        "kind": of.resource_type.kind,
         "name": &*of.key.name,
         "uid": uid,
     });
-    if of.sort.namespaced {
+    if of.resource_type.namespaced {
         involved["namespace"] = namespace.into();
     }
-    Operation {
-        target: ops::core("events", &Key::new(namespace, &name)),
+    TransactionOperation {
+        target: ops::core("events", &ObjectKey::new(namespace, &name)),
         subresource: None,
-        verb: Verb::Apply,
+        verb: TransactionVerb::Apply,
         body: json!({
             "apiVersion": "v1",
             "kind": "Event",

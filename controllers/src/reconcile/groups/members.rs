@@ -1,108 +1,114 @@
-//! `Member`: one entry of a group's spec, against its task and what the status notes of it.
+//! `MemberDiff`: compares one entry of a group's spec with its task and its status record.
 
 use std::sync::Arc;
 
 use manifests::kinds::{GroupMember, MemberStatus};
 use manifests::lifecycle::TaskState;
 
-use super::notes::Notes;
+use super::expectations::GroupExpectations;
 use super::status::CREATED;
-use crate::model::{Group, Key, Task};
-use crate::world::World;
+use crate::model::{CachedGroup, CachedTask, ObjectKey};
+use crate::object_cache::ObjectCache;
 
-/// One entry of a group's spec, and how it stands.
+/// One entry of a group's spec, its current state and the action it needs.
 #[derive(Debug)]
-pub(super) struct Member<'a> {
+pub(super) struct MemberDiff<'a> {
     pub(super) entry: &'a GroupMember,
     /// Name of its task.
-    pub(super) key: Key,
-    /// Of the entry as it is now.
+    pub(super) key: ObjectKey,
+    /// Digest of the current entry.
     pub(super) digest: String,
-    /// What was noted when the task was last made or changed; `None`: it never was.
+    /// The status record from when the task was last created or updated. `None` if it never was.
     pub(super) record: Option<&'a MemberStatus>,
-    pub(super) life: Life,
-    pub(super) need: Need,
+    pub(super) phase: MemberPhase,
+    pub(super) action: MemberAction,
 }
 
-/// Where a member is in its life.
+/// The lifecycle phase of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Life {
-    /// It has no task, and never had one that its entry still asks for.
+pub(super) enum MemberPhase {
+    /// No task exists for the current entry, and none has run for it.
     Absent,
-    /// For a place, or for its next run.
-    Waits,
-    /// It holds resources of an agent.
-    Runs,
-    /// For good. A task that was deleted before counts as Killed.
+    /// Waiting for placement or for its next run.
+    Pending,
+    /// Holds resources on an agent.
+    Running,
+    /// Terminated permanently. A task that was deleted before it terminated counts as Killed.
     Ended(TaskState),
 }
 
-/// What has to be done so that the task is as its entry says.
+/// The action that brings a member's task in line with its entry.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Need {
+pub(super) enum MemberAction {
     Nothing,
-    /// A task.
-    Make,
-    /// The name, which this task has: it is none of the group's, or is being deleted.
-    Name(Arc<Task>),
-    /// This task has to change.
-    Follow(Arc<Task>),
+    /// Create the task.
+    Create,
+    /// Wait for the name. This task has it, and is either not the group's or being deleted.
+    AwaitName(Arc<CachedTask>),
+    /// Update this task.
+    Update(Arc<CachedTask>),
 }
 
-/// Every entry of the group's spec, in order.
-pub(super) fn of<'a>(world: &World, group: &'a Group, notes: &Notes) -> Vec<Member<'a>> {
+/// Returns a diff for every entry of the group's spec, in order.
+pub(super) fn of<'a>(
+    cache: &ObjectCache,
+    group: &'a CachedGroup,
+    notes: &GroupExpectations,
+) -> Vec<MemberDiff<'a>> {
     let entries = group.spec.tasks.iter();
     entries
-        .map(|entry| member(world, group, notes, entry))
+        .map(|entry| member(cache, group, notes, entry))
         .collect()
 }
 
 fn member<'a>(
-    world: &World,
-    group: &'a Group,
-    notes: &Notes,
+    cache: &ObjectCache,
+    group: &'a CachedGroup,
+    notes: &GroupExpectations,
     entry: &'a GroupMember,
-) -> Member<'a> {
+) -> MemberDiff<'a> {
     let name = format!("{}-{}", group.key.name, entry.name);
     let mut records = group.status.members.iter();
     let record = records.find(|record| record.name == entry.name);
-    let as_before = record.filter(|_| is_followed(group));
-    let mut member = Member {
+    let as_before = record.filter(|_| is_up_to_date(group));
+    let mut member = MemberDiff {
         entry,
         key: group.key.sibling(&name),
         digest: as_before.map_or_else(|| entry.digest(), |record| record.digest.clone()),
         record,
-        life: Life::Absent,
-        need: Need::Nothing,
+        phase: MemberPhase::Absent,
+        action: MemberAction::Nothing,
     };
-    let task = world.tasks.get(&member.key);
+    let task = cache.tasks.get(&member.key);
     let own = task.filter(|task| task.meta.is_owned_by(&group.meta.uid));
     let changed = member
         .record
         .is_some_and(|record| record.digest != member.digest);
     if let Some(own) = own {
-        member.life = life(own);
+        member.phase = member_phase(own);
         let own = Arc::clone(own);
-        // An entry that comes back while the task goes that it had before asks for another.
+        // An entry that is re-added while its previous task is terminating needs a new task.
         let returns = member.record.is_none() && !group.status.members.is_empty();
         let changed = changed || returns && own.meta.deleting;
-        member.need = match (changed, own.meta.deleting) {
-            (false, _) => Need::Nothing,
-            (true, false) => Need::Follow(own),
-            // Another is made when it is gone.
-            (true, true) => Need::Name(own),
+        member.action = match (changed, own.meta.deleting) {
+            (false, _) => MemberAction::Nothing,
+            (true, false) => MemberAction::Update(own),
+            // A new task is created once this one is gone.
+            (true, true) => MemberAction::AwaitName(own),
         };
     } else if let Some(end) = gone(group, notes, &member).filter(|_| !changed) {
-        member.life = Life::Ended(end);
+        member.phase = MemberPhase::Ended(end);
     } else {
-        member.need = task.map_or(Need::Make, |other| Need::Name(Arc::clone(other)));
+        member.action = task.map_or(MemberAction::Create, |other| {
+            MemberAction::AwaitName(Arc::clone(other))
+        });
     }
     member
 }
 
-/// True if the members were brought to what the spec says since it last changed. Their digests need not
-/// be reckoned then, which is most of the work of a look at a large group.
-fn is_followed(group: &Group) -> bool {
+/// Whether the members already match the current spec generation. If so, the digests need not be
+/// recomputed, which is most of the work for a large group.
+fn is_up_to_date(group: &CachedGroup) -> bool {
     let status = &group.status;
     let mut conditions = status.conditions.iter();
     let created = conditions.find(|condition| condition.kind == CREATED);
@@ -111,14 +117,18 @@ fn is_followed(group: &Group) -> bool {
         && created.is_some_and(|created| created.status == "True")
 }
 
-/// How a member ended that somebody deleted; `None` for one that was never made.
-fn gone(group: &Group, notes: &Notes, member: &Member<'_>) -> Option<TaskState> {
+/// Returns the final state of a deleted member, or `None` if it was never created.
+fn gone(
+    group: &CachedGroup,
+    notes: &GroupExpectations,
+    member: &MemberDiff<'_>,
+) -> Option<TaskState> {
     if let Some(record) = member.record {
         let end = notes.left(&member.key).or(record.ended);
         return Some(end.unwrap_or(TaskState::Killed));
     }
-    // An earlier release noted no members, and made none after the group had begun.
-    let unnoted = group.status.members.is_empty() && group.has_begun();
+    // Older releases kept no member records, and created no members after the group had started.
+    let unnoted = group.status.members.is_empty() && group.has_started();
     let finished = group.status.phase.as_deref() == Some("Finished");
     let end = if finished {
         TaskState::Finished
@@ -128,18 +138,18 @@ fn gone(group: &Group, notes: &Notes, member: &Member<'_>) -> Option<TaskState> 
     unnoted.then_some(end)
 }
 
-fn life(task: &Task) -> Life {
+fn member_phase(task: &CachedTask) -> MemberPhase {
     if let Some(state) = end(task) {
-        Life::Ended(state)
+        MemberPhase::Ended(state)
     } else if task.state.is_active() || task.state == TaskState::Unknown {
-        Life::Runs
+        MemberPhase::Running
     } else {
-        Life::Waits
+        MemberPhase::Pending
     }
 }
 
-/// The state in which a task has ended for good.
-pub(super) fn end(task: &Task) -> Option<TaskState> {
+/// Returns the task's final state if it has terminated permanently.
+pub(super) fn end(task: &CachedTask) -> Option<TaskState> {
     let last = task.retry_at_ms.is_none() || task.meta.deleting;
     (task.state.is_terminal() && last).then_some(task.state)
 }

@@ -1,11 +1,12 @@
-//! The status of a group: its phase, and the conditions `Created`, `Complete` and `Failed`.
+//! The status of a group: its phase, and the conditions `CreatedCondition`, `Complete` and
+//! `Failed`.
 //!
 //! | members | phase | `Complete` | `Failed` |
 //! |---|---|---|---|
-//! | some wait or run, none was placed yet | Pending | | |
-//! | some wait or run | Running | | |
-//! | all finished | Finished | True | |
-//! | all ended, not all well | Failed | False | True |
+//! | some pending or running, none placed yet | Pending | | |
+//! | some pending or running | Running | | |
+//! | all succeeded | Finished | True | |
+//! | all terminated, not all succeeded | Failed | False | True |
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{OwnerReference, Time};
 use manifests::condition::{self, Condition};
@@ -13,32 +14,32 @@ use manifests::kinds::TaskGroupStatus;
 use manifests::lifecycle::{TaskState, outcome};
 use serde_json::json;
 
-use super::members::{Life, Member, Need};
+use super::members::{MemberAction, MemberDiff, MemberPhase};
 use super::writes::record;
-use crate::effect::Record;
-use crate::model::{Group, Task};
+use crate::effect::EventRecord;
+use crate::model::{CachedGroup, CachedTask};
 use crate::ops;
-use crate::reconcile::Write;
+use crate::reconcile::ReconcileWrite;
 
-/// The condition that says whether the tasks are as the spec has them.
+/// The condition that says whether the tasks match the spec.
 pub(super) const CREATED: &str = "Created";
 
-/// Members named in one message.
+/// Maximum members named in one message.
 const NAMED_MAX: usize = 3;
 
-/// The status that is true now. `refused` is what the server said when it refused the members.
+/// Computes the current status. `refused` is the server's message if it rejected the members.
 pub(super) fn status(
-    group: &Group,
-    members: &[Member<'_>],
+    group: &CachedGroup,
+    members: &[MemberDiff<'_>],
     refused: Option<&str>,
     now_ms: u64,
 ) -> TaskGroupStatus {
-    let lives: Vec<Life> = members.iter().map(|member| member.life).collect();
-    let count = |which: fn(&Life) -> bool| {
+    let lives: Vec<MemberPhase> = members.iter().map(|member| member.phase).collect();
+    let count = |which: fn(&MemberPhase) -> bool| {
         let count = lives.iter().filter(|life| which(life)).count();
         i64::try_from(count).unwrap_or(i64::MAX)
     };
-    let phase = phase(&lives, group.has_begun());
+    let phase = phase(&lives, group.has_started());
     let now = ops::moment(now_ms);
     let mut conditions = group.status.conditions.clone();
     let created = created(group, members, refused);
@@ -46,9 +47,9 @@ pub(super) fn status(
     end(&mut conditions, phase, members, &now);
     TaskGroupStatus {
         phase: Some(phase.to_owned()),
-        running: count(|life| *life == Life::Runs),
+        running: count(|life| *life == MemberPhase::Running),
         finished: count(|life| *life == FINISHED),
-        failed: count(|life| matches!(life, Life::Ended(_)) && *life != FINISHED),
+        failed: count(|life| matches!(life, MemberPhase::Ended(_)) && *life != FINISHED),
         observed_generation: group.generation,
         author: group.status.author.clone(),
         members: members.iter().filter_map(record).collect(),
@@ -56,32 +57,33 @@ pub(super) fn status(
     }
 }
 
-const FINISHED: Life = Life::Ended(TaskState::Finished);
+const FINISHED: MemberPhase = MemberPhase::Ended(TaskState::Finished);
 
-/// The phase of a group with such members. `begun`: one was placed before.
-pub(super) fn phase(lives: &[Life], begun: bool) -> &'static str {
-    let open = |life: &Life| matches!(life, Life::Waits | Life::Runs);
-    let placed = |life: &Life| match life {
-        Life::Runs => true,
-        // One that was killed may never have had a place.
-        Life::Ended(state) => *state != TaskState::Killed,
-        Life::Absent | Life::Waits => false,
+/// Returns the group's phase given its members' phases. `begun` says whether a member was ever
+/// placed.
+pub(super) fn phase(lives: &[MemberPhase], begun: bool) -> &'static str {
+    let open = |life: &MemberPhase| matches!(life, MemberPhase::Pending | MemberPhase::Running);
+    let placed = |life: &MemberPhase| match life {
+        MemberPhase::Running => true,
+        // A killed task may never have been placed.
+        MemberPhase::Ended(state) => *state != TaskState::Killed,
+        MemberPhase::Absent | MemberPhase::Pending => false,
     };
     let begun = begun || lives.iter().any(placed);
     if lives.iter().any(open) {
         if begun { "Running" } else { "Pending" }
     } else if lives.iter().all(|life| *life == FINISHED) {
         "Finished"
-    } else if !begun && lives.iter().all(|life| *life == Life::Absent) {
+    } else if !begun && lives.iter().all(|life| *life == MemberPhase::Absent) {
         "Pending"
     } else {
         "Failed"
     }
 }
 
-/// Sets `Complete` and `Failed` for a group that has ended, and takes them away from one that has not.
-fn end(conditions: &mut Vec<Condition>, phase: &str, members: &[Member<'_>], now: &Time) {
-    let told = match phase {
+/// Sets `Complete` and `Failed` if the group has terminated, and removes them otherwise.
+fn end(conditions: &mut Vec<Condition>, phase: &str, members: &[MemberDiff<'_>], now: &Time) {
+    let terminal = match phase {
         "Finished" => outcome(TaskState::Finished, Some("Finished"), None, Some(now)),
         "Failed" => {
             let why = list(members.iter().filter_map(unfinished).collect());
@@ -95,23 +97,28 @@ fn end(conditions: &mut Vec<Condition>, phase: &str, members: &[Member<'_>], now
         _open => Vec::new(),
     };
     conditions.retain(|known| {
-        known.kind == CREATED || told.iter().any(|condition| condition.kind == known.kind)
+        known.kind == CREATED
+            || terminal
+                .iter()
+                .any(|condition| condition.kind == known.kind)
     });
-    for condition in told {
+    for condition in terminal {
         condition::set(conditions, condition);
     }
 }
 
-fn unfinished(member: &Member<'_>) -> Option<String> {
+fn unfinished(member: &MemberDiff<'_>) -> Option<String> {
     let name = &member.key.name;
-    match member.life {
+    match member.phase {
         FINISHED => None,
-        Life::Ended(state) => Some(format!("task {name} ended as {state}")),
-        Life::Absent | Life::Waits | Life::Runs => Some(format!("task {name} was not made")),
+        MemberPhase::Ended(state) => Some(format!("task {name} ended as {state}")),
+        MemberPhase::Absent | MemberPhase::Pending | MemberPhase::Running => {
+            Some(format!("task {name} was not created"))
+        }
     }
 }
 
-/// `a, b, c and 2 more`.
+/// Formats a list as `a, b, c and 2 more`.
 fn list(texts: Vec<String>) -> String {
     let more = texts.len().saturating_sub(NAMED_MAX);
     let named = texts.into_iter().take(NAMED_MAX).collect::<Vec<_>>();
@@ -123,15 +130,15 @@ fn list(texts: Vec<String>) -> String {
     }
 }
 
-/// Whether the tasks are as the spec says.
-struct Created {
-    /// `Unknown` while nobody has to do anything.
+/// The value of the `Created` condition.
+struct CreatedCondition {
+    /// `Unknown` while the problem will resolve without user action.
     status: &'static str,
     reason: &'static str,
     message: Option<String>,
 }
 
-impl Created {
+impl CreatedCondition {
     fn at(self, now: &Time) -> Condition {
         Condition {
             kind: CREATED.to_owned(),
@@ -143,57 +150,64 @@ impl Created {
     }
 }
 
-fn created(group: &Group, members: &[Member<'_>], refused: Option<&str>) -> Created {
+fn created(
+    group: &CachedGroup,
+    members: &[MemberDiff<'_>],
+    refused: Option<&str>,
+) -> CreatedCondition {
     let (mut taken, mut leaving) = (Vec::new(), Vec::new());
     for member in members {
         let name = &member.key.name;
-        match &member.need {
-            Need::Name(task) if is_leaving(group, task) => leaving.push(name.to_string()),
-            Need::Name(_) => taken.push((&*member.entry.name, name.to_string())),
-            Need::Nothing | Need::Make | Need::Follow(_) => {}
+        match &member.action {
+            MemberAction::AwaitName(task) if is_leaving(group, task) => {
+                leaving.push(name.to_string())
+            }
+            MemberAction::AwaitName(_) => taken.push((&*member.entry.name, name.to_string())),
+            MemberAction::Nothing | MemberAction::Create | MemberAction::Update(_) => {}
         }
     }
     let (status, reason, message) = if !taken.is_empty() {
         let text = match &taken[..] {
             [(member, task)] => format!(
-                "task {task} exists and is not of this group: rename member {member}, or delete that \
-                 task"
+                "task {task} exists and does not belong to this group: rename member {member}, or \
+                 delete that task"
             ),
             _several => format!(
-                "tasks exist that are not of this group: rename its members, or delete {}",
+                "tasks exist that do not belong to this group: rename its members, or delete {}",
                 list(taken.into_iter().map(|(_, task)| task).collect())
             ),
         };
         ("False", "NameTaken", text)
     } else if let Some(refused) = refused {
-        let text = format!("the server refuses the tasks of the group: {refused}");
+        let text = format!("the server rejected the group's tasks: {refused}");
         ("False", "Refused", text)
     } else if !leaving.is_empty() {
         let text = format!("earlier tasks are still being deleted: {}", list(leaving));
         ("Unknown", "NameInUse", text)
     } else {
-        return Created {
+        return CreatedCondition {
             status: "True",
             reason: "MembersCreated",
             message: None,
         };
     };
-    Created {
+    CreatedCondition {
         status,
         reason,
         message: Some(message),
     }
 }
 
-/// True for a task that goes by itself: it is being deleted, or an earlier group of this name made it.
-fn is_leaving(group: &Group, task: &Task) -> bool {
+/// Whether the task will go away by itself: it is being deleted, or belongs to an earlier group of
+/// this name.
+fn is_leaving(group: &CachedGroup, task: &CachedTask) -> bool {
     let earlier =
         |owner: &OwnerReference| owner.kind == "TaskGroup" && owner.name == *group.key.name;
     task.meta.deleting || task.meta.owners.iter().any(earlier)
 }
 
-/// An event for people when the members cannot be made.
-pub(super) fn news(group: &Group, status: &TaskGroupStatus) -> Option<Record> {
+/// Returns a warning Event if the members cannot be created, and the reason is new.
+pub(super) fn failure_event(group: &CachedGroup, status: &TaskGroupStatus) -> Option<EventRecord> {
     let of = |status: &TaskGroupStatus| {
         let mut conditions = status.conditions.iter();
         conditions
@@ -205,7 +219,7 @@ pub(super) fn news(group: &Group, status: &TaskGroupStatus) -> Option<Record> {
     if before.is_some_and(|before| before.message == now.message) {
         return None;
     }
-    Some(Record {
+    Some(EventRecord {
         kind: "TaskGroup",
         namespace: group.key.namespace.to_string(),
         name: group.key.name.to_string(),
@@ -217,8 +231,8 @@ pub(super) fn news(group: &Group, status: &TaskGroupStatus) -> Option<Record> {
     })
 }
 
-pub(super) fn write(group: &Group, status: &TaskGroupStatus) -> Write {
-    // A merge keeps what it does not name: empty lists are named too.
+pub(super) fn write(group: &CachedGroup, status: &TaskGroupStatus) -> ReconcileWrite {
+    // A merge patch keeps omitted fields, so send empty lists explicitly.
     let status = json!({
         "phase": status.phase,
         "running": status.running,
@@ -228,5 +242,5 @@ pub(super) fn write(group: &Group, status: &TaskGroupStatus) -> Write {
         "members": status.members,
         "conditions": status.conditions,
     });
-    Write::status(group, &status)
+    ReconcileWrite::status(group, &status)
 }

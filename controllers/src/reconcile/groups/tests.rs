@@ -1,4 +1,4 @@
-//! Groups whose members are in every state, and what is written about them.
+//! Tests the writes for groups with members in every state.
 
 use kube::CustomResourceExt;
 use manifests::kinds::{self, GroupMember, TaskSpec};
@@ -6,13 +6,13 @@ use manifests::lifecycle::TaskState;
 use manifests::schema::structural;
 use serde_json::{Value, json};
 
-use super::Groups;
+use super::GroupReconciler;
 use super::writes::{ABSENT, EMPTIED};
-use crate::reconcile::tests::Rig;
+use crate::reconcile::tests::ReconcilerFixture;
 
 const UID: &str = "uid-g";
 
-/// The entry of a member that runs `true`.
+/// Returns the entry of a member that runs `true`.
 fn entry(name: &str) -> Value {
     json!({ "name": name, "spec": { "command": ["true"] } })
 }
@@ -22,7 +22,7 @@ fn digest(name: &str) -> String {
     entry.digest()
 }
 
-/// A task of the group with this uid.
+/// Returns a task owned by the group with this uid.
 fn task(uid: &str, state: TaskState) -> Value {
     let owner = json!({
         "apiVersion": "stoa.dev/v1", "kind": "TaskGroup", "name": "g", "uid": uid,
@@ -40,9 +40,13 @@ fn group(members: &[&str], status: &Value) -> Value {
     json!({ "metadata": { "uid": UID }, "spec": spec, "status": status })
 }
 
-/// A group with these members, and a task `g-NAME` for each of these.
-fn rig(members: &[&str], status: &Value, tasks: &[(&str, Value)]) -> Rig<Groups> {
-    let mut rig = Rig::new(Groups::default());
+/// Sets up a group with these members, and a task `g-NAME` for each of `tasks`.
+fn rig(
+    members: &[&str],
+    status: &Value,
+    tasks: &[(&str, Value)],
+) -> ReconcilerFixture<GroupReconciler> {
+    let mut rig = ReconcilerFixture::new(GroupReconciler::default());
     for (name, task) in tasks {
         rig.see("tasks", &format!("g-{name}"), task.clone());
     }
@@ -50,7 +54,7 @@ fn rig(members: &[&str], status: &Value, tasks: &[(&str, Value)]) -> Rig<Groups>
     rig
 }
 
-/// Phase and conditions in few words: `Failed Created=True Complete=False Failed=True`.
+/// Summarises the phase and conditions, e.g. `Failed Created=True Complete=False Failed=True`.
 fn words(status: &Value) -> String {
     let conditions = status["conditions"].as_array().into_iter().flatten();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
@@ -71,7 +75,7 @@ fn a_group_is_complete_when_all_its_members_finished() {
     for state in TaskState::ALL {
         let expected = match state {
             TaskState::Finished => FINISHED,
-            // One that never started is started elsewhere, whatever its policy.
+            // A task that never started is restarted elsewhere, regardless of its policy.
             TaskState::Dropped
             | TaskState::Pending
             | TaskState::Staging
@@ -102,7 +106,7 @@ fn a_member_that_was_deleted_counts_as_it_ended() {
     for (ended, other, expected) in [
         (json!("Finished"), TaskState::Finished, FINISHED),
         (json!("Failed"), TaskState::Finished, FAILED),
-        // It was deleted before its end, which nobody noted.
+        // It was deleted before it terminated, and no final state was recorded.
         (Value::Null, TaskState::Finished, FAILED),
         (Value::Null, running, RUNNING),
         (Value::Null, pending, "Pending Created=True"),
@@ -116,7 +120,7 @@ fn a_member_that_was_deleted_counts_as_it_ended() {
 }
 
 #[test]
-fn a_taken_name_is_told_and_nothing_is_made() {
+fn a_name_conflict_is_reported_and_nothing_is_created() {
     let stranger = json!({ "spec": { "framework": "f", "group": "g", "command": ["true"] } });
     let mut rig = rig(&["a", "b"], &json!({}), &[("b", stranger)]);
     let written = rig.writes();
@@ -148,13 +152,13 @@ fn an_entry_that_comes_back_while_its_task_goes_gets_another() {
     let mut rig = rig(&["a", "b"], &status, &tasks);
     let written = rig.writes();
     assert_eq!(words(&written[0]["status"]), "Running Created=Unknown");
-    // With a record, the second would count as killed by a person.
+    // With a record, the second would count as killed by a user.
     let members = written[0]["status"]["members"].as_array().unwrap();
     assert_eq!(members.len(), 1, "{members:?}");
 }
 
 #[test]
-fn what_the_server_refuses_is_told_and_tried_again() {
+fn a_rejection_is_reported_and_retried() {
     let mut rig = rig(&["a"], &json!({}), &[]);
     assert_eq!(rig.refused(403, "exceeded quota"), 1);
     let written = rig.writes();
@@ -166,7 +170,7 @@ fn what_the_server_refuses_is_told_and_tried_again() {
             .contains("exceeded quota")
     );
     rig.see("taskgroups", "g", group(&["a"], &written[0]["status"]));
-    assert!(rig.writes().is_empty(), "it is told once");
+    assert!(rig.writes().is_empty(), "it is reported once");
     rig.now_ms += 10_000;
     let kinds: Vec<_> = rig
         .writes()
@@ -192,11 +196,11 @@ fn a_changed_entry_changes_its_task_and_no_other() {
     ];
     let status = json!({ "phase": "Running", "members": members });
     let mut rig = rig(&["a", "b", "gone", "stays-away", "new"], &status, &tasks);
-    let writes = rig.tend().writes;
+    let writes = rig.reconcile().writes;
     let operations = writes.iter().flat_map(|write| &write.operations);
-    let told = operations.map(|o| format!("{:?} {}", o.verb, o.target.name));
+    let reported = operations.map(|o| format!("{:?} {}", o.verb, o.target.name));
     assert_eq!(
-        told.collect::<Vec<_>>(),
+        reported.collect::<Vec<_>>(),
         [
             "Patch g",
             "Delete g-removed",
@@ -208,11 +212,11 @@ fn a_changed_entry_changes_its_task_and_no_other() {
     );
     let spec = &writes[0].operations[3].body["spec"];
     assert_eq!(spec["command"], json!(["true"]));
-    // A person may have killed it, and the entry does not speak of that.
+    // A user may have killed it, and the entry's `killed` did not change.
     assert!(spec.get("killed").is_none(), "{spec}");
 }
 
-/// A merge patch would keep a field that the entry no longer names.
+/// A merge patch would keep a field that was removed from the entry.
 #[test]
 fn every_field_of_a_member_follows_its_entry() {
     let schema = structural(&kinds::Task::crd(), kinds::VERSION).unwrap();
@@ -225,7 +229,7 @@ fn every_field_of_a_member_follows_its_entry() {
         let known = EMPTIED.contains(&field)
             || ABSENT.contains(&field)
             || apart.contains(&field)
-            || kinds::group::NOT_OF_ENTRY.contains(&field)
+            || kinds::group::SYSTEM_SET_FIELDS.contains(&field)
             || always.get(field).is_some();
         assert!(known, "{field} is to be emptied before it is written");
     }

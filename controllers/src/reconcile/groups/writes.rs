@@ -1,16 +1,16 @@
-//! What is written so that a group's tasks are as its spec says.
+//! Builds the writes that make a group's tasks match its spec.
 
-use manifests::bundle::Operation;
+use manifests::bundle::TransactionOperation;
 use manifests::kinds::{API_VERSION, MemberStatus};
 use serde_json::{Value, json};
 
-use super::members::{Life, Member, Need};
-use crate::model::{Group, Key, Task};
+use super::members::{MemberAction, MemberDiff, MemberPhase};
+use crate::model::{CachedGroup, CachedTask, ObjectKey};
+use crate::object_cache::ObjectCache;
 use crate::ops;
-use crate::world::World;
 
-/// Maps in a task's spec. A merge patch keeps the keys that it does not name, so they are emptied before
-/// the entry's are written.
+/// Map-valued fields of a task spec. A merge patch keeps omitted keys, so these are cleared before
+/// the entry's values are written.
 pub(super) const EMPTIED: [&str; 12] = [
     "affinity",
     "env",
@@ -26,7 +26,7 @@ pub(super) const EMPTIED: [&str; 12] = [
     "lifecycle",
 ];
 
-/// Fields that may be absent, and are written as a whole.
+/// Optional fields that are replaced as a whole.
 pub(super) const ABSENT: [&str; 24] = [
     "bid",
     "expectedDuration",
@@ -54,35 +54,39 @@ pub(super) const ABSENT: [&str; 24] = [
     "containers",
 ];
 
-/// One transaction that brings all tasks of a group to what its spec says.
+/// One transaction that makes all tasks of a group match its spec.
 #[derive(Debug, Default)]
-pub(super) struct Plan {
-    pub(super) operations: Vec<Operation>,
-    /// The tasks it writes, and the least version at which each is seen again.
-    pub(super) awaited: Vec<(Key, u64)>,
+pub(super) struct GroupWritePlan {
+    pub(super) operations: Vec<TransactionOperation>,
+    /// The tasks that it writes, and the minimum resourceVersion at which each will be observed.
+    pub(super) awaited: Vec<(ObjectKey, u64)>,
 }
 
-/// The plan; empty if there is nothing to do. As long as one name is taken, no member is made: a
-/// group starts as a whole.
-pub(super) fn plan(world: &World, group: &Group, members: &[Member<'_>]) -> Plan {
-    let mut plan = Plan::default();
-    for task in world.members_of(&group.key) {
+/// Builds the plan, which is empty if there is nothing to do. No member is created while any name
+/// is taken, because a group starts as a whole.
+pub(super) fn plan(
+    cache: &ObjectCache,
+    group: &CachedGroup,
+    members: &[MemberDiff<'_>],
+) -> GroupWritePlan {
+    let mut plan = GroupWritePlan::default();
+    for task in cache.members_of(&group.key) {
         let named = members.iter().any(|member| member.key == task.key);
         if !named && !task.meta.deleting {
             let uid = &task.meta.uid;
             plan.add(task, [ops::delete("tasks", &task.key, uid, None)]);
         }
     }
-    let taken = |member: &Member<'_>| matches!(member.need, Need::Name(_));
+    let taken = |member: &MemberDiff<'_>| matches!(member.action, MemberAction::AwaitName(_));
     let whole = !members.iter().any(taken);
     for member in members {
-        match &member.need {
-            Need::Make if whole => {
+        match &member.action {
+            MemberAction::Create if whole => {
                 plan.operations.push(make(group, member));
                 plan.awaited.push((member.key.clone(), 0));
             }
-            Need::Follow(task) => plan.add(task, follow(task, member)),
-            Need::Make | Need::Nothing | Need::Name(_) => {}
+            MemberAction::Update(task) => plan.add(task, follow(task, member)),
+            MemberAction::Create | MemberAction::Nothing | MemberAction::AwaitName(_) => {}
         }
     }
     if !plan.operations.is_empty() {
@@ -91,27 +95,32 @@ pub(super) fn plan(world: &World, group: &Group, members: &[Member<'_>]) -> Plan
     plan
 }
 
-impl Plan {
-    /// Writes about a task that is there: each gives it a higher version.
-    fn add(&mut self, task: &Task, operations: impl IntoIterator<Item = Operation>) {
+impl GroupWritePlan {
+    /// Adds writes to an existing task, which increase its resourceVersion.
+    fn add(
+        &mut self,
+        task: &CachedTask,
+        operations: impl IntoIterator<Item = TransactionOperation>,
+    ) {
         self.operations.extend(operations);
         self.awaited.push((task.key.clone(), task.meta.version + 1));
     }
 }
 
-/// Notes which entries the tasks are made from, in the same transaction, unless the group has changed.
-fn note(group: &Group, members: &[Member<'_>], whole: bool) -> Operation {
-    let records = members.iter().filter_map(|member| match member.need {
-        Need::Make if whole => Some(afresh(member)),
-        Need::Follow(_) => Some(afresh(member)),
-        Need::Make | Need::Nothing | Need::Name(_) => record(member),
+/// Records the members' entries in the status, in the same transaction and on condition that the
+/// group is unchanged.
+fn note(group: &CachedGroup, members: &[MemberDiff<'_>], whole: bool) -> TransactionOperation {
+    let records = members.iter().filter_map(|member| match member.action {
+        MemberAction::Create if whole => Some(new_record(member)),
+        MemberAction::Update(_) => Some(new_record(member)),
+        MemberAction::Create | MemberAction::Nothing | MemberAction::AwaitName(_) => record(member),
     });
     let status = json!({ "members": records.collect::<Vec<_>>() });
     let body = json!({ "metadata": ops::unchanged(&group.meta), "status": status });
     ops::patch_status("taskgroups", &group.key, body)
 }
 
-fn afresh(member: &Member<'_>) -> MemberStatus {
+fn new_record(member: &MemberDiff<'_>) -> MemberStatus {
     MemberStatus {
         name: member.entry.name.clone(),
         digest: member.digest.clone(),
@@ -120,21 +129,22 @@ fn afresh(member: &Member<'_>) -> MemberStatus {
     }
 }
 
-/// What the status says of a member; nothing of one that was never made.
-pub(super) fn record(member: &Member<'_>) -> Option<MemberStatus> {
-    let ended = match member.life {
-        Life::Ended(state) => Some(state),
-        Life::Absent | Life::Waits | Life::Runs => None,
+/// Returns a member's status record, or `None` if it was never created.
+pub(super) fn record(member: &MemberDiff<'_>) -> Option<MemberStatus> {
+    let ended = match member.phase {
+        MemberPhase::Ended(state) => Some(state),
+        MemberPhase::Absent | MemberPhase::Pending | MemberPhase::Running => None,
     };
-    // A task without a record was made by an earlier release, from the entry as it is, unless it is only
-    // in the way of another.
-    let is_own = member.life != Life::Absent && !matches!(member.need, Need::Name(_));
-    let unnoted = is_own.then(|| afresh(member));
+    // A task without a record was created by an older release from the current entry, unless it
+    // merely occupies the name.
+    let is_own =
+        member.phase != MemberPhase::Absent && !matches!(member.action, MemberAction::AwaitName(_));
+    let unnoted = is_own.then(|| new_record(member));
     let known = member.record.cloned().or(unnoted)?;
     Some(MemberStatus { ended, ..known })
 }
 
-fn make(group: &Group, member: &Member<'_>) -> Operation {
+fn make(group: &CachedGroup, member: &MemberDiff<'_>) -> TransactionOperation {
     let mut spec = member.entry.fields();
     spec.insert("framework".to_owned(), json!(group.spec.framework));
     spec.insert("group".to_owned(), json!(&*group.key.name));
@@ -160,20 +170,21 @@ fn make(group: &Group, member: &Member<'_>) -> Operation {
     ops::create("tasks", key, body)
 }
 
-/// Gives a task what its entry asks for now.
-fn follow(task: &Task, member: &Member<'_>) -> [Operation; 2] {
+/// Returns the patches that update a task to its current entry.
+fn follow(task: &CachedTask, member: &MemberDiff<'_>) -> [TransactionOperation; 2] {
     let emptied: Value = EMPTIED.iter().map(|name| (*name, Value::Null)).collect();
     let mut spec = member.entry.fields();
     for field in ABSENT {
         spec.entry(field).or_insert(Value::Null);
     }
-    // It is not emptied first: without it, the ports that the task has meanwhile would mean something else.
+    // `network` is not cleared first, because that would change the meaning of the task's ports in
+    // between.
     if let Some(Value::Object(network)) = spec.get_mut("network") {
         for field in ["mode", "hostname"] {
             network.entry(field).or_insert(Value::Null);
         }
     }
-    // A person may have killed this one. That stands unless the entry has changed in this very point.
+    // Keep a user's kill, unless the entry's own `killed` field changed.
     let (now, before) = (member.entry.spec.killed, member.record);
     if before.is_some_and(|before| before.killed == now) {
         spec.remove("killed");

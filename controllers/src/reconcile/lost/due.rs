@@ -1,4 +1,5 @@
-//! When the tasks of a silent agent run elsewhere, and the sentence that tells it.
+//! Computes when the tasks of an unreachable agent are replaced, and the status message that says
+//! so.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,43 +7,43 @@ use std::sync::Arc;
 use manifests::kinds::{GroupPlacement, Scheduler};
 use manifests::lifecycle::TaskState;
 
-use crate::model::{Agent, Key, Task, Thing};
+use crate::model::{CachedAgent, CachedTask, ObjectKey, ObjectRef};
+use crate::object_cache::{ObjectCache, object_ref};
 use crate::ops;
-use crate::world::{World, thing};
 
-/// Tasks that are given up together: one, or all members of a group that have to be on one agent.
+/// Tasks that are marked lost together: one task, or all members of a colocated group.
 #[derive(Debug)]
-pub(super) struct Unit<'a> {
-    first: &'a Arc<Task>,
-    /// All of them.
-    pub(super) tasks: Vec<&'a Arc<Task>>,
-    /// When.
+pub(super) struct ReplacementUnit<'a> {
+    first: &'a Arc<CachedTask>,
+    /// All tasks of the unit.
+    pub(super) tasks: Vec<&'a Arc<CachedTask>>,
+    /// When the unit is due for replacement.
     pub(super) at_ms: u64,
 }
 
-impl Unit<'_> {
-    /// What its write is known by.
-    pub(super) fn about(&self) -> Thing {
-        thing(&**self.first)
+impl ReplacementUnit<'_> {
+    /// Returns the object that identifies the unit's write.
+    pub(super) fn about(&self) -> ObjectRef {
+        object_ref(&**self.first)
     }
 }
 
-/// What is given up at some time if the agent stays silent. Tasks that do not say yet that they are Unreachable
-/// are left out until they do.
-pub(super) fn units<'a>(world: &'a World, agent: &Agent) -> Vec<Unit<'a>> {
-    let mut seen: BTreeSet<&Key> = BTreeSet::new();
+/// Returns the units that will be replaced if the agent stays unreachable. Tasks are included only
+/// once their state is Unreachable.
+pub(super) fn units<'a>(cache: &'a ObjectCache, agent: &CachedAgent) -> Vec<ReplacementUnit<'a>> {
+    let mut seen: BTreeSet<&ObjectKey> = BTreeSet::new();
     let mut units = Vec::new();
-    for task in world.tasks_on(&agent.name) {
+    for task in cache.tasks_on(&agent.name) {
         if seen.contains(&task.key) {
             continue;
         }
-        let tasks = companions(world, task);
+        let tasks = companions(cache, task);
         seen.extend(tasks.iter().map(|task| &task.key));
         let silent = tasks
             .iter()
             .all(|task| task.state == TaskState::Unreachable);
-        if let Some(at_ms) = at_ms(world, agent, &tasks).filter(|_| silent) {
-            units.push(Unit {
+        if let Some(at_ms) = at_ms(cache, agent, &tasks).filter(|_| silent) {
+            units.push(ReplacementUnit {
                 first: task,
                 tasks,
                 at_ms,
@@ -52,43 +53,50 @@ pub(super) fn units<'a>(world: &'a World, agent: &Agent) -> Vec<Unit<'a>> {
     units
 }
 
-/// The task, or all members of its group on this agent if they have to be on one.
-fn companions<'a>(world: &'a World, task: &'a Arc<Task>) -> Vec<&'a Arc<Task>> {
-    let group = world.group_of(task);
+/// Returns the task, or all members of its colocated group on this agent.
+fn companions<'a>(cache: &'a ObjectCache, task: &'a Arc<CachedTask>) -> Vec<&'a Arc<CachedTask>> {
+    let group = cache.group_of(task);
     match group.filter(|group| group.placement == GroupPlacement::SameAgent) {
         Some(group) => {
-            let here = |mate: &&Arc<Task>| mate.is_active() && mate.agent == task.agent;
-            world.members_of(&group.key).filter(here).collect()
+            let here = |mate: &&Arc<CachedTask>| mate.is_active() && mate.agent == task.agent;
+            cache.members_of(&group.key).filter(here).collect()
         }
         None => vec![task],
     }
 }
 
-/// When the last of these tasks may run elsewhere; `None` if one of them waits for the agent.
-fn at_ms(world: &World, agent: &Agent, tasks: &[&Arc<Task>]) -> Option<u64> {
+/// Returns when all these tasks may be replaced, or `None` if any waits for the agent indefinitely.
+fn at_ms(cache: &ObjectCache, agent: &CachedAgent, tasks: &[&Arc<CachedTask>]) -> Option<u64> {
     let spans = tasks.iter().map(|task| {
-        let framework = world.frameworks.get(&task.framework);
+        let framework = cache.frameworks.get(&task.framework);
         let external = framework.is_some_and(|of| of.scheduler == Scheduler::External);
-        task.patience.span(external).filter(|_| !task.meta.deleting)
+        task.lost_timeout
+            .span(external)
+            .filter(|_| !task.meta.deleting)
     });
     let longest = spans.collect::<Option<Vec<_>>>()?.into_iter().max()?;
     Some(agent.since_ms.saturating_add(longest.ms()))
 }
 
-/// Since when the agent of a task is silent, what follows from that, and how a person ends the wait.
-pub(in crate::reconcile) fn outlook(world: &World, agent: &Agent, task: &Arc<Task>) -> String {
+/// Returns the status message of an unreachable task: since when, what happens next, and how to end
+/// the wait.
+pub(in crate::reconcile) fn unreachable_message(
+    cache: &ObjectCache,
+    agent: &CachedAgent,
+    task: &Arc<CachedTask>,
+) -> String {
     let (name, since) = (&agent.name, ops::time(agent.since_ms));
-    let next = match at_ms(world, agent, &companions(world, task)) {
-        Some(at_ms) => format!("it runs elsewhere from {} on", ops::time(at_ms)),
-        None => "it waits for the agent".to_owned(),
+    let next = match at_ms(cache, agent, &companions(cache, task)) {
+        Some(at_ms) => format!("the task is replaced at {}", ops::time(at_ms)),
+        None => "the task waits for the agent".to_owned(),
     };
     let what = if agent.is_stopped() {
-        "has stopped, and has not told how the task ended"
+        "shut down without reporting how the task ended"
     } else {
-        "may still run the task"
+        "may still be running the task"
     };
     format!(
-        "agent {name} is silent since {since}, and {what}; {next}; `stoa delete agent {name}` \
-         says that the machine is gone, and ends the wait at once"
+        "agent {name} has been unreachable since {since}, and {what}; {next}; if the host is \
+         gone, `stoa delete agent {name}` ends the wait immediately"
     )
 }

@@ -1,53 +1,54 @@
-//! Why tasks stay on a silent agent though their time has come, told as its condition `TasksReplaced`.
+//! Why the replacement of an unreachable agent's tasks is deferred. Reported in its `TasksReplaced`
+//! condition.
 
 use manifests::condition::{self, Condition};
 use manifests::kinds::agent::TASKS_REPLACED;
 use serde_json::json;
 
-use crate::model::{Agent, Name};
+use crate::model::{CachedAgent, ObjectName};
 use crate::ops;
-use crate::reconcile::Write;
+use crate::reconcile::ReconcileWrite;
 
-/// How often it is looked at whether most agents are still silent.
-const CUT_MS: u64 = 10_000;
+/// Interval for rechecking whether most agents are still unreachable.
+const PARTITION_RECHECK_MS: u64 = 10_000;
 
-/// Why tasks stay where they are.
+/// Why the replacement of tasks is deferred.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Hold {
-    /// The agent may be back. That is known in a moment.
-    Listens,
-    /// Most agents fell silent together.
-    Cut,
-    /// Others go first, until this time.
-    Turn(u64),
+pub(super) enum ReplacementDelay {
+    /// The agent may be back. The next heartbeats will show.
+    AwaitingHeartbeats,
+    /// Most agents became unreachable together.
+    Partition,
+    /// Rate-limited until this time.
+    RateLimited(u64),
 }
 
-impl Hold {
-    /// When to look again.
+impl ReplacementDelay {
+    /// Returns when to check again.
     pub(super) fn until_ms(self, now_ms: u64) -> u64 {
         match self {
-            Self::Listens => now_ms + super::AGAIN_MS,
-            Self::Cut => now_ms + CUT_MS,
-            Self::Turn(at_ms) => at_ms,
+            Self::AwaitingHeartbeats => now_ms + super::RETRY_DELAY_MS,
+            Self::Partition => now_ms + PARTITION_RECHECK_MS,
+            Self::RateLimited(at_ms) => at_ms,
         }
     }
 
-    fn condition(self, agent: &Name, now_ms: u64) -> Option<Condition> {
+    fn condition(self, agent: &ObjectName, now_ms: u64) -> Option<Condition> {
         let (reason, message) = match self {
-            Self::Listens => return None,
-            Self::Cut => (
+            Self::AwaitingHeartbeats => return None,
+            Self::Partition => (
                 "MostAgentsSilent",
                 format!(
-                    "more than half of the agents fell silent together, as when a network is cut: their tasks \
-                     may still run, and are not started elsewhere until agents are back; `stoa delete agent \
-                     {agent}` says that this machine is gone"
+                    "more than half of the agents became unreachable together, which suggests a \
+                     network partition: their tasks may still be running, and are not replaced \
+                     until agents return; if this host is gone, run `stoa delete agent {agent}`"
                 ),
             ),
-            Self::Turn(at_ms) => (
+            Self::RateLimited(at_ms) => (
                 "OthersFirst",
                 format!(
-                    "many machines were lost, and their tasks start elsewhere one after another: those of this \
-                     agent from {} on",
+                    "many hosts were lost, so task replacement is rate-limited: this agent's \
+                     tasks are replaced at {}",
                     ops::time(at_ms)
                 ),
             ),
@@ -62,15 +63,20 @@ impl Hold {
     }
 }
 
-/// Writes what holds the tasks of the agent back, unless its conditions say so already.
-pub(super) fn tell(agent: &Agent, hold: Option<Hold>, now_ms: u64) -> Option<Write> {
+/// Returns the write that updates the agent's `TasksReplaced` condition, if it changed.
+pub(super) fn condition_write(
+    agent: &CachedAgent,
+    hold: Option<ReplacementDelay>,
+    now_ms: u64,
+) -> Option<ReconcileWrite> {
     let mut conditions = agent.conditions.clone();
-    let is_news = match hold {
+    let changed = match hold {
         None => {
             conditions.retain(|known| known.kind != TASKS_REPLACED);
             conditions.len() != agent.conditions.len()
         }
         Some(hold) => condition::set(&mut conditions, hold.condition(&agent.name, now_ms)?),
     };
-    is_news.then(|| Write::status_if_unchanged(agent, &json!({ "conditions": conditions })))
+    changed
+        .then(|| ReconcileWrite::status_if_unchanged(agent, &json!({ "conditions": conditions })))
 }

@@ -1,5 +1,5 @@
-//! The conditions of a namespace that is being deleted: those that Kubernetes has, for the same
-//! reasons. They also name an object that a person can do something about.
+//! The conditions of a terminating namespace, with the same types and reasons as in Kubernetes.
+//! They also name an example object that the user can act on.
 
 use std::collections::BTreeMap;
 
@@ -7,37 +7,39 @@ use k8s_openapi::api::core::v1::Namespace;
 use manifests::condition::{self, Condition};
 use serde_json::json;
 
-use crate::model::{AGENT_FINALIZER, Head, Heap, Left, Whole};
+use crate::model::{
+    AGENT_FINALIZER, NamespaceContents, PartialObject, RawObject, RemainingObjects,
+};
+use crate::object_cache::ObjectCache;
 use crate::ops;
-use crate::reconcile::Write;
-use crate::world::World;
+use crate::reconcile::ReconcileWrite;
 
-/// The finalizer of the controllers. In Kubernetes it is part of the spec.
+/// The controllers' own finalizer. In Kubernetes it is in `spec.finalizers`.
 const OURS: &str = "kubernetes";
 
-/// Why a condition is True, and in which words.
-type Trouble = Option<(&'static str, String)>;
+/// The reason and message of a condition that is True.
+type DeletionProblem = Option<(&'static str, String)>;
 
-/// The write that tells what is left, if that is news.
+/// Returns the status write for what remains, if the conditions changed.
 pub(super) fn write(
-    world: &World,
-    of: &Whole<Namespace>,
-    left: &Left,
+    cache: &ObjectCache,
+    of: &RawObject<Namespace>,
+    left: &NamespaceContents,
     now_ms: u64,
-) -> Option<Write> {
+) -> Option<ReconcileWrite> {
     let own = own(of);
     if left.is_empty() && own.is_empty() {
-        return None; // It is about to vanish.
+        return None; // The namespace is about to be removed.
     }
     let status = of.kind.status.as_ref();
     let known = status.and_then(|status| status.conditions.as_ref());
     let mut conditions: Vec<Condition> =
         serde_json::from_value(json!(known.map_or(&[][..], Vec::as_slice))).unwrap_or_default();
-    let mut news = false;
-    for (kind, well, trouble) in judge(world, left, &own) {
+    let mut changed = false;
+    for (kind, healthy, trouble) in evaluate(cache, left, &own) {
         let (status, (reason, message)) = match trouble {
             Some(trouble) => ("True", trouble),
-            None => ("False", (well.0, well.1.to_owned())),
+            None => ("False", (healthy.0, healthy.1.to_owned())),
         };
         let wanted = Condition {
             kind: kind.to_owned(),
@@ -46,26 +48,26 @@ pub(super) fn write(
             message: Some(message),
             last_transition_time: Some(ops::moment(now_ms)),
         };
-        news |= condition::set(&mut conditions, wanted);
+        changed |= condition::set(&mut conditions, wanted);
     }
-    news.then(|| Write::status(of, &json!({ "conditions": conditions })))
+    changed.then(|| ReconcileWrite::status(of, &json!({ "conditions": conditions })))
 }
 
-/// Finalizers of the namespace itself that others have to take off.
-fn own(of: &Whole<Namespace>) -> Vec<&str> {
+/// Returns the namespace's own finalizers that other controllers must remove.
+fn own(of: &RawObject<Namespace>) -> Vec<&str> {
     let spec = of.kind.spec.as_ref();
     let spec = spec.and_then(|spec| spec.finalizers.as_ref());
     let all = of.meta.finalizers.iter().chain(spec.into_iter().flatten());
     all.map(String::as_str).filter(|f| *f != OURS).collect()
 }
 
-/// Each condition with what it says when all is well, and what is not.
-fn judge(
-    world: &World,
-    left: &Left,
+/// Returns each condition type with its healthy reason and message, and its problem if any.
+fn evaluate(
+    cache: &ObjectCache,
+    left: &NamespaceContents,
     own: &[&str],
-) -> [(&'static str, (&'static str, &'static str), Trouble); 5] {
-    let discovery = left.undiscovered.clone();
+) -> [(&'static str, (&'static str, &'static str), DeletionProblem); 5] {
+    let discovery = left.discovery_error.clone();
     [
         (
             "NamespaceDeletionDiscoveryFailure",
@@ -102,38 +104,40 @@ fn judge(
                 "ContentHasNoFinalizers",
                 "All content-preserving finalizers finished",
             ),
-            finalizers(world, left, own),
+            finalizers(cache, left, own),
         ),
     ]
 }
 
-fn failures(left: &Left) -> Trouble {
+fn failures(left: &NamespaceContents) -> DeletionProblem {
     let (count, all) = (left.failures.len(), left.failures.join(", "));
     let text = format!("Failed to delete all resource types, {count} remaining: {all}");
     (count > 0).then_some(("ContentDeletionFailed", text))
 }
 
-fn remaining(left: &Left) -> Trouble {
-    let one = |(resource, heap): (&String, &Heap)| {
+fn remaining(left: &NamespaceContents) -> DeletionProblem {
+    let one = |(resource, heap): (&String, &RemainingObjects)| {
         format!("{resource} has {} resource instances", heap.count)
     };
-    let all: Vec<String> = left.heaps.iter().map(one).collect();
+    let all: Vec<String> = left.by_resource.iter().map(one).collect();
     let text = format!("Some resources are remaining: {}", all.join(", "));
     (!all.is_empty()).then_some(("SomeResourcesRemain", text))
 }
 
-fn finalizers(world: &World, left: &Left, own: &[&str]) -> Trouble {
+fn finalizers(cache: &ObjectCache, left: &NamespaceContents, own: &[&str]) -> DeletionProblem {
     const REASON: &str = "SomeFinalizersRemain";
     if left.is_empty() && !own.is_empty() {
         let own = own.join(", ");
-        let text =
-            format!("The namespace itself is kept by {own}: whoever set that has to take it off");
+        let text = format!(
+            "The namespace itself has the finalizers {own}: the controllers that added them \
+                 must remove them"
+        );
         return Some((REASON, text));
     }
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    let heaps = left.heaps.iter();
-    let heads = heaps.flat_map(|(resource, heap)| heap.heads.iter().map(move |h| (resource, h)));
-    let held: Vec<(&String, &Head, &str)> = heads
+    let heaps = left.by_resource.iter();
+    let heads = heaps.flat_map(|(resource, heap)| heap.items.iter().map(move |h| (resource, h)));
+    let held: Vec<(&String, &PartialObject, &str)> = heads
         .flat_map(|(resource, head)| {
             let finalizers = head.meta.finalizers.iter();
             finalizers.map(move |finalizer| (resource, head, finalizer.as_str()))
@@ -146,25 +150,25 @@ fn finalizers(world: &World, left: &Left, own: &[&str]) -> Trouble {
     let counts: Vec<String> = counts
         .map(|(finalizer, count)| format!("{finalizer} in {count} resource instances"))
         .collect();
-    // What an agent is about to stop goes by itself.
+    // Prefer an example with a foreign finalizer, since the agent's finalizer resolves by itself.
     let mut others = held.iter().filter(|(.., f)| *f != AGENT_FINALIZER);
     let (resource, head, finalizer) = others.next().or(held.first())?;
     let text = format!(
         "Some content in the namespace has finalizers remaining: {}; for example {resource} {}, {}",
         counts.join(", "),
         head.key.name,
-        whose(world, head, finalizer),
+        describe_finalizer(cache, head, finalizer),
     );
     Some((REASON, text))
 }
 
-/// Who has to let the object go.
-fn whose(world: &World, head: &Head, finalizer: &str) -> String {
-    let task = world.tasks.get(&head.key);
+/// Describes who must remove the finalizer.
+fn describe_finalizer(cache: &ObjectCache, head: &PartialObject, finalizer: &str) -> String {
+    let task = cache.tasks.get(&head.key);
     let agent = task.and_then(|task| task.agent.as_deref());
     match agent.filter(|_| finalizer == AGENT_FINALIZER) {
         Some(agent) => format!("which agent {agent} has to stop"),
-        None => format!("which stays until {finalizer} is taken off by whoever set it"),
+        None => format!("which stays until the controller that added {finalizer} removes it"),
     }
 }
 
@@ -174,9 +178,9 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
-    use crate::model::Kept;
+    use crate::model::Cacheable;
 
-    fn namespace(more: &Value) -> Whole<Namespace> {
+    fn namespace(more: &Value) -> RawObject<Namespace> {
         let mut object = json!({
             "apiVersion": "v1", "kind": "Namespace",
             "metadata": { "name": "n", "deletionTimestamp": "2026-01-01T00:00:00Z" },
@@ -185,31 +189,31 @@ mod tests {
         for (field, value) in more.as_object().unwrap() {
             object[field] = value.clone();
         }
-        Whole::parse(serde_json::from_value(object).unwrap(), 0)
+        RawObject::parse(serde_json::from_value(object).unwrap(), 0)
     }
 
-    fn left(resource: &str, names: &[&str], finalizer: &str) -> Left {
+    fn left(resource: &str, names: &[&str], finalizer: &str) -> NamespaceContents {
         let head = |name: &&str| {
-            Head::of(&ObjectMeta {
+            PartialObject::of(&ObjectMeta {
                 name: Some((*name).to_owned()),
                 namespace: Some("n".to_owned()),
                 finalizers: Some(vec![finalizer.to_owned()]),
                 ..ObjectMeta::default()
             })
         };
-        let heap = Heap {
+        let heap = RemainingObjects {
             count: names.len(),
-            heads: names.iter().map(head).collect(),
+            items: names.iter().map(head).collect(),
         };
-        Left {
-            heaps: [(resource.to_owned(), heap)].into(),
-            ..Left::default()
+        NamespaceContents {
+            by_resource: [(resource.to_owned(), heap)].into(),
+            ..NamespaceContents::default()
         }
     }
 
-    /// Type, reason and message of the conditions that are True.
-    fn told(of: &Whole<Namespace>, left: &Left) -> Vec<String> {
-        let Some(write) = write(&World::default(), of, left, 0) else {
+    /// Returns the type, reason and message of each condition that is True.
+    fn reported(of: &RawObject<Namespace>, left: &NamespaceContents) -> Vec<String> {
+        let Some(write) = write(&ObjectCache::default(), of, left, 0) else {
             return Vec::new();
         };
         let conditions = &write.operations[0].body["status"]["conditions"];
@@ -221,53 +225,57 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_is_told_as_in_kubernetes() {
+    fn what_is_left_is_reported_as_in_kubernetes() {
         let plain = namespace(&json!({}));
-        assert_eq!(told(&plain, &Left::default()), [""; 0]);
+        assert_eq!(reported(&plain, &NamespaceContents::default()), [""; 0]);
         assert_eq!(
-            told(&plain, &left("configmaps", &["a", "b"], "example.com/f")),
+            reported(&plain, &left("configmaps", &["a", "b"], "example.com/f")),
             [
                 "NamespaceContentRemaining SomeResourcesRemain: Some resources are remaining: \
                  configmaps has 2 resource instances",
-                "NamespaceFinalizersRemaining SomeFinalizersRemain: Some content in the namespace has \
-                 finalizers remaining: example.com/f in 2 resource instances; for example configmaps a, \
-                 which stays until example.com/f is taken off by whoever set it",
+                "NamespaceFinalizersRemaining SomeFinalizersRemain: Some content in the namespace \
+                 has finalizers remaining: example.com/f in 2 resource instances; for example \
+                 configmaps a, which stays until the controller that added example.com/f removes \
+                 it",
             ]
         );
-        let refused = Left {
+        let refused = NamespaceContents {
             failures: vec!["secrets: not today".to_owned()],
-            ..Left::default()
+            ..NamespaceContents::default()
         };
         assert_eq!(
-            told(&plain, &refused),
+            reported(&plain, &refused),
             [
                 "NamespaceDeletionContentFailure ContentDeletionFailed: Failed to delete all resource \
                  types, 1 remaining: secrets: not today"
             ]
         );
-        let unknown = Left {
-            undiscovered: Some("no answer".to_owned()),
-            ..Left::default()
+        let unknown = NamespaceContents {
+            discovery_error: Some("no response".to_owned()),
+            ..NamespaceContents::default()
         };
         assert_eq!(
-            told(&plain, &unknown),
-            ["NamespaceDeletionDiscoveryFailure DiscoveryFailed: no answer"]
+            reported(&plain, &unknown),
+            ["NamespaceDeletionDiscoveryFailure DiscoveryFailed: no response"]
         );
     }
 
     #[test]
     fn a_namespace_may_have_finalizers_of_its_own() {
         let spec = json!({ "spec": { "finalizers": ["kubernetes", "example.com/own"] } });
-        let told = told(&namespace(&spec), &Left::default());
-        assert!(told[0].contains("kept by example.com/own"), "{told:?}");
+        let output = reported(&namespace(&spec), &NamespaceContents::default());
+        assert!(
+            output[0].contains("has the finalizers example.com/own"),
+            "{output:?}"
+        );
     }
 
     #[test]
-    fn the_same_is_told_once() {
+    fn the_same_is_reported_once() {
         let left = left("configmaps", &["a"], "example.com/f");
-        let first = write(&World::default(), &namespace(&json!({})), &left, 0).unwrap();
+        let first = write(&ObjectCache::default(), &namespace(&json!({})), &left, 0).unwrap();
         let status = json!({ "status": first.operations[0].body["status"] });
-        let again = write(&World::default(), &namespace(&status), &left, 60_000);
+        let again = write(&ObjectCache::default(), &namespace(&status), &left, 60_000);
         assert_eq!(again, None);
     }
 }

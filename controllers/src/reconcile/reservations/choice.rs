@@ -1,57 +1,61 @@
-//! Which agents a reservation holds.
+//! Chooses the agents for a reservation.
 
 use manifests::kinds::ReservationStatus;
 
-use super::cut::Origin;
-use super::headroom::Headroom;
+use super::agent_fit::{self, ReservationObstacle, ReservationShortfall};
+use super::headroom::ReservationHeadroom;
+use super::nested::ReservationOrigin;
 use super::report::describe;
-use super::room::{self, Lack, Obstacle};
 use crate::ledger::Ledger;
-use crate::model::{Name, Reservation};
-use crate::reconcile::Cluster;
-use crate::world::World;
+use crate::model::{CachedReservation, ObjectName};
+use crate::object_cache::ObjectCache;
+use crate::reconcile::ReconcileContext;
 
-/// Where a reservation is to hold, and what is in the way.
+/// The agents chosen for a reservation, and the obstacles on the others.
 #[derive(Debug, Default)]
-pub(super) struct Choice {
-    /// The agents.
+pub(super) struct ReservationChoice {
+    /// The chosen agents.
     pub(super) agents: Vec<String>,
-    /// Chosen agents that are no more.
+    /// Number of previously chosen agents that no longer exist.
     pub(super) lost: usize,
-    /// Chosen agents that do not hold all of it, and why.
-    pub(super) lacking: Vec<(Name, Obstacle)>,
+    /// Chosen agents that cannot provide the full amount, and why.
+    pub(super) lacking: Vec<(ObjectName, ReservationObstacle)>,
     /// Agents that were not chosen, and why.
-    pub(super) refused: Vec<(Name, Obstacle)>,
-    /// What keeps it from every agent.
+    pub(super) refused: Vec<(ObjectName, ReservationObstacle)>,
+    /// An error that applies to all agents.
     pub(super) never: Option<String>,
 }
 
-/// Agents that were chosen stay as long as they hold what is asked for now. One without the room
-/// makes way for another, unless the reservation is used there.
-pub(super) fn bind(cluster: &Cluster<'_>, of: &Reservation, now_ms: u64) -> ReservationStatus {
-    let (world, ledger) = (cluster.world, &*cluster.ledger);
-    let origin = match Origin::of(world, of) {
+/// Computes the reservation's status. Chosen agents are kept while they satisfy the current spec.
+/// One that lacks capacity is replaced, unless the reservation is in use there.
+pub(super) fn bind(
+    cluster: &ReconcileContext<'_>,
+    of: &CachedReservation,
+    now_ms: u64,
+) -> ReservationStatus {
+    let (cache, ledger) = (cluster.cache, &*cluster.ledger);
+    let origin = match ReservationOrigin::of(cache, of) {
         Ok(origin) => origin,
         Err(why) => {
-            let choice = Choice {
+            let choice = ReservationChoice {
                 never: Some(why),
-                ..Choice::default()
+                ..ReservationChoice::default()
             };
             return describe(of, &choice, now_ms);
         }
     };
-    let (mut choice, spare) = keep(world, ledger, of, &origin);
+    let (mut choice, spare) = keep(cache, ledger, of, &origin);
     choice.shrink(of.count, |agent| is_used(ledger, of, agent));
-    let mut headroom = Headroom::new(cluster, of);
+    let mut headroom = ReservationHeadroom::new(cluster, of);
     choice.limit(&mut headroom);
-    for agent in world.agents.iter() {
+    for agent in cache.agents.iter() {
         if choice.agents.len() >= of.count {
             break;
         }
         if of.status.agents.iter().any(|known| **known == *agent.name) {
             continue;
         }
-        match room::suits(world, ledger, of, &origin, agent)
+        match agent_fit::suits(cache, ledger, of, &origin, agent)
             .and_then(|()| headroom.admit(&agent.name))
         {
             Ok(()) => choice.agents.push(agent.name.to_string()),
@@ -64,57 +68,71 @@ pub(super) fn bind(cluster: &Cluster<'_>, of: &Reservation, now_ms: u64) -> Rese
         }
     }
     if of.exclusive && of.drain {
-        choice.clear_out(world, ledger, of, &mut headroom);
+        choice.clear_out(cache, ledger, of, &mut headroom);
     }
     describe(of, &choice, now_ms)
 }
 
-/// True if it holds agents for a pool that it may not use, or beyond a limit.
-pub(super) fn holds_too_much(cluster: &Cluster<'_>, of: &Reservation) -> bool {
+/// Whether the reservation holds agents for a pool that it may not use, or beyond a limit.
+pub(super) fn holds_too_much(cluster: &ReconcileContext<'_>, of: &CachedReservation) -> bool {
     if of.status.agents.is_empty() {
         return false;
     }
-    let mut headroom = Headroom::new(cluster, of);
+    let mut headroom = ReservationHeadroom::new(cluster, of);
     let mut agents = of.status.agents.iter();
-    Origin::of(cluster.world, of).is_err() || agents.any(|agent| headroom.admit(agent).is_err())
+    ReservationOrigin::of(cluster.cache, of).is_err()
+        || agents.any(|agent| headroom.admit(agent).is_err())
 }
 
-/// Those of the agents chosen before that stay, and those that may stay if there is no better one.
+/// Splits the previously chosen agents into those to keep and fallbacks to use if no better agent
+/// exists.
 fn keep(
-    world: &World,
+    cache: &ObjectCache,
     ledger: &Ledger,
-    of: &Reservation,
-    origin: &Origin<'_>,
-) -> (Choice, Vec<(Name, Obstacle)>) {
-    let (mut choice, mut spare) = (Choice::default(), Vec::new());
+    of: &CachedReservation,
+    origin: &ReservationOrigin<'_>,
+) -> (ReservationChoice, Vec<(ObjectName, ReservationObstacle)>) {
+    let (mut choice, mut spare) = (ReservationChoice::default(), Vec::new());
     for name in &of.status.agents {
-        let Some(agent) = world.agents.get(name.as_str()) else {
+        let Some(agent) = cache.agents.get(name.as_str()) else {
             choice.lost += 1;
             continue;
         };
-        match room::holds(world, ledger, of, origin, agent) {
+        match agent_fit::holds(cache, ledger, of, origin, agent) {
             Ok(()) => choice.agents.push(name.clone()),
-            Err(Lack::Never(why)) => choice.refused.push((agent.name.clone(), why)),
-            Err(Lack::Silent) => choice.take(&agent.name, Obstacle::Silent),
-            // Whoever is there is on the way out.
-            Err(Lack::Now(why)) if is_used(ledger, of, &agent.name) || of.drain => {
+            Err(ReservationShortfall::Permanent(why)) => {
+                choice.refused.push((agent.name.clone(), why))
+            }
+            Err(ReservationShortfall::Unreachable) => {
+                choice.take(&agent.name, ReservationObstacle::Unreachable)
+            }
+            // Keep the agent if the reservation is in use there, or its other tasks are being
+            // evicted.
+            Err(ReservationShortfall::Temporary(why))
+                if is_used(ledger, of, &agent.name) || of.drain =>
+            {
                 choice.take(&agent.name, why);
             }
-            Err(Lack::Now(why)) => spare.push((agent.name.clone(), why)),
+            Err(ReservationShortfall::Temporary(why)) => spare.push((agent.name.clone(), why)),
         }
     }
     (choice, spare)
 }
 
-impl Choice {
-    /// Chooses an agent that does not hold all of it yet.
-    fn take(&mut self, agent: &Name, why: Obstacle) {
+impl ReservationChoice {
+    /// Chooses an agent that cannot provide the full amount yet.
+    fn take(&mut self, agent: &ObjectName, why: ReservationObstacle) {
         self.agents.push(agent.to_string());
         self.lacking.push((agent.clone(), why));
     }
 
-    /// The same, if the limits allow it.
-    fn take_within(&mut self, headroom: &mut Headroom<'_>, agent: &Name, why: Obstacle) {
+    /// Like `take`, if the limits allow it.
+    fn take_within(
+        &mut self,
+        headroom: &mut ReservationHeadroom<'_>,
+        agent: &ObjectName,
+        why: ReservationObstacle,
+    ) {
         match headroom.admit(agent) {
             Ok(()) => self.take(agent, why),
             Err(limit) => self.refused.push((agent.clone(), limit)),
@@ -122,7 +140,7 @@ impl Choice {
     }
 
     /// Releases the agents that the limits do not allow.
-    fn limit(&mut self, headroom: &mut Headroom<'_>) {
+    fn limit(&mut self, headroom: &mut ReservationHeadroom<'_>) {
         for agent in std::mem::take(&mut self.agents) {
             match headroom.admit(&agent) {
                 Ok(()) => self.agents.push(agent),
@@ -134,8 +152,8 @@ impl Choice {
         }
     }
 
-    /// Lets go of the agents beyond `count`, those in use last.
-    fn shrink(&mut self, count: usize, is_used: impl Fn(&Name) -> bool) {
+    /// Releases the agents beyond `count`, unused ones first.
+    fn shrink(&mut self, count: usize, is_used: impl Fn(&ObjectName) -> bool) {
         if self.agents.len() > count {
             let idle = |agent: &String| !is_used(&agent.as_str().into());
             self.agents.sort_by_cached_key(idle);
@@ -146,23 +164,24 @@ impl Choice {
         }
     }
 
-    /// Chooses agents from which others can be moved away, those with the fewest of them first.
+    /// Chooses agents whose foreign tasks can be evicted, fewest tasks first.
     fn clear_out(
         &mut self,
-        world: &World,
+        cache: &ObjectCache,
         ledger: &Ledger,
-        of: &Reservation,
-        headroom: &mut Headroom<'_>,
+        of: &CachedReservation,
+        headroom: &mut ReservationHeadroom<'_>,
     ) {
         let missing = of.count.saturating_sub(self.agents.len());
         if missing == 0 {
             return;
         }
         let refused = self.refused.iter().enumerate();
-        let busy = refused.filter(|(_, (_, why))| matches!(why, Obstacle::Runs(_)));
+        let busy =
+            refused.filter(|(_, (_, why))| matches!(why, ReservationObstacle::ForeignTask(_)));
         let mut movable: Vec<(usize, usize)> = busy
             .filter_map(|(at, (agent, _))| {
-                let count = room::movable(world, ledger, of, agent)?;
+                let count = agent_fit::movable(cache, ledger, of, agent)?;
                 Some((count, at))
             })
             .collect();
@@ -176,7 +195,7 @@ impl Choice {
                 Err(limit) => *why = limit,
             }
         }
-        // From the back, so that the places of the others stay.
+        // Remove from the back, so that the remaining indexes stay valid.
         places.sort_unstable_by(|a, b| b.cmp(a));
         for at in places {
             let (agent, why) = self.refused.remove(at);
@@ -185,8 +204,8 @@ impl Choice {
     }
 }
 
-/// Whether tasks or offers take from the reservation on this agent.
-fn is_used(ledger: &Ledger, of: &Reservation, agent: &Name) -> bool {
+/// Whether any task or offer uses the reservation on this agent.
+fn is_used(ledger: &Ledger, of: &CachedReservation, agent: &ObjectName) -> bool {
     let account = ledger.get(agent);
     account.is_some_and(|account| !account.charged(&Some(of.key.clone())).is_zero())
 }

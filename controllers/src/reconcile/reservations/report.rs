@@ -1,4 +1,4 @@
-//! What people are told of a reservation: its status, and events.
+//! Builds a reservation's status and Events.
 
 use std::collections::BTreeMap;
 
@@ -6,19 +6,23 @@ use manifests::condition::{self, Condition};
 use manifests::kinds::ReservationStatus;
 use serde_json::json;
 
-use super::choice::Choice;
+use super::agent_fit::ReservationObstacle;
+use super::choice::ReservationChoice;
 use super::expiry::{EXPIRING, announce};
-use super::room::Obstacle;
-use crate::effect::Record;
-use crate::model::{Name, Reservation};
+use crate::effect::EventRecord;
+use crate::model::{CachedReservation, ObjectName};
 use crate::ops;
-use crate::reconcile::Write;
+use crate::reconcile::ReconcileWrite;
 
-/// Agents that are named one by one. More are counted by reason.
+/// Maximum agents listed individually. More are grouped by reason.
 const NAMED: usize = 3;
 
-/// The status that says what was chosen.
-pub(super) fn describe(of: &Reservation, choice: &Choice, now_ms: u64) -> ReservationStatus {
+/// Builds the status for a choice of agents.
+pub(super) fn describe(
+    of: &CachedReservation,
+    choice: &ReservationChoice,
+    now_ms: u64,
+) -> ReservationStatus {
     let bound = u32::try_from(choice.agents.len()).unwrap_or(u32::MAX);
     let whole = choice.lost == 0 && choice.lacking.is_empty() && choice.never.is_none();
     let was_bound = ["Bound", "Degraded"]
@@ -57,17 +61,19 @@ pub(super) fn describe(of: &Reservation, choice: &Choice, now_ms: u64) -> Reserv
     }
 }
 
-fn why(choice: &Choice, namespace: &str) -> String {
+fn why(choice: &ReservationChoice, namespace: &str) -> String {
     if let Some(never) = &choice.never {
         return never.clone();
     }
-    let reasons: Vec<&(Name, Obstacle)> = choice.lacking.iter().chain(&choice.refused).collect();
+    let reasons: Vec<&(ObjectName, ReservationObstacle)> =
+        choice.lacking.iter().chain(&choice.refused).collect();
     if reasons.is_empty() {
         return "there are no other agents".to_owned();
     }
     if reasons.len() <= NAMED {
-        let one =
-            |(agent, why): &&(Name, Obstacle)| format!("agent {agent} {}", why.text(namespace));
+        let one = |(agent, why): &&(ObjectName, ReservationObstacle)| {
+            format!("agent {agent} {}", why.text(namespace))
+        };
         return reasons.iter().map(one).collect::<Vec<_>>().join("; ");
     }
     let mut groups: BTreeMap<&str, (usize, String)> = BTreeMap::new();
@@ -79,7 +85,7 @@ fn why(choice: &Choice, namespace: &str) -> String {
         .into_iter()
         .map(|(what, (count, example))| (count, what, example))
         .collect();
-    // The most frequent reason first; the sort keeps the order of those alike.
+    // Most frequent reason first. The sort is stable.
     groups.sort_by_key(|group| std::cmp::Reverse(group.0));
     let line = |(count, what, example): &(usize, &str, String)| match count {
         1 => example.clone(),
@@ -88,19 +94,19 @@ fn why(choice: &Choice, namespace: &str) -> String {
     groups.iter().map(line).collect::<Vec<_>>().join("; ")
 }
 
-/// The events that this change of the status is worth.
-pub(super) fn records(of: &Reservation, status: &ReservationStatus) -> Vec<Record> {
+/// Returns the Events for a status change.
+pub(super) fn records(of: &CachedReservation, status: &ReservationStatus) -> Vec<EventRecord> {
     let expiring = |status: &ReservationStatus| {
         let mut conditions = status.conditions.iter();
         let found = conditions.find(|known| known.kind == EXPIRING);
         found.and_then(|known| known.message.clone())
     };
     let soon = expiring(status).filter(|_| expiring(&of.status).is_none());
-    let soon = soon.map(|message| told(of, false, "ReservationExpires", message));
+    let soon = soon.map(|message| reservation_event(of, false, "ReservationExpires", message));
     phase(of, status).into_iter().chain(soon).collect()
 }
 
-fn phase(of: &Reservation, status: &ReservationStatus) -> Option<Record> {
+fn phase(of: &CachedReservation, status: &ReservationStatus) -> Option<EventRecord> {
     if of.status.phase == status.phase {
         return None;
     }
@@ -112,17 +118,17 @@ fn phase(of: &Reservation, status: &ReservationStatus) -> Option<Record> {
     };
     let message = status.message.clone();
     let message = message.unwrap_or_else(|| format!("holds on {}", status.agents.join(", ")));
-    Some(told(of, warning, reason, message))
+    Some(reservation_event(of, warning, reason, message))
 }
 
-/// An event about the reservation.
-pub(super) fn told(
-    of: &Reservation,
+/// Builds an Event about the reservation.
+pub(super) fn reservation_event(
+    of: &CachedReservation,
     warning: bool,
     reason: &'static str,
     message: String,
-) -> Record {
-    Record {
+) -> EventRecord {
+    EventRecord {
         kind: "Reservation",
         namespace: of.key.namespace.to_string(),
         name: of.key.name.to_string(),
@@ -134,9 +140,9 @@ pub(super) fn told(
     }
 }
 
-/// Writes the status, unless the reservation has changed since.
-pub(super) fn write(of: &Reservation, status: &ReservationStatus) -> Write {
-    // A merge keeps what it does not name: a message that is gone is named as null.
+/// Writes the status, on condition that the reservation is unchanged.
+pub(super) fn write(of: &CachedReservation, status: &ReservationStatus) -> ReconcileWrite {
+    // A merge patch keeps omitted fields, so send a cleared message as null.
     let status = json!({
         "phase": status.phase,
         "bound": status.bound,
@@ -144,5 +150,5 @@ pub(super) fn write(of: &Reservation, status: &ReservationStatus) -> Write {
         "message": status.message,
         "conditions": status.conditions,
     });
-    Write::status_if_unchanged(of, &status)
+    ReconcileWrite::status_if_unchanged(of, &status)
 }

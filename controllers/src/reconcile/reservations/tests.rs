@@ -1,13 +1,13 @@
-//! What a reservation that waits costs.
+//! Tests the cost of a pending reservation.
 
 use serde_json::json;
 
-use super::Reservations;
-use crate::reconcile::tests::Rig;
+use super::ReservationReconciler;
+use crate::reconcile::tests::ReconcilerFixture;
 
 #[test]
-fn room_is_looked_for_only_once_some_may_have_appeared() {
-    let mut rig = Rig::new(Reservations::default());
+fn agents_are_rechecked_only_after_capacity_may_have_been_freed() {
+    let mut rig = ReconcilerFixture::new(ReservationReconciler::default());
     let spec = json!({ "pool": "p", "count": 1, "resources": { "cpus": 1 } });
     rig.see("reservations", "r", json!({ "spec": spec }));
     let status = &rig.writes()[0]["status"];
@@ -18,7 +18,7 @@ fn room_is_looked_for_only_once_some_may_have_appeared() {
         json!({ "spec": spec, "status": status }),
     );
     for _ in 0..50 {
-        let tended = rig.tend();
-        assert_eq!((tended.writes.len(), tended.wake_ms), (0, None));
+        let result = rig.reconcile();
+        assert_eq!((result.writes.len(), result.wake_ms), (0, None));
     }
 }

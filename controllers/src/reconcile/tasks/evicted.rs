@@ -1,23 +1,28 @@
-//! The end of evicted tasks that do not run again. Their agent knows only that the run had to make way; the
-//! controllers know for whom.
+//! Sets the final status of evicted tasks that do not restart. The agent only knows that the run
+//! was stopped; the controllers know why.
 
-use manifests::bundle::Operation;
+use manifests::bundle::TransactionOperation;
 use manifests::lifecycle::TaskState;
 use serde_json::json;
 
-use crate::model::Task;
+use crate::model::CachedTask;
 use crate::ops;
 
-/// Says in the status why the last run was stopped, if an eviction ended the task for good.
-pub(super) fn tell(task: &Task) -> Option<Vec<Operation>> {
+/// Copies the eviction reason into the status if an eviction terminated the task permanently.
+pub(super) fn report_eviction(task: &CachedTask) -> Option<Vec<TransactionOperation>> {
     let eviction = task.eviction.as_ref()?;
     let last = task.state == TaskState::Killed
         && eviction.attempt == task.attempt
         && task.retry_at_ms.is_none();
-    // What the task says afterwards: without a sentence it is the word.
-    let told = eviction.message.as_ref().unwrap_or(&eviction.reason);
-    // A person's own wish is told as the agent told it, and a Mesos framework has heard of the end already.
-    if !last || task.killed || task.meta.deleting || task.said.as_ref() == Some(told) {
+    // The resulting status text: the message, or else the reason.
+    let expected_text = eviction.message.as_ref().unwrap_or(&eviction.reason);
+    // Keep the agent's status if the task was killed or deleted. That includes Mesos tasks, whose
+    // framework already has the terminal update.
+    if !last
+        || task.killed
+        || task.meta.deleting
+        || task.status_text.as_ref() == Some(expected_text)
+    {
         return None;
     }
     let status = json!({ "reason": eviction.reason, "message": eviction.message });

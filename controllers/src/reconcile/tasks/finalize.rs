@@ -1,18 +1,18 @@
-//! The end of tasks that no agent runs: a deleted task loses the finalizer that waits for its
-//! agent, and a task that is killed before it was placed becomes `Killed`.
+//! Finalises tasks that are not running on any agent: removes the agent finalizer from a deleted
+//! task, and marks a task that was killed while pending as `Killed`.
 
-use manifests::bundle::Operation;
+use manifests::bundle::TransactionOperation;
 use manifests::lifecycle::{self, TaskState};
 use serde_json::{Value, json};
 
-use crate::model::{AGENT_FINALIZER, Task};
+use crate::model::{AGENT_FINALIZER, CachedTask};
 use crate::ops;
 
-/// What has to be written about the task, if anything.
-pub(super) fn finalize(task: &Task, now_ms: u64) -> Option<Vec<Operation>> {
+/// Returns the operations that the task needs, if any.
+pub(super) fn finalize(task: &CachedTask, now_ms: u64) -> Option<Vec<TransactionOperation>> {
     let over = task.state.is_terminal() || task.state == TaskState::Pending;
     if task.meta.deleting && over && task.meta.finalizers.iter().any(|f| f == AGENT_FINALIZER) {
-        return Some(vec![let_go(task)]);
+        return Some(vec![remove_agent_finalizer(task)]);
     }
     if task.killed && task.state == TaskState::Pending && !task.meta.deleting {
         return Some(vec![kill(task, now_ms)]);
@@ -20,8 +20,8 @@ pub(super) fn finalize(task: &Task, now_ms: u64) -> Option<Vec<Operation>> {
     None
 }
 
-/// Takes away the finalizer that waits for the agent.
-pub(in crate::reconcile) fn let_go(task: &Task) -> Operation {
+/// Removes the agent finalizer.
+pub(in crate::reconcile) fn remove_agent_finalizer(task: &CachedTask) -> TransactionOperation {
     let kept: Vec<&String> = task
         .meta
         .finalizers
@@ -33,8 +33,8 @@ pub(in crate::reconcile) fn let_go(task: &Task) -> Operation {
     ops::patch("tasks", &task.key, json!({ "metadata": metadata }))
 }
 
-/// No agent knows of the task, so the controllers write that it has ended.
-fn kill(task: &Task, now_ms: u64) -> Operation {
+/// Writes the terminal status of a task that was never bound, since no agent will.
+fn kill(task: &CachedTask, now_ms: u64) -> TransactionOperation {
     let (state, reason) = (TaskState::Killed, "KilledBeforeStart");
     let message = "killed before it was placed";
     let status = json!({

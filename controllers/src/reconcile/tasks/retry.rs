@@ -1,17 +1,17 @@
-//! Retries: a task whose run has ended goes back to the queue if another run follows.
+//! Retries: requeues a task whose run has ended, if another attempt follows.
 
-use manifests::bundle::Operation;
+use manifests::bundle::TransactionOperation;
 use manifests::lifecycle::{self, SPEC_CHANGED, TaskState};
 use serde_json::{Value, json};
 
-use crate::model::{AGENT_FINALIZER, Task};
+use crate::model::{AGENT_FINALIZER, CachedTask};
 use crate::ops;
 
-/// Puts an ended task back in the queue if another run follows.
+/// Returns the operations that requeue a terminated task, if it is to be retried.
 ///
-/// `lifecycle::should_retry` decided that when the task was seen to end. `attempt` goes up by one, so
-/// that the agent takes the next run for a new one.
-pub(super) fn retry(task: &Task, now_ms: u64) -> Option<Vec<Operation>> {
+/// `lifecycle::should_retry` decided that when the termination was observed. `attempt` is
+/// incremented, so that the agent treats the next run as new.
+pub(super) fn retry(task: &CachedTask, now_ms: u64) -> Option<Vec<TransactionOperation>> {
     let at = task
         .retry_at_ms
         .filter(|_| task.state.is_terminal() && !task.meta.deleting)?;
@@ -35,16 +35,16 @@ pub(super) fn retry(task: &Task, now_ms: u64) -> Option<Vec<Operation>> {
         .as_ref()
         .filter(|eviction| task.state == TaskState::Killed && eviction.attempt == task.attempt);
     let (reason, follows) = if task.outdated {
-        (SPEC_CHANGED, "another of the changed spec follows")
+        (SPEC_CHANGED, "restarting with the changed spec")
     } else if let Some(eviction) = evicted {
-        (eviction.reason.as_str(), "another follows")
+        (eviction.reason.as_str(), "restarting")
     } else {
-        ("Retry", "another follows")
+        ("Retry", "restarting")
     };
-    // The next run takes the place of what the status says, and whoever looks meanwhile wants to know what is wrong.
+    // The retry overwrites the status, so carry the last run's error over into the message.
     let known = evicted.and_then(|eviction| eviction.message.as_ref());
     let why = known
-        .or(task.said.as_ref())
+        .or(task.status_text.as_ref())
         .map_or(String::new(), |said| format!(": {said}"));
     let mut status = json!({
         "state": TaskState::Pending,
@@ -58,7 +58,7 @@ pub(super) fn retry(task: &Task, now_ms: u64) -> Option<Vec<Operation>> {
         "boundAt": Value::Null,
         "waiting": Value::Null,
         "eviction": Value::Null,
-        // Of the processes that were.
+        // Clear the fields of the previous run's processes.
         "ready": Value::Null,
         "ports": Value::Null,
         "address": Value::Null,

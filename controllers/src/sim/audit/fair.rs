@@ -1,12 +1,15 @@
-//! Rule 5 of the audit: in a round, nobody is given more than one task beyond what water-filling gives it.
+//! Audit rule 5: a round gives no framework or pool more than one task above its water-filling
+//! (weighted max-min fair) share.
 //!
-//! Water rises in all vessels of a level at the speed of their weights. A vessel begins at what it had, or was promised, and
-//! ends at what it asks for, or may have. What a pool has in all is poured anew over those right below it, level by level,
-//! and compared with what they have. The least share is served first, so a task too much is more than the last one
-//! that was given. How much too little somebody has follows from that: the sum is the same.
+//! At each level of the pool tree, the allocations of all siblings rise in proportion to their
+//! weights. Each starts at its previous allocation or its guarantee, and is capped by its demand or
+//! limit. A pool's total is redistributed this way over its children and compared with their actual
+//! allocations. The smallest share is served first, so an excess of more than one task is a
+//! violation. Shortfalls need no check, because the total is the same.
 //!
-//! The rule is for tasks that are alike, so that they can be counted, and for clusters where shares alone decide: without
-//! external frameworks, reservations, groups, ports, constraints, taints, bids and preemption.
+//! The rule applies only if all tasks are identical, so that they can be counted, and only shares
+//! decide: no external frameworks, reservations, groups, ports, constraints, taints, bids or
+//! preemption.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,116 +17,120 @@ use manifests::kinds::{Preemption, QueuePolicy, Scheduler};
 use manifests::resources::Resources;
 
 use super::is_below;
-use crate::core::Core;
-use crate::model::{Framework, Key, Pool, Task};
-use crate::queue::Standing;
+use crate::core::ControllerCore;
+use crate::model::{CachedFramework, CachedPool, CachedTask, ObjectKey};
+use crate::queue::QueuePosition;
 
-/// Halvings of the range in which the water's level lies.
+/// Bisection steps for finding the water level.
 const HALVINGS: usize = 60;
 
-/// Tasks on their way to an agent.
-pub(in crate::sim) fn flying(core: &Core) -> BTreeSet<Key> {
-    if core.allocator.flights.is_empty() {
+/// Returns the tasks with a pending binding.
+pub(in crate::sim) fn in_flight(core: &ControllerCore) -> BTreeSet<ObjectKey> {
+    if core.allocator.pending_bindings.is_empty() {
         return BTreeSet::new();
     }
-    let keys = core.world.tasks.iter().map(|task| &task.key);
-    let flying = keys.filter(|key| core.allocator.flights.get(key).is_some());
-    flying.cloned().collect()
+    let keys = core.cache.tasks.iter().map(|task| &task.key);
+    let in_flight = keys.filter(|key| core.allocator.pending_bindings.get(key).is_some());
+    in_flight.cloned().collect()
 }
 
-/// Judges what was given since these tasks were on their way.
-pub(in crate::sim) fn misdeal(core: &Core, before: &BTreeSet<Key>) -> Vec<String> {
-    let after = flying(core);
-    let given: BTreeSet<&Key> = after.difference(before).collect();
+/// Checks the fairness of the bindings made since `before`. Returns the violations.
+pub(in crate::sim) fn fairness_violations(
+    core: &ControllerCore,
+    before: &BTreeSet<ObjectKey>,
+) -> Vec<String> {
+    let after = in_flight(core);
+    let given: BTreeSet<&ObjectKey> = after.difference(before).collect();
     if given.is_empty() || !shares_decide(core) {
         return Vec::new();
     }
     let Some(size) = size(core) else {
         return Vec::new();
     };
-    // Who is promised what nobody asks for is owed it for ever, and served by share.
-    let promises = core.world.pools.iter();
-    let mut promises = promises.flat_map(|pool| pool.guarantees.scalars());
-    if promises.any(|(resource, _)| size.get(resource).is_zero()) {
+    // A guarantee of a resource that no task requests is never met, so the check does not apply.
+    let guarantees = core.cache.pools.iter();
+    let mut guarantees = guarantees.flat_map(|pool| pool.guarantees.scalars());
+    if guarantees.any(|(resource, _)| size.get(resource).is_zero()) {
         return Vec::new();
     }
-    let mut judge = Judge {
+    let mut judge = FairnessChecker {
         core,
         size,
-        vessels: BTreeMap::new(),
+        participants: BTreeMap::new(),
         faults: Vec::new(),
     };
-    for task in core.world.tasks.iter() {
+    for task in core.cache.tasks.iter() {
         judge.count(task, after.contains(&task.key), given.contains(&task.key));
     }
-    judge.pour("");
+    judge.check_subtree("");
     judge.faults
 }
 
-/// True if nothing but shares, limits and guarantees decides who is given something.
-fn shares_decide(core: &Core) -> bool {
-    let world = &core.world;
-    let plain_pool = |pool: &Pool| {
+/// Whether only shares, limits and guarantees determine the allocation.
+fn shares_decide(core: &ControllerCore) -> bool {
+    let cache = &core.cache;
+    let plain_pool = |pool: &CachedPool| {
         pool.preemption == Preemption::Never
             && pool.policy != QueuePolicy::LimitedPrice
             && !pool.lends
             && pool.guarantees.scalars().count() < 2
-            // A promise further down is served first whatever those above it have, and lifts them beyond their share.
+            // A nested guarantee is served first regardless of its ancestors' shares, and lifts
+            // them above theirs.
             && (pool.guarantees.is_zero() || !pool.name.contains('.'))
     };
-    let plain_framework = |framework: &Framework| {
+    let plain_framework = |framework: &CachedFramework| {
         framework.scheduler == Scheduler::Builtin
             && framework.pools.is_empty()
             && framework.policy != Some(QueuePolicy::LimitedPrice)
             && !framework.meta.deleting
-            && world.pools.get(&framework.pool).is_some()
+            && cache.pools.get(&framework.pool).is_some()
     };
-    world.reservations.is_empty()
-        && world.pools.iter().all(|pool| plain_pool(pool))
-        && world.frameworks.iter().all(|of| plain_framework(of))
-        && world.agents.iter().all(|agent| {
+    cache.reservations.is_empty()
+        && cache.pools.iter().all(|pool| plain_pool(pool))
+        && cache.frameworks.iter().all(|of| plain_framework(of))
+        && cache.agents.iter().all(|agent| {
             agent.taints.is_empty() && agent.maintenance.is_empty() && agent.reserved.is_empty()
         })
 }
 
-/// What each task asks for, if that is the same for all and nothing else is asked for.
-fn size(core: &Core) -> Option<&Resources> {
-    let tasks = core.world.tasks.iter();
-    let mut tasks = tasks.filter(|task| !task.state.is_terminal() || task.returns);
+/// Returns the request of each task, if all tasks are identical and have no other requirements.
+fn size(core: &ControllerCore) -> Option<&Resources> {
+    let tasks = core.cache.tasks.iter();
+    let mut tasks = tasks.filter(|task| !task.state.is_terminal() || task.retries_now);
     let size = &tasks.next()?.shape.resources;
-    let alike = |task: &Task| {
+    let alike = |task: &CachedTask| {
         let shape = &task.shape;
-        task.taken() == size
+        task.charged_resources() == size
             && shape.resources == *size
             && shape.ports.is_empty()
             && shape.constraints.is_empty()
-            && shape.wishes.is_none()
+            && shape.rules.is_none()
             && task.group.is_none()
             && task.eviction.is_none()
             && task.fault.is_none()
-            && !task.returns
-            && core.world.frameworks.get(&task.framework).is_some()
+            && !task.retries_now
+            && core.cache.frameworks.get(&task.framework).is_some()
     };
-    let all = core.world.tasks.iter();
-    let mut all = all.filter(|task| !task.state.is_terminal() || task.returns);
+    let all = core.cache.tasks.iter();
+    let mut all = all.filter(|task| !task.state.is_terminal() || task.retries_now);
     (size.ports().is_empty() && all.all(|task| alike(task))).then_some(size)
 }
 
-/// A framework, a pool, or the own frameworks of a pool. All amounts are numbers of tasks.
+/// A framework, a pool, or a pool's own frameworks as one. All amounts are numbers of tasks.
 #[derive(Clone, Debug, Default)]
-struct Vessel {
+struct FairShareParticipant {
     name: String,
     weight: f64,
-    /// Before the round.
+    /// Allocation before the round.
     had: f64,
     has: f64,
-    /// What it would have, were there no end of room.
+    /// Allocation with unlimited capacity: the demand, capped by limits.
     most: f64,
-    /// What it is promised, as far as it asks for it.
-    promised: f64,
+    /// The guarantee, which counts only up to the demand.
+    guaranteed: f64,
 }
 
-impl Vessel {
+impl FairShareParticipant {
     fn new(name: String, weight: f64) -> Self {
         Self {
             name,
@@ -132,76 +139,77 @@ impl Vessel {
         }
     }
 
-    /// One vessel for all of these.
+    /// Combines several participants into one.
     fn of(name: String, weight: f64, parts: &[Self]) -> Self {
         let sum = |amount: fn(&Self) -> f64| -> f64 { parts.iter().map(amount).sum() };
         Self {
             had: sum(|part| part.had),
             has: sum(|part| part.has),
             most: sum(|part| part.most),
-            promised: sum(|part| part.promised),
+            guaranteed: sum(|part| part.guaranteed),
             ..Self::new(name, weight)
         }
     }
 
-    /// What it begins with once promises are kept.
+    /// Returns the starting allocation once guarantees are honoured.
     fn kept(&self) -> f64 {
-        self.had.max(self.promised.min(self.most))
+        self.had.max(self.guaranteed.min(self.most))
     }
 }
 
-struct Judge<'a> {
-    core: &'a Core,
+struct FairnessChecker<'a> {
+    core: &'a ControllerCore,
     size: &'a Resources,
-    vessels: BTreeMap<Key, Vessel>,
+    participants: BTreeMap<ObjectKey, FairShareParticipant>,
     faults: Vec<String>,
 }
 
-impl Judge<'_> {
-    fn count(&mut self, task: &Task, flies: bool, given: bool) {
+impl FairnessChecker<'_> {
+    fn count(&mut self, task: &CachedTask, flies: bool, given: bool) {
         let holds = flies || task.is_active();
-        let standing = self.core.queue.standing(&task.key);
-        let waits = !holds && matches!(standing, Some(Standing::InLine { .. }));
+        let standing = self.core.queue.position(&task.key);
+        let waits = !holds && matches!(standing, Some(QueuePosition::Queued { .. }));
         let key = task.framework.clone();
         let name = format!("framework {key}");
-        let vessel = self.vessels.entry(key);
-        let vessel = vessel.or_insert_with(|| Vessel::new(name, 1.0));
-        vessel.has += f64::from(u8::from(holds));
-        vessel.had += f64::from(u8::from(holds && !given));
-        vessel.most += f64::from(u8::from(holds || waits));
+        let participant = self.participants.entry(key);
+        let participant = participant.or_insert_with(|| FairShareParticipant::new(name, 1.0));
+        participant.has += f64::from(u8::from(holds));
+        participant.had += f64::from(u8::from(holds && !given));
+        participant.most += f64::from(u8::from(holds || waits));
     }
 
-    /// Judges everything below this name; returns it as one vessel.
-    fn pour(&mut self, name: &str) -> Vessel {
-        let world = &self.core.world;
-        let homes = self.vessels.iter().filter(|(key, _)| {
-            let framework = world.frameworks.get(*key);
+    /// Checks the subtree of this pool, and returns it as one participant.
+    fn check_subtree(&mut self, name: &str) -> FairShareParticipant {
+        let cache = &self.core.cache;
+        let homes = self.participants.iter().filter(|(key, _)| {
+            let framework = cache.frameworks.get(*key);
             framework.is_some_and(|framework| *framework.pool == *name)
         });
-        let own: Vec<Vessel> = homes.map(|(_, vessel)| vessel.clone()).collect();
+        let own: Vec<FairShareParticipant> =
+            homes.map(|(_, participant)| participant.clone()).collect();
         self.compare(&own);
-        // A pool's own frameworks compete with the pools below it as one that weighs 1.
-        let own = Vessel::of(format!("the frameworks of {name}"), 1.0, &own);
+        // A pool's own frameworks compete with its children as one child of weight 1.
+        let own = FairShareParticipant::of(format!("the frameworks of {name}"), 1.0, &own);
         let mut level = vec![own];
         for child in self.children(name) {
-            level.push(self.pour(&child));
+            level.push(self.check_subtree(&child));
         }
         self.compare(&level);
-        let pool = self.core.world.pools.get(name);
+        let pool = self.core.cache.pools.get(name);
         let weight = pool.map_or(1_000, |pool| pool.weight_milli);
         let weight = f64::from(u32::try_from(weight).unwrap_or(u32::MAX)) / 1_000.0;
-        let mut all = Vessel::of(format!("pool {name}"), weight, &level);
+        let mut all = FairShareParticipant::of(format!("pool {name}"), weight, &level);
         if let Some(pool) = pool {
-            let promised = self.promised(pool);
-            all.promised = all.promised.max(promised);
+            let guaranteed = self.guaranteed(pool);
+            all.guaranteed = all.guaranteed.max(guaranteed);
             all.most = all.most.min(self.limit(pool)).max(all.has);
         }
         all
     }
 
-    /// The names right below, whether such pools exist or not.
+    /// Returns the names of the direct children, even those without a pool object.
     fn children(&self, above: &str) -> BTreeSet<String> {
-        let pools = self.core.world.pools.iter();
+        let pools = self.core.cache.pools.iter();
         let below = pools.filter_map(|pool| {
             let rest = if above.is_empty() {
                 &*pool.name
@@ -220,8 +228,8 @@ impl Judge<'_> {
         below.collect()
     }
 
-    /// How many tasks the pool may have.
-    fn limit(&self, pool: &Pool) -> f64 {
+    /// Returns the pool's limit as a number of tasks.
+    fn limit(&self, pool: &CachedPool) -> f64 {
         let counts = self.size.scalars().filter_map(|(name, each)| {
             let limit = pool.limits.get(name)?;
             u32::try_from(limit / each.get()).ok()
@@ -229,73 +237,75 @@ impl Judge<'_> {
         counts.min().map_or(f64::INFINITY, f64::from)
     }
 
-    /// How many tasks the pool is promised, a part of one included.
-    fn promised(&self, pool: &Pool) -> f64 {
-        let parts = pool.guarantees.scalars().map(|(name, promised)| {
+    /// Returns the pool's guarantee as a fractional number of tasks.
+    fn guaranteed(&self, pool: &CachedPool) -> f64 {
+        let parts = pool.guarantees.scalars().map(|(name, guaranteed)| {
             let each = self.size.get(name);
-            // Who uses none of it would be owed it for ever: then it goes first for whatever it asks.
+            // A guarantee of an unused resource is never met, so the pool always goes first.
             if each.is_zero() {
                 f64::INFINITY
             } else {
-                wide(promised.get()) / wide(each.get())
+                wide(guaranteed.get()) / wide(each.get())
             }
         });
         parts.fold(0.0, f64::max)
     }
 
-    /// Pours what these have in all over them anew.
-    fn compare(&mut self, level: &[Vessel]) {
-        let total: f64 = level.iter().map(|vessel| vessel.has).sum();
-        let promises: f64 = level.iter().map(Vessel::kept).sum();
-        // Promises are kept first. If there is not enough for them, nobody is given anything beyond them.
-        let range = |vessel: &Vessel| {
-            if promises > total {
-                (vessel.had, vessel.kept())
+    /// Redistributes the siblings' total by water-filling, and reports any excess.
+    fn compare(&mut self, level: &[FairShareParticipant]) {
+        let total: f64 = level.iter().map(|participant| participant.has).sum();
+        let guarantees: f64 = level.iter().map(FairShareParticipant::kept).sum();
+        // Guarantees come first. If the total does not cover them, no participant gets more than
+        // its guarantee.
+        let range = |participant: &FairShareParticipant| {
+            if guarantees > total {
+                (participant.had, participant.kept())
             } else {
-                (vessel.kept(), vessel.most)
+                (participant.kept(), participant.most)
             }
         };
-        let vessels: Vec<(f64, f64, f64)> = level
+        let participants: Vec<(f64, f64, f64)> = level
             .iter()
-            .map(|vessel| {
-                let (least, most) = range(vessel);
-                (vessel.weight, least, most)
+            .map(|participant| {
+                let (least, most) = range(participant);
+                (participant.weight, least, most)
             })
             .collect();
-        let height = height(&vessels, total);
-        for (vessel, (weight, least, most)) in level.iter().zip(vessels) {
+        let height = height(&participants, total);
+        for (participant, (weight, least, most)) in level.iter().zip(participants) {
             let due = filled(weight, least, most, height);
-            if vessel.has > vessel.had && vessel.has > due + 1.001 {
+            if participant.has > participant.had && participant.has > due + 1.001 {
                 self.faults.push(format!(
                     "{} was given {} tasks and has {} now, where water-filling gives it {due:.2}",
-                    vessel.name,
-                    vessel.has - vessel.had,
-                    vessel.has
+                    participant.name,
+                    participant.has - participant.had,
+                    participant.has
                 ));
             }
         }
     }
 }
 
-/// Thousandths as a number, which is exact for all that a scenario names.
+/// Converts thousandths to a float. Exact for the amounts used in scenarios.
 fn wide(milli: i64) -> f64 {
     f64::from(i32::try_from(milli / 1_000).unwrap_or(i32::MAX))
         + f64::from(i32::try_from(milli % 1_000).unwrap_or_default()) / 1_000.0
 }
 
-/// What is in a vessel when the water stands so high.
+/// Returns a participant's allocation at this water level.
 fn filled(weight: f64, least: f64, most: f64, height: f64) -> f64 {
     (weight * height).min(most).max(least)
 }
 
-/// How high the water stands once `total` is in the vessels: each with its weight, least and most.
-fn height(vessels: &[(f64, f64, f64)], total: f64) -> f64 {
-    let weights = vessels.iter().map(|(weight, ..)| *weight);
+/// Returns the water level at which the allocations sum to `total`. Each participant is (weight,
+/// minimum, maximum).
+fn height(participants: &[(f64, f64, f64)], total: f64) -> f64 {
+    let weights = participants.iter().map(|(weight, ..)| *weight);
     let lightest = weights.fold(f64::INFINITY, f64::min).max(0.001);
     let (mut low, mut high) = (0.0, total / lightest + 1.0);
     for _ in 0..HALVINGS {
         let middle = f64::midpoint(low, high);
-        let parts = vessels
+        let parts = participants
             .iter()
             .map(|(w, least, most)| filled(*w, *least, *most, middle));
         if parts.sum::<f64>() < total {
@@ -312,21 +322,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn water_rises_by_weight_between_what_each_has_and_asks_for() {
-        for (vessels, total, expected) in [
+    fn water_filling_follows_weights_between_allocation_and_demand() {
+        for (participants, total, expected) in [
             (vec![(1.0, 0.0, 9.0), (3.0, 0.0, 9.0)], 8.0, [2.0, 6.0]),
             (vec![(1.0, 0.0, 9.0), (3.0, 0.0, 3.0)], 8.0, [5.0, 3.0]),
             (vec![(1.0, 5.0, 9.0), (3.0, 0.0, 9.0)], 8.0, [5.0, 3.0]),
             (vec![(1.0, 0.0, 2.0), (1.0, 0.0, 2.0)], 4.0, [2.0, 2.0]),
         ] {
-            let height = height(&vessels, total);
-            let found = vessels
+            let height = height(&participants, total);
+            let found = participants
                 .iter()
                 .map(|(w, least, most)| filled(*w, *least, *most, height));
             for (found, expected) in found.zip(expected) {
                 assert!(
                     (found - expected).abs() < 0.01,
-                    "{vessels:?} {found} {expected}"
+                    "{participants:?} {found} {expected}"
                 );
             }
         }

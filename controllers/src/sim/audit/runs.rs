@@ -1,4 +1,4 @@
-//! Rule 4 of the audit: a task has one attempt at a time, and none is replaced before its time.
+//! Audit rule 4: a task has one attempt at a time, and none is replaced early.
 
 use manifests::duration::Span;
 use manifests::lifecycle::{AGENT_LOST, TaskState};
@@ -6,11 +6,11 @@ use serde_json::Value;
 
 use crate::sim::server::state;
 
-/// How long a silent agent is waited for where a task does not say.
+/// Default timeout for an unreachable agent.
 const USUAL_MS: u64 = 300_000;
 
-/// What is wrong with a change of a task, if anything. `agent` is the agent of the run before.
-pub(in crate::sim) fn misstep(
+/// Returns the violation in a task change, if any. `agent` is the agent of the previous run.
+pub(in crate::sim) fn attempt_violation(
     before: &Value,
     after: &Value,
     agent: Option<&Value>,
@@ -39,7 +39,7 @@ pub(in crate::sim) fn misstep(
     early.then(|| format!("attempt {old} of task {name} was given up before its time"))
 }
 
-/// True if the agent has been silent for as long as the task waits.
+/// Whether the agent has been unreachable for as long as the task tolerates.
 fn is_due(task: &Value, agent: Option<&Value>, now_ms: u64) -> bool {
     let Some(status) = agent.map(|agent| &agent["status"]) else {
         return false;
@@ -49,7 +49,7 @@ fn is_due(task: &Value, agent: Option<&Value>, now_ms: u64) -> bool {
     let since = status["since"].as_str();
     let since: Option<jiff::Timestamp> = since.and_then(|since| since.parse().ok());
     let since_ms = since.and_then(|since| u64::try_from(since.as_millisecond()).ok());
-    // A time that is still to come says nothing: a clock was ahead.
+    // Ignore a time in the future, which comes from a clock that was ahead.
     let since_ms = since_ms.filter(|since_ms| *since_ms <= now_ms);
     let silent_ms = now_ms - since_ms.unwrap_or(0);
     status["phase"] == "Unreachable"

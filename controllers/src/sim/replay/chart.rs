@@ -1,22 +1,23 @@
-//! A report as a picture: what was in use, what pools had and were due, and who waited. It is one SVG file without
-//! scripts or fonts of its own, and follows the reader's light or dark colours.
+//! Renders a report as a chart of utilisation, actual and fair pool shares, and task counts. The
+//! output is one SVG without scripts or embedded fonts, and follows the viewer's light or dark
+//! theme.
 
 use std::fmt::Write;
 
 use super::real;
-use super::report::{Moment, Report};
+use super::report::{ReplayReport, ReportSample};
 
 const WIDTH: f64 = 960.0;
 
-/// Of the plot within a panel.
+/// Margins and height of the plot within a panel.
 const LEFT: f64 = 64.0;
 const RIGHT: f64 = 150.0;
 const HEIGHT: f64 = 170.0;
 
-/// From one panel to the next.
+/// Vertical distance between panels.
 const STEP: f64 = 250.0;
 
-/// Lines in a panel: more could not be told apart.
+/// Maximum lines per panel. More would be hard to distinguish.
 const LINES_MAX: usize = 6;
 
 const STYLE: &str = "svg{color:#1f2328;background:#fff;font:13px system-ui,sans-serif}\
@@ -25,19 +26,19 @@ const STYLE: &str = "svg{color:#1f2328;background:#fff;font:13px system-ui,sans-
     .c0{stroke:#3d8bd4}.c1{stroke:#dd7a2b}.c2{stroke:#2f9e68}.c3{stroke:#b765c9}.c4{stroke:#a78b1f}.c5{stroke:#d9534f}\
     @media(prefers-color-scheme:dark){svg{color:#e6edf3;background:#0d1117}}";
 
-/// A line of a panel.
-struct Line {
+/// One data series in a panel.
+struct ChartSeries {
     name: String,
     colour: usize,
     is_dashed: bool,
     values: Vec<f64>,
 }
 
-impl Report {
-    /// The report as an SVG picture.
+impl ReplayReport {
+    /// Renders the report as SVG.
     #[must_use]
     pub fn svg(&self) -> String {
-        let parts = |moment: &Moment, name: &str| moment.used.get(name).copied();
+        let parts = |moment: &ReportSample, name: &str| moment.used.get(name).copied();
         let used = self.resources.iter().take(LINES_MAX).enumerate();
         let used = used.map(|(colour, usage)| self.line(&usage.name, colour, parts));
         let mut pools: Vec<_> = self.pools.iter().collect();
@@ -50,7 +51,7 @@ impl Report {
             let due = self.line(&pool.name, colour, |moment, name| {
                 moment.dues.get(name).copied()
             });
-            let due = Line {
+            let due = ChartSeries {
                 name: String::new(),
                 is_dashed: true,
                 ..due
@@ -60,9 +61,9 @@ impl Report {
         let waiting = self.line("waiting", 5, |moment, _| Some(moment.waiting));
         let running = self.line("running", 0, |moment, _| Some(moment.running));
         let panels = [
-            ("In use", used.collect::<Vec<Line>>(), true),
+            ("In use", used.collect::<Vec<ChartSeries>>(), true),
             (
-                "Share of each pool; dashed: what it was due",
+                "Share of each pool; dashed: its fair share",
                 shares.collect(),
                 true,
             ),
@@ -87,10 +88,10 @@ impl Report {
         &self,
         name: &str,
         colour: usize,
-        value: impl Fn(&Moment, &str) -> Option<f64>,
-    ) -> Line {
+        value: impl Fn(&ReportSample, &str) -> Option<f64>,
+    ) -> ChartSeries {
         let values = self.course.iter();
-        Line {
+        ChartSeries {
             name: name.to_owned(),
             colour,
             is_dashed: false,
@@ -100,8 +101,16 @@ impl Report {
         }
     }
 
-    /// A panel with its grid, lines and legend. `in_parts`: of the cluster, so that the top is 100 %.
-    fn panel(&self, svg: &mut String, top: f64, title: &str, lines: &[Line], in_parts: bool) {
+    /// Draws a panel with its grid, lines and legend. With `in_parts`, values are fractions of the
+    /// cluster, shown as percentages.
+    fn panel(
+        &self,
+        svg: &mut String,
+        top: f64,
+        title: &str,
+        lines: &[ChartSeries],
+        in_parts: bool,
+    ) {
         let values = lines.iter().flat_map(|line| &line.values).copied();
         let highest = values.fold(1.0, f64::max);
         let (width, bottom) = (WIDTH - LEFT - RIGHT, top + HEIGHT);
@@ -173,6 +182,6 @@ fn text(svg: &mut String, x: f64, y: f64, class: &str, text: &str) {
 }
 
 fn push(svg: &mut String, part: std::fmt::Arguments<'_>) {
-    // Writing into a text cannot fail.
+    // Writing to a `String` cannot fail.
     svg.write_fmt(part).ok();
 }

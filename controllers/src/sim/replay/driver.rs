@@ -1,93 +1,95 @@
-//! `Driver`: plays a plan. Time jumps from one event to the next: a task comes or ends, a machine changes, or the
-//! controllers have asked to be woken.
+//! `ReplayDriver`: executes a plan as a discrete-event simulation. Time jumps to the next event: a
+//! task arrives or ends, a host changes, or a controller timer fires.
 
 use std::collections::BTreeSet;
 
-use manifests::bundle::Operation;
+use manifests::bundle::TransactionOperation;
 use manifests::duration::Span;
 use serde_json::{Value, json};
 
-use super::actor::Actor;
-use super::plan::Plan;
-use super::{Fault, Report};
-use crate::core::{Core, Settings};
-use crate::effect::{Answer, Effect};
+use super::agents::ReplayAgents;
+use super::plan::ReplayPlan;
+use super::{ReplayError, ReplayReport};
+use crate::core::{ControllerCore, CoreSettings};
+use crate::effect::{BatchResponse, Effect};
 use crate::event::Event;
-use crate::model::{Key, Left, Owner};
-use crate::sim::server::{Server, key_of};
+use crate::model::{NamespaceContents, ObjectKey, OwnerRef};
+use crate::object_cache::{ListWatchEvent, WatchedEvent};
+use crate::sim::server::{ServerModel, key_of};
 use crate::sim::stream::resources;
-use crate::world::{Seen, Watched};
 
-/// When every simulation begins: 2026-01-01, midnight in UTC. Maintenance and reservations may name times after it.
+/// The start time of every simulation, 2026-01-01 00:00 UTC. Maintenance windows and reservations
+/// may use later times.
 const START_MS: u64 = 1_767_225_600_000;
 
-/// Timers of the controllers ring at whole seconds: most of them are about people, and a day has many.
+/// Controller timers are rounded up to whole seconds. Most only drive status updates, and a
+/// simulated day has many.
 const TIMER_MS: u64 = 1_000;
 
-/// Once nothing comes or ends any more, the controllers have so long to find a place for who waits.
+/// After the last planned event, how long the controllers may keep placing pending tasks.
 const QUIET_MS: u64 = 60_000;
 
-/// Rounds at one point in time after which the controllers must be writing without an end.
+/// Steps at one instant after which the controllers are considered not to converge.
 const ROUNDS_MAX: usize = 100_000;
 
-/// Plays the plan, and says what came of it.
+/// Replays the plan and returns the report.
 ///
 /// # Errors
-/// When the plan has no machines or tasks, or one of its objects cannot be used.
-pub fn run(mut plan: Plan) -> Result<Report, Fault> {
+/// Fails if the plan has no agents or no tasks, or one of its objects is invalid.
+pub fn run(mut plan: ReplayPlan) -> Result<ReplayReport, ReplayError> {
     plan.complete()?;
-    let mut driver = Driver::new();
+    let mut driver = ReplayDriver::new();
     for (resource, object) in std::mem::take(&mut plan.objects) {
         driver.write(resource, object)?;
     }
     driver.settle()?;
     driver.play(&plan)?;
-    let meter = driver.actor.close(driver.now_ms);
-    Ok(meter.report(&driver.core.world, plan.notes))
+    let meter = driver.agents.close(driver.now_ms);
+    Ok(meter.report(&driver.core.cache, plan.notes))
 }
 
-/// The controllers, the model of a server, and the agents.
+/// The controllers, the server model and the simulated agents.
 #[derive(Debug)]
-struct Driver {
-    core: Core,
-    server: Server,
-    actor: Actor,
+struct ReplayDriver {
+    core: ControllerCore,
+    server: ServerModel,
+    agents: ReplayAgents,
     now_ms: u64,
     wake_ms: Option<u64>,
-    answers: Vec<Event>,
+    responses: Vec<Event>,
 }
 
-impl Driver {
+impl ReplayDriver {
     fn new() -> Self {
-        let settings = Settings {
+        let settings = CoreSettings {
             epoch: 1,
             run: 1,
             agent_timeout_ms: 75_000,
             offer_timeout_ms: 30_000,
         };
-        let mut server = Server::default();
+        let mut server = ServerModel::default();
         server.now_ms = START_MS;
         Self {
-            core: Core::new(settings),
+            core: ControllerCore::new(settings),
             server,
-            actor: Actor::default(),
+            agents: ReplayAgents::default(),
             now_ms: START_MS,
             wake_ms: None,
-            answers: Vec::new(),
+            responses: Vec::new(),
         }
     }
 
-    fn play(&mut self, plan: &Plan) -> Result<(), Fault> {
+    fn play(&mut self, plan: &ReplayPlan) -> Result<(), ReplayError> {
         let mut jobs = plan.jobs.iter().peekable();
-        let mut machines = plan.machines.iter().peekable();
+        let mut host_events = plan.host_events.iter().peekable();
         let end_ms = plan.until_ms.map(|ms| START_MS.saturating_add(ms));
         let mut quiet_ms = self.now_ms;
         loop {
             let comes_ms = jobs.peek().map(|job| job.at_ms);
-            let changes_ms = machines.peek().map(|(at_ms, ..)| *at_ms);
+            let changes_ms = host_events.peek().map(|(at_ms, ..)| *at_ms);
             let planned = [comes_ms, changes_ms].into_iter().flatten();
             let planned = planned.map(|ms| START_MS.saturating_add(ms));
-            let next_ms = planned.chain(self.actor.next_ms()).min();
+            let next_ms = planned.chain(self.agents.next_ms()).min();
             let timer_ms = self.wake_ms.map(|at_ms| at_ms.next_multiple_of(TIMER_MS));
             if next_ms.is_some() {
                 quiet_ms = self.now_ms;
@@ -100,17 +102,17 @@ impl Driver {
             let due_ms = next_ms.into_iter().chain(timer_ms).min();
             let due_ms = due_ms.filter(|due_ms| *due_ms <= last_ms);
             let Some(due_ms) = due_ms else {
-                // Whoever runs without an end goes on until then.
+                // Tasks without a duration keep running until the plan's end.
                 self.pass(end_ms.unwrap_or(self.now_ms));
                 return Ok(());
             };
             self.pass(due_ms);
             let past_ms = self.now_ms - START_MS;
-            while let Some((_, key, agent)) = machines.next_if(|(at_ms, ..)| *at_ms <= past_ms) {
-                self.machine(key, agent.as_ref())?;
+            while let Some((_, key, agent)) = host_events.next_if(|(at_ms, ..)| *at_ms <= past_ms) {
+                self.apply_host_event(key, agent.as_ref())?;
             }
             while let Some(job) = jobs.next_if(|job| job.at_ms <= past_ms) {
-                self.actor.expect(job);
+                self.agents.expect(job);
                 let (resource, object) = job.object();
                 self.write(resource, object)?;
             }
@@ -120,45 +122,50 @@ impl Driver {
         }
     }
 
-    /// It is so late now. Time never stands still while a timer is due, nor does it go back.
+    /// Advances the clock to `at_ms`. It never goes backwards.
     fn pass(&mut self, at_ms: u64) {
         let passed_ms = at_ms.saturating_sub(self.now_ms);
         let total = self.core.allocator.ledger.total();
-        self.actor.meter.pass(passed_ms, &self.core.world, total);
+        self.agents.meter.pass(passed_ms, &self.core.cache, total);
         self.now_ms += passed_ms;
         self.server.now_ms = self.now_ms;
     }
 
-    fn write(&mut self, resource: &'static str, object: Value) -> Result<(), Fault> {
+    fn write(&mut self, resource: &'static str, object: Value) -> Result<(), ReplayError> {
         let what = format!(
             "{} {}",
             object["kind"].as_str().unwrap_or_default(),
             key_of(&object)
         );
         let written = self.server.put(resource, object);
-        written.map_err(|refusal| Fault::Refused {
+        written.map_err(|refusal| ReplayError::Refused {
             what,
             why: refusal.message,
         })
     }
 
-    /// A machine comes, changes or goes.
-    fn machine(&mut self, key: &Key, agent: Option<&Value>) -> Result<(), Fault> {
-        self.actor.meter.stir();
+    /// Adds, updates or removes an agent.
+    fn apply_host_event(
+        &mut self,
+        key: &ObjectKey,
+        agent: Option<&Value>,
+    ) -> Result<(), ReplayError> {
+        self.agents.meter.invalidate();
         match agent {
             Some(agent) => self.write("agents", agent.clone()),
             None => {
-                // A trace may say twice that it has gone.
+                // A trace may remove the same host twice.
                 self.server.delete("agents", key).ok();
                 Ok(())
             }
         }
     }
 
-    /// Runs end. Tasks that nobody asks about any more are deleted; groups count their members.
+    /// Finishes the runs that are due and deletes their tasks. Group members are kept, because
+    /// their group counts them.
     fn end(&mut self) {
-        for (key, mut report) in self.actor.ended(&self.core.world, self.now_ms) {
-            let task = self.core.world.tasks.get(&key);
+        for (key, mut report) in self.agents.ended(&self.core.cache, self.now_ms) {
+            let task = self.core.cache.tasks.get(&key);
             let grouped = task.is_some_and(|task| task.group.is_some());
             if !grouped {
                 report["metadata"] = json!({ "finalizers": [] });
@@ -170,21 +177,22 @@ impl Driver {
         }
     }
 
-    /// An agent reports a task. One that has gone meanwhile concerns nobody.
-    fn report(&mut self, task: &Key, report: &Value) {
+    /// Applies an agent's status report. Ignored if the task no longer exists.
+    fn report(&mut self, task: &ObjectKey, report: &Value) {
         self.server.patch("tasks", task, report).ok();
     }
 
-    /// Everything is told, planned, written and answered, until nothing is left to do now.
-    fn settle(&mut self) -> Result<(), Fault> {
+    /// Delivers events, steps the core and applies writes until nothing is left to do at this
+    /// instant.
+    fn settle(&mut self) -> Result<(), ReplayError> {
         for _ in 0..ROUNDS_MAX {
-            let mut busy = self.tell();
-            for answer in std::mem::take(&mut self.answers) {
+            let mut busy = self.deliver_events();
+            for response in std::mem::take(&mut self.responses) {
                 busy = true;
-                self.core.handle(answer, self.now_ms);
+                self.core.handle(response, self.now_ms);
             }
             let step = self.core.step(self.now_ms);
-            // A time that has passed already means the next moment.
+            // A wake-up time in the past means the next millisecond.
             self.wake_ms = step.wake_ms.map(|at_ms| at_ms.max(self.now_ms + 1));
             for effect in step.effects {
                 busy = true;
@@ -194,13 +202,14 @@ impl Driver {
                 return Ok(());
             }
         }
-        Err(Fault::Restless {
+        Err(ReplayError::NotConverging {
             after: Span::from_ms(self.now_ms - START_MS),
         })
     }
 
-    /// Tells the controllers what has changed, and lets agents act on it. False: nothing has.
-    fn tell(&mut self) -> bool {
+    /// Delivers watch events to the controllers and lets the agents react. Returns false if there
+    /// were none.
+    fn deliver_events(&mut self) -> bool {
         let (mut busy, mut touched) = (false, BTreeSet::new());
         for resource in resources() {
             while let Some(event) = self.server.deliver(resource) {
@@ -210,7 +219,9 @@ impl Driver {
             }
         }
         for key in touched {
-            let report = self.actor.attend(&self.core.world, &key, self.now_ms);
+            let report = self
+                .agents
+                .on_task_change(&self.core.cache, &key, self.now_ms);
             if let Some(report) = report {
                 self.report(&key, &report);
             }
@@ -219,11 +230,13 @@ impl Driver {
     }
 
     fn perform(&mut self, effect: Effect) {
-        let answer = match effect {
+        let response = match effect {
             Effect::Submit(batch, operations) => Event::Done(batch, self.transact(&operations)),
             Effect::Verify(owners) => {
-                let exists = |of: &Owner| {
-                    let object = self.server.get(&of.thing.sort.plural, &of.thing.key);
+                let exists = |of: &OwnerRef| {
+                    let object = self
+                        .server
+                        .get(&of.object.resource_type.plural, &of.object.key);
                     object.is_some_and(|object| object["metadata"]["uid"] == *of.uid)
                 };
                 let verified = owners.into_iter().map(|owner| {
@@ -232,29 +245,33 @@ impl Driver {
                 });
                 Event::Verified(verified.collect())
             }
-            Effect::Empty(namespace) => Event::Emptied(namespace, Left::default()),
-            // All agents are always heard from.
-            Effect::Listen(_) => return,
+            Effect::PurgeNamespace(namespace) => {
+                Event::NamespacePurged(namespace, NamespaceContents::default())
+            }
+            // Heartbeats are not simulated: agents are always reachable.
+            Effect::SetHeartbeatInterval(_) => return,
         };
-        self.answers.push(answer);
+        self.responses.push(response);
     }
 
-    /// Nobody reads events in a simulation, so they are not kept.
-    fn transact(&mut self, operations: &[Operation]) -> Answer {
+    /// Applies a transaction. Events are acknowledged but not stored, since nothing reads them.
+    fn transact(&mut self, operations: &[TransactionOperation]) -> BatchResponse {
         if operations.iter().all(|one| one.target.resource == "events") {
             let bodies = operations.iter().map(|one| one.body.clone());
-            return Answer::Applied(bodies.collect());
+            return BatchResponse::Applied(bodies.collect());
         }
         self.server.transact(operations)
     }
 }
 
-/// The task that an event is about.
-fn task(event: &Event) -> Option<Key> {
-    let Event::Watched(Watched::Task(Seen::Item(task) | Seen::Gone(task))) = event else {
+/// Returns the task that a watch event concerns.
+fn task(event: &Event) -> Option<ObjectKey> {
+    let Event::Watched(WatchedEvent::Task(ListWatchEvent::Item(task) | ListWatchEvent::Gone(task))) =
+        event
+    else {
         return None;
     };
     let metadata = &task.metadata;
     let namespace = metadata.namespace.as_deref().unwrap_or_default();
-    Some(Key::new(namespace, metadata.name.as_deref()?))
+    Some(ObjectKey::new(namespace, metadata.name.as_deref()?))
 }

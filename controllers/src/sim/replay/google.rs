@@ -1,11 +1,12 @@
-//! Google's cluster traces, line by line: the tables of 2011 (CSV) and those of 2019 (a JSON object a line).
+//! Parses Google's cluster traces line by line: the 2011 tables (CSV) and the 2019 tables (JSON
+//! lines).
 //!
-//! | table | columns of 2011 |
+//! | table | columns in 2011 |
 //! |---|---|
-//! | `task_events` | time in µs, missing, job, index, machine, event, user, class, priority, cpus, memory, disk, other machine |
-//! | `machine_events` | time in µs, machine, event, platform, cpus, memory |
+//! | `task_events` | time in µs, missing info, job, index, host, event, user, class, priority, CPU, memory, disk, anti-affinity |
+//! | `machine_events` | time in µs, host, event, platform, CPU, memory |
 //!
-//! Amounts are parts of the largest machine. Here that has 64 cpus and 256Gi.
+//! Amounts are fractions of the largest host, which is taken to have 64 CPUs and 256Gi.
 
 mod row;
 
@@ -14,33 +15,35 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use self::row::{Change, Happened, Machine, NEVER_US, Row, Size};
-use super::job::{Job, Model};
-use super::plan::{Plan, agent, object};
-use crate::model::{Key, Name};
+use self::row::{
+    HostEventKind, HostTraceRow, NEVER_US, TaskEventKind, TaskTraceRow, TraceResources,
+};
+use super::job::{JobTemplate, ReplayJob};
+use super::plan::{ReplayPlan, agent, object};
+use crate::model::{ObjectKey, ObjectName};
 
-/// Cpus of the largest machine.
+/// CPUs of the largest host.
 const CPUS: f64 = 64.0;
 
-/// Mebibytes of the largest machine.
+/// Memory of the largest host, in MiB.
 const MEM_MIB: f64 = 262_144.0;
 
-/// Who pays for tasks of a trace, the most important first.
+/// The pools that trace tasks are charged to, with their priorities, highest first.
 const POOLS: [(&str, i32); 3] = [("production", 2), ("batch", 1), ("free", 0)];
 
-/// A table of tasks.
+/// Parser for a trace's task table.
 #[derive(Debug)]
-pub struct Trace {
+pub struct TaskTrace {
     most: usize,
-    jobs: Vec<Job>,
-    /// The last run of each task: its place among the jobs, and since when it runs, in µs.
+    jobs: Vec<ReplayJob>,
+    /// Each unfinished task's index in `jobs`, and the start of its current run in µs.
     open: BTreeMap<(u64, u64), (usize, Option<u64>)>,
-    models: BTreeMap<(Size, i32), Arc<Model>>,
+    models: BTreeMap<(TraceResources, i32), Arc<JobTemplate>>,
     left_out: usize,
 }
 
-impl Trace {
-    /// An empty table, of which the first `most` tasks count.
+impl TaskTrace {
+    /// Creates a parser that keeps the first `most` tasks.
     #[must_use]
     pub fn new(most: usize) -> Self {
         Self {
@@ -52,36 +55,36 @@ impl Trace {
         }
     }
 
-    /// True for the first line of such a table.
+    /// Whether the line looks like a row of a task table.
     #[must_use]
     pub fn is_one(line: &str) -> bool {
-        Row::read(line).is_ok()
+        TaskTraceRow::read(line).is_ok()
     }
 
-    /// Takes in the next line.
+    /// Parses the next line.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Returns a message if the line is malformed.
     pub fn line(&mut self, line: &str) -> Result<(), String> {
-        let row = Row::read(line)?;
+        let row = TaskTraceRow::read(line)?;
         if row.at_us >= NEVER_US {
             return Ok(());
         }
         let id = (row.job, row.index);
         let known = self.open.get(&id).copied();
-        match (row.happened, known) {
-            (Happened::Submitted, None) => self.submit(&row),
-            // It was stopped for others, and waits again: the same task.
-            (Happened::Submitted | Happened::Other, _) | (_, None) => {}
-            (Happened::Scheduled, Some((at, _))) => {
+        match (row.kind, known) {
+            (TaskEventKind::Submitted, None) => self.submit(&row),
+            // A resubmission after an eviction is the same task.
+            (TaskEventKind::Submitted | TaskEventKind::Other, _) | (_, None) => {}
+            (TaskEventKind::Scheduled, Some((at, _))) => {
                 self.open.insert(id, (at, Some(row.at_us)));
             }
-            (Happened::Evicted, Some((at, _))) => {
+            (TaskEventKind::Evicted, Some((at, _))) => {
                 self.open.insert(id, (at, None));
             }
-            (Happened::Ended, Some((at, since_us))) => {
+            (TaskEventKind::Ended, Some((at, since_us))) => {
                 self.open.remove(&id);
-                // One that was called off before it ran lasted for nothing.
+                // A task that was cancelled before it ran has a duration of zero.
                 let lasted_us = since_us.map_or(0, |since_us| row.at_us.saturating_sub(since_us));
                 if let Some(job) = self.jobs.get_mut(at) {
                     job.lasts_ms = Some(lasted_us.div_ceil(1_000));
@@ -91,7 +94,7 @@ impl Trace {
         Ok(())
     }
 
-    fn submit(&mut self, row: &Row) {
+    fn submit(&mut self, row: &TaskTraceRow) {
         if self.jobs.len() >= self.most {
             self.left_out += 1;
             return;
@@ -99,29 +102,29 @@ impl Trace {
         let pool = row.pool();
         let models = self.models.entry((row.size, row.priority));
         let model = models.or_insert_with(|| {
-            Arc::new(Model {
+            Arc::new(JobTemplate {
                 class: format!("priority {}", row.priority).into(),
                 spec: json!({
                     "framework": pool, "command": ["true"], "priority": row.priority,
                     "resources": row.size.resources(), "restartPolicy": "OnFailure",
                 }),
-                ..Model::default()
+                ..JobTemplate::default()
             })
         });
-        // A task that ended may be submitted again, so the number of the job is part of its name.
+        // A finished task may be resubmitted, so the name includes a sequence number.
         let name = format!("{}-{}-{}", row.job, row.index, self.jobs.len());
         self.open
             .insert((row.job, row.index), (self.jobs.len(), None));
-        self.jobs.push(Job {
+        self.jobs.push(ReplayJob {
             at_ms: row.at_us / 1_000,
-            key: Key::new("default", &name),
+            key: ObjectKey::new("default", &name),
             lasts_ms: None,
             model: Arc::clone(model),
         });
     }
 
-    /// Adds the tasks to a plan, and the pools and frameworks that they name unless the plan has them.
-    pub fn enter(self, plan: &mut Plan) {
+    /// Adds the tasks to a plan, with their pools and frameworks unless the plan already has them.
+    pub fn enter(self, plan: &mut ReplayPlan) {
         if self.left_out > 0 {
             let (count, most) = (self.left_out, self.most);
             plan.notes.push(format!(
@@ -129,7 +132,7 @@ impl Trace {
             ));
         }
         let jobs = self.jobs.into_iter();
-        // Those that were called off before they ran ask for nothing.
+        // Drop the tasks that were cancelled before they ran.
         plan.jobs.extend(jobs.filter(|job| job.lasts_ms != Some(0)));
         for (name, priority) in POOLS {
             let is_it = |(plural, known): &(&str, Value)| {
@@ -137,50 +140,50 @@ impl Trace {
             };
             if !plan.objects.iter().any(is_it) {
                 let spec = json!({ "policy": "Priority", "priority": priority });
-                let pool = object("ResourcePool", &Key::new("", name), &spec);
+                let pool = object("ResourcePool", &ObjectKey::new("", name), &spec);
                 plan.objects.push(("resourcepools", pool));
             }
         }
     }
 }
 
-/// A table of machines.
+/// Parser for a trace's host table (`machine_events`).
 #[derive(Debug, Default)]
-pub struct Machines {
-    changes: Vec<(u64, Name, Option<Size>)>,
+pub struct HostTrace {
+    changes: Vec<(u64, ObjectName, Option<TraceResources>)>,
 }
 
-impl Machines {
-    /// Takes in the next line.
+impl HostTrace {
+    /// Parses the next line.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Returns a message if the line is malformed.
     pub fn line(&mut self, line: &str) -> Result<(), String> {
-        let Machine {
+        let HostTraceRow {
             at_us,
             id,
             change,
             size,
-        } = Machine::read(line)?;
+        } = HostTraceRow::read(line)?;
         if at_us >= NEVER_US {
             return Ok(());
         }
         let size = match change {
-            Change::Added | Change::Updated => Some(size),
-            Change::Removed => None,
+            HostEventKind::Added | HostEventKind::Updated => Some(size),
+            HostEventKind::Removed => None,
         };
         let name = format!("m{id}").into();
         self.changes.push((at_us / 1_000, name, size));
         Ok(())
     }
 
-    /// Adds the machines to a plan.
-    pub fn enter(self, plan: &mut Plan) {
+    /// Adds the hosts to a plan.
+    pub fn enter(self, plan: &mut ReplayPlan) {
         let changes = self.changes.into_iter().map(|(at_ms, name, size)| {
-            let resources = size.map(Size::resources);
+            let resources = size.map(TraceResources::resources);
             let agent = resources.map(|resources| agent(&name, &json!({}), &resources));
-            (at_ms, Key::new("", &name), agent)
+            (at_ms, ObjectKey::new("", &name), agent)
         });
-        plan.machines.extend(changes);
+        plan.host_events.extend(changes);
     }
 }

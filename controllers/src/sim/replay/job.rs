@@ -1,4 +1,4 @@
-//! `Job`: a task, or a group of them, that comes at some time and lasts for a while.
+//! `ReplayJob`: a task or task group with an arrival time and a duration.
 
 use std::sync::Arc;
 
@@ -6,40 +6,40 @@ use manifests::duration::Span;
 use manifests::kinds::API_VERSION;
 use serde_json::{Value, json};
 
-use crate::model::{Key, Name};
+use crate::model::{ObjectKey, ObjectName};
 
-/// A task to come. There may be a million, so those alike share what they have in common.
+/// A planned task or group. There may be a million, so identical ones share a template.
 #[derive(Clone, Debug)]
-pub(super) struct Job {
-    /// When it comes, from the start of the simulation on.
+pub(super) struct ReplayJob {
+    /// Arrival time, relative to the start of the simulation.
     pub(super) at_ms: u64,
-    /// Its name.
-    pub(super) key: Key,
-    /// How long a run takes; `None`: it runs until the simulation ends.
+    /// Namespace and name.
+    pub(super) key: ObjectKey,
+    /// Duration of a run. `None` means until the simulation ends.
     pub(super) lasts_ms: Option<u64>,
-    pub(super) model: Arc<Model>,
+    pub(super) model: Arc<JobTemplate>,
 }
 
-/// What tasks alike have in common.
+/// The fields that identical jobs share.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Model {
-    /// Under which name the report adds them up.
-    pub(super) class: Name,
+pub(super) struct JobTemplate {
+    /// The name under which the report aggregates them.
+    pub(super) class: ObjectName,
     /// Labels and annotations.
     pub(super) metadata: Value,
-    /// As in a manifest.
+    /// The task spec, as in a manifest.
     pub(super) spec: Value,
-    /// The scheduler knows how long they last.
-    pub(super) told: bool,
-    /// So many start together or not at all; 0: each is alone.
+    /// Whether to give the scheduler the duration, as `expectedDuration`.
+    pub(super) declares_duration: bool,
+    /// Gang size, or 0 for single tasks.
     pub(super) gang: u32,
 }
 
-impl Job {
-    /// Plural of its kind, and the object as a person applies it.
+impl ReplayJob {
+    /// Returns the resource name and the object to apply.
     pub(super) fn object(&self) -> (&'static str, Value) {
         let mut spec = self.model.spec.clone();
-        if self.model.told
+        if self.model.declares_duration
             && let Some(ms) = self.lasts_ms
         {
             spec["expectedDuration"] = json!(Span::from_ms(ms));
@@ -64,7 +64,7 @@ impl Job {
         (resource, object)
     }
 
-    /// How many tasks it is.
+    /// Returns the number of tasks.
     pub(super) fn size(&self) -> usize {
         usize::try_from(self.model.gang.max(1)).unwrap_or(usize::MAX)
     }

@@ -1,7 +1,7 @@
-//! `Plan`: which machines there are, who schedules, and which tasks come when.
+//! `ReplayPlan`: the hosts, pools and frameworks of a simulation, and which tasks arrive when.
 //!
-//! It is read from manifests as `kubectl apply` takes them and `kubectl get -o yaml` writes them, and from documents
-//! of a kind of its own, which no server knows:
+//! It is read from manifests, as `kubectl apply` accepts and `kubectl get -o yaml` prints them, and
+//! from `Simulation` documents, a kind that only the simulator knows:
 //!
 //! ```yaml
 //! apiVersion: stoa.dev/v1
@@ -19,45 +19,45 @@ mod entry;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use manifests::decode::{self, Document, Problem};
+use manifests::decode::{self, ManifestDocument, ManifestProblem};
 use manifests::duration::Span;
 use manifests::kinds::API_VERSION;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::Fault;
-use super::job::{Job, Model};
-use crate::model::Key;
-use crate::world::SORTS;
+use super::ReplayError;
+use super::job::{JobTemplate, ReplayJob};
+use crate::model::ObjectKey;
+use crate::object_cache::RESOURCE_TYPES;
 
 pub(super) use entry::agent;
-use entry::{Batch, Kind, Nodes};
+use entry::{AgentSetSpec, ImportedKind, TaskSetSpec};
 
-/// So many tasks fit into the memory of a small machine.
+/// Maximum number of tasks. This many fit in the memory of a small host.
 const TASKS_MAX: usize = 1_000_000;
 
-/// As many machines as a cluster should have, and a reserve.
+/// Maximum number of agents: the supported cluster size plus a margin.
 const AGENTS_MAX: usize = 100_000;
 
-/// Everything that happens in a simulation.
+/// The complete input of a simulation.
 #[derive(Clone, Debug, Default)]
-pub struct Plan {
-    /// Objects that are there at the start, each with the plural of its kind.
+pub struct ReplayPlan {
+    /// The initial objects, each with its resource name.
     pub(super) objects: Vec<(&'static str, Value)>,
-    /// Machines that come, change or go later; `None`: gone.
-    pub(super) machines: Vec<(u64, Key, Option<Value>)>,
-    /// In order of arrival once the plan is complete.
-    pub(super) jobs: Vec<Job>,
-    /// When to stop; `None`: when nothing more happens by itself.
+    /// Hosts that are added, changed or removed over time. `None` means removed.
+    pub(super) host_events: Vec<(u64, ObjectKey, Option<Value>)>,
+    /// The jobs, sorted by arrival once the plan is complete.
+    pub(super) jobs: Vec<ReplayJob>,
+    /// When to stop. `None` means after the last event.
     pub(super) until_ms: Option<u64>,
-    /// What was left out, in sentences.
+    /// Messages about input that was ignored.
     pub notes: Vec<String>,
 }
 
-/// What a document of the kind Simulation says.
+/// The spec of a `Simulation` document.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct Spec {
+struct SimulationSpec {
     #[serde(default)]
     until: Option<Span>,
     #[serde(default)]
@@ -66,12 +66,12 @@ struct Spec {
     tasks: Vec<Value>,
 }
 
-impl Plan {
-    /// Takes in a document.
+impl ReplayPlan {
+    /// Adds a document to the plan.
     ///
     /// # Errors
-    /// Everything that is wrong with it, each with its line.
-    pub fn add(&mut self, document: &Document) -> Result<(), Vec<Problem>> {
+    /// Returns all problems in the document, each with its line.
+    pub fn add(&mut self, document: &ManifestDocument) -> Result<(), Vec<ManifestProblem>> {
         if document.object["kind"] == "Simulation" {
             return self.simulation(document);
         }
@@ -83,25 +83,26 @@ impl Plan {
         Ok(())
     }
 
-    /// Ends the simulation at this time, whatever the documents say.
+    /// Sets the end time, overriding the documents.
     pub fn stop_at(&mut self, until: Span) {
         self.until_ms = Some(until.ms());
     }
 
-    fn simulation(&mut self, document: &Document) -> Result<(), Vec<Problem>> {
+    fn simulation(&mut self, document: &ManifestDocument) -> Result<(), Vec<ManifestProblem>> {
         let spec = document.object.get("spec").unwrap_or(&Value::Null);
-        let spec = Option::<Spec>::deserialize(spec);
+        let spec = Option::<SimulationSpec>::deserialize(spec);
         let spec = spec.map_err(|error| vec![problem(document, "spec", error.to_string())])?;
         let spec = spec.unwrap_or_default();
         let mut problems = Vec::new();
         for (index, value) in spec.agents.iter().enumerate() {
             let path = format!("spec.agents[{index}]");
-            match Nodes::read(value) {
+            match AgentSetSpec::read(value) {
                 Ok(nodes) if self.objects.len() + nodes.count() <= AGENTS_MAX => {
                     self.objects.extend(nodes.objects());
                 }
                 Ok(_) => {
-                    let text = format!("with these there are more than {AGENTS_MAX} machines");
+                    let text =
+                        format!("this entry brings the total to more than {AGENTS_MAX} agents");
                     problems.push(problem(document, &path, text));
                 }
                 Err(text) => problems.push(problem(document, &path, text)),
@@ -109,12 +110,13 @@ impl Plan {
         }
         for (index, value) in spec.tasks.iter().enumerate() {
             let path = format!("spec.tasks[{index}]");
-            match Batch::read(value) {
+            match TaskSetSpec::read(value) {
                 Ok(batch) if self.size() + batch.size() <= TASKS_MAX => {
                     self.jobs.extend(batch.jobs());
                 }
                 Ok(_) => {
-                    let text = format!("with these there are more than {TASKS_MAX} tasks");
+                    let text =
+                        format!("this entry brings the total to more than {TASKS_MAX} tasks");
                     problems.push(problem(document, &path, text));
                 }
                 Err(faults) => {
@@ -138,12 +140,12 @@ impl Plan {
     }
 
     fn size(&self) -> usize {
-        self.jobs.iter().map(Job::size).sum()
+        self.jobs.iter().map(ReplayJob::size).sum()
     }
 
-    /// An object as it is applied, or as a server has it: then it begins anew.
+    /// Adds a manifest. An object exported from a server is reset to its initial state.
     fn manifest(&mut self, object: &Value) {
-        let Some(kind) = Kind::of(object) else {
+        let Some(kind) = ImportedKind::of(object) else {
             let (kind, name) = (&object["kind"], &object["metadata"]["name"]);
             let (kind, name) = (kind.as_str(), name.as_str());
             self.notes.push(format!(
@@ -162,16 +164,16 @@ impl Plan {
             .get("expectedDuration")
             .map(Span::deserialize);
         let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
-        let key = Key::new(text("namespace"), text("name"));
+        let key = ObjectKey::new(text("namespace"), text("name"));
         let framework = object["spec"]["framework"].as_str();
-        let model = Model {
+        let model = JobTemplate {
             class: framework.unwrap_or_default().into(),
             metadata: object["metadata"].clone(),
             spec: object["spec"].clone(),
-            told: false,
+            declares_duration: false,
             gang: 0,
         };
-        self.jobs.push(Job {
+        self.jobs.push(ReplayJob {
             at_ms: 0,
             key,
             lasts_ms: expected.and_then(Result::ok).map(Span::ms),
@@ -179,24 +181,24 @@ impl Plan {
         });
     }
 
-    /// Adds what nobody described though others name it, and brings the tasks into order.
-    pub(super) fn complete(&mut self) -> Result<(), Fault> {
-        let machines = self.machines.iter().any(|(_, _, agent)| agent.is_some());
+    /// Creates the frameworks and pools that are referenced but not defined, and sorts the jobs.
+    pub(super) fn complete(&mut self) -> Result<(), ReplayError> {
+        let has_hosts = self.host_events.iter().any(|(_, _, agent)| agent.is_some());
         let has = |plan: &Self, plural: &str| plan.objects.iter().any(|(of, _)| *of == plural);
-        if !machines && !has(self, "agents") {
-            return Err(Fault::NoMachines);
+        if !has_hosts && !has(self, "agents") {
+            return Err(ReplayError::NoAgents);
         }
         if self.jobs.is_empty() && !has(self, "taskgroups") {
-            return Err(Fault::NoTasks);
+            return Err(ReplayError::NoTasks);
         }
         self.jobs.sort_by_key(|job| job.at_ms);
-        self.machines.sort_by_key(|(at_ms, ..)| *at_ms);
+        self.host_events.sort_by_key(|(at_ms, ..)| *at_ms);
         let known = self.names("frameworks");
         let named = self.jobs.iter().filter_map(|job| {
             let framework = job.model.spec["framework"].as_str()?;
             Some(job.key.sibling(framework))
         });
-        let missing: BTreeSet<Key> = named.filter(|key| !known.contains(key)).collect();
+        let missing: BTreeSet<ObjectKey> = named.filter(|key| !known.contains(key)).collect();
         for key in missing {
             let spec = json!({ "pool": &*key.name });
             self.objects
@@ -205,8 +207,8 @@ impl Plan {
         let known = self.names("resourcepools");
         let frameworks = self.objects.iter().filter(|(of, _)| *of == "frameworks");
         let pools = frameworks.filter_map(|(_, object)| object["spec"]["pool"].as_str());
-        let pools = pools.map(|pool| Key::new("", pool));
-        let missing: BTreeSet<Key> = pools.filter(|key| !known.contains(key)).collect();
+        let pools = pools.map(|pool| ObjectKey::new("", pool));
+        let missing: BTreeSet<ObjectKey> = pools.filter(|key| !known.contains(key)).collect();
         for key in missing {
             self.objects
                 .push(("resourcepools", object("ResourcePool", &key, &json!({}))));
@@ -214,7 +216,7 @@ impl Plan {
         Ok(())
     }
 
-    fn names(&self, plural: &str) -> BTreeSet<Key> {
+    fn names(&self, plural: &str) -> BTreeSet<ObjectKey> {
         let objects = self.objects.iter().filter(|(of, _)| *of == plural);
         let text = |object: &Value, field: &str| {
             let text = object["metadata"][field].as_str();
@@ -222,13 +224,13 @@ impl Plan {
         };
         let names = objects.map(|(_, object)| (text(object, "namespace"), text(object, "name")));
         names
-            .map(|(namespace, name)| Key::new(&namespace, &name))
+            .map(|(namespace, name)| ObjectKey::new(&namespace, &name))
             .collect()
     }
 }
 
-/// An object that nobody wrote.
-pub(super) fn object(kind: &str, key: &Key, spec: &Value) -> Value {
+/// Builds a generated object.
+pub(super) fn object(kind: &str, key: &ObjectKey, spec: &Value) -> Value {
     let mut object = json!({
         "apiVersion": API_VERSION, "kind": kind, "metadata": { "name": &*key.name }, "spec": spec,
     });
@@ -238,8 +240,8 @@ pub(super) fn object(kind: &str, key: &Key, spec: &Value) -> Value {
     object
 }
 
-fn problem(document: &Document, path: &str, message: String) -> Problem {
-    Problem {
+fn problem(document: &ManifestDocument, path: &str, message: String) -> ManifestProblem {
+    ManifestProblem {
         document: document.index,
         line: document.line_of(path),
         path: path.to_owned(),
@@ -248,8 +250,10 @@ fn problem(document: &Document, path: &str, message: String) -> Problem {
     }
 }
 
-/// The plural of a kind that the controllers follow.
+/// Returns the resource name of a kind that the controllers watch.
 fn plural(kind: &str) -> Option<&'static str> {
-    let sort = SORTS.iter().find(|sort| sort.kind == kind)?;
-    Some(sort.plural.as_str())
+    let resource_type = RESOURCE_TYPES
+        .iter()
+        .find(|resource_type| resource_type.kind == kind)?;
+    Some(resource_type.plural.as_str())
 }

@@ -1,134 +1,135 @@
-//! `Report`: what a simulation has shown. Shares and uses are parts of the cluster, from 0 to 1.
+//! `ReplayReport`: the results of a simulation. Shares and utilisation are fractions of the
+//! cluster, from 0 to 1.
 
 use std::collections::BTreeMap;
 
 use manifests::duration::Span;
 use serde::Serialize;
 
-/// What a simulation has shown.
+/// The results of a simulation.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Report {
-    /// How long it was, on the cluster's clock.
+pub struct ReplayReport {
+    /// Simulated duration.
     pub lasted: Span,
-    /// What became of the tasks.
-    pub tasks: Tasks,
-    /// How much of each resource was in use.
-    pub resources: Vec<Usage>,
-    /// How near the pools were to what they were due.
-    pub fairness: Fairness,
-    /// How long tasks waited.
-    pub waits: Wait,
-    /// The same by pool, with its share.
-    pub pools: Vec<Pool>,
-    /// The same by class of tasks.
-    pub classes: Vec<Class>,
-    /// Runs that were stopped though nothing was wrong with them, by reason.
+    /// Task counts.
+    pub tasks: ReportTaskCounts,
+    /// Utilisation of each resource.
+    pub resources: Vec<ResourceUtilisation>,
+    /// How close the pools were to their fair shares.
+    pub fairness: FairnessIndex,
+    /// Wait times of all tasks.
+    pub waits: WaitStats,
+    /// Shares and wait times by pool.
+    pub pools: Vec<PoolReport>,
+    /// Wait times by task class.
+    pub classes: Vec<TaskClassReport>,
+    /// Number of evictions by reason.
     pub evictions: BTreeMap<String, u64>,
-    /// How long those runs had run, all together.
+    /// Total run time lost to evictions.
     pub lost: Span,
-    /// How everything stood over time.
-    pub course: Vec<Moment>,
-    /// What was left out, in sentences.
+    /// The time series.
+    pub course: Vec<ReportSample>,
+    /// Messages about input that was ignored.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
 }
 
-/// How many tasks there were.
+/// Task counts of a simulation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Tasks {
-    /// That came.
+pub struct ReportTaskCounts {
+    /// Tasks that were submitted.
     pub arrived: u64,
-    /// That ended.
+    /// Tasks that finished.
     pub finished: u64,
-    /// That run at the end of the simulation.
+    /// Tasks still running at the end.
     pub running: u64,
-    /// That wait at the end.
+    /// Tasks still pending at the end.
     pub waiting: u64,
 }
 
-/// How much of a resource was in use.
+/// The utilisation of one resource.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Usage {
-    /// Its name.
+pub struct ResourceUtilisation {
+    /// Resource name.
     pub name: String,
-    /// Over the whole time.
+    /// Mean over the simulation.
     pub mean: f64,
-    /// In the busiest moment of the course.
+    /// Highest value in the time series.
     pub peak: f64,
 }
 
-/// How near the pools were to what they were due: 1 if all had it, 0 if none had any of it.
+/// The fairness index: 1 if all pools had their fair share, 0 if none had any of it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Fairness {
-    /// Over the whole time, as far as tasks ran.
+pub struct FairnessIndex {
+    /// Mean over the simulation.
     pub mean: f64,
-    /// In the least fair moment of the course.
+    /// Lowest value in the time series.
     pub lowest: f64,
 }
 
-/// How long tasks waited, from when they could have run to their start. Those that still wait count with what they have
-/// waited so far.
+/// Wait times, from when a task became runnable to its start. Tasks that are still pending count
+/// with their wait so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Wait {
-    /// How many waits there were.
+pub struct WaitStats {
+    /// Number of waits.
     pub count: usize,
-    /// Half of them were no longer.
+    /// Median.
     pub p50: Span,
-    /// Nine in ten were no longer.
+    /// 90th percentile.
     pub p90: Span,
-    /// 99 in a hundred were no longer.
+    /// 99th percentile.
     pub p99: Span,
-    /// The longest.
+    /// Maximum.
     pub longest: Span,
 }
 
-/// A pool, with all that is below it.
+/// The results for one pool, including its descendants.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Pool {
+pub struct PoolReport {
     /// Its name.
     pub name: String,
     /// Its weight.
     pub weight: f64,
-    /// Its dominant share, over the whole time.
+    /// Mean dominant share.
     pub share: f64,
-    /// What it was due: of what was in use, its part by weight, as far as it wanted it.
+    /// Mean fair share: its weighted part of the resources in use, capped by its demand.
     pub due: f64,
-    /// How long its own tasks waited.
-    pub waits: Wait,
+    /// Wait times of the pool's own tasks.
+    pub waits: WaitStats,
 }
 
-/// Tasks alike.
+/// The results for one class of tasks.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Class {
-    /// Their name in the plan, their framework, or their priority in a trace.
+pub struct TaskClassReport {
+    /// The name of the plan entry, the framework, or the priority in a trace.
     pub name: String,
-    /// How long they waited.
-    pub waits: Wait,
+    /// Wait times.
+    pub waits: WaitStats,
 }
 
-/// How everything stood for a while: means over that time.
+/// One sample of the time series, averaged over its interval.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Moment {
-    /// When it began.
+pub struct ReportSample {
+    /// Start of the interval.
     pub at: Span,
-    /// How much of each resource was in use.
+    /// Utilisation of each resource.
     pub used: BTreeMap<String, f64>,
     /// The share of each pool.
     pub shares: BTreeMap<String, f64>,
-    /// What each pool was due.
+    /// The fair share of each pool.
     pub dues: BTreeMap<String, f64>,
-    /// How near they were to it.
+    /// The fairness index.
     pub fairness: f64,
-    /// Tasks that ran.
+    /// Number of running tasks.
     pub running: f64,
-    /// Tasks that waited.
+    /// Number of pending tasks.
     pub waiting: f64,
 }

@@ -1,33 +1,34 @@
-//! `Series`: how everything stood over time, in a bounded number of frames. When they are too many, each two become one.
+//! `TimeSeries`: samples over time in a bounded number of buckets. When it is full, adjacent
+//! buckets are merged in pairs.
 
 use std::collections::BTreeMap;
 
 use manifests::duration::Span;
 
 use super::real;
-use super::report::Moment;
+use super::report::ReportSample;
 
-/// As many as a picture has room for.
+/// Maximum number of buckets, about the resolution of the chart.
 const FRAMES_MAX: usize = 480;
 
-/// The length of a frame of a short simulation.
+/// Initial bucket length.
 const FRAME_MS: u64 = 1_000;
 
-/// Sums over a while: each value times the milliseconds for which it held.
+/// One time bucket: each value multiplied by the milliseconds for which it held.
 #[derive(Clone, Debug, Default)]
-struct Frame {
+struct SeriesBucket {
     ms: u64,
-    sums: Moment,
+    sums: ReportSample,
 }
 
-/// All frames, in order. Each but the last is full.
+/// The buckets in time order. All but the last are full.
 #[derive(Debug)]
-pub(super) struct Series {
+pub(super) struct TimeSeries {
     frame_ms: u64,
-    frames: Vec<Frame>,
+    frames: Vec<SeriesBucket>,
 }
 
-impl Default for Series {
+impl Default for TimeSeries {
     fn default() -> Self {
         Self {
             frame_ms: FRAME_MS,
@@ -36,9 +37,9 @@ impl Default for Series {
     }
 }
 
-impl Series {
-    /// Everything stood like this for so long.
-    pub(super) fn add(&mut self, stood: &Moment, mut ms: u64) {
+impl TimeSeries {
+    /// Appends a sample that held for `ms`.
+    pub(super) fn add(&mut self, sample: &ReportSample, mut ms: u64) {
         while ms > 0 {
             let frame_ms = self.frame_ms;
             if self.frames.last().is_none_or(|last| last.ms >= frame_ms) {
@@ -46,12 +47,12 @@ impl Series {
                     self.halve();
                     continue;
                 }
-                self.frames.push(Frame::default());
+                self.frames.push(SeriesBucket::default());
             }
             if let Some(last) = self.frames.last_mut() {
                 let part = ms.min(frame_ms - last.ms);
                 last.ms += part;
-                add(&mut last.sums, stood, real(part));
+                add(&mut last.sums, sample, real(part));
                 ms -= part;
             }
         }
@@ -69,13 +70,13 @@ impl Series {
         }
     }
 
-    /// Means of each frame.
-    pub(super) fn moments(&self) -> Vec<Moment> {
+    /// Returns the mean of each bucket.
+    pub(super) fn moments(&self) -> Vec<ReportSample> {
         let mut at_ms = 0;
-        let moment = |frame: &Frame| {
+        let moment = |frame: &SeriesBucket| {
             let at = Span::from_ms(at_ms);
             at_ms += frame.ms;
-            Moment {
+            ReportSample {
                 at,
                 ..mean(&frame.sums, frame.ms)
             }
@@ -83,9 +84,9 @@ impl Series {
         self.frames.iter().map(moment).collect()
     }
 
-    /// Means over the whole time.
-    pub(super) fn mean(&self) -> Moment {
-        let (mut ms, mut sums) = (0, Moment::default());
+    /// Returns the mean over the whole series.
+    pub(super) fn mean(&self) -> ReportSample {
+        let (mut ms, mut sums) = (0, ReportSample::default());
         for frame in &self.frames {
             ms += frame.ms;
             add(&mut sums, &frame.sums, 1.0);
@@ -94,7 +95,7 @@ impl Series {
     }
 }
 
-fn add(into: &mut Moment, more: &Moment, factor: f64) {
+fn add(into: &mut ReportSample, more: &ReportSample, factor: f64) {
     let maps = [
         (&mut into.used, &more.used),
         (&mut into.shares, &more.shares),
@@ -113,13 +114,13 @@ fn add(into: &mut Moment, more: &Moment, factor: f64) {
     into.waiting += more.waiting * factor;
 }
 
-fn mean(sums: &Moment, ms: u64) -> Moment {
+fn mean(sums: &ReportSample, ms: u64) -> ReportSample {
     let ms = real(ms.max(1));
     let each = |sums: &BTreeMap<String, f64>| {
         let sums = sums.iter();
         sums.map(|(name, sum)| (name.clone(), sum / ms)).collect()
     };
-    Moment {
+    ReportSample {
         at: Span::default(),
         used: each(&sums.used),
         shares: each(&sums.shares),
@@ -134,16 +135,16 @@ fn mean(sums: &Moment, ms: u64) -> Moment {
 mod tests {
     use super::*;
 
-    fn running(count: f64) -> Moment {
-        Moment {
+    fn running(count: f64) -> ReportSample {
+        ReportSample {
             running: count,
-            ..Moment::default()
+            ..ReportSample::default()
         }
     }
 
     #[test]
     fn frames_stay_few_and_keep_the_mean() {
-        let mut series = Series::default();
+        let mut series = TimeSeries::default();
         series.add(&running(4.0), 1_500);
         series.add(&running(0.0), 500);
         let first: Vec<f64> = series

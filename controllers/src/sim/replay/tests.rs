@@ -1,13 +1,13 @@
-//! Whole simulations: what people read in their reports.
+//! End-to-end tests of simulations and their reports.
 
 use manifests::decode::decode;
 
 use super::*;
 
-fn plan(text: &str) -> Plan {
+fn plan(text: &str) -> ReplayPlan {
     let decoded = decode(text.as_bytes());
     assert!(decoded.problems.is_empty(), "{:?}", decoded.problems);
-    let mut plan = Plan::default();
+    let mut plan = ReplayPlan::default();
     for document in &decoded.documents {
         plan.add(document).unwrap();
     }
@@ -19,14 +19,14 @@ fn simulation(spec: &str) -> String {
 }
 
 #[test]
-fn tasks_that_find_no_room_wait_for_those_before_them() {
+fn tasks_that_do_not_fit_wait_for_earlier_ones() {
     let text = simulation(
         "  agents: [{name: n, count: 2, resources: {cpus: 2}}]
   tasks:
   - {name: t, count: 8, lasts: 10m, spec: {framework: f, resources: {cpus: 1}}}",
     );
     let report = run(plan(&text)).unwrap();
-    let Tasks {
+    let ReportTaskCounts {
         arrived,
         finished,
         running,
@@ -44,7 +44,7 @@ fn tasks_that_find_no_room_wait_for_those_before_them() {
 }
 
 #[test]
-fn a_plan_always_has_the_same_report_and_ends_when_it_is_told_to() {
+fn a_plan_is_deterministic_and_stops_at_its_end_time() {
     let text = simulation(
         "  until: 2h
   agents: [{name: n, count: 3, resources: {cpus: 4, mem: 8Gi}}]
@@ -106,20 +106,22 @@ fn what_is_wrong_is_said_with_its_place() {
         ("  untl: 1h", "spec", "untl"),
     ] {
         let decoded = decode(simulation(spec).as_bytes());
-        let problems = Plan::default().add(&decoded.documents[0]).unwrap_err();
+        let problems = ReplayPlan::default()
+            .add(&decoded.documents[0])
+            .unwrap_err();
         assert_eq!(problems[0].path, path, "{problems:?}");
         assert!(problems[0].message.contains(part), "{problems:?}");
     }
-    let empty = run(Plan::default());
-    assert_eq!(empty, Err(Fault::NoMachines));
+    let empty = run(ReplayPlan::default());
+    assert_eq!(empty, Err(ReplayError::NoAgents));
 }
 
 #[test]
 fn traces_of_google_are_read_in_both_forms() {
-    let mut plan = Plan::default();
-    let (mut machines, mut trace) = (Machines::default(), Trace::new(2));
-    machines.line("0,5,0,x,0.5,0.25").unwrap();
-    machines.line("9000000000,5,1,x,,").unwrap();
+    let mut plan = ReplayPlan::default();
+    let (mut agents, mut trace) = (HostTrace::default(), TaskTrace::new(2));
+    agents.line("0,5,0,x,0.5,0.25").unwrap();
+    agents.line("9000000000,5,1,x,,").unwrap();
     let rows = [
         "0,,1,0,,0,u,2,0,0.25,0.1,0,0",
         "1000000,,1,0,5,1,u,2,0,0.25,0.1,0,0",
@@ -129,13 +131,13 @@ fn traces_of_google_are_read_in_both_forms() {
         r#"{"time":"4000000","type":"6","collection_id":"7","instance_index":"1"}"#,
         "5000000,,9,0,,0,u,2,0,0.25,0.1,0,0",
     ];
-    assert!(rows.iter().all(|row| Trace::is_one(row)));
+    assert!(rows.iter().all(|row| TaskTrace::is_one(row)));
     for row in rows {
         trace.line(row).unwrap();
     }
-    assert!(!Trace::is_one("apiVersion: stoa.dev/v1"));
+    assert!(!TaskTrace::is_one("apiVersion: stoa.dev/v1"));
     assert!(trace.line("1,2,3").unwrap_err().contains("3 columns"));
-    machines.enter(&mut plan);
+    agents.enter(&mut plan);
     trace.enter(&mut plan);
     assert_eq!(plan.notes.len(), 1, "the third task is one too many");
     let report = run(plan).unwrap();

@@ -1,34 +1,34 @@
-//! How long tasks waited, by the pool that was charged and by their class.
+//! Task wait times, by charged pool and by class.
 
 use std::collections::BTreeMap;
 
 use manifests::duration::Span;
 
-use super::report::Wait;
-use crate::model::Name;
+use super::report::WaitStats;
+use crate::model::ObjectName;
 
-/// Every wait there was.
+/// All recorded wait times.
 #[derive(Debug, Default)]
-pub(super) struct Waits(BTreeMap<(Name, Name), Vec<u64>>);
+pub(super) struct WaitTimes(BTreeMap<(ObjectName, ObjectName), Vec<u64>>);
 
-impl Waits {
-    /// A task of this pool and class has waited for so long.
-    pub(super) fn note(&mut self, pool: &Name, class: &Name, ms: u64) {
+impl WaitTimes {
+    /// Records a wait of a task of this pool and class.
+    pub(super) fn note(&mut self, pool: &ObjectName, class: &ObjectName, ms: u64) {
         let kind = (pool.clone(), class.clone());
         self.0.entry(kind).or_default().push(ms);
     }
 
-    pub(super) fn all(&self) -> Wait {
+    pub(super) fn all(&self) -> WaitStats {
         sum(self.0.values())
     }
 
-    pub(super) fn of_pool(&self, pool: &str) -> Wait {
+    pub(super) fn of_pool(&self, pool: &str) -> WaitStats {
         let own = self.0.iter().filter(|((of, _), _)| **of == *pool);
         sum(own.map(|(_, waits)| waits))
     }
 
-    pub(super) fn by_class(&self) -> BTreeMap<Name, Wait> {
-        let mut classes: BTreeMap<&Name, Vec<&Vec<u64>>> = BTreeMap::new();
+    pub(super) fn by_class(&self) -> BTreeMap<ObjectName, WaitStats> {
+        let mut classes: BTreeMap<&ObjectName, Vec<&Vec<u64>>> = BTreeMap::new();
         for ((_, class), waits) in &self.0 {
             classes.entry(class).or_default().push(waits);
         }
@@ -39,15 +39,15 @@ impl Waits {
     }
 }
 
-fn sum<'a>(waits: impl Iterator<Item = &'a Vec<u64>>) -> Wait {
+fn sum<'a>(waits: impl Iterator<Item = &'a Vec<u64>>) -> WaitStats {
     let mut all: Vec<u64> = waits.flatten().copied().collect();
     all.sort_unstable();
-    // The wait that so many of a hundred do not exceed.
+    // Nearest-rank percentile.
     let percentile = |percent: usize| {
         let place = (all.len() * percent).div_ceil(100).saturating_sub(1);
         Span::from_ms(all.get(place).copied().unwrap_or(0))
     };
-    Wait {
+    WaitStats {
         count: all.len(),
         p50: percentile(50),
         p90: percentile(90),
@@ -62,16 +62,19 @@ mod tests {
 
     #[test]
     fn percentiles_are_waits_that_somebody_had() {
-        let mut waits = Waits::default();
+        let mut waits = WaitTimes::default();
         for second in 1..=100 {
             let pool = if second > 50 { "late" } else { "early" };
             waits.note(&pool.into(), &"c".into(), second * 1_000);
         }
         let all = waits.all();
-        let told = [all.p50, all.p90, all.p99, all.longest].map(Span::ms);
-        assert_eq!((all.count, told), (100, [50_000, 90_000, 99_000, 100_000]));
+        let reported = [all.p50, all.p90, all.p99, all.longest].map(Span::ms);
+        assert_eq!(
+            (all.count, reported),
+            (100, [50_000, 90_000, 99_000, 100_000])
+        );
         assert_eq!(waits.of_pool("late").p50.ms(), 75_000);
-        assert_eq!(waits.of_pool("none"), Wait::default());
+        assert_eq!(waits.of_pool("none"), WaitStats::default());
         assert_eq!(waits.by_class().len(), 1);
     }
 }

@@ -1,4 +1,4 @@
-//! Offers are accepted and declined, and tasks of built-in frameworks are bound.
+//! The server model's `accept`, `decline` and `binding` subresources.
 
 use manifests::kinds::{Process, TaskSpec, TaskStatus};
 use manifests::lifecycle::{self, TaskState};
@@ -7,19 +7,19 @@ use manifests::resources::{Ranges, Resources};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Server, exact, expect, refusal, state};
-use crate::effect::Refusal;
-use crate::model::{AGENT_FINALIZER, Key};
+use super::{ServerModel, exact, expect, refusal, state};
+use crate::effect::WriteRejection;
+use crate::model::{AGENT_FINALIZER, ObjectKey};
 
-impl Server {
-    pub(super) fn decline(&mut self, key: &Key, body: &Value) -> Result<(), Refusal> {
+impl ServerModel {
+    pub(super) fn decline(&mut self, key: &ObjectKey, body: &Value) -> Result<(), WriteRejection> {
         let mut offer = self.open(key)?;
         offer["status"] = json!({ "phase": "Declined", "refuseSeconds": body["refuseSeconds"] });
         self.store("offers", key, offer)
     }
 
-    /// Binds the tasks that the body names, and those that it brings along.
-    pub(super) fn accept(&mut self, key: &Key, body: &Value) -> Result<(), Refusal> {
+    /// Accepts an offer: binds the existing tasks that the body names, and creates the inline ones.
+    pub(super) fn accept(&mut self, key: &ObjectKey, body: &Value) -> Result<(), WriteRejection> {
         let mut stored = self.open(key)?;
         let offer = taken_by(&stored, &body["framework"])?;
         let all = self.join(key, &offer, body)?;
@@ -49,7 +49,7 @@ impl Server {
             task["spec"]["pool"] = charged.clone();
             task["metadata"]["finalizers"] = json!([AGENT_FINALIZER]);
             let mut process = process(&task, &spec)?;
-            taken.note(&mut process);
+            taken.record_ports(&mut process);
             task["status"] = json!({ "state": "Staging", "attempt": attempt, "process": process });
             self.store("tasks", &name, task)?;
             let uid = &self.known("tasks", &name)?["metadata"]["uid"];
@@ -62,8 +62,8 @@ impl Server {
         self.store("offers", key, stored)
     }
 
-    /// Binds a task as the scheduler says.
-    pub(super) fn bind(&mut self, key: &Key, body: &Value) -> Result<(), Refusal> {
+    /// Binds a task to the agent that the scheduler chose.
+    pub(super) fn bind(&mut self, key: &ObjectKey, body: &Value) -> Result<(), WriteRejection> {
         let mut task = self.known("tasks", key)?;
         expect(
             &task,
@@ -78,15 +78,21 @@ impl Server {
             task["spec"][field] = body[field].clone();
         }
         let mut process = process(&task, &spec)?;
-        taken.note(&mut process);
+        taken.record_ports(&mut process);
         let attempt = task["status"]["attempt"].as_u64().unwrap_or(0);
         task["metadata"]["finalizers"] = json!([AGENT_FINALIZER]);
         task["status"] = json!({ "state": "Staging", "attempt": attempt, "process": process });
         self.store("tasks", key, task)
     }
 
-    /// Takes the further offers that the body names; returns what all of them hold together.
-    fn join(&mut self, key: &Key, offer: &Value, body: &Value) -> Result<Resources, Refusal> {
+    /// Accepts the additional offers that the body names. Returns the total resources of all
+    /// offers.
+    fn join(
+        &mut self,
+        key: &ObjectKey,
+        offer: &Value,
+        body: &Value,
+    ) -> Result<Resources, WriteRejection> {
         let mut all = exact(&offer["spec"]["resources"])?;
         let names = body["offers"].as_array().into_iter().flatten();
         for name in names.filter_map(Value::as_str) {
@@ -106,12 +112,12 @@ impl Server {
         Ok(all)
     }
 
-    fn framework(&self, key: &Key, offer: &Value) -> Option<&Value> {
+    fn framework(&self, key: &ObjectKey, offer: &Value) -> Option<&Value> {
         let name = offer["spec"]["framework"].as_str()?;
         self.get("frameworks", &key.sibling(name))
     }
 
-    fn open(&self, key: &Key) -> Result<Value, Refusal> {
+    fn open(&self, key: &ObjectKey) -> Result<Value, WriteRejection> {
         let offer = self.known("offers", key)?;
         match offer["status"]["phase"].as_str().unwrap_or("Open") {
             "Open" => Ok(offer),
@@ -119,13 +125,14 @@ impl Server {
         }
     }
 
-    /// A task that waits, named with its version; or a new one, which nobody ever sees Pending.
+    /// Returns the task to launch: an existing one with a matching resourceVersion, or a new one
+    /// that is never visible as Pending.
     fn candidate(
         &self,
-        offer_key: &Key,
+        offer_key: &ObjectKey,
         offer: &Value,
         wanted: &Value,
-    ) -> Result<(Key, Value), Refusal> {
+    ) -> Result<(ObjectKey, Value), WriteRejection> {
         if let Some(name) = wanted["name"].as_str() {
             let key = offer_key.sibling(name);
             let task = self.known("tasks", &key)?;
@@ -160,8 +167,9 @@ impl Server {
     }
 }
 
-/// The offer as if it had been made for the framework that accepts it; `taker` is null for its own.
-fn taken_by(offer: &Value, taker: &Value) -> Result<Value, Refusal> {
+/// Returns the offer as if made to the accepting framework. `taker` is null for the offer's own
+/// framework.
+fn taken_by(offer: &Value, taker: &Value) -> Result<Value, WriteRejection> {
     let mut offer = offer.clone();
     let mut others = offer["spec"]["sharedWith"].as_array().into_iter().flatten();
     if others.any(|other| other == taker) {
@@ -172,29 +180,32 @@ fn taken_by(offer: &Value, taker: &Value) -> Result<Value, Refusal> {
     Ok(offer)
 }
 
-/// What a task takes that is bound with these ports.
-pub(in crate::sim) fn taken(spec: &TaskSpec, binding: &Value) -> Result<ports::Taken, Refusal> {
-    let asked = spec.resources.exact();
-    let asked = asked.map_err(|problems| refusal(422, &problems[0].to_string()))?;
-    let mut room = asked.clone();
+/// Returns the resources that a task takes when bound with these ports.
+pub(in crate::sim) fn taken(
+    spec: &TaskSpec,
+    binding: &Value,
+) -> Result<ports::TaskAllocation, WriteRejection> {
+    let requested = spec.resources.exact();
+    let requested = requested.map_err(|problems| refusal(422, &problems[0].to_string()))?;
+    let mut available = requested.clone();
     if let Some(text) = binding["ports"].as_str() {
         let ports = text.parse::<Ranges>();
-        room.set_ports(ports.map_err(|error| refusal(422, &error.to_string()))?);
+        available.set_ports(ports.map_err(|error| refusal(422, &error.to_string()))?);
     }
-    let taken = ports::take(spec, asked, &room, &ports::named([spec]));
+    let taken = ports::take(spec, requested, &available, &ports::named([spec]));
     taken.map_err(|shorts| refusal(422, &format!("{shorts:?}")))
 }
 
-/// What a task that is bound now is made from.
-fn process(task: &Value, spec: &TaskSpec) -> Result<Process, Refusal> {
+/// Returns the `status.process` for a task that is being bound.
+fn process(task: &Value, spec: &TaskSpec) -> Result<Process, WriteRejection> {
     let status = Option::<TaskStatus>::deserialize(&task["status"]).map_err(|e| unfit(&e))?;
     Ok(lifecycle::bound(spec, &status.unwrap_or_default()))
 }
 
-pub(in crate::sim) fn spec(task: &Value) -> Result<TaskSpec, Refusal> {
+pub(in crate::sim) fn spec(task: &Value) -> Result<TaskSpec, WriteRejection> {
     TaskSpec::deserialize(&task["spec"]).map_err(|e| unfit(&e))
 }
 
-fn unfit(error: &serde_json::Error) -> Refusal {
+fn unfit(error: &serde_json::Error) -> WriteRejection {
     refusal(422, &error.to_string())
 }

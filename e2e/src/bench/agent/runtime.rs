@@ -1,4 +1,4 @@
-//! Other runtimes, as a person would use them: one command for each container, from its start to its end.
+//! Measures reference OCI runtimes as a user would run them: one `run` command per container.
 
 use std::fs;
 use std::path::Path;
@@ -6,26 +6,23 @@ use std::time::Instant;
 
 use serde_json::{Value, json};
 
-use crate::bench::figure::number;
-use crate::{Outcome, command};
+use crate::bench::measurement::number;
+use crate::{TestResult, command};
 
-/// The one that the bar is made of.
+/// The runtime from which the target rate is derived.
 pub(super) const CRUN: &str = "crun";
 
-/// In the order in which they are measured.
+/// The reference runtimes, in measurement order.
 pub(super) const ALL: [&str; 2] = [CRUN, "runc"];
 
-/// Starts `$3` containers of the bundle `$2` with the runtime `$1`, which keeps its records in `$4`. crun refuses
-/// machines with both generations of control groups, so neither of the two sees the second one.
+/// Starts `$3` containers of bundle `$2` with runtime `$1` and state directory `$4`. crun rejects
+/// hybrid cgroup v1/v2 hosts, so the v2 mount is hidden from both runtimes.
 const SCRIPT: &str = "umount /sys/fs/cgroup/unified 2>/dev/null
 seq -f \"stoa-bench-$$-%g\" \"$3\" | xargs -P 4 -n 1 \"$1\" --root \"$4\" run --bundle \"$2\"";
 
-/// Containers that run `/bin/true` to its end in each second, four at a time.
-pub(super) async fn rate(runtime: &str, root: &Path, folder: &Path, count: usize) -> Outcome<f64> {
-    let (bundle, records) = (
-        folder.join(runtime),
-        folder.join(format!("{runtime}-records")),
-    );
+/// Returns how many `/bin/true` containers complete per second, four at a time.
+pub(super) async fn rate(runtime: &str, root: &Path, dir: &Path, count: usize) -> TestResult<f64> {
+    let (bundle, records) = (dir.join(runtime), dir.join(format!("{runtime}-records")));
     fs::create_dir(&bundle)?;
     fs::write(bundle.join("config.json"), config(root).to_string())?;
     let [bundle, records] = [bundle, records].map(|path| path.display().to_string());
@@ -34,17 +31,18 @@ pub(super) async fn rate(runtime: &str, root: &Path, folder: &Path, count: usize
         let words = [
             "-m", "sh", "-c", SCRIPT, "sh", runtime, &bundle, &count, &records,
         ];
-        let done = command::run(Path::new("unshare"), &words, &[], folder, "").await?;
+        let done = command::run(Path::new("unshare"), &words, &[], dir, "").await?;
         done.ok()
     };
-    // The first one reads the program from the disk.
+    // Warm-up: loads the binary into the page cache.
     run(1).await?;
-    let begun = Instant::now();
+    let started = Instant::now();
     run(count).await?;
-    Ok(number(count) / begun.elapsed().as_secs_f64())
+    Ok(number(count) / started.elapsed().as_secs_f64())
 }
 
-/// What a task with an image has, too: namespaces, limits, and the kernel's file systems.
+/// Returns an OCI config with the isolation of a Stoa container: namespaces, limits and kernel file
+/// systems.
 fn config(root: &Path) -> Value {
     let mount = |at: &str, kind: &str, options: &[&str]| json!({"destination": at, "type": kind, "source": kind, "options": options});
     let namespaces = ["pid", "ipc", "uts", "mount", "cgroup"].map(|kind| json!({"type": kind}));

@@ -1,4 +1,4 @@
-//! The memory of a supervisor: what exists for one more running task.
+//! Measures a supervisor's memory, which is the overhead of each running task.
 
 use std::fs;
 use std::time::Duration;
@@ -7,47 +7,49 @@ use kube::api::DeleteParams;
 use kube::{Client, ResourceExt};
 use manifests::lifecycle::TaskState;
 
-use crate::{Fault, Outcome, objects};
+use crate::{TestError, TestResult, objects};
 
-/// Longest the task may take to run.
+/// Timeout for the task to reach Running.
 const RUN_MAX: Duration = Duration::from_secs(60);
 
-/// Megabytes that the supervisor of a plain command shares with nobody.
-pub(super) async fn own_mb(client: &Client) -> Outcome<f64> {
+/// Returns the private memory, in MB, of the supervisor of a task without an image.
+pub(super) async fn private_mb(client: &Client) -> TestResult<f64> {
     let mut task = objects::task("resident", "bench", "", "1");
     task.spec.command = vec!["/bin/sleep".to_owned(), "1000".to_owned()];
     let task = objects::create(client, &task).await?;
     objects::reaches(client, "resident", TaskState::Running, RUN_MAX).await?;
     let uid = task.uid().unwrap_or_default();
-    let measured = own_kib(&format!("STOA_TASK_UID={uid}"));
+    let measured = private_kib(&format!("STOA_TASK_UID={uid}"));
     let tasks = objects::tasks(client);
     tasks.delete("resident", &DeleteParams::default()).await?;
     Ok(f64::from(measured?) * 1_024.0 / 1_000_000.0)
 }
 
-/// Of the parent of the process that has this variable.
-fn own_kib(variable: &str) -> Outcome<u32> {
+/// Returns the private memory of the parent of the process that has this environment variable.
+fn private_kib(variable: &str) -> TestResult<u32> {
     let found = fs::read_dir("/proc")?.flatten().find(|entry| {
         let variables = fs::read(entry.path().join("environ")).unwrap_or_default();
         variables
             .split(|byte| *byte == 0)
             .any(|one| one == variable.as_bytes())
     });
-    let command = found.ok_or_else(|| Fault::new("no process is the task's"))?;
+    let command = found.ok_or_else(|| TestError::new("cannot find the task's process"))?;
     let stat = fs::read_to_string(command.path().join("stat"))?;
-    let parent = parent(&stat).ok_or_else(|| Fault::new("its parent is not known"))?;
+    let parent = parent(&stat)
+        .ok_or_else(|| TestError::new("cannot parse the parent PID of the task's process"))?;
     let text = fs::read_to_string(format!("/proc/{parent}/smaps_rollup"))?;
-    Ok(own(&text))
+    Ok(parse_private_kib(&text))
 }
 
-/// The second field is a name in brackets, which may hold anything.
+/// Parses the parent PID from `/proc/PID/stat`. The second field is in parentheses and may contain
+/// any character.
 fn parent(stat: &str) -> Option<u32> {
     let (_, rest) = stat.rsplit_once(')')?;
     rest.split_whitespace().nth(1)?.parse().ok()
 }
 
-/// Kilobytes that were written to and belong to one process.
-fn own(smaps: &str) -> u32 {
+/// Sums the private dirty and swapped memory in `smaps`, in KiB.
+fn parse_private_kib(smaps: &str) -> u32 {
     let lines = smaps.lines().filter_map(|line| line.split_once(':'));
     let own = lines.filter(|(name, _)| matches!(*name, "Private_Dirty" | "Swap"));
     own.filter_map(|(_, text)| text.trim().strip_suffix(" kB")?.parse::<u32>().ok())
@@ -62,7 +64,7 @@ mod tests {
     fn pages_that_others_have_do_not_count() {
         let text = "00-ff ---p 0 00:00 0 [rollup]\nRss:  900 kB\nPrivate_Clean:  5 kB\n\
                     Private_Dirty:   300 kB\nSwap:  20 kB\nSwapPss:  20 kB\n";
-        assert_eq!(own(text), 320);
+        assert_eq!(parse_private_kib(text), 320);
         assert_eq!(parent("7 (a b) c) S 42 7 7 0"), Some(42));
     }
 }

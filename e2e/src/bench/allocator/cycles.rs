@@ -1,33 +1,33 @@
-//! Cycles of the allocator over a large cluster of external frameworks: from nothing, after some agents have changed, and
-//! after frameworks have declined offers or asked for new ones.
+//! Measures allocation cycles on a large cluster of external frameworks: from a cold start, after
+//! agents change, and after frameworks decline or revive offers.
 
 use std::time::Duration;
 
-use manifests::bundle::{Operation, Target, Verb};
+use manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
 use manifests::kinds::API_VERSION;
 use serde_json::{Value, json};
 
-use super::leader::{Leader, Plan};
-use super::{Options, Progress, supply};
-use crate::Outcome;
-use crate::bench::figure::{Bar, Figure, milliseconds, percentile};
+use super::leader::{CycleResult, SimulatedLeader};
+use super::{BenchProgress, Options, fixtures};
+use crate::TestResult;
+use crate::bench::measurement::{Measurement, PerfTarget, milliseconds, percentile};
 use crate::objects::NAMESPACE;
 
-/// Rounds of each change; the median counts.
+/// Repetitions of each change. The median is reported.
 const ROUNDS: usize = 5;
 
-/// Between two rounds, so that what may wait a moment is out of the way. All of them together end before the first offer
-/// does.
-const PAUSE_MS: u64 = 1_000;
+/// Interval between rounds, so that deferred work completes. All rounds together finish before the
+/// first offer expires.
+const ROUND_INTERVAL_MS: u64 = 1_000;
 
-/// Measures one number of frameworks.
+/// Runs the benchmark for one number of frameworks.
 pub(super) fn measure(
     options: &Options,
     frameworks: usize,
-    progress: Progress<'_>,
-) -> Outcome<Vec<Figure>> {
-    let server = supply::market(options.agents, frameworks, options.pools)?;
-    let mut leader = Leader::lead(server)?;
+    progress: BenchProgress<'_>,
+) -> TestResult<Vec<Measurement>> {
+    let server = fixtures::with_external_frameworks(options.agents, frameworks, options.pools)?;
+    let mut leader = SimulatedLeader::new(server)?;
     let listed = leader.spent();
     let cold = leader.plan(listed)?;
     progress(&format!(
@@ -48,74 +48,87 @@ pub(super) fn measure(
         "  {frameworks} frameworks: new offers in each last round: {} after changes, {} after declines, {} after revives",
         changed.placed, declined.placed, revived.placed
     ));
-    let figure = |what: &str, plan: Plan, bar| {
+    let measurement = |what: &str, plan: CycleResult, bar| {
         let name = format!("{frameworks} frameworks: {what}");
-        Figure::new(name, milliseconds(plan.took), "ms", bar)
+        Measurement::new(name, milliseconds(plan.took), "ms", bar)
     };
     Ok(vec![
-        figure(
+        measurement(
             &format!("cold cycle, {agents} agents"),
             cold,
-            Bar::AtMost(1_000.0),
+            PerfTarget::AtMost(1_000.0),
         ),
-        figure(
+        measurement(
             &format!("{changes} agents changed"),
             changed,
-            Bar::AtMost(20.0),
+            PerfTarget::AtMost(20.0),
         ),
-        figure(&format!("{changes} offers declined"), declined, Bar::None),
-        figure("a tenth of them revived", revived, Bar::None),
+        measurement(
+            &format!("{changes} offers declined"),
+            declined,
+            PerfTarget::None,
+        ),
+        measurement("a tenth of them revived", revived, PerfTarget::None),
     ])
 }
 
-/// Makes the change in several rounds; the median time, and what the last round placed.
+/// Applies the change in several rounds. Returns the median time and the placements of the last
+/// round.
 fn median(
-    leader: &mut Leader,
-    mut change: impl FnMut(&mut Leader, usize) -> Outcome<()>,
-) -> Outcome<Plan> {
-    let mut last = Plan::default();
+    leader: &mut SimulatedLeader,
+    mut change: impl FnMut(&mut SimulatedLeader, usize) -> TestResult<()>,
+) -> TestResult<CycleResult> {
+    let mut last = CycleResult::default();
     let mut samples: Vec<Duration> = Vec::with_capacity(ROUNDS);
     for round in 1..=ROUNDS {
         change(leader, round)?;
         last = leader.react()?;
         samples.push(last.took);
         leader.settle()?;
-        leader.pass(PAUSE_MS)?;
+        leader.advance(ROUND_INTERVAL_MS)?;
     }
-    Ok(Plan {
+    Ok(CycleResult {
         took: percentile(&samples, 50),
         ..last
     })
 }
 
-/// Some agents have more room than before.
-fn grow(leader: &mut Leader, options: &Options, round: usize) -> Outcome<()> {
+/// Increases the capacity of some agents.
+fn grow(leader: &mut SimulatedLeader, options: &Options, round: usize) -> TestResult<()> {
     let first = (round - 1) * options.changes;
     for number in first..first + options.changes {
-        let agent = supply::agent(number % options.agents, round);
+        let agent = fixtures::agent(number % options.agents, round);
         leader.server.write("agents", agent)?;
     }
     Ok(())
 }
 
-/// Frameworks decline some of their offers for longer than this takes.
-fn decline(leader: &mut Leader, count: usize) -> Outcome<()> {
+/// Declines some offers with a filter that outlasts the benchmark.
+fn decline(leader: &mut SimulatedLeader, count: usize) -> TestResult<()> {
     let offers = leader.server.keys("offers").take(count);
     let names: Vec<String> = offers.map(|key| key.name.to_string()).collect();
     let body = json!({ "refuseSeconds": 3_600.0 });
-    let one = |name: &String| operation("offers", name, Verb::Create, Some("decline"), &body);
+    let one = |name: &String| {
+        operation(
+            "offers",
+            name,
+            TransactionVerb::Create,
+            Some("decline"),
+            &body,
+        )
+    };
     leader
         .server
         .commit(&names.iter().map(one).collect::<Vec<_>>())
 }
 
-/// A tenth of the frameworks ask for offers anew.
-fn revive(leader: &mut Leader, frameworks: usize, round: usize) -> Outcome<()> {
+/// Revives offers for a tenth of the frameworks.
+fn revive(leader: &mut SimulatedLeader, frameworks: usize, round: usize) -> TestResult<()> {
     let body = json!({ "spec": { "demand": { "revived": round } } });
     let numbers = (0..frameworks).step_by(10);
     let one = |number: usize| {
         let name = format!("framework-{number:05}");
-        operation("frameworks", &name, Verb::Patch, None, &body)
+        operation("frameworks", &name, TransactionVerb::Patch, None, &body)
     };
     leader.server.commit(&numbers.map(one).collect::<Vec<_>>())
 }
@@ -123,12 +136,12 @@ fn revive(leader: &mut Leader, frameworks: usize, round: usize) -> Outcome<()> {
 fn operation(
     resource: &str,
     name: &str,
-    verb: Verb,
+    verb: TransactionVerb,
     subresource: Option<&str>,
     body: &Value,
-) -> Operation {
-    Operation {
-        target: Target {
+) -> TransactionOperation {
+    TransactionOperation {
+        target: TransactionTarget {
             api_version: API_VERSION.to_owned(),
             resource: resource.to_owned(),
             namespace: Some(NAMESPACE.to_owned()),

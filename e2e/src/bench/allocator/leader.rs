@@ -1,69 +1,69 @@
-//! The real controllers as they run in a leader, without its edges: events go in, and a stand-in for the server answers
-//! what comes out. Only the processor time of the controllers themselves counts.
+//! Runs the real controllers as a leader does, but without I/O: a fake API server applies their
+//! writes and produces their events. Only the controllers' own CPU time is measured.
 
 use std::time::Duration;
 
-use controllers::core::{Core, Settings};
-use controllers::effect::{Batch, Effect};
+use controllers::core::{ControllerCore, CoreSettings};
+use controllers::effect::{BatchId, Effect};
 use controllers::event::Event;
-use controllers::model::{Key, Left};
-use controllers::world::SORTS;
-use manifests::bundle::{Operation, Verb};
+use controllers::model::{NamespaceContents, ObjectKey};
+use controllers::object_cache::RESOURCE_TYPES;
+use manifests::bundle::{TransactionOperation, TransactionVerb};
 use manifests::wire::{HeartbeatAge, HeartbeatAges};
 use rustix::time::{ClockId, clock_gettime};
 
-use super::server::{CREATED, Server};
-use crate::{Fault, Outcome};
+use super::server::{CREATED, FakeApiServer};
+use crate::{TestError, TestResult};
 
-/// Events that the controllers take in before they plan; their edge does the same.
+/// Events handled per step, as in the controllers' real event loop.
 const EVENTS: usize = 1_024;
 
-/// The edge asks for heartbeats this often.
+/// Interval at which the real event loop polls heartbeats.
 const BEAT_MS: u64 = 1_000;
 
-/// How long this leader has led: long enough to know who is silent.
+/// Simulated time since the election: long enough to detect agents that missed their heartbeats.
 const LED_MS: u64 = 600_000;
 
-/// Plans at one point in time after which the controllers must be writing without an end.
+/// Number of steps at one instant after which the controllers are considered livelocked.
 const PLANS_MAX: usize = 100_000;
 
 const EPOCH: u64 = 1;
 
-/// The controllers, their server, and what travels between them.
+/// The controllers, their fake server, and the messages in flight between them.
 #[derive(Debug)]
-pub(super) struct Leader {
-    pub(super) server: Server,
-    timed: Timed,
-    sent: Vec<(Batch, Vec<Operation>)>,
-    answers: Vec<Event>,
+pub(super) struct SimulatedLeader {
+    pub(super) server: FakeApiServer,
+    timed: TimedControllers,
+    sent: Vec<(BatchId, Vec<TransactionOperation>)>,
+    responses: Vec<Event>,
 }
 
-/// The controllers beside a clock that runs only while they work.
+/// The controllers and the CPU time they have used.
 #[derive(Debug)]
-struct Timed {
-    core: Core,
+struct TimedControllers {
+    core: ControllerCore,
     spent: Duration,
     now_ms: u64,
     wake_ms: Option<u64>,
 }
 
-/// What came of some events.
+/// Result of one allocation cycle.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Plan {
+pub(super) struct CycleResult {
     /// Offers made and tasks bound.
     pub(super) placed: usize,
-    /// Processor time until the last of them was planned.
+    /// CPU time until the last placement was planned.
     pub(super) took: Duration,
 }
 
-impl Leader {
-    /// A new leader that has read all lists, and has planned nothing yet.
-    pub(super) fn lead(mut server: Server) -> Outcome<Self> {
-        server.forget_news();
+impl SimulatedLeader {
+    /// Creates a leader that has listed all objects but not yet planned anything.
+    pub(super) fn new(mut server: FakeApiServer) -> TestResult<Self> {
+        server.discard_events();
         let created: jiff::Timestamp = CREATED.parse()?;
         let now_ms = u64::try_from(created.as_millisecond())? + LED_MS;
-        let mut timed = Timed {
-            core: Core::new(Settings {
+        let mut timed = TimedControllers {
+            core: ControllerCore::new(CoreSettings {
                 epoch: EPOCH,
                 run: 1,
                 agent_timeout_ms: 75_000,
@@ -74,7 +74,7 @@ impl Leader {
             wake_ms: None,
         };
         let mut events = Vec::with_capacity(EVENTS);
-        for sort in SORTS.iter() {
+        for sort in RESOURCE_TYPES.iter() {
             for event in server.list(&sort.plural) {
                 events.push(event?);
                 if events.len() == EVENTS {
@@ -87,26 +87,26 @@ impl Leader {
             server,
             timed,
             sent: Vec::new(),
-            answers: Vec::new(),
+            responses: Vec::new(),
         })
     }
 
-    /// Processor time of the controllers so far.
+    /// Returns the controllers' CPU time so far.
     pub(super) fn spent(&self) -> Duration {
         self.timed.spent
     }
 
-    /// Tells what was written meanwhile, and lets the controllers plan what follows from it.
-    pub(super) fn react(&mut self) -> Outcome<Plan> {
+    /// Delivers pending watch events, then runs the controllers.
+    pub(super) fn react(&mut self) -> TestResult<CycleResult> {
         let since = self.spent();
         self.catch_up()?;
         self.plan(since)
     }
 
-    /// Lets the controllers plan until they have nothing to do now. Writes are answered, and the watch tells
-    /// nothing of them yet. The time counts from when so much was spent.
-    pub(super) fn plan(&mut self, since: Duration) -> Outcome<Plan> {
-        let mut plan = Plan::default();
+    /// Runs the controllers until they are idle. Their writes are acknowledged, but the resulting
+    /// watch events are not delivered yet. CPU time is counted from `since`.
+    pub(super) fn plan(&mut self, since: Duration) -> TestResult<CycleResult> {
+        let mut plan = CycleResult::default();
         for turn in 0..PLANS_MAX {
             self.step();
             let operations = self.sent.iter().flat_map(|(_, operations)| operations);
@@ -115,33 +115,33 @@ impl Leader {
                 plan.placed += placed;
                 plan.took = self.spent().saturating_sub(since);
             }
-            if self.sent.is_empty() && self.answers.is_empty() {
+            if self.sent.is_empty() && self.responses.is_empty() {
                 return Ok(plan);
             }
             for (batch, operations) in self.sent.drain(..) {
-                let answer = self.server.transact(&operations);
-                self.answers.push(Event::Done(batch, answer));
+                let response = self.server.transact(&operations);
+                self.responses.push(Event::Done(batch, response));
             }
-            self.timed.handle(&mut self.answers);
+            self.timed.handle(&mut self.responses);
         }
-        Err(Fault::new("the controllers write without an end"))
+        Err(TestError::new("the controllers never stop writing"))
     }
 
-    /// Everything is told, planned and answered, until nothing is left to do now.
-    pub(super) fn settle(&mut self) -> Outcome<()> {
+    /// Delivers events and runs the controllers until nothing changes.
+    pub(super) fn settle(&mut self) -> TestResult<()> {
         for _ in 0..PLANS_MAX {
             self.plan(Duration::ZERO)?;
             if !self.catch_up()? {
                 return Ok(());
             }
         }
-        Err(Fault::new(
-            "the controllers answer each change with another",
+        Err(TestError::new(
+            "the controllers never converge: each change causes another",
         ))
     }
 
-    /// Time passes. All agents are heard from, and the controllers are woken whenever they wanted to be.
-    pub(super) fn pass(&mut self, ms: u64) -> Outcome<()> {
+    /// Advances the clock. All agents send heartbeats, and the controllers' timers fire.
+    pub(super) fn advance(&mut self, ms: u64) -> TestResult<()> {
         let end_ms = self.timed.now_ms + ms;
         let mut beat_ms = self.timed.now_ms + BEAT_MS;
         while self.timed.now_ms < end_ms {
@@ -158,19 +158,19 @@ impl Leader {
         Ok(())
     }
 
-    /// Tells what the watch has to tell; false if that was nothing.
-    fn catch_up(&mut self) -> Outcome<bool> {
+    /// Delivers pending watch events. Returns false if there were none.
+    fn catch_up(&mut self) -> TestResult<bool> {
         let mut events = Vec::new();
-        let mut is_news = false;
-        while let Some(event) = self.server.tell()? {
-            is_news = true;
+        let mut has_events = false;
+        while let Some(event) = self.server.next_event()? {
+            has_events = true;
             events.push(event);
             if events.len() == EVENTS {
                 self.timed.handle(&mut events);
             }
         }
         self.timed.handle(&mut events);
-        Ok(is_news)
+        Ok(has_events)
     }
 
     fn step(&mut self) {
@@ -179,20 +179,20 @@ impl Leader {
                 Effect::Submit(batch, operations) => self.sent.push((batch, operations)),
                 Effect::Verify(owners) => {
                     let verified = owners.into_iter().map(|owner| (owner, Some(true)));
-                    self.answers.push(Event::Verified(verified.collect()));
+                    self.responses.push(Event::Verified(verified.collect()));
                 }
-                Effect::Empty(namespace) => {
-                    let left = Left::default();
-                    self.answers.push(Event::Emptied(namespace, left));
+                Effect::PurgeNamespace(namespace) => {
+                    let left = NamespaceContents::default();
+                    self.responses.push(Event::NamespacePurged(namespace, left));
                 }
-                // All agents are always heard from.
-                Effect::Listen(_) => {}
+                // All agents always send heartbeats.
+                Effect::SetHeartbeatInterval(_) => {}
             }
         }
     }
 
     fn heartbeats(&self) -> Event {
-        let item = |agent: &Key| HeartbeatAge {
+        let item = |agent: &ObjectKey| HeartbeatAge {
             agent: agent.name.to_string(),
             age_ms: 0,
             boot_id: String::new(),
@@ -206,36 +206,37 @@ impl Leader {
     }
 }
 
-impl Timed {
-    /// Has the controllers take in these events, and leaves none.
+impl TimedControllers {
+    /// Drains the events into the controllers.
     fn handle(&mut self, events: &mut Vec<Event>) {
-        let start = processor_time();
+        let start = cpu_time();
         for event in events.drain(..) {
             self.core.handle(event, self.now_ms);
         }
-        self.spent += processor_time().saturating_sub(start);
+        self.spent += cpu_time().saturating_sub(start);
     }
 
     fn step(&mut self) -> Vec<Effect> {
-        let start = processor_time();
+        let start = cpu_time();
         let step = self.core.step(self.now_ms);
-        self.spent += processor_time().saturating_sub(start);
+        self.spent += cpu_time().saturating_sub(start);
         self.wake_ms = step.wake_ms;
         step.effects
     }
 }
 
 /// True if the write makes an offer, or binds a task.
-fn places(operation: &Operation) -> bool {
+fn places(operation: &TransactionOperation) -> bool {
     let (resource, verb) = (operation.target.resource.as_str(), operation.verb);
     matches!(
         (verb, resource, operation.subresource.as_deref()),
-        (Verb::Create, "offers", None | Some("accept")) | (Verb::Create, "tasks", Some("binding"))
+        (TransactionVerb::Create, "offers", None | Some("accept"))
+            | (TransactionVerb::Create, "tasks", Some("binding"))
     )
 }
 
-/// Processor time of this thread: what else the machine does meanwhile does not count.
-fn processor_time() -> Duration {
+/// Returns this thread's CPU time, which excludes other load on the host.
+fn cpu_time() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     let (whole_s, rest_ns) = (u64::try_from(time.tv_sec), u32::try_from(time.tv_nsec));
     Duration::new(whole_s.unwrap_or(0), rest_ns.unwrap_or(0))

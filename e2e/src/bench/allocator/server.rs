@@ -1,124 +1,129 @@
-//! A stand-in for the API server that costs little: what the controllers write, it applies, and tells them as a watch
-//! would. It judges versions and states as the real one does, and nothing else.
+//! A cheap fake API server: it applies the controllers' writes and emits watch events. It checks
+//! resourceVersions and states as the real server does, and validates nothing else.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::iter::once_with;
 
-use controllers::effect::{Answer, Refusal};
+use controllers::effect::{BatchResponse, WriteRejection};
 use controllers::event::Event;
-use controllers::model::{AGENT_FINALIZER, Key};
-use controllers::world::{SORTS, Seen, Watched};
+use controllers::model::{AGENT_FINALIZER, ObjectKey};
+use controllers::object_cache::{ListWatchEvent, RESOURCE_TYPES, WatchedEvent};
 use kube::ResourceExt;
-use manifests::bundle::{Operation, Verb};
+use manifests::bundle::{TransactionOperation, TransactionVerb};
 use manifests::kinds::{Agent, Offer, OfferPhase, Task};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::books::{Books, exact};
-use crate::{Fault, Outcome, fault};
+use super::audit::{AllocationAudit, exact};
+use crate::{TestError, TestResult, error};
 
-/// An object as JSON. As text it is a tenth of what a tree of values takes.
-type Text = Box<[u8]>;
+/// An object as JSON text, which takes a tenth of the memory of a `Value` tree.
+type JsonBytes = Box<[u8]>;
 
-/// Everything was created at this time.
+/// The creationTimestamp of every object.
 pub(super) const CREATED: &str = "2027-01-15T08:00:00Z";
 
-/// What an object takes beside its text: its place in the map, its name, and what the allocator rounds up.
+/// Memory overhead per object: the map entry, the name and allocator padding.
 const ENTRY_BYTES: usize = 144;
 
-/// The objects, and what the watch has to tell.
+/// The stored objects and the undelivered watch events.
 #[derive(Debug, Default)]
-pub(super) struct Server {
-    shelves: BTreeMap<&'static str, BTreeMap<Key, Text>>,
+pub(super) struct FakeApiServer {
+    objects: BTreeMap<&'static str, BTreeMap<ObjectKey, JsonBytes>>,
     revision: u64,
-    news: VecDeque<News>,
-    /// What the transaction under way replaced, in order.
-    replaced: Vec<(&'static str, Key, Option<Text>)>,
-    /// Tasks that were to be bound though they were.
-    doubled: Vec<Key>,
+    pending_events: VecDeque<PendingWatchEvent>,
+    /// Undo log of the current transaction.
+    replaced: Vec<(&'static str, ObjectKey, Option<JsonBytes>)>,
+    /// Tasks that the controllers tried to bind a second time.
+    bound_twice: Vec<ObjectKey>,
 }
 
-/// An object changed.
+/// An undelivered change to an object.
 #[derive(Debug)]
-struct News {
+struct PendingWatchEvent {
     resource: &'static str,
-    key: Key,
-    /// Its last text, if it has gone.
-    gone: Option<Text>,
+    key: ObjectKey,
+    /// The object's last content, if it was deleted.
+    gone: Option<JsonBytes>,
 }
 
-impl Server {
-    /// Writes an object whole, as somebody else than the controllers.
-    pub(super) fn write(&mut self, resource: &str, object: Value) -> Outcome<()> {
-        let followed = followed(resource);
-        let followed =
-            followed.ok_or_else(|| Fault::new(format!("the controllers follow no {resource}")))?;
+impl FakeApiServer {
+    /// Writes a whole object on behalf of an external client.
+    pub(super) fn write(&mut self, resource: &str, object: Value) -> TestResult<()> {
+        let followed = watched_resource(resource);
+        let followed = followed
+            .ok_or_else(|| TestError::new(format!("the controllers do not watch {resource}")))?;
         let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
-        let key = Key::new(text("namespace"), text("name"));
+        let key = ObjectKey::new(text("namespace"), text("name"));
         let stored = self.store(followed, &key, object);
         self.replaced.clear();
         stored
             .map(drop)
-            .map_err(|refusal| Fault::new(refusal.message))
+            .map_err(|refusal| TestError::new(refusal.message))
     }
 
-    /// Applies what somebody else than the controllers writes.
-    pub(super) fn commit(&mut self, operations: &[Operation]) -> Outcome<()> {
+    /// Applies a transaction on behalf of an external client.
+    pub(super) fn commit(&mut self, operations: &[TransactionOperation]) -> TestResult<()> {
         match self.transact(operations) {
-            Answer::Applied(_) => Ok(()),
-            Answer::Refused(refusal) => Err(Fault::new(refusal.message)),
+            BatchResponse::Applied(_) => Ok(()),
+            BatchResponse::Refused(refusal) => Err(TestError::new(refusal.message)),
         }
     }
 
-    /// The names of all objects of a kind.
-    pub(super) fn keys(&self, resource: &str) -> impl Iterator<Item = &Key> {
-        self.shelves
+    /// Returns the keys of all objects of a resource.
+    pub(super) fn keys(&self, resource: &str) -> impl Iterator<Item = &ObjectKey> {
+        self.objects
             .get(resource)
             .into_iter()
             .flat_map(BTreeMap::keys)
     }
 
-    /// What all objects take in memory, nearly.
+    /// Returns the approximate memory use of all objects.
     pub(super) fn bytes(&self) -> usize {
-        let texts = self.shelves.values().flat_map(BTreeMap::values);
+        let texts = self.objects.values().flat_map(BTreeMap::values);
         texts.map(|text| text.len() + ENTRY_BYTES).sum()
     }
 
-    /// A list of a kind, as a new leader reads it.
-    pub(super) fn list(&self, resource: &'static str) -> impl Iterator<Item = Outcome<Event>> {
-        let texts = self.shelves.get(resource).into_iter();
+    /// Returns the initial list of a resource, as a new leader receives it.
+    pub(super) fn list(&self, resource: &'static str) -> impl Iterator<Item = TestResult<Event>> {
+        let texts = self.objects.get(resource).into_iter();
         let items = texts.flat_map(BTreeMap::values).map(move |text| {
             let object: Value = serde_json::from_slice(text)?;
-            event(resource, Seen::Item(Box::new(&object)))
+            event(resource, ListWatchEvent::Item(Box::new(&object)))
         });
         let revision = self.revision;
-        once_with(move || event(resource, Seen::Reset))
+        once_with(move || event(resource, ListWatchEvent::Reset))
             .chain(items)
-            .chain(once_with(move || event(resource, Seen::Synced(revision))))
+            .chain(once_with(move || {
+                event(resource, ListWatchEvent::Synced(revision))
+            }))
     }
 
-    /// Nobody has to be told what was written so far: it is in the lists.
-    pub(super) fn forget_news(&mut self) {
-        self.news = VecDeque::new();
+    /// Discards pending watch events, which the initial lists already reflect.
+    pub(super) fn discard_events(&mut self) {
+        self.pending_events = VecDeque::new();
     }
 
-    /// What the watch tells next.
-    pub(super) fn tell(&mut self) -> Outcome<Option<Event>> {
-        while let Some(News {
+    /// Returns the next watch event.
+    pub(super) fn next_event(&mut self) -> TestResult<Option<Event>> {
+        while let Some(PendingWatchEvent {
             resource,
             key,
             gone,
-        }) = self.news.pop_front()
+        }) = self.pending_events.pop_front()
         {
-            let present = self.shelves.get(resource).and_then(|shelf| shelf.get(&key));
+            let present = self
+                .objects
+                .get(resource)
+                .and_then(|objects| objects.get(&key));
             let Some(text) = gone.as_ref().or(present) else {
-                // It has gone meanwhile, as a later piece of news says.
+                // The object has since been deleted; a later event reports that.
                 continue;
             };
             let object: Value = serde_json::from_slice(text)?;
             let seen = match gone {
-                Some(_) => Seen::Gone(Box::new(&object)),
-                None => Seen::Item(Box::new(&object)),
+                Some(_) => ListWatchEvent::Gone(Box::new(&object)),
+                None => ListWatchEvent::Item(Box::new(&object)),
             };
             return event(resource, seen).map(Some);
         }
@@ -126,8 +131,8 @@ impl Server {
     }
 
     /// Applies all operations, or none of them.
-    pub(super) fn transact(&mut self, operations: &[Operation]) -> Answer {
-        let (revision, news) = (self.revision, self.news.len());
+    pub(super) fn transact(&mut self, operations: &[TransactionOperation]) -> BatchResponse {
+        let (revision, events) = (self.revision, self.pending_events.len());
         let mut results = Vec::with_capacity(operations.len());
         for (at, operation) in operations.iter().enumerate() {
             match self.run(operation) {
@@ -138,27 +143,27 @@ impl Server {
                     {
                         self.set(resource, &key, text);
                     }
-                    self.news.truncate(news);
+                    self.pending_events.truncate(events);
                     self.revision = revision;
                     let at = Some(at);
-                    return Answer::Refused(Refusal { at, ..refusal });
+                    return BatchResponse::Refused(WriteRejection { at, ..refusal });
                 }
             }
         }
         self.replaced.clear();
-        Answer::Applied(results)
+        BatchResponse::Applied(results)
     }
 
-    fn run(&mut self, operation: &Operation) -> Result<Value, Refusal> {
+    fn run(&mut self, operation: &TransactionOperation) -> Result<Value, WriteRejection> {
         let (target, body) = (&operation.target, &operation.body);
-        // Events for people, for instance, are nothing to the controllers.
-        let Some(resource) = followed(&target.resource) else {
+        // The controllers do not watch some resources, such as Events.
+        let Some(resource) = watched_resource(&target.resource) else {
             return Ok(body.clone());
         };
         let namespace = target.namespace.as_deref().unwrap_or_default();
-        let key = Key::new(namespace, &target.name);
+        let key = ObjectKey::new(namespace, &target.name);
         match (operation.verb, operation.subresource.as_deref()) {
-            (Verb::Create, None) => {
+            (TransactionVerb::Create, None) => {
                 if self.read(resource, &key).is_ok() {
                     return Err(refusal(409, format!("{resource} {key} exists")));
                 }
@@ -166,38 +171,38 @@ impl Server {
                 object["status"] = Value::Null;
                 self.store(resource, &key, object)
             }
-            (Verb::Create, Some("binding")) => self.bind(&key, body),
-            (Verb::Create, Some("accept")) => self.accept(&key, body),
-            (Verb::Create, Some("decline")) => {
+            (TransactionVerb::Create, Some("binding")) => self.bind(&key, body),
+            (TransactionVerb::Create, Some("accept")) => self.accept(&key, body),
+            (TransactionVerb::Create, Some("decline")) => {
                 let mut offer = self.read(resource, &key)?;
                 let refuse_s = body["refuseSeconds"].clone();
                 offer["status"] = json!({ "phase": "Declined", "refuseSeconds": refuse_s });
                 self.store(resource, &key, offer)
             }
-            (Verb::Patch, _) => {
+            (TransactionVerb::Patch, _) => {
                 let mut object = self.read(resource, &key)?;
                 expect(&object, &body["metadata"])?;
                 merge(&mut object, body);
                 self.store(resource, &key, object)
             }
-            (Verb::Delete, _) => {
+            (TransactionVerb::Delete, _) => {
                 let object = self.read(resource, &key)?;
                 expect(&object, &body["preconditions"])?;
                 self.remove(resource, &key);
                 Ok(object)
             }
-            (Verb::Create | Verb::Update | Verb::Apply, _) => {
-                let text = format!("the stand-in does not know how to do this to {resource}");
+            (TransactionVerb::Create | TransactionVerb::Update | TransactionVerb::Apply, _) => {
+                let text = format!("the fake server does not support this operation on {resource}");
                 Err(refusal(405, text))
             }
         }
     }
 
-    /// Binds a task as the body says.
-    fn bind(&mut self, key: &Key, body: &Value) -> Result<Value, Refusal> {
+    /// Applies a binding to a task.
+    fn bind(&mut self, key: &ObjectKey, body: &Value) -> Result<Value, WriteRejection> {
         let mut task = self.read("tasks", key)?;
         if task["spec"]["agent"].is_string() {
-            self.doubled.push(key.clone());
+            self.bound_twice.push(key.clone());
             return Err(refusal(409, format!("task {key} is bound")));
         }
         expect(&task, body)?;
@@ -213,7 +218,7 @@ impl Server {
     }
 
     /// Binds the tasks that the body names to the offer's agent.
-    fn accept(&mut self, key: &Key, body: &Value) -> Result<Value, Refusal> {
+    fn accept(&mut self, key: &ObjectKey, body: &Value) -> Result<Value, WriteRejection> {
         let mut offer = self.read("offers", key)?;
         let mut launched = Vec::new();
         for wanted in body["tasks"].as_array().into_iter().flatten() {
@@ -234,22 +239,25 @@ impl Server {
         self.store("offers", key, offer)
     }
 
-    fn read(&self, resource: &str, key: &Key) -> Result<Value, Refusal> {
-        let text = self.shelves.get(resource).and_then(|shelf| shelf.get(key));
-        let text = text.ok_or_else(|| refusal(404, format!("{resource} {key} is not there")))?;
+    fn read(&self, resource: &str, key: &ObjectKey) -> Result<Value, WriteRejection> {
+        let text = self
+            .objects
+            .get(resource)
+            .and_then(|objects| objects.get(key));
+        let text = text.ok_or_else(|| refusal(404, format!("{resource} {key} not found")))?;
         serde_json::from_slice(text).map_err(|error| refusal(500, error.to_string()))
     }
 
-    /// Stores the object under the next version; answers with it as it is then.
+    /// Stores the object with the next resourceVersion and returns the stored object.
     fn store(
         &mut self,
         resource: &'static str,
-        key: &Key,
+        key: &ObjectKey,
         mut object: Value,
-    ) -> Result<Value, Refusal> {
+    ) -> Result<Value, WriteRejection> {
         self.revision += 1;
         let metadata = &mut object["metadata"];
-        // No name is used twice here, so the name will do for an identity.
+        // Names are never reused here, so the name can serve as the UID.
         metadata["uid"] = format!("{resource}-{}", key.name).into();
         metadata["creationTimestamp"] = CREATED.into();
         metadata["resourceVersion"] = self.revision.to_string().into();
@@ -260,37 +268,42 @@ impl Server {
         Ok(object)
     }
 
-    fn remove(&mut self, resource: &'static str, key: &Key) {
+    fn remove(&mut self, resource: &'static str, key: &ObjectKey) {
         let before = self.set(resource, key, None);
         self.replaced.push((resource, key.clone(), before.clone()));
         self.announce(resource, key, before);
     }
 
-    fn announce(&mut self, resource: &'static str, key: &Key, gone: Option<Text>) {
+    fn announce(&mut self, resource: &'static str, key: &ObjectKey, gone: Option<JsonBytes>) {
         let key = key.clone();
-        self.news.push_back(News {
+        self.pending_events.push_back(PendingWatchEvent {
             resource,
             key,
             gone,
         });
     }
 
-    fn set(&mut self, resource: &'static str, key: &Key, text: Option<Text>) -> Option<Text> {
-        let shelf = self.shelves.entry(resource).or_default();
+    fn set(
+        &mut self,
+        resource: &'static str,
+        key: &ObjectKey,
+        text: Option<JsonBytes>,
+    ) -> Option<JsonBytes> {
+        let objects = self.objects.entry(resource).or_default();
         match text {
-            Some(text) => shelf.insert(key.clone(), text),
-            None => shelf.remove(key),
+            Some(text) => objects.insert(key.clone(), text),
+            None => objects.remove(key),
         }
     }
 
-    fn all<K: DeserializeOwned>(&self, resource: &str) -> impl Iterator<Item = Outcome<K>> {
-        let shelf = self.shelves.get(resource).into_iter();
-        let texts = shelf.flat_map(BTreeMap::values);
-        texts.map(|text| serde_json::from_slice(text).map_err(Fault::from))
+    fn all<K: DeserializeOwned>(&self, resource: &str) -> impl Iterator<Item = TestResult<K>> {
+        let objects = self.objects.get(resource).into_iter();
+        let texts = objects.flat_map(BTreeMap::values);
+        texts.map(|text| serde_json::from_slice(text).map_err(TestError::from))
     }
 
-    /// How many tasks have no agent.
-    pub(super) fn waiting(&self) -> Outcome<usize> {
+    /// Returns the number of unbound tasks.
+    pub(super) fn waiting(&self) -> TestResult<usize> {
         let mut waiting = 0;
         for task in self.all::<Task>("tasks") {
             waiting += usize::from(task?.spec.agent.is_none());
@@ -298,22 +311,22 @@ impl Server {
         Ok(waiting)
     }
 
-    /// Adds up what every agent has given away.
+    /// Audits the allocated resources of every agent.
     ///
     /// # Errors
-    /// When an agent has given more than it has, or a task was to be bound twice.
-    pub(super) fn audit(&self) -> Outcome<()> {
-        let mut books = Books::default();
+    /// Fails if an agent is overcommitted or the controllers tried to bind a task twice.
+    pub(super) fn audit(&self) -> TestResult<()> {
+        let mut audit = AllocationAudit::default();
         for agent in self.all::<Agent>("agents") {
             let agent = agent?;
             let all = agent.status.as_ref().map(|status| &status.allocatable);
             let all = all.map(exact).transpose()?.unwrap_or_default();
-            books.own(&agent.name_any(), all);
+            audit.add_agent(&agent.name_any(), all);
         }
         for task in self.all::<Task>("tasks") {
             let task = task?;
             if let Some(agent) = &task.spec.agent {
-                books.hand_out(agent, &exact(&task.spec.resources)?, &task.name_any());
+                audit.allocate(agent, &exact(&task.spec.resources)?, &task.name_any());
             }
         }
         for offer in self.all::<Offer>("offers") {
@@ -321,44 +334,48 @@ impl Server {
             let phase = offer.status.as_ref().map(|status| status.phase);
             if phase.unwrap_or_default() == OfferPhase::Open {
                 let amount = exact(&offer.spec.resources)?;
-                books.hand_out(&offer.spec.agent, &amount, &offer.name_any());
+                audit.allocate(&offer.spec.agent, &amount, &offer.name_any());
             }
         }
-        fault::ensure(self.doubled.is_empty(), || {
-            let first = self.doubled.first().map(ToString::to_string);
-            let (count, first) = (self.doubled.len(), first.unwrap_or_default());
-            format!("{count} tasks were to be bound a second time, {first} first")
+        error::ensure(self.bound_twice.is_empty(), || {
+            let first = self.bound_twice.first().map(ToString::to_string);
+            let (count, first) = (self.bound_twice.len(), first.unwrap_or_default());
+            format!("the controllers tried to bind {count} tasks twice, starting with {first}")
         })?;
-        books.close()
+        audit.finish()
     }
 }
 
-/// The plural of a kind, if the controllers follow it.
-fn followed(resource: &str) -> Option<&'static str> {
-    let mut sorts = SORTS.iter();
+/// Returns the resource's static plural name if the controllers watch it.
+fn watched_resource(resource: &str) -> Option<&'static str> {
+    let mut sorts = RESOURCE_TYPES.iter();
     let sort = sorts.find(|sort| sort.plural == resource)?;
     Some(sort.plural.as_str())
 }
 
-fn event(resource: &str, seen: Seen<&Value>) -> Outcome<Event> {
-    let watched = Watched::read(resource, seen);
-    let watched = watched.ok_or_else(|| Fault::new(format!("nobody follows {resource}")))?;
+fn event(resource: &str, seen: ListWatchEvent<&Value>) -> TestResult<Event> {
+    let watched = WatchedEvent::read(resource, seen);
+    let watched = watched
+        .ok_or_else(|| TestError::new(format!("the controllers do not watch {resource}")))?;
     Ok(Event::Watched(watched?))
 }
 
-fn refusal(code: u16, message: String) -> Refusal {
-    Refusal {
+fn refusal(code: u16, message: String) -> WriteRejection {
+    WriteRejection {
         code,
         message,
         at: None,
     }
 }
 
-/// Refuses unless the object has the uid and the version that the writer named.
-fn expect(object: &Value, wanted: &Value) -> Result<(), Refusal> {
+/// Checks the UID and resourceVersion preconditions.
+fn expect(object: &Value, wanted: &Value) -> Result<(), WriteRejection> {
     for field in ["uid", "resourceVersion"] {
         if !wanted[field].is_null() && wanted[field] != object["metadata"][field] {
-            return Err(refusal(409, format!("{field} is another")));
+            return Err(refusal(
+                409,
+                format!("precondition failed: {field} does not match"),
+            ));
         }
     }
     Ok(())

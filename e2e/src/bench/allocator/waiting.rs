@@ -1,60 +1,65 @@
-//! What tasks cost that wait for room: memory, and processor time while nothing changes.
+//! Measures the cost of pending tasks: memory, and CPU time while nothing changes.
 //!
-//! Memory is what is resident in this process and shared with no other, before and after, less the objects of the
-//! stand-in for the server. It holds everything that the controllers know of an object, not the allocator's part alone.
+//! Memory is the growth of this process's anonymous RSS, minus the fake server's objects. It covers
+//! all controller state for an object, not only the allocator's.
 
 use std::time::Duration;
 
 use serde_json::Value;
 
-use super::leader::Leader;
-use super::{Options, Progress, supply};
-use crate::bench::figure::{Bar, Figure, number};
-use crate::{Outcome, fault, process};
+use super::leader::SimulatedLeader;
+use super::{BenchProgress, Options, fixtures};
+use crate::bench::measurement::{Measurement, PerfTarget, number};
+use crate::{TestResult, error, process};
 
-/// Objects written before the controllers hear of them, as by one transaction.
+/// Objects written per batch of watch events, as if by one transaction.
 const BATCH: usize = 250;
 
-/// Until explanations are written, and freed memory is given back.
+/// Time for scheduling explanations to be written and freed memory to be released.
 const QUIET_MS: u64 = 60_000;
 
-/// For how long idle controllers are watched.
+/// Duration of the idle CPU measurement.
 const IDLE_MS: u64 = 60_000;
 
-/// Bytes for an agent and for a waiting task.
+/// Memory target per agent and per pending task.
 const BYTES_MAX: f64 = 2_048.0;
 
-/// Measures. A tenth as many agents as tasks wait are there, each full with one task.
-pub(super) fn measure(options: &Options, progress: Progress<'_>) -> Outcome<Vec<Figure>> {
+/// Runs the benchmark with one agent per ten pending tasks. One running task fills each agent.
+pub(super) fn measure(
+    options: &Options,
+    progress: BenchProgress<'_>,
+) -> TestResult<Vec<Measurement>> {
     let (tasks, agents) = (options.waiting, options.waiting.div_ceil(10));
-    let mut leader = Leader::lead(supply::bare()?)?;
-    leader.pass(QUIET_MS)?;
-    let empty = weigh(&leader)?;
+    let mut leader = SimulatedLeader::new(fixtures::bare()?)?;
+    leader.advance(QUIET_MS)?;
+    let empty = memory_bytes(&leader)?;
     add(
         &mut leader,
         "agents",
-        (0..agents).map(|n| supply::agent(n, 0)),
+        (0..agents).map(|n| fixtures::agent(n, 0)),
     )?;
-    let manned = weigh(&leader)?;
-    let filler = |n: usize| supply::task(&format!("filler-{n:06}"));
+    let manned = memory_bytes(&leader)?;
+    let filler = |n: usize| fixtures::task(&format!("filler-{n:06}"));
     add(&mut leader, "tasks", (0..agents).map(filler))?;
-    let (full, idle) = (weigh(&leader)?, rest(&mut leader)?);
-    progress(&format!("  {agents} agents are full; {tasks} tasks come"));
-    let waiter = |n: usize| supply::task(&format!("waiter-{n:06}"));
+    let (full, idle) = (memory_bytes(&leader)?, idle_cpu_time(&mut leader)?);
+    progress(&format!("  {agents} agents are full; adding {tasks} tasks"));
+    let waiter = |n: usize| fixtures::task(&format!("waiter-{n:06}"));
     add(&mut leader, "tasks", (0..tasks).map(waiter))?;
     let waiting = leader.server.waiting()?;
-    fault::ensure(waiting == tasks, || {
-        format!("{waiting} tasks wait, and {tasks} should: the others fill all agents")
+    error::ensure(waiting == tasks, || {
+        format!(
+            "{waiting} tasks are pending, expected {tasks}: the other tasks should fill all agents"
+        )
     })?;
-    let (crowded, busy) = (weigh(&leader)?, rest(&mut leader)?);
+    let (crowded, busy) = (memory_bytes(&leader)?, idle_cpu_time(&mut leader)?);
     leader.server.audit()?;
     let bytes = |name: &str, more: f64, count: usize| {
         let each = more / number(count.max(1));
-        Figure::new(name, each, "bytes", Bar::AtMost(BYTES_MAX))
+        Measurement::new(name, each, "bytes", PerfTarget::AtMost(BYTES_MAX))
     };
     let share = |name: String, time: Duration, bar| {
         let percent = 100.0 * time.div_duration_f64(Duration::from_millis(IDLE_MS));
-        Figure::new(name, percent, "% core", bar)
+        Measurement::new(name, percent, "% core", bar)
     };
     Ok(vec![
         bytes(
@@ -67,35 +72,43 @@ pub(super) fn measure(options: &Options, progress: Progress<'_>) -> Outcome<Vec<
             crowded - full,
             tasks,
         ),
-        share(format!("idle, {agents} full agents"), idle, Bar::None),
+        share(
+            format!("idle, {agents} full agents"),
+            idle,
+            PerfTarget::None,
+        ),
         share(
             format!("idle, and {tasks} tasks wait"),
             busy,
-            Bar::AtMost(1.0),
+            PerfTarget::AtMost(1.0),
         ),
     ])
 }
 
-/// Writes the objects in batches, each of which the controllers settle, and waits until all is quiet.
-fn add(leader: &mut Leader, resource: &str, objects: impl Iterator<Item = Value>) -> Outcome<()> {
+/// Writes the objects in batches, runs the controllers after each, then waits until they are idle.
+fn add(
+    leader: &mut SimulatedLeader,
+    resource: &str,
+    objects: impl Iterator<Item = Value>,
+) -> TestResult<()> {
     for (count, object) in objects.enumerate() {
         leader.server.write(resource, object)?;
         if count % BATCH == BATCH - 1 {
             leader.settle()?;
         }
     }
-    leader.pass(QUIET_MS)
+    leader.advance(QUIET_MS)
 }
 
-/// Bytes of this process without the stand-in's objects.
-fn weigh(leader: &Leader) -> Outcome<f64> {
+/// Returns this process's memory in bytes, excluding the fake server's objects.
+fn memory_bytes(leader: &SimulatedLeader) -> TestResult<f64> {
     let kib = process::memory_kib(std::process::id(), "RssAnon")?;
     Ok(number(usize::try_from(kib)?) * 1_024.0 - number(leader.server.bytes()))
 }
 
-/// Processor time of the controllers while time passes and nothing else happens.
-fn rest(leader: &mut Leader) -> Outcome<Duration> {
+/// Returns the controllers' CPU time over an idle period.
+fn idle_cpu_time(leader: &mut SimulatedLeader) -> TestResult<Duration> {
     let before = leader.spent();
-    leader.pass(IDLE_MS)?;
+    leader.advance(IDLE_MS)?;
     Ok(leader.spent().saturating_sub(before))
 }

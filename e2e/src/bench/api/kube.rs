@@ -1,83 +1,86 @@
-//! kube-apiserver and the etcd it keeps everything in, to be measured beside us in the same run.
+//! Runs kube-apiserver and etcd as a baseline in the same benchmark run.
 //!
-//! Its flags are those the figures in `line.rs` were measured with, except that clients show a
-//! certificate instead of a token: RBAC and TLS, no priority-and-fairness, room for many requests.
+//! The flags match those of the recorded results in `table.rs` (RBAC, TLS, no priority and
+//! fairness, high in-flight limits), except that clients authenticate with a certificate instead of
+//! a token.
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use apiserver::pki::{Authority, Subject};
+use apiserver::pki::{CertSubject, ClusterCa};
 use http::StatusCode;
 
-use super::wire::{self, Ask, Dialer};
-use crate::peer::Etcd;
-use crate::process::{Process, Recipe};
-use crate::{Outcome, command, machine, wait};
+use super::http2_client::{self, BenchDialer, BenchRequest};
+use crate::etcd::EtcdCluster;
+use crate::process::{ProcessSpec, TestProcess};
+use crate::{TestResult, command, host, wait};
 
-/// Longest it may take to start: it first writes its own objects.
+/// Start-up timeout. kube-apiserver first writes its bootstrap objects.
 const READY_MAX: Duration = Duration::from_secs(120);
 
-/// What is run.
+/// Paths of the baseline binaries.
 #[derive(Clone, Debug)]
-pub struct Programs {
+pub struct KubeBinaries {
     /// kube-apiserver.
     pub apiserver: PathBuf,
     /// etcd.
     pub etcd: PathBuf,
 }
 
-/// A running server and its members of etcd. They end with it.
-pub(super) struct Kube {
-    server: Process,
-    etcd: Etcd,
+/// A running kube-apiserver and its etcd members. Dropping it kills them.
+pub(super) struct KubeApiServer {
+    server: TestProcess,
+    etcd: EtcdCluster,
     address: String,
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
-impl Programs {
-    /// What they say of their versions.
+impl KubeBinaries {
+    /// Returns the versions of both binaries.
     ///
     /// # Errors
-    /// One of them cannot be run.
-    pub async fn versions(&self) -> Outcome<String> {
-        let folder = std::env::temp_dir();
-        let said = command::run(&self.apiserver, &["--version"], &[], &folder, "").await?;
-        let etcd = crate::peer::version(&self.etcd).await?;
-        Ok(format!("kube-apiserver {}, {etcd}", said.ok()?.trim()))
+    /// Fails if either cannot be run.
+    pub async fn versions(&self) -> TestResult<String> {
+        let dir = std::env::temp_dir();
+        let output = command::run(&self.apiserver, &["--version"], &[], &dir, "").await?;
+        let etcd = crate::etcd::version(&self.etcd).await?;
+        Ok(format!("kube-apiserver {}, {etcd}", output.ok()?.trim()))
     }
 }
 
-impl Kube {
-    /// Starts one server on so many members, with all data below `root`, and waits until it is ready.
+impl KubeApiServer {
+    /// Starts one server on `members` etcd members, with all data under `root`, and waits until it
+    /// is ready.
     ///
-    /// Returned with the dialer of an administrator.
+    /// Also returns a dialer with admin credentials.
     pub(super) async fn start(
-        programs: &Programs,
+        programs: &KubeBinaries,
         members: usize,
         root: &Path,
-    ) -> Outcome<(Self, Dialer)> {
-        let folder = tempfile::tempdir_in(root)?;
-        let etcd = Etcd::start(&programs.etcd, members, folder.path()).await?;
-        let now_s = wire::now_s()?;
-        let authority = Authority::create(now_s)?;
-        authority.save(folder.path())?;
-        let subject = Subject::Server("kube".to_owned());
-        let pair = authority.issue(&subject, &["127.0.0.1".to_owned()], now_s)?;
-        pair.save(folder.path(), "server")?;
-        let port = machine::free_port()?;
-        let mut server = Process::start(Recipe {
+    ) -> TestResult<(Self, BenchDialer)> {
+        let dir = tempfile::tempdir_in(root)?;
+        let etcd = EtcdCluster::start(&programs.etcd, members, dir.path()).await?;
+        let now_s = http2_client::now_s()?;
+        let ca = ClusterCa::create(now_s)?;
+        ca.save(dir.path())?;
+        let subject = CertSubject::Server("kube".to_owned());
+        let pair = ca.issue(&subject, &["127.0.0.1".to_owned()], now_s)?;
+        pair.save(dir.path(), "server")?;
+        let port = host::free_port()?;
+        let mut server = TestProcess::start(ProcessSpec {
             program: programs.apiserver.clone(),
-            args: arguments(folder.path(), port, etcd.addrs()),
-            log: folder.path().join("kube-apiserver.log"),
+            args: arguments(dir.path(), port, etcd.addrs()),
+            log: dir.path().join("kube-apiserver.log"),
         })?;
         let address = format!("127.0.0.1:{port}");
-        let dialer = Dialer::signed(&authority, &Subject::Admin, now_s)?;
+        let dialer = BenchDialer::signed(&ca, &CertSubject::Admin, now_s)?;
         wait::until("kube-apiserver to be ready", READY_MAX, async || {
             server.ensure_alive()?;
-            let lane = dialer.dial(&address).await?;
-            lane.call(Ask::get("/readyz".to_owned()), StatusCode::OK)
+            let connection = dialer.dial(&address).await?;
+            connection
+                .call(BenchRequest::get("/readyz".to_owned()), StatusCode::OK)
                 .await
         })
         .await?;
@@ -85,36 +88,36 @@ impl Kube {
             server,
             etcd,
             address,
-            _folder: folder,
+            _dir: dir,
         };
         Ok((kube, dialer))
     }
 
-    /// Where clients find it, `host:port`.
+    /// Returns the server's `host:port`.
     pub(super) fn address(&self) -> &str {
         &self.address
     }
 
-    /// The server's process and those of etcd.
+    /// Returns the PIDs of the server and of etcd.
     pub(super) fn pids(&self) -> Vec<u32> {
         let mut pids = self.etcd.pids();
         pids.extend(self.server.pid());
         pids
     }
 
-    /// An error when it has ended by itself.
-    pub(super) fn ensure_alive(&mut self) -> Outcome<()> {
+    /// Returns an error if the server has exited.
+    pub(super) fn ensure_alive(&mut self) -> TestResult<()> {
         self.server.ensure_alive()
     }
 
-    pub(super) async fn stop(mut self) -> Outcome<()> {
-        // It waits a minute for watches to end, and there is nothing to keep.
+    pub(super) async fn stop(mut self) -> TestResult<()> {
+        // A graceful shutdown waits a minute for watches, and there is no data to preserve.
         self.server.kill().await?;
         self.etcd.stop().await
     }
 }
 
-fn arguments(folder: &Path, port: u16, etcd: &[SocketAddr]) -> Vec<OsString> {
+fn arguments(dir: &Path, port: u16, etcd: &[SocketAddr]) -> Vec<OsString> {
     let members: Vec<_> = etcd.iter().map(|addr| format!("http://{addr}")).collect();
     let words = [
         ("--bind-address", "127.0.0.1".to_owned()),
@@ -141,7 +144,7 @@ fn arguments(folder: &Path, port: u16, etcd: &[SocketAddr]) -> Vec<OsString> {
         ("--service-account-signing-key-file", "server.key"),
     ];
     let words = words.map(|(flag, value)| (flag, OsString::from(value)));
-    let files = files.map(|(flag, file)| (flag, folder.join(file).into_os_string()));
+    let files = files.map(|(flag, file)| (flag, dir.join(file).into_os_string()));
     let whole = |(flag, value): (&str, OsString)| {
         let mut whole = OsString::from(flag);
         whole.push("=");

@@ -1,4 +1,4 @@
-//! Clients in closed loops over shared connections, until so many requests are answered.
+//! Closed-loop load generator: clients share connections and send a fixed number of requests.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -7,35 +7,35 @@ use std::time::{Duration, Instant};
 use http::StatusCode;
 use tokio::task::JoinSet;
 
-use super::wire::{Ask, Lane};
-use crate::bench::figure::{milliseconds, number, percentile};
-use crate::{Outcome, wait};
+use super::http2_client::{BenchConnection, BenchRequest};
+use crate::bench::measurement::{milliseconds, number, percentile};
+use crate::{TestResult, wait};
 
-/// Longest one call may take: beyond this a server is not slow but stuck.
+/// Request timeout. A server that exceeds it is considered stuck.
 const CALL_MAX: Duration = Duration::from_secs(60);
 
-/// Makes the n-th request.
-pub(super) type Make = Arc<dyn Fn(usize) -> Ask + Send + Sync>;
+/// Builds the n-th request.
+pub(super) type RequestFactory = Arc<dyn Fn(usize) -> BenchRequest + Send + Sync>;
 
-/// What came of it.
-pub(super) struct Load {
+/// Latencies and total duration of one load run.
+pub(super) struct ApiLoadResult {
     samples: Vec<Duration>,
     took: Duration,
 }
 
-impl Load {
+impl ApiLoadResult {
     /// Calls per second.
     pub(super) fn rate(&self) -> f64 {
         number(self.samples.len()) / self.took.as_secs_f64()
     }
 
-    /// The time within which `percent` of the calls were answered.
+    /// Returns the latency at this percentile.
     pub(super) fn milliseconds(&self, percent: usize) -> f64 {
         milliseconds(percentile(&self.samples, percent))
     }
 }
 
-impl std::fmt::Display for Load {
+impl std::fmt::Display for ApiLoadResult {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             f,
@@ -48,47 +48,48 @@ impl std::fmt::Display for Load {
     }
 }
 
-/// Sends the requests of this range, each answered with this status, from so many clients at once.
+/// Sends the requests in `range` from `clients` concurrent clients, and checks each response's
+/// status.
 pub(super) async fn drive(
-    lanes: &[Lane],
+    connections: &[BenchConnection],
     clients: usize,
     range: std::ops::Range<usize>,
     expected: StatusCode,
-    make: &Make,
-) -> Outcome<Load> {
+    make: &RequestFactory,
+) -> TestResult<ApiLoadResult> {
     let next = Arc::new(AtomicUsize::new(range.start));
     let start = Instant::now();
     let mut running = JoinSet::new();
-    for lane in lanes.iter().cycle().take(clients) {
-        let (lane, next, make) = (lane.clone(), Arc::clone(&next), Arc::clone(make));
-        running.spawn(client(lane, next, range.end, expected, make));
+    for connection in connections.iter().cycle().take(clients) {
+        let (connection, next, make) = (connection.clone(), Arc::clone(&next), Arc::clone(make));
+        running.spawn(client(connection, next, range.end, expected, make));
     }
     let mut samples = Vec::with_capacity(range.len());
     while let Some(one) = running.join_next().await {
         samples.extend(one??);
     }
-    Ok(Load {
+    Ok(ApiLoadResult {
         samples,
         took: start.elapsed(),
     })
 }
 
 async fn client(
-    lane: Lane,
+    connection: BenchConnection,
     next: Arc<AtomicUsize>,
     end: usize,
     expected: StatusCode,
-    make: Make,
-) -> Outcome<Vec<Duration>> {
+    make: RequestFactory,
+) -> TestResult<Vec<Duration>> {
     let mut samples = Vec::new();
     loop {
         let number = next.fetch_add(1, Ordering::Relaxed);
         if number >= end {
             return Ok(samples);
         }
-        let asked = Instant::now();
-        let call = lane.call(make(number), expected);
+        let sent_at = Instant::now();
+        let call = connection.call(make(number), expected);
         wait::at_most("a call", CALL_MAX, call).await??;
-        samples.push(asked.elapsed());
+        samples.push(sent_at.elapsed());
     }
 }

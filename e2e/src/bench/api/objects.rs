@@ -1,4 +1,4 @@
-//! ConfigMaps of 1 KiB: created, read, updated and listed, and what they weigh in memory.
+//! Measures create, get, update and list of 1 KiB ConfigMaps, and their memory use.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -6,142 +6,153 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::{Method, StatusCode};
 
-use super::load::{self, Load, Make};
-use super::wire::{Ask, JSON, Lane};
-use super::{Bench, Figures, Options, Progress, line};
-use crate::bench::figure::{milliseconds, number, percentile};
-use crate::{Outcome, fault};
+use super::http2_client::{BenchConnection, BenchRequest, JSON};
+use super::load::{self, ApiLoadResult, RequestFactory};
+use super::{ApiResults, ApiUnderTest, BenchProgress, Options, table};
+use crate::bench::measurement::{milliseconds, number, percentile};
+use crate::{TestResult, error};
 
 const NAMESPACE: &str = "bench";
 
 /// Bytes of the one value in each ConfigMap.
 const VALUE_BYTES: usize = 1_024;
 
-/// Connections of one client, and of many.
+/// Connection counts for light and heavy load.
 const CONNECTIONS: usize = 8;
 const CONNECTIONS_BUSY: usize = 32;
 
-/// Clients of gets and updates.
+/// Concurrent clients for gets and updates.
 const CLIENTS: usize = 64;
 
-/// Allocators give back what work needed only after a while.
+/// Memory allocators release freed memory only after a delay.
 const SETTLE: Duration = Duration::from_secs(5);
 
 pub(super) async fn measure(
-    bench: &Bench,
+    bench: &ApiUnderTest,
     options: &Options,
-    progress: Progress<'_>,
-) -> Outcome<Figures> {
-    let mut figures = Figures::new();
+    progress: BenchProgress<'_>,
+) -> TestResult<ApiResults> {
+    let mut measurements = ApiResults::new();
     bench.create_namespace(NAMESPACE).await?;
     tokio::time::sleep(SETTLE).await;
-    figures.insert(line::IDLE, bench.resident_mb()?);
-    let few = bench.dialer.dial_all(&bench.doors, CONNECTIONS).await?;
+    measurements.insert(table::IDLE, bench.resident_mb()?);
+    let few = bench.dialer.dial_all(&bench.endpoints, CONNECTIONS).await?;
     let many = bench
         .dialer
-        .dial_all(&bench.doors, CONNECTIONS_BUSY)
+        .dial_all(&bench.endpoints, CONNECTIONS_BUSY)
         .await?;
-    creates(&few, &many, options.objects, &mut figures, progress).await?;
+    creates(&few, &many, options.objects, &mut measurements, progress).await?;
     tokio::time::sleep(SETTLE).await;
-    figures.insert(line::FILLED, bench.resident_mb()?);
-    list(&few[0], options, &mut figures).await?;
-    gets(&many, options, &mut figures, progress).await?;
-    let update: Make = Arc::new({
+    measurements.insert(table::FILLED, bench.resident_mb()?);
+    list(&few[0], options, &mut measurements).await?;
+    gets(&many, options, &mut measurements, progress).await?;
+    let update: RequestFactory = Arc::new({
         let objects = options.objects;
         move |n| {
             let name = name(n % objects);
-            Ask::new(Method::PUT, path(&name), JSON, body(&name, n + objects))
+            BenchRequest::new(Method::PUT, path(&name), JSON, body(&name, n + objects))
         }
     });
     let load = load::drive(&many, CLIENTS, 0..options.requests, StatusCode::OK, &update).await?;
-    note(&line::UPDATE, &load, &mut figures, progress);
+    record(&table::UPDATE, &load, &mut measurements, progress);
     tokio::time::sleep(SETTLE).await;
-    figures.insert(line::AFTER, bench.resident_mb()?);
-    Ok(figures)
+    measurements.insert(table::AFTER, bench.resident_mb()?);
+    Ok(measurements)
 }
 
-/// An eleventh by one client, the rest in halves by 64 and by 256.
+/// Creates an eleventh of the objects with one client, and half of the rest each with 64 and 256
+/// clients.
 async fn creates(
-    few: &[Lane],
-    many: &[Lane],
+    few: &[BenchConnection],
+    many: &[BenchConnection],
     objects: usize,
-    figures: &mut Figures,
-    progress: Progress<'_>,
-) -> Outcome<()> {
-    let create: Make = Arc::new(|n| post(NAMESPACE, n));
+    measurements: &mut ApiResults,
+    progress: BenchProgress<'_>,
+) -> TestResult<()> {
+    let create: RequestFactory = Arc::new(|n| post(NAMESPACE, n));
     let alone = objects / 11;
     let half = alone + (objects - alone) / 2;
     let shapes = [
-        (&line::CREATE_1, few, 1, 0..alone),
-        (&line::CREATE_64, many, 64, alone..half),
-        (&line::CREATE_256, many, 256, half..objects),
+        (&table::CREATE_1, few, 1, 0..alone),
+        (&table::CREATE_64, many, 64, alone..half),
+        (&table::CREATE_256, many, 256, half..objects),
     ];
-    for (names, lanes, clients, range) in shapes {
-        let load = load::drive(lanes, clients, range, StatusCode::CREATED, &create).await?;
-        note(names, &load, figures, progress);
+    for (names, connections, clients, range) in shapes {
+        let load = load::drive(connections, clients, range, StatusCode::CREATED, &create).await?;
+        record(names, &load, measurements, progress);
     }
     Ok(())
 }
 
 async fn gets(
-    lanes: &[Lane],
+    connections: &[BenchConnection],
     options: &Options,
-    figures: &mut Figures,
-    progress: Progress<'_>,
-) -> Outcome<()> {
+    measurements: &mut ApiResults,
+    progress: BenchProgress<'_>,
+) -> TestResult<()> {
     let objects = options.objects;
-    for (names, query) in [(&line::GET, ""), (&line::GET_ANY, "?resourceVersion=0")] {
-        // Steps of a prime, so that neighbours in time are no neighbours in the tree.
-        let make: Make =
-            Arc::new(move |n| Ask::get(format!("{}{query}", path(&name(n * 7_919 % objects)))));
+    for (names, query) in [(&table::GET, ""), (&table::GET_ANY, "?resourceVersion=0")] {
+        // A prime stride, so that consecutive requests hit distant keys.
+        let make: RequestFactory = Arc::new(move |n| {
+            BenchRequest::get(format!("{}{query}", path(&name(n * 7_919 % objects))))
+        });
         let range = 0..options.requests;
-        let load = load::drive(lanes, CLIENTS, range, StatusCode::OK, &make).await?;
-        note(names, &load, figures, progress);
+        let load = load::drive(connections, CLIENTS, range, StatusCode::OK, &make).await?;
+        record(names, &load, measurements, progress);
     }
     Ok(())
 }
 
-/// The whole list, plain and compressed.
-async fn list(lane: &Lane, options: &Options, figures: &mut Figures) -> Outcome<()> {
+/// Measures the full list, with and without gzip.
+async fn list(
+    connection: &BenchConnection,
+    options: &Options,
+    measurements: &mut ApiResults,
+) -> TestResult<()> {
     let mut plain = Vec::new();
     let mut packed = Vec::new();
     for _ in 0..options.lists {
-        let (took, bytes) = listed(lane, false).await?;
+        let (took, bytes) = listed(connection, false).await?;
         plain.push(took);
-        figures.insert(line::LIST_BYTES, number(bytes) / 1e6);
+        measurements.insert(table::LIST_BYTES, number(bytes) / 1e6);
         let least = options.objects * VALUE_BYTES;
-        fault::ensure(bytes > least, || format!("a list had {bytes} bytes"))?;
-        let (took, bytes) = listed(lane, true).await?;
+        error::ensure(bytes > least, || format!("a list had {bytes} bytes"))?;
+        let (took, bytes) = listed(connection, true).await?;
         packed.push(took);
-        figures.insert(line::LIST_GZIP_BYTES, number(bytes) / 1e6);
+        measurements.insert(table::LIST_GZIP_BYTES, number(bytes) / 1e6);
     }
-    figures.insert(line::LIST, milliseconds(percentile(&plain, 50)));
-    figures.insert(line::LIST_GZIP, milliseconds(percentile(&packed, 50)));
+    measurements.insert(table::LIST, milliseconds(percentile(&plain, 50)));
+    measurements.insert(table::LIST_GZIP, milliseconds(percentile(&packed, 50)));
     Ok(())
 }
 
-async fn listed(lane: &Lane, gzip: bool) -> Outcome<(Duration, usize)> {
+async fn listed(connection: &BenchConnection, gzip: bool) -> TestResult<(Duration, usize)> {
     let path = format!("/api/v1/namespaces/{NAMESPACE}/configmaps");
-    let ask = Ask {
+    let request = BenchRequest {
         gzip,
-        ..Ask::get(path)
+        ..BenchRequest::get(path)
     };
     let start = Instant::now();
-    let bytes = lane.call(ask, StatusCode::OK).await?;
+    let bytes = connection.call(request, StatusCode::OK).await?;
     Ok((start.elapsed(), bytes))
 }
 
-fn note(names: &line::Three, load: &Load, figures: &mut Figures, progress: Progress<'_>) {
+fn record(
+    names: &table::WorkloadRows,
+    load: &ApiLoadResult,
+    measurements: &mut ApiResults,
+    progress: BenchProgress<'_>,
+) {
     progress(&format!("  {}: {load}", names.rate));
-    figures.insert(names.rate, load.rate());
-    figures.insert(names.p50, load.milliseconds(50));
-    figures.insert(names.p99, load.milliseconds(99));
+    measurements.insert(names.rate, load.rate());
+    measurements.insert(names.p50, load.milliseconds(50));
+    measurements.insert(names.p99, load.milliseconds(99));
 }
 
-/// The request that creates the n-th ConfigMap of a namespace.
-pub(super) fn post(namespace: &str, n: usize) -> Ask {
+/// Returns the request that creates the n-th ConfigMap in a namespace.
+pub(super) fn post(namespace: &str, n: usize) -> BenchRequest {
     let path = format!("/api/v1/namespaces/{namespace}/configmaps");
-    Ask::new(Method::POST, path, JSON, body(&name(n), n))
+    BenchRequest::new(Method::POST, path, JSON, body(&name(n), n))
 }
 
 fn path(name: &str) -> String {
@@ -161,7 +172,7 @@ fn body(name: &str, seed: usize) -> Bytes {
     text.into()
 }
 
-/// Letters that no two seeds share and that do not compress to nothing.
+/// Returns pseudo-random letters, so that values are distinct and do not compress well.
 fn letters(seed: usize) -> String {
     let mut state = seed as u64 ^ 0x9e37_79b9_7f4a_7c15;
     let mut letter = || {

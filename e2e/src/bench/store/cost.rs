@@ -1,62 +1,69 @@
-//! What one write costs, beside the floor of the same disk in the same run.
+//! Measures write latency against the raw fdatasync latency of the same disk.
 
 use std::fmt;
 
-use crate::Outcome;
-use crate::bench::store::floor::{self, Floor};
-use crate::bench::store::load::{Lanes, Load, Shape, VALUE_BYTES, Work};
-use crate::bench::store::system::Running;
-use crate::bench::store::{Options, Sides, System};
+use crate::TestResult;
+use crate::bench::store::floor::{self, DiskLatency};
+use crate::bench::store::load::{
+    LoadClients, StoreBenchOp, StoreLoadResult, StoreWorkload, VALUE_BYTES,
+};
+use crate::bench::store::system::RunningSystem;
+use crate::bench::store::{Options, PerSystem, StoreSystem};
 
-/// Writers at a time; as many values make up one write of the floor.
+/// Numbers of concurrent writers. The raw baseline writes that many values at once.
 const WRITERS: [usize; 3] = [1, 16, 128];
 
-/// A line of the table.
+/// A row of the write cost table.
 #[derive(Clone, Debug)]
-pub struct Row {
+pub struct WriteCostRow {
     writers: usize,
-    floor: Floor,
-    loads: Sides<Load>,
+    floor: DiskLatency,
+    loads: PerSystem<StoreLoadResult>,
 }
 
-/// The floors first, with no system running, then each system.
+/// Measures the raw disk while no system is running, then each system.
 ///
 /// # Errors
-/// When a system cannot be started, or the disk refuses.
-pub async fn measure(options: &Options) -> Outcome<Vec<Row>> {
+/// Fails if a system cannot be started, or on a disk error.
+pub async fn measure(options: &Options) -> TestResult<Vec<WriteCostRow>> {
     let mut rows = Vec::new();
     for writers in WRITERS {
         let bytes = writers * VALUE_BYTES;
-        rows.push(Row {
+        rows.push(WriteCostRow {
             writers,
             floor: floor::measure(&options.root, bytes, options.floor_rounds)?,
-            loads: Sides::default(),
+            loads: PerSystem::default(),
         });
     }
-    for system in System::BOTH {
+    for system in StoreSystem::BOTH {
         drive(options, system, &mut rows).await?;
     }
     Ok(rows)
 }
 
-async fn drive(options: &Options, system: System, rows: &mut [Row]) -> Outcome<()> {
-    let folder = options.folder(system)?;
-    let running = Running::start(system, folder.path()).await?;
+async fn drive(
+    options: &Options,
+    system: StoreSystem,
+    rows: &mut [WriteCostRow],
+) -> TestResult<()> {
+    let dir = options.dir(system)?;
+    let running = RunningSystem::start(system, dir.path()).await?;
     for row in rows {
-        let shape = Shape {
-            work: Work::Put,
+        let shape = StoreWorkload {
+            work: StoreBenchOp::Put,
             clients: row.writers,
             warm_up: options.warm_up,
             window: options.window,
         };
-        let mut lanes = Lanes::connect(&running.doors(options.wire)?, row.writers).await?;
-        *row.loads.of(system) = lanes.drive(&shape, &running.pids()).await?;
+        let mut clients =
+            LoadClients::connect(&running.endpoints(options.wire)?, row.writers).await?;
+        *row.loads.of(system) = clients.drive(&shape, &running.pids()).await?;
     }
     running.stop().await
 }
 
-impl Row {
-    /// The line above the table.
+impl WriteCostRow {
+    /// Returns the table header.
     #[must_use]
     pub fn heading() -> String {
         format!(
@@ -81,7 +88,7 @@ impl Row {
         self.loads.etcd.errors + self.loads.stoa.errors == 0
     }
 
-    fn side(&self, load: &Load) -> String {
+    fn side(&self, load: &StoreLoadResult) -> String {
         let p50 = load.milliseconds(50);
         format!(
             "{p50:>9.3} {:>9.3} {:>9.0} {:>8.1}",
@@ -92,7 +99,7 @@ impl Row {
     }
 }
 
-impl fmt::Display for Row {
+impl fmt::Display for WriteCostRow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,

@@ -1,4 +1,4 @@
-//! The floor under every durable write on this disk: a bare pwrite and fdatasync of as many bytes.
+//! The lower bound on durable write latency: a raw pwrite and fdatasync of the same size.
 
 use std::fs::File;
 use std::path::Path;
@@ -7,20 +7,24 @@ use std::time::{Duration, Instant};
 use rustix::fs::fdatasync;
 use rustix::io::pwrite;
 
-use crate::Outcome;
-use crate::bench::figure::{milliseconds, percentile};
+use crate::TestResult;
+use crate::bench::measurement::{milliseconds, percentile};
 
-/// How long one write takes.
+/// Latency of one raw durable write.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::bench) struct Floor {
+pub(in crate::bench) struct DiskLatency {
     pub(in crate::bench) p50_ms: f64,
     pub(in crate::bench) p99_ms: f64,
 }
 
-/// Writes `rounds` batches of `bytes` one behind the other into a file that is all zeros already, so
-/// that fdatasync has no metadata to write: what a preallocated log costs at best.
-pub(in crate::bench) fn measure(folder: &Path, bytes: usize, rounds: usize) -> Outcome<Floor> {
-    let path = folder.join("floor");
+/// Appends `rounds` batches of `bytes` to a zero-filled file, so that fdatasync writes no metadata.
+/// This is the best case for a preallocated log.
+pub(in crate::bench) fn measure(
+    dir: &Path,
+    bytes: usize,
+    rounds: usize,
+) -> TestResult<DiskLatency> {
+    let path = dir.join("floor");
     std::fs::write(&path, vec![0; bytes * rounds])?;
     let file = File::options().write(true).open(&path)?;
     file.sync_all()?;
@@ -30,13 +34,13 @@ pub(in crate::bench) fn measure(folder: &Path, bytes: usize, rounds: usize) -> O
         samples.push(write(&file, &batch, (round * bytes) as u64)?);
     }
     std::fs::remove_file(&path)?;
-    Ok(Floor {
+    Ok(DiskLatency {
         p50_ms: milliseconds(percentile(&samples, 50)),
         p99_ms: milliseconds(percentile(&samples, 99)),
     })
 }
 
-fn write(file: &File, batch: &[u8], offset: u64) -> Outcome<Duration> {
+fn write(file: &File, batch: &[u8], offset: u64) -> TestResult<Duration> {
     let start = Instant::now();
     let mut written = 0;
     while written < batch.len() {

@@ -1,4 +1,5 @@
-//! Clients in closed loops: each waits for its answer before it asks again.
+//! Closed-loop load generator for the store: each client waits for a response before its next
+//! request.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,97 +10,97 @@ use rand::rngs::StdRng;
 use rand::{Rng, RngCore, SeedableRng};
 use tokio::task::JoinSet;
 
-use crate::bench::figure::{milliseconds, number, percentile};
-use crate::bench::store::wire::{Client, Door};
-use crate::bench::usage::{self, Usage};
+use crate::bench::measurement::{milliseconds, number, percentile};
+use crate::bench::store::protocol::{MemberEndpoint, StoreBenchClient};
+use crate::bench::usage::{self, ProcessUsage};
 use crate::grpc::Consistency;
-use crate::{Fault, Outcome, wait};
+use crate::{TestError, TestResult, wait};
 
-/// Connections that clients share at most, as with etcd's own benchmark.
+/// Maximum number of shared connections, as in etcd's own benchmark.
 const CONNECTIONS_MAX: usize = 100;
 
-/// Keys that are written over and over.
+/// Size of the key space for puts.
 const KEYS: u64 = 100_000;
 
-/// Bytes of a value.
+/// Size of a value.
 pub(super) const VALUE_BYTES: usize = 256;
 
-/// The one key that all reads ask for.
+/// The key that all reads fetch.
 const SHARED_KEY: &[u8] = b"the-key!";
 
-/// Longest one call may take: beyond this a system is not slow but stuck.
+/// Request timeout. A system that exceeds it is considered stuck.
 const CALL_MAX: Duration = Duration::from_secs(10);
 
-/// Pause of a client whose call failed, so that it does not spin on a member that is gone.
-const FAILED_PAUSE: Duration = Duration::from_millis(20);
+/// Backoff after a failed request, so that a client does not spin on a dead member.
+const FAILURE_BACKOFF: Duration = Duration::from_millis(20);
 
-/// Attempts at a key when a store is filled: a change of leader is lived through, an end is not.
+/// Attempts per key when filling a store: enough to survive an election, but not an outage.
 const ATTEMPTS_MAX: usize = 200;
 
-/// Clients that fill a store.
+/// Concurrent clients when filling a store.
 pub(super) const FILLERS: usize = 256;
 
-/// What each client does. No run repeats the values of one before it: a store may find out that a put
-/// changes nothing, and then has less to do.
+/// The operation that each client repeats. Values differ between runs, since a store may skip a put
+/// that changes nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Work {
-    /// A random key of many gets a random value.
+pub(super) enum StoreBenchOp {
+    /// Put a random value under a random key.
     Put,
-    /// One and the same key is read.
+    /// Get the same key.
     Get(Consistency),
 }
 
-/// How much of it, for how long.
+/// An operation, its concurrency and its duration.
 #[derive(Clone, Debug)]
-pub(super) struct Shape {
-    pub(super) work: Work,
+pub(super) struct StoreWorkload {
+    pub(super) work: StoreBenchOp,
     pub(super) clients: usize,
     pub(super) warm_up: Duration,
     pub(super) window: Duration,
 }
 
-impl fmt::Display for Shape {
+impl fmt::Display for StoreWorkload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let work = match self.work {
-            Work::Put => "put",
-            Work::Get(Consistency::Linearizable) => "linearizable get",
-            Work::Get(Consistency::Serializable) => "serializable get",
+            StoreBenchOp::Put => "put",
+            StoreBenchOp::Get(Consistency::Linearizable) => "linearizable get",
+            StoreBenchOp::Get(Consistency::Serializable) => "serializable get",
         };
         let plural = if self.clients == 1 { "" } else { "s" };
         write!(f, "{work}, {} client{plural}", self.clients)
     }
 }
 
-/// What came of it.
+/// Results of one workload.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Load {
-    /// Each call that ended well within the window.
+pub(super) struct StoreLoadResult {
+    /// Latency of each request that succeeded within the window.
     pub(super) samples: Vec<Duration>,
     /// Calls that failed within the window.
     pub(super) errors: usize,
-    /// Why the last of them did.
-    fault: Option<String>,
+    /// The last error.
+    last_error: Option<String>,
     window: Duration,
-    usage: Usage,
+    usage: ProcessUsage,
 }
 
-impl Load {
+impl StoreLoadResult {
     /// Calls per second.
     pub(super) fn rate(&self) -> f64 {
         number(self.samples.len()) / self.window.as_secs_f64()
     }
 
-    /// The time within which `percent` of the calls were answered.
+    /// Returns the latency at this percentile.
     pub(super) fn milliseconds(&self, percent: usize) -> f64 {
         milliseconds(percentile(&self.samples, percent))
     }
 
-    /// Processor time that all members together spent on a call.
+    /// Returns the CPU time per request, summed over all members.
     pub(super) fn server_us(&self) -> f64 {
         self.per_call_us(self.usage.servers)
     }
 
-    /// Processor time that the client spent on a call.
+    /// Returns the client's CPU time per request.
     pub(super) fn client_us(&self) -> f64 {
         self.per_call_us(self.usage.client)
     }
@@ -116,21 +117,21 @@ impl Load {
     fn absorb(&mut self, other: Self) {
         self.samples.extend(other.samples);
         self.errors += other.errors;
-        self.fault = other.fault.or(self.fault.take());
+        self.last_error = other.last_error.or(self.last_error.take());
     }
 
-    fn count(&mut self, outcome: Outcome<()>, took: Duration) {
+    fn count(&mut self, outcome: TestResult<()>, took: Duration) {
         match outcome {
             Ok(()) => self.samples.push(took),
             Err(fault) => {
                 self.errors += 1;
-                self.fault = Some(fault.to_string());
+                self.last_error = Some(fault.to_string());
             }
         }
     }
 }
 
-impl fmt::Display for Load {
+impl fmt::Display for StoreLoadResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -140,7 +141,7 @@ impl fmt::Display for Load {
             self.milliseconds(99),
             self.errors
         )?;
-        match &self.fault {
+        match &self.last_error {
             Some(fault) => write!(f, " (the last: {fault})"),
             None => Ok(()),
         }
@@ -148,33 +149,33 @@ impl fmt::Display for Load {
 }
 
 /// The connections of each client.
-pub(super) struct Lanes(Vec<Lane>);
+pub(super) struct LoadClients(Vec<RoundRobinClient>);
 
-/// The connections one client uses in turn. A client alone has one to each member: to whichever
-/// leads a call is cheaper, and who leads is chance.
+/// The connections that one client uses round robin. A single client connects to every member,
+/// because requests to the leader are cheaper and any member may be the leader.
 #[derive(Clone)]
-struct Lane {
-    connections: Vec<Client>,
+struct RoundRobinClient {
+    connections: Vec<StoreBenchClient>,
     next: usize,
 }
 
-impl Lane {
-    fn client(&mut self) -> &mut Client {
+impl RoundRobinClient {
+    fn client(&mut self) -> &mut StoreBenchClient {
         let turn = self.next % self.connections.len();
         self.next += 1;
         &mut self.connections[turn]
     }
 }
 
-impl Lanes {
-    /// Connections spread over all members, and clients over all connections.
-    pub(super) async fn connect(doors: &[Door], clients: usize) -> Outcome<Self> {
-        let count = clients.clamp(doors.len(), CONNECTIONS_MAX);
+impl LoadClients {
+    /// Spreads connections over all members, and clients over all connections.
+    pub(super) async fn connect(endpoints: &[MemberEndpoint], clients: usize) -> TestResult<Self> {
+        let count = clients.clamp(endpoints.len(), CONNECTIONS_MAX);
         let mut connections = Vec::new();
-        for door in doors.iter().cycle().take(count) {
-            connections.push(door.connect().await?);
+        for endpoint in endpoints.iter().cycle().take(count) {
+            connections.push(endpoint.connect().await?);
         }
-        let lane = |client: usize| Lane {
+        let rotation = |client: usize| RoundRobinClient {
             connections: connections
                 .iter()
                 .skip(client % count)
@@ -183,11 +184,15 @@ impl Lanes {
                 .collect(),
             next: 0,
         };
-        Ok(Self((0..clients).map(lane).collect()))
+        Ok(Self((0..clients).map(rotation).collect()))
     }
 
-    /// Runs the shape to its end; the processes are those whose use is counted.
-    pub(super) async fn drive(&mut self, shape: &Shape, servers: &[u32]) -> Outcome<Load> {
+    /// Runs the workload and measures the resource usage of the `servers` processes.
+    pub(super) async fn drive(
+        &mut self,
+        shape: &StoreWorkload,
+        servers: &[u32],
+    ) -> TestResult<StoreLoadResult> {
         self.0[0]
             .client()
             .put(SHARED_KEY, &[7; VALUE_BYTES])
@@ -195,18 +200,18 @@ impl Lanes {
         let start = Instant::now() + shape.warm_up;
         let window = start..start + shape.window;
         let mut clients = JoinSet::new();
-        for lane in &self.0 {
+        for rotation in &self.0 {
             let source = StdRng::from_os_rng();
-            clients.spawn(run(lane.clone(), shape.work, source, window.clone()));
+            clients.spawn(run(rotation.clone(), shape.work, source, window.clone()));
         }
         tokio::time::sleep_until(window.start.into()).await;
         let before = usage::times(servers)?;
         tokio::time::sleep_until(window.end.into()).await;
         let used = usage::since(&before, servers)?;
-        let mut load = Load {
+        let mut load = StoreLoadResult {
             window: shape.window,
             usage: used,
-            ..Load::default()
+            ..StoreLoadResult::default()
         };
         for one in clients.join_all().await {
             load.absorb(one);
@@ -214,62 +219,79 @@ impl Lanes {
         Ok(load)
     }
 
-    /// Writes this many different keys, each until it is acknowledged.
-    pub(super) async fn fill(&self, keys: usize) -> Outcome<()> {
+    /// Writes `keys` distinct keys, retrying each until it is acknowledged.
+    pub(super) async fn fill(&self, keys: usize) -> TestResult<()> {
         let next = Arc::new(AtomicU64::new(0));
         let mut clients = JoinSet::new();
-        for lane in &self.0 {
+        for rotation in &self.0 {
             let source = StdRng::from_os_rng();
-            clients.spawn(write(lane.clone(), source, Arc::clone(&next), keys as u64));
+            clients.spawn(write(
+                rotation.clone(),
+                source,
+                Arc::clone(&next),
+                keys as u64,
+            ));
         }
         clients.join_all().await.into_iter().collect()
     }
 }
 
-/// One client until the window closes.
+/// Runs one client until the measurement window ends.
 async fn run(
-    mut lane: Lane,
-    work: Work,
+    mut rotation: RoundRobinClient,
+    work: StoreBenchOp,
     mut source: StdRng,
     window: std::ops::Range<Instant>,
-) -> Load {
-    let mut load = Load::default();
+) -> StoreLoadResult {
+    let mut load = StoreLoadResult::default();
     let mut value = [0; VALUE_BYTES];
     loop {
         let key = source.random_range(0..KEYS).to_be_bytes();
         source.fill_bytes(&mut value);
-        let asked = Instant::now();
-        if asked >= window.end {
+        let sent_at = Instant::now();
+        if sent_at >= window.end {
             return load;
         }
-        let outcome = call(lane.client(), work, &key, &value).await;
-        let answered = Instant::now();
+        let outcome = call(rotation.client(), work, &key, &value).await;
+        let received_at = Instant::now();
         let failed = outcome.is_err();
-        if window.contains(&answered) {
-            load.count(outcome, answered - asked);
+        if window.contains(&received_at) {
+            load.count(outcome, received_at - sent_at);
         }
         if failed {
-            tokio::time::sleep(FAILED_PAUSE).await;
+            tokio::time::sleep(FAILURE_BACKOFF).await;
         }
     }
 }
 
-async fn call(client: &mut Client, work: Work, key: &[u8], value: &[u8]) -> Outcome<()> {
+async fn call(
+    client: &mut StoreBenchClient,
+    work: StoreBenchOp,
+    key: &[u8],
+    value: &[u8],
+) -> TestResult<()> {
     match work {
-        Work::Put => wait::at_most("a put", CALL_MAX, client.put(key, value)).await?,
-        Work::Get(consistency) => {
+        StoreBenchOp::Put => wait::at_most("a put", CALL_MAX, client.put(key, value)).await?,
+        StoreBenchOp::Get(consistency) => {
             let found = client.get(SHARED_KEY, consistency);
             let found = wait::at_most("a get", CALL_MAX, found).await??;
             match found {
                 Some(VALUE_BYTES) => Ok(()),
-                Some(_) | None => Err(Fault::new("the shared key was not found whole")),
+                Some(_) | None => Err(TestError::new(
+                    "the shared key is missing or has the wrong length",
+                )),
             }
         }
     }
 }
 
-/// One of those who fill a store; a write that fails is made again.
-async fn write(mut lane: Lane, mut source: StdRng, next: Arc<AtomicU64>, keys: u64) -> Outcome<()> {
+/// Runs one client that fills the store, retrying failed writes.
+async fn write(
+    mut rotation: RoundRobinClient,
+    mut source: StdRng,
+    next: Arc<AtomicU64>,
+    keys: u64,
+) -> TestResult<()> {
     let mut value = [0; VALUE_BYTES];
     loop {
         let number = next.fetch_add(1, Ordering::Relaxed);
@@ -278,16 +300,20 @@ async fn write(mut lane: Lane, mut source: StdRng, next: Arc<AtomicU64>, keys: u
         }
         source.fill_bytes(&mut value);
         let key = number.to_be_bytes();
-        insist(&mut lane, &key, &value).await?;
+        put_with_retry(&mut rotation, &key, &value).await?;
     }
 }
 
-async fn insist(lane: &mut Lane, key: &[u8], value: &[u8]) -> Outcome<()> {
+async fn put_with_retry(
+    rotation: &mut RoundRobinClient,
+    key: &[u8],
+    value: &[u8],
+) -> TestResult<()> {
     let mut attempts = 1;
     loop {
-        match call(lane.client(), Work::Put, key, value).await {
+        match call(rotation.client(), StoreBenchOp::Put, key, value).await {
             Err(fault) if attempts == ATTEMPTS_MAX => return Err(fault),
-            Err(_passing) => tokio::time::sleep(FAILED_PAUSE).await,
+            Err(_passing) => tokio::time::sleep(FAILURE_BACKOFF).await,
             Ok(()) => return Ok(()),
         }
         attempts += 1;

@@ -1,35 +1,38 @@
-//! Memory of each member with many keys, when it has nothing to do any more.
+//! Measures each member's idle memory after many keys have been written.
 
 use std::time::{Duration, Instant};
 
-use crate::Outcome;
-use crate::bench::figure::{Bar, number};
-use crate::bench::store::load::{FILLERS, Lanes};
-use crate::bench::store::system::Running;
-use crate::bench::store::{Options, Progress, Row, Sides, System};
+use crate::TestResult;
+use crate::bench::measurement::{PerfTarget, number};
+use crate::bench::store::load::{FILLERS, LoadClients};
+use crate::bench::store::system::RunningSystem;
+use crate::bench::store::{ComparisonRow, Options, PerSystem, StoreBenchProgress, StoreSystem};
 use crate::bench::usage;
 
-/// Allocators and garbage collectors give back what the writing needed only after a while.
+/// Allocators and garbage collectors release memory only after a delay.
 const SETTLE: Duration = Duration::from_secs(20);
 
-/// What one system needs.
+/// Fill rate and memory use of one system.
 #[derive(Clone, Debug, Default)]
-struct Filled {
+struct FillResult {
     /// Keys written per second.
     rate: f64,
     /// `VmRSS` of each member.
     resident: Vec<f64>,
-    /// `RssAnon` of each member: without mapped files, which the kernel may take back.
-    own: Vec<f64>,
+    /// `RssAnon` of each member. It excludes mapped files, which the kernel can reclaim.
+    anonymous: Vec<f64>,
 }
 
-/// Fills each system with the same keys in turn.
+/// Fills each system in turn with the same keys.
 ///
 /// # Errors
-/// When a system cannot be started, or does not take a key.
-pub async fn measure(options: &Options, progress: Progress<'_>) -> Outcome<Vec<Row>> {
-    let mut filled = Sides::<Filled>::default();
-    for system in System::BOTH {
+/// Fails if a system cannot be started or a write keeps failing.
+pub async fn measure(
+    options: &Options,
+    progress: StoreBenchProgress<'_>,
+) -> TestResult<Vec<ComparisonRow>> {
+    let mut filled = PerSystem::<FillResult>::default();
+    for system in StoreSystem::BOTH {
         *filled.of(system) = fill(options, system).await?;
         progress(&format!(
             "{system} with {} keys: {:?}",
@@ -37,47 +40,50 @@ pub async fn measure(options: &Options, progress: Progress<'_>) -> Outcome<Vec<R
             filled.of(system)
         ));
     }
-    let row = |what: &str, unit, bar, of: &dyn Fn(&Filled) -> f64| {
+    let row = |what: &str, unit, target, of: &dyn Fn(&FillResult) -> f64| {
         let name = format!("{} keys: {what}", options.keys);
-        Row::new(name, unit, filled.map(of), bar)
+        ComparisonRow::new(name, unit, filled.map(of), target)
     };
     let sum = |values: &[f64]| values.iter().sum();
     Ok(vec![
-        row("filled", "/s", Bar::None, &|f| f.rate),
+        row("filled", "/s", PerfTarget::None, &|f| f.rate),
         row(
             "largest member, resident",
             "MB",
-            Bar::AtMost(1.0 / 3.0),
+            PerfTarget::AtMost(1.0 / 3.0),
             &|f| usage::largest(&f.resident),
         ),
         row(
             "largest member, without mapped files",
             "MB",
-            Bar::None,
-            &|f| usage::largest(&f.own),
+            PerfTarget::None,
+            &|f| usage::largest(&f.anonymous),
         ),
-        row("all members, resident", "MB", Bar::None, &|f| {
+        row("all members, resident", "MB", PerfTarget::None, &|f| {
             sum(&f.resident)
         }),
-        row("all members, without mapped files", "MB", Bar::None, &|f| {
-            sum(&f.own)
-        }),
+        row(
+            "all members, without mapped files",
+            "MB",
+            PerfTarget::None,
+            &|f| sum(&f.anonymous),
+        ),
     ])
 }
 
-async fn fill(options: &Options, system: System) -> Outcome<Filled> {
-    let folder = options.folder(system)?;
-    let running = Running::start(system, folder.path()).await?;
-    let lanes = Lanes::connect(&running.doors(options.wire)?, FILLERS).await?;
+async fn fill(options: &Options, system: StoreSystem) -> TestResult<FillResult> {
+    let dir = options.dir(system)?;
+    let running = RunningSystem::start(system, dir.path()).await?;
+    let clients = LoadClients::connect(&running.endpoints(options.wire)?, FILLERS).await?;
     let start = Instant::now();
-    lanes.fill(options.keys).await?;
+    clients.fill(options.keys).await?;
     let rate = number(options.keys) / start.elapsed().as_secs_f64();
-    drop(lanes);
+    drop(clients);
     tokio::time::sleep(SETTLE.min(options.window * 4)).await;
-    let filled = Filled {
+    let filled = FillResult {
         rate,
         resident: usage::memory_mb(&running.pids(), "VmRSS")?,
-        own: usage::memory_mb(&running.pids(), "RssAnon")?,
+        anonymous: usage::memory_mb(&running.pids(), "RssAnon")?,
     };
     running.stop().await?;
     Ok(filled)

@@ -1,85 +1,90 @@
-//! One figure of both systems beside their ratio and its bar.
+//! A table row that compares Stoa with etcd: both results, their ratio and the target.
 
 use std::fmt;
 
-use crate::bench::figure::{Bar, Figure};
-use crate::bench::store::System;
+use crate::bench::measurement::{Measurement, PerfTarget};
+use crate::bench::store::StoreSystem;
 
-/// Something of each system.
+/// One value for each system.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Sides<T> {
-    /// The peer's.
+pub struct PerSystem<T> {
+    /// etcd's value.
     pub etcd: T,
-    /// Ours.
+    /// Stoa's value.
     pub stoa: T,
 }
 
-impl<T> Sides<T> {
-    /// That of the system.
-    pub fn of(&mut self, system: System) -> &mut T {
+impl<T> PerSystem<T> {
+    /// Returns the value for this system.
+    pub fn of(&mut self, system: StoreSystem) -> &mut T {
         match system {
-            System::Etcd => &mut self.etcd,
-            System::Stoa => &mut self.stoa,
+            StoreSystem::Etcd => &mut self.etcd,
+            StoreSystem::Stoa => &mut self.stoa,
         }
     }
 
-    /// Something made of each.
-    pub fn map<'a, U>(&'a self, make: impl Fn(&'a T) -> U) -> Sides<U> {
-        Sides {
+    /// Applies a function to both values.
+    pub fn map<'a, U>(&'a self, make: impl Fn(&'a T) -> U) -> PerSystem<U> {
+        PerSystem {
             etcd: make(&self.etcd),
             stoa: make(&self.stoa),
         }
     }
 }
 
-/// A line of the table.
+/// A row of the comparison table.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Row {
+pub struct ComparisonRow {
     /// What was measured.
     pub name: String,
-    /// Of what.
+    /// Unit of the values.
     pub unit: &'static str,
-    /// How much.
-    pub values: Sides<f64>,
-    /// What our value divided by etcd's is to be.
-    pub bar: Bar,
-    /// False when the figures beside it cannot be believed.
-    sound: bool,
+    /// The measured values.
+    pub values: PerSystem<f64>,
+    /// Target for Stoa's value divided by etcd's.
+    pub target: PerfTarget,
+    /// False if requests failed, which invalidates the results.
+    is_valid: bool,
 }
 
-impl Row {
-    /// A row whose bar is on the ratio.
-    pub fn new(name: impl Into<String>, unit: &'static str, values: Sides<f64>, bar: Bar) -> Self {
+impl ComparisonRow {
+    /// Creates a row with a target for the ratio.
+    pub fn new(
+        name: impl Into<String>,
+        unit: &'static str,
+        values: PerSystem<f64>,
+        target: PerfTarget,
+    ) -> Self {
         Self {
             name: name.into(),
             unit,
             values,
-            bar,
-            sound: true,
+            target,
+            is_valid: true,
         }
     }
 
-    /// Calls that failed: whoever has them has missed every bar.
-    pub fn failed(name: impl Into<String>, counts: Sides<f64>) -> Self {
+    /// Creates a row that counts failed requests. It always counts as a missed target.
+    pub fn failed(name: impl Into<String>, counts: PerSystem<f64>) -> Self {
         Self {
-            sound: false,
-            ..Self::new(name, "calls", counts, Bar::None)
+            is_valid: false,
+            ..Self::new(name, "calls", counts, PerfTarget::None)
         }
     }
 
-    /// Ours divided by etcd's.
+    /// Returns Stoa's value divided by etcd's.
     #[must_use]
     pub fn ratio(&self) -> f64 {
         self.values.stoa / self.values.etcd
     }
 
-    /// True when the bar is reached, or there is none and nothing failed.
+    /// Returns true if nothing failed and the target, if any, is met.
     #[must_use]
     pub fn is_good(&self) -> bool {
-        self.sound && Figure::new("", self.ratio(), "×", self.bar).is_good()
+        self.is_valid && Measurement::new("", self.ratio(), "×", self.target).meets_target()
     }
 
-    /// The line above a table.
+    /// Returns the table header.
     #[must_use]
     pub fn heading() -> String {
         format!(
@@ -89,21 +94,21 @@ impl Row {
     }
 }
 
-impl fmt::Display for Row {
+impl fmt::Display for ComparisonRow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let bar = match self.bar {
-            Bar::AtLeast(bar) => format!("≥ {bar:.2}"),
-            Bar::AtMost(bar) => format!("≤ {bar:.2}"),
-            Bar::None => String::new(),
+        let target = match self.target {
+            PerfTarget::AtLeast(target) => format!("≥ {target:.2}"),
+            PerfTarget::AtMost(target) => format!("≤ {target:.2}"),
+            PerfTarget::None => String::new(),
         };
-        let verdict = match (self.bar, self.is_good()) {
-            (Bar::None, true) => "",
-            (Bar::AtLeast(_) | Bar::AtMost(_), true) => "met",
-            (Bar::AtLeast(_) | Bar::AtMost(_) | Bar::None, false) => "MISSED",
+        let verdict = match (self.target, self.is_good()) {
+            (PerfTarget::None, true) => "",
+            (PerfTarget::AtLeast(_) | PerfTarget::AtMost(_), true) => "met",
+            (PerfTarget::AtLeast(_) | PerfTarget::AtMost(_) | PerfTarget::None, false) => "MISSED",
         };
-        let Sides { etcd, stoa } = self.values;
+        let PerSystem { etcd, stoa } = self.values;
         let line = format!(
-            "{:<56} {etcd:>10.2} {stoa:>10.2} {:<6} {:>7.2}  {bar:<7} {verdict}",
+            "{:<56} {etcd:>10.2} {stoa:>10.2} {:<6} {:>7.2}  {target:<7} {verdict}",
             self.name,
             self.unit,
             self.ratio()
@@ -112,7 +117,7 @@ impl fmt::Display for Row {
     }
 }
 
-/// The middle one; of an even count the lower of the two, zero of none.
+/// Returns the median (the lower one for an even count), or zero if there are no values.
 #[must_use]
 pub(in crate::bench) fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
@@ -124,13 +129,14 @@ pub(in crate::bench) fn median(mut values: Vec<f64>) -> f64 {
 mod tests {
     use super::*;
 
-    const fn sides(etcd: f64, stoa: f64) -> Sides<f64> {
-        Sides { etcd, stoa }
+    const fn sides(etcd: f64, stoa: f64) -> PerSystem<f64> {
+        PerSystem { etcd, stoa }
     }
 
     #[test]
-    fn the_bar_is_on_the_ratio() {
-        let row = |stoa| Row::new("x", "/s", sides(100.0, stoa), Bar::AtLeast(2.0));
+    fn the_target_is_on_the_ratio() {
+        let row =
+            |stoa| ComparisonRow::new("x", "/s", sides(100.0, stoa), PerfTarget::AtLeast(2.0));
         assert!(row(200.0).is_good());
         assert!(!row(199.0).is_good());
         assert!(row(199.0).to_string().ends_with("MISSED"));
@@ -138,7 +144,7 @@ mod tests {
 
     #[test]
     fn calls_that_failed_are_a_miss() {
-        assert!(!Row::failed("x", sides(0.0, 1.0)).is_good());
+        assert!(!ComparisonRow::failed("x", sides(0.0, 1.0)).is_good());
     }
 
     #[test]

@@ -1,32 +1,32 @@
-//! The two systems, started and stopped alike.
+//! Starts and stops etcd and Stoa's store through one interface.
 
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use crate::Outcome;
-use crate::bench::store::wire::{Door, Wire};
-use crate::peer::{self, Etcd};
-use crate::rig::{Plan, Stores};
+use crate::TestResult;
+use crate::bench::store::protocol::{MemberEndpoint, StoreProtocol};
+use crate::etcd::{self, EtcdCluster};
+use crate::store_cluster::{StoreCluster, StoreClusterConfig};
 
-/// Members of etcd, and replicas of ours.
+/// Cluster size of both systems.
 const MEMBERS: u8 = 3;
 
-/// Who is measured.
+/// The system under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum System {
-    /// The peer.
+pub enum StoreSystem {
+    /// etcd, the baseline.
     Etcd,
-    /// Our store.
+    /// Stoa's store.
     Stoa,
 }
 
-impl System {
-    /// Both, in the order in which they take turns.
+impl StoreSystem {
+    /// Both systems, in measurement order.
     pub const BOTH: [Self; 2] = [Self::Etcd, Self::Stoa];
 }
 
-impl fmt::Display for System {
+impl fmt::Display for StoreSystem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Etcd => "etcd",
@@ -35,38 +35,40 @@ impl fmt::Display for System {
     }
 }
 
-/// Three members that answer.
+/// A running three-member cluster.
 #[derive(Debug)]
-pub(super) enum Running {
-    Etcd(Etcd),
-    Stoa(Stores),
+pub(super) enum RunningSystem {
+    Etcd(EtcdCluster),
+    Stoa(StoreCluster),
 }
 
-impl Running {
-    /// Starts three members with their data below `root` and waits until they answer.
-    pub(super) async fn start(system: System, root: &Path) -> Outcome<Self> {
+impl RunningSystem {
+    /// Starts three members with their data under `root` and waits until they respond.
+    pub(super) async fn start(system: StoreSystem, root: &Path) -> TestResult<Self> {
         match system {
-            System::Etcd => {
-                let program = Path::new(peer::PROGRAM);
-                let etcd = Etcd::start(program, MEMBERS.into(), root).await?;
+            StoreSystem::Etcd => {
+                let program = Path::new(etcd::PROGRAM);
+                let etcd = EtcdCluster::start(program, MEMBERS.into(), root).await?;
                 Ok(Self::Etcd(etcd))
             }
-            System::Stoa => {
-                let plan = Plan::new(MEMBERS, root).grpc();
-                Ok(Self::Stoa(Stores::start(plan).await?))
+            StoreSystem::Stoa => {
+                let plan = StoreClusterConfig::new(MEMBERS, root).grpc();
+                Ok(Self::Stoa(StoreCluster::start(plan).await?))
             }
         }
     }
 
-    /// Where clients reach each member.
-    pub(super) fn doors(&self, wire: Wire) -> Outcome<Vec<Door>> {
-        let grpc = |addrs: &[SocketAddr]| addrs.iter().copied().map(Door::Grpc).collect();
+    /// Returns the client endpoint of each member.
+    pub(super) fn endpoints(&self, wire: StoreProtocol) -> TestResult<Vec<MemberEndpoint>> {
+        let grpc = |addrs: &[SocketAddr]| addrs.iter().copied().map(MemberEndpoint::Grpc).collect();
         match (self, wire) {
             (Self::Etcd(etcd), _) => Ok(grpc(etcd.addrs())),
-            (Self::Stoa(stores), Wire::Grpc) => Ok(grpc(&stores.grpc_addrs()?)),
-            (Self::Stoa(stores), Wire::Frames) => {
-                Ok(stores.clients().into_iter().map(Door::Frames).collect())
-            }
+            (Self::Stoa(stores), StoreProtocol::Grpc) => Ok(grpc(&stores.grpc_addrs()?)),
+            (Self::Stoa(stores), StoreProtocol::Frames) => Ok(stores
+                .clients()
+                .into_iter()
+                .map(MemberEndpoint::Frames)
+                .collect()),
         }
     }
 
@@ -77,7 +79,7 @@ impl Running {
         }
     }
 
-    pub(super) async fn stop(self) -> Outcome<()> {
+    pub(super) async fn stop(self) -> TestResult<()> {
         match self {
             Self::Etcd(etcd) => etcd.stop().await,
             Self::Stoa(mut stores) => {

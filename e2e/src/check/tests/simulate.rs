@@ -1,18 +1,18 @@
-//! Concurrent clients on the small store, under one seed. Every call takes effect at a point between its
-//! beginning and its end, or, when its outcome is unknown, at any later point or never.
+//! Simulates concurrent clients on the in-memory store from a seed. Each call takes effect between
+//! its start and its end, or, if its outcome is unknown, at any later time or never.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
-use super::dice::Dice;
-use super::store::{Bug, Store};
+use super::rng::CheckerRng;
+use super::store::{InjectedStoreBug, SimulatedStore};
 use crate::check::history::*;
 
-/// What is simulated.
+/// Parameters of a simulation.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Plan {
+pub(super) struct HistorySimConfig {
     pub(super) seed: u64,
-    pub(super) bug: Bug,
+    pub(super) bug: InjectedStoreBug,
     pub(super) clients: u32,
     pub(super) calls: usize,
     pub(super) keys: u64,
@@ -20,9 +20,9 @@ pub(super) struct Plan {
     pub(super) watches: u32,
 }
 
-impl Plan {
-    /// A small one.
-    pub(super) fn small(seed: u64, bug: Bug) -> Self {
+impl HistorySimConfig {
+    /// Returns a small configuration.
+    pub(super) fn small(seed: u64, bug: InjectedStoreBug) -> Self {
         Self {
             seed,
             bug,
@@ -35,66 +35,67 @@ impl Plan {
     }
 }
 
-/// What came of it.
+/// The result of a simulation.
 #[derive(Debug)]
-pub(super) struct Run {
-    pub(super) history: History,
-    /// True if the store has been wrong.
+pub(super) struct SimulatedHistory {
+    pub(super) history: RecordedHistory,
+    /// True if the injected bug was triggered.
     pub(super) is_wrong: bool,
 }
 
 const REPLICAS: u64 = 3;
 
-/// Begins come before effects of the same instant.
+/// At the same instant, starts are ordered before effects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Step {
-    Begin(Client),
+enum HistorySimStep {
+    Begin(ClientId),
     Effect(usize),
 }
 
-struct Simulation {
-    plan: Plan,
-    dice: Dice,
-    store: Store,
-    base: Revision,
-    steps: BinaryHeap<Reverse<(Nanos, Step)>>,
-    calls: Vec<Call>,
-    numbers: BTreeMap<Client, u32>,
-    /// What a client may try again.
-    untold: BTreeMap<Client, (RequestId, Txn)>,
-    /// Index into the boundaries of what each replica shows.
+struct HistorySimulator {
+    plan: HistorySimConfig,
+    rng: CheckerRng,
+    store: SimulatedStore,
+    base: HistoryRevision,
+    steps: BinaryHeap<Reverse<(Nanos, HistorySimStep)>>,
+    calls: Vec<RecordedCall>,
+    numbers: BTreeMap<ClientId, u32>,
+    /// Requests that a client may retry.
+    unacknowledged: BTreeMap<ClientId, (RequestId, HistoryTxn)>,
+    /// For each replica, the index of the transaction boundary that it serves.
     shown: Vec<usize>,
     fresh: u64,
-    /// Whether the client at hand will be told. What nobody was told of is known by its value alone.
-    is_told: bool,
+    /// Whether the current client gets a response. An unacknowledged write is identified only by
+    /// its value.
+    is_reported: bool,
 }
 
-pub(super) fn simulate(plan: Plan) -> Run {
-    let mut simulation = Simulation {
+pub(super) fn simulate(plan: HistorySimConfig) -> SimulatedHistory {
+    let mut simulation = HistorySimulator {
         plan,
-        dice: Dice(plan.seed),
-        store: Store::new(),
+        rng: CheckerRng(plan.seed),
+        store: SimulatedStore::new(),
         base: 0,
         steps: BinaryHeap::new(),
         calls: Vec::new(),
         numbers: BTreeMap::new(),
-        untold: BTreeMap::new(),
+        unacknowledged: BTreeMap::new(),
         shown: Vec::new(),
         fresh: 0,
-        is_told: true,
+        is_reported: true,
     };
     let base = simulation.fill();
     simulation.run();
     simulation.finish(base)
 }
 
-impl Simulation {
-    /// Half of all stores are not empty at first.
-    fn fill(&mut self) -> Snapshot {
-        for _ in 0..self.dice.below(2) * 5 {
+impl HistorySimulator {
+    /// Pre-fills the store for half of the seeds.
+    fn fill(&mut self) -> HistorySnapshot {
+        for _ in 0..self.rng.below(2) * 5 {
             let txn = self.txn();
             self.store
-                .apply(RequestId(u128::from(self.dice.roll())), &txn, 0, true);
+                .apply(RequestId(u128::from(self.rng.roll())), &txn, 0, true);
         }
         self.base = self.store.revision;
         self.store.bug = self.plan.bug;
@@ -104,119 +105,123 @@ impl Simulation {
 
     fn run(&mut self) {
         for client in 0..self.plan.clients {
-            let at = 1 + self.dice.below(50);
-            self.steps.push(Reverse((at, Step::Begin(Client(client)))));
+            let at = 1 + self.rng.below(50);
+            self.steps
+                .push(Reverse((at, HistorySimStep::Begin(ClientId(client)))));
         }
         while let Some(Reverse((now, step))) = self.steps.pop() {
             match step {
-                Step::Begin(client) if self.calls.len() < self.plan.calls => {
+                HistorySimStep::Begin(client) if self.calls.len() < self.plan.calls => {
                     self.begin(client, now);
                 }
-                Step::Begin(_) => {}
-                Step::Effect(call) => self.effect(call, now),
+                HistorySimStep::Begin(_) => {}
+                HistorySimStep::Effect(call) => self.effect(call, now),
             }
         }
     }
 
-    fn begin(&mut self, client: Client, began: Nanos) {
-        self.is_told = !self.dice.percent(self.plan.unknown_percent);
-        let deed = if self.dice.percent(60) {
+    fn begin(&mut self, client: ClientId, started_at: Nanos) {
+        self.is_reported = !self.rng.percent(self.plan.unknown_percent);
+        let operation = if self.rng.percent(60) {
             self.write(client)
         } else {
-            self.look()
+            self.random_read()
         };
-        let effect = began + 1 + self.dice.below(40);
-        let ended = effect + 1 + self.dice.below(40);
+        let effect = started_at + 1 + self.rng.below(40);
+        let ended = effect + 1 + self.rng.below(40);
         let number = self.numbers.entry(client).or_default();
         *number += 1;
-        let call = Call {
+        let call = RecordedCall {
             client,
             number: *number,
-            replica: Replica(u32::try_from(self.dice.below(REPLICAS)).unwrap()),
-            began,
+            replica: ReplicaIncarnation(u32::try_from(self.rng.below(REPLICAS)).unwrap()),
+            started_at,
             ended: Some(ended),
-            deed,
+            operation,
         };
-        self.fate(call, effect);
-        let next = ended + 1 + self.dice.below(20);
-        self.steps.push(Reverse((next, Step::Begin(client))));
+        self.schedule_outcome(call, effect);
+        let next = ended + 1 + self.rng.below(20);
+        self.steps
+            .push(Reverse((next, HistorySimStep::Begin(client))));
     }
 
-    /// Decides whether the client will be told, and when it happens.
-    fn fate(&mut self, mut call: Call, mut effect: Nanos) {
+    /// Decides whether the client gets a response, and when the call takes effect.
+    fn schedule_outcome(&mut self, mut call: RecordedCall, mut effect: Nanos) {
         let index = self.calls.len();
         let mut happens = true;
-        if !self.is_told {
-            happens = self.dice.percent(60);
-            if self.dice.percent(30) {
-                effect += self.dice.below(400);
+        if !self.is_reported {
+            happens = self.rng.percent(60);
+            if self.rng.percent(30) {
+                effect += self.rng.below(400);
             }
-            if self.dice.percent(30) {
+            if self.rng.percent(30) {
                 call.ended = None;
             }
-            if let Deed::Txn { request, txn, .. } = &call.deed {
-                self.untold.insert(call.client, (*request, txn.clone()));
+            if let CallOperation::Txn { request, txn, .. } = &call.operation {
+                self.unacknowledged
+                    .insert(call.client, (*request, txn.clone()));
             }
         } else {
-            promise(&mut call.deed);
+            promise(&mut call.operation);
         }
         if happens {
-            self.steps.push(Reverse((effect, Step::Effect(index))));
+            self.steps
+                .push(Reverse((effect, HistorySimStep::Effect(index))));
         }
         self.calls.push(call);
     }
 
     fn effect(&mut self, index: usize, now: Nanos) {
         let replica = usize::try_from(self.calls[index].replica.0).unwrap();
-        let acknowledged = self.acknowledged(self.calls[index].began);
-        let mut deed = self.calls[index].deed.clone();
-        match &mut deed {
-            Deed::Txn {
+        let acknowledged = self.acknowledged(self.calls[index].started_at);
+        let mut operation = self.calls[index].operation.clone();
+        match &mut operation {
+            CallOperation::Txn {
                 request,
                 txn,
-                answer,
+                response,
             } => {
-                let is_told = *answer != Answer::Unknown;
-                let outcome = self.store.apply(*request, txn, now, is_told);
-                if is_told {
-                    *answer = Answer::Known(outcome);
+                let is_reported = *response != CallResult::Unknown;
+                let outcome = self.store.apply(*request, txn, now, is_reported);
+                if is_reported {
+                    *response = CallResult::Known(outcome);
                     self.shown[replica] = self.store.boundaries.len() - 1;
                 }
             }
-            Deed::Read {
+            CallOperation::Read {
                 mode,
                 select,
-                answer,
+                response,
             } => {
-                if *answer != Answer::Unknown {
+                if *response != CallResult::Unknown {
                     let revision = self.revision_for(mode, replica, acknowledged);
-                    *answer = Answer::Known(self.store.read(select, revision));
+                    *response = CallResult::Known(self.store.read(select, revision));
                 }
             }
         }
-        self.calls[index].deed = deed;
+        self.calls[index].operation = operation;
     }
 
     fn revision_for(
         &mut self,
-        mode: &mut Mode,
+        mode: &mut ReadConsistency,
         replica: usize,
-        acknowledged: Revision,
-    ) -> Revision {
+        acknowledged: HistoryRevision,
+    ) -> HistoryRevision {
         let last = self.store.boundaries.len() - 1;
         match mode {
-            Mode::Exact(revision) => {
-                *revision = self.dice.below(self.store.revision + 1).max(self.base);
+            ReadConsistency::Exact(revision) => {
+                *revision = self.rng.below(self.store.revision + 1).max(self.base);
                 let reached = self.store.boundaries.partition_point(|at| *at < *revision);
                 self.shown[replica] = self.shown[replica].max(reached);
                 *revision
             }
-            Mode::Stale => {
+            ReadConsistency::Stale => {
                 let behind = (last - self.shown[replica]) as u64;
-                self.shown[replica] += usize::try_from(self.dice.below(behind + 1)).unwrap();
+                self.shown[replica] += usize::try_from(self.rng.below(behind + 1)).unwrap();
                 self.store.boundaries[self.shown[replica]]
             }
-            Mode::Linearizable => {
+            ReadConsistency::Linearizable => {
                 self.shown[replica] = last;
                 self.wrong_read(acknowledged)
                     .unwrap_or(self.store.boundaries[last])
@@ -224,15 +229,15 @@ impl Simulation {
         }
     }
 
-    fn wrong_read(&mut self, acknowledged: Revision) -> Option<Revision> {
+    fn wrong_read(&mut self, acknowledged: HistoryRevision) -> Option<HistoryRevision> {
         let boundaries = &self.store.boundaries;
-        let wrong = if self.store.is_armed(Bug::StaleRead) {
+        let wrong = if self.store.is_armed(InjectedStoreBug::StaleRead) {
             boundaries
                 .iter()
                 .rev()
                 .find(|at| **at < acknowledged && **at > 10)
                 .copied()
-        } else if self.store.is_armed(Bug::TornRead) {
+        } else if self.store.is_armed(InjectedStoreBug::TornRead) {
             let inside = self.store.revision.saturating_sub(1);
             (inside > acknowledged.max(self.base) && boundaries.binary_search(&inside).is_err())
                 .then_some(inside)
@@ -243,23 +248,23 @@ impl Simulation {
         wrong
     }
 
-    /// The greatest revision anybody was told before. Of use to a wrong store only.
-    fn acknowledged(&self, began: Nanos) -> Revision {
-        if self.store.bug == Bug::None {
+    /// Returns the highest revision acknowledged before `began`. Only used to inject bugs.
+    fn acknowledged(&self, started_at: Nanos) -> HistoryRevision {
+        if self.store.bug == InjectedStoreBug::None {
             return 0;
         }
-        let ended = |call: &&Call| call.ended.is_some_and(|ended| ended < began);
-        let told = self
+        let ended = |call: &&RecordedCall| call.ended.is_some_and(|ended| ended < started_at);
+        let reported = self
             .calls
             .iter()
             .filter(ended)
-            .filter_map(crate::check::floor::told);
-        told.max().unwrap_or(0)
+            .filter_map(crate::check::real_time::response_revision);
+        reported.max().unwrap_or(0)
     }
 
-    fn write(&mut self, client: Client) -> Deed {
-        let retried = if self.dice.percent(10) {
-            self.untold.remove(&client)
+    fn write(&mut self, client: ClientId) -> CallOperation {
+        let retried = if self.rng.percent(10) {
+            self.unacknowledged.remove(&client)
         } else {
             None
         };
@@ -267,75 +272,76 @@ impl Simulation {
             self.fresh += 1;
             (RequestId(u128::from(self.fresh)), self.txn())
         });
-        Deed::Txn {
+        CallOperation::Txn {
             request,
             txn,
-            answer: Answer::Unknown,
+            response: CallResult::Unknown,
         }
     }
 
-    fn look(&mut self) -> Deed {
-        let mode = match self.dice.below(3) {
-            0 => Mode::Linearizable,
-            1 => Mode::Exact(0),
-            _ => Mode::Stale,
+    fn random_read(&mut self) -> CallOperation {
+        let mode = match self.rng.below(3) {
+            0 => ReadConsistency::Linearizable,
+            1 => ReadConsistency::Exact(0),
+            _ => ReadConsistency::Stale,
         };
-        let select = match self.dice.below(4) {
+        let select = match self.rng.below(4) {
             0 if self.plan.keys < 100 => everything(),
-            1 if self.plan.keys < 100 => Select::Prefix(Key::from(*b"k1")),
-            _ => Select::Keys(vec![self.key(), self.key()]),
+            1 if self.plan.keys < 100 => KeySelection::Prefix(HistoryKey::from(*b"k1")),
+            _ => KeySelection::Keys(vec![self.key(), self.key()]),
         };
-        Deed::Read {
+        CallOperation::Read {
             mode,
             select,
-            answer: Answer::Unknown,
+            response: CallResult::Unknown,
         }
     }
 
-    fn txn(&mut self) -> Txn {
-        let guards = (0..self.dice.below(3)).map(|_| self.guard()).collect();
-        let count = [0, 1, 1, 1, 1, 1, 2, 2, 3, 4][usize::try_from(self.dice.below(10)).unwrap()];
+    fn txn(&mut self) -> HistoryTxn {
+        let guards = (0..self.rng.below(3)).map(|_| self.guard()).collect();
+        let count = [0, 1, 1, 1, 1, 1, 2, 2, 3, 4][usize::try_from(self.rng.below(10)).unwrap()];
         let ops = (0..count).map(|_| self.op()).collect();
-        Txn { guards, ops }
+        HistoryTxn { guards, ops }
     }
 
-    fn guard(&mut self) -> Guard {
+    fn guard(&mut self) -> HistoryGuard {
         let key = self.key();
-        let wrong = self.dice.percent(15);
+        let wrong = self.rng.percent(15);
         match self.store.get(&key) {
-            Some(item) if self.dice.percent(60) => Guard::RevisionIs {
+            Some(item) if self.rng.percent(60) => HistoryGuard::RevisionIs {
                 key,
                 revision: item.mod_revision - u64::from(wrong),
             },
-            Some(_) if wrong => Guard::Absent(key),
-            Some(_) => Guard::Exists(key),
-            None if wrong => Guard::Exists(key),
-            None => Guard::Absent(key),
+            Some(_) if wrong => HistoryGuard::Absent(key),
+            Some(_) => HistoryGuard::Exists(key),
+            None if wrong => HistoryGuard::Exists(key),
+            None => HistoryGuard::Absent(key),
         }
     }
 
-    fn op(&mut self) -> Op {
+    fn op(&mut self) -> HistoryOp {
         let key = self.key();
-        if self.dice.percent(25) {
-            return Op::Delete { key };
+        if self.rng.percent(25) {
+            return HistoryOp::Delete { key };
         }
-        // A wrong store is found out by its values, so they are nobody else's.
-        let copies = self.is_told && self.plan.bug == Bug::None && self.dice.percent(10);
+        // Bugs are detected by value, so values must be unique.
+        let copies =
+            self.is_reported && self.plan.bug == InjectedStoreBug::None && self.rng.percent(10);
         let same = self.store.get(&key).filter(|_| copies);
         let value = same
-            .map(|item| Value::clone(&item.value))
+            .map(|item| HistoryValue::clone(&item.value))
             .unwrap_or_else(|| {
                 self.fresh += 1;
-                Value::from(format!("v{}", self.fresh).into_bytes())
+                HistoryValue::from(format!("v{}", self.fresh).into_bytes())
             });
-        Op::Put { key, value }
+        HistoryOp::Put { key, value }
     }
 
-    fn key(&mut self) -> Key {
-        Key::from(format!("k{}", self.dice.below(self.plan.keys)).into_bytes())
+    fn key(&mut self) -> HistoryKey {
+        HistoryKey::from(format!("k{}", self.rng.below(self.plan.keys)).into_bytes())
     }
 
-    fn finish(mut self, base: Snapshot) -> Run {
+    fn finish(mut self, base: HistorySnapshot) -> SimulatedHistory {
         let log = self
             .store
             .log
@@ -344,45 +350,50 @@ impl Simulation {
             .map(|number| self.watch(number, base.revision, &log))
             .collect();
         let snapshot = self.store.read(&everything(), self.store.revision);
-        Run {
-            history: History {
+        SimulatedHistory {
+            history: RecordedHistory {
                 base,
                 calls: self.calls,
                 watches,
-                end: Final { snapshot, log },
+                end: FinalState { snapshot, log },
             },
             is_wrong: self.store.is_wrong,
         }
     }
 
-    fn watch(&mut self, number: u32, base: Revision, log: &[Event]) -> Watch {
+    fn watch(
+        &mut self,
+        number: u32,
+        base: HistoryRevision,
+        log: &[RecordedEvent],
+    ) -> RecordedWatch {
         let prefix = if number.is_multiple_of(2) {
-            Key::from([])
+            HistoryKey::from([])
         } else {
-            Key::from(*b"k1")
+            HistoryKey::from(*b"k1")
         };
-        let mut position = base + self.dice.below(4).min(log.len() as u64);
+        let mut position = base + self.rng.below(4).min(log.len() as u64);
         let mut parts = Vec::new();
-        for _ in 0..1 + self.dice.below(4) {
-            let replica = Replica(u32::try_from(self.dice.below(REPLICAS)).unwrap());
+        for _ in 0..1 + self.rng.below(4) {
+            let replica = ReplicaIncarnation(u32::try_from(self.rng.below(REPLICAS)).unwrap());
             let after = position;
             let notes = self.notes(&prefix, base, &mut position, log);
-            let mut end = End::Cut;
+            let mut end = SegmentEnd::Disconnected;
             let last = base + log.len() as u64;
-            if self.dice.percent(20) && position < last {
-                let oldest = position + 1 + self.dice.below(last - position);
-                end = End::Compacted { oldest };
+            if self.rng.percent(20) && position < last {
+                let oldest = position + 1 + self.rng.below(last - position);
+                end = SegmentEnd::Compacted { oldest };
                 position = oldest;
             }
-            parts.push(Part {
+            parts.push(WatchSegment {
                 replica,
                 after,
                 notes,
                 end,
             });
         }
-        Watch {
-            client: Client(100 + number),
+        RecordedWatch {
+            client: ClientId(100 + number),
             number: 1,
             prefix,
             parts,
@@ -391,40 +402,40 @@ impl Simulation {
 
     fn notes(
         &mut self,
-        prefix: &Key,
-        base: Revision,
-        to: &mut Revision,
-        log: &[Event],
-    ) -> Vec<Note> {
+        prefix: &HistoryKey,
+        base: HistoryRevision,
+        to: &mut HistoryRevision,
+        log: &[RecordedEvent],
+    ) -> Vec<WatchNotification> {
         let mut notes = Vec::new();
-        let length = self.dice.below(log.len() as u64 + 1);
+        let length = self.rng.below(log.len() as u64 + 1);
         let start = usize::try_from(*to - base).unwrap();
         let mut at = 0;
         for event in log[start..].iter().take(usize::try_from(length).unwrap()) {
             if !event.key.starts_with(prefix) {
                 continue;
             }
-            at = at.max(event.at + self.dice.below(30));
-            notes.push(Note::Event(Event {
+            at = at.max(event.at + self.rng.below(30));
+            notes.push(WatchNotification::Event(RecordedEvent {
                 at,
                 ..event.clone()
             }));
             *to = event.revision;
-            if self.dice.percent(5) {
-                notes.push(Note::Progress(event.revision));
+            if self.rng.percent(5) {
+                notes.push(WatchNotification::Progress(event.revision));
             }
         }
         notes
     }
 }
 
-fn promise(deed: &mut Deed) {
-    match deed {
-        Deed::Txn { answer, .. } => *answer = Answer::Failed,
-        Deed::Read { answer, .. } => *answer = Answer::Failed,
+fn promise(operation: &mut CallOperation) {
+    match operation {
+        CallOperation::Txn { response, .. } => *response = CallResult::Failed,
+        CallOperation::Read { response, .. } => *response = CallResult::Failed,
     }
 }
 
-pub(super) fn everything() -> Select {
-    Select::Prefix(Key::from([]))
+pub(super) fn everything() -> KeySelection {
+    KeySelection::Prefix(HistoryKey::from([]))
 }

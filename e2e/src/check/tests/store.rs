@@ -1,71 +1,80 @@
-//! A small store that is right, unless it is told to be wrong once.
+//! An in-memory store that is correct except for one optional injected bug.
 
 use std::collections::{BTreeMap, HashMap};
 
 use crate::check::history::{
-    Event, Guard, Item, Key, Nanos, Op, Outcome, RequestId, Revision, Select, Snapshot, Txn, Value,
+    HistoryGuard, HistoryItem, HistoryKey, HistoryOp, HistoryOutcome, HistoryRevision,
+    HistorySnapshot, HistoryTxn, HistoryValue, KeySelection, Nanos, RecordedEvent, RequestId,
 };
 
-/// What the store does wrong, the first time it can.
+/// A bug that triggers once, at the first opportunity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Bug {
+pub(super) enum InjectedStoreBug {
     None,
     /// Acknowledges a write and forgets it.
     Lose,
-    /// Makes the first of several changes only.
+    /// Applies only the first of several changes.
     Half,
-    /// Makes a change once more when its key has moved on.
+    /// Applies a change again after its key has changed.
     Twice,
-    /// Applies whatever the guards say.
+    /// Ignores the guards.
     IgnoreGuards,
     /// Refuses although all guards hold.
     RefuseInVain,
     /// Forgets which requests it has decided.
     ForgetRequests,
-    /// Answers a linearizable read from a state older than an acknowledged write.
+    /// Serves a linearizable read from a state older than an acknowledged write.
     StaleRead,
-    /// Shows a state of the middle of a transaction.
+    /// Exposes a state in the middle of a transaction.
     TornRead,
-    /// Changes a key nobody asked it to change.
+    /// Changes a key without a request.
     Invent,
 }
 
 #[derive(Debug)]
-pub(super) struct Store {
-    pub(super) revision: Revision,
-    pub(super) log: Vec<Event>,
+pub(super) struct SimulatedStore {
+    pub(super) revision: HistoryRevision,
+    pub(super) log: Vec<RecordedEvent>,
     /// Revisions between transactions.
-    pub(super) boundaries: Vec<Revision>,
-    pub(super) bug: Bug,
-    /// True once it has been wrong.
+    pub(super) boundaries: Vec<HistoryRevision>,
+    pub(super) bug: InjectedStoreBug,
+    /// True once the bug has triggered.
     pub(super) is_wrong: bool,
-    /// Whether the client at hand hears of it: to forget what nobody was told is no sin.
-    is_told: bool,
-    versions: BTreeMap<Key, Vec<(Revision, Option<Item>)>>,
-    decided: HashMap<RequestId, Outcome>,
-    again: Option<Op>,
+    /// Whether the current client gets a response. Losing an unacknowledged write is not a
+    /// violation.
+    is_reported: bool,
+    versions: BTreeMap<HistoryKey, Vec<(HistoryRevision, Option<HistoryItem>)>>,
+    decided: HashMap<RequestId, HistoryOutcome>,
+    again: Option<HistoryOp>,
 }
 
-impl Store {
+impl SimulatedStore {
     pub(super) fn new() -> Self {
         Self {
             revision: 0,
             log: Vec::new(),
             boundaries: vec![0],
-            bug: Bug::None,
+            bug: InjectedStoreBug::None,
             is_wrong: false,
-            is_told: false,
+            is_reported: false,
             versions: BTreeMap::new(),
             decided: HashMap::new(),
             again: None,
         }
     }
 
-    pub(super) fn apply(&mut self, id: RequestId, txn: &Txn, now: Nanos, is_told: bool) -> Outcome {
-        self.is_told = is_told;
-        let forgets = self.bug == Bug::ForgetRequests;
+    pub(super) fn apply(
+        &mut self,
+        id: RequestId,
+        txn: &HistoryTxn,
+        now: Nanos,
+        is_acknowledged: bool,
+    ) -> HistoryOutcome {
+        self.is_reported = is_acknowledged;
+        let forgets = self.bug == InjectedStoreBug::ForgetRequests;
         let before = self.decided.get(&id).cloned();
-        let is_applied = |outcome: &Outcome| matches!(outcome, Outcome::Applied { .. });
+        let is_applied =
+            |outcome: &HistoryOutcome| matches!(outcome, HistoryOutcome::Applied { .. });
         if let Some(before) = before
             .clone()
             .filter(|before| !(forgets && is_applied(before)))
@@ -88,20 +97,20 @@ impl Store {
         outcome
     }
 
-    pub(super) fn at(&self, key: &Key, revision: Revision) -> Option<&Item> {
+    pub(super) fn at(&self, key: &HistoryKey, revision: HistoryRevision) -> Option<&HistoryItem> {
         let versions = self.versions.get(key)?;
         let count = versions.partition_point(|(at, _)| *at <= revision);
         versions[..count].last()?.1.as_ref()
     }
 
-    pub(super) fn get(&self, key: &Key) -> Option<&Item> {
+    pub(super) fn get(&self, key: &HistoryKey) -> Option<&HistoryItem> {
         self.at(key, self.revision)
     }
 
-    pub(super) fn read(&self, select: &Select, revision: Revision) -> Snapshot {
-        let keys: Vec<Key> = match select {
-            Select::Keys(keys) => keys.clone(),
-            Select::Prefix(prefix) => {
+    pub(super) fn read(&self, select: &KeySelection, revision: HistoryRevision) -> HistorySnapshot {
+        let keys: Vec<HistoryKey> = match select {
+            KeySelection::Keys(keys) => keys.clone(),
+            KeySelection::Prefix(prefix) => {
                 let keys = self.versions.keys();
                 keys.filter(|key| key.starts_with(prefix))
                     .cloned()
@@ -112,19 +121,19 @@ impl Store {
             .into_iter()
             .filter_map(|key| self.at(&key, revision).cloned().map(|item| (key, item)))
             .collect();
-        Snapshot { revision, items }
+        HistorySnapshot { revision, items }
     }
 
-    pub(super) fn is_armed(&self, bug: Bug) -> bool {
+    pub(super) fn is_armed(&self, bug: InjectedStoreBug) -> bool {
         self.bug == bug && !self.is_wrong
     }
 
-    fn decide(&mut self, txn: &Txn, now: Nanos) -> Outcome {
+    fn decide(&mut self, txn: &HistoryTxn, now: Nanos) -> HistoryOutcome {
         let failed = txn.guards.iter().position(|guard| !self.holds(guard));
-        let (is_told, revision) = (self.is_told, self.revision);
-        let refused = |guard| Outcome::Refused { guard, revision };
+        let (is_reported, revision) = (self.is_reported, self.revision);
+        let refused = |guard| HistoryOutcome::Refused { guard, revision };
         match failed {
-            Some(guard) if is_told && self.is_armed(Bug::IgnoreGuards) => {
+            Some(guard) if is_reported && self.is_armed(InjectedStoreBug::IgnoreGuards) => {
                 let before = self.revision;
                 let outcome = self.make(txn, now);
                 self.is_wrong = self.revision > before;
@@ -135,9 +144,12 @@ impl Store {
                 }
             }
             Some(guard) => refused(guard),
-            None if is_told && self.is_armed(Bug::RefuseInVain) && !txn.guards.is_empty() => {
+            None if is_reported
+                && self.is_armed(InjectedStoreBug::RefuseInVain)
+                && !txn.guards.is_empty() =>
+            {
                 self.is_wrong = true;
-                Outcome::Refused {
+                HistoryOutcome::Refused {
                     guard: 0,
                     revision: self.revision,
                 }
@@ -146,13 +158,13 @@ impl Store {
         }
     }
 
-    fn make(&mut self, txn: &Txn, now: Nanos) -> Outcome {
+    fn make(&mut self, txn: &HistoryTxn, now: Nanos) -> HistoryOutcome {
         let before = self.revision;
         let mut revisions = Vec::new();
         for op in &txn.ops {
             revisions.push(self.change(op, now));
         }
-        let outcome = Outcome::Applied {
+        let outcome = HistoryOutcome::Applied {
             revision: self.revision,
             revisions,
         };
@@ -162,20 +174,20 @@ impl Store {
             .get(self.log.len() - usize::try_from(made).unwrap()..)
             .and_then(|log| log.first())
             .is_some_and(|event| event.new.is_some());
-        if made == 1 && is_put && self.is_told && self.is_armed(Bug::Lose) {
+        if made == 1 && is_put && self.is_reported && self.is_armed(InjectedStoreBug::Lose) {
             self.forget_after(before);
-        } else if made > 1 && is_put && self.is_armed(Bug::Half) {
+        } else if made > 1 && is_put && self.is_armed(InjectedStoreBug::Half) {
             self.forget_after(before + 1);
         } else if made == 1
             && is_put
             && txn.ops.len() == 1
-            && self.is_armed(Bug::Twice)
+            && self.is_armed(InjectedStoreBug::Twice)
             && self.again.is_none()
         {
             self.again = txn
                 .ops
                 .iter()
-                .find(|op| matches!(op, Op::Put { .. }))
+                .find(|op| matches!(op, HistoryOp::Put { .. }))
                 .cloned();
         }
         if self.revision > before {
@@ -184,7 +196,7 @@ impl Store {
         outcome
     }
 
-    fn forget_after(&mut self, revision: Revision) {
+    fn forget_after(&mut self, revision: HistoryRevision) {
         self.is_wrong = true;
         self.revision = revision;
         self.log.retain(|event| event.revision <= revision);
@@ -194,9 +206,9 @@ impl Store {
     }
 
     fn repeat(&mut self, now: Nanos) {
-        let op = if self.is_armed(Bug::Invent) && self.revision > 20 {
-            let (key, value) = (Key::from(*b"k0"), Value::from(*b"invented"));
-            Some(Op::Put { key, value })
+        let op = if self.is_armed(InjectedStoreBug::Invent) && self.revision > 20 {
+            let (key, value) = (HistoryKey::from(*b"k0"), HistoryValue::from(*b"invented"));
+            Some(HistoryOp::Put { key, value })
         } else {
             self.again.clone().filter(|op| self.has_moved_on(op))
         };
@@ -208,27 +220,27 @@ impl Store {
         }
     }
 
-    fn has_moved_on(&self, op: &Op) -> bool {
+    fn has_moved_on(&self, op: &HistoryOp) -> bool {
         match op {
-            Op::Put { key, value } => self.get(key).is_none_or(|item| item.value != *value),
-            Op::Delete { .. } => false,
+            HistoryOp::Put { key, value } => self.get(key).is_none_or(|item| item.value != *value),
+            HistoryOp::Delete { .. } => false,
         }
     }
 
-    fn holds(&self, guard: &Guard) -> bool {
+    fn holds(&self, guard: &HistoryGuard) -> bool {
         match guard {
-            Guard::Exists(key) => self.get(key).is_some(),
-            Guard::Absent(key) => self.get(key).is_none(),
-            Guard::RevisionIs { key, revision } => {
+            HistoryGuard::Exists(key) => self.get(key).is_some(),
+            HistoryGuard::Absent(key) => self.get(key).is_none(),
+            HistoryGuard::RevisionIs { key, revision } => {
                 self.get(key).map(|item| item.mod_revision) == Some(*revision)
             }
         }
     }
 
-    fn change(&mut self, op: &Op, at: Nanos) -> Revision {
+    fn change(&mut self, op: &HistoryOp, at: Nanos) -> HistoryRevision {
         let (key, new) = match op {
-            Op::Put { key, value } => (key, Some(value)),
-            Op::Delete { key } => (key, None),
+            HistoryOp::Put { key, value } => (key, Some(value)),
+            HistoryOp::Delete { key } => (key, None),
         };
         let old = self.get(key).cloned();
         match (&old, new) {
@@ -238,18 +250,22 @@ impl Store {
         }
         self.revision += 1;
         let revision = self.revision;
-        let item = new.map(|value| Item {
-            value: Value::clone(value),
+        let item = new.map(|value| HistoryItem {
+            value: HistoryValue::clone(value),
             create_revision: old.as_ref().map_or(revision, |old| old.create_revision),
             mod_revision: revision,
             version: old.as_ref().map_or(0, |old| old.version) + 1,
         });
         self.versions
-            .entry(Key::clone(key))
+            .entry(HistoryKey::clone(key))
             .or_default()
             .push((revision, item));
-        let (key, new, old) = (Key::clone(key), new.cloned(), old.map(|old| old.value));
-        self.log.push(Event {
+        let (key, new, old) = (
+            HistoryKey::clone(key),
+            new.cloned(),
+            old.map(|old| old.value),
+        );
+        self.log.push(RecordedEvent {
             at,
             revision,
             key,

@@ -1,23 +1,24 @@
-//! Ten bugs, each a changed line of the allocator: the scenarios and their auditor must catch every one.
+//! Mutation tests for the allocator: ten one-line bugs, each of which the scenarios and their audit
+//! must catch.
 
 use std::fs;
 use std::path::Path;
 use std::process::{Command, ExitCode, Output};
 
-use crate::{Outcome, fault};
+use crate::{TestResult, error};
 
-/// A bug: what it does, in which file of the controllers, the text that is replaced, and by what.
-type Mutant = (&'static str, &'static str, &'static str, &'static str);
+/// A mutation: description, file under `controllers/src`, original text and replacement.
+type AllocatorMutant = (&'static str, &'static str, &'static str, &'static str);
 
-const MUTANTS: [Mutant; 10] = [
+const MUTANTS: [AllocatorMutant; 10] = [
     (
-        "a limit may be passed by one task",
+        "a limit can be exceeded by one task",
         "fairness/quota.rs",
         "has.saturating_add(more.wide()) > limit.wide()",
         "has > limit.wide()",
     ),
     (
-        "what is guaranteed is lent to everybody",
+        "guaranteed resources are lent to any pool",
         "fairness/quota.rs",
         "            if kept > 0 {",
         "            if kept == u128::MAX {",
@@ -29,25 +30,25 @@ const MUTANTS: [Mutant; 10] = [
         "self.shares.sub(place, amount); self.shares.sub(place, amount);",
     ),
     (
-        "ports are given twice",
+        "ports are allocated twice",
         "ledger/account.rs",
         "let open = open.ports().difference(amount.ports());",
         "let open = self.total.ports().union(open.ports());",
     ),
     (
-        "what was declined is offered again at once",
+        "declined resources are offered again immediately",
         "offers/filters.rs",
         "*until > now_ms && holds(old, resources)",
         "*until < now_ms && holds(old, resources)",
     ),
     (
-        "a gang that does not fit keeps the places it had",
+        "a gang that does not fit keeps its partial placement",
         "offers/seat.rs",
         "unit.tasks.iter().take(index)",
         "unit.tasks.iter().take(index).skip(1)",
     ),
     (
-        "all pools weigh the same",
+        "pool weights are ignored",
         "fairness/node.rs",
         "weight_milli: pool.map_or(1_000, |pool| pool.weight_milli),",
         "weight_milli: pool.map_or(1_000, |_| 1_000),",
@@ -59,33 +60,33 @@ const MUTANTS: [Mutant; 10] = [
         "ready && !agent.meta.deleting",
     ),
     (
-        "what is reserved is free for all",
+        "reserved resources are available to any pool",
         "ledger/account.rs",
         "self.idle().saturating_sub(&self.kept(None))",
         "self.idle()",
     ),
     (
-        "more tasks are stopped than have to be",
+        "more tasks are preempted than necessary",
         "preempt/deal.rs",
         "if !self.fits(&chosen) {",
         "if index < chosen.len() + 1 {",
     ),
 ];
 
-/// Tries each bug in a copy of the sources from which this program was built.
-pub(super) fn run() -> Outcome<ExitCode> {
-    let folder = tempfile::tempdir()?;
-    let (sources, target) = (folder.path().join("sources"), folder.path().join("target"));
+/// Tests each mutation in a copy of the sources that this program was built from.
+pub(super) fn run() -> TestResult<ExitCode> {
+    let dir = tempfile::tempdir()?;
+    let (sources, target) = (dir.path().join("sources"), dir.path().join("target"));
     copy(&Path::new(env!("CARGO_MANIFEST_DIR")).join(".."), &sources)?;
     let code = sources.join("controllers/src");
-    // A pattern that is gone is told before anything is compiled.
+    // Report outdated patterns before compiling anything.
     for mutant in &MUTANTS {
         mutated(mutant, &code)?;
     }
     let honest = build_and_test(&sources, &target)?;
-    fault::ensure(honest.status.success(), || {
-        let said = String::from_utf8_lossy(&honest.stdout);
-        format!("the scenarios fail without a bug:\n{said}")
+    error::ensure(honest.status.success(), || {
+        let output = String::from_utf8_lossy(&honest.stdout);
+        format!("the scenarios fail without a mutation:\n{output}")
     })?;
     let mut escaped = 0_usize;
     for mutant in &MUTANTS {
@@ -108,18 +109,18 @@ pub(super) fn run() -> Outcome<ExitCode> {
     })
 }
 
-/// The text of the file with the bug.
-fn mutated((name, file, from, to): &Mutant, code: &Path) -> Outcome<String> {
+/// Returns the file's text with the mutation applied.
+fn mutated((name, file, from, to): &AllocatorMutant, code: &Path) -> TestResult<String> {
     let text = fs::read_to_string(code.join(file))?;
     let found = text.matches(from).count();
-    fault::ensure(found == 1, || {
-        format!("`{name}`: controllers/src/{file} has {found} times, and not once: {from}")
+    error::ensure(found == 1, || {
+        format!("`{name}`: expected one match in controllers/src/{file}, found {found}: {from}")
     })?;
     Ok(text.replacen(from, to, 1))
 }
 
-/// Runs the scenarios. A bug that does not compile proves nothing.
-fn build_and_test(sources: &Path, target: &Path) -> Outcome<Output> {
+/// Builds and runs the scenarios. A mutation that does not compile is an error, not a catch.
+fn build_and_test(sources: &Path, target: &Path) -> TestResult<Output> {
     let cargo = |last: &[&str]| {
         Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
             .current_dir(sources)
@@ -131,7 +132,7 @@ fn build_and_test(sources: &Path, target: &Path) -> Outcome<Output> {
                 "--test",
                 "scenarios",
             ])
-            // Eleven builds would take longer than optimising saves.
+            // With eleven builds, optimisation costs more time than it saves.
             .args([
                 "--config",
                 "profile.dev.package.stoa-controllers.opt-level=0",
@@ -142,11 +143,11 @@ fn build_and_test(sources: &Path, target: &Path) -> Outcome<Output> {
             .output()
     };
     let built = cargo(&["--no-run"])?;
-    fault::ensure(built.status.success(), || {
-        let said = String::from_utf8_lossy(&built.stderr);
-        format!("it does not compile:\n{said}")
+    error::ensure(built.status.success(), || {
+        let output = String::from_utf8_lossy(&built.stderr);
+        format!("it does not compile:\n{output}")
     })?;
-    // The random ones take most of the time, and most bugs are caught without them.
+    // Run the random tests last: they are slow, and most mutations are caught without them.
     let stories = cargo(&["--", "--skip", "random::", "--skip", "chaos::"])?;
     if !stories.status.success() {
         return Ok(stories);
@@ -154,14 +155,15 @@ fn build_and_test(sources: &Path, target: &Path) -> Outcome<Output> {
     Ok(cargo(&["--", "random::", "chaos::"])?)
 }
 
-/// Copies folders of crates and single files. What is built, hidden or data of a cluster stays behind.
-fn copy(from: &Path, to: &Path) -> Outcome<()> {
+/// Copies the crate directories and top-level files, but no build output, hidden files or cluster
+/// data.
+fn copy(from: &Path, to: &Path) -> TestResult<()> {
     copy_some(from, to, |path| {
         path.is_file() || path.join("Cargo.toml").exists()
     })
 }
 
-fn copy_some(from: &Path, to: &Path, wanted: fn(&Path) -> bool) -> Outcome<()> {
+fn copy_some(from: &Path, to: &Path, wanted: fn(&Path) -> bool) -> TestResult<()> {
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;
@@ -172,7 +174,7 @@ fn copy_some(from: &Path, to: &Path, wanted: fn(&Path) -> bool) -> Outcome<()> {
         if kind.is_dir() {
             copy_some(&path, &to.join(name), |_| true)?;
         } else if kind.is_file() {
-            // Not `fs::copy`: a file of a read-only checkout could not be edited afterwards.
+            // `fs::copy` would preserve the read-only mode of a read-only checkout.
             fs::write(to.join(name), fs::read(path)?)?;
         }
     }

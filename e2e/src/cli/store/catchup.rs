@@ -2,25 +2,25 @@
 
 use std::fmt;
 
-use crate::Outcome;
-use crate::ordeal::{Verdict, catchup};
+use crate::TestResult;
+use crate::fault_test::{TestReport, catchup};
 
 /// Flags.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Items in the store.
+    /// Number of items in the store.
     #[arg(long, default_value_t = 1_000_000)]
     items: u64,
-    /// Bytes of each value.
+    /// Size of each value in bytes.
     #[arg(long, default_value_t = 1_024)]
     value: usize,
-    /// Writes each second.
+    /// Writes per second.
     #[arg(long, default_value_t = 2_000)]
     rate: u32,
 }
 
 impl Args {
-    pub(super) async fn run(&self) -> Outcome<Verdict> {
+    pub(super) async fn run(&self) -> TestResult<TestReport> {
         catchup::run(&catchup::Options::new(self.items, self.value, self.rate)).await
     }
 }

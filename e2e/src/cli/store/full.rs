@@ -2,32 +2,32 @@
 
 use std::fmt;
 
-use crate::ordeal::{Verdict, full};
-use crate::{Fault, Outcome, nemesis};
+use crate::fault_test::{TestReport, disk_full};
+use crate::{TestError, TestResult, nemesis};
 
 /// Flags.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Times that disks run full: in turn the leader's, and all of them.
+    /// Number of times to fill disks, alternating between the leader's and all of them.
     #[arg(long, default_value_t = 20)]
     rounds: usize,
-    /// Writes each second.
+    /// Writes per second.
     #[arg(long, default_value_t = 1_000)]
     rate: u32,
 }
 
 impl Args {
-    pub(super) async fn run(&self) -> Outcome<Verdict> {
-        if let Some(obstacle) = nemesis::obstacle() {
-            return Err(Fault::new(format!(
-                "no disk can be filled here: {obstacle}"
+    pub(super) async fn run(&self) -> TestResult<TestReport> {
+        if let Some(obstacle) = nemesis::unavailable_reason() {
+            return Err(TestError::new(format!(
+                "cannot fill disks on this host: {obstacle}"
             )));
         }
-        let options = full::Options {
+        let options = disk_full::Options {
             rounds: self.rounds,
             rate: self.rate,
         };
-        full::run(&options).await
+        disk_full::run(&options).await
     }
 }
 

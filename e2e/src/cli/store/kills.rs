@@ -2,25 +2,25 @@
 
 use std::fmt;
 
-use crate::Outcome;
-use crate::ordeal::{Verdict, kills};
+use crate::TestResult;
+use crate::fault_test::{TestReport, kills};
 
 /// Flags.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Kills of the leader.
+    /// Number of times to kill the leader.
     #[arg(long, default_value_t = 200)]
     kills: usize,
-    /// Writes each second.
+    /// Writes per second.
     #[arg(long, default_value_t = 1_000)]
     rate: u32,
-    /// Decides how long the killed stay away.
+    /// Seed for how long killed nodes stay down.
     #[arg(long, default_value_t = 1)]
     seed: u64,
 }
 
 impl Args {
-    pub(super) async fn run(&self) -> Outcome<Verdict> {
+    pub(super) async fn run(&self) -> TestResult<TestReport> {
         let options = kills::Options {
             kills: self.kills,
             rate: self.rate,

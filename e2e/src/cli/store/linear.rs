@@ -4,37 +4,37 @@ use std::fmt;
 
 use clap::ValueEnum;
 
-use crate::Outcome;
-use crate::ordeal::Verdict;
-use crate::ordeal::linear::{self, Trouble};
-use crate::ordeal::mutants::Mutant;
+use crate::TestResult;
+use crate::fault_test::TestReport;
+use crate::fault_test::linearizability::{self, FaultMode};
+use crate::fault_test::mutants::StoreMutant;
 
 /// Flags.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Decides what is called and broken.
+    /// Seed for the requests and faults.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// How long.
+    /// Duration in seconds.
     #[arg(long, default_value_t = 60)]
     seconds: u64,
-    /// A lie of the store that must be caught: success is then a failure of the net.
+    /// Inject this bug into the store. The checker must catch it, so the run is expected to fail.
     #[arg(long, value_enum)]
-    mutant: Option<Mutant>,
+    mutant: Option<StoreMutant>,
 }
 
 impl Args {
-    pub(super) async fn run(&self) -> Outcome<Verdict> {
+    pub(super) async fn run(&self) -> TestResult<TestReport> {
         if let Some(mutant) = self.mutant {
             return mutant.round(self.seed, self.seconds, true).await;
         }
-        let options = linear::Options {
+        let options = linearizability::Options {
             seed: self.seed,
             seconds: self.seconds,
-            trouble: Trouble::Everything,
+            fault_mode: FaultMode::Everything,
             faults: String::new(),
         };
-        Box::pin(linear::run(&options)).await
+        Box::pin(linearizability::run(&options)).await
     }
 }
 

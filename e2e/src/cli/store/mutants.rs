@@ -4,41 +4,41 @@ use std::fmt;
 
 use clap::ValueEnum;
 
-use crate::ordeal::Verdict;
-use crate::ordeal::mutants::{Fate, Mutant, hunt};
-use crate::{Fault, Outcome};
+use crate::fault_test::TestReport;
+use crate::fault_test::mutants::{MutantResult, StoreMutant, test_mutant};
+use crate::{TestError, TestResult};
 
 /// Flags.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The first round's seed.
+    /// Seed of the first round.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// How long each round of random calls lasts.
+    /// Duration of each round of random requests, in seconds.
     #[arg(long, default_value_t = 10)]
     seconds: u64,
-    /// Only this one.
+    /// Inject only this bug.
     #[arg(long, value_enum)]
-    only: Option<Mutant>,
+    only: Option<StoreMutant>,
 }
 
 impl Args {
-    pub(super) async fn run(&self) -> Outcome<Verdict> {
-        let all = Mutant::ALL.into_iter();
-        let mut fates = Vec::new();
+    pub(super) async fn run(&self) -> TestResult<TestReport> {
+        let all = StoreMutant::ALL.into_iter();
+        let mut results = Vec::new();
         for mutant in all.filter(|mutant| self.only.is_none_or(|only| only == *mutant)) {
-            let fate = Box::pin(hunt(mutant, self.seed, self.seconds)).await?;
-            eprintln!("{fate}");
-            fates.push(fate);
+            let result = Box::pin(test_mutant(mutant, self.seed, self.seconds)).await?;
+            eprintln!("{result}");
+            results.push(result);
         }
-        let table: Vec<_> = fates.iter().map(Fate::to_string).collect();
-        if fates.iter().all(|fate| fate.violation.is_some()) {
-            return Ok(Verdict {
-                words: format!("{}\nall {} were caught", table.join("\n"), fates.len()),
-                figures: Vec::new(),
+        let table: Vec<_> = results.iter().map(MutantResult::to_string).collect();
+        if results.iter().all(|result| result.violation.is_some()) {
+            return Ok(TestReport {
+                summary: format!("{}\nall {} were caught", table.join("\n"), results.len()),
+                measurements: Vec::new(),
             });
         }
-        Err(Fault::new(format!("not caught\n{}", table.join("\n"))))
+        Err(TestError::new(format!("not caught\n{}", table.join("\n"))))
     }
 }
 

@@ -4,35 +4,35 @@ use std::fmt;
 
 use clap::ValueEnum;
 
-use crate::ordeal::Verdict;
-use crate::ordeal::power::{self, Hit};
-use crate::{Fault, Outcome, nemesis};
+use crate::fault_test::TestReport;
+use crate::fault_test::power::{self, PowerLossScope};
+use crate::{TestError, TestResult, nemesis};
 
 /// Flags.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Failures of the power.
+    /// Number of power failures.
     #[arg(long, default_value_t = 200)]
     trials: usize,
-    /// Whose power fails.
+    /// Which nodes lose power.
     #[arg(long, value_enum, default_value = "both")]
-    nodes: Hit,
-    /// Writes each second.
+    nodes: PowerLossScope,
+    /// Writes per second.
     #[arg(long, default_value_t = 500)]
     rate: u32,
-    /// Decides when the power fails, and whose.
+    /// Seed for the timing and targets of the power failures.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Failpoints of all nodes; `wal-sync=lie` must be caught.
+    /// Failpoints for all nodes. The test must catch `wal-sync=lie`.
     #[arg(long, default_value = "")]
     faults: String,
 }
 
 impl Args {
-    pub(super) async fn run(&self) -> Outcome<Verdict> {
-        if let Some(obstacle) = nemesis::obstacle() {
-            return Err(Fault::new(format!(
-                "the power cannot fail here: {obstacle}"
+    pub(super) async fn run(&self) -> TestResult<TestReport> {
+        if let Some(obstacle) = nemesis::unavailable_reason() {
+            return Err(TestError::new(format!(
+                "cannot simulate power loss on this host: {obstacle}"
             )));
         }
         let options = power::Options {

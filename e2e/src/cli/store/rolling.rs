@@ -2,22 +2,22 @@
 
 use std::fmt;
 
-use crate::Outcome;
-use crate::ordeal::{Verdict, rolling};
+use crate::TestResult;
+use crate::fault_test::{TestReport, rolling};
 
 /// Flags.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Rolling restarts of all nodes.
+    /// Number of rolling restarts of all nodes.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// Writes each second.
+    /// Writes per second.
     #[arg(long, default_value_t = 1_000)]
     rate: u32,
 }
 
 impl Args {
-    pub(super) async fn run(&self) -> Outcome<Verdict> {
+    pub(super) async fn run(&self) -> TestResult<TestReport> {
         let options = rolling::Options {
             rounds: self.rounds,
             rate: self.rate,

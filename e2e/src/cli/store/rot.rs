@@ -2,27 +2,27 @@
 
 use std::fmt;
 
-use crate::Outcome;
-use crate::ordeal::{Verdict, rot};
+use crate::TestResult;
+use crate::fault_test::{TestReport, bit_rot};
 
 /// Flags.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Flipped bits, one at a time.
+    /// Number of bits to flip, one at a time.
     #[arg(long, default_value_t = 1000)]
     flips: usize,
-    /// Decides which.
+    /// Seed for the choice of bits.
     #[arg(long, default_value_t = 1)]
     seed: u64,
 }
 
 impl Args {
-    pub(super) async fn run(&self) -> Outcome<Verdict> {
-        let options = rot::Options {
+    pub(super) async fn run(&self) -> TestResult<TestReport> {
+        let options = bit_rot::Options {
             flips: self.flips,
             seed: self.seed,
         };
-        rot::run(&options).await
+        bit_rot::run(&options).await
     }
 }
 

@@ -2,19 +2,19 @@
 
 use std::fmt;
 
-use crate::Outcome;
-use crate::ordeal::{Verdict, votes};
+use crate::TestResult;
+use crate::fault_test::{TestReport, votes};
 
 /// Flags.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Elections that are broken off.
+    /// Number of elections to interrupt.
     #[arg(long, default_value_t = 20)]
     elections: usize,
 }
 
 impl Args {
-    pub(super) async fn run(&self) -> Outcome<Verdict> {
+    pub(super) async fn run(&self) -> TestResult<TestReport> {
         let options = votes::Options {
             elections: self.elections,
             faults: String::new(),

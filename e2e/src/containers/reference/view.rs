@@ -1,9 +1,9 @@
-//! What a process learns of its surroundings from `/proc`, as facts that can be compared, and which differences
-//! between a task and a container of runc's are meant.
+//! Parses a process's view of its environment in `/proc` into comparable properties, and lists the
+//! intended differences between a task and a runc container.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Says it all, with the programs that every image has.
+/// Prints the environment, using only programs that every image has.
 pub(super) const SCRIPT: &str = "echo '== status'; cat /proc/self/status
 echo '== mounts'; cat /proc/self/mountinfo
 echo '== limits'; cat /proc/self/limits
@@ -11,7 +11,7 @@ echo '== namespaces'; ls -l /proc/self/ns
 echo '== groups'; cat /proc/self/cgroup
 echo '== devices'; ls /dev";
 
-/// Lines of `/proc/self/status` that tell of ids and rights.
+/// The fields of `/proc/self/status` with IDs, capabilities and seccomp state.
 const STATUS: [&str; 11] = [
     "CapAmb",
     "CapBnd",
@@ -26,56 +26,56 @@ const STATUS: [&str; 11] = [
     "Uid",
 ];
 
-/// Why the mount of a hidden file differs.
-const READ_ONLY: &str = "what hides a file cannot be written to either";
+/// Why the mount of a masked file differs.
+const READ_ONLY: &str = "the mount that masks a file is also read-only";
 
-/// Differences that are meant, with the reason. A star stands for the rest of a name.
-const MEANT: [(&str, &str); 10] = [
+/// Intended differences and their reasons. A trailing `*` matches any suffix.
+const INTENDED: [(&str, &str); 10] = [
     (
         "mount /",
-        "nobody expects devices in an image, so none of them can be opened",
+        "the root is nodev, since images should not contain devices",
     ),
     (
         "mount /etc/*",
-        "the names of a task's network; runc leaves them to its caller",
+        "the task's network configuration files; runc leaves them to its caller",
     ),
     ("mount /mnt/stoa/sandbox", "only tasks have a sandbox"),
     (
         "mount /proc/acpi",
-        "an empty folder that hides another needs no programs or devices",
+        "the empty directory that masks it is noexec and nodev",
     ),
     ("mount /proc/interrupts", READ_ONLY),
     ("mount /proc/keys", READ_ONLY),
     ("mount /proc/timer_list", READ_ONLY),
     (
         "mount /proc/scsi",
-        "an empty folder that hides another needs no programs or devices",
+        "the empty directory that masks it is noexec and nodev",
     ),
     (
         "mount /sys/firmware",
-        "an empty folder that hides another needs no programs or devices",
+        "the empty directory that masks it is noexec and nodev",
     ),
     (
         "mount /sys/fs/cgroup/*",
-        "a task sees only the groups that limit it, and there are no programs in them",
+        "a task sees only the cgroups that limit it, mounted noexec",
     ),
 ];
 
-/// Facts by name.
-pub(super) type View = BTreeMap<String, String>;
+/// Properties by name.
+pub(super) type ProcessEnvironment = BTreeMap<String, String>;
 
-/// One fact that is not the same.
+/// A property that differs.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Difference {
-    pub(super) words: String,
-    /// Why it is meant; none if it is not.
+pub(super) struct EnvironmentDifference {
+    pub(super) description: String,
+    /// The reason if the difference is intended.
     pub(super) reason: Option<&'static str>,
 }
 
-/// Reads what the script has said. `here` are the namespaces of the machine.
-pub(super) fn read(said: &str, here: &BTreeMap<String, String>) -> View {
-    let mut view = View::new();
-    for part in said.split("== ") {
+/// Parses the script's output. `here` holds the host's namespaces.
+pub(super) fn read(output: &str, here: &BTreeMap<String, String>) -> ProcessEnvironment {
+    let mut view = ProcessEnvironment::new();
+    for part in output.split("== ") {
         let (title, text) = part.split_once('\n').unwrap_or_default();
         match title {
             "status" => view.extend(status(text)),
@@ -83,7 +83,7 @@ pub(super) fn read(said: &str, here: &BTreeMap<String, String>) -> View {
             "limits" => view.extend(text.lines().skip(1).filter_map(limit)),
             "namespaces" => view.extend(namespaces(text).into_iter().map(|(name, id)| {
                 let whose = if here.get(&name) == Some(&id) {
-                    "the machine's"
+                    "the host's"
                 } else {
                     "its own"
                 };
@@ -102,20 +102,20 @@ fn status(text: &str) -> impl Iterator<Item = (String, String)> {
     known.map(|(name, value)| (name.to_owned(), words(value)))
 }
 
-/// The options of the mount itself: those of its file system are the machine's.
+/// Parses the per-mount options. The superblock options depend on the host.
 fn mount(line: &str) -> Option<(String, String)> {
     let mut fields = line.split(' ').skip(4);
     let (target, options) = (fields.next()?, fields.next()?);
     Some((format!("mount {target}"), options.to_owned()))
 }
 
-/// Columns are apart by two spaces or more.
+/// Columns are separated by at least two spaces.
 fn limit(line: &str) -> Option<(String, String)> {
     let (name, values) = line.split_once("  ")?;
     Some((name.trim().to_owned(), words(values)))
 }
 
-/// Ids by name, from lines that end in `net -> net:[4026531840]`.
+/// Parses namespace IDs by name from lines that end in `net -> net:[4026531840]`.
 pub(super) fn namespaces(text: &str) -> BTreeMap<String, String> {
     let lines = text.lines().filter_map(|line| line.split_once(" -> "));
     lines
@@ -127,8 +127,11 @@ fn words(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// All facts that are not the same in both.
-pub(super) fn differences(ours: &View, theirs: &View) -> Vec<Difference> {
+/// Returns all properties that differ.
+pub(super) fn differences(
+    ours: &ProcessEnvironment,
+    theirs: &ProcessEnvironment,
+) -> Vec<EnvironmentDifference> {
     let names: BTreeSet<_> = ours.keys().chain(theirs.keys()).collect();
     let differ = names
         .into_iter()
@@ -137,8 +140,8 @@ pub(super) fn differences(ours: &View, theirs: &View) -> Vec<Difference> {
         .map(|name| {
             let [ours, theirs] =
                 [ours, theirs].map(|view| view.get(name).map_or("none", String::as_str));
-            Difference {
-                words: format!("{name} is {ours}, and {theirs} under runc"),
+            EnvironmentDifference {
+                description: format!("{name} is {ours}, and {theirs} under runc"),
                 reason: reason(name),
             }
         })
@@ -150,7 +153,7 @@ fn reason(name: &str) -> Option<&'static str> {
         Some(start) => name.starts_with(start),
         None => name == pattern,
     };
-    let meant = MEANT.iter().find(|(pattern, _)| fits(pattern));
+    let meant = INTENDED.iter().find(|(pattern, _)| fits(pattern));
     meant.map(|(_, reason)| *reason)
 }
 
@@ -158,7 +161,7 @@ fn reason(name: &str) -> Option<&'static str> {
 mod tests {
     use super::*;
 
-    const SAID: &str = "== status\nName:\tcat\nUid:\t7\t7\t7\t7\nCapEff:\t00\n\
+    const OUTPUT: &str = "== status\nName:\tcat\nUid:\t7\t7\t7\t7\nCapEff:\t00\n\
         == mounts\n105 74 0:44 / / ro,nodev,relatime - overlay overlay rw\n\
         == limits\nLimit  Soft Limit  Hard Limit  Units\nMax open files            20    30     files\n\
         == namespaces\ntotal 0\nlrwx 1 web web 0 Dec 21 13:58 net -> net:[2]\nlrwx 1 w w 0 user -> user:[1]\n";
@@ -169,7 +172,7 @@ mod tests {
             ("net".to_owned(), "net:[1]".to_owned()),
             ("user".to_owned(), "user:[1]".to_owned()),
         ]);
-        let ours = read(SAID, &here);
+        let ours = read(OUTPUT, &here);
         let all: Vec<_> = ours
             .iter()
             .map(|(name, value)| format!("{name}={value}"))
@@ -180,14 +183,14 @@ mod tests {
             "Uid=7 7 7 7",
             "mount /=ro,nodev,relatime",
             "namespace net=its own",
-            "namespace user=the machine's",
+            "namespace user=the host's",
         ];
         assert_eq!(all, expected);
-        let theirs = read(&SAID.replace(",nodev", "").replace("20 ", "21 "), &here);
+        let theirs = read(&OUTPUT.replace(",nodev", "").replace("20 ", "21 "), &here);
         let found = differences(&ours, &theirs);
         let words: Vec<_> = found
             .iter()
-            .map(|one| (one.words.as_str(), one.reason.is_some()))
+            .map(|one| (one.description.as_str(), one.reason.is_some()))
             .collect();
         let expected = [
             (

@@ -1,35 +1,35 @@
-//! Tiny tasks, launched by a framework through Mesos's API, and by the built-in scheduler.
+//! Measures the launch rate of tiny tasks through the Mesos API and through the built-in scheduler.
 
 use std::time::Instant;
 
-use ::mesos::wire::Format;
+use ::mesos::wire::MesosWireFormat;
 use serde_json::{Value, json};
 
-use super::machines::Machines;
+use super::simulated_agents::InstantAgents;
 use super::{Options, commit, operation};
-use crate::bench::Figure;
-use crate::bench::figure::{Bar, number};
-use crate::mesos::scheduler::{self, Scheduler};
-use crate::{Cluster, Outcome, fault, objects};
+use crate::bench::Measurement;
+use crate::bench::measurement::{PerfTarget, number};
+use crate::mesos::scheduler::{self, TestScheduler};
+use crate::{TestCluster, TestResult, error, objects};
 
 /// Tasks created by one transaction.
 const BATCH: usize = 250;
 
-/// What a framework saw.
+/// Counts of the benchmark framework.
 #[derive(Debug, Default)]
-struct Seen {
+struct LaunchCounts {
     offers: usize,
     launched: usize,
     ended: usize,
-    /// Seconds until the last launch was taken.
+    /// Seconds until the last launch was accepted.
     launched_s: f64,
 }
 
 pub(super) async fn measure(
-    cluster: &Cluster,
-    machines: &Machines,
+    cluster: &TestCluster,
+    agents: &InstantAgents,
     options: &Options,
-) -> Outcome<Vec<Figure>> {
+) -> TestResult<Vec<Measurement>> {
     let leader = cluster.leader().await?;
     let address = cluster.mesos_address(&leader)?;
     let start = Instant::now();
@@ -37,13 +37,18 @@ pub(super) async fn measure(
     let wall = start.elapsed().as_secs_f64();
     let client = cluster.client(&leader).await?;
     objects::create_tenant(&client, "builtin", 1.0).await?;
-    let before = machines.ended();
+    let before = agents.ended();
     let start = Instant::now();
     builtin(&client, options.launches).await?;
-    machines.all_ended(before + options.launches).await?;
+    agents.all_ended(before + options.launches).await?;
     let beside = start.elapsed().as_secs_f64();
     let rate = |name: &str, count: usize, seconds: f64| {
-        Figure::new(name, number(count) / seconds.max(0.001), "/s", Bar::None)
+        Measurement::new(
+            name,
+            number(count) / seconds.max(0.001),
+            "/s",
+            PerfTarget::None,
+        )
     };
     Ok(vec![
         rate("Mesos: offers per second", seen.offers, wall),
@@ -65,12 +70,12 @@ pub(super) async fn measure(
     ])
 }
 
-/// Launches on every offer, and acknowledges every update, until all tasks have ended.
-async fn framework(address: &str, options: &Options) -> Outcome<Seen> {
+/// Launches on every offer and acknowledges every update until all tasks are terminal.
+async fn framework(address: &str, options: &Options) -> TestResult<LaunchCounts> {
     let info = scheduler::framework("bench", 600.0);
-    let mut framework = Scheduler::start(address, Format::Protobuf, info).await?;
+    let mut framework = TestScheduler::start(address, MesosWireFormat::Protobuf, info).await?;
     let start = Instant::now();
-    let mut seen = Seen::default();
+    let mut seen = LaunchCounts::default();
     while seen.ended < options.launches {
         let event = framework.event("an offer or an update", |_| true).await?;
         let status = &event["update"]["status"];
@@ -88,19 +93,20 @@ async fn framework(address: &str, options: &Options) -> Outcome<Seen> {
             seen.launched_s = start.elapsed().as_secs_f64();
         } else if event["type"] == "UPDATE" {
             framework.acknowledge(status).await?;
-            seen.ended += usize::from(scheduler::is_end(status));
-            let good = status["state"] == "TASK_FINISHED" || !scheduler::is_end(status);
-            fault::ensure(good, || status.to_string())?;
+            seen.ended += usize::from(scheduler::is_terminal(status));
+            let good = status["state"] == "TASK_FINISHED" || !scheduler::is_terminal(status);
+            error::ensure(good, || status.to_string())?;
         }
     }
     framework.call("TEARDOWN", Value::Null).await?;
     Ok(seen)
 }
 
-/// Cpus and megabytes of one task.
+/// CPUs and MB of memory per task.
 const TINY: (f64, f64) = (0.001, 1.0);
 
-/// How many tiny tasks the offer has room for: some are of what a few that ended have left.
+/// Returns how many tiny tasks fit in the offer. Some offers hold only what a few finished tasks
+/// freed.
 fn fits(offer: &Value) -> usize {
     let has = |name: &str| {
         let mut resources = offer["resources"].as_array().into_iter().flatten();
@@ -112,7 +118,7 @@ fn fits(offer: &Value) -> usize {
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
-        reason = "a float cast saturates, and no offer has less than nothing"
+        reason = "a float cast saturates, and offers are never negative"
     )]
     let count = count as usize;
     count
@@ -124,7 +130,7 @@ fn tiny(number: usize, offer: &Value) -> Value {
     task
 }
 
-async fn builtin(client: &kube::Client, count: usize) -> Outcome<()> {
+async fn builtin(client: &kube::Client, count: usize) -> TestResult<()> {
     let names: Vec<_> = (0..count).map(|n| format!("tiny-{n:06}")).collect();
     for batch in names.chunks(BATCH) {
         let operations = batch.iter().map(|name| {

@@ -1,4 +1,4 @@
-//! GET_STATE of a large cluster, and what it does to those who write meanwhile.
+//! Measures GET_STATE on a large cluster, and its effect on concurrent writes.
 
 use std::time::{Duration, Instant};
 
@@ -7,20 +7,23 @@ use kube::api::PostParams;
 use kube::{Api, Client};
 use serde_json::json;
 
-use super::{Options, commit, machines, operation};
-use crate::bench::Figure;
-use crate::bench::figure::{Bar, milliseconds, number, percentile};
-use crate::mesos::http::{self, Request};
-use crate::{Cluster, Outcome, fault, objects};
+use super::{Options, commit, operation, simulated_agents};
+use crate::bench::Measurement;
+use crate::bench::measurement::{PerfTarget, milliseconds, number, percentile};
+use crate::mesos::http::{self, RawHttpRequest};
+use crate::{TestCluster, TestResult, error, objects};
 
 /// Tasks written by one transaction.
 const BATCH: usize = 500;
 
-pub(super) async fn measure(cluster: &Cluster, options: &Options) -> Outcome<Vec<Figure>> {
+pub(super) async fn measure(
+    cluster: &TestCluster,
+    options: &Options,
+) -> TestResult<Vec<Measurement>> {
     let leader = cluster.leader().await?;
     let client = cluster.client(&leader).await?;
     let address = cluster.mesos_address(&leader)?;
-    machines::register(&client, options.agents).await?;
+    simulated_agents::register(&client, options.agents).await?;
     objects::create_tenant(&client, "crowd", 1.0).await?;
     fill(&client, options).await?;
 
@@ -31,12 +34,17 @@ pub(super) async fn measure(cluster: &Cluster, options: &Options) -> Outcome<Vec
     let (beside, (times, bytes)) = (beside?, states?);
     let p99 = |name: &str, samples: &[Duration]| {
         let value = milliseconds(percentile(samples, 99));
-        Figure::new(name, value, "ms", Bar::None)
+        Measurement::new(name, value, "ms", PerfTarget::None)
     };
     let median = milliseconds(percentile(&times, 50));
     Ok(vec![
-        Figure::new("GET_STATE, p50", median, "ms", Bar::None),
-        Figure::new("GET_STATE, size", number(bytes) / 1e6, "MB", Bar::None),
+        Measurement::new("GET_STATE, p50", median, "ms", PerfTarget::None),
+        Measurement::new(
+            "GET_STATE, size",
+            number(bytes) / 1e6,
+            "MB",
+            PerfTarget::None,
+        ),
         p99("writes through the leader, p99", &alone),
         p99(
             "writes while one client repeats GET_STATE there, p99",
@@ -45,8 +53,8 @@ pub(super) async fn measure(cluster: &Cluster, options: &Options) -> Outcome<Vec
     ])
 }
 
-/// Tasks that run, spread over the agents.
-async fn fill(client: &Client, options: &Options) -> Outcome<()> {
+/// Creates running tasks, spread over the agents.
+async fn fill(client: &Client, options: &Options) -> TestResult<()> {
     let numbers: Vec<_> = (0..options.tasks).collect();
     for batch in numbers.chunks(BATCH) {
         let operations = batch.iter().flat_map(|number| {
@@ -56,8 +64,9 @@ async fn fill(client: &Client, options: &Options) -> Outcome<()> {
                 "resources": {"cpus": "0.1", "mem": "16Mi"},
             });
             let task = json!({"metadata": {"name": name}, "spec": spec});
-            // Only an acceptance binds a task; where it runs is what counts here.
-            let agent = machines::name(number % options.agents);
+            // Only accepting an offer binds a task, so set just `status.agent`, which is all that
+            // matters here.
+            let agent = simulated_agents::name(number % options.agents);
             let running =
                 json!({"status": {"state": "Running", "source": "Agent", "agent": agent}});
             [
@@ -70,8 +79,8 @@ async fn fill(client: &Client, options: &Options) -> Outcome<()> {
     Ok(())
 }
 
-/// Writes one small object after the other; how long each took.
-async fn writes(client: &Client, name: &str, length: Duration) -> Outcome<Vec<Duration>> {
+/// Creates small objects sequentially and returns the latencies.
+async fn writes(client: &Client, name: &str, length: Duration) -> TestResult<Vec<Duration>> {
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), objects::NAMESPACE);
     let start = Instant::now();
     let mut samples = Vec::new();
@@ -85,18 +94,18 @@ async fn writes(client: &Client, name: &str, length: Duration) -> Outcome<Vec<Du
     Ok(samples)
 }
 
-/// Asks for the whole state again and again; how long each answer took, and how large the last one was.
-async fn states(address: &str, length: Duration) -> Outcome<(Vec<Duration>, usize)> {
-    let request = Request::new("POST", "/api/v1", br#"{"type":"GET_STATE"}"#.to_vec());
+/// Calls GET_STATE repeatedly. Returns the latencies and the size of the last response.
+async fn states(address: &str, length: Duration) -> TestResult<(Vec<Duration>, usize)> {
+    let request = RawHttpRequest::new("POST", "/api/v1", br#"{"type":"GET_STATE"}"#.to_vec());
     let request = request.with("Content-Type", "application/json");
     let start = Instant::now();
     let (mut samples, mut size) = (Vec::new(), 0);
     while start.elapsed() < length {
         let before = Instant::now();
-        let answer = http::ask(address, &request).await?.expect(200)?;
+        let response = http::round_trip(address, &request).await?.expect(200)?;
         samples.push(before.elapsed());
-        size = answer.body.len();
-        fault::ensure(size > 100, || answer.text())?;
+        size = response.body.len();
+        error::ensure(size > 100, || response.text())?;
     }
     Ok((samples, size))
 }

@@ -1,8 +1,8 @@
-//! Ten thousand requests of garbage in a row, on the wire and inside TLS; then the server is well.
+//! Sends ten thousand garbage requests, inside and outside TLS. The server must stay healthy.
 
 use std::time::Duration;
 
-use e2e::{Cluster, Outcome, connect};
+use e2e::{TestCluster, TestResult, connect};
 use futures::{StreamExt, stream};
 use kube::Client;
 use rand::rngs::StdRng;
@@ -10,13 +10,13 @@ use rand::{Rng, RngCore, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// Garbage requests over a good connection.
+/// Garbage requests over a valid TLS connection.
 const INSIDE: u64 = 8_000;
 
 /// Connections that never speak TLS.
 const OUTSIDE: u64 = 2_000;
 
-/// Senders at once.
+/// Concurrent senders.
 const SENDERS: usize = 32;
 
 const METHODS: [&str; 7] = [
@@ -51,18 +51,18 @@ const MEDIA: [&str; 6] = [
     "nonsense",
 ];
 
-/// Sends it all. No answer may be a server error, and none may be a success that writes.
-pub(super) async fn survived(cluster: &Cluster) -> Outcome<()> {
+/// Sends all requests. None may get a 5xx response or cause a write.
+pub(super) async fn survived(cluster: &TestCluster) -> TestResult<()> {
     let client = cluster.client("s1").await?;
-    let answers: Vec<_> = stream::iter(0..INSIDE)
+    let responses: Vec<_> = stream::iter(0..INSIDE)
         .map(|seed| inside(&client, seed))
         .buffer_unordered(SENDERS)
         .collect()
         .await;
-    let wrong: Vec<_> = answers.into_iter().flatten().collect();
+    let wrong: Vec<_> = responses.into_iter().flatten().collect();
     assert!(
         wrong.is_empty(),
-        "{} wrong answers, among them: {:#?}",
+        "{} wrong responses, including: {:#?}",
         wrong.len(),
         &wrong[..wrong.len().min(5)]
     );
@@ -74,14 +74,14 @@ pub(super) async fn survived(cluster: &Cluster) -> Outcome<()> {
     connect::get_text(&client, "/readyz").await.map(drop)
 }
 
-/// One request of garbage; what is wrong with the answer, if anything.
+/// Sends one garbage request. Returns what is wrong with the response, if anything.
 async fn inside(client: &Client, seed: u64) -> Option<String> {
     let mut random = StdRng::seed_from_u64(seed);
     let method = METHODS[random.random_range(0..METHODS.len())];
     let pieces =
         (0..random.random_range(0..7)).map(|_| PIECES[random.random_range(0..PIECES.len())]);
     let mut path = format!("/garbage-or-not/{}", pieces.collect::<Vec<_>>().join("/"));
-    // Deletes stay out of places that exist; everything else may hit anything.
+    // Deletes avoid existing paths. Other methods may hit anything.
     if method != "DELETE" {
         path = path.replacen("/garbage-or-not", "", 1);
     }
@@ -89,24 +89,26 @@ async fn inside(client: &Client, seed: u64) -> Option<String> {
     let mut body = vec![0; random.random_range(0..200)];
     random.fill_bytes(&mut body);
     let media = MEDIA[random.random_range(0..MEDIA.len())];
-    // A watch has no end by itself: its head is what counts here.
+    // A watch never ends, so only its headers are checked.
     let sent = connect::write(client, method, &path, media, body);
     match tokio::time::timeout(Duration::from_secs(30), sent).await {
-        Ok(Ok(answer)) if answer.status.is_server_error() => Some(format!(
+        Ok(Ok(response)) if response.status.is_server_error() => Some(format!(
             "{method} {path}: {} {}",
-            answer.status,
-            answer.text()
+            response.status,
+            response.text()
         )),
-        Ok(Ok(answer)) if answer.status.is_success() && !["GET", "OPTIONS"].contains(&method) => {
+        Ok(Ok(response))
+            if response.status.is_success() && !["GET", "OPTIONS"].contains(&method) =>
+        {
             Some(format!(
                 "{method} {path}: {} {}",
-                answer.status,
-                answer.text()
+                response.status,
+                response.text()
             ))
         }
         Ok(Ok(_)) => None,
         Ok(Err(fault)) => Some(format!("{method} {path}: {fault}")),
-        Err(_) => Some(format!("{method} {path}: no answer")),
+        Err(_) => Some(format!("{method} {path}: no response")),
     }
 }
 
@@ -127,7 +129,7 @@ fn query(random: &mut StdRng) -> String {
     queries[random.random_range(0..queries.len())].to_owned()
 }
 
-/// One connection that sends random bytes, or half a greeting, and may hang up at once.
+/// Opens a connection that sends random bytes or half a ClientHello, and may close immediately.
 async fn outside(address: &str, seed: u64) {
     let mut random = StdRng::seed_from_u64(seed);
     let mut bytes = vec![0; random.random_range(0..2_000)];
@@ -138,10 +140,10 @@ async fn outside(address: &str, seed: u64) {
     let Ok(mut stream) = TcpStream::connect(address).await else {
         return;
     };
-    // A server that hangs up early is within its rights.
+    // The server may close the connection early.
     if stream.write_all(&bytes).await.is_ok() && seed.is_multiple_of(2) {
-        let mut answer = [0; 64];
-        let read = stream.read(&mut answer);
+        let mut response = [0; 64];
+        let read = stream.read(&mut response);
         drop(tokio::time::timeout(Duration::from_millis(200), read).await);
     }
 }

@@ -1,30 +1,30 @@
-//! Certificates that are out of date or of another house, and no certificate at all.
+//! Clients with an expired certificate, one from another CA, or none at all.
 
-use e2e::{Cluster, Outcome, connect, forge};
+use e2e::{TestCluster, TestResult, certificates, connect};
 use kube::Client;
 
 const TASKS: &str = "/apis/stoa.dev/v1/tasks";
 
-/// Years in which a certificate is good, and ones that are over.
+/// Validity periods, as years: one current and one expired.
 const GOOD: (i32, i32) = (2024, 2040);
-const OVER: (i32, i32) = (2020, 2021);
+const EXPIRED: (i32, i32) = (2020, 2021);
 
-/// None of them learns anything but the version.
-pub(super) async fn refused(cluster: &Cluster) -> Outcome<()> {
+/// Checks that such clients can read nothing but the version.
+pub(super) async fn refused(cluster: &TestCluster) -> TestResult<()> {
     let (own, root) = (cluster.pki_dir(), cluster.root());
     let foreign = root.join("foreign-pki");
-    forge::foreign_authority(&foreign)?;
+    certificates::foreign_ca(&foreign)?;
     let kubeconfig = cluster.kubeconfig("s1");
-    let identity = async |authority, folder: &str, years| {
-        let (certificate, key) = forge::administrator(authority, &root.join(folder), years)?;
+    let identity = async |ca, dir: &str, years| {
+        let (certificate, key) = certificates::administrator(ca, &root.join(dir), years)?;
         connect::with_identity(&kubeconfig, &certificate, &key).await
     };
-    // The forge works: what it signs with the right CA for the right time is accepted.
+    // Control: a test certificate with the right CA and validity period is accepted.
     let honest = identity(&own, "honest", GOOD).await?;
     assert_eq!(connect::get(&honest, TASKS).await?.status, 200);
 
     assert_refused(
-        &identity(&own, "expired", OVER).await?,
+        &identity(&own, "expired", EXPIRED).await?,
         "an expired certificate",
     )
     .await;
@@ -34,7 +34,7 @@ pub(super) async fn refused(cluster: &Cluster) -> Outcome<()> {
     )
     .await;
 
-    let stranger = connect::stranger(&kubeconfig).await?;
+    let stranger = connect::anonymous(&kubeconfig).await?;
     assert_eq!(connect::get(&stranger, TASKS).await?.status, 401);
     assert_eq!(
         connect::get(&stranger, "/api/v1/secrets").await?.status,
@@ -51,16 +51,16 @@ pub(super) async fn refused(cluster: &Cluster) -> Outcome<()> {
     Ok(())
 }
 
-/// The handshake fails, or the answer is 401.
+/// Asserts that the handshake fails or the response is 401.
 async fn assert_refused(client: &Client, what: &str) {
     match connect::get(client, TASKS).await {
-        Ok(answer) => assert_eq!(answer.status, 401, "{what}: {}", answer.text()),
+        Ok(response) => assert_eq!(response.status, 401, "{what}: {}", response.text()),
         Err(fault) => {
-            let said = fault.to_string().to_lowercase();
+            let output = fault.to_string().to_lowercase();
             let by_tls = ["certificate", "alert", "reset", "closed", "canceled"]
                 .iter()
-                .any(|w| said.contains(w));
-            assert!(by_tls, "{what}: refused for another reason: {said}");
+                .any(|w| output.contains(w));
+            assert!(by_tls, "{what}: refused for another reason: {output}");
         }
     }
 }

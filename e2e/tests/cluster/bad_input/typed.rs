@@ -1,6 +1,6 @@
-//! Manifests that are wrong, as a person applies them: `stoa apply` and kubectl say where and what.
+//! Invalid manifests: `stoa apply` and kubectl must report the location and the problem.
 
-use e2e::{Cluster, Outcome, command};
+use e2e::{TestCluster, TestResult, command};
 
 const GOOD: &str = "apiVersion: stoa.dev/v1
 kind: Task
@@ -9,8 +9,8 @@ spec: {framework: honest, command: [\"true\"]}
 ---
 ";
 
-/// A file after a good document, and words that `stoa apply` must say of it.
-struct Row {
+/// An invalid document that follows a valid one, and the text expected from `stoa apply`.
+struct BadManifestCase {
     what: &'static str,
     file: String,
     words: &'static [&'static str],
@@ -20,8 +20,8 @@ fn task(name: &str, spec: &str) -> String {
     format!("apiVersion: stoa.dev/v1\nkind: Task\nmetadata: {{name: {name}}}\nspec: {spec}\n")
 }
 
-fn rows() -> Vec<Row> {
-    let row = |what, file: String, words| Row { what, file, words };
+fn rows() -> Vec<BadManifestCase> {
+    let row = |what, file: String, words| BadManifestCase { what, file, words };
     vec![
         row(
             "malformed YAML",
@@ -79,8 +79,8 @@ fn rows() -> Vec<Row> {
     ]
 }
 
-/// Applies every row. The good document before the bad one is not applied either.
-pub(super) async fn refused(cluster: &Cluster) -> Outcome<()> {
+/// Applies every case and checks that the preceding valid document is not applied either.
+pub(super) async fn refused(cluster: &TestCluster) -> TestResult<()> {
     let mut faults = Vec::new();
     for row in rows() {
         let file = format!("{GOOD}{}", row.file);
@@ -102,7 +102,7 @@ pub(super) async fn refused(cluster: &Cluster) -> Outcome<()> {
         {
             continue;
         }
-        // kubectl applies what it can, so it is given the bad document alone.
+        // kubectl applies whatever is valid, so it gets only the invalid document.
         let output = cluster.kubectl(&["apply", "-f", "-"], &row.file).await?;
         if output.code != Some(1) || output.stderr.trim().is_empty() {
             faults.push(format!("kubectl apply of {}: {output:?}", row.what));

@@ -1,6 +1,6 @@
-//! Requests that are wrong: one line each, with the code and the words of the answer.
+//! Invalid requests, one per table row, with the expected status code and message.
 
-use e2e::{Outcome, connect, fault, objects};
+use e2e::{TestResult, connect, error, objects};
 use kube::Client;
 use serde_json::{Value, json};
 
@@ -8,7 +8,7 @@ const TASKS: &str = "/apis/stoa.dev/v1/namespaces/default/tasks";
 const TASK: &str = "/apis/stoa.dev/v1/namespaces/default/tasks/waits";
 const JSON: &str = "application/json";
 
-/// Changes to the spec of a good task, and what the answer (always 422) speaks of.
+/// Changes to a valid task's spec, and the text expected in the 422 response.
 const SPECS: &str = r#"
 a negative quantity                  | {"resources": {"cpus": "-1"}}                      | spec.resources + cpus
 an overflowing quantity              | {"resources": {"cpus": "99999999999999999999999E"}} | spec.resources + cpus
@@ -31,7 +31,7 @@ no run at all                        | {"retry": {"maxAttempts": 0}}            
 binding oneself                      | {"agent": "a1"}                                    | spec.agent
 "#;
 
-/// Changes to the whole of a good task, the code of the answer, and what it speaks of.
+/// Changes to a whole valid task, with the expected status code and text.
 const TASKS_CHANGED: &str = r#"
 another kind           | {"kind": "Widget"}                                            | 400 | Widget
 another version        | {"apiVersion": "stoa.dev/v9"}                                 | 400 | stoa.dev/v9
@@ -42,7 +42,7 @@ a bad label            | {"metadata": {"name": "bad", "labels": {"a b": "c"}}}  
 a name that is taken   | {"metadata": {"name": "waits"}}                               | 409 | already exists
 "#;
 
-/// Requests: method, path, media type, body, code, words. `T` stands for the collection of tasks.
+/// Requests: method, path, media type, body, expected code and text. `T` is the tasks collection.
 const REQUESTS: &str = r#"
 malformed YAML                       | POST   T                                | application/yaml | kind: Task {name: [ | 400 | line
 malformed JSON                       | POST   T                                | application/json | {"kind":            | 400 |
@@ -69,8 +69,8 @@ a delete of another object           | DELETE T/waits                          |
 a namespace that is not              | POST   /apis/stoa.dev/v1/namespaces/nowhere/tasks | application/json | {"apiVersion": "stoa.dev/v1", "kind": "Task", "metadata": {"name": "bad"}, "spec": {"framework": "honest", "command": ["true"]}} | 404 | nowhere
 "#;
 
-/// What is sent, and what is answered.
-struct Row {
+/// A request and its expected response.
+struct BadRequestCase {
     what: String,
     method: String,
     path: String,
@@ -80,14 +80,14 @@ struct Row {
     words: Vec<String>,
 }
 
-fn post(what: &str, media: &str, body: String, code: &str, words: &str) -> Row {
+fn post(what: &str, media: &str, body: String, code: &str, words: &str) -> BadRequestCase {
     let words = words
         .split(" + ")
         .filter(|word| !word.is_empty())
         .map(str::to_owned)
         .collect();
     let (method, path) = ("POST".to_owned(), TASKS.to_owned());
-    Row {
+    BadRequestCase {
         what: what.into(),
         method,
         path,
@@ -98,7 +98,7 @@ fn post(what: &str, media: &str, body: String, code: &str, words: &str) -> Row {
     }
 }
 
-/// The cells of each line.
+/// Splits each row of a table into cells.
 fn table(text: &'static str) -> impl Iterator<Item = Vec<&'static str>> {
     let lines = text.lines().filter(|line| !line.is_empty());
     lines.map(|line| line.split('|').map(str::trim).collect())
@@ -109,7 +109,7 @@ fn good_task() -> Value {
     json!({"apiVersion": "stoa.dev/v1", "kind": "Task", "metadata": {"name": "bad"}, "spec": spec})
 }
 
-/// The object with the entries of some JSON text laid over it.
+/// Merges the entries of a JSON text into the object.
 fn changed(mut object: Value, entries: &str) -> Value {
     let entries: Value = serde_json::from_str(entries).unwrap();
     for (key, value) in entries.as_object().unwrap() {
@@ -118,7 +118,7 @@ fn changed(mut object: Value, entries: &str) -> Value {
     object
 }
 
-fn rows() -> Vec<Row> {
+fn rows() -> Vec<BadRequestCase> {
     let specs = table(SPECS).map(|cells| {
         let mut task = good_task();
         task["spec"] = changed(task["spec"].take(), cells[1]);
@@ -139,7 +139,7 @@ fn rows() -> Vec<Row> {
         let path = path
             .strip_prefix('T')
             .map_or(path.to_owned(), |rest| format!("{TASKS}{rest}"));
-        Row {
+        BadRequestCase {
             method: method.into(),
             path,
             ..post(cells[0], cells[2], cells[3].into(), cells[4], cells[5])
@@ -160,7 +160,7 @@ fn rows() -> Vec<Row> {
     specs.chain(tasks).chain(requests).chain(bombs).collect()
 }
 
-/// Anchors of anchors: nine to the power of twelve words, if one were to write them out.
+/// Returns a "billion laughs" YAML document, whose anchors expand to 9^12 words.
 fn laughs() -> String {
     let mut text = "a0: &a0 [x, x, x, x, x, x, x, x, x]\n".to_owned();
     for level in 1..12 {
@@ -170,13 +170,13 @@ fn laughs() -> String {
     text
 }
 
-/// Sends every row, and what needs more than a row; tells of all that is not as promised.
-pub(super) async fn refused(client: &Client) -> Outcome<()> {
+/// Sends all table rows and the special cases, and reports every unexpected response.
+pub(super) async fn refused(client: &Client) -> TestResult<()> {
     let mut faults = Vec::new();
     for row in rows() {
-        let answer = connect::write(client, &row.method, &row.path, &row.media, row.body).await;
-        let (code, text) = match answer {
-            Ok(answer) => (answer.status.as_u16(), answer.text()),
+        let response = connect::write(client, &row.method, &row.path, &row.media, row.body).await;
+        let (code, text) = match response {
+            Ok(response) => (response.status.as_u16(), response.text()),
             Err(fault) => (0, fault.to_string()),
         };
         if code != row.code || !row.words.iter().all(|word| text.contains(word)) {
@@ -190,41 +190,42 @@ pub(super) async fn refused(client: &Client) -> Outcome<()> {
     faults.extend(stale_update(client).await.err().map(|f| f.to_string()));
     faults.extend(unknown_field(client).await.err().map(|f| f.to_string()));
     faults.extend(too_large(client).await.err().map(|f| f.to_string()));
-    fault::ensure(faults.is_empty(), || {
+    error::ensure(faults.is_empty(), || {
         format!(
-            "{} answers are not as promised:\n{}",
+            "{} unexpected responses:\n{}",
             faults.len(),
             faults.join("\n")
         )
     })
 }
 
-/// PUT of what somebody else has changed meanwhile, and of a version that has never been.
-async fn stale_update(client: &Client) -> Outcome<()> {
+/// PUT with a stale resourceVersion, and with one that never existed.
+async fn stale_update(client: &Client) -> TestResult<()> {
     let mut task = objects::tasks(client).get("waits").await?;
     for version in ["1", "99999999"] {
         task.metadata.resource_version = Some(version.to_owned());
         task.spec.priority = 5;
-        let answer = connect::write(client, "PUT", TASK, JSON, serde_json::to_vec(&task)?).await?;
-        let text = answer.text();
-        fault::ensure(
-            answer.status == 409 && text.contains("the object has been modified"),
-            || format!("an update at version {version}: {} {text}", answer.status),
+        let response =
+            connect::write(client, "PUT", TASK, JSON, serde_json::to_vec(&task)?).await?;
+        let text = response.text();
+        error::ensure(
+            response.status == 409 && text.contains("the object has been modified"),
+            || format!("an update at version {version}: {} {text}", response.status),
         )?;
     }
     Ok(())
 }
 
-/// An unknown field is an error if one asks for strictness, otherwise a warning, or nothing.
-async fn unknown_field(client: &Client) -> Outcome<()> {
+/// An unknown field is an error, a warning or ignored, depending on `fieldValidation`.
+async fn unknown_field(client: &Client) -> TestResult<()> {
     let mut body = good_task();
     body["spec"]["colour"] = json!("blue");
-    let ask = async |mode: &str| {
+    let request = async |mode: &str| {
         let path = format!("{TASKS}?dryRun=All&fieldValidation={mode}");
         connect::write(client, "POST", &path, JSON, body.to_string()).await
     };
-    let strict = ask("Strict").await?;
-    fault::ensure(
+    let strict = request("Strict").await?;
+    error::ensure(
         strict.status == 400 && strict.text().contains(r#"unknown field \"spec.colour\""#),
         || {
             format!(
@@ -234,16 +235,16 @@ async fn unknown_field(client: &Client) -> Outcome<()> {
             )
         },
     )?;
-    let warned = ask("Warn").await?;
+    let warned = request("Warn").await?;
     let warning = warned.warnings.iter().any(|w| w.contains("spec.colour"));
-    fault::ensure(warned.status == 201 && warning, || {
+    error::ensure(warned.status == 201 && warning, || {
         format!(
             "an unknown field, warn: {} {:?}",
             warned.status, warned.warnings
         )
     })?;
-    let ignored = ask("Ignore").await?;
-    fault::ensure(ignored.status == 201 && ignored.warnings.is_empty(), || {
+    let ignored = request("Ignore").await?;
+    error::ensure(ignored.status == 201 && ignored.warnings.is_empty(), || {
         format!(
             "an unknown field, ignore: {} {:?}",
             ignored.status, ignored.warnings
@@ -251,12 +252,12 @@ async fn unknown_field(client: &Client) -> Outcome<()> {
     })
 }
 
-async fn too_large(client: &Client) -> Outcome<()> {
+async fn too_large(client: &Client) -> TestResult<()> {
     let mut body = good_task();
     body["spec"]["env"] = json!({"BIG": "x".repeat(5_000_000)});
-    let answer = connect::write(client, "POST", TASKS, JSON, body.to_string()).await?;
-    let text: String = answer.text().chars().take(200).collect();
-    fault::ensure(answer.status == 413, || {
-        format!("5 MB: {} {text}", answer.status)
+    let response = connect::write(client, "POST", TASKS, JSON, body.to_string()).await?;
+    let text: String = response.text().chars().take(200).collect();
+    error::ensure(response.status == 413, || {
+        format!("5 MB: {} {text}", response.status)
     })
 }

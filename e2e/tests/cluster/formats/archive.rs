@@ -1,19 +1,20 @@
-//! Unpacks `.tar.gz` files of folders and files with short names. Of a file that ends in many zeros the
-//! archive lacks these (GNU's sparse files, with one part): to inflate them takes a test half a minute.
+//! Unpacks `.tar.gz` archives of directories and files with short names. Trailing zeros of a file
+//! are stored sparsely (GNU sparse format, one data region), since inflating them would take half a
+//! minute.
 
 use std::fs::{self, File, Permissions};
 use std::io::{Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use e2e::{Fault, Outcome};
+use e2e::{TestError, TestResult};
 use flate2::read::GzDecoder;
 
-/// Heads and contents are padded to this.
+/// The tar block size.
 const BLOCK: usize = 512;
 
-/// Unpacks an archive into a folder.
-pub(super) fn unpack(archive: &Path, into: &Path) -> Outcome<()> {
+/// Unpacks an archive into a directory.
+pub(super) fn unpack(archive: &Path, into: &Path) -> TestResult<()> {
     let mut tar = GzDecoder::new(File::open(archive)?);
     let mut head = [0; BLOCK];
     loop {
@@ -35,18 +36,18 @@ pub(super) fn unpack(archive: &Path, into: &Path) -> Outcome<()> {
                     file.set_len(octal(&head[483..495])?)?;
                 }
             }
-            kind => return Err(Fault::new(format!("{name}: an entry of kind {kind}"))),
+            kind => return Err(TestError::new(format!("{name}: an entry of kind {kind}"))),
         }
         let mode = u32::try_from(octal(&head[100..108])?)?;
         fs::set_permissions(&path, Permissions::from_mode(mode))?;
     }
 }
 
-fn text(field: &[u8]) -> Outcome<&str> {
+fn text(field: &[u8]) -> TestResult<&str> {
     let end = field.iter().position(|byte| *byte == 0);
     Ok(std::str::from_utf8(&field[..end.unwrap_or(field.len())])?)
 }
 
-fn octal(field: &[u8]) -> Outcome<u64> {
+fn octal(field: &[u8]) -> TestResult<u64> {
     Ok(u64::from_str_radix(text(field)?.trim(), 8)?)
 }

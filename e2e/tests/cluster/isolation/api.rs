@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use e2e::{Outcome, connect, fault};
+use e2e::{TestResult, connect, error};
 use futures::{StreamExt, TryStreamExt, stream};
-use objects::running::{INSIDE, QUESTIONS};
+use objects::task_subresources::{SESSION_SUBRESOURCES, STREAM_SUBRESOURCES};
 use serde_json::{Value, json};
 
-use super::transport::{Client, Request, Transport};
+use super::transport::{IsolationClient, IsolationRequest, IsolationTransport};
 use super::{A, B, MARKER, OWN, check};
 
-/// Most of them are watches, which wait for their timeout.
+/// Concurrent requests. Most are watches, which wait for their timeout.
 const AT_A_TIME: usize = 96;
 
 /// The response for a cluster-scoped resource below a namespace.
@@ -25,9 +25,13 @@ const REPRESENTATIONS: [&str; 5] = [
      application/json;as=PartialObjectMetadata;v=v1;g=meta.k8s.io",
 ];
 
-const TRANSPORTS: [Transport; 3] = [Transport::Http1, Transport::Http2, Transport::WebSocket];
+const TRANSPORTS: [IsolationTransport; 3] = [
+    IsolationTransport::Http1,
+    IsolationTransport::Http2,
+    IsolationTransport::WebSocket,
+];
 
-/// A resource or subresource of discovery.
+/// A resource or subresource from discovery.
 #[derive(Debug)]
 pub(super) struct Resource {
     pub(super) group_version: String,
@@ -67,7 +71,7 @@ fn text(value: &Value) -> String {
     value.as_str().unwrap().to_owned()
 }
 
-pub(super) async fn discover(admin: &kube::Client) -> Outcome<Vec<Resource>> {
+pub(super) async fn discover(admin: &kube::Client) -> TestResult<Vec<Resource>> {
     let groups = connect::get_json(admin, "/apis").await?;
     let versions = items(&groups["groups"]).flat_map(|group| items(&group["versions"]));
     let versions = versions.map(|version| text(&version["groupVersion"]));
@@ -89,11 +93,12 @@ pub(super) async fn discover(admin: &kube::Client) -> Outcome<Vec<Resource>> {
     Ok(found)
 }
 
-/// All requests. Representations and transports take turns, so that each resource and each kind of read meets all.
+/// Builds all requests. Representations and transports rotate, so that each resource and each kind
+/// of read is tried with all of them.
 pub(super) async fn requests(
     admin: &kube::Client,
     resources: &[Resource],
-) -> Outcome<Vec<Request>> {
+) -> TestResult<Vec<IsolationRequest>> {
     let mut all = Vec::new();
     for resource in resources {
         if resource.has("list") {
@@ -102,7 +107,7 @@ pub(super) async fn requests(
         all.extend(of_objects(resource));
     }
     let paths = connect::get_json(admin, "/").await?;
-    all.extend(items(&paths["paths"]).map(|path| Request::get(text(path))));
+    all.extend(items(&paths["paths"]).map(|path| IsolationRequest::get(text(path))));
     all.extend(undiscovered());
     let mut watches = 0;
     for (n, request) in all.iter_mut().enumerate() {
@@ -118,7 +123,7 @@ pub(super) async fn requests(
 }
 
 /// Lists and watches with every selector that A's object matches.
-async fn reads(admin: &kube::Client, resource: &Resource) -> Outcome<Vec<Request>> {
+async fn reads(admin: &kube::Client, resource: &Resource) -> TestResult<Vec<IsolationRequest>> {
     let in_a = resource.collection(resource.namespaced.then_some(A));
     let page = connect::get_json(admin, &format!("{in_a}?limit=1")).await?;
     let revision = text(&page["metadata"]["resourceVersion"]);
@@ -139,23 +144,30 @@ async fn reads(admin: &kube::Client, resource: &Resource) -> Outcome<Vec<Request
     for namespace in [Some(B), Some(A), None] {
         let collection = resource.collection(namespace);
         let is_own = namespace == Some(B) && resource.namespaced;
-        // B is refused elsewhere before the form of a read matters.
+        // Outside its own namespace, B is rejected before the form of a read matters.
         let forms = forms.iter().step_by(if is_own { 1 } else { 3 });
         for (form, selector) in forms.flat_map(|form| selectors.iter().map(move |one| (form, one)))
         {
-            all.push(Request::get(format!(
+            all.push(IsolationRequest::get(format!(
                 "{collection}{form}&{selector}&includeObject=Object"
             )));
         }
         let root = root(&resource.group_version);
         let legacy = collection.replacen(&root, &format!("{root}/watch"), 1);
-        all.extend(["", "/x"].map(|name| Request::get(format!("{legacy}{name}?timeoutSeconds=2"))));
+        all.extend(
+            ["", "/x"]
+                .map(|name| IsolationRequest::get(format!("{legacy}{name}?timeoutSeconds=2"))),
+        );
     }
     Ok(all)
 }
 
 /// Label selectors, and a field selector for each field of A's object that the server can select by.
-async fn selectors(admin: &kube::Client, resource: &Resource, in_a: &str) -> Outcome<Vec<String>> {
+async fn selectors(
+    admin: &kube::Client,
+    resource: &Resource,
+    in_a: &str,
+) -> TestResult<Vec<String>> {
     let mut found = vec![
         "labelSelector=".to_owned(),
         "labelSelector=app%3Dx".to_owned(),
@@ -168,13 +180,13 @@ async fn selectors(admin: &kube::Client, resource: &Resource, in_a: &str) -> Out
     leaves("", object.unwrap_or(&list["items"][0]), &mut fields);
     for field in fields.iter().filter(|field| !field.contains(MARKER)) {
         let selector = format!("fieldSelector={field}");
-        let answer = connect::get(admin, &format!("{in_a}?{selector}")).await?;
-        found.extend(answer.status.is_success().then_some(selector));
+        let response = connect::get(admin, &format!("{in_a}?{selector}")).await?;
+        found.extend(response.status.is_success().then_some(selector));
     }
     Ok(found)
 }
 
-/// `path=value` for each plain word in an object.
+/// Collects `path=value` for each simple string in an object.
 fn leaves(path: &str, value: &Value, found: &mut Vec<String>) {
     let is_plain = |text: &str| {
         text.chars()
@@ -191,11 +203,12 @@ fn leaves(path: &str, value: &Value, found: &mut Vec<String>) {
     }
 }
 
-/// Every other verb, by itself and in a transaction. In B, where they would succeed, writes are dry runs.
-fn of_objects(resource: &Resource) -> Vec<Request> {
+/// Builds requests for every other verb, alone and in a transaction. Writes in B, which would
+/// succeed, are dry runs.
+fn of_objects(resource: &Resource) -> Vec<IsolationRequest> {
     let mut all = Vec::new();
     let name = if resource.namespaced { "x" } else { A };
-    // It names A wherever it is sent.
+    // The body names namespace A, whatever the path.
     let body = json!({"metadata": {"name": name, "namespace": A, "labels": {"app": "taken"}}});
     for namespace in [Some(B), Some(A), None] {
         let query = if namespace == Some(B) && resource.namespaced {
@@ -218,7 +231,11 @@ fn of_objects(resource: &Resource) -> Vec<Request> {
                 "deletecollection" => ("DELETE", &collection, &Value::Null),
                 other => panic!("the verb {other} has no request here"),
             };
-            all.push(Request::new(method, format!("{path}{query}"), body));
+            all.push(IsolationRequest::new(
+                method,
+                format!("{path}{query}"),
+                body,
+            ));
         }
         for verb in ["create", "update", "patch", "apply", "delete"] {
             let operation = json!({
@@ -226,7 +243,7 @@ fn of_objects(resource: &Resource) -> Vec<Request> {
                 "name": name, "subresource": resource.subresource, "verb": verb, "body": body,
             });
             let whole = json!({"apiVersion": "stoa.dev/v1", "kind": "Transaction", "operations": [operation]});
-            all.push(Request::new(
+            all.push(IsolationRequest::new(
                 "POST",
                 format!("/apis/stoa.dev/v1/transactions{query}"),
                 &whole,
@@ -237,11 +254,11 @@ fn of_objects(resource: &Resource) -> Vec<Request> {
 }
 
 /// The routes that discovery does not list.
-fn undiscovered() -> Vec<Request> {
-    let of_tasks = QUESTIONS
+fn undiscovered() -> Vec<IsolationRequest> {
+    let of_tasks = STREAM_SUBRESOURCES
         .iter()
         .map(|one| one.name)
-        .chain(INSIDE.iter().copied());
+        .chain(SESSION_SUBRESOURCES.iter().copied());
     let of_tasks = of_tasks.map(|sub| format!("tasks/x/{sub}"));
     let of_cluster = apiserver::CLUSTER_ROUTES.map(|route| route.replace('/', "/a1/"));
     let routes = of_tasks.chain(of_cluster).chain(["usage".to_owned()]);
@@ -255,29 +272,33 @@ fn undiscovered() -> Vec<Request> {
         paths.extend(places.map(|place| format!("/apis/stoa.dev/v1{place}/{route}")));
     }
     let methods = |path: String| {
-        ["GET", "POST", "DELETE"].map(|method| Request::new(method, path.clone(), &Value::Null))
+        ["GET", "POST", "DELETE"]
+            .map(|method| IsolationRequest::new(method, path.clone(), &Value::Null))
     };
     paths.into_iter().flat_map(methods).collect()
 }
 
-/// Sends the requests. What concerns A by its path must also be refused, because not every response would show the
-/// marker.
-pub(super) async fn send_all(client: &Client, requests: &[Request]) -> Outcome<()> {
-    let send = async |request: &Request| {
+/// Sends the requests. Those with A in their path must also be rejected, because not every response
+/// would contain the marker.
+pub(super) async fn send_all(
+    client: &IsolationClient,
+    requests: &[IsolationRequest],
+) -> TestResult<()> {
+    let send = async |request: &IsolationRequest| {
         let (code, response) = client.send(request).await?;
         check(request, &response)?;
         let is_foreign = request.path.contains(&format!("/namespaces/{A}"));
-        fault::ensure(
+        error::ensure(
             !is_foreign || code == 403 || response.contains(NO_ROUTE),
             || format!("{request:?}: {code} {response}"),
         )?;
         let is_live = response.contains(OWN) && response.contains("MODIFIED");
-        Outcome::Ok(is_live.then_some((request.transport, request.accept)))
+        TestResult::Ok(is_live.then_some((request.transport, request.accept)))
     };
     let sent = stream::iter(requests).map(send).buffer_unordered(AT_A_TIME);
     let live: Vec<_> = sent.try_collect().await?;
     let live: BTreeSet<_> = live.into_iter().flatten().collect();
-    fault::ensure(
+    error::ensure(
         live.len() == TRANSPORTS.len() * REPRESENTATIONS.len(),
         || format!("B saw its own changes only through {live:?}"),
     )

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use e2e::mesos::http::{Request, Socket};
-use e2e::{Outcome, fault};
+use e2e::mesos::http::{RawHttpConnection, RawHttpRequest};
+use e2e::{TestResult, error};
 use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
-use super::tenant::Tenant;
+use super::tenant::IsolationTenant;
 use super::{A, B, MARKER, OWN, check};
 
 /// How long a stream is read. A changes several times meanwhile.
@@ -26,56 +26,59 @@ const SCHEDULER_CALLS: [&str; 6] = [
 
 /// A subscribed framework of A.
 #[derive(Debug)]
-pub(super) struct Framework {
+pub(super) struct SubscribedFramework {
     pub(super) id: String,
-    reader: JoinHandle<Outcome<usize>>,
+    reader: JoinHandle<TestResult<usize>>,
 }
 
-impl Drop for Framework {
+impl Drop for SubscribedFramework {
     fn drop(&mut self) {
         self.reader.abort();
     }
 }
 
-fn call(path: &str, body: &Value) -> Request {
-    Request::new("POST", path, body.to_string().into())
+fn call(path: &str, body: &Value) -> RawHttpRequest {
+    RawHttpRequest::new("POST", path, body.to_string().into())
         .with("Content-Type", "application/json")
         .with("Accept", "application/json")
 }
 
-fn sent_by(tenant: &Tenant, request: Request) -> Request {
+fn sent_by(tenant: &IsolationTenant, request: RawHttpRequest) -> RawHttpRequest {
     request.with("Authorization", &format!("Bearer {}", tenant.token))
 }
 
-pub(super) async fn subscribe(address: &str, a: &Tenant) -> Outcome<Framework> {
-    // The id is made of the name, and B sends the id.
+pub(super) async fn subscribe(
+    address: &str,
+    a: &IsolationTenant,
+) -> TestResult<SubscribedFramework> {
+    // The framework ID is derived from the name, and B sends the ID.
     let info = json!({"user": MARKER, "hostname": MARKER, "name": "of-a", "role": a.name, "failover_timeout": 600});
     let body = json!({"type": "SUBSCRIBE", "subscribe": {"framework_info": info}});
-    let mut socket = Socket::open(address).await?;
+    let mut socket = RawHttpConnection::open(address).await?;
     socket
         .send(&sent_by(a, call("/api/v1/scheduler", &body)).bytes())
         .await?;
-    let first = socket.beginning().await?.expect(200)?.text();
+    let first = socket.response_start().await?.expect(200)?.text();
     let record = first.split_once('\n').unwrap().1;
     let event: Value = serde_json::Deserializer::from_str(record)
         .into_iter()
         .next()
         .unwrap()?;
     let id = &event["subscribed"]["framework_id"]["value"];
-    Ok(Framework {
+    Ok(SubscribedFramework {
         id: id.as_str().unwrap().to_owned(),
         reader: tokio::spawn(async move { socket.rest().await }),
     })
 }
 
-/// Every request, aimed at A's framework, task, role and agent.
-fn requests(framework: &str) -> Vec<Request> {
+/// Builds every request, targeting A's framework, task, role and agent.
+fn requests(framework: &str) -> Vec<RawHttpRequest> {
     let mut all = Vec::new();
     let form = format!("frameworkId={framework}&framework_id={framework}&slaveId=a1&slave_id=a1");
     for path in master::paths() {
         let paths = [path.to_owned(), format!("{path}?{form}")];
-        all.extend(paths.map(|path| Request::new("GET", &path, Vec::new())));
-        let post = Request::new("POST", path, form.clone().into());
+        all.extend(paths.map(|path| RawHttpRequest::new("GET", &path, Vec::new())));
+        let post = RawHttpRequest::new("POST", path, form.clone().into());
         all.push(post.with("Content-Type", "application/x-www-form-urlencoded"));
     }
     let id = json!({"value": framework});
@@ -94,10 +97,10 @@ fn requests(framework: &str) -> Vec<Request> {
     all
 }
 
-async fn send(address: &str, request: &Request) -> Outcome<String> {
-    let mut socket = Socket::open(address).await?;
+async fn send(address: &str, request: &RawHttpRequest) -> TestResult<String> {
+    let mut socket = RawHttpConnection::open(address).await?;
     socket.send(&request.bytes()).await?;
-    let beginning = socket.beginning().await?;
+    let beginning = socket.response_start().await?;
     let mut response = format!("{}{}", beginning.head, beginning.text());
     if beginning.head.is_chunked() {
         let rest = async {
@@ -114,12 +117,16 @@ async fn send(address: &str, request: &Request) -> Outcome<String> {
     Ok(response)
 }
 
-pub(super) async fn send_all(address: &str, b: &Tenant, framework: &str) -> Outcome<()> {
+pub(super) async fn send_all(
+    address: &str,
+    b: &IsolationTenant,
+    framework: &str,
+) -> TestResult<()> {
     let requests = requests(framework).into_iter();
     let requests = requests.flat_map(|request| [sent_by(b, request.clone()), request]);
     let sent = stream::iter(requests).map(async |request| send(address, &request).await);
     let responses: Vec<String> = sent.buffer_unordered(8).try_collect().await?;
-    fault::ensure(responses.iter().any(|one| one.contains(OWN)), || {
+    error::ensure(responses.iter().any(|one| one.contains(OWN)), || {
         "B saw nothing of its own".to_owned()
     })
 }

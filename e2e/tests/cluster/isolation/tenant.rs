@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use e2e::{Outcome, connect, fault, wait};
+use e2e::{TestResult, connect, error, wait};
 use kube::Client;
 use serde_json::{Value, json};
 
@@ -14,15 +14,17 @@ use super::api::Resource;
 const ROUND: &str = "round";
 
 #[derive(Debug)]
-pub(super) struct Tenant {
+pub(super) struct IsolationTenant {
     pub(super) name: &'static str,
-    /// Of the service account `x`, which administers the namespace and may run Mesos frameworks.
+    /// Token of the service account `x`, which administers the namespace and may run Mesos
+    /// frameworks.
     pub(super) token: String,
     /// Group version and plural of each object `x`.
     objects: Vec<(String, String)>,
 }
 
-/// What a valid object needs beside its metadata. Kinds that need nothing have no entry.
+/// Returns the fields that a valid object needs besides its metadata. Kinds that need none have no
+/// entry.
 fn sample(resource: &Resource, namespace: &str, marker: &str) -> Value {
     let resources = json!({"cpus": "0.1", "mem": "32Mi"});
     let script = format!("echo {marker}; exec sleep 600");
@@ -55,23 +57,23 @@ fn binding(namespace: &str, role: &str) -> Value {
     })
 }
 
-async fn create(admin: &Client, path: &str, object: &Value) -> Outcome<Value> {
+async fn create(admin: &Client, path: &str, object: &Value) -> TestResult<Value> {
     let body = object.to_string();
-    let answer = connect::write(admin, "POST", path, "application/json", body).await?;
+    let response = connect::write(admin, "POST", path, "application/json", body).await?;
     // Two resources may serve the same objects.
-    fault::ensure(matches!(answer.status.as_u16(), 200 | 201 | 409), || {
-        format!("{path} needs a sample in this file: {}", answer.text())
+    error::ensure(matches!(response.status.as_u16(), 200 | 201 | 409), || {
+        format!("{path} needs a sample in this file: {}", response.text())
     })?;
-    Ok(answer.json())
+    Ok(response.json())
 }
 
-impl Tenant {
+impl IsolationTenant {
     pub(super) async fn fill(
         admin: &Client,
         resources: &[Resource],
         name: &'static str,
         marker: &str,
-    ) -> Outcome<Self> {
+    ) -> TestResult<Self> {
         let named = json!({"metadata": {"name": name, "annotations": {"marker": marker}}});
         create(admin, "/api/v1/namespaces", &named).await?;
         let pool = json!({"metadata": {"name": name}, "spec": {"namespaces": [name]}});
@@ -94,7 +96,7 @@ impl Tenant {
             let path = format!("/apis/stoa.dev/v1/namespaces/{name}/tasks");
             let path = format!("{path}?fieldSelector=status.state=Running");
             let running = connect::get_json(admin, &path).await?;
-            fault::ensure(running["items"][1].is_object(), || running.to_string())
+            error::ensure(running["items"][1].is_object(), || running.to_string())
         })
         .await?;
         Ok(Self {
@@ -104,8 +106,8 @@ impl Tenant {
         })
     }
 
-    /// Changes every object `x`, again and again.
-    pub(super) async fn change(&self, admin: &Client) -> Outcome<Infallible> {
+    /// Updates every object `x` in a loop.
+    pub(super) async fn change(&self, admin: &Client) -> TestResult<Infallible> {
         let mut rounds = tokio::time::interval(Duration::from_millis(500));
         rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
@@ -123,12 +125,12 @@ impl Tenant {
         }
     }
 
-    /// The objects, without what changes by itself. Offers and the cluster's events come and go.
+    /// Returns the objects without their volatile fields. Offers and cluster events are omitted.
     pub(super) async fn snapshot(
         &self,
         admin: &Client,
         resources: &[Resource],
-    ) -> Outcome<BTreeMap<String, Value>> {
+    ) -> TestResult<BTreeMap<String, Value>> {
         let mut found = BTreeMap::new();
         for resource in resources.iter().filter(|one| one.is_filled()) {
             let collection = resource.collection(Some(self.name));
@@ -142,8 +144,8 @@ impl Tenant {
                     object["metadata"][field].take();
                 }
                 object["metadata"]["annotations"][ROUND].take();
-                let lasting = ["state", "attempt", "endedAt"];
-                object["status"] = json!(lasting.map(|field| &object["status"][field]));
+                let stable = ["state", "attempt", "endedAt"];
+                object["status"] = json!(stable.map(|field| &object["status"][field]));
                 found.insert(format!("{collection}/{name}"), object);
             }
         }

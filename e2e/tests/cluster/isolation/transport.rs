@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use e2e::cluster::Cluster;
-use e2e::{Outcome, wait};
+use e2e::cluster::TestCluster;
+use e2e::{TestResult, wait};
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -24,29 +24,29 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const CLOSE: u8 = 0x88;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Transport {
+pub(super) enum IsolationTransport {
     Http1,
     Http2,
     WebSocket,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Request {
+pub(super) struct IsolationRequest {
     pub(super) method: &'static str,
     pub(super) path: String,
     pub(super) accept: &'static str,
-    pub(super) transport: Transport,
+    pub(super) transport: IsolationTransport,
     body: String,
 }
 
-impl Request {
+impl IsolationRequest {
     pub(super) fn new(method: &'static str, path: String, body: &Value) -> Self {
         let body = (!body.is_null()).then(|| body.to_string());
         Self {
             method,
             path,
             accept: "application/json",
-            transport: Transport::Http2,
+            transport: IsolationTransport::Http2,
             body: body.unwrap_or_default(),
         }
     }
@@ -58,14 +58,14 @@ impl Request {
 
 /// A client of one server.
 #[derive(Debug)]
-pub(super) struct Client {
+pub(super) struct IsolationClient {
     address: String,
     token: String,
     tls: Arc<ClientConfig>,
     http2: http2::SendRequest<Full<Bytes>>,
 }
 
-async fn dial(address: &str, tls: Arc<ClientConfig>) -> Outcome<TokioIo<TlsStream<TcpStream>>> {
+async fn dial(address: &str, tls: Arc<ClientConfig>) -> TestResult<TokioIo<TlsStream<TcpStream>>> {
     let socket = TcpStream::connect(address).await?;
     let name = ServerName::from(socket.peer_addr()?.ip());
     Ok(TokioIo::new(
@@ -73,8 +73,8 @@ async fn dial(address: &str, tls: Arc<ClientConfig>) -> Outcome<TokioIo<TlsStrea
     ))
 }
 
-impl Client {
-    pub(super) async fn new(cluster: &Cluster, server: &str, token: &str) -> Outcome<Self> {
+impl IsolationClient {
+    pub(super) async fn new(cluster: &TestCluster, server: &str, token: &str) -> TestResult<Self> {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(
             cluster.pki_dir().join("ca.crt"),
@@ -98,15 +98,15 @@ impl Client {
         })
     }
 
-    /// The status code, and the headers and body as text.
-    pub(super) async fn send(&self, request: &Request) -> Outcome<(u16, String)> {
+    /// Returns the status code, and the headers and body as text.
+    pub(super) async fn send(&self, request: &IsolationRequest) -> TestResult<(u16, String)> {
         let outcome = wait::at_most("the response", TIMEOUT, self.exchange(request)).await;
         let outcome = outcome.and_then(|inner| inner);
-        outcome.map_err(|fault| fault.while_doing(&format!("{request:?}")))
+        outcome.map_err(|fault| fault.context(&format!("{request:?}")))
     }
 
-    async fn exchange(&self, request: &Request) -> Outcome<(u16, String)> {
-        let response = if request.transport == Transport::Http2 {
+    async fn exchange(&self, request: &IsolationRequest) -> TestResult<(u16, String)> {
+        let response = if request.transport == IsolationTransport::Http2 {
             self.http2
                 .clone()
                 .send_request(self.encode(request)?)
@@ -128,7 +128,7 @@ impl Client {
         Ok((code, headers + &String::from_utf8_lossy(&body)))
     }
 
-    fn encode(&self, request: &Request) -> Outcome<http::Request<Full<Bytes>>> {
+    fn encode(&self, request: &IsolationRequest) -> TestResult<http::Request<Full<Bytes>>> {
         let media = match request.method {
             "PATCH" => "application/merge-patch+json",
             _ => "application/json",
@@ -139,9 +139,11 @@ impl Client {
             .header("accept", request.accept)
             .header("content-type", media);
         let head = match request.transport {
-            Transport::Http2 => head.uri(format!("https://{}{}", self.address, request.path)),
-            Transport::Http1 => head.uri(&request.path).header("host", &self.address),
-            Transport::WebSocket => head
+            IsolationTransport::Http2 => {
+                head.uri(format!("https://{}{}", self.address, request.path))
+            }
+            IsolationTransport::Http1 => head.uri(&request.path).header("host", &self.address),
+            IsolationTransport::WebSocket => head
                 .uri(&request.path)
                 .header("host", &self.address)
                 .header("connection", "Upgrade")
@@ -153,8 +155,8 @@ impl Client {
     }
 }
 
-/// The payloads of a server's frames, until it closes the WebSocket.
-async fn messages(mut socket: impl AsyncReadExt + Unpin) -> Outcome<Vec<u8>> {
+/// Reads the payloads of the server's frames until it closes the WebSocket.
+async fn messages(mut socket: impl AsyncReadExt + Unpin) -> TestResult<Vec<u8>> {
     let mut all = Vec::new();
     while socket.read_u8().await? != CLOSE {
         let length = match socket.read_u8().await? {

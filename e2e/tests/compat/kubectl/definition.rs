@@ -1,11 +1,11 @@
-//! A user's definition, by kubectl: versions, defaults, rules, columns, scale, selectable fields,
-//! and the texts of what is refused.
+//! Tests a CustomResourceDefinition through kubectl: versions, defaults, validation rules, printer
+//! columns, scale, selectable fields and error messages.
 
 use std::path::Path;
 
-use e2e::{Outcome, Plan};
+use e2e::{ClusterConfig, TestResult};
 
-use super::person::Person;
+use super::runner::KubectlRunner;
 
 const DEFINITION: &str = r#"
 apiVersion: apiextensions.k8s.io/v1
@@ -72,8 +72,8 @@ metadata: {name: nightly}
 spec: {cronSpec: '0 3 * * *'}
 ";
 
-/// What a person does with it, and what kubectl must say.
-const DAY: &str = r#"
+/// Commands on the custom resource and their expected output.
+const COMMANDS: &str = r#"
 wait crd/crontabs.stable.example.com --for=condition=established --timeout=10s => condition met
 get crontabs                                            =>
 api-resources --api-group=stable.example.com            => crontabs; ct; CronTab
@@ -89,7 +89,7 @@ scale ct/nightly --replicas=5                           => scaled
 get ct nightly -o jsonpath={.spec.replicas}/{.metadata.generation} => 5/2
 "#;
 
-/// What is refused, and in which words.
+/// Invalid objects and their expected error messages.
 const REFUSALS: [(&str, &str); 5] = [
     (
         r#"patch ct nightly --type=merge -p {"spec":{"image":"example.com/other"}}"#,
@@ -114,31 +114,31 @@ const REFUSALS: [(&str, &str); 5] = [
 ];
 
 pub(crate) fn behaves_as_in_kubernetes(_: &Path) {
-    Person::works(Plan::new(1, 0), lives);
+    KubectlRunner::with_cluster(ClusterConfig::new(1, 0), lifecycle);
 }
 
-async fn lives(person: &Person) -> Outcome<()> {
-    person
+async fn lifecycle(kubectl: &KubectlRunner) -> TestResult<()> {
+    kubectl
         .expect_of(
             "create -f -",
             DEFINITION,
             &["crontabs.stable.example.com created"],
         )
         .await?;
-    person.follows(DAY, CRONTAB).await?;
+    kubectl.run_script(COMMANDS, CRONTAB).await?;
     for (words, text) in REFUSALS {
-        person.refused(words, "", text).await?;
+        kubectl.refused(words, "", text).await?;
     }
     let typo = CRONTAB.replace("cronSpec", "cronspec");
-    person
+    kubectl
         .refused("apply -f -", &typo, "unknown field \"spec.cronspec\"")
         .await?;
     let broken = DEFINITION.replace("self.image.startsWith", "self.imag.startsWith");
-    person
+    kubectl
         .refused("apply -f -", &broken, "undefined field 'imag'")
         .await?;
-    person
+    kubectl
         .expect("delete crd crontabs.stable.example.com", &["deleted"])
         .await?;
-    person.refused("get crontabs", "", "(NotFound)").await
+    kubectl.refused("get crontabs", "", "(NotFound)").await
 }

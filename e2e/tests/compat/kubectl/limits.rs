@@ -1,10 +1,10 @@
-//! Quotas, limit ranges, policies and webhooks, as kubectl sets them up and runs into them.
+//! Tests resource quotas, limit ranges, admission policies and webhooks through kubectl.
 
 use std::path::Path;
 
-use e2e::{Outcome, Plan};
+use e2e::{ClusterConfig, TestResult};
 
-use super::person::Person;
+use super::runner::KubectlRunner;
 
 const SETUP: &str = "
 apiVersion: v1
@@ -50,42 +50,42 @@ fn task(name: &str, priority: i64) -> String {
 }
 
 pub(crate) fn are_met_as_in_kubernetes(_: &Path) {
-    Person::works(Plan::new(1, 0), async |person| {
-        are_set(person).await?;
-        writes(person).await
+    KubectlRunner::with_cluster(ClusterConfig::new(1, 0), async |kubectl| {
+        are_set(kubectl).await?;
+        writes(kubectl).await
     });
 }
 
-async fn are_set(person: &Person) -> Outcome<()> {
+async fn are_set(kubectl: &KubectlRunner) -> TestResult<()> {
     let made = &[
         "resourcequota/q created",
         "limitrange/r created",
         "nobody created",
     ];
-    person.expect_of("apply -f -", SETUP, made).await?;
-    person
+    kubectl.expect_of("apply -f -", SETUP, made).await?;
+    kubectl
         .expect_of(
             "apply -f -",
             SETUP,
             &["limitrange/r unchanged", "everywhere unchanged"],
         )
         .await?;
-    person
+    kubectl
         .expect(
             "get quota",
             &["NAME", "REQUEST", "count/tasks.stoa.dev: 0/2"],
         )
         .await?;
-    person
+    kubectl
         .expect(
             "describe quota q",
             &["count/tasks.stoa.dev", "Used", "Hard"],
         )
         .await?;
-    person
+    kubectl
         .expect("describe limits r", &["Task", "100m"])
         .await?;
-    person
+    kubectl
         .expect(
             "get validatingadmissionpolicies,validatingwebhookconfigurations",
             &["modest", "nobody"],
@@ -93,39 +93,43 @@ async fn are_set(person: &Person) -> Outcome<()> {
         .await
 }
 
-/// What defaults, a policy, a quota and an unreachable webhook do to writes.
-async fn writes(person: &Person) -> Outcome<()> {
-    person
+/// Checks how defaults, a policy, a quota and an unreachable webhook affect writes.
+async fn writes(kubectl: &KubectlRunner) -> TestResult<()> {
+    kubectl
         .expect_of("create -f -", &task("a", 1), &["a created"])
         .await?;
-    person.expect("get task a -o yaml", &["cpus: 100m"]).await?;
+    kubectl
+        .expect("get task a -o yaml", &["cpus: 100m"])
+        .await?;
     let denied =
         "ValidatingAdmissionPolicy 'modest' with binding 'everywhere' denied request: stay modest";
-    person.refused("create -f -", &task("b", 9), denied).await?;
-    person
+    kubectl
+        .refused("create -f -", &task("b", 9), denied)
+        .await?;
+    kubectl
         .refused(
             "patch task a --type=merge -p {\"spec\":{\"priority\":9}}",
             "",
             denied,
         )
         .await?;
-    person
+    kubectl
         .expect_of("create -f -", &task("b", 1), &["b created"])
         .await?;
     let exceeded = "(Forbidden): error when creating \"STDIN\": tasks.stoa.dev \"c\" is forbidden: exceeded quota: q, \
                     requested: count/tasks.stoa.dev=1, used: count/tasks.stoa.dev=2, limited: count/tasks.stoa.dev=2";
-    person
+    kubectl
         .refused("create -f -", &task("c", 1), exceeded)
         .await?;
     let unreachable = "(InternalError): error when creating \"STDIN\": Internal error occurred: failed calling webhook \
                        \"nobody.example.com\": failed to call webhook: Post \"https://127.0.0.1:1/x?timeout=1s\"";
     let secret = "apiVersion: v1\nkind: Secret\nmetadata: {name: s}\n";
-    person.refused("create -f -", secret, unreachable).await?;
-    person.expect("delete task a", &["deleted"]).await?;
+    kubectl.refused("create -f -", secret, unreachable).await?;
+    kubectl.expect("delete task a", &["deleted"]).await?;
     let wait =
         "wait quota/q --for=jsonpath={.status.used.count/tasks\\.stoa\\.dev}=1 --timeout=20s";
-    person.expect(wait, &["condition met"]).await?;
-    person
+    kubectl.expect(wait, &["condition met"]).await?;
+    kubectl
         .expect_of("create -f -", &task("c", 1), &["c created"])
         .await
 }

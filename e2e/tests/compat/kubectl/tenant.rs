@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use e2e::{Outcome, Plan};
+use e2e::{ClusterConfig, TestResult};
 
-use super::person::Person;
+use super::runner::KubectlRunner;
 
 const TENANT: &str = "
 apiVersion: stoa.dev/v1
@@ -30,7 +30,7 @@ spec:
 
 const NOTE: &str = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: noted}\ndata: {a: b}\n";
 
-/// What the cluster says of itself.
+/// Discovery commands.
 const DISCOVERY: &str = "
 api-resources --api-group=stoa.dev => resourcepools; frameworks; tasks; taskgroups; reservations; offers; agents; revocations
 api-resources                      => namespaces; configmaps; tk
@@ -40,7 +40,7 @@ explain tk.spec.retry.maxAttempts  => maxAttempts; integer
 version                            => Server Version
 ";
 
-/// A task that runs, in all the forms that people read it.
+/// Reads a running task in all common output formats.
 const READING: &str = "
 wait --for=jsonpath={.status.state}=Running task/walker --timeout=60s => condition met
 wait --for=condition=Started task/walker --timeout=20s => condition met
@@ -74,53 +74,55 @@ delete namespace passing --timeout=60s => deleted
 "#;
 
 pub(crate) fn is_served_by_three_replicas(_: &Path) {
-    let plan = Plan::new(3, 1).resources("cpus=4;mem=4Gi");
-    Person::works(plan, async |person| {
-        person.follows(DISCOVERY, "").await?;
-        applies(person).await?;
-        person.follows(READING, "").await?;
-        let others = person.types("get tasks -l app=other -o name", "").await?;
+    let plan = ClusterConfig::new(3, 1).resources("cpus=4;mem=4Gi");
+    KubectlRunner::with_cluster(plan, async |kubectl| {
+        kubectl.run_script(DISCOVERY, "").await?;
+        applies(kubectl).await?;
+        kubectl.run_script(READING, "").await?;
+        let others = kubectl.run("get tasks -l app=other -o name", "").await?;
         assert_eq!(others.ok()?.trim(), "");
-        watches(person).await?;
-        person.follows(CHANGES, TASK).await?;
-        let gone = person.types("get tasks -A -o name", "").await?.ok()?;
+        watches(kubectl).await?;
+        kubectl.run_script(CHANGES, TASK).await?;
+        let gone = kubectl.run("get tasks -A -o name", "").await?.ok()?;
         assert_eq!(gone.trim(), "");
         Ok(())
     });
 }
 
-async fn applies(person: &Person) -> Outcome<()> {
+async fn applies(kubectl: &KubectlRunner) -> TestResult<()> {
     const APPLY: &str = "apply -f -";
     let raised = TASK.replace("framework: people", "framework: people\n  priority: 7");
-    person.expect_of(APPLY, TENANT, &["people created"]).await?;
+    kubectl
+        .expect_of(APPLY, TENANT, &["people created"])
+        .await?;
     for (manifest, became) in [
         (TASK, "walker created"),
         (TASK, "walker unchanged"),
         (&raised, "walker configured"),
     ] {
-        person.expect_of(APPLY, manifest, &[became]).await?;
+        kubectl.expect_of(APPLY, manifest, &[became]).await?;
     }
     let ghost = TASK.replace("walker", "ghost");
     let dry = ["ghost created (server dry run)"];
-    person
+    kubectl
         .expect_of("apply --dry-run=server -f -", &ghost, &dry)
         .await?;
     let unknown = raised.replace("priority: 7", "prioritie: 7");
-    person.refused(APPLY, &unknown, "prioritie").await?;
+    kubectl.refused(APPLY, &unknown, "prioritie").await?;
     let forced = "apply --server-side --force-conflicts -f -";
-    person
+    kubectl
         .expect_of(forced, &raised, &["serverside-applied"])
         .await
 }
 
-/// `get -w` shows a change as it comes; it is ended by its own time limit.
-async fn watches(person: &Person) -> Outcome<()> {
+/// Checks that `get -w` streams a change. Its own timeout ends it.
+async fn watches(kubectl: &KubectlRunner) -> TestResult<()> {
     let writing = async {
-        person.expect_of("apply -f -", NOTE, &["created"]).await?;
-        person.expect("delete configmap noted", &["deleted"]).await
+        kubectl.expect_of("apply -f -", NOTE, &["created"]).await?;
+        kubectl.expect("delete configmap noted", &["deleted"]).await
     };
     let watch = "get configmaps -w --request-timeout=5s --output-watch-events";
-    let (seen, written) = tokio::join!(person.types(watch, ""), writing);
+    let (seen, written) = tokio::join!(kubectl.run(watch, ""), writing);
     written?;
     let seen = seen?.stdout;
     for word in ["ADDED", "noted", "DELETED"] {

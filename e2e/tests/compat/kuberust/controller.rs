@@ -1,8 +1,8 @@
-//! Reflectors by list and by stream, a reconciler with a finalizer, and the events it records.
+//! Tests reflectors with list and streaming list, a reconciler with a finalizer, and its events.
 
 use std::sync::Arc;
 
-use e2e::{Fault, Outcome, fault, wait};
+use e2e::{TestError, TestResult, error, wait};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::Event as CoreEvent;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
@@ -18,22 +18,23 @@ use super::{LIMIT, Ship, ShipSpec};
 
 const FINALIZER: &str = "kuberust.example.com/anchor";
 
-/// What goes wrong in a reconciliation.
+/// A reconcile error.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
-struct Wrong(#[from] kube::Error);
+struct ShipReconcileError(#[from] kube::Error);
 
-/// What the reconciler holds.
-struct Bridge {
+/// The reconciler's context.
+struct ShipContext {
     client: Client,
     recorder: Recorder,
 }
 
-/// Makes a ship, which the controller fits out through one replica while this looks through another.
-pub(super) async fn lives(client: &Client, other: &Client) -> Outcome<()> {
+/// Creates a Ship. The controller reconciles it through one replica while the test observes it
+/// through another.
+pub(super) async fn lifecycle(client: &Client, other: &Client) -> TestResult<()> {
     let controller = tokio::spawn(run(other.clone()));
-    let listed = Mirror::start(client, watcher::Config::default());
-    let streamed = Mirror::start(client, watcher::Config::default().streaming_lists());
+    let listed = ShipReflector::start(client, watcher::Config::default());
+    let streamed = ShipReflector::start(client, watcher::Config::default().streaming_lists());
     let ships: Api<Ship> = Api::default_namespaced(client.clone());
     let ship = Ship::new("beagle", ShipSpec { crew: 3 });
     let made = ships.create(&PostParams::default(), &ship).await?;
@@ -54,7 +55,7 @@ pub(super) async fn lives(client: &Client, other: &Client) -> Outcome<()> {
     for mirror in [&listed, &streamed] {
         mirror.shows("beagle", None).await?;
     }
-    told(client, &uid).await?;
+    check_events(client, &uid).await?;
     controller.abort();
     Ok(())
 }
@@ -66,7 +67,7 @@ async fn run(client: Client) {
         .run(
             reconcile,
             |_, _, _| Action::requeue(std::time::Duration::from_millis(100)),
-            Arc::new(Bridge { client, recorder }),
+            Arc::new(ShipContext { client, recorder }),
         )
         .for_each(async |outcome| {
             if let Err(error) = outcome {
@@ -78,26 +79,34 @@ async fn run(client: Client) {
 
 async fn reconcile(
     ship: Arc<Ship>,
-    bridge: Arc<Bridge>,
-) -> Result<Action, kube::runtime::finalizer::Error<Wrong>> {
+    bridge: Arc<ShipContext>,
+) -> Result<Action, kube::runtime::finalizer::Error<ShipReconcileError>> {
     let ships: Api<Ship> = Api::default_namespaced(bridge.client.clone());
     finalizer(&ships, FINALIZER, ship, async |event| match event {
-        Finalizer::Apply(ship) => fit_out(&ships, &ship, &bridge).await,
-        Finalizer::Cleanup(ship) => say(&bridge, &ship, "Scuttled").await,
+        Finalizer::Apply(ship) => apply_ship(&ships, &ship, &bridge).await,
+        Finalizer::Cleanup(ship) => record_event(&bridge, &ship, "Scuttled").await,
     })
     .await
 }
 
-async fn fit_out(ships: &Api<Ship>, ship: &Ship, bridge: &Bridge) -> Result<Action, Wrong> {
+async fn apply_ship(
+    ships: &Api<Ship>,
+    ship: &Ship,
+    context: &ShipContext,
+) -> Result<Action, ShipReconcileError> {
     let status = Patch::Merge(json!({"status": {"aboard": ship.spec.crew}}));
     ships
         .patch_status(&ship.name_any(), &PatchParams::default(), &status)
         .await?;
-    say(bridge, ship, "Fitted").await
+    record_event(context, ship, "Fitted").await
 }
 
-/// Records an event; the second of a kind becomes a series of the first.
-async fn say(bridge: &Bridge, ship: &Ship, reason: &str) -> Result<Action, Wrong> {
+/// Records an event. A repeated event becomes a series.
+async fn record_event(
+    context: &ShipContext,
+    ship: &Ship,
+    reason: &str,
+) -> Result<Action, ShipReconcileError> {
     let event = Event {
         type_: EventType::Normal,
         reason: reason.to_owned(),
@@ -105,32 +114,32 @@ async fn say(bridge: &Bridge, ship: &Ship, reason: &str) -> Result<Action, Wrong
         action: "Fitting".to_owned(),
         secondary: None,
     };
-    bridge
+    context
         .recorder
         .publish(&event, &ship.object_ref(&()))
         .await?;
     Ok(Action::await_change())
 }
 
-/// The controller's events are there for those who read the older API.
-async fn told(client: &Client, uid: &str) -> Outcome<()> {
+/// Checks that the controller's events are visible in the core `v1` Events API.
+async fn check_events(client: &Client, uid: &str) -> TestResult<()> {
     let events: Api<CoreEvent> = Api::default_namespaced(client.clone());
     let about = ListParams::default().fields(&format!("involvedObject.uid={uid}"));
     wait::until("the controller's events", LIMIT, async || {
         let found = events.list(&about).await?.items;
         let has = |reason| found.iter().any(|e| e.reason.as_deref() == Some(reason));
-        fault::ensure(has("Fitted") && has("Scuttled"), || format!("{found:?}"))
+        error::ensure(has("Fitted") && has("Scuttled"), || format!("{found:?}"))
     })
     .await
 }
 
-/// A store that a watch keeps like the cluster.
-struct Mirror {
+/// A reflector store that a watch keeps up to date.
+struct ShipReflector {
     store: reflector::Store<Ship>,
     task: tokio::task::JoinHandle<()>,
 }
 
-impl Mirror {
+impl ShipReflector {
     fn start(client: &Client, config: watcher::Config) -> Self {
         let ships: Api<Ship> = Api::default_namespaced(client.clone());
         let (store, writer) = reflector::store();
@@ -142,8 +151,9 @@ impl Mirror {
         }
     }
 
-    /// Waits until the ship has this crew, and the controller saw it so; or is not there.
-    async fn shows(&self, name: &str, crew: Option<i64>) -> Outcome<()> {
+    /// Waits until the Ship's spec and status both have this value, or, for `None`, until it is
+    /// gone.
+    async fn shows(&self, name: &str, crew: Option<i64>) -> TestResult<()> {
         wait::at_most("the reflector", LIMIT, self.store.wait_until_ready()).await??;
         wait::until("the reflector's store", LIMIT, async || {
             let found = self.store.find(|ship| ship.name_any() == name);
@@ -153,14 +163,14 @@ impl Mirror {
             if aboard == crew {
                 Ok(())
             } else {
-                Err(Fault::new(format!("{found:?}")))
+                Err(TestError::new(format!("{found:?}")))
             }
         })
         .await
     }
 }
 
-impl Drop for Mirror {
+impl Drop for ShipReflector {
     fn drop(&mut self) {
         self.task.abort();
     }

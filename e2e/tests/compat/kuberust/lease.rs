@@ -1,6 +1,7 @@
-//! Leader election as client libraries do it: whoever writes the Lease at its version leads.
+//! Leader election as client libraries do it: the candidate that updates the Lease at its current
+//! resourceVersion leads.
 
-use e2e::{Outcome, fault};
+use e2e::{TestResult, error};
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use k8s_openapi::jiff::Timestamp;
@@ -9,8 +10,8 @@ use kube::{Api, Client, ResourceExt};
 
 const NAME: &str = "admiral";
 
-/// All candidates try at once, each through another replica; then the winner steps down.
-pub(super) async fn is_held_by_one(clients: &[Client]) -> Outcome<()> {
+/// All candidates compete at once, each through a different replica. Then the winner steps down.
+pub(super) async fn is_held_by_one(clients: &[Client]) -> TestResult<()> {
     let apis: Vec<Api<Lease>> = clients
         .iter()
         .cloned()
@@ -25,7 +26,7 @@ pub(super) async fn is_held_by_one(clients: &[Client]) -> Outcome<()> {
     held.spec.get_or_insert_default().holder_identity = None;
     apis[1].replace(NAME, &PostParams::default(), &held).await?;
 
-    // Only one of those who saw it free can take it.
+    // Only one of the candidates that saw it free can acquire it.
     let tried = apis.iter().enumerate().map(|(id, api)| attempt(api, id));
     one_of(&futures::future::try_join_all(tried).await?)?;
     let lease = apis[2].get(NAME).await?;
@@ -33,13 +34,13 @@ pub(super) async fn is_held_by_one(clients: &[Client]) -> Outcome<()> {
     Ok(())
 }
 
-fn one_of(won: &[bool]) -> Outcome<()> {
+fn one_of(won: &[bool]) -> TestResult<()> {
     let winners = won.iter().filter(|won| **won).count();
-    fault::ensure(winners == 1, || format!("winners: {won:?}"))
+    error::ensure(winners == 1, || format!("winners: {won:?}"))
 }
 
-/// True when this candidate leads now.
-async fn attempt(api: &Api<Lease>, id: usize) -> Outcome<bool> {
+/// Returns true if this candidate is now the leader.
+async fn attempt(api: &Api<Lease>, id: usize) -> TestResult<bool> {
     let params = PostParams::default();
     let wrote = match api.get_opt(NAME).await? {
         None => api.create(&params, &lease(id, None)).await,
@@ -60,7 +61,7 @@ fn holder(lease: &Lease) -> Option<String> {
 fn lease(id: usize, old: Option<&Lease>) -> Lease {
     #[expect(
         clippy::disallowed_methods,
-        reason = "a candidate tells when it took the lease"
+        reason = "a candidate records when it acquired the lease"
     )]
     let now = MicroTime(Timestamp::now());
     Lease {

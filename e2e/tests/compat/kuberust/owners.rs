@@ -1,7 +1,7 @@
-//! Server-side apply through kube-rs: several owners of one object, conflicts, and what nobody
-//! wants any more.
+//! Tests server-side apply through kube-rs: several field managers, conflicts, and removal of
+//! unowned fields.
 
-use e2e::Outcome;
+use e2e::TestResult;
 use kube::api::{DeleteParams, Patch, PatchParams};
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
@@ -10,8 +10,9 @@ use super::Ship;
 
 const NAME: &str = "victory";
 
-/// Two owners, each through another replica, until one gives up and one insists.
-pub(super) async fn are_kept_apart(client: &Client, other: &Client) -> Outcome<()> {
+/// Two managers apply through different replicas, until one releases a field and one forces a
+/// conflict.
+pub(super) async fn are_kept_apart(client: &Client, other: &Client) -> TestResult<()> {
     let one: Api<Ship> = Api::default_namespaced(client.clone());
     let two: Api<Ship> = Api::default_namespaced(other.clone());
     let made = apply(&one, "one", &json!({"crew": 1})).await?;
@@ -21,7 +22,7 @@ pub(super) async fn are_kept_apart(client: &Client, other: &Client) -> Outcome<(
 
     let refused = apply(&two, "two", &json!({"crew": 2})).await.unwrap_err();
     let kube::Error::Api(status) = &refused else {
-        panic!("not the server's answer: {refused}");
+        panic!("not an API error: {refused}");
     };
     assert_eq!((status.code, status.reason.as_str()), (409, "Conflict"));
     let text = "Apply failed with 1 conflict: conflict with \"one\": .spec.crew";
@@ -38,7 +39,7 @@ pub(super) async fn are_kept_apart(client: &Client, other: &Client) -> Outcome<(
         .await?;
     assert_eq!((taken.spec.crew, owners(&taken)), (2, vec!["two"]));
 
-    // Status has owners of its own, and the two do not touch one another.
+    // The status subresource has separate managers, which do not affect those of the spec.
     let status =
         json!({"apiVersion": "kuberust.example.com/v1", "kind": "Ship", "status": {"aboard": 2}});
     let params = PatchParams::apply("bosun");
@@ -60,7 +61,7 @@ fn ship(spec: &Value) -> Value {
     json!({"apiVersion": "kuberust.example.com/v1", "kind": "Ship", "metadata": {"name": NAME}, "spec": spec})
 }
 
-/// Who owns anything of it, in order.
+/// Returns the object's field managers, in order.
 fn owners(ship: &Ship) -> Vec<&str> {
     let entries = ship.managed_fields().iter();
     let mut names: Vec<_> = entries.filter_map(|e| e.manager.as_deref()).collect();

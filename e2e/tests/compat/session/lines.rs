@@ -1,32 +1,32 @@
-//! Compares what was said with what must be said.
+//! Matches actual output against the expected lines.
 
 use std::path::Path;
 
 use serde_json::Value;
 
-/// Stands for any text within a line.
+/// Matches any text within a line.
 const ANY: &str = "[..]";
 
-/// Stands for any number of lines, or of elements of a JSON array.
+/// Matches any number of lines or JSON array elements.
 const MANY: &str = "...";
 
-/// True when the lines are as expected.
-pub(crate) fn same(expected: &[String], said: &str) -> bool {
-    let said: Vec<_> = said
+/// Returns true if the output matches the expected lines.
+pub(crate) fn same(expected: &[String], actual: &str) -> bool {
+    let actual: Vec<_> = actual
         .lines()
         .filter(|line| !line.trim().is_empty())
         .collect();
     all(
         expected,
-        &said,
+        &actual,
         &|line| line.trim() == MANY,
         &|want, line| one(want, line),
     )
 }
 
-/// Standard error without klog's records. Whether kubectl logs one, for instance when a timeout cancels its watch,
-/// depends on timing. Two sources stay: a failed discovery shows a fault of the server, and some versions log the
-/// command's own error.
+/// Removes klog records from stderr, since they depend on timing (for example, when a timeout
+/// cancels a watch). Two sources are kept: a failed discovery indicates a server bug, and some
+/// versions log the command's own error.
 pub(crate) fn without_klog(stderr: &str) -> String {
     const KEPT: [&str; 2] = ["memcache.go", "run.go"];
     let is_noise = |line: &str| klog_source(line).is_some_and(|file| !KEPT.contains(&file));
@@ -43,17 +43,17 @@ fn klog_source(line: &str) -> Option<&str> {
     is_header.then_some(source.split_once(':')?.0)
 }
 
-/// True when the elements match one by one, where `many` stands for any number of them.
+/// Returns true if the elements match pairwise, where `many` matches any number of them.
 fn all<A, B>(
     expected: &[A],
-    said: &[B],
+    actual: &[B],
     many: &impl Fn(&A) -> bool,
     one: &impl Fn(&A, &B) -> bool,
 ) -> bool {
-    match (expected, said) {
-        ([], said) => said.is_empty(),
-        ([first, rest @ ..], said) if many(first) => {
-            (0..=said.len()).any(|skipped| all(rest, &said[skipped..], many, one))
+    match (expected, actual) {
+        ([], actual) => actual.is_empty(),
+        ([first, rest @ ..], actual) if many(first) => {
+            (0..=actual.len()).any(|skipped| all(rest, &actual[skipped..], many, one))
         }
         ([_, ..], []) => false,
         ([first, rest @ ..], [line, others @ ..]) => {
@@ -62,7 +62,7 @@ fn all<A, B>(
     }
 }
 
-/// A line of JSON need only have the members that are asked for; any other line is compared as text.
+/// Matches one line. A JSON pattern must be a subset of the line; other lines are compared as text.
 fn one(pattern: &str, line: &str) -> bool {
     let value = |text: &str| serde_json::from_str::<Value>(text).ok();
     match value(pattern).filter(Value::is_object) {
@@ -71,7 +71,7 @@ fn one(pattern: &str, line: &str) -> bool {
     }
 }
 
-/// True when all that is wanted is there; `null` wants nothing to be there.
+/// Returns true if `value` contains everything in `wanted`. `null` requires a field to be absent.
 fn has(wanted: &Value, value: &Value) -> bool {
     match (wanted, value) {
         (Value::String(any), _) if any == ANY => true,
@@ -105,7 +105,7 @@ fn text(pattern: &str, line: &str) -> bool {
     rest.ends_with(last)
 }
 
-/// Columns are as wide as their longest cell, ages among them: runs of blanks within a line are one.
+/// Collapses runs of spaces, since column widths depend on variable cells such as ages.
 fn squeeze(line: &str) -> String {
     let text = line.trim_end().replace('\t', " ");
     let indent = text.len() - text.trim_start().len();
@@ -113,7 +113,7 @@ fn squeeze(line: &str) -> String {
     format!("{}{}", &text[..indent], words.join(" "))
 }
 
-pub(crate) fn lines_have_room_for_what_varies(_: &Path) {
+pub(crate) fn lines_match_with_wildcards(_: &Path) {
     let lines = |text: &str| text.lines().map(str::to_owned).collect::<Vec<_>>();
     assert!(same(
         &lines("NAME AGE\na [..]s"),
@@ -130,9 +130,9 @@ pub(crate) fn lines_have_room_for_what_varies(_: &Path) {
     assert_eq!(without_klog(&format!("{cancelled}\n{kept}\n")), kept);
 }
 
-pub(crate) fn json_has_what_is_asked_for(_: &Path) {
-    let said = r#"{"b":{"c":"text","n":null},"a":[1,{"x":2},3]}"#;
-    let holds = |wanted: &str| same(&[wanted.to_owned()], said);
+pub(crate) fn json_matches_by_subset(_: &Path) {
+    let actual = r#"{"b":{"c":"text","n":null},"a":[1,{"x":2},3]}"#;
+    let holds = |wanted: &str| same(&[wanted.to_owned()], actual);
     assert!(holds(r#"{"b":{"c":"t[..]t","n":null,"absent":null}}"#));
     assert!(holds(r#"{"a":["...",{"x":2},"..."],"b":"[..]"}"#));
     assert!(!holds(r#"{"a":[1,2,3]}"#));

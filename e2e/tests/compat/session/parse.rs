@@ -1,31 +1,31 @@
-//! The notation of session files.
+//! Parser for session files.
 //!
 //! ```text
-//! # A remark.
+//! # A comment.
 //! <<< note.yaml            a file, up to the line `>>>`
 //! @1.34+                   the next step only with kubectl 1.34 or later (`@1.33-`: or earlier)
-//! $ kubectl get notes      a command, for bash; a last `\` continues it
-//! ~$ kubectl get notes     a command that is repeated until it answers so
+//! $ kubectl get notes      a bash command; a trailing `\` continues it
+//! ~$ kubectl get notes     a command that is retried until its output matches
 //! NAME [..]                a line of its output; `[..]` is any text
 //! ...                      any number of lines
-//! ! Warning: [..]          a line of its standard error; klog's records there do not count
-//! ? 1                      its exit code, when it is not 0
+//! ! Warning: [..]          a line of its standard error; klog records are ignored
+//! ? 1                      its exit code, if not 0
 //! ```
 
 use std::path::Path;
 
-use e2e::{Fault, Outcome};
+use e2e::{TestError, TestResult};
 
-/// What a step needs of kubectl.
+/// The kubectl versions to which a step applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Needs {
+pub(crate) enum KubectlVersionRange {
     Any,
     AtLeast(u32),
     AtMost(u32),
 }
 
-impl Needs {
-    /// True when this minor version will do.
+impl KubectlVersionRange {
+    /// Returns true if this minor version is in the range.
     pub(crate) fn met_by(self, minor: u32) -> bool {
         match self {
             Self::Any => true,
@@ -43,11 +43,11 @@ impl Needs {
     }
 }
 
-/// A command and what it must say.
+/// A command and its expected output.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Step {
+pub(crate) struct SessionStep {
     pub(crate) line: usize,
-    pub(crate) needs: Needs,
+    pub(crate) needs: KubectlVersionRange,
     pub(crate) patient: bool,
     pub(crate) command: String,
     pub(crate) stdout: Vec<String>,
@@ -55,31 +55,31 @@ pub(crate) struct Step {
     pub(crate) code: i32,
 }
 
-/// One file of steps.
+/// A parsed session file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Session {
+pub(crate) struct SessionFile {
     pub(crate) name: String,
     pub(crate) files: Vec<(String, String)>,
-    pub(crate) steps: Vec<Step>,
+    pub(crate) steps: Vec<SessionStep>,
 }
 
-impl Session {
-    pub(crate) fn read(path: &Path) -> Outcome<Self> {
+impl SessionFile {
+    pub(crate) fn read(path: &Path) -> TestResult<Self> {
         let name = path.file_stem().unwrap_or_default().to_string_lossy();
         parse(&name, &std::fs::read_to_string(path)?)
     }
 }
 
-fn parse(name: &str, text: &str) -> Outcome<Session> {
-    let mut session = Session {
+fn parse(name: &str, text: &str) -> TestResult<SessionFile> {
+    let mut session = SessionFile {
         name: name.to_owned(),
         files: Vec::new(),
         steps: Vec::new(),
     };
-    let mut needs = Needs::Any;
+    let mut needs = KubectlVersionRange::Any;
     let mut lines = text.lines().enumerate().map(|(at, line)| (at + 1, line));
     while let Some((at, line)) = lines.next() {
-        let wrong = |what: &str| Fault::new(format!("{name}.session:{at}: {what}: {line}"));
+        let wrong = |what: &str| TestError::new(format!("{name}.session:{at}: {what}: {line}"));
         if line.starts_with('#') || line.is_empty() {
         } else if let Some(file) = line.strip_prefix("<<< ") {
             let body: Vec<_> = lines
@@ -91,11 +91,11 @@ fn parse(name: &str, text: &str) -> Outcome<Session> {
                 .files
                 .push((file.to_owned(), body.join("\n") + "\n"));
         } else if let Some(text) = line.strip_prefix('@') {
-            needs = Needs::parse(text).ok_or_else(|| wrong("not a version"))?;
+            needs = KubectlVersionRange::parse(text).ok_or_else(|| wrong("not a version"))?;
         } else if let Some((patient, command)) = command_of(line) {
-            let mut step = Step {
+            let mut step = SessionStep {
                 line: at,
-                needs: std::mem::replace(&mut needs, Needs::Any),
+                needs: std::mem::replace(&mut needs, KubectlVersionRange::Any),
                 patient,
                 command: command.to_owned(),
                 stdout: Vec::new(),
@@ -121,8 +121,8 @@ fn command_of(line: &str) -> Option<(bool, &str)> {
     now.or_else(|| line.strip_prefix("~$ ").map(|command| (true, command)))
 }
 
-/// Adds one line of what is expected to a step.
-fn expect(step: &mut Step, line: &str) {
+/// Adds a line of expected output to a step.
+fn expect(step: &mut SessionStep, line: &str) {
     if let Some(code) = line.strip_prefix("? ").and_then(|c| c.parse().ok()) {
         step.code = code;
     } else if let Some(text) = line.strip_prefix("! ") {
@@ -136,9 +136,9 @@ pub(crate) fn files_are_read_as_their_notation_says(_: &Path) {
     let text = "# x\n<<< a.yaml\nb: 1\n>>>\n@1.34+\n~$ get a \\\n  b\nNAME\n! Warning: w\n? 3\n";
     let session = parse("n", text).unwrap();
     assert_eq!(session.files, [("a.yaml".to_owned(), "b: 1\n".to_owned())]);
-    let step = Step {
+    let step = SessionStep {
         line: 6,
-        needs: Needs::AtLeast(34),
+        needs: KubectlVersionRange::AtLeast(34),
         patient: true,
         command: "get a \\\n  b".to_owned(),
         stdout: vec!["NAME".to_owned()],

@@ -1,43 +1,46 @@
-//! Plays a session: a folder and a namespace of its own, and a bound for every step.
+//! Runs a session in its own directory and namespace, with a timeout for every step.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use e2e::command::{self, Output};
-use e2e::{Cluster, Outcome, machine, wait};
+use e2e::command::{self, CommandOutput};
+use e2e::{TestCluster, TestResult, host, wait};
 use k8s_openapi::api::core::v1::Namespace;
 use kube::api::{Api, ObjectMeta, PostParams};
 
-use super::parse::{Session, Step};
-use super::{Tools, lines};
+use super::parse::{SessionFile, SessionStep};
+use super::{SessionTools, lines};
 
-/// Longest a step that waits for a level may take.
-const LEVEL_MAX: Duration = Duration::from_secs(30);
+/// Timeout for a step that is retried.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A session that is being played.
-struct Stage<'a> {
-    cluster: &'a Cluster,
-    tools: &'a Tools,
-    session: &'a Session,
-    folder: PathBuf,
+/// State of a running session.
+struct SessionRunner<'a> {
+    cluster: &'a TestCluster,
+    tools: &'a SessionTools,
+    session: &'a SessionFile,
+    dir: PathBuf,
 }
 
-/// Plays one session.
+/// Runs one session.
 ///
 /// # Errors
-/// When answers were others than it says, with all of them: a later step may fail for what an
-/// earlier one did, and a reader can tell.
-pub(super) async fn play(cluster: &Cluster, tools: &Tools, session: &Session) -> Outcome<()> {
+/// Fails with all mismatches. A later step may fail only because an earlier one did.
+pub(super) async fn play(
+    cluster: &TestCluster,
+    tools: &SessionTools,
+    session: &SessionFile,
+) -> TestResult<()> {
     let name = &session.name;
-    let folder = cluster.root().join(format!("session-{name}"));
-    let stage = Stage {
+    let dir = cluster.root().join(format!("session-{name}"));
+    let stage = SessionRunner {
         cluster,
         tools,
         session,
-        folder,
+        dir,
     };
-    stage.furnish().await?;
+    stage.set_up().await?;
     let mut differences = String::new();
     let servers = cluster.server_names();
     for (index, step) in session.steps.iter().enumerate() {
@@ -48,23 +51,24 @@ pub(super) async fn play(cluster: &Cluster, tools: &Tools, session: &Session) ->
             }
         }
     }
-    e2e::fault::ensure(differences.is_empty(), || differences)
+    e2e::error::ensure(differences.is_empty(), || differences)
 }
 
-impl Stage<'_> {
-    /// Files, a namespace, and a kubeconfig for each server whose default namespace that is.
-    async fn furnish(&self) -> Outcome<()> {
-        std::fs::create_dir_all(self.folder.join("home"))?;
+impl SessionRunner<'_> {
+    /// Creates the session's files, its namespace, and a kubeconfig per server that defaults to
+    /// that namespace.
+    async fn set_up(&self) -> TestResult<()> {
+        std::fs::create_dir_all(self.dir.join("home"))?;
         for (name, text) in &self.session.files {
-            let path = self.folder.join(name);
-            std::fs::create_dir_all(path.parent().unwrap_or(&self.folder))?;
+            let path = self.dir.join(name);
+            std::fs::create_dir_all(path.parent().unwrap_or(&self.dir))?;
             std::fs::write(path, text)?;
         }
         let name = &self.session.name;
         for server in self.cluster.server_names() {
             let text = std::fs::read_to_string(self.cluster.kubeconfig(&server))?;
             let text = text.replace("namespace: default", &format!("namespace: {name}"));
-            e2e::fault::ensure(text.contains(&format!("namespace: {name}")), || {
+            e2e::error::ensure(text.contains(&format!("namespace: {name}")), || {
                 format!("the kubeconfig of {server} names no namespace:\n{text}")
             })?;
             std::fs::write(self.kubeconfig(&server), text)?;
@@ -84,12 +88,12 @@ impl Stage<'_> {
     }
 
     fn kubeconfig(&self, server: &str) -> PathBuf {
-        self.folder.join(format!("kubeconfig-{server}"))
+        self.dir.join(format!("kubeconfig-{server}"))
     }
 
-    async fn take(&self, step: &Step, server: &str) -> Outcome<()> {
+    async fn take(&self, step: &SessionStep, server: &str) -> TestResult<()> {
         if step.patient {
-            wait::until("the answer", LEVEL_MAX, async || {
+            wait::until("the expected output", RETRY_TIMEOUT, async || {
                 self.once(step, server).await
             })
             .await
@@ -98,37 +102,37 @@ impl Stage<'_> {
         }
     }
 
-    async fn once(&self, step: &Step, server: &str) -> Outcome<()> {
+    async fn once(&self, step: &SessionStep, server: &str) -> TestResult<()> {
         let output = self.shell(&step.command, server).await?;
         let right = lines::same(&step.stdout, &output.stdout)
             && lines::same(&step.stderr, &lines::without_klog(&output.stderr))
             && output.code == Some(step.code);
-        e2e::fault::ensure(right, || told(step, &output))
+        e2e::error::ensure(right, || describe_mismatch(step, &output))
     }
 
-    async fn shell(&self, command: &str, server: &str) -> Outcome<Output> {
-        let prelude = machine::repository().join("e2e/clients/shell.sh");
+    async fn shell(&self, command: &str, server: &str) -> TestResult<CommandOutput> {
+        let prelude = host::repository().join("e2e/clients/shell.sh");
         let script = format!(". {}\n{command}", prelude.display());
         let usual = std::env::var_os("PATH").unwrap_or_default();
-        let folders = self.tools.folders.iter().cloned();
-        let path = std::env::join_paths(folders.chain(std::env::split_paths(&usual)))?;
+        let dirs = self.tools.dirs.iter().cloned();
+        let path = std::env::join_paths(dirs.chain(std::env::split_paths(&usual)))?;
         let url = format!("https://{}", self.cluster.api_address(server));
         let env = [
             ("PATH", PathBuf::from(path)),
             ("KUBECONFIG", self.kubeconfig(server)),
-            ("HOME", self.folder.join("home")),
+            ("HOME", self.dir.join("home")),
             ("SERVER", PathBuf::from(url)),
             ("NS", PathBuf::from(&self.session.name)),
             ("PKI", self.cluster.pki_dir()),
         ];
-        command::run(Path::new("bash"), &["-c", &script], &env, &self.folder, "").await
+        command::run(Path::new("bash"), &["-c", &script], &env, &self.dir, "").await
     }
 }
 
-/// What is shown of a line that was not expected: documents are long.
+/// Maximum length of an unexpected line in an error, since documents are long.
 const SHOWN_MAX: usize = 800;
 
-fn told(step: &Step, output: &Output) -> String {
+fn describe_mismatch(step: &SessionStep, output: &CommandOutput) -> String {
     let line = |l: &str| format!("    {}\n", l.chars().take(SHOWN_MAX).collect::<String>());
     let block = |lines: &str| lines.lines().map(line).collect::<String>();
     format!(

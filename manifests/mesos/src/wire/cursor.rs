@@ -1,24 +1,24 @@
-//! Protobuf's wire format: numbered fields, one after another. It knows no message.
+//! A schema-less reader for the protobuf wire format.
 
-use super::fault::Fault;
+use super::error::ProtoDecodeError;
 
 /// The value of one field.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Wire<'a> {
+pub(super) enum ProtoWireValue<'a> {
     Number(u64),
     Double(f64),
     Bytes(&'a [u8]),
-    /// Four bytes. No field of Mesos is written so.
-    Four,
+    /// A fixed32 value. No Mesos field uses this wire type.
+    Fixed32,
 }
 
 /// Reads the fields of one message.
 #[derive(Debug)]
-pub(super) struct Cursor<'a> {
+pub(super) struct ProtoFieldReader<'a> {
     rest: &'a [u8],
 }
 
-impl<'a> Cursor<'a> {
+impl<'a> ProtoFieldReader<'a> {
     pub(super) const fn new(bytes: &'a [u8]) -> Self {
         Self { rest: bytes }
     }
@@ -27,20 +27,21 @@ impl<'a> Cursor<'a> {
         self.rest.is_empty()
     }
 
-    /// The next field and its number; none at the end. Groups, which Mesos does not use, are passed over.
-    pub(super) fn next(&mut self) -> Result<Option<(u32, Wire<'a>)>, Fault> {
+    /// Returns the next field's number and value, or `None` at the end. Groups, which Mesos does
+    /// not use, are skipped.
+    pub(super) fn next(&mut self) -> Result<Option<(u32, ProtoWireValue<'a>)>, ProtoDecodeError> {
         let mut groups = 0_usize;
         while groups > 0 || !self.is_empty() {
             let tag = self.varint()?;
             let number = u32::try_from(tag >> 3).ok().filter(|number| *number > 0);
-            let number = number.ok_or_else(|| Fault::new("a field has no valid number"))?;
+            let number = number.ok_or_else(|| ProtoDecodeError::new("invalid field number"))?;
             let wire = match tag & 7 {
-                0 => Wire::Number(self.varint()?),
-                1 => Wire::Double(self.double()?),
+                0 => ProtoWireValue::Number(self.varint()?),
+                1 => ProtoWireValue::Double(self.double()?),
                 2 => {
-                    // A length beyond the address space is beyond the body too.
+                    // A length that overflows `usize` also exceeds the body.
                     let length = usize::try_from(self.varint()?).unwrap_or(usize::MAX);
-                    Wire::Bytes(self.take(length)?)
+                    ProtoWireValue::Bytes(self.take(length)?)
                 }
                 3 => {
                     groups += 1;
@@ -50,8 +51,12 @@ impl<'a> Cursor<'a> {
                     groups -= 1;
                     continue;
                 }
-                5 => self.take(4).map(|_four| Wire::Four)?,
-                other => return Err(Fault::new(format!("field {number} has wire type {other}"))),
+                5 => self.take(4).map(|_four| ProtoWireValue::Fixed32)?,
+                other => {
+                    return Err(ProtoDecodeError::new(format!(
+                        "field {number} has wire type {other}"
+                    )));
+                }
             };
             if groups == 0 {
                 return Ok(Some((number, wire)));
@@ -60,7 +65,7 @@ impl<'a> Cursor<'a> {
         Ok(None)
     }
 
-    pub(super) fn varint(&mut self) -> Result<u64, Fault> {
+    pub(super) fn varint(&mut self) -> Result<u64, ProtoDecodeError> {
         let mut value = 0;
         for place in 0..10 {
             let [byte] = self.array()?;
@@ -69,26 +74,26 @@ impl<'a> Cursor<'a> {
                 return Ok(value);
             }
         }
-        Err(Fault::new("a number has more than ten bytes"))
+        Err(ProtoDecodeError::new("a varint is longer than ten bytes"))
     }
 
-    pub(super) fn double(&mut self) -> Result<f64, Fault> {
+    pub(super) fn double(&mut self) -> Result<f64, ProtoDecodeError> {
         self.array().map(f64::from_le_bytes)
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], Fault> {
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], ProtoDecodeError> {
         let (head, rest) = self.rest.split_first_chunk().ok_or_else(truncated)?;
         self.rest = rest;
         Ok(*head)
     }
 
-    fn take(&mut self, length: usize) -> Result<&'a [u8], Fault> {
+    fn take(&mut self, length: usize) -> Result<&'a [u8], ProtoDecodeError> {
         let (head, rest) = self.rest.split_at_checked(length).ok_or_else(truncated)?;
         self.rest = rest;
         Ok(head)
     }
 }
 
-fn truncated() -> Fault {
-    Fault::new("the message breaks off within a field")
+fn truncated() -> ProtoDecodeError {
+    ProtoDecodeError::new("the message is truncated within a field")
 }

@@ -1,7 +1,7 @@
-//! Reads the JSON of a message. What it forgives is what Mesos forgives (`protobuf.hpp` of its library
-//! stout), and a little more for bytes.
+//! Decodes a JSON message. It is as lenient as Mesos (`protobuf.hpp` in stout), and slightly more
+//! so for bytes.
 //!
-//! It builds only what the message has. An unknown field takes no memory, however large it is.
+//! Only known fields are materialized, so an unknown field takes no memory, however large it is.
 
 use std::fmt;
 
@@ -9,66 +9,66 @@ use serde::Deserializer;
 use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Unexpected, Visitor};
 use serde_json::{Map, Value};
 
-use super::fault::{Fault, Path};
-use super::table::{Count, Field, Layout, Type, table};
-use super::{DEPTH_MAX, Malformed, Read, double, octets};
+use super::error::{ProtoDecodeError, ProtoErrorPath};
+use super::table::{ProtoCardinality, ProtoField, ProtoFieldType, ProtoMessageLayout, table};
+use super::{DEPTH_MAX, DecodedMessage, MalformedMesosMessage, double, octets};
 
-/// Reads a whole body.
+/// Decodes a complete body.
 pub(super) fn read(
-    layout: &'static Layout,
+    layout: &'static ProtoMessageLayout,
     body: &[u8],
     values_max: usize,
-) -> Result<Read, Malformed> {
-    let mut state = State {
+) -> Result<DecodedMessage, MalformedMesosMessage> {
+    let mut state = JsonDecoderState {
         values: values_max,
         depth: DEPTH_MAX,
         whole: true,
-        path: Path::default(),
+        path: ProtoErrorPath::default(),
     };
-    let root = Root {
+    let root = RootMessageSeed {
         state: &mut state,
         layout,
     };
     let mut json = serde_json::Deserializer::from_slice(body);
     let object = root.deserialize(&mut json);
     match object.and_then(|object| json.end().map(|()| object)) {
-        Ok(object) => Ok(Read {
+        Ok(object) => Ok(DecodedMessage {
             object,
-            whole: state.whole,
+            is_complete: state.whole,
         }),
-        Err(error) => Err(Malformed::from(Fault {
+        Err(error) => Err(MalformedMesosMessage::from(ProtoDecodeError {
             path: state.path,
             what: error.to_string(),
         })),
     }
 }
 
-struct State {
-    /// How many more values are allowed.
+struct JsonDecoderState {
+    /// Remaining number of values allowed.
     values: usize,
-    /// How many more levels are allowed.
+    /// Remaining nesting depth allowed.
     depth: usize,
     whole: bool,
-    /// Where the error is, once there is one.
-    path: Path,
+    /// The path of the error, if one occurred.
+    path: ProtoErrorPath,
 }
 
-impl State {
+impl JsonDecoderState {
     /// Reads the fields of a message.
     fn object<'de, A: MapAccess<'de>>(
         &mut self,
-        layout: &'static Layout,
+        layout: &'static ProtoMessageLayout,
         mut entries: A,
     ) -> Result<Map<String, Value>, A::Error> {
-        let deep = || A::Error::custom("it is nested too deeply");
+        let deep = || A::Error::custom("the message is nested too deeply");
         self.depth = self.depth.checked_sub(1).ok_or_else(deep)?;
         let mut object = Map::new();
-        while let Some(known) = entries.next_key_seed(Key(layout))? {
+        while let Some(known) = entries.next_key_seed(FieldNameSeed(layout))? {
             let Some(field) = known else {
                 entries.next_value::<IgnoredAny>()?;
                 continue;
             };
-            let slot = Slot {
+            let slot = FieldValueSeed {
                 state: self,
                 field,
                 listed: false,
@@ -80,18 +80,18 @@ impl State {
             }
         }
         self.depth += 1;
-        self.whole &= layout.is_whole(&object);
+        self.whole &= layout.has_required_fields(&object);
         Ok(object)
     }
 }
 
-/// The message that the body is.
-struct Root<'s> {
-    state: &'s mut State,
-    layout: &'static Layout,
+/// Deserializes the top-level message.
+struct RootMessageSeed<'s> {
+    state: &'s mut JsonDecoderState,
+    layout: &'static ProtoMessageLayout,
 }
 
-impl<'de> DeserializeSeed<'de> for Root<'_> {
+impl<'de> DeserializeSeed<'de> for RootMessageSeed<'_> {
     type Value = Map<String, Value>;
 
     fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<Self::Value, D::Error> {
@@ -99,7 +99,7 @@ impl<'de> DeserializeSeed<'de> for Root<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Root<'_> {
+impl<'de> Visitor<'de> for RootMessageSeed<'_> {
     type Value = Map<String, Value>;
 
     fn expecting(&self, text: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -111,19 +111,19 @@ impl<'de> Visitor<'de> for Root<'_> {
     }
 }
 
-/// A key of an object: the field that it names, if there is one.
-struct Key(&'static Layout);
+/// Deserializes an object key to its field, if the field is known.
+struct FieldNameSeed(&'static ProtoMessageLayout);
 
-impl<'de> DeserializeSeed<'de> for Key {
-    type Value = Option<&'static Field>;
+impl<'de> DeserializeSeed<'de> for FieldNameSeed {
+    type Value = Option<&'static ProtoField>;
 
     fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<Self::Value, D::Error> {
         json.deserialize_str(self)
     }
 }
 
-impl Visitor<'_> for Key {
-    type Value = Option<&'static Field>;
+impl Visitor<'_> for FieldNameSeed {
+    type Value = Option<&'static ProtoField>;
 
     fn expecting(&self, text: &mut fmt::Formatter<'_>) -> fmt::Result {
         text.write_str("the name of a field")
@@ -134,41 +134,47 @@ impl Visitor<'_> for Key {
     }
 }
 
-/// The value of a field, or an entry of it. What stands for an unset field reads as none.
-struct Slot<'s> {
-    state: &'s mut State,
-    field: &'static Field,
-    /// Whether it is an entry of a list or a map.
+/// Deserializes a field's value or one of its elements. Yields `None` for an unset field.
+struct FieldValueSeed<'s> {
+    state: &'s mut JsonDecoderState,
+    field: &'static ProtoField,
+    /// True for an element of a list or map.
     listed: bool,
 }
 
-impl Slot<'_> {
-    /// Whether the field's value has to be a list, or a map.
-    fn wants(&self, count: Count) -> bool {
+impl FieldValueSeed<'_> {
+    /// Returns true if the value must be a list or a map, as given by `count`.
+    fn wants(&self, count: ProtoCardinality) -> bool {
         !self.listed && self.field.count == count
     }
 
-    /// The slot of an entry.
-    fn entry(&mut self) -> Slot<'_> {
-        Slot {
+    /// Returns the seed for one element.
+    fn entry(&mut self) -> FieldValueSeed<'_> {
+        FieldValueSeed {
             state: self.state,
             field: self.field,
             listed: true,
         }
     }
 
-    /// A single value. If the field wants a list, this is its one entry, as in Mesos.
-    fn single<E: Error>(self, value: Scalar, found: Unexpected<'_>) -> Result<Option<Value>, E> {
+    /// Converts a single value. For a repeated field it becomes a one-element list, as in Mesos.
+    fn single<E: Error>(
+        self,
+        value: ConvertedValue,
+        found: Unexpected<'_>,
+    ) -> Result<Option<Value>, E> {
         match value {
-            Scalar::Misfit => Err(E::invalid_value(found, &self)),
-            _ if self.wants(Count::Map) => Err(E::invalid_value(found, &self)),
-            Scalar::Unset => Ok(None),
-            Scalar::Fits(value) if self.wants(Count::Many) => Ok(Some(vec![value].into())),
-            Scalar::Fits(value) => Ok(Some(value)),
+            ConvertedValue::Invalid => Err(E::invalid_value(found, &self)),
+            _ if self.wants(ProtoCardinality::Map) => Err(E::invalid_value(found, &self)),
+            ConvertedValue::Unset => Ok(None),
+            ConvertedValue::Valid(value) if self.wants(ProtoCardinality::Many) => {
+                Ok(Some(vec![value].into()))
+            }
+            ConvertedValue::Valid(value) => Ok(Some(value)),
         }
     }
 
-    /// The entries of a field that is a map.
+    /// Reads the entries of a map field.
     fn map<'de, A: MapAccess<'de>>(mut self, mut entries: A) -> Result<Option<Value>, A::Error> {
         let mut map = Map::new();
         while let Some(key) = entries.next_key::<String>()? {
@@ -182,32 +188,32 @@ impl Slot<'_> {
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Slot<'_> {
+impl<'de> DeserializeSeed<'de> for FieldValueSeed<'_> {
     type Value = Option<Value>;
 
     fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<Self::Value, D::Error> {
-        let many = || D::Error::custom("it has too many values for one call; send several");
+        let many = || D::Error::custom("too many values for one call; split it into several calls");
         self.state.values = self.state.values.checked_sub(1).ok_or_else(many)?;
         json.deserialize_any(self)
     }
 }
 
-impl<'de> Visitor<'de> for Slot<'_> {
+impl<'de> Visitor<'de> for FieldValueSeed<'_> {
     type Value = Option<Value>;
 
     fn expecting(&self, text: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.wants(Count::Map) {
+        if self.wants(ProtoCardinality::Map) {
             return text.write_str("an object");
         }
         text.write_str(match self.field.type_ {
-            Type::Text => "a string",
-            Type::Bytes => "bytes in Base64",
-            Type::Bool => "a boolean",
-            Type::Int32 | Type::Int64 => "an integer",
-            Type::Uint32 | Type::Uint64 => "an integer from 0 on",
-            Type::Double => "a number",
-            Type::Enum(_) => "a name that Mesos knows",
-            Type::Message(_) => "an object",
+            ProtoFieldType::Text => "a string",
+            ProtoFieldType::Bytes => "bytes in Base64",
+            ProtoFieldType::Bool => "a boolean",
+            ProtoFieldType::Int32 | ProtoFieldType::Int64 => "an integer",
+            ProtoFieldType::Uint32 | ProtoFieldType::Uint64 => "a non-negative integer",
+            ProtoFieldType::Double => "a number",
+            ProtoFieldType::Enum(_) => "a known enum value",
+            ProtoFieldType::Message(_) => "an object",
         })
     }
 
@@ -216,7 +222,7 @@ impl<'de> Visitor<'de> for Slot<'_> {
     }
 
     fn visit_bool<E: Error>(self, flag: bool) -> Result<Self::Value, E> {
-        let fits = (self.field.type_ == Type::Bool).then_some(flag.into());
+        let fits = (self.field.type_ == ProtoFieldType::Bool).then_some(flag.into());
         self.single(fits.into(), Unexpected::Bool(flag))
     }
 
@@ -241,7 +247,7 @@ impl<'de> Visitor<'de> for Slot<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut entries: A) -> Result<Self::Value, A::Error> {
-        if !self.wants(Count::Many) {
+        if !self.wants(ProtoCardinality::Many) {
             return Err(A::Error::invalid_type(Unexpected::Seq, &self));
         }
         let mut list = Vec::new();
@@ -257,57 +263,62 @@ impl<'de> Visitor<'de> for Slot<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, entries: A) -> Result<Self::Value, A::Error> {
-        if self.wants(Count::Map) {
+        if self.wants(ProtoCardinality::Map) {
             return self.map(entries);
         }
         let value = match self.field.type_ {
-            Type::Message(at) => {
+            ProtoFieldType::Message(at) => {
                 let object = self.state.object(table().layout(at), entries)?;
-                Scalar::Fits(Value::Object(object))
+                ConvertedValue::Valid(Value::Object(object))
             }
-            // Some clients acknowledge an operation with its whole status, whose uuid is a message.
-            Type::Bytes => {
+            // Some clients acknowledge an operation with its whole status, in which the uuid is a
+            // message.
+            ProtoFieldType::Bytes => {
                 let mut uuid = self.state.object(table().root("UUID"), entries)?;
                 uuid.remove("value").into()
             }
-            Type::Text
-            | Type::Bool
-            | Type::Int32
-            | Type::Int64
-            | Type::Uint32
-            | Type::Uint64
-            | Type::Double
-            | Type::Enum(_) => Scalar::Misfit,
+            ProtoFieldType::Text
+            | ProtoFieldType::Bool
+            | ProtoFieldType::Int32
+            | ProtoFieldType::Int64
+            | ProtoFieldType::Uint32
+            | ProtoFieldType::Uint64
+            | ProtoFieldType::Double
+            | ProtoFieldType::Enum(_) => ConvertedValue::Invalid,
         };
         self.single(value, Unexpected::Map)
     }
 }
 
-/// A value that is no list, and how it suits its field.
-enum Scalar {
-    Fits(Value),
+/// The result of converting a non-list value to its field's type.
+enum ConvertedValue {
+    Valid(Value),
     /// The field stays unset.
     Unset,
-    Misfit,
+    Invalid,
 }
 
-impl From<Option<Value>> for Scalar {
+impl From<Option<Value>> for ConvertedValue {
     fn from(value: Option<Value>) -> Self {
-        value.map_or(Self::Misfit, Self::Fits)
+        value.map_or(Self::Invalid, Self::Valid)
     }
 }
 
-/// A string, which can stand for anything but a message.
-fn textual(field: &Field, text: &str) -> Scalar {
+/// Converts a string, which is accepted for every type except messages.
+fn textual(field: &ProtoField, text: &str) -> ConvertedValue {
     let value = match field.type_ {
-        Type::Text => Some(text.into()),
-        Type::Bytes => octets::bytes(text).map(|bytes| octets::text(&bytes).into()),
-        Type::Bool => text.trim().parse::<bool>().ok().map(Value::from),
-        Type::Enum(at) if table().names(at).number(text).is_some() => Some(text.into()),
-        // A newer client knows more names.
-        Type::Enum(_) if !field.required => return Scalar::Unset,
-        Type::Enum(_) | Type::Message(_) => None,
-        type_ @ (Type::Int32 | Type::Int64 | Type::Uint32 | Type::Uint64 | Type::Double) => {
+        ProtoFieldType::Text => Some(text.into()),
+        ProtoFieldType::Bytes => octets::bytes(text).map(|bytes| octets::text(&bytes).into()),
+        ProtoFieldType::Bool => text.trim().parse::<bool>().ok().map(Value::from),
+        ProtoFieldType::Enum(at) if table().names(at).number(text).is_some() => Some(text.into()),
+        // A newer client may know more enum values.
+        ProtoFieldType::Enum(_) if !field.required => return ConvertedValue::Unset,
+        ProtoFieldType::Enum(_) | ProtoFieldType::Message(_) => None,
+        type_ @ (ProtoFieldType::Int32
+        | ProtoFieldType::Int64
+        | ProtoFieldType::Uint32
+        | ProtoFieldType::Uint64
+        | ProtoFieldType::Double) => {
             let text = text.trim();
             match text.parse::<i128>() {
                 Ok(number) => numeric(type_, number, number as f64),
@@ -321,14 +332,18 @@ fn textual(field: &Field, text: &str) -> Scalar {
     value.into()
 }
 
-/// A number as the type wants it, from its whole part and its value.
-fn numeric(type_: Type, whole: i128, number: f64) -> Option<Value> {
+/// Converts a number to the field's type, given its integer part and its full value.
+fn numeric(type_: ProtoFieldType, whole: i128, number: f64) -> Option<Value> {
     match type_ {
-        Type::Double => double(number),
-        Type::Int32 => i32::try_from(whole).ok().map(Value::from),
-        Type::Int64 => i64::try_from(whole).ok().map(Value::from),
-        Type::Uint32 => u32::try_from(whole).ok().map(Value::from),
-        Type::Uint64 => u64::try_from(whole).ok().map(Value::from),
-        Type::Text | Type::Bytes | Type::Bool | Type::Enum(_) | Type::Message(_) => None,
+        ProtoFieldType::Double => double(number),
+        ProtoFieldType::Int32 => i32::try_from(whole).ok().map(Value::from),
+        ProtoFieldType::Int64 => i64::try_from(whole).ok().map(Value::from),
+        ProtoFieldType::Uint32 => u32::try_from(whole).ok().map(Value::from),
+        ProtoFieldType::Uint64 => u64::try_from(whole).ok().map(Value::from),
+        ProtoFieldType::Text
+        | ProtoFieldType::Bytes
+        | ProtoFieldType::Bool
+        | ProtoFieldType::Enum(_)
+        | ProtoFieldType::Message(_) => None,
     }
 }

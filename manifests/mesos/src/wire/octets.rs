@@ -1,4 +1,4 @@
-//! Bytes as Base64. Clients write both alphabets, with and without padding.
+//! Base64 for bytes fields. Clients use both alphabets, with and without padding.
 
 use base64::Engine as _;
 use base64::alphabet;
@@ -12,13 +12,12 @@ const LENIENT: GeneralPurpose = GeneralPurpose::new(
         .with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// The one form in which we write bytes.
+/// Encodes bytes as standard, padded Base64.
 pub(super) fn text(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
 }
 
-/// The bytes of a text in any of the forms. As in Mesos, white space does not count, and what follows the
-/// padding does not either.
+/// Decodes any Base64 variant. As in Mesos, whitespace and anything after the padding are ignored.
 pub(super) fn bytes(text: &str) -> Option<Vec<u8>> {
     STANDARD.decode(text).ok().or_else(|| {
         let digits = text.bytes().take_while(|byte| *byte != b'=');
@@ -28,7 +27,7 @@ pub(super) fn bytes(text: &str) -> Option<Vec<u8>> {
     })
 }
 
-/// A digit of the alphabet for URLs, as the standard alphabet writes it.
+/// Maps a URL-safe Base64 digit to the standard alphabet.
 const fn standard(digit: u8) -> u8 {
     match digit {
         b'-' => b'+',

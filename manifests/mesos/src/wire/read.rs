@@ -1,47 +1,50 @@
-//! Reads the protobuf of a message.
+//! Decodes a protobuf message.
 
 use serde_json::{Map, Value};
 
-use super::cursor::{Cursor, Wire};
-use super::fault::Fault;
-use super::table::{Count, Field, Layout, Type, table};
-use super::{DEPTH_MAX, Malformed, Read, double, octets};
+use super::cursor::{ProtoFieldReader, ProtoWireValue};
+use super::error::ProtoDecodeError;
+use super::table::{ProtoCardinality, ProtoField, ProtoFieldType, ProtoMessageLayout, table};
+use super::{DEPTH_MAX, DecodedMessage, MalformedMesosMessage, double, octets};
 
-/// Reads a whole body.
-pub(super) fn read(layout: &Layout, body: &[u8], values_max: usize) -> Result<Read, Malformed> {
-    let mut reader = Reader {
+/// Decodes a complete body.
+pub(super) fn read(
+    layout: &ProtoMessageLayout,
+    body: &[u8],
+    values_max: usize,
+) -> Result<DecodedMessage, MalformedMesosMessage> {
+    let mut reader = ProtoDecoder {
         values: values_max,
         depth: DEPTH_MAX,
         whole: true,
     };
     let mut object = Map::new();
     reader.message(layout, body, &mut object)?;
-    Ok(Read {
+    Ok(DecodedMessage {
         object,
-        whole: reader.whole,
+        is_complete: reader.whole,
     })
 }
 
-struct Reader {
-    /// How many more values are allowed.
+struct ProtoDecoder {
+    /// Remaining number of values allowed.
     values: usize,
-    /// How many more levels are allowed.
+    /// Remaining nesting depth allowed.
     depth: usize,
     whole: bool,
 }
 
-impl Reader {
-    /// Reads the fields of a message into an object, which may have some already: a message that comes in
-    /// parts is put together.
+impl ProtoDecoder {
+    /// Reads a message's fields into `object`, merging with any that an earlier fragment set.
     fn message(
         &mut self,
-        layout: &Layout,
+        layout: &ProtoMessageLayout,
         bytes: &[u8],
         object: &mut Map<String, Value>,
-    ) -> Result<(), Fault> {
-        let deep = || Fault::new("it is nested too deeply");
+    ) -> Result<(), ProtoDecodeError> {
+        let deep = || ProtoDecodeError::new("the message is nested too deeply");
         self.depth = self.depth.checked_sub(1).ok_or_else(deep)?;
-        let mut cursor = Cursor::new(bytes);
+        let mut cursor = ProtoFieldReader::new(bytes);
         while let Some((number, wire)) = cursor.next()? {
             if let Some(field) = layout.numbered(number) {
                 self.field(layout, field, wire, object)
@@ -49,19 +52,19 @@ impl Reader {
             }
         }
         self.depth += 1;
-        self.whole &= layout.is_whole(object);
+        self.whole &= layout.has_required_fields(object);
         Ok(())
     }
 
     fn field(
         &mut self,
-        layout: &Layout,
-        field: &Field,
-        wire: Wire<'_>,
+        layout: &ProtoMessageLayout,
+        field: &ProtoField,
+        wire: ProtoWireValue<'_>,
         object: &mut Map<String, Value>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ProtoDecodeError> {
         let value = match (field.count, field.type_, wire) {
-            (Count::Many, ..) => {
+            (ProtoCardinality::Many, ..) => {
                 if let Some(Value::Array(list)) = object.get_mut(field.name) {
                     return self.entries(field.type_, wire, list);
                 }
@@ -69,7 +72,7 @@ impl Reader {
                 self.entries(field.type_, wire, &mut list)?;
                 (!list.is_empty()).then_some(list.into())
             }
-            (Count::Map, ..) => {
+            (ProtoCardinality::Map, ..) => {
                 let entry = self.entry(field.type_, wire)?;
                 if let Some(Value::Object(map)) = object.get_mut(field.name) {
                     map.extend(entry);
@@ -77,13 +80,13 @@ impl Reader {
                 }
                 entry.map(|entry| Map::from_iter([entry]).into())
             }
-            (Count::One, Type::Message(at), Wire::Bytes(bytes)) => {
+            (ProtoCardinality::One, ProtoFieldType::Message(at), ProtoWireValue::Bytes(bytes)) => {
                 if let Some(Value::Object(present)) = object.get_mut(field.name) {
                     return self.message(table().layout(at), bytes, present);
                 }
                 self.value(field.type_, wire)?
             }
-            (Count::One, ..) => self.value(field.type_, wire)?,
+            (ProtoCardinality::One, ..) => self.value(field.type_, wire)?,
         };
         if let Some(value) = value {
             layout.set(object, field, value);
@@ -91,12 +94,20 @@ impl Reader {
         Ok(())
     }
 
-    /// Adds to the entries of a repeated field. Several numbers can come packed together.
-    fn entries(&mut self, type_: Type, wire: Wire<'_>, list: &mut Vec<Value>) -> Result<(), Fault> {
+    /// Appends to a repeated field. Numbers may be packed.
+    fn entries(
+        &mut self,
+        type_: ProtoFieldType,
+        wire: ProtoWireValue<'_>,
+        list: &mut Vec<Value>,
+    ) -> Result<(), ProtoDecodeError> {
         let packed = match (type_, wire) {
-            (Type::Text | Type::Bytes | Type::Message(_), _) => None,
-            (_number, Wire::Bytes(bytes)) => Some(bytes),
-            (_number, Wire::Number(_) | Wire::Double(_) | Wire::Four) => None,
+            (ProtoFieldType::Text | ProtoFieldType::Bytes | ProtoFieldType::Message(_), _) => None,
+            (_number, ProtoWireValue::Bytes(bytes)) => Some(bytes),
+            (
+                _number,
+                ProtoWireValue::Number(_) | ProtoWireValue::Double(_) | ProtoWireValue::Fixed32,
+            ) => None,
         };
         let Some(bytes) = packed else {
             let value = self
@@ -105,28 +116,32 @@ impl Reader {
             list.extend(value);
             return Ok(());
         };
-        let mut cursor = Cursor::new(bytes);
+        let mut cursor = ProtoFieldReader::new(bytes);
         while !cursor.is_empty() {
-            let wire = if type_ == Type::Double {
-                Wire::Double(cursor.double()?)
+            let wire = if type_ == ProtoFieldType::Double {
+                ProtoWireValue::Double(cursor.double()?)
             } else {
-                Wire::Number(cursor.varint()?)
+                ProtoWireValue::Number(cursor.varint()?)
             };
             list.extend(self.value(type_, wire)?);
         }
         Ok(())
     }
 
-    /// An entry of a map: a message of key and value, either of which may be left out.
-    fn entry(&mut self, type_: Type, wire: Wire<'_>) -> Result<Option<(String, Value)>, Fault> {
-        let Wire::Bytes(bytes) = wire else {
+    /// Reads a map entry: a message with a key and a value, both optional.
+    fn entry(
+        &mut self,
+        type_: ProtoFieldType,
+        wire: ProtoWireValue<'_>,
+    ) -> Result<Option<(String, Value)>, ProtoDecodeError> {
+        let ProtoWireValue::Bytes(bytes) = wire else {
             return Ok(None);
         };
         let (mut key, mut value) = (String::new(), None);
-        let mut cursor = Cursor::new(bytes);
+        let mut cursor = ProtoFieldReader::new(bytes);
         while let Some((number, wire)) = cursor.next()? {
             match (number, wire) {
-                (1, Wire::Bytes(bytes)) => key = text(bytes)?.to_owned(),
+                (1, ProtoWireValue::Bytes(bytes)) => key = text(bytes)?.to_owned(),
                 (2, wire) => {
                     let read = self
                         .value(type_, wire)
@@ -138,33 +153,43 @@ impl Reader {
         }
         let value = match value {
             Some(value) => Some(value),
-            None => self.value(type_, Wire::Bytes(&[]))?,
+            None => self.value(type_, ProtoWireValue::Bytes(&[]))?,
         };
         Ok(value.map(|value| (key, value)))
     }
 
-    /// Reads one value. There is none if the wire type is another than the field's, or an enum has no name for
-    /// the number: to protobuf, both are unknown fields.
-    fn value(&mut self, type_: Type, wire: Wire<'_>) -> Result<Option<Value>, Fault> {
-        let many = || Fault::new("it has too many values for one call; send several");
+    /// Reads one value. Returns `None` for a mismatched wire type or an unknown enum number, which
+    /// protobuf treats as unknown fields.
+    fn value(
+        &mut self,
+        type_: ProtoFieldType,
+        wire: ProtoWireValue<'_>,
+    ) -> Result<Option<Value>, ProtoDecodeError> {
+        let many =
+            || ProtoDecodeError::new("too many values for one call; split it into several calls");
         self.values = self.values.checked_sub(1).ok_or_else(many)?;
         Ok(match (type_, wire) {
-            (Type::Text, Wire::Bytes(bytes)) => Some(text(bytes)?.into()),
-            (Type::Bytes, Wire::Bytes(bytes)) => Some(octets::text(bytes).into()),
-            (Type::Bool, Wire::Number(number)) => Some((number != 0).into()),
-            // Negative numbers of 32 bits are written with 64.
-            (Type::Int32, Wire::Number(number)) => Some((number as i32).into()),
-            (Type::Int64, Wire::Number(number)) => Some((number as i64).into()),
-            (Type::Uint32, Wire::Number(number)) => Some((number as u32).into()),
-            (Type::Uint64, Wire::Number(number)) => Some(number.into()),
-            (Type::Enum(at), Wire::Number(number)) => {
+            (ProtoFieldType::Text, ProtoWireValue::Bytes(bytes)) => Some(text(bytes)?.into()),
+            (ProtoFieldType::Bytes, ProtoWireValue::Bytes(bytes)) => {
+                Some(octets::text(bytes).into())
+            }
+            (ProtoFieldType::Bool, ProtoWireValue::Number(number)) => Some((number != 0).into()),
+            // Negative 32-bit integers are sign-extended to 64 bits on the wire.
+            (ProtoFieldType::Int32, ProtoWireValue::Number(number)) => Some((number as i32).into()),
+            (ProtoFieldType::Int64, ProtoWireValue::Number(number)) => Some((number as i64).into()),
+            (ProtoFieldType::Uint32, ProtoWireValue::Number(number)) => {
+                Some((number as u32).into())
+            }
+            (ProtoFieldType::Uint64, ProtoWireValue::Number(number)) => Some(number.into()),
+            (ProtoFieldType::Enum(at), ProtoWireValue::Number(number)) => {
                 table().names(at).name(number as i32).map(Value::from)
             }
-            (Type::Double, Wire::Double(number)) => {
-                let value = double(number).ok_or_else(|| Fault::new("it is not a number (NaN)"))?;
+            (ProtoFieldType::Double, ProtoWireValue::Double(number)) => {
+                let value =
+                    double(number).ok_or_else(|| ProtoDecodeError::new("NaN is not allowed"))?;
                 Some(value)
             }
-            (Type::Message(at), Wire::Bytes(bytes)) => {
+            (ProtoFieldType::Message(at), ProtoWireValue::Bytes(bytes)) => {
                 let mut object = Map::new();
                 self.message(table().layout(at), bytes, &mut object)?;
                 Some(object.into())
@@ -174,6 +199,7 @@ impl Reader {
     }
 }
 
-fn text(bytes: &[u8]) -> Result<&str, Fault> {
-    std::str::from_utf8(bytes).map_err(|error| Fault::new(format!("it is not UTF-8: {error}")))
+fn text(bytes: &[u8]) -> Result<&str, ProtoDecodeError> {
+    std::str::from_utf8(bytes)
+        .map_err(|error| ProtoDecodeError::new(format!("invalid UTF-8: {error}")))
 }

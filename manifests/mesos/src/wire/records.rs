@@ -1,8 +1,8 @@
-//! RecordIO: each record is its length in digits, a line feed, and so many bytes.
+//! RecordIO: each record is its length in decimal digits, a line feed, and that many bytes.
 
-use super::Malformed;
+use super::MalformedMesosMessage;
 
-/// A message as one record of a RecordIO stream.
+/// Frames a message as a RecordIO record.
 #[must_use]
 pub fn record(message: &[u8]) -> Vec<u8> {
     let mut record = format!("{}\n", message.len()).into_bytes();
@@ -10,72 +10,78 @@ pub fn record(message: &[u8]) -> Vec<u8> {
     record
 }
 
-/// Puts records together from the pieces in which they arrive.
+/// Reassembles records from arbitrary chunks.
 #[derive(Debug)]
-pub struct Records {
+pub struct RecordIoDecoder {
     most: usize,
-    state: State,
+    state: RecordIoState,
 }
 
-/// What comes next.
+/// What the decoder expects next.
 #[derive(Debug)]
-enum State {
-    /// More digits of a length, or its end. None before the first digit.
+enum RecordIoState {
+    /// More digits of the length, or the line feed. `None` before the first digit.
     Length(Option<usize>),
-    /// More bytes of a record, of which so many are missing.
+    /// More of a record. Holds the bytes so far and the number still missing.
     Record(Vec<u8>, usize),
-    /// Nothing that could be understood.
-    Lost,
+    /// Nothing: the stream is corrupt.
+    Corrupt,
 }
 
-impl Records {
-    /// Records of at most so many bytes.
+impl RecordIoDecoder {
+    /// Creates a decoder for records of at most `most` bytes.
     #[must_use]
     pub const fn new(most: usize) -> Self {
         Self {
             most,
-            state: State::Length(None),
+            state: RecordIoState::Length(None),
         }
     }
 
-    /// Whether the stream may end here: no record has begun.
+    /// Returns true between records, where the stream may end.
     #[must_use]
-    pub const fn is_between(&self) -> bool {
-        matches!(self.state, State::Length(None))
+    pub const fn is_at_boundary(&self) -> bool {
+        matches!(self.state, RecordIoState::Length(None))
     }
 
-    /// Takes in a piece; answers the records that it completes.
+    /// Consumes a chunk and returns the records that it completes.
     ///
     /// # Errors
-    /// A length is no number, is 0, or is above the limit. The stream cannot be read on.
-    pub fn push(&mut self, mut piece: &[u8]) -> Result<Vec<Vec<u8>>, Malformed> {
+    /// A length is not a number, is 0, or exceeds the limit. The stream is unusable afterwards.
+    pub fn push(&mut self, mut piece: &[u8]) -> Result<Vec<Vec<u8>>, MalformedMesosMessage> {
         let mut records = Vec::new();
         while let Some((first, rest)) = piece.split_first() {
-            let state = std::mem::replace(&mut self.state, State::Lost);
+            let state = std::mem::replace(&mut self.state, RecordIoState::Corrupt);
             self.state = match state {
-                State::Length(length) => {
+                RecordIoState::Length(length) => {
                     piece = rest;
                     self.length(length, *first)?
                 }
-                State::Record(mut record, missing) => {
+                RecordIoState::Record(mut record, missing) => {
                     let (head, rest) = piece.split_at(missing.min(piece.len()));
                     piece = rest;
                     record.extend_from_slice(head);
                     if head.len() == missing {
                         records.push(record);
-                        State::Length(None)
+                        RecordIoState::Length(None)
                     } else {
-                        State::Record(record, missing - head.len())
+                        RecordIoState::Record(record, missing - head.len())
                     }
                 }
-                State::Lost => return Err(malformed("the stream was broken before")),
+                RecordIoState::Corrupt => {
+                    return Err(malformed("the stream is corrupt after an earlier error"));
+                }
             };
         }
         Ok(records)
     }
 
-    /// The state after one more byte of a length.
-    fn length(&self, length: Option<usize>, byte: u8) -> Result<State, Malformed> {
+    /// Returns the state after one more byte of a length.
+    fn length(
+        &self,
+        length: Option<usize>,
+        byte: u8,
+    ) -> Result<RecordIoState, MalformedMesosMessage> {
         match (byte, length) {
             (b'0'..=b'9', length) => {
                 let digit = usize::from(byte - b'0');
@@ -84,17 +90,17 @@ impl Records {
                     let most = self.most;
                     return Err(malformed(format!("a record has more than {most} bytes")));
                 }
-                Ok(State::Length(Some(length)))
+                Ok(RecordIoState::Length(Some(length)))
             }
-            (b'\n', Some(length)) if length > 0 => Ok(State::Record(Vec::new(), length)),
+            (b'\n', Some(length)) if length > 0 => Ok(RecordIoState::Record(Vec::new(), length)),
             (b'\n', _nothing) => Err(malformed("a record is empty")),
-            _other => Err(malformed("a record does not begin with its length")),
+            _other => Err(malformed("a record does not start with its length")),
         }
     }
 }
 
-fn malformed(what: impl Into<String>) -> Malformed {
-    Malformed(what.into())
+fn malformed(what: impl Into<String>) -> MalformedMesosMessage {
+    MalformedMesosMessage(what.into())
 }
 
 #[cfg(test)]
@@ -109,13 +115,13 @@ mod tests {
             .flat_map(|message| record(message))
             .collect();
         for size in 1..=stream.len() {
-            let mut records = Records::new(130);
+            let mut records = RecordIoDecoder::new(130);
             let pieces = stream.chunks(size);
             let read: Vec<_> = pieces
                 .flat_map(|piece| records.push(piece).unwrap())
                 .collect();
             assert_eq!(read, messages, "in pieces of {size}");
-            assert!(records.is_between());
+            assert!(records.is_at_boundary());
         }
     }
 
@@ -129,11 +135,11 @@ mod tests {
                 "99999999999999999999999999",
                 "a record has more than 10 bytes",
             ),
-            ("2\r\n{}", "a record does not begin with its length"),
-            ("2\n{}{}", "a record does not begin with its length"),
-            ("-1\n", "a record does not begin with its length"),
+            ("2\r\n{}", "a record does not start with its length"),
+            ("2\n{}{}", "a record does not start with its length"),
+            ("-1\n", "a record does not start with its length"),
         ] {
-            let mut records = Records::new(10);
+            let mut records = RecordIoDecoder::new(10);
             assert_eq!(
                 records.push(stream.as_bytes()).unwrap_err().0,
                 expected,

@@ -1,36 +1,41 @@
-//! Names the required fields that a message lacks.
+//! Reports the required fields that are missing from a message.
 
 use serde_json::{Map, Value};
 
-use super::Malformed;
-use super::table::{Count, Field, Layout, Type, table};
+use super::MalformedMesosMessage;
+use super::table::{ProtoCardinality, ProtoField, ProtoFieldType, ProtoMessageLayout, table};
 
-/// Most fields that an error names.
+/// Maximum number of fields named in an error.
 const NAMED_MAX: usize = 8;
 
-/// Looks through a whole message.
+/// Checks a message recursively.
 ///
 /// # Errors
-/// It lacks required fields.
-pub(super) fn check(layout: &Layout, object: &Map<String, Value>) -> Result<(), Malformed> {
-    let mut search = Search::default();
+/// Required fields are missing.
+pub(super) fn check(
+    layout: &ProtoMessageLayout,
+    object: &Map<String, Value>,
+) -> Result<(), MalformedMesosMessage> {
+    let mut search = MissingFieldSearch::default();
     search.message(layout, object);
     if search.missing.is_empty() {
         return Ok(());
     }
     let missing = search.missing.join(", ");
-    Err(Malformed(format!("{missing}: required, but missing")))
+    Err(MalformedMesosMessage(format!(
+        "{missing}: required, but missing"
+    )))
 }
 
 #[derive(Default)]
-struct Search {
-    /// Where it is looking: `.accept.operations[0]`.
+struct MissingFieldSearch {
+    /// The current path, such as `.accept.operations[0]`.
     path: String,
     missing: Vec<String>,
 }
 
-impl Search {
-    fn message(&mut self, layout: &Layout, object: &Map<String, Value>) {
+impl MissingFieldSearch {
+    fn message(&mut self, layout: &ProtoMessageLayout, object: &Map<String, Value>) {
         for field in &layout.fields {
             match object.get(field.name) {
                 Some(value) => self.within(&format!(".{}", field.name), |search| {
@@ -45,17 +50,17 @@ impl Search {
         }
     }
 
-    fn value(&mut self, field: &Field, value: &Value) {
-        let Type::Message(at) = field.type_ else {
+    fn value(&mut self, field: &ProtoField, value: &Value) {
+        let ProtoFieldType::Message(at) = field.type_ else {
             return;
         };
         let layout = table().layout(at);
         match (field.count, value) {
-            (Count::Many, Value::Array(list)) => {
+            (ProtoCardinality::Many, Value::Array(list)) => {
                 let entries = list.iter().enumerate();
                 entries.for_each(|(index, entry)| self.entry(&format!("[{index}]"), layout, entry));
             }
-            (Count::Map, Value::Object(map)) => {
+            (ProtoCardinality::Map, Value::Object(map)) => {
                 let entries = map.iter();
                 entries.for_each(|(key, entry)| self.entry(&format!(".{key}"), layout, entry));
             }
@@ -63,7 +68,7 @@ impl Search {
         }
     }
 
-    fn entry(&mut self, step: &str, layout: &Layout, value: &Value) {
+    fn entry(&mut self, step: &str, layout: &ProtoMessageLayout, value: &Value) {
         if let Value::Object(object) = value {
             self.within(step, |search| search.message(layout, object));
         }

@@ -1,13 +1,13 @@
-//! The fields of each message. `messages.txt` has them as text, one message or enum a line:
+//! The protobuf schema of the Mesos messages. `messages.txt` defines one message or enum per line:
 //!
 //! ```text
 //! Offer: id 1 OfferID!, framework_id 2 FrameworkID!, resources 5 []Resource, ...
 //! enum Volume.Mode: RW 1, RO 2
 //! ```
 //!
-//! `!` marks required fields, `[]` a repeated field, and `{}` a map from strings. Of the fields that `|`
-//! marks, a message holds one. `-` stands for no fields. Names, numbers and types are those of the files in
-//! `include/mesos/v1` of apache/mesos.
+//! `!` marks a required field, `[]` a repeated field, `{}` a map with string keys, and `|` a member
+//! of a oneof. `-` means no fields. Names, numbers and types follow `include/mesos/v1` in
+//! apache/mesos.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -16,9 +16,9 @@ use serde_json::{Map, Value};
 
 const TEXT: &str = include_str!("messages.txt");
 
-/// The type of a field, or of an entry of it.
+/// The type of a field or of its elements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Type {
+pub(super) enum ProtoFieldType {
     Text,
     Bytes,
     Bool,
@@ -27,67 +27,67 @@ pub(super) enum Type {
     Uint32,
     Uint64,
     Double,
-    /// An enum, by its place among them.
+    /// An enum, by its index in the table.
     Enum(usize),
-    /// Another message, by its place among them.
+    /// A message, by its index in the table.
     Message(usize),
 }
 
 /// Whether a field occurs once, repeatedly, or as a map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Count {
+pub(super) enum ProtoCardinality {
     One,
     Many,
     Map,
 }
 
-/// A field.
+/// A field of a message.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Field {
+pub(super) struct ProtoField {
     pub(super) number: u32,
     pub(super) name: &'static str,
-    pub(super) count: Count,
-    pub(super) type_: Type,
+    pub(super) count: ProtoCardinality,
+    pub(super) type_: ProtoFieldType,
     pub(super) required: bool,
-    /// A message holds only one of the fields so marked.
-    pub(super) either: bool,
+    /// True for a member of the message's oneof.
+    pub(super) is_oneof: bool,
 }
 
-/// The fields of a message, in the order of their numbers.
+/// The fields of a message, ordered by number.
 #[derive(Debug)]
-pub(super) struct Layout {
-    pub(super) fields: Vec<Field>,
+pub(super) struct ProtoMessageLayout {
+    pub(super) fields: Vec<ProtoField>,
 }
 
-impl Layout {
-    pub(super) fn numbered(&self, number: u32) -> Option<&Field> {
+impl ProtoMessageLayout {
+    pub(super) fn numbered(&self, number: u32) -> Option<&ProtoField> {
         self.fields.iter().find(|field| field.number == number)
     }
 
-    pub(super) fn named(&self, name: &str) -> Option<&Field> {
+    pub(super) fn named(&self, name: &str) -> Option<&ProtoField> {
         self.fields.iter().find(|field| field.name == name)
     }
 
-    /// Whether an object has all fields that it needs.
-    pub(super) fn is_whole(&self, object: &Map<String, Value>) -> bool {
+    /// Returns true if an object has all required fields.
+    pub(super) fn has_required_fields(&self, object: &Map<String, Value>) -> bool {
         let mut required = self.fields.iter().filter(|field| field.required);
         required.all(|field| object.contains_key(field.name))
     }
 
-    /// Sets a field of an object.
-    pub(super) fn set(&self, object: &mut Map<String, Value>, field: &Field, value: Value) {
-        if field.either {
-            object.retain(|name, _value| self.named(name).is_none_or(|other| !other.either));
+    /// Sets a field, clearing the other members of its oneof.
+    pub(super) fn set(&self, object: &mut Map<String, Value>, field: &ProtoField, value: Value) {
+        if field.is_oneof {
+            object.retain(|name, _value| self.named(name).is_none_or(|other| !other.is_oneof));
         }
         object.insert(field.name.to_owned(), value);
     }
 }
 
-/// The names of an enum and their numbers. The first one is the default.
+/// The values of an enum and their numbers. The first is the default.
 #[derive(Debug)]
-pub(super) struct Names(Vec<(&'static str, i32)>);
+pub(super) struct ProtoEnumValues(Vec<(&'static str, i32)>);
 
-impl Names {
+impl ProtoEnumValues {
     pub(super) fn name(&self, number: i32) -> Option<&'static str> {
         let mut names = self.0.iter();
         names.find_map(|(name, own)| (*own == number).then_some(*name))
@@ -105,62 +105,63 @@ impl Names {
 
 /// All messages and enums.
 #[derive(Debug, Default)]
-pub(super) struct Table {
-    layouts: Vec<Layout>,
-    enums: Vec<Names>,
-    types: BTreeMap<&'static str, Type>,
+pub(super) struct ProtoSchemaTable {
+    layouts: Vec<ProtoMessageLayout>,
+    enums: Vec<ProtoEnumValues>,
+    types: BTreeMap<&'static str, ProtoFieldType>,
 }
 
-impl Table {
-    pub(super) fn layout(&self, at: usize) -> &Layout {
+impl ProtoSchemaTable {
+    pub(super) fn layout(&self, at: usize) -> &ProtoMessageLayout {
         &self.layouts[at]
     }
 
-    /// Every message.
+    /// Returns all messages.
     #[cfg(test)]
-    pub(super) fn layouts(&self) -> &[Layout] {
+    pub(super) fn layouts(&self) -> &[ProtoMessageLayout] {
         &self.layouts
     }
 
-    pub(super) fn names(&self, at: usize) -> &Names {
+    pub(super) fn names(&self, at: usize) -> &ProtoEnumValues {
         &self.enums[at]
     }
 
-    /// The message of this name, which is one that the code spells out. A test asks for all of them.
-    pub(super) fn root(&self, name: &str) -> &Layout {
-        let Some(Type::Message(at)) = self.types.get(name) else {
-            unreachable!("{name} is no message of the table");
+    /// Returns the message with this name, which must be a constant in the code. A test looks up
+    /// all such names.
+    pub(super) fn root(&self, name: &str) -> &ProtoMessageLayout {
+        let Some(ProtoFieldType::Message(at)) = self.types.get(name) else {
+            unreachable!("{name} is not a message in the table");
         };
         self.layout(*at)
     }
 }
 
-/// The table.
-pub(super) fn table() -> &'static Table {
-    static TABLE: LazyLock<Table> =
+/// Returns the parsed table.
+pub(super) fn table() -> &'static ProtoSchemaTable {
+    static TABLE: LazyLock<ProtoSchemaTable> =
         LazyLock::new(|| parse(TEXT).expect("the table is constant, and a test reads it"));
     &TABLE
 }
 
-/// Parses the text. The error is the word that does not parse.
-fn parse(text: &'static str) -> Result<Table, &'static str> {
+/// Parses `messages.txt`. The error is the invalid token.
+fn parse(text: &'static str) -> Result<ProtoSchemaTable, &'static str> {
     let lines = text
         .lines()
         .filter(|line| !line.is_empty() && !line.starts_with('#'));
     let lines = lines.map(|line| line.split_once(": ").ok_or(line));
     let lines = lines.collect::<Result<Vec<_>, _>>()?;
 
-    let mut table = Table::default();
+    let mut table = ProtoSchemaTable::default();
     let mut messages = Vec::new();
     for (head, fields) in lines {
         let type_ = match head.strip_prefix("enum ") {
             Some(_name) => {
                 table.enums.push(names(fields)?);
-                Type::Enum(table.enums.len() - 1)
+                ProtoFieldType::Enum(table.enums.len() - 1)
             }
             None => {
                 messages.push(fields);
-                Type::Message(messages.len() - 1)
+                ProtoFieldType::Message(messages.len() - 1)
             }
         };
         let name = head.strip_prefix("enum ").unwrap_or(head);
@@ -170,36 +171,42 @@ fn parse(text: &'static str) -> Result<Table, &'static str> {
         let words = fields.split(", ").filter(|word| *word != "-");
         let fields = words.map(|word| field(word, &table.types));
         let fields = fields.collect::<Result<_, _>>()?;
-        table.layouts.push(Layout { fields });
+        table.layouts.push(ProtoMessageLayout { fields });
     }
     Ok(table)
 }
 
 /// Parses `NAME number, ...`.
-fn names(words: &'static str) -> Result<Names, &'static str> {
+fn names(words: &'static str) -> Result<ProtoEnumValues, &'static str> {
     let words = words.split(", ").map(|word| {
         let (name, number) = word.split_once(' ').ok_or(word)?;
         let number = number.parse().map_err(|_not_a_number| word)?;
         Ok((name, number))
     });
-    words.collect::<Result<_, _>>().map(Names)
+    words.collect::<Result<_, _>>().map(ProtoEnumValues)
 }
 
-/// Parses `name number type`, the type with its marks.
-fn field(word: &'static str, types: &BTreeMap<&str, Type>) -> Result<Field, &'static str> {
+/// Parses `name number type`, including the type's markers.
+fn field(
+    word: &'static str,
+    types: &BTreeMap<&str, ProtoFieldType>,
+) -> Result<ProtoField, &'static str> {
     let mut parts = word.split(' ');
     let (Some(name), Some(number), Some(type_), None) =
         (parts.next(), parts.next(), parts.next(), parts.next())
     else {
         return Err(word);
     };
-    let marked = [("[]", Count::Many), ("{}", Count::Map)];
+    let marked = [
+        ("[]", ProtoCardinality::Many),
+        ("{}", ProtoCardinality::Map),
+    ];
     let marked = marked
         .into_iter()
         .find_map(|(mark, count)| Some((type_.strip_prefix(mark)?, count)));
-    let (type_, count) = marked.unwrap_or((type_, Count::One));
+    let (type_, count) = marked.unwrap_or((type_, ProtoCardinality::One));
     let plain = type_.trim_end_matches(['!', '|']);
-    Ok(Field {
+    Ok(ProtoField {
         number: number.parse().map_err(|_not_a_number| word)?,
         name,
         count,
@@ -207,20 +214,20 @@ fn field(word: &'static str, types: &BTreeMap<&str, Type>) -> Result<Field, &'st
             .or_else(|| types.get(plain).copied())
             .ok_or(word)?,
         required: type_.ends_with('!'),
-        either: type_.ends_with('|'),
+        is_oneof: type_.ends_with('|'),
     })
 }
 
-fn scalar(word: &str) -> Option<Type> {
+fn scalar(word: &str) -> Option<ProtoFieldType> {
     Some(match word {
-        "string" => Type::Text,
-        "bytes" => Type::Bytes,
-        "bool" => Type::Bool,
-        "int32" => Type::Int32,
-        "int64" => Type::Int64,
-        "uint32" => Type::Uint32,
-        "uint64" => Type::Uint64,
-        "double" => Type::Double,
+        "string" => ProtoFieldType::Text,
+        "bytes" => ProtoFieldType::Bytes,
+        "bool" => ProtoFieldType::Bool,
+        "int32" => ProtoFieldType::Int32,
+        "int64" => ProtoFieldType::Int64,
+        "uint32" => ProtoFieldType::Uint32,
+        "uint64" => ProtoFieldType::Uint64,
+        "double" => ProtoFieldType::Double,
         _ => return None,
     })
 }
@@ -234,7 +241,7 @@ mod tests {
         let table = parse(TEXT).unwrap();
         assert!(table.layouts.len() > 300 && table.enums.len() > 40);
         assert_eq!(table.types.len(), table.layouts.len() + table.enums.len());
-        for Layout { fields } in &table.layouts {
+        for ProtoMessageLayout { fields } in &table.layouts {
             assert!(
                 fields.is_sorted_by(|a, b| a.number < b.number),
                 "{fields:?}"

@@ -1,25 +1,25 @@
-//! The examples of the API in both encodings, what is forgiven, what is refused, and damaged bodies.
+//! Codec tests: API examples in both encodings, lenient inputs, rejected inputs and corrupt bodies.
 
 use serde_json::json;
 
 use super::table::table;
 use super::*;
 
-const MESSAGES: [Message; 10] = [
-    Message::SchedulerCall,
-    Message::SchedulerEvent,
-    Message::ExecutorCall,
-    Message::ExecutorEvent,
-    Message::MasterCall,
-    Message::MasterResponse,
-    Message::MasterEvent,
-    Message::AgentCall,
-    Message::AgentResponse,
-    Message::ProcessIo,
+const MESSAGES: [MesosMessageType; 10] = [
+    MesosMessageType::SchedulerCall,
+    MesosMessageType::SchedulerEvent,
+    MesosMessageType::ExecutorCall,
+    MesosMessageType::ExecutorEvent,
+    MesosMessageType::MasterCall,
+    MesosMessageType::MasterResponse,
+    MesosMessageType::MasterEvent,
+    MesosMessageType::AgentCall,
+    MesosMessageType::AgentResponse,
+    MesosMessageType::ProcessIo,
 ];
 
-/// An example of each kind of call, answer and event, with what another encoder made of it.
-fn examples() -> Vec<(Message, &'static str, Vec<u8>)> {
+/// Returns an example of each call, response and event, with its bytes from an independent encoder.
+fn examples() -> Vec<(MesosMessageType, &'static str, Vec<u8>)> {
     let lines = include_str!("examples.txt").lines();
     let lines = lines.filter(|line| !line.starts_with('#'));
     let examples = lines.map(|line| {
@@ -31,15 +31,15 @@ fn examples() -> Vec<(Message, &'static str, Vec<u8>)> {
     examples.collect()
 }
 
-fn json(message: Message, body: &str) -> Result<Value, String> {
-    decode(message, Format::Json, body.as_bytes()).map_err(|error| error.0)
+fn json(message: MesosMessageType, body: &str) -> Result<Value, String> {
+    decode(message, MesosWireFormat::Json, body.as_bytes()).map_err(|error| error.0)
 }
 
-fn protobuf(message: Message, body: &[u8]) -> Result<Value, String> {
-    decode(message, Format::Protobuf, body).map_err(|error| error.0)
+fn protobuf(message: MesosMessageType, body: &[u8]) -> Result<Value, String> {
+    decode(message, MesosWireFormat::Protobuf, body).map_err(|error| error.0)
 }
 
-/// A field whose value is bytes, a text or a message.
+/// Encodes a length-delimited field: bytes, a string or a message.
 fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
     let mut field = vec![number << 3 | 2];
     let mut length = bytes.len();
@@ -56,9 +56,13 @@ fn examples_are_the_same_in_both_encodings() {
     assert!(examples().len() > 140);
     for (message, text, bytes) in examples() {
         let value = json(message, text).unwrap();
-        assert_eq!(encode(message, Format::Protobuf, &value), bytes, "{text}");
+        assert_eq!(
+            encode(message, MesosWireFormat::Protobuf, &value),
+            bytes,
+            "{text}"
+        );
         assert_eq!(protobuf(message, &bytes).unwrap(), value);
-        let written = encode(message, Format::Json, &value);
+        let written = encode(message, MesosWireFormat::Json, &value);
         assert_eq!(
             json(message, str::from_utf8(&written).unwrap()).unwrap(),
             value
@@ -69,14 +73,20 @@ fn examples_are_the_same_in_both_encodings() {
 #[test]
 fn damaged_examples_are_refused_or_read_as_they_stand() {
     for (message, text, bytes) in examples() {
-        for (format, body) in [(Format::Json, text.as_bytes()), (Format::Protobuf, &bytes)] {
+        for (format, body) in [
+            (MesosWireFormat::Json, text.as_bytes()),
+            (MesosWireFormat::Protobuf, &bytes),
+        ] {
             for at in 0..body.len() {
                 let cut = decode(message, format, &body[..at]);
-                assert!(cut.is_err() || format == Format::Protobuf, "{text}");
+                assert!(
+                    cut.is_err() || format == MesosWireFormat::Protobuf,
+                    "{text}"
+                );
                 let mut flipped = body.to_vec();
                 flipped[at] ^= 1 << (at % 8);
                 for value in cut.into_iter().chain(decode(message, format, &flipped)) {
-                    let again = encode(message, Format::Protobuf, &value);
+                    let again = encode(message, MesosWireFormat::Protobuf, &value);
                     assert_eq!(protobuf(message, &again), Ok(value), "{text} at {at}");
                 }
             }
@@ -84,18 +94,23 @@ fn damaged_examples_are_refused_or_read_as_they_stand() {
     }
 }
 
-/// Clients in which required fields are missing, the JVM's among them, refuse the whole message.
+/// Clients, including those on the JVM, reject a whole message if a required field is missing.
 #[test]
 fn required_fields_are_always_written() {
     for layout in table().layouts() {
         let bytes = write::write(layout, &json!({}));
         let read = read::read(layout, &bytes, 1000).unwrap();
-        assert!(read.whole, "{layout:?}");
+        assert!(read.is_complete, "{layout:?}");
     }
-    let event = json!({"type": "UPDATE", "update": {"status": {"task_id": null, "state": "NEWS"}}});
-    let bytes = encode(Message::SchedulerEvent, Format::Protobuf, &event);
+    let event =
+        json!({"type": "UPDATE", "update": {"status": {"task_id": null, "state": "FUTURE"}}});
+    let bytes = encode(
+        MesosMessageType::SchedulerEvent,
+        MesosWireFormat::Protobuf,
+        &event,
+    );
     assert_eq!(
-        protobuf(Message::SchedulerEvent, &bytes).unwrap(),
+        protobuf(MesosMessageType::SchedulerEvent, &bytes).unwrap(),
         json!({"type": "UPDATE", "update": {"status":
             {"task_id": {"value": ""}, "state": "TASK_STAGING"}}}),
     );
@@ -137,21 +152,21 @@ fn json_of_many_hands_is_understood() {
             json!({"failover_timeout": -MAX}),
         ),
         (r#""checkpoint":"true""#, json!({"checkpoint": true})),
-        // Names that only a newer client knows.
+        // Enum values that only a newer client knows.
         (
-            r#""capabilities":[{"type":"NEWS"},{"type":"MULTI_ROLE"}]"#,
+            r#""capabilities":[{"type":"FUTURE"},{"type":"MULTI_ROLE"}]"#,
             json!({"capabilities": [{}, {"type": "MULTI_ROLE"}]}),
         ),
         // A single value for a list.
         (r#""roles":"a""#, json!({"roles": ["a"]})),
         (r#""capabilities":{}"#, json!({"capabilities": [{}]})),
-        // The last of two values.
+        // The last of two values wins.
         (r#""hostname":"a","hostname":"b""#, json!({"hostname": "b"})),
     ] {
         let mut expected = expected;
         expected["user"] = "u".into();
         expected["name"] = "n".into();
-        let read = json(Message::SchedulerCall, &framework(fields)).unwrap();
+        let read = json(MesosMessageType::SchedulerCall, &framework(fields)).unwrap();
         assert_eq!(read["subscribe"]["framework_info"], expected, "{fields}");
     }
 }
@@ -170,7 +185,7 @@ fn whole_numbers_and_bytes_of_many_hands_are_understood() {
         let call = format!(
             r#"{{"acknowledge_operation_status":{{"operation_id":{{"value":"o"}},"uuid":{given}}}}}"#
         );
-        let read = json(Message::SchedulerCall, &call).unwrap();
+        let read = json(MesosMessageType::SchedulerCall, &call).unwrap();
         assert_eq!(
             read["acknowledge_operation_status"]["uuid"], expected,
             "{given}"
@@ -183,7 +198,7 @@ fn whole_numbers_and_bytes_of_many_hands_are_understood() {
         ("\"1.5\"", 1),
     ] {
         let call = format!(r#"{{"get_metrics":{{"timeout":{{"nanoseconds":{given}}}}}}}"#);
-        let read = json(Message::MasterCall, &call).unwrap();
+        let read = json(MesosMessageType::MasterCall, &call).unwrap();
         assert_eq!(
             read["get_metrics"]["timeout"]["nanoseconds"], expected,
             "{given}"
@@ -191,73 +206,73 @@ fn whole_numbers_and_bytes_of_many_hands_are_understood() {
     }
 }
 
-/// Bodies that are refused, and how the error begins.
-const REFUSED: &[(Message, &str, &str)] = &[
+/// Rejected bodies and the prefix of each error.
+const REFUSED: &[(MesosMessageType, &str, &str)] = &[
     (
-        Message::SchedulerCall,
+        MesosMessageType::SchedulerCall,
         "",
         "EOF while parsing a value at line 1 column 0",
     ),
     (
-        Message::SchedulerCall,
+        MesosMessageType::SchedulerCall,
         "[]",
         "invalid type: sequence, expected an object at line 1",
     ),
     (
-        Message::SchedulerCall,
+        MesosMessageType::SchedulerCall,
         "{} {}",
         "trailing characters at line 1 column 4",
     ),
     (
-        Message::SchedulerCall,
+        MesosMessageType::SchedulerCall,
         r#"{"subscribe":{"framework_info":{"name":"n"}}}"#,
         "subscribe.framework_info.user: required, but missing",
     ),
     (
-        Message::SchedulerCall,
+        MesosMessageType::SchedulerCall,
         r#"{"accept":{"operations":[{},{"launch":{"task_infos":[{"name":"t"}]}}]}}"#,
         "accept.operations[1].launch.task_infos[0].task_id, \
          accept.operations[1].launch.task_infos[0].agent_id: required, but missing",
     ),
     (
-        Message::SchedulerCall,
+        MesosMessageType::SchedulerCall,
         r#"{"accept":{"offer_ids":[{"value":"a"},{"value":1}]}}"#,
         "accept.offer_ids[1].value: invalid value: integer `1`, expected a string at line 1",
     ),
     (
-        Message::SchedulerCall,
+        MesosMessageType::SchedulerCall,
         r#"{"decline":{"filters":{"refuse_seconds":"soon"}}}"#,
         r#"decline.filters.refuse_seconds: invalid value: string "soon", expected a number"#,
     ),
     (
-        Message::SchedulerCall,
+        MesosMessageType::SchedulerCall,
         r#"{"decline":{"filters":{"refuse_seconds":"NaN"}}}"#,
         r#"decline.filters.refuse_seconds: invalid value: string "NaN", expected a number"#,
     ),
     (
-        Message::SchedulerCall,
+        MesosMessageType::SchedulerCall,
         r#"{"decline":{"filters":[]}}"#,
         "decline.filters: invalid type: sequence, expected an object",
     ),
     (
-        Message::ExecutorCall,
-        r#"{"update":{"status":{"state":"NEWS"}}}"#,
-        r#"update.status.state: invalid value: string "NEWS", expected a name that Mesos knows"#,
+        MesosMessageType::ExecutorCall,
+        r#"{"update":{"status":{"state":"FUTURE"}}}"#,
+        r#"update.status.state: invalid value: string "FUTURE", expected a known enum value"#,
     ),
     (
-        Message::MasterCall,
+        MesosMessageType::MasterCall,
         r#"{"update_quota":{"quota_configs":[{"limits":{"cpus":{"value":[]}}}]}}"#,
         "update_quota.quota_configs[0].limits.cpus.value: invalid type: sequence",
     ),
     (
-        Message::MasterCall,
+        MesosMessageType::MasterCall,
         r#"{"update_quota":{"quota_configs":[{"role":"r","limits":"none"}]}}"#,
         r#"update_quota.quota_configs[0].limits: invalid value: string "none", expected an obj"#,
     ),
     (
-        Message::MasterCall,
+        MesosMessageType::MasterCall,
         r#"{"set_logging_level":{"level":-1}}"#,
-        "set_logging_level.level: invalid value: integer `-1`, expected an integer from 0 on",
+        "set_logging_level.level: invalid value: integer `-1`, expected a non-negative integer",
     ),
 ];
 
@@ -278,9 +293,9 @@ fn protobuf_of_many_hands_is_understood() {
     let with = |more: &[u8]| framework(&[whole.as_slice(), more].concat());
     for (body, expected) in [
         (framework(&whole), json!({})),
-        // A message in two parts, of which only both together are whole.
+        // A message in two fragments that is complete only when they are merged.
         ([framework(&user), framework(&name)].concat(), json!({})),
-        // The last of two values; lists grow.
+        // The last of two values wins; lists are appended.
         (
             with(&[field(7, b"a"), field(7, b"b")].concat()),
             json!({"hostname": "b"}),
@@ -289,7 +304,7 @@ fn protobuf_of_many_hands_is_understood() {
             with(&[field(12, b"a"), field(12, b"b")].concat()),
             json!({"roles": ["a", "b"]}),
         ),
-        // Unknown fields of each type, a group with a group in it among them.
+        // Unknown fields of each wire type, including a nested group.
         (
             with(b"\xa0\x06\x01\xa1\x0612345678\xa2\x06\x01x\xa5\x061234"),
             json!({}),
@@ -298,11 +313,11 @@ fn protobuf_of_many_hands_is_understood() {
             with(b"\xa3\x06\x0a\x01u\xa3\x06\xa4\x06\xa4\x06"),
             json!({}),
         ),
-        // Another type than the field's: unknown, too.
+        // A mismatched wire type also counts as unknown.
         (with(b"\x20\x01\x2a\x01\x01"), json!({})),
-        // Names that only a newer client knows.
+        // Enum values that only a newer client knows.
         (with(&field(10, b"\x08\x63")), json!({"capabilities": [{}]})),
-        // An entry of a map without its value.
+        // A map entry without a value.
         (
             with(&field(13, &field(1, b"a"))),
             json!({"offer_filters": {"a": {}}}),
@@ -315,14 +330,14 @@ fn protobuf_of_many_hands_is_understood() {
         let mut expected = expected;
         expected["user"] = "u".into();
         expected["name"] = "n".into();
-        let read = protobuf(Message::SchedulerCall, &body).unwrap();
+        let read = protobuf(MesosMessageType::SchedulerCall, &body).unwrap();
         assert_eq!(read["subscribe"]["framework_info"], expected, "{body:?}");
     }
 }
 
 #[test]
 fn packed_numbers_are_understood() {
-    // The statuses 200 and 404 of a health check, apart and packed together.
+    // The health check statuses 200 and 404, unpacked and packed.
     for statuses in [
         b"\x20\xc8\x01\x20\x94\x03".as_slice(),
         b"\x22\x04\xc8\x01\x94\x03",
@@ -330,7 +345,7 @@ fn packed_numbers_are_understood() {
         let check = field(8, &field(1, &[b"\x08\x50", statuses].concat()));
         let ids = [field(1, b"t"), field(2, b"\x0a\0"), field(3, b"\x0a\0")].concat();
         let launch = field(4, &field(1, &[ids, check].concat()));
-        let read = protobuf(Message::ExecutorEvent, &launch).unwrap();
+        let read = protobuf(MesosMessageType::ExecutorEvent, &launch).unwrap();
         let check = &read["launch"]["task"]["health_check"];
         assert_eq!(
             *check,
@@ -349,33 +364,33 @@ fn protobuf_that_makes_no_sense_is_refused() {
         ),
         (
             accept(b"\x0a\x05ab"),
-            "accept: the message breaks off within a field",
+            "accept: the message is truncated within a field",
         ),
         (
             accept(b"\x0a\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01"),
-            "accept: the message breaks off",
+            "accept: the message is truncated",
         ),
         (
             accept(b"\x0b\x0a\0"),
-            "accept: the message breaks off within a field",
+            "accept: the message is truncated within a field",
         ),
         (accept(b"\x0c"), "accept: field 1 has wire type 4"),
         (accept(b"\x0f"), "accept: field 1 has wire type 7"),
-        (accept(b"\0"), "accept: a field has no valid number"),
+        (accept(b"\0"), "accept: invalid field number"),
         (
             accept(&[0x80; 11]),
-            "accept: a number has more than ten bytes",
+            "accept: a varint is longer than ten bytes",
         ),
         (
             accept(&[field(1, b"\x0a\0"), field(1, b"\x0a\x02\xc3\x28")].concat()),
-            "accept.offer_ids[1].value: it is not UTF-8",
+            "accept.offer_ids[1].value: invalid UTF-8",
         ),
         (
             accept(&field(3, b"\x09\0\0\0\0\0\0\xf8\x7f")),
-            "accept.filters.refuse_seconds: it is not a number (NaN)",
+            "accept.filters.refuse_seconds: NaN is not allowed",
         ),
     ] {
-        let error = protobuf(Message::SchedulerCall, &body).unwrap_err();
+        let error = protobuf(MesosMessageType::SchedulerCall, &body).unwrap_err();
         assert!(error.starts_with(expected), "{body:?}\n{error}");
     }
 }
@@ -384,38 +399,49 @@ fn protobuf_that_makes_no_sense_is_refused() {
 fn depth_and_size_of_a_call_are_bounded() {
     let container = |inner: &[u8]| [field(1, b"c"), inner.to_vec()].concat();
     let deep = |levels| (1..levels).fold(container(b""), |id, _| container(&field(2, &id)));
-    let wait = |levels| protobuf(Message::AgentCall, &field(14, &field(1, &deep(levels))));
+    let wait = |levels| {
+        protobuf(
+            MesosMessageType::AgentCall,
+            &field(14, &field(1, &deep(levels))),
+        )
+    };
     let read = wait(DEPTH_MAX - 2).unwrap();
-    let text = encode(Message::AgentCall, Format::Json, &read);
+    let text = encode(MesosMessageType::AgentCall, MesosWireFormat::Json, &read);
     assert_eq!(
-        json(Message::AgentCall, str::from_utf8(&text).unwrap()),
+        json(MesosMessageType::AgentCall, str::from_utf8(&text).unwrap()),
         Ok(read)
     );
     let error = wait(DEPTH_MAX - 1).unwrap_err();
-    assert!(error.ends_with("it is nested too deeply"), "{error}");
-    let ids = b"\x0a\0".repeat(VALUES_MAX);
-    let error = protobuf(Message::SchedulerCall, &field(4, &ids)).unwrap_err();
     assert!(
-        error.ends_with("it has too many values for one call; send several"),
+        error.ends_with("the message is nested too deeply"),
+        "{error}"
+    );
+    let ids = b"\x0a\0".repeat(VALUES_MAX);
+    let error = protobuf(MesosMessageType::SchedulerCall, &field(4, &ids)).unwrap_err();
+    assert!(
+        error.ends_with("too many values for one call; split it into several calls"),
         "{error}"
     );
     let ids = format!(
         r#"{{"accept":{{"offer_ids":[{}0]}}}}"#,
         "{},".repeat(VALUES_MAX)
     );
-    let error = json(Message::SchedulerCall, &ids).unwrap_err();
+    let error = json(MesosMessageType::SchedulerCall, &ids).unwrap_err();
     assert!(
-        error.contains("it has too many values for one call; send several"),
+        error.contains("too many values for one call; split it into several calls"),
         "{error}"
     );
-    // What a client does not know costs it nothing.
-    let news = format!(r#"{{"news":[{}0]}}"#, "{},".repeat(VALUES_MAX));
-    assert_eq!(json(Message::SchedulerCall, &news), Ok(json!({})));
+    // Unknown fields do not count against the limit.
+    let events = format!(r#"{{"more":[{}0]}}"#, "{},".repeat(VALUES_MAX));
+    assert_eq!(
+        json(MesosMessageType::SchedulerCall, &events),
+        Ok(json!({}))
+    );
 }
 
 #[test]
 fn formats_are_found_in_headers() {
-    use Format::{Json, Protobuf};
+    use MesosWireFormat::{Json, Protobuf};
     for (content_type, expected) in [
         ("application/json", Some(Json)),
         ("Application/JSON; charset=utf-8", Some(Json)),
@@ -424,7 +450,11 @@ fn formats_are_found_in_headers() {
         ("text/json", None),
         ("", None),
     ] {
-        assert_eq!(Format::of(content_type), expected, "{content_type}");
+        assert_eq!(
+            MesosWireFormat::of(content_type),
+            expected,
+            "{content_type}"
+        );
     }
     for (accept, expected) in [
         (None, Some(Json)),
@@ -440,6 +470,6 @@ fn formats_are_found_in_headers() {
         (Some("application/json; q=0.0"), None),
         (Some("text/html"), None),
     ] {
-        assert_eq!(Format::accepted(accept), expected, "{accept:?}");
+        assert_eq!(MesosWireFormat::accepted(accept), expected, "{accept:?}");
     }
 }

@@ -1,30 +1,34 @@
-//! Writes the protobuf of a message: fields in the order of their numbers, as every other encoder does.
+//! Encodes a protobuf message, with fields ordered by number like other encoders.
 
 use serde_json::{Map, Value};
 
 use super::octets;
-use super::table::{Count, Field, Layout, Type, table};
+use super::table::{ProtoCardinality, ProtoField, ProtoFieldType, ProtoMessageLayout, table};
 
-/// Writes a whole body.
-pub(super) fn write(layout: &'static Layout, value: &Value) -> Vec<u8> {
-    let mut writer = Writer::default();
+/// Encodes a complete body.
+pub(super) fn write(layout: &'static ProtoMessageLayout, value: &Value) -> Vec<u8> {
+    let mut writer = ProtoEncoder::default();
     writer.message(layout, value.as_object());
     writer.out
 }
 
-/// Stands for a required field that a value lacks.
+/// Placeholder for a missing required field.
 static MISSING: Value = Value::Null;
 
 #[derive(Default)]
-struct Writer<'v> {
+struct ProtoEncoder<'v> {
     out: Vec<u8>,
-    /// The fields of the messages that are being written, the innermost last. One list for all saves an
-    /// allocation for each message.
-    fields: Vec<(&'static Field, &'v Value)>,
+    /// A stack of the fields of all messages being written, innermost last. Sharing it saves one
+    /// allocation per message.
+    fields: Vec<(&'static ProtoField, &'v Value)>,
 }
 
-impl<'v> Writer<'v> {
-    fn message(&mut self, layout: &'static Layout, object: Option<&'v Map<String, Value>>) {
+impl<'v> ProtoEncoder<'v> {
+    fn message(
+        &mut self,
+        layout: &'static ProtoMessageLayout,
+        object: Option<&'v Map<String, Value>>,
+    ) {
         let start = self.fields.len();
         for (name, value) in object.into_iter().flatten() {
             let field = layout.named(name).filter(|_field| !value.is_null());
@@ -45,65 +49,68 @@ impl<'v> Writer<'v> {
         self.fields.truncate(start);
     }
 
-    fn field(&mut self, field: Field, value: &'v Value) {
+    fn field(&mut self, field: ProtoField, value: &'v Value) {
         match (field.count, value) {
-            (Count::Many, Value::Array(list)) => {
+            (ProtoCardinality::Many, Value::Array(list)) => {
                 list.iter().for_each(|entry| self.one(field, entry));
             }
-            (Count::Map, Value::Object(map)) => {
+            (ProtoCardinality::Map, Value::Object(map)) => {
                 for (key, value) in map {
                     self.nested(field.number, |writer| {
                         writer.bytes(1, key.as_bytes());
-                        writer.one(Field { number: 2, ..field }, value);
+                        writer.one(ProtoField { number: 2, ..field }, value);
                     });
                 }
             }
-            (Count::Map, _misfit) => {}
-            (Count::One | Count::Many, value) => self.one(field, value),
+            (ProtoCardinality::Map, _misfit) => {}
+            (ProtoCardinality::One | ProtoCardinality::Many, value) => self.one(field, value),
         }
     }
 
-    /// Writes one value. A value that does not suit the type is left out; if it is required, an empty one takes
-    /// its place.
-    fn one(&mut self, field: Field, value: &'v Value) {
-        let Field { number, .. } = field;
+    /// Writes one value. A value of the wrong type is omitted, or replaced with an empty one if the
+    /// field is required.
+    fn one(&mut self, field: ProtoField, value: &'v Value) {
+        let ProtoField { number, .. } = field;
         let varint = match field.type_ {
-            Type::Message(at) => {
+            ProtoFieldType::Message(at) => {
                 if value.is_object() || field.required {
                     let layout = table().layout(at);
                     self.nested(number, |writer| writer.message(layout, value.as_object()));
                 }
                 return;
             }
-            Type::Text => {
+            ProtoFieldType::Text => {
                 if let Some(text) = value.as_str().or(field.required.then_some("")) {
                     self.bytes(number, text.as_bytes());
                 }
                 return;
             }
-            Type::Bytes => {
+            ProtoFieldType::Bytes => {
                 let bytes = value.as_str().and_then(octets::bytes);
                 if let Some(bytes) = bytes.or(field.required.then(Vec::new)) {
                     self.bytes(number, &bytes);
                 }
                 return;
             }
-            Type::Double => {
+            ProtoFieldType::Double => {
                 if let Some(value) = value.as_f64().or(field.required.then_some(0.0)) {
                     self.tag(number, 1);
                     self.out.extend(value.to_le_bytes());
                 }
                 return;
             }
-            Type::Enum(at) => {
+            ProtoFieldType::Enum(at) => {
                 let names = table().names(at);
                 let given = value.as_str().and_then(|name| names.number(name));
                 given
                     .or(field.required.then(|| names.default()))
                     .map(i64::from)
             }
-            Type::Bool => value.as_bool().map(i64::from),
-            Type::Int32 | Type::Int64 | Type::Uint32 | Type::Uint64 => integer(value),
+            ProtoFieldType::Bool => value.as_bool().map(i64::from),
+            ProtoFieldType::Int32
+            | ProtoFieldType::Int64
+            | ProtoFieldType::Uint32
+            | ProtoFieldType::Uint64 => integer(value),
         };
         if let Some(value) = varint.or(field.required.then_some(0)) {
             self.tag(number, 0);
@@ -117,7 +124,7 @@ impl<'v> Writer<'v> {
         self.out.extend_from_slice(bytes);
     }
 
-    /// Writes a message. Its length goes in front of it, but is known only afterwards.
+    /// Writes a nested message, then moves its length in front of it.
     fn nested(&mut self, number: u32, write: impl FnOnce(&mut Self)) {
         self.tag(number, 2);
         let start = self.out.len();
@@ -141,7 +148,7 @@ impl<'v> Writer<'v> {
     }
 }
 
-/// A whole number. Those above the range of `i64` have the same bits as the negative ones.
+/// Converts a value to an integer. Values above `i64::MAX` wrap, which keeps their bits.
 fn integer(value: &Value) -> Option<i64> {
     let number = value.as_i64();
     let number = number.or_else(|| value.as_u64().map(|number| number as i64));

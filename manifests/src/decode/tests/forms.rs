@@ -1,24 +1,25 @@
-//! The same file in the forms in which editors, Windows and PowerShell save it.
+//! Decodes the same file in the encodings and line endings that editors, Windows and PowerShell
+//! produce.
 
 use super::*;
 
-const MARK: &str = "\u{feff}";
+const BOM: &str = "\u{feff}";
 
-type Form = (&'static str, fn(&str) -> Vec<u8>);
+type FileEncodingCase = (&'static str, fn(&str) -> Vec<u8>);
 
-const FORMS: [Form; 22] = [
+const FORMS: [FileEncodingCase; 22] = [
     ("as it is", |text| text.into()),
-    ("UTF-8 with mark", |text| format!("{MARK}{text}").into()),
+    ("UTF-8 with mark", |text| format!("{BOM}{text}").into()),
     ("UTF-16 little-endian", |text| utf16(text, u16::to_le_bytes)),
     ("UTF-16 big-endian", |text| utf16(text, u16::to_be_bytes)),
     ("PowerShell's >", |text| {
-        utf16(&format!("{MARK}{}", windows(text)), u16::to_le_bytes)
+        utf16(&format!("{BOM}{}", windows(text)), u16::to_le_bytes)
     }),
     ("UTF-16 big-endian with mark", |text| {
-        utf16(&format!("{MARK}{text}"), u16::to_be_bytes)
+        utf16(&format!("{BOM}{text}"), u16::to_be_bytes)
     }),
     ("UTF-32 with mark", |text| {
-        let units = MARK.chars().chain(text.chars());
+        let units = BOM.chars().chain(text.chars());
         units.flat_map(|c| u32::from(c).to_le_bytes()).collect()
     }),
     ("Windows line ends", |text| windows(text).into()),
@@ -63,7 +64,7 @@ const FORMS: [Form; 22] = [
             let bare = line.trim_start();
             format!("{}{bare}\n", "\t".repeat((line.len() - bare.len()) / 2))
         });
-        format!("{MARK}{}", lines.collect::<String>()).into()
+        format!("{BOM}{}", lines.collect::<String>()).into()
     }),
     ("a list in YAML", |text| to_yaml(&list(text)).into()),
 ];
@@ -80,7 +81,7 @@ fn list(text: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "List", "items": objects(text.as_bytes())})
 }
 
-/// Puts something behind each line, but not within a block text, to which it would belong.
+/// Appends text to each line, except inside block scalars, where it would become content.
 fn after_lines(text: &str, what: &str) -> Vec<u8> {
     let indent = |line: &str| line.len() - line.trim_start().len();
     let (mut out, mut block) = (String::new(), None);
@@ -107,10 +108,10 @@ fn objects(bytes: &[u8]) -> Vec<Value> {
 
 #[test]
 fn every_example_means_the_same_in_every_form() {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/examples");
+    let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/examples");
     let mut count = 0;
-    let entries = std::fs::read_dir(folder).unwrap().map(Result::unwrap);
-    // Folders hold programs, and rules for Prometheus are no manifest.
+    let entries = std::fs::read_dir(dir).unwrap().map(Result::unwrap);
+    // Directories contain programs, and Prometheus rule files are not manifests.
     let is_manifest =
         |entry: &std::fs::DirEntry| entry.path().is_file() && entry.file_name() != "alerts.yaml";
     for entry in entries.filter(is_manifest) {
@@ -136,11 +137,11 @@ fn files_that_were_joined_are_still_several() {
     let bare = |text: &str| text.trim_start_matches("---\n").to_owned();
     for joined in [
         format!("{a}{b}"),
-        format!("{MARK}{a}{MARK}{b}"),
-        format!("{MARK}{}{MARK}{}", bare(&a), bare(&b)),
-        format!("{MARK}{}{MARK}{}", a.trim_end(), bare(&b)),
-        format!("{MARK}{}{MARK}{b}", a.trim_end()),
-        format!("{a}{MARK}# a comment\n{b}"),
+        format!("{BOM}{a}{BOM}{b}"),
+        format!("{BOM}{}{BOM}{}", bare(&a), bare(&b)),
+        format!("{BOM}{}{BOM}{}", a.trim_end(), bare(&b)),
+        format!("{BOM}{}{BOM}{b}", a.trim_end()),
+        format!("{a}{BOM}# a comment\n{b}"),
     ] {
         for bytes in [joined.clone().into(), utf16(&joined, u16::to_le_bytes)] {
             let decoded = decode(&bytes);
@@ -163,14 +164,14 @@ fn items_of_a_typed_list_need_no_type() {
         (&json!("ResourcePool"), &json!("stoa.dev/v1"))
     );
     for empty in [json!([]), Value::Null] {
-        assert_eq!(read(&list("TaskList", empty)), Decoded::default());
+        assert_eq!(read(&list("TaskList", empty)), DecodedManifests::default());
     }
     assert_eq!(read(&list("List", json!([item]))).problems.len(), 2);
-    // A kind of somebody's own may end so, too.
+    // A custom kind may also end in `List`.
     let own = json!({"apiVersion": "x.dev/v1", "kind": "AllowList", "metadata": {"name": "a"}, "items": ["b"]});
     assert_eq!(read(&own).documents[0].object, own);
     let several = format!("{0}\n{0}", list("TaskList", json!([])));
-    assert_eq!(decode(several.as_bytes()), Decoded::default());
+    assert_eq!(decode(several.as_bytes()), DecodedManifests::default());
 }
 
 #[test]

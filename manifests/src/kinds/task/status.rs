@@ -13,23 +13,23 @@ use crate::kinds::mesos::Letter;
 use crate::lifecycle::TaskState;
 use crate::resources::ResourceList;
 
-/// What the cluster knows of a task.
+/// The observed state of a task.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct TaskStatus {
     /// The task's state.
     #[serde(default)]
     pub state: TaskState,
-    /// Who reported the state: `Scheduler`, `Agent` or `Controller`.
+    /// The component that reported the state: `Scheduler`, `Agent` or `Controller`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<String>,
-    /// One CamelCase word on why.
+    /// A CamelCase reason for the state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// A sentence on why.
+    /// A human-readable explanation of the state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
-    /// The agent of the present or last run.
+    /// The agent of the current or last run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agent: Option<String>,
     /// Number of earlier runs.
@@ -47,51 +47,51 @@ pub struct TaskStatus {
     /// When the command was started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_at: Option<MicroTime>,
-    /// When it ended.
+    /// When the last run ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub finished_at: Option<MicroTime>,
-    /// A retry does not begin before this time.
+    /// The earliest time at which the next run may start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_before: Option<Time>,
-    /// Why the task waits, as the scheduler computed it.
+    /// Why the task is pending, as computed by the scheduler.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting: Option<Explanation>,
-    /// Whether all its readiness checks succeed. Absent: it has none.
+    /// Whether all readiness probes succeed. Unset if the task has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ready: Option<bool>,
-    /// Where the task is reached: `hostPort` is the one that it got.
+    /// The task's ports, with the assigned `hostPort` of each.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "kubernetes::list::<ContainerPort>")]
     pub ports: Vec<ContainerPort>,
-    /// Its own address, if it has a network of its own.
+    /// The task's IP address, if it has its own network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
-    /// Each process, of a task that has an image or several of them.
+    /// The status of each container, if the task has an image or several containers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "kubernetes::list::<ContainerStatus>")]
     pub containers: Vec<ContainerStatus>,
-    /// Limits the machine could not enforce, in words.
+    /// Descriptions of the limits that the host could not enforce.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub not_enforced: Vec<String>,
-    /// Why the present run is being stopped though nothing is wrong with the task, or why the last one was.
+    /// Why the current run is being evicted, or why the last one was.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub eviction: Option<Eviction>,
-    /// What the present or last run was made from.
+    /// The spec from which the current or last run was started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub process: Option<Process>,
-    /// For a task of a Mesos framework: statuses (`TaskStatus`) that the framework has not acknowledged yet,
-    /// the oldest first.
+    /// For a task of a Mesos framework: the status updates (`TaskStatus`) that the framework has
+    /// not acknowledged yet, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "crate::schema::any_objects")]
     pub updates: Vec<Value>,
-    /// What its executor said last (`TaskStatus`).
+    /// The last status update (`TaskStatus`) from the task's executor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "crate::schema::any_object")]
     pub report: Option<Value>,
-    /// For an executor: messages of its framework that it has not been given yet.
+    /// For an executor: undelivered messages from its framework.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub inbox: Vec<Letter>,
-    /// For an executor: its messages that the framework has not been given yet.
+    /// For an executor: undelivered messages to its framework.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub outbox: Vec<Letter>,
     /// `Scheduled`, `Started`, `Complete`, `Failed`, for `kubectl wait --for=condition=...`.
@@ -100,34 +100,34 @@ pub struct TaskStatus {
     pub conditions: Vec<Condition>,
 }
 
-/// Why a run is stopped though nothing is wrong with the task.
+/// Why a healthy run is evicted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Eviction {
     /// `Preempted`, `Reclaimed`, `Drained` or `Moved`.
     pub reason: String,
-    /// A sentence on why, which names who needs the room.
+    /// A human-readable explanation, which names what needs the capacity.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
-    /// The run that is stopped: `status.attempt` at the time.
+    /// The `status.attempt` of the evicted run.
     #[serde(default)]
     pub attempt: u32,
-    /// When the controllers asked for it.
+    /// When the controllers requested the eviction.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<MicroTime>,
 }
 
-/// What a run was made from. A change of the spec that asks for another process shows against it.
+/// The spec from which a run was started. It is used to detect spec changes that require a restart.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Process {
-    /// Digest of the fields that shape the process: command, environment, resources and limits.
+    /// Digest of the fields that define the process: command, environment, resources and limits.
     #[serde(default)]
     pub digest: String,
-    /// What the run is charged for.
+    /// The resources that the run is charged for.
     #[serde(default, skip_serializing_if = "ResourceList::is_empty")]
     pub resources: ResourceList,
-    /// The first attempt of this shape: `retry.maxAttempts` and pauses count from it.
+    /// The first attempt with this digest. `retry.maxAttempts` and the backoff count from it.
     #[serde(default)]
     pub since: u32,
 }

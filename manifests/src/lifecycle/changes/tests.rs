@@ -1,4 +1,4 @@
-//! The table has a row for each field, and the page shows the table.
+//! Checks that the table covers every field and that `docs/changes.md` matches it.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -9,7 +9,7 @@ use super::*;
 use crate::kinds::{TABLE, VERSION};
 use crate::schema::structural;
 
-/// Paths of the fields below a schema: maps and lists count as one field.
+/// Collects the field paths of a schema. Maps and lists count as one field.
 fn fields(schema: &Value, path: &str, found: &mut BTreeSet<String>) {
     let inner = schema["properties"].as_object().into_iter().flatten();
     for (name, inner) in inner {
@@ -32,12 +32,12 @@ fn every_field_has_one_row() {
         let mut all = BTreeSet::new();
         fields(&schema["properties"]["spec"], "", &mut all);
         let changes = CHANGES.iter().filter(|change| change.kind == row.kind);
-        let changes: Vec<&Change> = changes.collect();
-        // A kind of which nothing is said: its controller follows each change, which stops nothing.
+        let changes: Vec<&SpecChangeRule> = changes.collect();
+        // A kind without rows: its controller applies every change without stopping anything.
         if changes.is_empty() {
             continue;
         }
-        let covers = |change: &&Change, field: &str| {
+        let covers = |change: &&SpecChangeRule, field: &str| {
             let rest = field.strip_prefix(change.field);
             change.field.is_empty()
                 || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
@@ -54,13 +54,13 @@ fn every_field_has_one_row() {
     }
 }
 
-/// Kinds that wait, run and end. A change of the others stops nothing.
+/// Kinds that wait, run and end. Changes to other kinds stop nothing.
 const RUN: [&str; 2] = ["Task", "TaskGroup"];
 
-/// Fields of one kind that behave alike share a row.
-fn rows(do_run: bool) -> Vec<(&'static Change, String)> {
-    let mut rows: Vec<(&'static Change, String)> = Vec::new();
-    let alike = |c: &Change| (c.kind, c.waiting, c.running, c.ended, c.note);
+/// Groups the fields of one kind that behave alike into one row.
+fn rows(do_run: bool) -> Vec<(&'static SpecChangeRule, String)> {
+    let mut rows: Vec<(&'static SpecChangeRule, String)> = Vec::new();
+    let alike = |c: &SpecChangeRule| (c.kind, c.waiting, c.running, c.ended, c.note);
     for change in CHANGES.iter().filter(|c| RUN.contains(&c.kind) == do_run) {
         let field = match change.field {
             "" => "every field".to_owned(),
@@ -75,7 +75,7 @@ fn rows(do_run: bool) -> Vec<(&'static Change, String)> {
     rows
 }
 
-/// The tables, as the page has to show them.
+/// Renders the tables as `docs/changes.md` must show them.
 fn page() -> String {
     let mut page =
         "| of a | field | waits | runs | has ended | |\n|---|---|---|---|---|---|\n".to_owned();
@@ -110,7 +110,7 @@ fn page() -> String {
 fn the_page_says_the_same() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/changes.md");
     let shown = std::fs::read_to_string(path).unwrap();
-    // Between the tables there may be words for people.
+    // The page may have prose between the tables.
     for part in page().split("\n\n").map(str::trim_end) {
         assert!(shown.contains(part), "docs/changes.md lacks:\n{part}\n");
     }

@@ -1,4 +1,4 @@
-//! One row for each keyword: schema of `spec.x`, value, expected texts.
+//! One row per keyword: the schema of `spec.x`, a value and the expected messages.
 
 use super::*;
 use serde_json::json;
@@ -195,7 +195,7 @@ fn every_error_is_reported() {
     assert_eq!(paths, ["a", "b", "c", "d[0]", "d[1]"]);
 }
 
-/// Of each format some texts that have it, and some that have not.
+/// Valid and invalid strings for each format.
 const FORMATS: [(&str, &[&str], &[&str]); 18] = [
     (
         "hostname",

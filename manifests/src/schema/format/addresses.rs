@@ -1,9 +1,9 @@
-//! Names and addresses of machines, networks and documents.
+//! The `hostname`, `cidr` and `mac` formats.
 
 use super::matches;
 
-/// As upstream spells it: labels of letters, digits and symbols, dashes within them, and a last
-/// label of at least two characters if there are several.
+/// The Kubernetes pattern: labels of letters, digits and symbols with inner dashes. If there are
+/// several labels, the last has at least two characters.
 const HOSTNAME: &str = r"^([a-zA-Z0-9\p{S}\p{L}]((-?[a-zA-Z0-9\p{S}\p{L}]{0,62})?)|([a-zA-Z0-9\p{S}\p{L}](([a-zA-Z0-9-\p{S}\p{L}]{0,61}[a-zA-Z0-9\p{S}\p{L}])?)(\.)){1,}([a-zA-Z0-9\p{S}\p{L}])(-?[a-zA-Z0-9\p{S}\p{L}]){1,62})$";
 
 pub(super) fn is_hostname(text: &str) -> bool {
@@ -24,8 +24,8 @@ pub(super) fn is_cidr(text: &str) -> bool {
     digits && !zero_led && bits.parse::<u16>().is_ok_and(|bits| bits <= most)
 }
 
-/// 6, 8 or 20 octets, as Go's `net.ParseMAC` reads them: `00:00:5e:00:53:01`, the same with
-/// dashes, or in groups of two with dots.
+/// Accepts 6, 8 or 20 octets, like Go's `net.ParseMAC`: `00:00:5e:00:53:01`, the same with dashes,
+/// or pairs of octets separated by dots.
 pub(super) fn is_mac(text: &str) -> bool {
     let (separator, digits) = match text.as_bytes().get(2) {
         Some(b':') => (':', 2),

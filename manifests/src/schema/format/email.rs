@@ -1,5 +1,5 @@
-//! Addresses of mail, as Go's `mail.ParseAddress` reads them (RFC 5322): `a@b`, `<a@b>`,
-//! `Some One <a@b>`. Comments and folded lines are not taken.
+//! The `email` format, like Go's `mail.ParseAddress` (RFC 5322): `a@b`, `<a@b>`, `Some One <a@b>`.
+//! Comments and folded lines are not supported.
 
 pub(super) fn is_address(text: &str) -> bool {
     let text = text.trim_matches([' ', '\t']);
@@ -30,7 +30,7 @@ fn is_spec(text: &str) -> bool {
     domain && (is_dot_atom(local) || is_quoted(local))
 }
 
-/// The name before an address in angles: words and quoted strings, or nothing.
+/// The display name before `<address>`: words, a quoted string, or nothing.
 fn is_phrase(text: &str) -> bool {
     let word = |word: &str| word.chars().all(|c| is_atom(c) || c == '.');
     is_quoted(text) || text.split_whitespace().all(word)

@@ -1,9 +1,9 @@
-//! Numbers that carry their own check.
+//! Formats with check digits: ISBNs and credit card numbers.
 
 use super::matches;
 
-/// The brands upstream knows, by first digits and length.
-const CARDS: &str = r"^(?:4[0-9]{12}(?:[0-9]{3})?|5[1-5][0-9]{14}|6(?:011|5[0-9][0-9])[0-9]{12}|3[47][0-9]{13}|3(?:0[0-5]|[68][0-9])[0-9]{11}|(?:2131|1800|35[0-9]{3})[0-9]{11}|6[27][0-9]{14})$";
+/// The card brands that Kubernetes accepts, by prefix and length.
+const SUMMARIES: &str = r"^(?:4[0-9]{12}(?:[0-9]{3})?|5[1-5][0-9]{14}|6(?:011|5[0-9][0-9])[0-9]{12}|3[47][0-9]{13}|3(?:0[0-5]|[68][0-9])[0-9]{11}|(?:2131|1800|35[0-9]{3})[0-9]{11}|6[27][0-9]{14})$";
 
 fn bare(text: &str) -> String {
     text.chars()
@@ -32,11 +32,11 @@ pub(super) fn is_isbn13(text: &str) -> bool {
     matches(r"^[0-9]{13}$", &text) && sum.is_multiple_of(10)
 }
 
-/// Luhn's check over what is left when everything but digits is taken away.
-pub(super) fn is_credit_card(text: &str) -> bool {
+/// Runs the Luhn check, ignoring all non-digits.
+pub(super) fn is_credit_summary(text: &str) -> bool {
     let text: String = text.chars().filter(char::is_ascii_digit).collect();
     let doubled = |digit: u32| if digit > 4 { digit * 2 - 9 } else { digit * 2 };
     let weigh = |(n, digit): (usize, u32)| if n % 2 == 1 { doubled(digit) } else { digit };
     let sum: u32 = digits(&text).rev().enumerate().map(weigh).sum();
-    matches(CARDS, &text) && sum.is_multiple_of(10)
+    matches(SUMMARIES, &text) && sum.is_multiple_of(10)
 }

@@ -2,12 +2,12 @@
 
 use super::matches;
 
-/// `2006-01-02`, a day that exists.
+/// Accepts a valid date in the form `2006-01-02`.
 pub(super) fn is_date(text: &str) -> bool {
     matches(r"^[0-9]{4}-[0-9]{2}-[0-9]{2}$", text) && text.parse::<jiff::civil::Date>().is_ok()
 }
 
-/// RFC 3339, with a leap second neither here nor upstream.
+/// Accepts RFC 3339. As in Kubernetes, leap seconds are rejected.
 pub(super) fn is_date_time(text: &str) -> bool {
     const TIME: &str =
         r"^(?i)([01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9](\.[0-9]+)?(z|[+-][0-9]{2}:[0-9]{2})$";

@@ -1,4 +1,5 @@
-//! Images, containers, volumes, ports, checks: what is laid over a task, and how each complaint begins.
+//! Images, containers, volumes, ports and probes: patches for a valid task, and the prefix of each
+//! error.
 
 use serde_json::{Value, json};
 
@@ -38,8 +39,8 @@ fn what_a_pod_has_a_task_may_have() {
     }
 }
 
-/// One complaint each: the change of the spec, and how the text begins.
-fn complaints(table: &[(Value, &str)]) {
+/// Asserts that each spec patch causes exactly one error with the given prefix.
+fn assert_errors(table: &[(Value, &str)]) {
     for (spec, expected) in table {
         let found = texts("Task", &json!({ "spec": spec }));
         let fits = found.len() == 1 && found[0].starts_with(expected);
@@ -47,7 +48,7 @@ fn complaints(table: &[(Value, &str)]) {
     }
 }
 
-/// A task with this container alone.
+/// Returns a task with only this container.
 fn of(container: &Value) -> Value {
     json!({"command": null, "containers": [container]})
 }
@@ -58,10 +59,10 @@ fn a_task_is_one_process_or_several() {
         json!({"name": "a", "image": "i"}),
         json!({"name": "b", "image": "i"}),
     );
-    complaints(&[
+    assert_errors(&[
         (
             json!({"containers": [a]}),
-            "spec.command: Forbidden: each of spec.containers has its own",
+            "spec.command: Forbidden: may not be set together with spec.containers",
         ),
         (
             json!({"command": null, "env": {"A": "b"}, "containers": [a]}),
@@ -81,7 +82,7 @@ fn a_task_is_one_process_or_several() {
         ),
         (
             of(&json!({"name": "A", "image": "i"})),
-            "spec.containers[0].name: Invalid value: \"A\": a name is",
+            "spec.containers[0].name: Invalid value: \"A\": a name must consist",
         ),
         (
             of(&json!({"name": "a"})),
@@ -91,11 +92,11 @@ fn a_task_is_one_process_or_several() {
             of(
                 &json!({"name": "a", "image": "i", "resources": {"requests": {"cpu": 2}, "limits": {"cpu": 1}}}),
             ),
-            "spec.containers[0].resources.limits.cpu: Invalid value: 1: is less than what is asked for in requests, 2",
+            "spec.containers[0].resources.limits.cpu: Invalid value: 1: is less than the request, 2",
         ),
         (
             json!({"image": "a b"}),
-            "spec.image: Invalid value: \"a b\": an image's name has no spaces",
+            "spec.image: Invalid value: \"a b\": an image name must not contain spaces",
         ),
         (
             json!({"image": "a", "imagePullPolicy": "Sometimes"}),
@@ -107,7 +108,7 @@ fn a_task_is_one_process_or_several() {
         ),
         (
             json!({"maxRunTime": 0}),
-            "spec.maxRunTime: Invalid value: 0: a run takes some time",
+            "spec.maxRunTime: Invalid value: 0: must be a positive duration",
         ),
     ]);
 }
@@ -119,10 +120,10 @@ fn what_stoa_does_not_do_is_refused_by_name() {
         super::merge(&mut container, &more);
         of(&container)
     };
-    complaints(&[
+    assert_errors(&[
         (
             with(json!({"volumeDevices": [{"name": "d", "devicePath": "/dev/x"}]})),
-            "spec.containers[0].volumeDevices: Forbidden: Stoa passes no block devices on",
+            "spec.containers[0].volumeDevices: Forbidden: block devices are not supported",
         ),
         (
             with(json!({"securityContext": {"seLinuxOptions": {"level": "s0"}}})),
@@ -134,7 +135,7 @@ fn what_stoa_does_not_do_is_refused_by_name() {
         ),
         (
             with(json!({"lifecycle": {"preStop": {"sleep": {"seconds": 5}}}})),
-            "spec.containers[0].lifecycle.preStop.sleep: Forbidden: a hook is a command",
+            "spec.containers[0].lifecycle.preStop.sleep: Forbidden: only exec hooks",
         ),
         (
             json!({"volumes": [{"name": "v"}], "volumeMounts": [{"name": "v", "mountPath": "v", "subPath": "a", "subPathExpr": "$(A)"}]}),
@@ -150,14 +151,14 @@ fn what_stoa_does_not_do_is_refused_by_name() {
 #[test]
 fn volumes_have_one_source_and_their_places_are_apart() {
     let mounts = |mounts: Value| json!({"volumes": [{"name": "v"}], "volumeMounts": mounts});
-    complaints(&[
+    assert_errors(&[
         (
             json!({"volumes": [{"name": "v"}, {"name": "v"}]}),
             "spec.volumes[1].name: Duplicate value",
         ),
         (
             json!({"volumes": [{"name": "v", "emptyDir": {}, "hostPath": {"path": "/a"}}]}),
-            "spec.volumes[0]: Forbidden: a volume has one of",
+            "spec.volumes[0]: Forbidden: a volume may have only one of",
         ),
         (
             json!({"volumes": [{"name": "v", "secret": {}}]}),
@@ -173,7 +174,8 @@ fn volumes_have_one_source_and_their_places_are_apart() {
         ),
         (
             json!({"volumes": [{"name": "v", "configMap": {"name": "c", "items": [{"key": "k", "path": "../k"}]}}]}),
-            "spec.volumes[0].configMap.items[0].path: Invalid value: \"../k\": leads out of the volume",
+            "spec.volumes[0].configMap.items[0].path: Invalid value: \"../k\": must not leave the \
+             volume with '..'",
         ),
         (
             json!({"volumes": [{"name": "v", "configMap": {"name": "c", "defaultMode": 4095}}]}),
@@ -202,7 +204,7 @@ fn volumes_have_one_source_and_their_places_are_apart() {
 #[expect(clippy::too_many_lines, reason = "one table, one row for each rule")]
 fn ports_users_and_checks_make_sense_together() {
     let port = |port: Value| json!({"network": {"mode": "Bridge"}, "ports": [port]});
-    complaints(&[
+    assert_errors(&[
         (
             port(json!({"containerPort": 0})),
             "spec.ports[0].containerPort: Invalid",
@@ -225,7 +227,7 @@ fn ports_users_and_checks_make_sense_together() {
         ),
         (
             json!({"ports": [{"containerPort": 80, "hostPort": 8080}]}),
-            "spec.ports[0].hostPort: Invalid value: 8080: on the machine's own network nothing is forwarded",
+            "spec.ports[0].hostPort: Invalid value: 8080: ports are not forwarded on the host network",
         ),
         (
             json!({"ports": [{"containerPort": 80}, {"containerPort": 80}]}),
@@ -245,7 +247,8 @@ fn ports_users_and_checks_make_sense_together() {
         ),
         (
             json!({"readinessProbe": {"httpGet": {"port": 80, "host": "example.org"}}}),
-            "spec.readinessProbe.httpGet.host: Invalid value: \"example.org\": a check asks its own task",
+            "spec.readinessProbe.httpGet.host: Invalid value: \"example.org\": a probe can only \
+             connect to its own task",
         ),
         (
             json!({"hostUsers": false, "initContainers": [{"name": "i", "command": ["true"]}]}),
@@ -287,7 +290,7 @@ fn ports_users_and_checks_make_sense_together() {
         ),
         (
             json!({"livenessProbe": {}}),
-            "spec.livenessProbe: Invalid value: {}: a check has exactly one of exec, httpGet",
+            "spec.livenessProbe: Invalid value: {}: a probe must have exactly one of exec, httpGet",
         ),
         (
             json!({"livenessProbe": {"tcpSocket": {"port": "http"}}}),

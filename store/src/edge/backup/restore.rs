@@ -1,36 +1,38 @@
-//! Makes a backup the beginning of a new cluster.
+//! Restores a backup as a new cluster.
 //!
-//! Every member is restored by itself, on its own machine, from the same file. Nothing is sent: each
-//! makes the same image, as of the same log position, with the same members, and a log that begins
-//! behind it. They start like replicas that had stopped together, and elect a leader.
+//! Each member is restored separately on its own host, from the same file and without any
+//! communication. All produce the same image, at the same log position, with the same membership
+//! and a log that starts after it. They then start like replicas that were stopped together, and
+//! elect a leader.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::digest;
-use crate::edge::backup::{Damage, Summary, read};
+use crate::edge::backup::{ArchiveCorruption, BackupSummary, read};
 use crate::edge::checkpoint::GENERATIONS;
 use crate::edge::formation;
-use crate::edge::identity::{self, Identity};
+use crate::edge::identity::{self, ReplicaIdentity};
 use crate::edge::log;
-use crate::edge::options::Limits;
+use crate::edge::options::StoreLimits;
 use crate::edge::start::log_dir;
-use crate::edge::state::Residence;
-use crate::edge::state::{Materialised, StateDir};
+use crate::edge::state::ValueMemoryPolicy;
+use crate::edge::state::{GenerationStorage, StateDir};
 use crate::edge::wal;
 use crate::faults::Faults;
-use crate::image::{Header, Image};
+use crate::image::{Header, StateImage};
 use crate::item::{NodeId, Revision};
-use crate::member::Node;
+use crate::member::RaftNode;
 use crate::raft::{LogId, Membership, log_id};
 use crate::state::Counters;
 use crate::wire::Founder;
 
-/// More than any cluster writes between a backup and the restore: no client saw a later revision.
+/// More than any cluster writes between a backup and its restore, so no client has seen a later
+/// revision.
 pub const REVISION_BUMP: u64 = 1_000_000_000;
 
-/// What a member is restored to.
+/// Options for restoring one member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestoreOptions {
     /// Its data directory, which must be empty.
@@ -39,7 +41,8 @@ pub struct RestoreOptions {
     pub name: String,
     /// Name, peer address and API address of every member, in the same order for each: ids are 1..=n.
     pub members: Vec<(String, String, String)>,
-    /// How far the revision jumps, so that watches and copies from before notice; see `REVISION_BUMP`.
+    /// How far the revision jumps, so that old watches and caches are invalidated. See
+    /// `REVISION_BUMP`.
     pub revision_bump: u64,
     /// The new cluster's id, the same for all members; see `cluster_id`.
     pub cluster_id: u128,
@@ -50,23 +53,23 @@ pub struct RestoreOptions {
 pub enum RestoreError {
     /// The backup is damaged.
     #[error("the backup cannot be restored")]
-    Damaged(#[source] Damage),
-    /// There is something already.
+    Damaged(#[source] ArchiveCorruption),
+    /// The data directory is not empty.
     #[error(
-        "{dir} is not empty: restore into an empty directory, or move away what is there; a replica that \
-         merely stopped needs no restore"
+        "{dir} is not empty: restore into an empty directory, or move its contents away; a \
+         replica that has merely stopped needs no restore"
     )]
     NotEmpty {
         /// The data directory.
         dir: PathBuf,
     },
-    /// The name is none of the members'.
+    /// The name is not in the member list.
     #[error("`{name}` is not among the members: list this replica under its own name")]
     UnknownMember {
         /// The name.
         name: String,
     },
-    /// The options contradict themselves.
+    /// The options are inconsistent.
     #[error("{0}")]
     Invalid(String),
     /// Reading or writing the data directory failed.
@@ -79,20 +82,21 @@ pub enum RestoreError {
     },
 }
 
-/// Makes a data directory from which `Store::start` with the same members as its static bootstrap starts
-/// this member of the new cluster. Blocks. Returns what the directory holds, with the new cluster and
-/// revision.
+/// Creates the data directory of one member of the new cluster. `ReplicatedStore::start` then
+/// starts it, with the same members as its static bootstrap. Blocks. Returns a summary with the new
+/// cluster id and revision.
 ///
-/// Each member must be restored once: a member lost later has forgotten its votes and must join anew.
+/// Restore each member only once: a member that is lost later has forgotten its votes and must
+/// rejoin.
 ///
 /// # Errors
-/// When the file is damaged, the directory is not empty, the options do not fit or the disk fails. The
-/// directory is then not usable, and another attempt clears it.
-pub fn restore(path: &Path, options: &RestoreOptions) -> Result<Summary, RestoreError> {
+/// The file is corrupt, the directory is not empty, the options are invalid or the disk fails. The
+/// directory is then unusable, and the next attempt clears it.
+pub fn restore(path: &Path, options: &RestoreOptions) -> Result<BackupSummary, RestoreError> {
     check(options)?;
     let (image, summary) = read(path).map_err(RestoreError::Damaged)?;
-    let header = found(image, options)?;
-    Ok(Summary {
+    let header = create_member(image, options)?;
+    Ok(BackupSummary {
         cluster_id: options.cluster_id,
         revision: header.counters.revision,
         digest: header.digest,
@@ -101,8 +105,11 @@ pub fn restore(path: &Path, options: &RestoreOptions) -> Result<Summary, Restore
     })
 }
 
-/// Makes the data directory of one member of a new cluster that begins with this image.
-pub(super) fn found(image: Image, options: &RestoreOptions) -> Result<Header, RestoreError> {
+/// Creates the data directory of one member of a new cluster that starts from this image.
+pub(super) fn create_member(
+    image: StateImage,
+    options: &RestoreOptions,
+) -> Result<Header, RestoreError> {
     let node_id = check(options)?;
     let image = renewed(image, options)?;
     fill(&options.data_dir, node_id, &image, options).map_err(|source| {
@@ -118,7 +125,7 @@ pub(super) fn found(image: Image, options: &RestoreOptions) -> Result<Header, Re
     Ok(image.header(options.cluster_id))
 }
 
-/// This member's id.
+/// Validates the options and returns this member's id.
 fn check(options: &RestoreOptions) -> Result<NodeId, RestoreError> {
     let invalid = |why: String| Err(RestoreError::Invalid(why));
     for (name, peer, api) in &options.members {
@@ -148,15 +155,15 @@ fn check(options: &RestoreOptions) -> Result<NodeId, RestoreError> {
         })
 }
 
-/// Where the new cluster's log begins. Term 0 has no leader, so the position is nobody's; and its index
-/// is not that of the entry that founds an empty cluster, so that nothing else can match it.
+/// The start of the new cluster's log. Term 0 has no leader, and the index differs from that of an
+/// empty cluster's first entry, so no other entry can match this position.
 fn beginning() -> LogId {
     log_id(0, 1)
 }
 
-/// The same items under a new membership and a revision nobody has seen.
-fn renewed(mut image: Image, options: &RestoreOptions) -> Result<Image, RestoreError> {
-    let nodes: BTreeMap<NodeId, Node> = founders(options)
+/// Returns the image with the new membership and a bumped revision.
+fn renewed(mut image: StateImage, options: &RestoreOptions) -> Result<StateImage, RestoreError> {
+    let nodes: BTreeMap<NodeId, RaftNode> = founders(options)
         .map(|founder| (founder.id, founder.node))
         .collect();
     let invalid = |why: String| RestoreError::Invalid(why);
@@ -182,15 +189,15 @@ fn bumped(revision: Revision, bump: u64) -> Result<Revision, RestoreError> {
     })
 }
 
-/// The members as the first ones of their cluster. Their nonces are computed, not drawn, so that each
-/// member writes the same list.
+/// Returns the members as the cluster's founders. Their nonces are derived, not random, so that
+/// every member writes the same list.
 fn founders(options: &RestoreOptions) -> impl Iterator<Item = Founder> {
     (1..)
         .zip(&options.members)
         .map(|(id, (name, peer_addr, api_addr))| Founder {
             id,
             nonce: digest::words(options.cluster_id, [&name[..]].into_iter()),
-            node: Node {
+            node: RaftNode {
                 name: name.clone(),
                 peer_addr: peer_addr.clone(),
                 api_addr: api_addr.clone(),
@@ -198,21 +205,27 @@ fn founders(options: &RestoreOptions) -> impl Iterator<Item = Founder> {
         })
 }
 
-/// The identity comes last: without it the directory is no replica's.
-fn fill(dir: &Path, node_id: NodeId, image: &Image, options: &RestoreOptions) -> io::Result<()> {
+/// Writes the data directory. The identity comes last, because the directory is not valid without
+/// it.
+fn fill(
+    dir: &Path,
+    node_id: NodeId,
+    image: &StateImage,
+    options: &RestoreOptions,
+) -> io::Result<()> {
     identity::begin_restore(dir)?;
     let generation = dir.join(GENERATIONS[0]);
-    let (faults, all) = (Faults::default(), Residence::default());
+    let (faults, all) = (Faults::default(), ValueMemoryPolicy::default());
     StateDir::new(generation, options.cluster_id, faults, all).write(image, None)?;
-    // A log that begins behind the image, so that the image is never taken for dispensable.
+    // Start the log after the image, so that the image is never treated as dispensable.
     let begins = image.applied.map(log::position);
-    wal::ensure(&log_dir(dir), Limits::default().segment_bytes, begins)?;
+    wal::ensure(&log_dir(dir), StoreLimits::default().segment_bytes, begins)?;
     let founders: Vec<Founder> = founders(options).collect();
     formation::write_founders(dir, &founders, &Faults::default())?;
     for founder in founders.iter().filter(|founder| founder.id == node_id) {
         identity::write_nonce(dir, founder.nonce)?;
     }
-    let identity = Identity {
+    let identity = ReplicaIdentity {
         cluster_id: options.cluster_id,
         node_id,
         name: options.name.clone(),

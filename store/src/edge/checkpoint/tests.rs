@@ -1,23 +1,23 @@
-//! What a failed checkpoint did not write, a later one does.
+//! Tests that a later checkpoint writes whatever a failed one did not.
 
 use bytes::Bytes;
 use tempfile::TempDir;
 
 use super::*;
 use crate::edge::tests::log_in;
-use crate::faults::{Action, Point};
+use crate::faults::{FailpointAction, Point};
 use crate::raft::log_id;
-use crate::txn::{Op, Txn};
+use crate::txn::{Txn, TxnOp};
 
 /// Applies one put as the state machine does.
-fn put(checkpointer: &Checkpointer, image: &mut Image, key: &'static str) {
+fn put(checkpointer: &Checkpointer, image: &mut StateImage, key: &'static str) {
     let index = image.applied_index().unwrap_or(0) + 1;
     let value = Bytes::from(format!("{index}"));
     let txn = Txn {
         request_id: 0,
         stamp_ms: 1,
         guards: vec![],
-        ops: vec![Op::Put {
+        ops: vec![TxnOp::Put {
             key: key.into(),
             value,
         }],
@@ -29,11 +29,15 @@ fn put(checkpointer: &Checkpointer, image: &mut Image, key: &'static str) {
 
 #[tokio::test]
 async fn what_a_failed_checkpoint_owed_is_written_by_the_next() {
-    for action in [Action::Fail(io::ErrorKind::Other), Action::Panic] {
+    for action in [
+        FailpointAction::Fail(io::ErrorKind::Other),
+        FailpointAction::Panic,
+    ] {
         let dir = TempDir::new().unwrap();
         let faults = Faults::default();
-        let checkpointer = Checkpointer::in_dir(dir.path(), 1, &faults, &Residence::default());
-        let mut image = Image::default();
+        let checkpointer =
+            Checkpointer::in_dir(dir.path(), 1, &faults, &ValueMemoryPolicy::default());
+        let mut image = StateImage::default();
         for key in ["a", "b", "c", "d"] {
             put(&checkpointer, &mut image, key);
             checkpointer.checkpoint(image.clone()).await.unwrap();
@@ -45,25 +49,30 @@ async fn what_a_failed_checkpoint_owed_is_written_by_the_next() {
         checkpointer.checkpoint(image.clone()).await.unwrap_err();
         assert_eq!(checkpointer.pending(), (1, 10), "still to be written");
         assert_eq!(checkpointer.purgeable(), Some(3));
-        let held = Checkpointer::in_dir(dir.path(), 1, &faults, &Residence::default()).load(None);
+        let held =
+            Checkpointer::in_dir(dir.path(), 1, &faults, &ValueMemoryPolicy::default()).load(None);
         assert_eq!(held.unwrap().unwrap().header(1), before.header(1));
 
         put(&checkpointer, &mut image, "after");
         checkpointer.checkpoint(image.clone()).await.unwrap();
         assert_eq!(checkpointer.pending(), (0, 0));
-        let held = Checkpointer::in_dir(dir.path(), 1, &faults, &Residence::default()).load(None);
+        let held =
+            Checkpointer::in_dir(dir.path(), 1, &faults, &ValueMemoryPolicy::default()).load(None);
         assert_eq!(held.unwrap().unwrap().header(1), image.header(1));
     }
 }
 
-/// Both generations reach the point up to which the log may forget, even if nothing is new for the
-/// second.
+/// Both generations catch up to the purge point, even if there are no new changes for the second.
 #[tokio::test]
 async fn the_older_generation_catches_up_with_nothing_new() {
     let dir = TempDir::new().unwrap();
-    let checkpointer =
-        Checkpointer::in_dir(dir.path(), 1, &Faults::default(), &Residence::default());
-    let mut image = Image::default();
+    let checkpointer = Checkpointer::in_dir(
+        dir.path(),
+        1,
+        &Faults::default(),
+        &ValueMemoryPolicy::default(),
+    );
+    let mut image = StateImage::default();
     put(&checkpointer, &mut image, "a");
     for (purgeable, lags) in [(None, true), (Some(1), false), (Some(1), false)] {
         checkpointer.checkpoint(image.clone()).await.unwrap();
@@ -72,19 +81,19 @@ async fn the_older_generation_catches_up_with_nothing_new() {
     }
 }
 
-/// The store tries a checkpoint, then with the reserve, then in place of the older generation if it
-/// can rely on the other one. Here every attempt but the last fails.
+/// A checkpoint is tried normally, then with the reserve, then by deleting the older generation if
+/// the other is reliable. Here every attempt but the last fails.
 #[tokio::test]
-async fn room_is_made_for_a_checkpoint() {
-    struct Case {
+async fn space_is_freed_for_a_checkpoint() {
+    struct FullDiskCase {
         written_before: usize,
         refusals: u64,
         reserve: bool,
         succeeds: bool,
-        /// What the log may then forget.
+        /// The index up to which the log may then be purged.
         purgeable: Option<u64>,
     }
-    let case = |written_before, refusals, reserve, succeeds, purgeable| Case {
+    let case = |written_before, refusals, reserve, succeeds, purgeable| FullDiskCase {
         written_before,
         refusals,
         reserve,
@@ -94,7 +103,7 @@ async fn room_is_made_for_a_checkpoint() {
     let table = [
         case(0, 1, false, false, None),
         case(0, 1, true, true, None),
-        // Only the first generation is written, so nothing can give way.
+        // Only the first generation is written, so nothing can be deleted.
         case(1, 1, false, false, None),
         case(4, 1, false, true, Some(4)),
         case(4, 1, true, true, Some(4)),
@@ -106,18 +115,19 @@ async fn room_is_made_for_a_checkpoint() {
         let dir = TempDir::new().unwrap();
         let faults = Faults::default();
         let log = log_in(dir.path());
-        let reserve = Reserve::new(dir.path(), u64::from(case.reserve) << 20, log.clone());
-        let checkpointer = Checkpointer::in_dir(dir.path(), 1, &faults, &Residence::default())
-            .with_reserve(reserve);
+        let reserve = DiskReserve::new(dir.path(), u64::from(case.reserve) << 20, log.clone());
+        let checkpointer =
+            Checkpointer::in_dir(dir.path(), 1, &faults, &ValueMemoryPolicy::default())
+                .with_reserve(reserve);
         checkpointer.take_reserve();
-        let mut image = Image::default();
+        let mut image = StateImage::default();
         for _ in 0..case.written_before {
             put(&checkpointer, &mut image, "before");
             checkpointer.checkpoint(image.clone()).await.unwrap();
         }
         let before = image.clone();
         put(&checkpointer, &mut image, "after");
-        let full = Action::Fail(io::ErrorKind::StorageFull);
+        let full = FailpointAction::Fail(io::ErrorKind::StorageFull);
         faults.arm(Point::CheckpointCommit, full, Some(case.refusals));
         let written = checkpointer.checkpoint(image.clone()).await;
         assert_eq!(written.is_ok(), case.succeeds, "{n}: {written:?}");
@@ -126,7 +136,8 @@ async fn room_is_made_for_a_checkpoint() {
 
         // Whatever was tried, the disk holds the latest acknowledged image.
         let promised = if case.succeeds { &image } else { &before };
-        let held = Checkpointer::in_dir(dir.path(), 1, &faults, &Residence::default()).load(None);
+        let held =
+            Checkpointer::in_dir(dir.path(), 1, &faults, &ValueMemoryPolicy::default()).load(None);
         let header = held.unwrap().map(|held| held.header(1));
         let expected = promised.applied.map(|_| promised.header(1));
         assert_eq!(header, expected, "{n}");
@@ -136,7 +147,8 @@ async fn room_is_made_for_a_checkpoint() {
             put(&checkpointer, &mut image, key);
             checkpointer.checkpoint(image.clone()).await.unwrap();
         }
-        let held = Checkpointer::in_dir(dir.path(), 1, &faults, &Residence::default()).load(None);
+        let held =
+            Checkpointer::in_dir(dir.path(), 1, &faults, &ValueMemoryPolicy::default()).load(None);
         assert_eq!(held.unwrap().unwrap().header(1), image.header(1), "{n}");
         let last = image.applied_index();
         assert_eq!(checkpointer.purgeable(), last.map(|last| last - 1), "{n}");
@@ -145,34 +157,34 @@ async fn room_is_made_for_a_checkpoint() {
     }
 }
 
-/// On a full disk, a snapshot takes the older generation's place. Nobody may keep the old files:
-/// readers of the state before the snapshot use those of the other generation.
+/// On a full disk, a snapshot replaces the older generation. No handle on the old files may remain,
+/// so readers of the pre-snapshot state use the other generation's files.
 #[tokio::test]
 async fn the_state_before_a_snapshot_keeps_no_space() {
     let dir = TempDir::new().unwrap();
     let faults = Faults::default();
-    let held = Residence {
+    let held = ValueMemoryPolicy {
         bytes_max: 0,
-        ..Residence::default()
+        ..ValueMemoryPolicy::default()
     };
     let checkpointer = Checkpointer::in_dir(dir.path(), 1, &faults, &held);
-    let mut image = Image::default();
+    let mut image = StateImage::default();
     for key in ["a", "b", "c"] {
         put(&checkpointer, &mut image, key);
         checkpointer.checkpoint(image.clone()).await.unwrap();
     }
     let before = image.state.view().clone();
-    let files = |view: &crate::snapshot::View| -> Vec<bool> {
-        let older = |slot: &crate::slot::Slot| slot.file().contains(GENERATIONS[1]);
+    let files = |view: &crate::snapshot::StoreView| -> Vec<bool> {
+        let older = |slot: &crate::slot::ItemSlot| slot.file().contains(GENERATIONS[1]);
         view.iter().map(older).collect()
     };
     assert_eq!(files(&before), [true, false, false]);
-    let mut snapshot = Image {
+    let mut snapshot = StateImage {
         applied: Some(log_id(2, 9)),
-        ..Image::default()
+        ..StateImage::default()
     };
     snapshot.state.restore_item(&before.get(b"b").unwrap());
-    let full = Action::Fail(io::ErrorKind::StorageFull);
+    let full = FailpointAction::Fail(io::ErrorKind::StorageFull);
     faults.arm(Point::CheckpointCommit, full, Some(1));
     checkpointer.replace(snapshot).await.unwrap();
     assert_eq!(files(&before), [false; 3]);

@@ -8,18 +8,18 @@ use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 
 use super::Label;
-use crate::edge::core::Core;
-use crate::edge::wal::pool::Space;
+use crate::edge::core::ReplicaCore;
+use crate::edge::wal::pool::LogSpace;
 use crate::item::NodeId;
 
 /// Prefix of all the store's metrics.
 const PREFIX: &str = "stoa_store";
 
-/// By a member's id and its name.
-type PerPeer = Family<(Label<NodeId>, Label<String>), Gauge<u64, AtomicU64>>;
+/// A gauge labelled with a member's id and name.
+type PerPeerGauge = Family<(Label<NodeId>, Label<String>), Gauge<u64, AtomicU64>>;
 
 /// Adds all gauges with their current values.
-pub(crate) fn register(core: &Core, registry: &mut Registry) {
+pub(crate) fn register(core: &ReplicaCore, registry: &mut Registry) {
     let to = registry.sub_registry_with_prefix(PREFIX);
     core.metrics.register(to);
     state(core, to);
@@ -40,22 +40,22 @@ fn gauge(to: &mut Registry, name: &str, of: &str, value: u64) {
     to.register(name, of, ConstGauge::new(value));
 }
 
-fn state(core: &Core, to: &mut Registry) {
+fn state(core: &ReplicaCore, to: &mut Registry) {
     let view = core.published.view();
     let history = core.published.history_size();
     gauge(to, "items", "Objects in the store", view.len() as u64);
     gauge(to, "revision", "The store's revision", view.revision());
     let of = "Changes kept for watchers";
     gauge(to, "history_changes", of, history.changes as u64);
-    let of = "Memory of the changes kept, at most";
+    let of = "Upper bound on the memory used by the change history";
     gauge(to, "history_bytes", of, history.bytes as u64);
     let of = "The oldest revision that can still be read or watched from";
     gauge(to, "history_oldest_revision", of, history.oldest);
-    let of = "Values in memory, in bytes; the others are read from the files of checkpoints";
+    let of = "Bytes of values in memory; the rest are read from checkpoint files";
     gauge(to, "resident_bytes", of, core.checkpointer.resident_bytes());
 }
 
-fn consensus(core: &Core, to: &mut Registry) {
+fn consensus(core: &ReplicaCore, to: &mut Registry) {
     let metrics = core.raft.metrics();
     let now = metrics.borrow_watched();
     let index = |at: Option<crate::raft::LogId>| at.map_or(0, |at| at.index);
@@ -76,15 +76,15 @@ fn consensus(core: &Core, to: &mut Registry) {
     gauge(to, "term", "The Raft term", now.vote.leader_id.term);
     let leadership = *core.leadership.borrow();
     let leads = u64::from(leadership.is_local);
-    gauge(to, "is_leader", "1 while this replica leads", leads);
+    gauge(to, "is_leader", "1 while this replica is the leader", leads);
     let is_led = u64::from(leadership.leader.is_some());
     let of = "1 while this replica knows a leader";
     gauge(to, "has_leader", of, is_led);
-    let of = "Room for the log: 0 ample, 1 low, 2 exhausted";
+    let of = "Disk space for the log: 0 ample, 1 low, 2 exhausted";
     let level = match *core.space.borrow() {
-        Space::Ample => 0,
-        Space::Tight | Space::Low => 1,
-        Space::Exhausted => 2,
+        LogSpace::Ample => 0,
+        LogSpace::Tight | LogSpace::Low => 1,
+        LogSpace::Exhausted => 2,
     };
     gauge(to, "log_space_level", of, level);
     let labels = |peer: NodeId| {
@@ -92,7 +92,7 @@ fn consensus(core: &Core, to: &mut Registry) {
         let name = node.map_or_else(String::new, |node| node.name.clone());
         ([("peer", peer)], [("name", name)])
     };
-    let behind = PerPeer::default();
+    let behind = PerPeerGauge::default();
     let others = now.replication.iter().flatten();
     for (peer, matched) in others.filter(|(id, _)| **id != core.id) {
         let lag = last.saturating_sub(index(*matched));
@@ -101,14 +101,14 @@ fn consensus(core: &Core, to: &mut Registry) {
     let of = "Log entries a follower has not confirmed yet; shown by the leader";
     to.register("peer_behind_entries", of, behind);
     let reach = core.published.reach.borrow();
-    let reachable = PerPeer::default();
+    let reachable = PerPeerGauge::default();
     let members = now.membership_config.nodes();
     for (peer, node) in members.filter(|(id, _)| **id != core.id) {
         let is_here = u64::from(!reach.unreachable.contains(&node.name));
         reachable.get_or_create(&labels(*peer)).set(is_here);
     }
-    let of = "1 while this member answers this replica";
+    let of = "1 while this member responds to this replica";
     to.register("peer_reachable", of, reachable);
-    let of = "1 while this replica reaches a majority, and takes writes";
+    let of = "1 while this replica can reach a majority and accepts writes";
     gauge(to, "has_majority", of, u64::from(reach.majority));
 }

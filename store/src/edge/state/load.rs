@@ -12,39 +12,39 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 
 use bytes::Bytes;
 
-use crate::archive::{Block, Damage, Flaw, Placed, Trailer};
-use crate::dedupe::Request;
+use crate::archive::{ArchiveCorruption, ArchiveDefect, DecodedBlock, ItemWithOffset, Trailer};
+use crate::dedupe::DedupeRecord;
 use crate::digest;
-use crate::edge::state::Doubt;
-use crate::edge::state::manifest::{Kind, Listed, Manifest};
-use crate::edge::state::reader::Reader;
+use crate::edge::state::GenerationError;
+use crate::edge::state::manifest::{GenerationManifest, ManifestFile, ManifestFileKind};
+use crate::edge::state::reader::StateFileReader;
 use crate::faults::Faults;
-use crate::image::{Header, Image};
-use crate::slot::{Numbers, Slot};
-use crate::state::State;
+use crate::image::{Header, StateImage};
+use crate::slot::{ItemRevisions, ItemSlot};
+use crate::state::KvState;
 use crate::values::{ValueFile, allowed};
 
 /// Decoded blocks that wait to be inserted.
 const AHEAD: usize = 8;
 
-/// The keys of the deltas: each with its present item and digest, or none if it was deleted.
-type Overlay = BTreeMap<Bytes, Option<(Slot, u128)>>;
+/// The keys of the deltas, each with its latest item and digest, or `None` if it was deleted.
+type Overlay = BTreeMap<Bytes, Option<(ItemSlot, u128)>>;
 
 /// Puts values into memory until the budget is used up.
 #[derive(Clone, Debug)]
-struct Filling {
+struct ValueLoader {
     resident: u64,
     resident_max: u64,
     /// The file that holds the other values. None: all values go into memory.
     file: Option<Arc<ValueFile>>,
 }
 
-impl Filling {
-    fn slot(&mut self, placed: &Placed) -> (Slot, u128) {
+impl ValueLoader {
+    fn slot(&mut self, placed: &ItemWithOffset) -> (ItemSlot, u128) {
         let item = &placed.item;
-        let numbers = Numbers::of(item);
+        let numbers = ItemRevisions::of(item);
         let digest = digest::item(&item.key, &item.value, numbers);
-        let slot = Slot::new(&item.key, &item.value, numbers);
+        let slot = ItemSlot::new(&item.key, &item.value, numbers);
         let resident = self.resident + slot.resident_bytes();
         match &self.file {
             Some(file) if resident > self.resident_max => {
@@ -65,23 +65,25 @@ impl Filling {
 /// The image of a generation, within this memory budget. Blocks.
 pub(super) fn load(
     dir: &Path,
-    manifest: &Manifest,
+    manifest: &GenerationManifest,
     faults: &Faults,
     bytes_max: u64,
     values: impl Fn(&Path) -> std::io::Result<Arc<ValueFile>>,
-) -> Result<Image, Doubt> {
+) -> Result<StateImage, GenerationError> {
     let (base, deltas) = manifest
         .list
         .split_first()
-        .ok_or_else(|| Doubt("its manifest names no file".into()))?;
-    let open = |file: &Listed| Reader::open(&dir.join(file.name()), faults).map_err(doubt);
-    let values = |file: &Listed| {
+        .ok_or_else(|| GenerationError("its manifest lists no files".into()))?;
+    let open =
+        |file: &ManifestFile| StateFileReader::open(&dir.join(file.name()), faults).map_err(doubt);
+    let values = |file: &ManifestFile| {
         let opened = values(&dir.join(file.name()));
-        opened.map_err(|error| Doubt(format!("{} cannot be opened: {error}", file.name())))
+        opened
+            .map_err(|error| GenerationError(format!("{} cannot be opened: {error}", file.name())))
     };
     let mut overlay = Overlay::new();
     let mut requests = None;
-    let mut filling = Filling {
+    let mut filling = ValueLoader {
         resident: 0,
         resident_max: allowed(bytes_max, manifest.header.items as usize),
         file: None,
@@ -99,37 +101,47 @@ pub(super) fn load(
     let merged = merge(open(base)?, overlay, filling, &mut image.state);
     let (trailer, found) = merged.map_err(doubt)?;
     expect(base, &trailer)?;
-    finish(image, requests.unwrap_or(found), &manifest.header).map_err(Doubt)
+    finish(image, requests.unwrap_or(found), &manifest.header).map_err(GenerationError)
 }
 
 /// The image in a file that holds a whole one. All values go into memory. Blocks.
-pub(crate) fn load_file(path: &Path, faults: &Faults) -> Result<(Image, Trailer), Damage> {
-    let mut image = Image::default();
-    let reader = Reader::open(path, faults)?;
-    let mut filling = Filling {
+pub(crate) fn load_file(
+    path: &Path,
+    faults: &Faults,
+) -> Result<(StateImage, Trailer), ArchiveCorruption> {
+    let mut image = StateImage::default();
+    let reader = StateFileReader::open(path, faults)?;
+    let mut filling = ValueLoader {
         resident: 0,
         resident_max: u64::MAX,
         file: None,
     };
     let merged = merge(reader, Overlay::new(), &mut filling, &mut image.state);
     let (trailer, requests) = merged?;
-    let wrong = |flaw| Damage {
+    let wrong = |flaw| ArchiveCorruption {
         file: path.to_owned(),
         offset: trailer.totals.bytes,
         block: trailer.totals.blocks,
         flaw,
     };
     if !trailer.whole {
-        return Err(wrong(Flaw::Misplaced("it holds only what changed")));
+        return Err(wrong(ArchiveDefect::Misplaced(
+            "it holds only what changed",
+        )));
     }
     let header = trailer.header.clone();
     image.applied = header.applied;
     image.membership = header.membership.clone();
-    let image = finish(image, requests, &header).map_err(|why| wrong(Flaw::Contents(why)))?;
+    let image =
+        finish(image, requests, &header).map_err(|why| wrong(ArchiveDefect::Contents(why)))?;
     Ok((image, trailer))
 }
 
-fn finish(mut image: Image, requests: Vec<Request>, header: &Header) -> Result<Image, String> {
+fn finish(
+    mut image: StateImage,
+    requests: Vec<DedupeRecord>,
+    header: &Header,
+) -> Result<StateImage, String> {
     for request in requests {
         image.state.restore_request(request);
     }
@@ -138,22 +150,22 @@ fn finish(mut image: Image, requests: Vec<Request>, header: &Header) -> Result<I
 
 /// Adds the keys of this delta that no newer one has. Returns its requests.
 fn lay_over(
-    reader: Reader<'_>,
+    reader: StateFileReader<'_>,
     overlay: &mut Overlay,
-    filling: &mut Filling,
-) -> Result<(Trailer, Vec<Request>), Damage> {
+    filling: &mut ValueLoader,
+) -> Result<(Trailer, Vec<DedupeRecord>), ArchiveCorruption> {
     let mut requests = Vec::new();
     let trailer = reader.each(|block| {
         match block {
-            Block::Items(items) => items.iter().for_each(|placed| {
+            DecodedBlock::Items(items) => items.iter().for_each(|placed| {
                 let entry = overlay.entry(placed.item.key.clone());
                 entry.or_insert_with(|| Some(filling.slot(placed)));
             }),
-            Block::Deleted(keys) => keys.into_iter().for_each(|key| {
+            DecodedBlock::Deleted(keys) => keys.into_iter().for_each(|key| {
                 overlay.entry(key).or_insert(None);
             }),
-            Block::Requests(mut found) => requests.append(&mut found),
-            Block::End(_) => {}
+            DecodedBlock::Requests(mut found) => requests.append(&mut found),
+            DecodedBlock::End(_) => {}
         }
         Ok(())
     })?;
@@ -162,17 +174,17 @@ fn lay_over(
 
 /// Fills the state with the base and the overlay's changes. Returns the base's requests.
 fn merge(
-    base: Reader<'_>,
+    base: StateFileReader<'_>,
     overlay: Overlay,
-    filling: &mut Filling,
-    state: &mut State,
-) -> Result<(Trailer, Vec<Request>), Damage> {
+    filling: &mut ValueLoader,
+    state: &mut KvState,
+) -> Result<(Trailer, Vec<DedupeRecord>), ArchiveCorruption> {
     std::thread::scope(|scope| {
         let (sender, receiver) = sync_channel(AHEAD);
         let reading = scope.spawn(move || read_base(base, &sender));
         let mut changes = overlay.into_iter().peekable();
         for placed in receiver.into_iter().flatten() {
-            let placed: Placed = placed;
+            let placed: ItemWithOffset = placed;
             let mut replaced = false;
             while let Some((key, change)) = changes.next_if(|(key, _)| *key <= placed.item.key) {
                 replaced |= key == placed.item.key;
@@ -195,17 +207,19 @@ fn merge(
 }
 
 fn read_base(
-    base: Reader<'_>,
-    items: &SyncSender<Vec<Placed>>,
-) -> Result<(Trailer, Vec<Request>), Damage> {
+    base: StateFileReader<'_>,
+    items: &SyncSender<Vec<ItemWithOffset>>,
+) -> Result<(Trailer, Vec<DedupeRecord>), ArchiveCorruption> {
     let mut requests = Vec::new();
     let trailer = base.each(|block| {
         match block {
             // The receiver lives until this thread has ended.
-            Block::Items(found) => drop(items.send(found)),
-            Block::Requests(mut found) => requests.append(&mut found),
-            Block::Deleted(_) => return Err(Flaw::Misplaced("a whole image deletes nothing")),
-            Block::End(_) => {}
+            DecodedBlock::Items(found) => drop(items.send(found)),
+            DecodedBlock::Requests(mut found) => requests.append(&mut found),
+            DecodedBlock::Deleted(_) => {
+                return Err(ArchiveDefect::Misplaced("a whole image deletes nothing"));
+            }
+            DecodedBlock::End(_) => {}
         }
         Ok(())
     })?;
@@ -213,12 +227,12 @@ fn read_base(
 }
 
 /// Checks that the file is the one that the manifest names.
-fn expect(file: &Listed, trailer: &Trailer) -> Result<(), Doubt> {
-    let whole = file.kind == Kind::Base;
+fn expect(file: &ManifestFile, trailer: &Trailer) -> Result<(), GenerationError> {
+    let whole = file.kind == ManifestFileKind::Base;
     if trailer.whole == whole && trailer.header.digest == file.digest {
         Ok(())
     } else {
-        Err(Doubt(format!(
+        Err(GenerationError(format!(
             "{} is not the file its manifest names",
             file.name()
         )))
@@ -226,6 +240,6 @@ fn expect(file: &Listed, trailer: &Trailer) -> Result<(), Doubt> {
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
-fn doubt(damage: Damage) -> Doubt {
-    Doubt(damage.place())
+fn doubt(damage: ArchiveCorruption) -> GenerationError {
+    GenerationError(damage.describe())
 }

@@ -1,4 +1,4 @@
-//! Which files of a generation count, and in which order.
+//! The manifest of a checkpoint generation: its valid files, in order.
 
 use std::fs;
 use std::io;
@@ -7,7 +7,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use crate::edge::files;
-use crate::edge::state::Doubt;
+use crate::edge::state::GenerationError;
 use crate::image::Header;
 
 pub(super) const FILE: &str = "manifest";
@@ -17,17 +17,17 @@ const DELTAS_MAX: usize = 64;
 
 /// The files of a generation.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct Manifest {
+pub(super) struct GenerationManifest {
     /// A base and the deltas on top of it, oldest first.
-    pub(super) list: Vec<Listed>,
+    pub(super) list: Vec<ManifestFile>,
     /// The header of the image that they make together.
     pub(super) header: Header,
 }
 
 /// One file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Listed {
-    pub(super) kind: Kind,
+pub(super) struct ManifestFile {
+    pub(super) kind: ManifestFileKind,
     pub(super) number: u64,
     pub(super) bytes: u64,
     /// The digest of the image as of this file.
@@ -35,37 +35,41 @@ pub(super) struct Listed {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Kind {
+pub(super) enum ManifestFileKind {
     Base,
     Delta,
 }
 
-impl Listed {
+impl ManifestFile {
     pub(super) fn name(&self) -> String {
         match self.kind {
-            Kind::Base => format!("base.{}", self.number),
-            Kind::Delta => format!("delta.{}", self.number),
+            ManifestFileKind::Base => format!("base.{}", self.number),
+            ManifestFileKind::Delta => format!("delta.{}", self.number),
         }
     }
 }
 
-impl Manifest {
+impl GenerationManifest {
     /// Adds a file on top of the others, or a base that replaces them.
-    pub(super) fn new(under: Option<&Self>, added: Listed, header: Header) -> Self {
+    pub(super) fn new(under: Option<&Self>, added: ManifestFile, header: Header) -> Self {
         let mut list = under.map_or(Vec::new(), |held| held.list.clone());
         list.push(added);
         Self { list, header }
     }
 
     /// None when no write was ever finished in this directory.
-    pub(super) fn read(dir: &Path, cluster_id: u128) -> Result<Option<Self>, Doubt> {
+    pub(super) fn read(dir: &Path, cluster_id: u128) -> Result<Option<Self>, GenerationError> {
         let bytes = match fs::read(dir.join(FILE)) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(Doubt(format!("its manifest cannot be read: {error}"))),
+            Err(error) => {
+                return Err(GenerationError(format!(
+                    "its manifest cannot be read: {error}"
+                )));
+            }
         };
         let manifest =
-            decode(&bytes).ok_or_else(|| Doubt("its manifest is not what was written".into()))?;
+            decode(&bytes).ok_or_else(|| GenerationError("its manifest is corrupt".into()))?;
         manifest.check(dir, cluster_id)?;
         Ok(Some(manifest))
     }
@@ -77,7 +81,7 @@ impl Manifest {
     }
 
     pub(super) fn files(&self) -> impl Iterator<Item = String> {
-        self.list.iter().map(Listed::name)
+        self.list.iter().map(ManifestFile::name)
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -88,19 +92,21 @@ impl Manifest {
         self.list.last().map_or(0, |file| file.number)
     }
 
-    /// False when the deltas are so large that a new base is due. At half of the base, each changed
-    /// byte is written about three times, and a start reads at most half as much again as the
-    /// state.
+    /// Returns false when the deltas are so large that a new base is due. With a limit of half the
+    /// base, each changed byte is written about three times, and a start reads at most 1.5 times
+    /// the state.
     pub(super) fn takes_deltas(&self) -> bool {
-        let (deltas, bases): (Vec<_>, Vec<_>) =
-            self.list.iter().partition(|file| file.kind == Kind::Delta);
-        let bytes = |files: &[&Listed]| files.iter().map(|file| file.bytes).sum::<u64>();
+        let (deltas, bases): (Vec<_>, Vec<_>) = self
+            .list
+            .iter()
+            .partition(|file| file.kind == ManifestFileKind::Delta);
+        let bytes = |files: &[&ManifestFile]| files.iter().map(|file| file.bytes).sum::<u64>();
         deltas.len() < DELTAS_MAX && bytes(&deltas) <= bytes(&bases) / 2
     }
 
-    fn check(&self, dir: &Path, cluster_id: u128) -> Result<(), Doubt> {
+    fn check(&self, dir: &Path, cluster_id: u128) -> Result<(), GenerationError> {
         if self.header.cluster_id != cluster_id {
-            return Err(Doubt(format!(
+            return Err(GenerationError(format!(
                 "it belongs to cluster {:032x}",
                 self.header.cluster_id
             )));
@@ -108,7 +114,7 @@ impl Manifest {
         for file in &self.list {
             let found = fs::metadata(dir.join(file.name())).map(|found| found.len());
             if !found.as_ref().is_ok_and(|bytes| *bytes == file.bytes) {
-                return Err(Doubt(format!(
+                return Err(GenerationError(format!(
                     "{} should have {} bytes: {found:?}",
                     file.name(),
                     file.bytes
@@ -119,7 +125,7 @@ impl Manifest {
     }
 }
 
-fn decode(bytes: &[u8]) -> Option<Manifest> {
+fn decode(bytes: &[u8]) -> Option<GenerationManifest> {
     let (sum, body) = bytes.split_first_chunk()?;
     if u32::from_le_bytes(*sum) != crc32fast::hash(body) {
         return None;

@@ -5,17 +5,18 @@ use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
 use crate::archive::{
-    Block, Damage, Flaw, HEAD_BYTES, Head, PROLOGUE_BYTES, Scan, Trailer, check_prologue,
+    ArchiveBlockHeader, ArchiveCorruption, ArchiveDefect, DecodedBlock, HEAD_BYTES, PROLOGUE_BYTES,
+    Scan, Trailer, check_prologue,
 };
 use crate::faults::{Faults, Point};
 
-/// Buffer for the heads. Payloads mostly bypass it.
+/// Buffer size for block headers. Payloads mostly bypass the buffer.
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// A file that is being read. Everything it returns is checked. Only the end shows that the file is
 /// complete.
 #[derive(Debug)]
-pub(super) struct Reader<'a> {
+pub(super) struct StateFileReader<'a> {
     path: PathBuf,
     file: BufReader<File>,
     left: u64,
@@ -25,9 +26,9 @@ pub(super) struct Reader<'a> {
     faults: &'a Faults,
 }
 
-impl<'a> Reader<'a> {
-    pub(super) fn open(path: &Path, faults: &'a Faults) -> Result<Self, Damage> {
-        let at_start = |flaw| Damage {
+impl<'a> StateFileReader<'a> {
+    pub(super) fn open(path: &Path, faults: &'a Faults) -> Result<Self, ArchiveCorruption> {
+        let at_start = |flaw| ArchiveCorruption {
             file: path.to_owned(),
             offset: 0,
             block: 0,
@@ -54,21 +55,21 @@ impl<'a> Reader<'a> {
     /// Passes every block but the last to `take`. Returns the last once the file is complete.
     pub(super) fn each(
         mut self,
-        mut take: impl FnMut(Block) -> Result<(), Flaw>,
-    ) -> Result<Trailer, Damage> {
+        mut take: impl FnMut(DecodedBlock) -> Result<(), ArchiveDefect>,
+    ) -> Result<Trailer, ArchiveCorruption> {
         loop {
             let (offset, block) = (self.scan.offset(), self.scan.ordinal());
             let found = self.next().and_then(|found| match found {
-                Block::End(trailer) => self.complete(*trailer).map(Some),
-                other @ (Block::Items(_) | Block::Deleted(_) | Block::Requests(_)) => {
-                    take(other).map(|()| None)
-                }
+                DecodedBlock::End(trailer) => self.complete(*trailer).map(Some),
+                other @ (DecodedBlock::Items(_)
+                | DecodedBlock::Deleted(_)
+                | DecodedBlock::Requests(_)) => take(other).map(|()| None),
             });
             match found {
                 Ok(Some(trailer)) => return Ok(trailer),
                 Ok(None) => {}
                 Err(flaw) => {
-                    return Err(Damage {
+                    return Err(ArchiveCorruption {
                         file: self.path,
                         offset,
                         block,
@@ -79,16 +80,16 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn next(&mut self) -> Result<Block, Flaw> {
+    fn next(&mut self) -> Result<DecodedBlock, ArchiveDefect> {
         self.faults
             .hit(Point::CheckpointRead)
             .map_err(|error| unreadable(&error))?;
         let mut raw = [0; HEAD_BYTES];
         self.fill(&mut raw)?;
-        let head = Head::new(raw);
+        let head = ArchiveBlockHeader::new(raw);
         // A damaged length must not allocate gigabytes.
         if u64::from(head.len()) > self.left {
-            return Err(Flaw::Truncated);
+            return Err(ArchiveDefect::Truncated);
         }
         let mut payload = std::mem::take(&mut self.payload);
         payload.resize(head.len() as usize, 0);
@@ -98,22 +99,22 @@ impl<'a> Reader<'a> {
         block
     }
 
-    fn complete(&self, trailer: Trailer) -> Result<Trailer, Flaw> {
+    fn complete(&self, trailer: Trailer) -> Result<Trailer, ArchiveDefect> {
         if self.left == 0 {
             Ok(trailer)
         } else {
-            Err(Flaw::Trailing)
+            Err(ArchiveDefect::Trailing)
         }
     }
 
-    fn fill(&mut self, bytes: &mut [u8]) -> Result<(), Flaw> {
+    fn fill(&mut self, bytes: &mut [u8]) -> Result<(), ArchiveDefect> {
         self.left = self
             .left
             .checked_sub(bytes.len() as u64)
-            .ok_or(Flaw::Truncated)?;
+            .ok_or(ArchiveDefect::Truncated)?;
         self.file.read_exact(bytes).map_err(|error| {
             if error.kind() == io::ErrorKind::UnexpectedEof {
-                Flaw::Truncated
+                ArchiveDefect::Truncated
             } else {
                 unreadable(&error)
             }
@@ -121,6 +122,6 @@ impl<'a> Reader<'a> {
     }
 }
 
-fn unreadable(error: &io::Error) -> Flaw {
-    Flaw::Unreadable(error.to_string())
+fn unreadable(error: &io::Error) -> ArchiveDefect {
+    ArchiveDefect::Unreadable(error.to_string())
 }

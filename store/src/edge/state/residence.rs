@@ -1,4 +1,4 @@
-//! Values that readers load from the files of a generation instead of from memory.
+//! Evicts values from memory to a generation's files, from which readers then load them.
 
 use std::fmt;
 use std::fs::File;
@@ -8,28 +8,28 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use crate::archive::{Block, places};
-use crate::edge::state::manifest::Manifest;
-use crate::edge::state::reader::Reader;
-use crate::edge::state::{Changed, Doubt};
+use crate::archive::{DecodedBlock, value_offsets};
+use crate::edge::state::manifest::GenerationManifest;
+use crate::edge::state::reader::StateFileReader;
+use crate::edge::state::{ChangedKeys, GenerationError};
 use crate::faults::Faults;
-use crate::image::Image;
-use crate::slot::{Numbers, Resident};
-use crate::values::{OnUnread, ReadAt, ValueFile, allowed};
+use crate::image::StateImage;
+use crate::slot::{ItemRevisions, ResidentValue};
+use crate::values::{OnValueReadError, ReadAt, ValueFile, allowed};
 
-/// Values examined between two rests.
-const AT_ONCE: usize = 4096;
+/// Values to examine between two throttling sleeps.
+const EVICT_BATCH: usize = 4096;
 
-/// Memory for values, and who hears of a value that cannot be read.
+/// The memory budget for values, and the callback for an unreadable value.
 #[derive(Clone)]
-pub(crate) struct Residence {
+pub(crate) struct ValueMemoryPolicy {
     pub(crate) bytes_max: u64,
-    pub(crate) on_unread: OnUnread,
+    pub(crate) on_unread: OnValueReadError,
     /// Drops values that went to disk.
-    pub(crate) drop_freed: Arc<dyn Fn(Vec<Resident>) + Send + Sync>,
+    pub(crate) drop_freed: Arc<dyn Fn(Vec<ResidentValue>) + Send + Sync>,
 }
 
-impl Default for Residence {
+impl Default for ValueMemoryPolicy {
     /// All values stay in memory.
     fn default() -> Self {
         Self {
@@ -40,9 +40,11 @@ impl Default for Residence {
     }
 }
 
-impl fmt::Debug for Residence {
+impl fmt::Debug for ValueMemoryPolicy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Residence").field(&self.bytes_max).finish()
+        f.debug_tuple("ValueMemoryPolicy")
+            .field(&self.bytes_max)
+            .finish()
     }
 }
 
@@ -58,15 +60,15 @@ impl ReadAt for File {
 
 /// The files of one generation that hold values.
 #[derive(Debug)]
-pub(super) struct Shelf {
+pub(super) struct GenerationValueFiles {
     owner: u64,
-    residence: Residence,
+    residence: ValueMemoryPolicy,
     faults: Faults,
     opened: Mutex<Vec<(PathBuf, Weak<ValueFile>)>>,
 }
 
-impl Shelf {
-    pub(super) fn new(residence: Residence, faults: Faults) -> Self {
+impl GenerationValueFiles {
+    pub(super) fn new(residence: ValueMemoryPolicy, faults: Faults) -> Self {
         static OWNERS: AtomicU64 = AtomicU64::new(0);
         Self {
             owner: OWNERS.fetch_add(1, Ordering::Relaxed),
@@ -98,8 +100,8 @@ impl Shelf {
         Ok(file)
     }
 
-    /// True if a reader of an earlier state still needs the file. It may then be unlinked, but not
-    /// cut.
+    /// Returns true if a reader of an earlier state still needs the file. It may then be unlinked,
+    /// but not truncated.
     pub(super) fn is_read(&self, path: &Path) -> bool {
         let opened = self.opened.lock().unwrap_or_else(PoisonError::into_inner);
         opened
@@ -107,26 +109,26 @@ impl Shelf {
             .any(|(known, file)| known == path && file.strong_count() > 0)
     }
 
-    /// From now on, values beyond the budget are read from this file, which was just written. So
-    /// are those that were read from files it replaces. Rests in between.
+    /// Evicts values over the budget to this newly written file, and redirects values from the
+    /// files that it replaces. Calls `rest` between batches.
     pub(super) fn evict(
         &self,
         path: &Path,
-        image: &Image,
-        changed: Changed<'_>,
+        image: &StateImage,
+        changed: ChangedKeys<'_>,
         rest: impl Fn(),
     ) -> io::Result<()> {
         let file = self.open(path)?;
         let (resident, mut freed) = (image.state.resident(), Vec::new());
         let allowed = allowed(self.residence.bytes_max, image.state.view().len());
-        for (n, (slot, offset)) in places(image.state.view(), changed).enumerate() {
+        for (n, (slot, offset)) in value_offsets(image.state.view(), changed).enumerate() {
             if (resident.bytes() > allowed || slot.is_read_from(self.owner))
                 && let Some(value) = slot.evict(&file, offset)
             {
                 resident.sub(value.memory());
                 freed.push(value);
             }
-            if n % AT_ONCE == AT_ONCE - 1 {
+            if n % EVICT_BATCH == EVICT_BATCH - 1 {
                 (self.residence.drop_freed)(std::mem::take(&mut freed));
                 rest();
             }
@@ -135,33 +137,35 @@ impl Shelf {
         Ok(())
     }
 
-    /// From now on, values that the image reads from the files of `from` are read from this
-    /// generation, which has them too.
+    /// Redirects the image's values from the files of generation `from` to this generation, which
+    /// has them too.
     pub(super) fn adopt(
         &self,
-        image: &Image,
+        image: &StateImage,
         from: u64,
         dir: &Path,
-        manifest: &Manifest,
-    ) -> Result<(), Doubt> {
-        let doubt = |text: String| Doubt(text);
+        manifest: &GenerationManifest,
+    ) -> Result<(), GenerationError> {
+        let doubt = |text: String| GenerationError(text);
         let view = image.state.view();
         for listed in manifest.files() {
             let path = dir.join(listed);
             let file = self.open(&path).map_err(|error| doubt(error.to_string()))?;
-            let reader = Reader::open(&path, &self.faults).map_err(|flaw| doubt(flaw.place()))?;
+            let reader = StateFileReader::open(&path, &self.faults)
+                .map_err(|flaw| doubt(flaw.describe()))?;
             let read = reader.each(|block| {
-                if let Block::Items(items) = block {
+                if let DecodedBlock::Items(items) = block {
                     for placed in items {
                         let slot = view.slot(&placed.item.key).filter(|slot| {
-                            slot.is_read_from(from) && slot.numbers() == Numbers::of(&placed.item)
+                            slot.is_read_from(from)
+                                && slot.numbers() == ItemRevisions::of(&placed.item)
                         });
                         slot.and_then(|slot| slot.evict(&file, placed.offset));
                     }
                 }
                 Ok(())
             });
-            read.map_err(|flaw| doubt(flaw.place()))?;
+            read.map_err(|flaw| doubt(flaw.describe()))?;
         }
         match view.iter().find(|slot| slot.is_read_from(from)) {
             None => Ok(()),

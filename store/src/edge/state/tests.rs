@@ -8,22 +8,22 @@ use bytes::Bytes;
 use tempfile::TempDir;
 
 use super::*;
-use crate::dedupe::{Remembered, Request};
-use crate::faults::Action;
+use crate::dedupe::{DedupeRecord, RememberedOutcome};
+use crate::faults::FailpointAction;
 use crate::raft::log_id;
-use crate::txn::{Op, Txn};
+use crate::txn::{Txn, TxnOp};
 
 const CLUSTER: u128 = 9;
 
-struct Place {
+struct GenerationFixture {
     dir: TempDir,
     faults: Faults,
     state: StateDir,
-    image: Image,
-    changed: Keys,
+    image: StateImage,
+    changed: DirtyKeys,
 }
 
-impl Place {
+impl GenerationFixture {
     fn new() -> Self {
         Self::holding(u64::MAX)
     }
@@ -31,16 +31,16 @@ impl Place {
     /// Keeps up to this many bytes of values in memory.
     fn holding(bytes_max: u64) -> Self {
         let (dir, faults) = (TempDir::new().unwrap(), Faults::default());
-        let held = Residence {
+        let held = ValueMemoryPolicy {
             bytes_max,
-            ..Residence::default()
+            ..ValueMemoryPolicy::default()
         };
         Self {
             state: StateDir::new(dir.path().join("state-a"), CLUSTER, faults.clone(), held),
             dir,
             faults,
-            image: Image::default(),
-            changed: Keys::new(),
+            image: StateImage::default(),
+            changed: DirtyKeys::new(),
         }
     }
 
@@ -48,7 +48,7 @@ impl Place {
         self.dir.path().join("state-a")
     }
 
-    fn apply(&mut self, ops: Vec<Op>) {
+    fn apply(&mut self, ops: Vec<TxnOp>) {
         let index = self.image.applied_index().unwrap_or(0) + 1;
         let txn = Txn {
             request_id: u128::from(index),
@@ -63,14 +63,14 @@ impl Place {
     }
 
     fn put(&mut self, key: &str, value: impl Into<Bytes>) {
-        self.apply(vec![Op::Put {
+        self.apply(vec![TxnOp::Put {
             key: Bytes::copy_from_slice(key.as_bytes()),
             value: value.into(),
         }]);
     }
 
     fn delete(&mut self, key: &str) {
-        self.apply(vec![Op::Delete {
+        self.apply(vec![TxnOp::Delete {
             key: Bytes::copy_from_slice(key.as_bytes()),
         }]);
     }
@@ -87,11 +87,11 @@ impl Place {
             .map(|()| self.changed.clear())
     }
 
-    fn loaded(&self) -> Result<Option<Image>, Doubt> {
+    fn loaded(&self) -> Result<Option<StateImage>, GenerationError> {
         self.state.load()
     }
 
-    fn holds(&self, image: &Image) {
+    fn holds(&self, image: &StateImage) {
         let held = self.loaded().unwrap().unwrap();
         assert_eq!(held.header(CLUSTER), image.header(CLUSTER));
         assert!(
@@ -113,7 +113,7 @@ impl Place {
     /// Checks that no more than this is in memory.
     fn within(&self, bytes_max: u64) {
         let (state, slots) = (&self.image.state, self.image.state.view().iter());
-        let resident: u64 = slots.map(crate::slot::Slot::resident_bytes).sum();
+        let resident: u64 = slots.map(crate::slot::ItemSlot::resident_bytes).sum();
         assert_eq!(state.resident().bytes(), resident);
         assert!(resident <= bytes_max, "{resident} of {bytes_max}");
     }
@@ -138,14 +138,14 @@ impl Place {
 
 #[test]
 fn nothing_written_is_nothing_held() {
-    let place = Place::new();
+    let place = GenerationFixture::new();
     assert!(place.loaded().unwrap().is_none());
     assert!(place.state.peek().unwrap().is_none());
 }
 
 #[test]
 fn values_of_all_sizes_survive_full_and_delta() {
-    let mut place = Place::new();
+    let mut place = GenerationFixture::new();
     for (key, size) in [
         ("none", 0),
         ("part", 250_000),
@@ -169,7 +169,7 @@ fn values_of_all_sizes_survive_full_and_delta() {
 
 #[test]
 fn heavy_deltas_are_merged_into_a_new_base() {
-    let mut place = Place::new();
+    let mut place = GenerationFixture::new();
     place.put("base", vec![0; 10_000]);
     place.full().unwrap();
     for n in 0..3_u8 {
@@ -189,7 +189,7 @@ fn heavy_deltas_are_merged_into_a_new_base() {
 
 #[test]
 fn many_deltas_are_merged_into_a_new_base() {
-    let mut place = Place::new();
+    let mut place = GenerationFixture::new();
     place.put("base", vec![0; 1 << 20]);
     place.full().unwrap();
     for n in 0..64 {
@@ -205,13 +205,13 @@ fn many_deltas_are_merged_into_a_new_base() {
 
 #[test]
 fn a_failed_write_leaves_the_image_held_before() {
-    let full = Action::Fail(io::ErrorKind::StorageFull);
+    let full = FailpointAction::Fail(io::ErrorKind::StorageFull);
     for point in [
         Point::CheckpointWrite,
         Point::CheckpointSync,
         Point::CheckpointCommit,
     ] {
-        let mut place = Place::new();
+        let mut place = GenerationFixture::new();
         place.put("a", "1");
         place.put("large", vec![3; 600_000]);
         place.full().unwrap();
@@ -234,7 +234,7 @@ fn a_failed_write_leaves_the_image_held_before() {
 
 #[test]
 fn leftovers_of_a_crash_do_not_matter() {
-    let mut place = Place::new();
+    let mut place = GenerationFixture::new();
     place.put("a", "1");
     place.full().unwrap();
     for leftover in ["delta.2", "base.9", "manifest.new"] {
@@ -249,7 +249,7 @@ fn leftovers_of_a_crash_do_not_matter() {
 
 #[test]
 fn damage_anywhere_is_a_doubt_and_never_a_wrong_image() {
-    let mut place = Place::new();
+    let mut place = GenerationFixture::new();
     for n in 0..40_u8 {
         place.put(&format!("key-{n}"), vec![n; 100]);
     }
@@ -284,7 +284,7 @@ fn damage_anywhere_is_a_doubt_and_never_a_wrong_image() {
 #[test]
 fn files_exchanged_for_others_are_found() {
     let [one, other] = ["1", "2"].map(|value| {
-        let mut place = Place::new();
+        let mut place = GenerationFixture::new();
         place.put("base", vec![0; 10_000]);
         place.full().unwrap();
         place.put("k", value);
@@ -301,7 +301,7 @@ fn files_exchanged_for_others_are_found() {
 
 #[test]
 fn what_is_damaged_is_named_and_set_aside_by_the_next_write() {
-    let mut place = Place::new();
+    let mut place = GenerationFixture::new();
     place.put("a", vec![5; 400_000]);
     place.put("b", vec![6; 400_000]);
     place.full().unwrap();
@@ -320,10 +320,10 @@ fn what_is_damaged_is_named_and_set_aside_by_the_next_write() {
 
 #[test]
 fn reads_that_fail_are_doubts() {
-    let mut place = Place::new();
+    let mut place = GenerationFixture::new();
     place.put("a", "1");
     place.full().unwrap();
-    let broken = Action::Fail(io::ErrorKind::Other);
+    let broken = FailpointAction::Fail(io::ErrorKind::Other);
     place.faults.arm(Point::CheckpointRead, broken, Some(1));
     assert!(place.loaded().is_err());
     place.holds(&place.image);
@@ -331,10 +331,10 @@ fn reads_that_fail_are_doubts() {
 
 #[test]
 fn another_clusters_directory_is_a_doubt() {
-    let mut place = Place::new();
+    let mut place = GenerationFixture::new();
     place.put("a", "1");
     place.full().unwrap();
-    let (faults, held) = (Faults::default(), Residence::default());
+    let (faults, held) = (Faults::default(), ValueMemoryPolicy::default());
     let foreign = StateDir::new(place.path(), CLUSTER + 1, faults, held);
     assert!(foreign.peek().is_err());
     assert!(foreign.load().is_err());
@@ -344,9 +344,9 @@ fn another_clusters_directory_is_a_doubt() {
 #[test]
 fn random_histories_are_held() {
     for (seed, bytes_max) in [(1, 0), (2, 0), (3, 4_000), (4, 600_000), (5, u64::MAX)] {
-        let mut random = Random(seed);
-        let mut place = Place::holding(bytes_max);
-        let mut held: Option<Image> = None;
+        let mut random = XorShiftRng(seed);
+        let mut place = GenerationFixture::holding(bytes_max);
+        let mut held: Option<StateImage> = None;
         for step in 0..300 {
             let key = format!("key-{}", random.below(40));
             match random.below(12) {
@@ -355,10 +355,10 @@ fn random_histories_are_held() {
                     place.put(&key, vec![step as u8; size]);
                 }
                 6..=7 => place.delete(&key),
-                8 => place.image.state.restore_request(Request {
+                8 => place.image.state.restore_request(DedupeRecord {
                     id: u128::from(random.next()),
                     stamp_ms: 1,
-                    outcome: Remembered::Refused {
+                    outcome: RememberedOutcome::Refused {
                         guard: 1,
                         revision: 1,
                     },
@@ -372,7 +372,7 @@ fn random_histories_are_held() {
                     held = Some(place.image.clone());
                 }
                 10 => {
-                    let fail = Action::Fail(io::ErrorKind::StorageFull);
+                    let fail = FailpointAction::Fail(io::ErrorKind::StorageFull);
                     place.faults.arm(Point::CheckpointWrite, fail, Some(1));
                     place.delta().unwrap_err();
                 }
@@ -390,7 +390,7 @@ fn random_histories_are_held() {
 
 #[test]
 fn values_that_are_too_many_are_read_from_the_files() {
-    let mut place = Place::holding(1_300);
+    let mut place = GenerationFixture::holding(1_300);
     for n in 0..10 {
         place.put(&format!("key-{n}"), vec![n; 100]);
     }
@@ -415,13 +415,18 @@ fn values_that_are_too_many_are_read_from_the_files() {
     assert_eq!(place.files(), ["base.3", "manifest"]);
     let left = place.read_from("base.1") + place.read_from("delta.2");
     assert_eq!((left, place.read_from("base.3")), (0, 7));
-    assert!(!place.state.shelf.is_read(&place.path().join("base.1")));
+    assert!(
+        !place
+            .state
+            .value_files
+            .is_read(&place.path().join("base.1"))
+    );
 }
 
 /// Values of a state that is no longer the latest, after a peer's snapshot for example.
 #[test]
 fn a_file_that_is_still_read_is_not_cut() {
-    let mut place = Place::holding(0);
+    let mut place = GenerationFixture::holding(0);
     place.put("key", vec![1; 9 << 20]);
     place.full().unwrap();
     let before = std::mem::take(&mut place.image);
@@ -434,10 +439,10 @@ fn a_file_that_is_still_read_is_not_cut() {
 
 #[test]
 fn values_move_to_the_other_generation() {
-    let mut place = Place::holding(0);
-    let held = Residence {
+    let mut place = GenerationFixture::holding(0);
+    let held = ValueMemoryPolicy {
         bytes_max: 0,
-        ..Residence::default()
+        ..ValueMemoryPolicy::default()
     };
     let path = place.dir.path().join("state-b");
     let other = StateDir::new(path, CLUSTER, Faults::default(), held);
@@ -446,7 +451,7 @@ fn values_move_to_the_other_generation() {
     place.full().unwrap();
     other.write(&place.image, None).unwrap();
     place.put("changed", "new");
-    let changed = Keys::from([b"changed"[..].into()]);
+    let changed = DirtyKeys::from([b"changed"[..].into()]);
     other.write(&place.image, Some(&changed)).unwrap();
     assert_eq!(place.read_from("base.1"), 1);
     other.adopt(&place.image, place.state.owner()).unwrap();
@@ -467,17 +472,17 @@ fn values_move_to_the_other_generation() {
 }
 
 #[test]
-fn a_value_that_is_not_what_was_written_is_told() {
-    let told = std::sync::Arc::new(std::sync::Mutex::new(Vec::new()));
-    let teller = std::sync::Arc::clone(&told);
-    let held = Residence {
+fn a_corrupt_value_is_reported() {
+    let reported = std::sync::Arc::new(std::sync::Mutex::new(Vec::new()));
+    let teller = std::sync::Arc::clone(&reported);
+    let held = ValueMemoryPolicy {
         bytes_max: 0,
         on_unread: std::sync::Arc::new(move |unread| {
             teller.lock().unwrap().push(unread.to_string());
         }),
-        ..Residence::default()
+        ..ValueMemoryPolicy::default()
     };
-    let mut place = Place::new();
+    let mut place = GenerationFixture::new();
     place.state = StateDir::new(place.path(), CLUSTER, place.faults.clone(), held);
     place.put("a", vec![1; 1000]);
     place.put("b", vec![2; 1000]);
@@ -491,9 +496,9 @@ fn a_value_that_is_not_what_was_written_is_told() {
     let view = place.image.state.view().clone();
     let slot = |key: &[u8]| view.slot(key).unwrap().clone();
     assert_eq!(slot(b"a").item().unwrap().value, vec![1; 1000]);
-    assert!(told.lock().unwrap().is_empty());
+    assert!(reported.lock().unwrap().is_empty());
     slot(b"b").item().unwrap_err();
-    let text = told.lock().unwrap().concat();
+    let text = reported.lock().unwrap().concat();
     assert!(
         text.contains(&format!("byte {at} of {}", path.display())),
         "{text}"
@@ -503,16 +508,16 @@ fn a_value_that_is_not_what_was_written_is_told() {
     assert_eq!(place.files(), ["base.1", "manifest"]);
     place.faults.arm(
         Point::ValueRead,
-        Action::Fail(io::ErrorKind::Other),
+        FailpointAction::Fail(io::ErrorKind::Other),
         Some(1),
     );
     slot(b"a").item().unwrap_err();
 }
 
 /// xorshift: the same seed gives the same numbers.
-struct Random(u64);
+struct XorShiftRng(u64);
 
-impl Random {
+impl XorShiftRng {
     fn next(&mut self) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;

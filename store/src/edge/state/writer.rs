@@ -1,4 +1,4 @@
-//! Writes one state file durably, without getting in the way of the log.
+//! Writes one state file durably, throttled so that it does not delay the log.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -11,21 +11,21 @@ use tokio::time::Instant;
 
 use crate::edge::files;
 use crate::faults::{Faults, Point};
-use crate::values::Unread;
+use crate::values::ValueReadError;
 
 const BUFFER_BYTES: usize = 1 << 20;
 /// Dirty pages never exceed this, because the log's fdatasync would have to wait for them.
 const UNSYNCED_BYTES: usize = 512 << 10;
-/// Rest after each sync, as a multiple of the time it took.
+/// Sleep after each sync, as a multiple of the sync's duration.
 const REST: u32 = 3;
-/// Longest rest between two syncs.
+/// Maximum sleep between two syncs.
 const REST_MAX: Duration = Duration::from_millis(50);
 
-/// Leaves the disk to the log for three quarters of the time, unless it has to hurry.
+/// Throttles checkpoint writes to a quarter of the disk's time, unless they are urgent.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Pace(Arc<AtomicBool>);
+pub(crate) struct CheckpointThrottle(Arc<AtomicBool>);
 
-impl Pace {
+impl CheckpointThrottle {
     pub(crate) fn hurry(&self, hurry: bool) {
         self.0.store(hurry, Ordering::Relaxed);
     }
@@ -40,9 +40,9 @@ impl Pace {
 /// Writes the file. Returns its length once file and directory entry are durable. Blocks.
 pub(super) fn write(
     path: &Path,
-    blocks: impl Iterator<Item = Result<Vec<u8>, Unread>>,
+    blocks: impl Iterator<Item = Result<Vec<u8>, ValueReadError>>,
     faults: &Faults,
-    pace: &Pace,
+    pace: &CheckpointThrottle,
 ) -> io::Result<u64> {
     let mut out = BufWriter::with_capacity(BUFFER_BYTES, File::create(path)?);
     let (mut bytes, mut unsynced) = (0, 0);

@@ -1,22 +1,22 @@
-//! A replica whose disk fails stops and says why. The others go on, and nothing acknowledged is
-//! lost. A full disk is no fault: the replica waits for space.
+//! A replica whose disk fails stops and reports why. The others continue, and no acknowledged write
+//! is lost. A full disk is not fatal: the replica waits for space.
 
 use std::io;
 use std::time::Duration;
 
-use super::support::{Cluster, PATIENCE, Replica, leader, must_put, put, txn, until};
-use crate::Store;
-use crate::edge::wal::pool::Space;
+use super::support::{StoreTestCluster, TIMEOUT, TestReplica, leader, must_put, put, txn, until};
+use crate::ReplicatedStore;
+use crate::edge::wal::pool::LogSpace;
 use crate::error::TxnError;
-use crate::faults::{Action, Faults, Point};
-use crate::member::Role;
-use crate::txn::{Op, TxnOutcome};
+use crate::faults::{FailpointAction, Faults, Point};
+use crate::member::RaftRole;
+use crate::txn::{TxnOp, TxnOutcome};
 
-async fn start_with(faults: &Faults, cluster: &Cluster, name: &str) -> Replica {
+async fn start_with(faults: &Faults, cluster: &StoreTestCluster, name: &str) -> TestReplica {
     let mut options = cluster.options(name, cluster.static_bootstrap()).await;
     options.faults = faults.clone();
-    let (store, service) = Store::start(options).await.unwrap();
-    Replica::run(store, service)
+    let (store, service) = ReplicatedStore::start(options).await.unwrap();
+    TestReplica::run(store, service)
 }
 
 fn is_full(error: &TxnError) -> bool {
@@ -24,7 +24,7 @@ fn is_full(error: &TxnError) -> bool {
 }
 
 fn is_explained(error: &TxnError) -> bool {
-    matches!(error, TxnError::Stopped(why) if why.contains("told to fail"))
+    matches!(error, TxnError::Stopped(why) if why.contains("armed to fail"))
 }
 
 fn is_panic(error: &TxnError) -> bool {
@@ -33,17 +33,17 @@ fn is_panic(error: &TxnError) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_disk_stops_the_replica_and_is_named() {
-    let full = Action::Fail(io::ErrorKind::StorageFull);
-    let broken = Action::Fail(io::ErrorKind::Other);
+    let full = FailpointAction::Fail(io::ErrorKind::StorageFull);
+    let broken = FailpointAction::Fail(io::ErrorKind::Other);
     for (point, action, expected) in [
         (Point::WalWrite, full, is_full as fn(&TxnError) -> bool),
         (Point::WalWrite, broken, is_explained),
-        (Point::WalWrite, Action::Panic, is_panic),
+        (Point::WalWrite, FailpointAction::Panic, is_panic),
         (Point::WalSync, full, is_full),
         (Point::WalSync, broken, is_explained),
         (Point::WalMark, broken, is_explained),
     ] {
-        let cluster = Cluster::new(&["a"]).await;
+        let cluster = StoreTestCluster::new(&["a"]).await;
         let faults = Faults::default();
         let replica = start_with(&faults, &cluster, "a").await;
         must_put(&replica.store, "before", "kept").await;
@@ -55,11 +55,11 @@ async fn a_failed_disk_stops_the_replica_and_is_named() {
         }
         let ended = replica.ended().await.unwrap_err();
         assert!(expected(&ended), "{point} {action:?}, the service: {ended}");
-        assert_eq!(store.status().role, Role::Stopped);
+        assert_eq!(store.status().role, RaftRole::Stopped);
         assert!(expected(&store.barrier().await.unwrap_err()));
 
         let replica = cluster.start("a").await;
-        // A new leader knows what is committed once it has answered this.
+        // Once this barrier completes, the new leader knows what is committed.
         replica.store.barrier().await.unwrap();
         let kept = replica.store.view().get(b"before").map(|item| item.value);
         assert_eq!(kept, Some("kept".into()), "{point} {action:?}");
@@ -69,7 +69,7 @@ async fn a_failed_disk_stops_the_replica_and_is_named() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_with_a_failed_disk_is_succeeded() {
-    let cluster = Cluster::new(&["a", "b", "c"]).await;
+    let cluster = StoreTestCluster::new(&["a", "b", "c"]).await;
     let disks = [Faults::default(), Faults::default(), Faults::default()];
     let starting = ["a", "b", "c"]
         .iter()
@@ -78,11 +78,11 @@ async fn a_leader_with_a_failed_disk_is_succeeded() {
     let mut replicas = futures::future::join_all(starting).await;
     let leading = leader(&replicas).await;
     must_put(&replicas[leading].store, "k", "before").await;
-    let full = Action::Fail(io::ErrorKind::StorageFull);
+    let full = FailpointAction::Fail(io::ErrorKind::StorageFull);
     disks[leading].arm(Point::WalWrite, full, None);
     let failed = replicas.remove(leading);
-    // The leader's fault is no answer to a write through another replica. The others may still
-    // commit the leader's own write. The leader only knows that it must stop.
+    // The leader's failure must not be returned for a write through another replica. The others may
+    // still commit the leader's own write, while the leader only knows that it must stop.
     let through_follower = must_put(&replicas[0].store, "other", "during");
     let (written, _) = tokio::join!(failed.store.txn(put("k", "during")), through_follower);
     assert!(
@@ -102,18 +102,18 @@ async fn a_leader_with_a_failed_disk_is_succeeded() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_disk_is_waited_for() {
-    let mut cluster = Cluster::new(&["a"]).await;
+    let mut cluster = StoreTestCluster::new(&["a"]).await;
     cluster.limits.segment_bytes = 64 << 10;
     cluster.limits.txn_bytes_max = 32 << 10;
     let faults = Faults::default();
-    let full = Action::Fail(io::ErrorKind::StorageFull);
+    let full = FailpointAction::Fail(io::ErrorKind::StorageFull);
     let replica = start_with(&faults, &cluster, "a").await;
     let store = &replica.store;
     for key in ["kept", "gone"] {
         must_put(store, key, vec![0; 20 << 10]).await;
     }
     faults.arm(Point::WalSegment, full, None);
-    // Objects are refused in time. Changes that need no room still fit.
+    // New objects are refused early. Changes that need no space still fit.
     let mut taken = 2;
     let refused = loop {
         let object = put(format!("k{taken}"), vec![1; 20 << 10]);
@@ -123,7 +123,7 @@ async fn a_full_disk_is_waited_for() {
         }
     };
     assert_eq!(refused, TxnError::LowSpace);
-    let delete = Op::Delete { key: "gone".into() };
+    let delete = TxnOp::Delete { key: "gone".into() };
     let deleted = store.txn(txn(vec![], vec![delete])).await.unwrap();
     assert!(matches!(deleted, TxnOutcome::Applied { .. }));
     assert_eq!(store.barrier().await.unwrap(), taken + 1);
@@ -134,13 +134,13 @@ async fn a_full_disk_is_waited_for() {
             must_put(&writer, "kept", vec![n; 20 << 10]).await;
         }
     });
-    reached(store, Space::Exhausted).await;
+    reached(store, LogSpace::Exhausted).await;
     assert!(!writing.is_finished());
-    assert_eq!(store.status().role, Role::Leader);
+    assert_eq!(store.status().role, RaftRole::Leader);
     store.barrier().await.unwrap();
     faults.disarm(Point::WalSegment);
     writing.await.unwrap();
-    reached(store, Space::Ample).await;
+    reached(store, LogSpace::Ample).await;
     must_put(store, "gone", vec![7; 20 << 10]).await;
 
     // A replica that waits for space can be stopped.
@@ -154,7 +154,7 @@ async fn a_full_disk_is_waited_for() {
             }
         }
     });
-    reached(store, Space::Exhausted).await;
+    reached(store, LogSpace::Exhausted).await;
     replica.shutdown().await;
     writing.await.unwrap();
     let replica = cluster.start("a").await;
@@ -166,10 +166,10 @@ async fn a_full_disk_is_waited_for() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_disk_holds_up_writes_and_nothing_else() {
-    let cluster = Cluster::new(&["a"]).await;
+    let cluster = StoreTestCluster::new(&["a"]).await;
     let faults = Faults::default();
     let replica = start_with(&faults, &cluster, "a").await;
-    let slow = Action::Delay(Duration::from_millis(500));
+    let slow = FailpointAction::Delay(Duration::from_millis(500));
     faults.arm(Point::WalSync, slow, None);
     // Before the first write, nothing is known of the disk.
     must_put(&replica.store, "k", "first").await;
@@ -185,10 +185,10 @@ async fn a_slow_disk_holds_up_writes_and_nothing_else() {
     replica.shutdown().await;
 }
 
-async fn reached(store: &Store, level: Space) {
+async fn reached(store: &ReplicatedStore, level: LogSpace) {
     let mut space = store.space();
     let reached = space.wait_for(|it| *it == level);
-    tokio::time::timeout(PATIENCE, reached)
+    tokio::time::timeout(TIMEOUT, reached)
         .await
         .unwrap()
         .unwrap();

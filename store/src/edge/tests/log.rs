@@ -13,8 +13,8 @@ use tokio::sync::oneshot;
 use super::support::{files_below, until};
 use crate::edge::log::LogStore;
 use crate::edge::metrics::Metrics;
-use crate::edge::wal::{self, waiter::Waiter};
-use crate::faults::{Action, Faults, Point};
+use crate::edge::wal::{self, waiter::DurabilityWaiter};
+use crate::faults::{FailpointAction, Faults, Point};
 use crate::raft::{EntryPayload, log_id};
 use openraft::RaftLogReader;
 use openraft::storage::RaftLogStorage;
@@ -52,7 +52,7 @@ fn payload(n: u64) -> Bytes {
 async fn append(log: &LogStore, range: std::ops::Range<u64>) -> io::Result<()> {
     let (done, wait) = oneshot::channel();
     let entries: Vec<_> = range.map(|n| ((1, n), payload(n))).collect();
-    log.append_then(&entries, Waiter::Caller(done))?;
+    log.append_then(&entries, DurabilityWaiter::Caller(done))?;
     wait.await.unwrap()
 }
 
@@ -195,7 +195,11 @@ async fn leftovers_of_a_crash_are_removed() {
 async fn a_segment_that_cannot_be_made_is_a_fault_once_it_is_needed() {
     let faults = Faults::default();
     let (_dir, path, log) = created(&faults);
-    faults.arm(Point::WalSegment, Action::Fail(io::ErrorKind::Other), None);
+    faults.arm(
+        Point::WalSegment,
+        FailpointAction::Fail(io::ErrorKind::Other),
+        None,
+    );
     let mut next = 0;
     let error = loop {
         match append(&log, next..next + 1).await {
@@ -203,7 +207,7 @@ async fn a_segment_that_cannot_be_made_is_a_fault_once_it_is_needed() {
             Err(error) => break error,
         }
     };
-    assert!(error.to_string().contains("told to fail"), "{error}");
+    assert!(error.to_string().contains("armed to fail"), "{error}");
     close(log).await;
     let mut log = open(&path, &Faults::default()).unwrap();
     assert_holds(&mut log, 0, next).await;
@@ -218,7 +222,7 @@ async fn a_vote_is_durable_unless_a_lie_says_so() {
     log.save_vote(&vote).await.unwrap();
     let held = segments(&path);
     let honest = fs::read(&held[0]).unwrap();
-    faults.arm(Point::WalVote, Action::Lie, Some(1));
+    faults.arm(Point::WalVote, FailpointAction::Lie, Some(1));
     let later = crate::raft::Vote::new(4, 2);
     log.save_vote(&later).await.unwrap();
     assert_eq!(log.read_vote().await.unwrap(), Some(later));
@@ -232,11 +236,11 @@ async fn a_vote_is_durable_unless_a_lie_says_so() {
 }
 
 #[tokio::test]
-async fn a_lie_about_a_write_is_told_before_it_is_true() {
+async fn a_lying_write_is_acknowledged_before_it_is_durable() {
     let faults = Faults::default();
     let (_dir, path, log) = created(&faults);
     let before = fs::read(&segments(&path)[0]).unwrap();
-    faults.arm(Point::WalWrite, Action::Lie, Some(1));
+    faults.arm(Point::WalWrite, FailpointAction::Lie, Some(1));
     append(&log, 0..1).await.unwrap();
     until("it is written after all", async || {
         (fs::read(&segments(&path)[0]).unwrap() != before).then_some(())
@@ -252,7 +256,7 @@ async fn an_entry_larger_than_a_segment_names_both_sizes() {
     let append = |at, bytes| {
         let (done, wait) = oneshot::channel();
         let entry = ((1, at), Bytes::from(vec![7; bytes as usize]));
-        log.append_then(&[entry], Waiter::Caller(done))
+        log.append_then(&[entry], DurabilityWaiter::Caller(done))
             .map(|()| wait)
     };
     append(0, max).unwrap().await.unwrap().unwrap();

@@ -9,18 +9,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-use crate::edge::wal::pool::Pool;
+use crate::edge::wal::pool::SegmentPool;
 use crate::edge::wal::write_zeros;
-use crate::faults::{Faults, Point, Verdict};
-use crate::wal::commit::Medium;
-use crate::wal::record::{Record, size};
-use crate::wal::{self, Place, Position};
+use crate::faults::{FailpointBehavior, Faults, Point};
+use crate::wal::commit::SegmentStorage;
+use crate::wal::record::{WalRecord, size};
+use crate::wal::{self, Position, WalLocation};
 
 /// Open segments by number, up to the one in use.
 #[derive(Debug)]
-pub(crate) struct Files(Mutex<BTreeMap<u64, Arc<File>>>);
+pub(crate) struct SegmentFiles(Mutex<BTreeMap<u64, Arc<File>>>);
 
-impl Files {
+impl SegmentFiles {
     pub(crate) fn open(dir: &Path, seqs: &[u64]) -> io::Result<Self> {
         let open = |seq: &u64| Ok((*seq, Arc::new(open_segment(dir, *seq)?)));
         let files = seqs.iter().map(open).collect::<io::Result<_>>()?;
@@ -28,14 +28,14 @@ impl Files {
     }
 
     /// An entry's payload. The entry must be on disk.
-    pub(crate) fn read(&self, (term, index): Position, place: Place) -> io::Result<Bytes> {
+    pub(crate) fn read(&self, (term, index): Position, place: WalLocation) -> io::Result<Bytes> {
         let mut bytes = vec![0; size(place.len as usize)];
         let offset = u64::from(place.offset);
         let file = self.get(place.seq)?;
         file.read_exact_at(&mut bytes, offset)
             .map_err(named(place.seq))?;
-        let found = match Record::decode(place.seq, offset, &bytes) {
-            Ok(Record::Entry(at, body)) if at == (term, index) => {
+        let found = match WalRecord::decode(place.seq, offset, &bytes) {
+            Ok(WalRecord::Entry(at, body)) if at == (term, index) => {
                 return Ok(Bytes::copy_from_slice(body));
             }
             Ok(_) => "another record".to_owned(),
@@ -83,16 +83,16 @@ pub(crate) fn named(seq: u64) -> impl Fn(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("{}: {error}", wal::name(seq)))
 }
 
-/// The disk, behind its failpoints.
+/// The real disk, with failpoints.
 #[derive(Debug)]
-pub(crate) struct Disk {
-    pub(crate) files: Arc<Files>,
-    pub(crate) pool: Arc<Pool>,
+pub(crate) struct WalDisk {
+    pub(crate) files: Arc<SegmentFiles>,
+    pub(crate) pool: Arc<SegmentPool>,
     pub(crate) faults: Faults,
 }
 
-impl Disk {
-    pub(crate) fn new(files: Arc<Files>, pool: Arc<Pool>, faults: Faults) -> Self {
+impl WalDisk {
+    pub(crate) fn new(files: Arc<SegmentFiles>, pool: Arc<SegmentPool>, faults: Faults) -> Self {
         Self {
             files,
             pool,
@@ -101,7 +101,7 @@ impl Disk {
     }
 }
 
-impl Medium for Disk {
+impl SegmentStorage for WalDisk {
     fn enter(&mut self, seq: u64) -> io::Result<()> {
         let file = self.pool.take(seq)?;
         self.files.lock().insert(seq, file);
@@ -115,8 +115,8 @@ impl Medium for Disk {
 
     fn sync(&mut self, seq: u64) -> io::Result<()> {
         match self.faults.hit(Point::WalSync)? {
-            Verdict::Honest => self.files.get(seq)?.sync_data().map_err(named(seq)),
-            Verdict::Lie => Ok(()),
+            FailpointBehavior::Honest => self.files.get(seq)?.sync_data().map_err(named(seq)),
+            FailpointBehavior::Lie => Ok(()),
         }
     }
 

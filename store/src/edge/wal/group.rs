@@ -1,9 +1,8 @@
-//! Group commit: one thread makes the log durable. Records that arrive during a sync gather and
-//! share the next one.
+//! Group commit: one thread fsyncs the log. Records that arrive during a sync are batched into the
+//! next one.
 //!
-//! An entry that came alone is synced by the thread that appended it, once that thread has nothing
-//! else to do and if the disk is fast. Waking another thread, and being woken by it, takes as long
-//! as a sync.
+//! On a fast disk, a lone entry is synced by the thread that appended it, once that thread is idle,
+//! because waking another thread and being woken by it takes as long as a sync.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -17,37 +16,38 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::edge::metrics::Metrics;
-use crate::edge::wal::files::{Disk, Files};
-use crate::edge::wal::pool::{Claim, Pool, Space};
-use crate::edge::wal::waiter::{Waiter, complete};
-use crate::edge::wal::{Opened, thread};
-use crate::faults::{Faults, Point, Verdict};
-use crate::wal::commit::{Medium, commit};
-use crate::wal::writer::{Batch, Source, Writer};
-use crate::wal::{Position, State, Vote};
+use crate::edge::wal::files::{SegmentFiles, WalDisk};
+use crate::edge::wal::pool::{DiskSpaceClaim, LogSpace, SegmentPool};
+use crate::edge::wal::waiter::{DurabilityWaiter, complete};
+use crate::edge::wal::{OpenedWal, thread};
+use crate::faults::{FailpointBehavior, Faults, Point};
+use crate::wal::commit::{SegmentStorage, commit};
+use crate::wal::writer::{PayloadSource, WalBatch, WalWriter};
+use crate::wal::{Position, WalState, WalVote};
 
-/// How long a lie about a write lasts.
+/// How long the `Lie` failpoint delays a write that it has acknowledged.
 const LIE: Duration = Duration::from_millis(30);
-/// Other threads wait for the disk only if none of the last syncs took longer.
+/// An appending thread syncs inline only if the last `QUICK_SYNCS` syncs were all faster than this.
 const QUICK: Duration = Duration::from_millis(1);
 const QUICK_SYNCS: u32 = 8;
-/// Nor does it wait for a larger entry than this.
+/// The largest entry that is synced inline.
 const LONE_BYTES_MAX: usize = 64 << 10;
 
-/// Reports the first failed write or sync. Neither is retried: nobody knows what it left on disk.
+/// Reports the first failed write or sync. Neither is retried, because the on-disk state is then
+/// unknown.
 pub(crate) type OnFault = Arc<dyn Fn(&io::Error) + Send + Sync>;
 
-/// The log, shared by its users and its thread.
-pub(crate) struct Group {
-    /// Whoever makes a batch durable takes this lock before `inner`.
-    desk: Mutex<Desk>,
+/// The group-commit log, shared by its callers and its sync thread.
+pub(crate) struct GroupCommit {
+    /// Held while a batch is made durable. Lock it before `inner`.
+    sync_state: Mutex<WalSyncState>,
     inner: Mutex<Inner>,
     work: Condvar,
-    files: Arc<Files>,
-    pool: Arc<Pool>,
+    files: Arc<SegmentFiles>,
+    pool: Arc<SegmentPool>,
     faults: Faults,
     released: CancellationToken,
-    /// This replica leads, so others wait for its messages.
+    /// This replica is the leader, so followers wait for its messages.
     leads: AtomicBool,
     /// The last durable entry, of those appended since the start.
     durable: watch::Sender<Position>,
@@ -56,36 +56,36 @@ pub(crate) struct Group {
 }
 
 /// The disk, and the batch that is being written.
-struct Desk {
-    disk: Disk,
-    batch: Batch,
-    waiters: Vec<Waiter>,
+struct WalSyncState {
+    disk: WalDisk,
+    batch: WalBatch,
+    waiters: Vec<DurabilityWaiter>,
 }
 
 struct Inner {
-    writer: Writer,
-    waiting: Vec<Waiter>,
-    /// Somebody holds the desk.
+    writer: WalWriter,
+    waiting: Vec<DurabilityWaiter>,
+    /// A thread holds `sync_state`.
     busy: bool,
-    /// The thread that appended the gathered records has promised to sync them, so the log's thread
-    /// need not.
+    /// The appending thread will sync the pending records itself, so the log's thread need not.
     promised: bool,
     /// Number of fast syncs since the last slow one.
     quick: u32,
-    /// A vote that was acknowledged although it is not durable, and how many batches go before it.
-    lie: Option<(Vote, u8)>,
+    /// For fault injection: a vote that was acknowledged without being durable, and the number of
+    /// batches to write before it.
+    lie: Option<(WalVote, u8)>,
     fault: Option<String>,
     closed: bool,
 }
 
-impl Group {
+impl GroupCommit {
     /// Takes the log and starts its threads. They end after `close`.
     pub(crate) fn start(
-        opened: Opened,
+        opened: OpenedWal,
         on_fault: OnFault,
         metrics: Metrics,
     ) -> io::Result<Arc<Self>> {
-        let Opened { writer, disk, lock } = opened;
+        let OpenedWal { writer, disk, lock } = opened;
         let inner = Inner {
             writer,
             waiting: Vec::new(),
@@ -98,13 +98,13 @@ impl Group {
         };
         let (files, pool) = (Arc::clone(&disk.files), Arc::clone(&disk.pool));
         let faults = disk.faults.clone();
-        let desk = Desk {
+        let sync_state = WalSyncState {
             disk,
-            batch: Batch::default(),
+            batch: WalBatch::default(),
             waiters: Vec::new(),
         };
         let group = Arc::new(Self {
-            desk: Mutex::new(desk),
+            sync_state: Mutex::new(sync_state),
             inner: Mutex::new(inner),
             work: Condvar::new(),
             files,
@@ -139,18 +139,18 @@ impl Group {
         self.released.cancelled().await;
     }
 
-    pub(crate) fn state(&self) -> State {
+    pub(crate) fn state(&self) -> WalState {
         let inner = self.lock();
         let mut state = inner.writer.state();
         state.vote = inner.lie.map(|(vote, _)| vote).or(state.vote);
         state
     }
 
-    pub(crate) fn space(&self) -> watch::Receiver<Space> {
+    pub(crate) fn space(&self) -> watch::Receiver<LogSpace> {
         self.pool.space()
     }
 
-    /// True: an entry is replicated before it is synced here.
+    /// Sets leader mode, in which an entry is replicated before it is synced locally.
     pub(crate) fn lead(&self, leads: bool) {
         self.leads.store(leads, Ordering::Relaxed);
     }
@@ -159,8 +159,8 @@ impl Group {
         self.durable.subscribe()
     }
 
-    /// Lets others use the disk's space.
-    pub(crate) fn leave(&self, claim: Claim) {
+    /// Releases disk space for other users.
+    pub(crate) fn leave(&self, claim: DiskSpaceClaim) {
         self.pool.leave(claim);
     }
 
@@ -168,14 +168,15 @@ impl Group {
         &self.faults
     }
 
-    /// Adds records to the next batch. The waiter hears when it is durable. An error stops the log.
+    /// Adds records to the next batch, and notifies the waiter when it is durable. An error stops
+    /// the log.
     pub(crate) fn write(
         &self,
-        waiter: Option<Waiter>,
-        write: impl FnOnce(&mut Writer) -> io::Result<()>,
+        waiter: Option<DurabilityWaiter>,
+        write: impl FnOnce(&mut WalWriter) -> io::Result<()>,
     ) -> io::Result<()> {
         let inner = self.add(waiter, write)?;
-        // Whoever holds the desk, or has promised to, checks again afterwards.
+        // A thread that is syncing, or has promised to, checks again afterwards.
         let seen_to = inner.busy || inner.promised;
         drop(inner);
         if !seen_to {
@@ -184,17 +185,18 @@ impl Group {
         Ok(())
     }
 
-    /// Like `write`, for an entry of `bytes` bytes that came alone. Call it from a task, which then
-    /// syncs the entry itself. A leader does everything else first, so that replication goes ahead.
+    /// Like `write`, for a lone entry of `bytes` bytes. Must be called from a Tokio task, and syncs
+    /// the entry on that runtime. A leader yields first, so that replication starts earlier.
     pub(crate) fn write_lone(
         self: &Arc<Self>,
-        waiter: Waiter,
+        waiter: DurabilityWaiter,
         bytes: usize,
-        write: impl FnOnce(&mut Writer) -> io::Result<()>,
+        write: impl FnOnce(&mut WalWriter) -> io::Result<()>,
     ) -> io::Result<()> {
         let mut inner = self.lock();
         let idle = inner.is_idle() && !inner.busy && !inner.promised;
-        // A lie is acknowledged at once, and another thread writes it later.
+        // With the failpoint armed, the write may be acknowledged early and must finish on another
+        // thread.
         let here = idle && inner.quick >= QUICK_SYNCS && bytes <= LONE_BYTES_MAX;
         if !here || self.faults.is_armed(Point::WalWrite) {
             drop(inner);
@@ -215,8 +217,8 @@ impl Group {
 
     fn add(
         &self,
-        waiter: Option<Waiter>,
-        write: impl FnOnce(&mut Writer) -> io::Result<()>,
+        waiter: Option<DurabilityWaiter>,
+        write: impl FnOnce(&mut WalWriter) -> io::Result<()>,
     ) -> io::Result<MutexGuard<'_, Inner>> {
         let mut inner = self.lock();
         inner.healthy()?;
@@ -231,11 +233,11 @@ impl Group {
     fn keep_promise(&self) {
         let mut inner = self.lock();
         inner.promised = false;
-        // For another segment, the log may have to wait until there is space.
+        // Starting a new segment may block until there is disk space.
         let here = !inner.writer.seals();
         drop(inner);
-        if here && let Ok(mut desk) = self.desk.try_lock() {
-            self.sync(&mut desk);
+        if here && let Ok(mut sync_state) = self.sync_state.try_lock() {
+            self.sync(&mut sync_state);
         }
         // More may have arrived, or the log's thread relied on the promise.
         let rest = !self.lock().is_idle();
@@ -249,8 +251,8 @@ impl Group {
         self.lock().writer.commit(committed);
     }
 
-    /// Writes the vote after the next batch, which is wrong on purpose.
-    pub(crate) fn lie(&self, vote: Vote) {
+    /// Delays writing the vote until after the next batch. Only for fault injection.
+    pub(crate) fn lie(&self, vote: WalVote) {
         self.lock().lie = Some((vote, 1));
     }
 
@@ -266,7 +268,12 @@ impl Group {
         error
     }
 
-    pub(crate) fn find(&self, from: u64, to: u64, bytes_max: usize) -> Vec<(Position, Source)> {
+    pub(crate) fn find(
+        &self,
+        from: u64,
+        to: u64,
+        bytes_max: usize,
+    ) -> Vec<(Position, PayloadSource)> {
         self.lock().writer.find(from, to, bytes_max)
     }
 
@@ -276,10 +283,10 @@ impl Group {
     }
 
     /// The entry's payload. Blocks while it reads the disk.
-    pub(crate) fn load(&self, at: Position, source: Source) -> io::Result<Bytes> {
+    pub(crate) fn load(&self, at: Position, source: PayloadSource) -> io::Result<Bytes> {
         let place = match source {
-            Source::Memory(payload) => return Ok(payload),
-            Source::Disk(place) => place,
+            PayloadSource::Memory(payload) => return Ok(payload),
+            PayloadSource::Disk(place) => place,
         };
         self.files.read(at, place).map_err(|error| {
             if self.lock().writer.holds(at, place) {
@@ -296,15 +303,17 @@ impl Group {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn desk(&self) -> MutexGuard<'_, Desk> {
-        self.desk.lock().unwrap_or_else(PoisonError::into_inner)
+    fn sync_state(&self) -> MutexGuard<'_, WalSyncState> {
+        self.sync_state
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     fn run(&self) {
         while self.has_work() {
-            self.sync(&mut self.desk());
+            self.sync(&mut self.sync_state());
         }
-        if let Err(error) = self.end(&mut self.desk()) {
+        if let Err(error) = self.end(&mut self.sync_state()) {
             tracing::warn!(%error, "the log's end could not be marked; nothing is lost by it");
         }
     }
@@ -324,16 +333,16 @@ impl Group {
         }
     }
 
-    /// Makes the gathered records durable, if there are any.
-    fn sync(&self, desk: &mut Desk) {
-        let Some(healthy) = self.take(desk) else {
+    /// Makes the pending records durable, if there are any.
+    fn sync(&self, sync_state: &mut WalSyncState) {
+        let Some(healthy) = self.take(sync_state) else {
             return;
         };
-        let Desk {
+        let WalSyncState {
             disk,
             batch,
             waiters,
-        } = desk;
+        } = sync_state;
         let awaited = waiters.len();
         let started = Instant::now();
         let result = healthy.and_then(|()| {
@@ -347,29 +356,29 @@ impl Group {
         self.finish(batch, waiters, result, started.elapsed() < QUICK);
     }
 
-    /// Writes the gathered records. None when another thread was faster.
-    fn take(&self, desk: &mut Desk) -> Option<io::Result<()>> {
+    /// Takes the pending records as a batch. Returns `None` if another thread took them first.
+    fn take(&self, sync_state: &mut WalSyncState) -> Option<io::Result<()>> {
         let mut inner = self.lock();
         if inner.is_idle() {
             return None;
         }
         inner.busy = true;
-        std::mem::swap(&mut inner.waiting, &mut desk.waiters);
-        desk.batch.clear();
+        std::mem::swap(&mut inner.waiting, &mut sync_state.waiters);
+        sync_state.batch.clear();
         if !inner.writer.is_idle() {
-            inner.tell_the_truth();
-            inner.writer.cut(&mut desk.batch);
+            inner.write_delayed_vote();
+            inner.writer.cut(&mut sync_state.batch);
         }
         Some(inner.unbroken())
     }
 
     fn write_batch(
         &self,
-        disk: &mut Disk,
-        batch: &Batch,
-        waiters: &mut Vec<Waiter>,
+        disk: &mut WalDisk,
+        batch: &WalBatch,
+        waiters: &mut Vec<DurabilityWaiter>,
     ) -> io::Result<()> {
-        if self.faults.hit(Point::WalWrite)? == Verdict::Lie {
+        if self.faults.hit(Point::WalWrite)? == FailpointBehavior::Lie {
             complete(waiters, &Ok(()), &self.durable);
             std::thread::sleep(LIE);
         }
@@ -378,8 +387,8 @@ impl Group {
 
     fn finish(
         &self,
-        batch: &Batch,
-        waiters: &mut Vec<Waiter>,
+        batch: &WalBatch,
+        waiters: &mut Vec<DurabilityWaiter>,
         result: io::Result<()>,
         quick: bool,
     ) {
@@ -400,8 +409,8 @@ impl Group {
         }
     }
 
-    /// Writes a last mark, so that the next start can tell any damage.
-    fn end(&self, Desk { disk, batch, .. }: &mut Desk) -> io::Result<()> {
+    /// Writes a final mark, so that the next start can distinguish corruption from a torn write.
+    fn end(&self, WalSyncState { disk, batch, .. }: &mut WalSyncState) -> io::Result<()> {
         let mut inner = self.lock();
         inner.unbroken()?;
         inner.writer.flush_commit();
@@ -435,8 +444,8 @@ impl Inner {
         }
     }
 
-    /// Writes the vote of a lie when its time has come.
-    fn tell_the_truth(&mut self) {
+    /// Writes the vote that fault injection delayed, once it is due.
+    fn write_delayed_vote(&mut self) {
         match &mut self.lie {
             Some((vote, 0)) => {
                 self.writer.vote(*vote);

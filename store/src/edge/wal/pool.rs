@@ -1,6 +1,6 @@
-//! Makes segments ahead of need, on a thread of its own: it recycles purged ones, or fills new ones
-//! with zeros. Only here can the disk be full. That is no fault: it tries again until there is
-//! space.
+//! Preallocates log segments on a dedicated thread, by recycling purged ones or zero-filling new
+//! ones. This is the only place where the log can hit a full disk. That is not fatal: it retries
+//! until there is space.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -19,26 +19,26 @@ use crate::edge::wal::{FRESH, SPARE, write_zeros};
 use crate::faults::{Faults, Point};
 use crate::wal;
 
-/// One is used up while the next is made. They are also what is left on a full disk, where changes
-/// that free space must still be written.
+/// Segments to keep ready: one is used while the next is created. On a full disk, they also hold
+/// the writes that free space.
 const READY: usize = 2;
-/// Segments are kept ready once this part of the current one is used. A log that stays almost
-/// empty, as in most tests, takes only one segment.
+/// Preallocation starts once 1/N of the current segment is used. A log that stays almost empty, as
+/// in most tests, takes only one segment.
 const WANTED_PART: u64 = 8;
-/// Once this part is used, the next segment is made as fast as the disk allows.
+/// Once 1/N is used, the next segment is created without throttling.
 const HURRIED_PART: u64 = 2;
 /// Purged segments kept for reuse, because purges come in bursts.
 const SPARES: usize = 2;
-/// Rest after each part of a segment that is filled with zeros or removed, as a multiple of the
-/// time it took. Meanwhile the log's own syncs have the disk.
+/// Sleep after zero-filling or removing each part of a segment, as a multiple of the time it took.
+/// This leaves the disk to the log's own syncs.
 const RESTS: u32 = 3;
 const REST_MAX: Duration = Duration::from_millis(50);
-/// Nobody tells when other programs free space.
+/// Polling interval on a full disk, since there is no notification when space is freed.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// Whether the log has room to go on.
+/// How much disk space the log has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Space {
+pub(crate) enum LogSpace {
     Ample,
     /// No new segments are made, but purged ones are enough for the log.
     Tight,
@@ -48,30 +48,30 @@ pub(crate) enum Space {
     Exhausted,
 }
 
-/// How much of the disk's space others need.
+/// Whether the log must leave the remaining disk space to a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Claim {
+pub(crate) enum DiskSpaceClaim {
     Nothing,
-    /// The space that is left, later. The log may make a segment that it cannot go on without.
-    /// Otherwise it could not even write what frees space.
+    /// The remaining space is needed later. The log may still create a segment that it needs to
+    /// make progress, or it could not even write deletions.
     Later,
-    /// The space that is left, now.
+    /// The remaining space is needed now.
     Now,
 }
 
 /// Segments that are not in use.
 #[derive(Debug)]
-pub(crate) struct Pool {
+pub(crate) struct SegmentPool {
     dir: PathBuf,
     segment_bytes: u64,
     faults: Faults,
-    stock: Mutex<Stock>,
+    stock: Mutex<SegmentPoolState>,
     changed: Condvar,
-    space: watch::Sender<Space>,
+    space: watch::Sender<LogSpace>,
 }
 
 #[derive(Debug)]
-struct Stock {
+struct SegmentPoolState {
     ready: VecDeque<(u64, Arc<File>)>,
     /// The number of the next segment to be made.
     next: u64,
@@ -86,22 +86,22 @@ struct Stock {
     /// The log is waiting for a segment.
     awaited: bool,
     /// While others need the space, purged segments are reused instead of removed.
-    claim: Claim,
+    claim: DiskSpaceClaim,
     /// The last error of making a segment.
     failed: Option<io::Error>,
     /// Number of failed attempts.
     failures: u64,
-    /// No attempt is made before the pause is over.
+    /// The pool is backing off after a failure.
     paused: bool,
     closed: bool,
 }
 
-enum Job {
+enum SegmentJob {
     Retire(u64),
     Make(u64),
 }
 
-impl Pool {
+impl SegmentPool {
     /// The pool of a log whose last segment in use is `end`.
     pub(crate) fn open(
         dir: &Path,
@@ -111,7 +111,7 @@ impl Pool {
         ready: &[u64],
     ) -> io::Result<Self> {
         let open = |seq: &u64| Ok((*seq, Arc::new(open_segment(dir, *seq)?)));
-        let stock = Stock {
+        let stock = SegmentPoolState {
             ready: ready.iter().map(open).collect::<io::Result<_>>()?,
             next: ready.last().unwrap_or(&end) + 1,
             retired: VecDeque::new(),
@@ -119,7 +119,7 @@ impl Pool {
             wanted: false,
             hurried: false,
             awaited: false,
-            claim: Claim::Nothing,
+            claim: DiskSpaceClaim::Nothing,
             failed: None,
             failures: 0,
             paused: false,
@@ -131,11 +131,11 @@ impl Pool {
             faults,
             stock: Mutex::new(stock),
             changed: Condvar::new(),
-            space: watch::Sender::new(Space::Ample),
+            space: watch::Sender::new(LogSpace::Ample),
         })
     }
 
-    pub(crate) fn space(&self) -> watch::Receiver<Space> {
+    pub(crate) fn space(&self) -> watch::Receiver<LogSpace> {
         self.space.subscribe()
     }
 
@@ -160,8 +160,8 @@ impl Pool {
         });
     }
 
-    /// Lets others use the disk's space.
-    pub(crate) fn leave(&self, claim: Claim) {
+    /// Releases disk space for other users.
+    pub(crate) fn leave(&self, claim: DiskSpaceClaim) {
         self.change(|stock| {
             stock.paused &= stock.claim == claim;
             stock.claim = claim;
@@ -207,17 +207,17 @@ impl Pool {
     pub(crate) fn run(&self) {
         while let Some(job) = self.next_job() {
             match job {
-                Job::Retire(seq) => {
+                SegmentJob::Retire(seq) => {
                     let began = Instant::now();
                     self.retired(seq, || self.retire_one(seq));
                     self.rest(began);
                 }
-                Job::Make(seq) => self.made(seq, || self.make_one(seq)),
+                SegmentJob::Make(seq) => self.made(seq, || self.make_one(seq)),
             }
         }
     }
 
-    fn next_job(&self) -> Option<Job> {
+    fn next_job(&self) -> Option<SegmentJob> {
         let mut stock = self.lock();
         loop {
             if stock.closed {
@@ -295,14 +295,14 @@ impl Pool {
                 self.unclaimed()?;
                 files::require(&self.dir, self.segment_bytes)?;
                 make(&self.dir, seq, self.segment_bytes, &[], |file| {
-                    self.breathe(file)
+                    self.throttle(file)
                 })?;
             }
         }
         open_segment(&self.dir, seq)
     }
 
-    fn breathe(&self, file: &File) -> io::Result<()> {
+    fn throttle(&self, file: &File) -> io::Result<()> {
         if self.lock().closed {
             return Err(io::Error::other("the log is closed"));
         }
@@ -318,16 +318,16 @@ impl Pool {
     fn unclaimed(&self) -> io::Result<()> {
         let stock = self.lock();
         match stock.claim {
-            Claim::Nothing => Ok(()),
-            Claim::Later if stock.awaited && stock.ready.is_empty() => Ok(()),
-            Claim::Later | Claim::Now => {
-                let told = "the space that is left is kept for a checkpoint";
-                Err(io::Error::new(io::ErrorKind::StorageFull, told))
+            DiskSpaceClaim::Nothing => Ok(()),
+            DiskSpaceClaim::Later if stock.awaited && stock.ready.is_empty() => Ok(()),
+            DiskSpaceClaim::Later | DiskSpaceClaim::Now => {
+                let message = "the space that is left is kept for a checkpoint";
+                Err(io::Error::new(io::ErrorKind::StorageFull, message))
             }
         }
     }
 
-    /// Leaves the disk to the log's own syncs for most of the time, unless a segment is urgent.
+    /// Sleeps to leave the disk to the log's own syncs, unless a segment is urgent.
     fn rest(&self, began: Instant) {
         if !self.hurries() {
             std::thread::sleep((began.elapsed() * RESTS).min(REST_MAX));
@@ -343,7 +343,7 @@ impl Pool {
         self.dir.join(format!("{SPARE}{seq:016x}"))
     }
 
-    fn change(&self, change: impl FnOnce(&mut Stock)) {
+    fn change(&self, change: impl FnOnce(&mut SegmentPoolState)) {
         let mut stock = self.lock();
         change(&mut stock);
         let space = stock.space();
@@ -353,35 +353,38 @@ impl Pool {
         self.changed.notify_all();
     }
 
-    fn lock(&self) -> MutexGuard<'_, Stock> {
+    fn lock(&self) -> MutexGuard<'_, SegmentPoolState> {
         self.stock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn wait<'a>(&self, stock: MutexGuard<'a, Stock>) -> MutexGuard<'a, Stock> {
+    fn wait<'a>(
+        &self,
+        stock: MutexGuard<'a, SegmentPoolState>,
+    ) -> MutexGuard<'a, SegmentPoolState> {
         let woken = self.changed.wait(stock);
         woken.unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Stock {
-    fn job(&mut self) -> Option<Job> {
+impl SegmentPoolState {
+    fn job(&mut self) -> Option<SegmentJob> {
         if self.paused {
             return None;
         }
         if let Some(seq) = self.retired.pop_front() {
-            return Some(Job::Retire(seq));
+            return Some(SegmentJob::Retire(seq));
         }
         let needed = (self.wanted || self.awaited) && self.ready.len() < READY;
-        needed.then_some(Job::Make(self.next))
+        needed.then_some(SegmentJob::Make(self.next))
     }
 
-    fn space(&self) -> Space {
+    fn space(&self) -> LogSpace {
         let fails = self.failed.is_some() && (self.awaited || self.ready.len() < READY);
         match (fails, self.awaited) {
-            (true, true) => Space::Exhausted,
-            (true, false) => Space::Low,
-            (false, _) if self.claim != Claim::Nothing => Space::Tight,
-            (false, _) => Space::Ample,
+            (true, true) => LogSpace::Exhausted,
+            (true, false) => LogSpace::Low,
+            (false, _) if self.claim != DiskSpaceClaim::Nothing => LogSpace::Tight,
+            (false, _) => LogSpace::Ample,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Who hears that the log is durable.
+//! Notifies waiters when the log is durable.
 
 use std::io;
 
@@ -8,16 +8,16 @@ use tokio::sync::{oneshot, watch};
 use crate::raft::Types;
 use crate::wal::Position;
 
-/// Somebody who must know when all earlier records are durable.
-pub(crate) enum Waiter {
+/// A caller that waits until all earlier records are durable.
+pub(crate) enum DurabilityWaiter {
     /// Entries, up to this last one.
     Raft(IOFlushed<Types>, Position),
     Caller(oneshot::Sender<io::Result<()>>),
 }
 
-/// Tells all waiters the result, and publishes the last durable entry.
+/// Sends the result to all waiters, and publishes the last durable entry.
 pub(crate) fn complete(
-    waiters: &mut Vec<Waiter>,
+    waiters: &mut Vec<DurabilityWaiter>,
     result: &io::Result<()>,
     durable: &watch::Sender<Position>,
 ) {
@@ -28,12 +28,12 @@ pub(crate) fn complete(
             Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
         };
         match waiter {
-            Waiter::Raft(flushed, at) => {
+            DurabilityWaiter::Raft(flushed, at) => {
                 last = result.is_ok().then_some(at);
                 flushed.io_completed(result);
             }
-            // The caller may have gone. The write stands regardless.
-            Waiter::Caller(done) => drop(done.send(result)),
+            // The caller may be gone. The write is durable regardless.
+            DurabilityWaiter::Caller(done) => drop(done.send(result)),
         }
     }
     if let Some(last) = last {

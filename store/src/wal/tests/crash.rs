@@ -1,12 +1,12 @@
-//! Random use, interrupted by crashes. Every acknowledged change is there afterwards. Of the
-//! others, a beginning may be there.
+//! Randomized operations interrupted by crashes. Every acknowledged change must survive, and a
+//! prefix of the others may.
 
 use bytes::Bytes;
 
-use super::sim::{Entries, Random, Sim, content, flush};
+use super::sim::{Sim, SimEntries, WalSimRng, content, flush};
 use crate::wal::commit::resume;
-use crate::wal::writer::Writer;
-use crate::wal::{Position, State, Vote};
+use crate::wal::writer::WalWriter;
+use crate::wal::{Position, WalState, WalVote};
 
 const SEEDS: u64 = 400;
 const STEPS: u64 = 120;
@@ -14,21 +14,21 @@ const SEGMENT: usize = 4096;
 
 /// What the log should hold.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Model {
-    state: State,
-    entries: Entries,
+struct WalModel {
+    state: WalState,
+    entries: SimEntries,
 }
 
 /// A log, its model, and every state since the last acknowledged one.
-struct Run {
-    random: Random,
+struct WalCrashRun {
+    random: WalSimRng,
     sim: Sim,
-    writer: Writer,
-    history: Vec<Model>,
+    writer: WalWriter,
+    history: Vec<WalModel>,
     term: u64,
 }
 
-impl Model {
+impl WalModel {
     fn next(&self) -> u64 {
         self.state.last.map_or(0, |(_, last)| last + 1)
     }
@@ -53,14 +53,14 @@ impl Model {
     }
 }
 
-impl Run {
+impl WalCrashRun {
     fn new(seed: u64) -> Self {
         let mut sim = Sim::new(SEGMENT);
         Self {
-            random: Random::new(seed + 1),
+            random: WalSimRng::new(seed + 1),
             writer: sim.open(),
             sim,
-            history: vec![Model::default()],
+            history: vec![WalModel::default()],
             term: 1,
         }
     }
@@ -78,7 +78,7 @@ impl Run {
         }
     }
 
-    fn now(&self) -> Model {
+    fn now(&self) -> WalModel {
         self.history.last().cloned().unwrap()
     }
 
@@ -130,7 +130,7 @@ impl Run {
     fn vote(&mut self) {
         let mut now = self.now();
         self.term += 1;
-        let vote = Vote {
+        let vote = WalVote {
             term: self.term,
             committed: self.random.below(2) == 0,
             node: self.random.below(5),
@@ -178,7 +178,7 @@ impl Run {
                 self.sim.cut_power(&mut self.random);
             }
             let (state, entries) = content(&self.sim).unwrap_or_else(|error| panic!("{error}"));
-            let found = Model { state, entries };
+            let found = WalModel { state, entries };
             self.agree(&found);
             if self.random.below(4) > 0 {
                 self.history = vec![found];
@@ -196,8 +196,8 @@ impl Run {
 
     /// The log must be in one of the possible states; the later ones are gone. Only the latest of
     /// several commits is written, so the commit may be older than the rest.
-    fn agree(&mut self, found: &Model) {
-        let bare = |model: &Model| {
+    fn agree(&mut self, found: &WalModel) {
+        let bare = |model: &WalModel| {
             let mut model = model.clone();
             model.state.committed = None;
             model
@@ -219,7 +219,7 @@ impl Run {
 fn crashes_lose_nothing_acknowledged() {
     for seed in 0..SEEDS {
         let run = std::panic::catch_unwind(|| {
-            let mut run = Run::new(seed);
+            let mut run = WalCrashRun::new(seed);
             (0..STEPS).for_each(|_| run.step());
         });
         assert!(run.is_ok(), "seed {seed}");

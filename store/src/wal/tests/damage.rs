@@ -1,11 +1,11 @@
-//! Each damage is found, or changes nothing.
+//! Every corruption is either detected or harmless.
 
 use bytes::Bytes;
 
-use super::sim::{Entries, Sim, content, flush};
-use crate::wal::record::Record;
-use crate::wal::writer::{Batch, Writer};
-use crate::wal::{State, Vote};
+use super::sim::{Sim, SimEntries, content, flush};
+use crate::wal::record::WalRecord;
+use crate::wal::writer::{WalBatch, WalWriter};
+use crate::wal::{WalState, WalVote};
 
 const SEGMENT: usize = 4096;
 
@@ -15,13 +15,13 @@ fn entry(index: u64) -> ((u64, u64), Bytes) {
 }
 
 /// Several segments: the first purged, the last in use, and one ready.
-fn filled() -> (Sim, Writer) {
+fn filled() -> (Sim, WalWriter) {
     let mut sim = Sim::new(SEGMENT);
     let mut writer = sim.open();
     for index in 0..90 {
         writer.append(&[entry(index)]).unwrap();
         match index {
-            20 => writer.vote(Vote {
+            20 => writer.vote(WalVote {
                 term: 1,
                 committed: true,
                 node: 2,
@@ -44,7 +44,7 @@ fn filled() -> (Sim, Writer) {
     (sim, writer)
 }
 
-fn assert_found_or_harmless(sim: &Sim, whole: &(State, Entries), what: &str) -> bool {
+fn assert_found_or_harmless(sim: &Sim, whole: &(WalState, SimEntries), what: &str) -> bool {
     match content(sim) {
         Ok(read) => {
             assert!(read == *whole, "{what} went unnoticed");
@@ -131,7 +131,8 @@ fn errors_name_file_place_and_proof() {
     assert!(error.contains("that this was synced once"), "{error}");
 }
 
-/// The last batch may end at any byte, with or without the rest behind it: nobody was told of it.
+/// The last batch may be torn at any byte, with or without its remainder, since it was never
+/// acknowledged.
 #[test]
 fn a_batch_torn_at_any_byte_is_dropped_from_there() {
     for entries in [1, 3, 30] {
@@ -139,7 +140,7 @@ fn a_batch_torn_at_any_byte_is_dropped_from_there() {
         let whole = content(&sim).unwrap();
         let appended: Vec<_> = (90..90 + entries).map(entry).collect();
         writer.append(&appended).unwrap();
-        let mut batch = Batch::default();
+        let mut batch = WalBatch::default();
         writer.cut(&mut batch);
         let mut written = 0;
         for chunk in &batch.chunks {
@@ -167,7 +168,7 @@ fn a_batch_torn_at_any_byte_is_dropped_from_there() {
 }
 
 /// Writes the chunks of earlier segments.
-fn write_before(sim: &mut Sim, batch: &Batch, seq: u64) {
+fn write_before(sim: &mut Sim, batch: &WalBatch, seq: u64) {
     let mut rest = &batch.bytes[..];
     for chunk in &batch.chunks {
         sim.current
@@ -187,8 +188,8 @@ fn write_before(sim: &mut Sim, batch: &Batch, seq: u64) {
 }
 
 fn assert_begins_with(
-    read: &Result<(State, Entries), String>,
-    whole: &(State, Entries),
+    read: &Result<(WalState, SimEntries), String>,
+    whole: &(WalState, SimEntries),
     appended: &[((u64, u64), Bytes)],
 ) {
     let (_, entries) = read.as_ref().unwrap_or_else(|error| panic!("{error}"));
@@ -211,13 +212,16 @@ fn what_follows_a_tear_never_revives() {
     let start = writer.end().1 as usize;
     let torn: Vec<_> = (1..6).map(same).collect();
     writer.append(&torn).unwrap();
-    let mut batch = Batch::default();
+    let mut batch = WalBatch::default();
     writer.cut(&mut batch);
     let segment = sim.current.get_mut(&1).unwrap();
     segment[start..start + batch.bytes.len()].copy_from_slice(&batch.bytes);
     segment[start..start + 32].fill(0);
-    let whole = Record::decode(1, start as u64 + 96, &segment[start + 96..]);
-    assert!(matches!(whole, Ok(Record::Entry((1, 2), _))), "{whole:?}");
+    let whole = WalRecord::decode(1, start as u64 + 96, &segment[start + 96..]);
+    assert!(
+        matches!(whole, Ok(WalRecord::Entry((1, 2), _))),
+        "{whole:?}"
+    );
 
     let mut writer = sim.open();
     assert_eq!(writer.state().last, Some((1, 0)));

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 
 use super::sim::{Sim, content, flush};
-use crate::wal::record::{Flaw, HEAD, Record, STATE};
-use crate::wal::writer::{AppendError, Batch, Chunk, entry_max};
-use crate::wal::{self, State, Vote};
+use crate::wal::record::{HEAD, STATE, WalRecord, WalRecordDefect};
+use crate::wal::writer::{AppendError, Chunk, WalBatch, entry_max};
+use crate::wal::{self, WalState, WalVote};
 
 const SEGMENT: usize = 8192;
 
@@ -15,52 +15,55 @@ fn bytes(len: usize) -> Bytes {
 
 #[test]
 fn records_are_valid_only_where_they_belong() {
-    let vote = Vote {
+    let vote = WalVote {
         term: 7,
         committed: true,
         node: 3,
     };
-    let state = State {
+    let state = WalState {
         vote: Some(vote),
         committed: None,
         purged: Some((1, 2)),
         last: Some((7, u64::MAX)),
     };
     let records = [
-        Record::Entry((1, 2), b""),
-        Record::Entry((3, 4), b"seven b"),
-        Record::Vote(vote),
-        Record::Committed((5, 6)),
-        Record::Truncate(None),
-        Record::Truncate(Some((0, 0))),
-        Record::Purge((8, 9)),
-        Record::State(1 << 20, state),
-        Record::State(4096, State::default()),
-        Record::Seal,
-        Record::Mark,
+        WalRecord::Entry((1, 2), b""),
+        WalRecord::Entry((3, 4), b"seven b"),
+        WalRecord::Vote(vote),
+        WalRecord::Committed((5, 6)),
+        WalRecord::Truncate(None),
+        WalRecord::Truncate(Some((0, 0))),
+        WalRecord::Purge((8, 9)),
+        WalRecord::State(1 << 20, state),
+        WalRecord::State(4096, WalState::default()),
+        WalRecord::Seal,
+        WalRecord::Mark,
     ];
     for record in records {
         let mut encoded = Vec::new();
         record.encode(5, 64, &mut encoded);
         assert_eq!(encoded.len(), record.size());
-        assert_eq!(Record::decode(5, 64, &encoded), Ok(record));
+        assert_eq!(WalRecord::decode(5, 64, &encoded), Ok(record));
         for (seq, offset) in [(6, 64), (5, 72)] {
-            let moved = Record::decode(seq, offset, &encoded);
-            assert_eq!(moved, Err(Flaw::Checksum), "{record:?}");
+            let moved = WalRecord::decode(seq, offset, &encoded);
+            assert_eq!(moved, Err(WalRecordDefect::Checksum), "{record:?}");
         }
         for at in 0..encoded.len() * 8 {
             let mut flipped = encoded.clone();
             flipped[at / 8] ^= 1 << (at % 8);
             assert!(
-                Record::decode(5, 64, &flipped).is_err(),
+                WalRecord::decode(5, 64, &flipped).is_err(),
                 "{record:?}, bit {at}"
             );
         }
         for len in 0..encoded.len() {
-            assert!(Record::decode(5, 64, &encoded[..len]).is_err());
+            assert!(WalRecord::decode(5, 64, &encoded[..len]).is_err());
         }
     }
-    assert_eq!(Record::decode(1, 0, &[0; 64]), Err(Flaw::Zeros));
+    assert_eq!(
+        WalRecord::decode(1, 0, &[0; 64]),
+        Err(WalRecordDefect::Zeros)
+    );
 }
 
 #[test]
@@ -82,17 +85,17 @@ fn names_are_numbers() {
 #[test]
 fn segments_are_filled_exactly() {
     let first = STATE + HEAD;
-    // Less than, exactly, and more than what leaves room for a seal and a mark.
+    // Less than, exactly, and more than what leaves space for a seal and a mark.
     for (short, rolls) in [(8, false), (0, false), (-8, true)] {
         let mut sim = Sim::new(SEGMENT);
         let mut writer = sim.open();
-        let room = SEGMENT - first - HEAD - 2 * HEAD;
-        let len = room.checked_add_signed(-short).unwrap();
+        let space = SEGMENT - first - HEAD - 2 * HEAD;
+        let len = space.checked_add_signed(-short).unwrap();
         writer.append(&[((1, 0), bytes(len))]).unwrap();
         assert_eq!(writer.end().0, if rolls { 2 } else { 1 }, "{short}");
         flush(&mut writer, &mut sim).unwrap();
         writer.append(&[((1, 1), bytes(0))]).unwrap();
-        let mut batch = Batch::default();
+        let mut batch = WalBatch::default();
         writer.cut(&mut batch);
         let seal = Chunk {
             seq: 1,
@@ -124,7 +127,7 @@ fn one_batch_may_fill_many_segments() {
     let max = usize::try_from(entry_max(SEGMENT as u64)).unwrap();
     let entries: Vec<_> = (0..5).map(|index| ((1, index), bytes(max))).collect();
     writer.append(&entries).unwrap();
-    writer.vote(Vote {
+    writer.vote(WalVote {
         term: 2,
         committed: false,
         node: 1,

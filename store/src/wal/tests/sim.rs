@@ -5,23 +5,23 @@ use std::io;
 
 use bytes::Bytes;
 
-use crate::wal::commit::{Medium, commit, resume};
-use crate::wal::record::{Record, size};
-use crate::wal::replay::{Damage, Recovered, Replay};
-use crate::wal::writer::{Batch, Source, Writer, first_bytes};
-use crate::wal::{FIRST, Position, State};
+use crate::wal::commit::{SegmentStorage, commit, resume};
+use crate::wal::record::{WalRecord, size};
+use crate::wal::replay::{RecoveredWal, WalCorruption, WalReplay};
+use crate::wal::writer::{PayloadSource, WalBatch, WalWriter, first_bytes};
+use crate::wal::{FIRST, Position, WalState};
 
 /// Bytes that a disk writes atomically.
 const SECTOR: usize = 512;
 
 /// Entries by index.
-pub(super) type Entries = BTreeMap<u64, (u64, Bytes)>;
+pub(super) type SimEntries = BTreeMap<u64, (u64, Bytes)>;
 
 /// A small generator. Its seed determines the whole test.
 #[derive(Debug)]
-pub(super) struct Random(u64);
+pub(super) struct WalSimRng(u64);
 
-impl Random {
+impl WalSimRng {
     pub(super) fn new(seed: u64) -> Self {
         Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
     }
@@ -59,21 +59,21 @@ impl Sim {
         }
     }
 
-    pub(super) fn recover(&self) -> Result<Recovered, Damage> {
-        let mut replay = Replay::new();
+    pub(super) fn recover(&self) -> Result<RecoveredWal, WalCorruption> {
+        let mut replay = WalReplay::new();
         for (seq, bytes) in &self.current {
             replay.take(*seq, bytes.len() as u64, bytes)?;
         }
         replay.finish()
     }
 
-    pub(super) fn open(&mut self) -> Writer {
+    pub(super) fn open(&mut self) -> WalWriter {
         let recovered = self.recover().unwrap_or_else(|damage| panic!("{damage}"));
         resume(recovered, self).unwrap()
     }
 
     /// Keeps or drops every unsynced sector, at random.
-    pub(super) fn cut_power(&mut self, random: &mut Random) {
+    pub(super) fn cut_power(&mut self, random: &mut WalSimRng) {
         for (seq, current) in &mut self.current {
             let durable = self.durable.get_mut(seq).unwrap();
             let sectors = current.chunks_mut(SECTOR).zip(durable.chunks_mut(SECTOR));
@@ -106,7 +106,7 @@ impl Sim {
     }
 }
 
-impl Medium for Sim {
+impl SegmentStorage for Sim {
     fn enter(&mut self, seq: u64) -> io::Result<()> {
         self.spend()?;
         let content = self.spares.pop();
@@ -140,12 +140,12 @@ impl Medium for Sim {
     }
 }
 
-/// Writes the gathered records, and removes segments that are no longer needed.
-pub(super) fn flush(writer: &mut Writer, sim: &mut Sim) -> io::Result<()> {
+/// Writes the pending records, and removes segments that are no longer needed.
+pub(super) fn flush(writer: &mut WalWriter, sim: &mut Sim) -> io::Result<()> {
     if writer.is_idle() {
         return Ok(());
     }
-    let mut batch = Batch::default();
+    let mut batch = WalBatch::default();
     writer.cut(&mut batch);
     commit(&batch, sim)?;
     writer.written(batch.number);
@@ -156,26 +156,26 @@ pub(super) fn flush(writer: &mut Writer, sim: &mut Sim) -> io::Result<()> {
 }
 
 /// Everything the log holds, or the damage found while reading it.
-pub(super) fn content(sim: &Sim) -> Result<(State, Entries), String> {
+pub(super) fn content(sim: &Sim) -> Result<(WalState, SimEntries), String> {
     let recovered = sim.recover().map_err(|damage| damage.to_string())?;
-    let Recovered { index, seq, .. } = recovered;
-    let writer = Writer::new(index, sim.segment_bytes as u64, seq, 0);
-    let mut entries = Entries::new();
+    let RecoveredWal { index, seq, .. } = recovered;
+    let writer = WalWriter::new(index, sim.segment_bytes as u64, seq, 0);
+    let mut entries = SimEntries::new();
     for (at, source) in writer.find(0, u64::MAX, usize::MAX) {
         entries.insert(at.1, (at.0, payload(sim, at, source)?));
     }
     Ok((writer.state(), entries))
 }
 
-fn payload(sim: &Sim, at: Position, source: Source) -> Result<Bytes, String> {
+fn payload(sim: &Sim, at: Position, source: PayloadSource) -> Result<Bytes, String> {
     let place = match source {
-        Source::Memory(payload) => return Ok(payload),
-        Source::Disk(place) => place,
+        PayloadSource::Memory(payload) => return Ok(payload),
+        PayloadSource::Disk(place) => place,
     };
     let offset = place.offset as usize;
     let bytes = &sim.current[&place.seq][offset..offset + size(place.len as usize)];
-    match Record::decode(place.seq, u64::from(place.offset), bytes) {
-        Ok(Record::Entry(found, body)) if found == at => Ok(Bytes::copy_from_slice(body)),
+    match WalRecord::decode(place.seq, u64::from(place.offset), bytes) {
+        Ok(WalRecord::Entry(found, body)) if found == at => Ok(Bytes::copy_from_slice(body)),
         other => Err(format!("{other:?}")),
     }
 }

@@ -1,7 +1,7 @@
-//! Whole lives of an executor's driver, without an agent and without Java.
+//! Lifecycle tests of the executor driver, without an agent or a JVM.
 
 use super::*;
-use crate::driver::Outcome;
+use crate::driver::CallOutcome;
 
 const NOW: f64 = 1.5;
 const UUID: &[u8] = b"0123456789abcdef";
@@ -14,48 +14,48 @@ const VARIABLES: &[(&str, &str)] = &[
     ("MESOS_CHECKPOINT", "1"),
 ];
 
-fn setting(more: &[(&str, &str)]) -> Result<Setting, String> {
+fn setting(more: &[(&str, &str)]) -> Result<ExecutorEnvironment, String> {
     let all = VARIABLES.iter().chain(more);
-    Setting::read(|name| {
+    ExecutorEnvironment::read(|name| {
         let last = all.clone().rfind(|(other, _)| *other == name);
         last.map(|(_, value)| (*value).to_owned())
     })
 }
 
 fn id(value: &str) -> Vec<u8> {
-    Message::new().bytes(1, value).done()
+    ProtoBuilder::new().bytes(1, value).done()
 }
 
-fn event(kind: u64, field: u32, body: Message) -> Vec<u8> {
-    let event = Message::new().number(1, kind);
+fn event(kind: u64, field: u32, body: ProtoBuilder) -> Vec<u8> {
+    let event = ProtoBuilder::new().number(1, kind);
     event.bytes(field, body.done()).done()
 }
 
 fn subscribed() -> Vec<u8> {
-    event(1, 2, Message::new().bytes(3, id("a-S0")))
+    event(1, 2, ProtoBuilder::new().bytes(3, id("a-S0")))
 }
 
 fn task(name: &str) -> Vec<u8> {
-    Message::new().bytes(1, name).bytes(2, id(name)).done()
+    ProtoBuilder::new().bytes(1, name).bytes(2, id(name)).done()
 }
 
 fn status(state: u64) -> Vec<u8> {
-    Message::new()
+    ProtoBuilder::new()
         .bytes(1, id("t"))
         .number(2, state)
         .bytes(5, id("wrong"))
         .done()
 }
 
-fn driver(more: &[(&str, &str)]) -> Driver<Executor> {
-    let mut driver = Driver::new(Executor::new(setting(more).unwrap()));
+fn driver(more: &[(&str, &str)]) -> MesosDriver<ExecutorProtocol> {
+    let mut driver = MesosDriver::new(ExecutorProtocol::new(setting(more).unwrap()));
     driver.start();
-    driver.hear(&subscribed());
-    assert_eq!(told(&mut driver), ["registered"]);
+    driver.on_event(&subscribed());
+    assert_eq!(take_callbacks(&mut driver), ["registered"]);
     driver
 }
 
-fn told(driver: &mut Driver<Executor>) -> Vec<&'static str> {
+fn take_callbacks(driver: &mut MesosDriver<ExecutorProtocol>) -> Vec<&'static str> {
     std::iter::from_fn(|| driver.next_callback().map(|callback| callback.method)).collect()
 }
 
@@ -102,26 +102,35 @@ fn durations_are_those_of_mesos() {
 #[test]
 fn every_event_has_its_callback() {
     let mut driver = driver(&[]);
-    driver.hear(&event(2, 4, Message::new().bytes(1, task("t"))));
-    driver.hear(&event(3, 5, Message::new().bytes(1, id("t"))));
-    driver.hear(&event(5, 6, Message::new().bytes(1, "hi")));
-    driver.hear(b"\x08\x09");
+    driver.on_event(&event(2, 4, ProtoBuilder::new().bytes(1, task("t"))));
+    driver.on_event(&event(3, 5, ProtoBuilder::new().bytes(1, id("t"))));
+    driver.on_event(&event(5, 6, ProtoBuilder::new().bytes(1, "hi")));
+    driver.on_event(b"\x08\x09");
     let seen: Vec<_> = std::iter::from_fn(|| driver.next_callback())
         .map(|callback| (callback.method, callback.arguments))
         .collect();
     let expected = [
-        ("launchTask", vec![Argument::Message("TaskInfo", task("t"))]),
-        ("killTask", vec![Argument::Message("TaskID", id("t"))]),
-        ("frameworkMessage", vec![Argument::Bytes(b"hi".to_vec())]),
+        (
+            "launchTask",
+            vec![CallbackArgument::Message("TaskInfo", task("t"))],
+        ),
+        (
+            "killTask",
+            vec![CallbackArgument::Message("TaskID", id("t"))],
+        ),
+        (
+            "frameworkMessage",
+            vec![CallbackArgument::Bytes(b"hi".to_vec())],
+        ),
     ];
     assert_eq!(seen, expected);
 }
 
 #[test]
-fn what_is_not_acknowledged_is_told_again() {
+fn unacknowledged_tasks_and_updates_are_resent() {
     let mut driver = driver(&[]);
-    driver.hear(&event(2, 4, Message::new().bytes(1, task("t"))));
-    driver.hear(&event(2, 4, Message::new().bytes(1, task("u"))));
+    driver.on_event(&event(2, 4, ProtoBuilder::new().bytes(1, task("t"))));
+    driver.on_event(&event(2, 4, ProtoBuilder::new().bytes(1, task("u"))));
     driver.update(&status(1), UUID, NOW);
     driver.update(&status(2), b"another one here", NOW);
     let (call, bytes) = driver.next_call().unwrap();
@@ -132,15 +141,15 @@ fn what_is_not_acknowledged_is_told_again() {
     assert_eq!(frames::number(status, 9), Some(SOURCE_EXECUTOR));
     assert_eq!(frames::bytes(status, 11), Some(UUID));
     assert_eq!(frames::double(status, 6), Some(NOW));
-    driver.settle(call, Outcome::Taken, NOW);
-    let pending = |driver: &Driver<Executor>| {
-        let call = driver.part.subscription();
+    driver.complete_call(call, CallOutcome::Accepted, NOW);
+    let pending = |driver: &MesosDriver<ExecutorProtocol>| {
+        let call = driver.protocol.subscription();
         let body = frames::bytes(&call, 4).unwrap();
         (frames::all(body, 1).count(), frames::all(body, 2).count())
     };
     assert_eq!(pending(&driver), (2, 2));
-    let acknowledged = Message::new().bytes(1, id("t")).bytes(2, UUID);
-    driver.hear(&event(4, 3, acknowledged));
+    let acknowledged = ProtoBuilder::new().bytes(1, id("t")).bytes(2, UUID);
+    driver.on_event(&event(4, 3, acknowledged));
     assert_eq!(pending(&driver), (1, 1));
 }
 
@@ -149,40 +158,43 @@ fn a_task_is_never_reported_as_staging() {
     let mut driver = driver(&[]);
     assert_eq!(
         driver.update(&status(TASK_STAGING), UUID, NOW),
-        Status::Aborted
+        DriverStatus::Aborted
     );
-    assert_eq!(told(&mut driver), ["error"]);
+    assert_eq!(take_callbacks(&mut driver), ["error"]);
 }
 
 #[test]
 fn an_agent_that_keeps_records_is_waited_for() {
     let mut patient = driver(&[]);
-    patient.cut();
-    assert_eq!(told(&mut patient), ["disconnected"]);
-    assert_eq!(patient.part.patience_ms(), Some(900_000));
-    assert_eq!(patient.part.take_end(), None);
-    patient.hear(&subscribed());
-    assert_eq!(told(&mut patient), ["reregistered"]);
+    patient.on_disconnect();
+    assert_eq!(take_callbacks(&mut patient), ["disconnected"]);
+    assert_eq!(patient.protocol.reconnect_timeout_ms(), Some(900_000));
+    assert_eq!(patient.protocol.take_shutdown_grace_ms(), None);
+    patient.on_event(&subscribed());
+    assert_eq!(take_callbacks(&mut patient), ["reregistered"]);
 
     let mut hasty = driver(&[("MESOS_CHECKPOINT", "0")]);
-    hasty.cut();
-    assert_eq!(hasty.part.patience_ms(), Some(0));
+    hasty.on_disconnect();
+    assert_eq!(hasty.protocol.reconnect_timeout_ms(), Some(0));
     hasty.give_up();
-    assert_eq!(told(&mut hasty), ["shutdown"]);
-    assert_eq!(hasty.part.take_end(), Some(5_000));
+    assert_eq!(take_callbacks(&mut hasty), ["shutdown"]);
+    assert_eq!(hasty.protocol.take_shutdown_grace_ms(), Some(5_000));
 }
 
 #[test]
-fn an_executor_that_is_told_to_end_can_still_report() {
+fn an_executor_that_is_shutting_down_can_still_report() {
     let mut driver = driver(&[]);
-    driver.hear(b"\x08\x07");
-    driver.hear(b"\x08\x07");
-    driver.hear(&event(2, 4, Message::new().bytes(1, task("late"))));
-    assert_eq!(told(&mut driver), ["shutdown"]);
+    driver.on_event(b"\x08\x07");
+    driver.on_event(b"\x08\x07");
+    driver.on_event(&event(2, 4, ProtoBuilder::new().bytes(1, task("late"))));
+    assert_eq!(take_callbacks(&mut driver), ["shutdown"]);
     assert_eq!(
-        (driver.part.take_end(), driver.part.take_end()),
+        (
+            driver.protocol.take_shutdown_grace_ms(),
+            driver.protocol.take_shutdown_grace_ms()
+        ),
         (Some(5_000), None)
     );
-    assert_eq!(driver.update(&status(4), UUID, NOW), Status::Running);
+    assert_eq!(driver.update(&status(4), UUID, NOW), DriverStatus::Running);
     assert!(driver.next_call().is_some());
 }

@@ -1,11 +1,11 @@
-//! What a scheduler asks of its driver.
+//! Requests from a scheduler to its driver.
 
-use crate::frames::Message;
+use crate::frames::ProtoBuilder;
 
-/// What a program asks of its driver. Messages are given as their bytes.
+/// A request from the application to its scheduler driver. Protobuf messages are passed encoded.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Request {
-    /// Carry out operations on offers.
+pub(crate) enum SchedulerRequest {
+    /// Apply operations to offers.
     Accept {
         /// `OfferID`s.
         offers: Vec<Vec<u8>>,
@@ -14,53 +14,53 @@ pub(crate) enum Request {
         /// `Filters`.
         filters: Vec<u8>,
     },
-    /// Give offers back.
+    /// Decline offers.
     Decline {
         /// `OfferID`s.
         offers: Vec<Vec<u8>>,
         /// `Filters`.
         filters: Vec<u8>,
     },
-    /// Offer again to these roles, or to all if there are none.
+    /// Resume offers for these roles, or for all roles if the list is empty.
     Revive(Vec<String>),
-    /// No more offers to these roles, or to any if there are none.
+    /// Suppress offers for these roles, or for all roles if the list is empty.
     Suppress(Vec<String>),
     /// Kill the task with this `TaskID`.
     Kill(Vec<u8>),
-    /// This `TaskStatus` has been dealt with.
+    /// Acknowledge this `TaskStatus`.
     Acknowledge(Vec<u8>),
-    /// Tell the states of the tasks of these `TaskStatus`es, or of all if there are none.
+    /// Reconcile the tasks of these `TaskStatus`es, or all tasks if the list is empty.
     Reconcile(Vec<Vec<u8>>),
-    /// Hand a message to an executor.
+    /// Send a framework message to an executor.
     Message {
         /// The `ExecutorID`.
         executor: Vec<u8>,
         /// The `SlaveID`.
         agent: Vec<u8>,
-        /// What the executor gets.
+        /// The payload.
         data: Vec<u8>,
     },
-    /// Ask for resources: `Request`s.
+    /// Request resources: encoded `SchedulerRequest`s.
     Resources(Vec<Vec<u8>>),
-    /// Change what the framework is.
+    /// Update the framework.
     Update {
         /// The new `FrameworkInfo`.
         info: Vec<u8>,
-        /// Roles that want no offers.
+        /// Roles whose offers are suppressed.
         suppressed: Vec<String>,
         /// The new `OfferConstraints`.
         constraints: Option<Vec<u8>>,
     },
 }
 
-impl Request {
-    /// Launches `TaskInfo`s on offers. None means: no, thanks.
+impl SchedulerRequest {
+    /// Launches `TaskInfo`s on offers. An empty task list declines the offers.
     pub(crate) fn launch(offers: Vec<Vec<u8>>, tasks: Vec<Vec<u8>>, filters: Vec<u8>) -> Self {
         if tasks.is_empty() {
             return Self::Decline { offers, filters };
         }
-        let launch = Message::new().each(1, tasks).done();
-        let operations = vec![Message::new().number(1, 1).bytes(2, launch).done()];
+        let launch = ProtoBuilder::new().each(1, tasks).done();
+        let operations = vec![ProtoBuilder::new().number(1, 1).bytes(2, launch).done()];
         Self::Accept {
             offers,
             operations,

@@ -1,89 +1,97 @@
-//! Whole lives of a scheduler's driver, without a master and without Java.
+//! Lifecycle tests of the scheduler driver, without a master or a JVM.
 
 use super::*;
-use crate::driver::Outcome;
+use crate::driver::CallOutcome;
 
 const NOW: f64 = 1.5;
 
 fn id(value: &str) -> Vec<u8> {
-    Message::new().bytes(1, value).done()
+    ProtoBuilder::new().bytes(1, value).done()
 }
 
-fn info() -> Message {
-    Message::new().bytes(1, "root").bytes(2, "test")
+fn info() -> ProtoBuilder {
+    ProtoBuilder::new().bytes(1, "root").bytes(2, "test")
 }
 
 fn partition_aware() -> Vec<u8> {
-    let capability = Message::new().number(1, PARTITION_AWARE).done();
+    let capability = ProtoBuilder::new().number(1, PARTITION_AWARE).done();
     info().bytes(10, capability).done()
 }
 
-fn driver(info: Vec<u8>) -> Driver<Scheduler> {
-    let mut driver = Driver::new(Scheduler::new(info, Vec::new(), true));
-    assert_eq!(driver.start(), Status::Running);
+fn driver(info: Vec<u8>) -> MesosDriver<SchedulerProtocol> {
+    let mut driver = MesosDriver::new(SchedulerProtocol::new(info, Vec::new(), true));
+    assert_eq!(driver.start(), DriverStatus::Running);
     driver
 }
 
-fn event(kind: u64, field: u32, body: Message) -> Vec<u8> {
-    Message::new()
+fn event(kind: u64, field: u32, body: ProtoBuilder) -> Vec<u8> {
+    ProtoBuilder::new()
         .number(1, kind)
         .bytes(field, body.done())
         .done()
 }
 
 fn subscribed() -> Vec<u8> {
-    event(1, 2, Message::new().bytes(1, id("f-1")).double(2, 15.0))
+    event(
+        1,
+        2,
+        ProtoBuilder::new().bytes(1, id("f-1")).double(2, 15.0),
+    )
 }
 
 fn update(uuid: &str) -> Vec<u8> {
-    let status = Message::new().bytes(1, id("t")).number(2, 1);
+    let status = ProtoBuilder::new().bytes(1, id("t")).number(2, 1);
     let status = status.bytes(5, id("a-S0")).bytes(11, uuid);
-    event(4, 5, Message::new().bytes(1, status.done()))
+    event(4, 5, ProtoBuilder::new().bytes(1, status.done()))
 }
 
-fn connected(info: Vec<u8>) -> Driver<Scheduler> {
+fn connected(info: Vec<u8>) -> MesosDriver<SchedulerProtocol> {
     let mut driver = driver(info);
-    driver.hear(&subscribed());
-    assert_eq!(told(&mut driver), ["registered"]);
+    driver.on_event(&subscribed());
+    assert_eq!(take_callbacks(&mut driver), ["registered"]);
     driver
 }
 
-/// Carries out the callbacks that wait, and names them.
-fn told(driver: &mut Driver<Scheduler>) -> Vec<&'static str> {
+/// Delivers the queued callbacks and returns their names.
+fn take_callbacks(driver: &mut MesosDriver<SchedulerProtocol>) -> Vec<&'static str> {
     let mut names = Vec::new();
     while let Some(callback) = driver.next_callback() {
         names.push(callback.method);
-        driver.returned(callback, false);
+        driver.complete_callback(callback, false);
     }
     names
 }
 
-/// Sends the calls that wait, and names them.
-fn sent(driver: &mut Driver<Scheduler>) -> Vec<&'static str> {
+/// Sends the queued calls and returns their names.
+fn sent(driver: &mut MesosDriver<SchedulerProtocol>) -> Vec<&'static str> {
     let mut names = Vec::new();
     while let Some((call, _)) = driver.next_call() {
         names.push(call.kind.name);
-        driver.settle(call, Outcome::Taken, NOW);
+        driver.complete_call(call, CallOutcome::Accepted, NOW);
     }
     names
 }
 
-fn launch(task: &str) -> Request {
-    let task = Message::new().bytes(1, "name").bytes(2, id(task));
+fn launch(task: &str) -> SchedulerRequest {
+    let task = ProtoBuilder::new().bytes(1, "name").bytes(2, id(task));
     let task = task.bytes(3, id("a-S0")).done();
-    Request::launch(vec![id("o")], vec![task], Vec::new())
+    SchedulerRequest::launch(vec![id("o")], vec![task], Vec::new())
 }
 
-/// The task, the state, and the reason of each status update that waits.
-fn updates(driver: &mut Driver<Scheduler>) -> Vec<(String, u64, u64)> {
+/// Returns the task, state and reason of each queued status update.
+fn updates(driver: &mut MesosDriver<SchedulerProtocol>) -> Vec<(String, u64, u64)> {
     let mut found = Vec::new();
     while let Some(callback) = driver.next_callback() {
-        let [Argument::Message("TaskStatus", status)] = &callback.arguments[..] else {
+        let [CallbackArgument::Message("TaskStatus", status)] = &callback.arguments[..] else {
             panic!("{callback:?} is no status update");
         };
         let task = frames::bytes(status, 1).and_then(|id| frames::text(id, 1));
         let number = |field| frames::number(status, field).unwrap();
-        assert_eq!(frames::bytes(status, 11), None, "nobody wants an answer");
+        assert_eq!(
+            frames::bytes(status, 11),
+            None,
+            "no acknowledgement is expected"
+        );
         found.push((task.unwrap(), number(2), number(10)));
     }
     found
@@ -91,12 +99,12 @@ fn updates(driver: &mut Driver<Scheduler>) -> Vec<(String, u64, u64)> {
 
 #[test]
 fn states_follow_the_table_of_mesos() {
-    use Status::{Aborted, NotStarted, Running, Stopped};
-    type Step = fn(&mut Driver<Scheduler>) -> Status;
-    let start: Step = Driver::start;
-    let abort: Step = Driver::abort;
-    let stop: Step = |driver| driver.stop(None);
-    let kill: Step = |driver| driver.ask(Request::Kill(id("t")), NOW);
+    use DriverStatus::{Aborted, NotStarted, Running, Stopped};
+    type DriverTestStep = fn(&mut MesosDriver<SchedulerProtocol>) -> DriverStatus;
+    let start: DriverTestStep = MesosDriver::start;
+    let abort: DriverTestStep = MesosDriver::abort;
+    let stop: DriverTestStep = |driver| driver.stop(None);
+    let kill: DriverTestStep = |driver| driver.request(SchedulerRequest::Kill(id("t")), NOW);
     for (steps, statuses) in [
         (
             &[start, start, stop, start][..],
@@ -110,7 +118,7 @@ fn states_follow_the_table_of_mesos() {
             &[start, abort, start, kill],
             &[Running, Aborted, Aborted, Aborted],
         ),
-        // An aborted driver says so when it is stopped, once.
+        // The first `stop` of an aborted driver returns `Aborted`.
         (
             &[start, abort, stop, stop],
             &[Running, Aborted, Aborted, Stopped],
@@ -120,7 +128,7 @@ fn states_follow_the_table_of_mesos() {
             &[Running, Stopped, Stopped, Stopped],
         ),
     ] {
-        let mut driver = Driver::new(Scheduler::new(info().done(), Vec::new(), true));
+        let mut driver = MesosDriver::new(SchedulerProtocol::new(info().done(), Vec::new(), true));
         let seen: Vec<_> = steps.iter().map(|step| step(&mut driver)).collect();
         assert_eq!(seen, statuses);
     }
@@ -129,23 +137,26 @@ fn states_follow_the_table_of_mesos() {
 #[test]
 fn every_event_has_its_callback() {
     let lost = |status: Option<u64>| {
-        let body = Message::new().bytes(1, id("a-S0"));
+        let body = ProtoBuilder::new().bytes(1, id("a-S0"));
         match status {
             Some(status) => body.bytes(2, id("e")).number(3, status),
             None => body,
         }
     };
-    let message = |class, value| Argument::Message(class, id(value));
-    let offer = Message::new().bytes(1, id("o")).done();
-    let data = Message::new().bytes(1, id("a-S0")).bytes(2, id("e"));
+    let message = |class, value| CallbackArgument::Message(class, id(value));
+    let offer = ProtoBuilder::new().bytes(1, id("o")).done();
+    let data = ProtoBuilder::new().bytes(1, id("a-S0")).bytes(2, id("e"));
     for (event, method, arguments) in [
         (
-            event(2, 3, Message::new().bytes(1, &offer).bytes(1, &offer)),
+            event(2, 3, ProtoBuilder::new().bytes(1, &offer).bytes(1, &offer)),
             "resourceOffers",
-            vec![Argument::Messages("Offer", vec![offer.clone(), offer])],
+            vec![CallbackArgument::Messages(
+                "Offer",
+                vec![offer.clone(), offer],
+            )],
         ),
         (
-            event(3, 4, Message::new().bytes(1, id("o"))),
+            event(3, 4, ProtoBuilder::new().bytes(1, id("o"))),
             "offerRescinded",
             vec![message("OfferID", "o")],
         ),
@@ -155,7 +166,7 @@ fn every_event_has_its_callback() {
             vec![
                 message("ExecutorID", "e"),
                 message("SlaveID", "a-S0"),
-                Argument::Bytes(b"hi".to_vec()),
+                CallbackArgument::Bytes(b"hi".to_vec()),
             ],
         ),
         (
@@ -164,7 +175,7 @@ fn every_event_has_its_callback() {
             vec![
                 message("ExecutorID", "e"),
                 message("SlaveID", "a-S0"),
-                Argument::Number(-1),
+                CallbackArgument::Number(-1),
             ],
         ),
         (
@@ -173,51 +184,51 @@ fn every_event_has_its_callback() {
             vec![message("SlaveID", "a-S0")],
         ),
         (
-            event(7, 8, Message::new().bytes(1, "Framework failed over")),
+            event(7, 8, ProtoBuilder::new().bytes(1, "Framework failed over")),
             "error",
-            vec![Argument::Text("Framework failed over".to_owned())],
+            vec![CallbackArgument::Text("Framework failed over".to_owned())],
         ),
     ] {
         let mut driver = connected(info().done());
-        driver.hear(&event);
+        driver.on_event(&event);
         let callback = driver.next_callback().unwrap();
         assert_eq!((callback.method, callback.arguments), (method, arguments));
         assert_eq!(driver.next_callback(), None);
     }
     let mut driver = connected(info().done());
     for silent in [&b"\x08\x08"[..], b"\x08\x09", b"\x08\x63", b"", b"\xff"] {
-        driver.hear(silent);
+        driver.on_event(silent);
     }
-    assert_eq!(told(&mut driver), [""; 0]);
+    assert_eq!(take_callbacks(&mut driver), [""; 0]);
 }
 
 #[test]
 fn updates_are_acknowledged_once_the_program_has_seen_them() {
     let mut driver = connected(info().done());
-    driver.hear(&update("0123456789abcdef"));
-    driver.hear(&update(""));
+    driver.on_event(&update("0123456789abcdef"));
+    driver.on_event(&update(""));
     assert_eq!(sent(&mut driver), [""; 0], "not before");
-    assert_eq!(told(&mut driver), ["statusUpdate"; 2]);
+    assert_eq!(take_callbacks(&mut driver), ["statusUpdate"; 2]);
     let (call, bytes) = driver.next_call().unwrap();
     assert_eq!(frames::bytes(&bytes, 1), Some(&id("f-1")[..]));
     assert_eq!(frames::number(&bytes, 2), Some(8));
-    let body = Message::new().bytes(1, id("a-S0")).bytes(2, id("t"));
+    let body = ProtoBuilder::new().bytes(1, id("a-S0")).bytes(2, id("t"));
     let body = body.bytes(3, "0123456789abcdef").done();
     assert_eq!(frames::bytes(&bytes, 8), Some(&body[..]));
-    driver.settle(call, Outcome::Taken, NOW);
+    driver.complete_call(call, CallOutcome::Accepted, NOW);
     assert_eq!(sent(&mut driver), [""; 0], "one without a uuid wants none");
 }
 
 #[test]
 fn a_program_may_acknowledge_by_itself() {
     for (driver_does_it, calls) in [(true, &[][..]), (false, &["ACKNOWLEDGE"])] {
-        let scheduler = Scheduler::new(info().done(), Vec::new(), driver_does_it);
-        let mut driver = Driver::new(scheduler);
+        let scheduler = SchedulerProtocol::new(info().done(), Vec::new(), driver_does_it);
+        let mut driver = MesosDriver::new(scheduler);
         driver.start();
-        driver.hear(&subscribed());
+        driver.on_event(&subscribed());
         let update = update("0123456789abcdef");
         let update = frames::bytes(&update, 5).and_then(|body| frames::bytes(body, 1));
-        driver.ask(Request::Acknowledge(update.unwrap().to_vec()), NOW);
+        driver.request(SchedulerRequest::Acknowledge(update.unwrap().to_vec()), NOW);
         assert_eq!(sent(&mut driver), calls);
     }
 }
@@ -226,17 +237,17 @@ fn a_program_may_acknowledge_by_itself() {
 fn a_subscription_names_the_framework_and_what_it_suppressed() {
     let roles = info().each(12, ["a", "b", "c"]).done();
     let mut driver = driver(roles);
-    let first = driver.part.subscription();
+    let first = driver.protocol.subscription();
     assert_eq!(frames::bytes(&first, 1), None);
-    driver.hear(&subscribed());
+    driver.on_event(&subscribed());
     for (request, suppressed) in [
-        (Request::Suppress(vec!["a".to_owned()]), &["a"][..]),
-        (Request::Suppress(Vec::new()), &["a", "b", "c"]),
-        (Request::Revive(vec!["b".to_owned()]), &["a", "c"]),
-        (Request::Revive(Vec::new()), &[]),
+        (SchedulerRequest::Suppress(vec!["a".to_owned()]), &["a"][..]),
+        (SchedulerRequest::Suppress(Vec::new()), &["a", "b", "c"]),
+        (SchedulerRequest::Revive(vec!["b".to_owned()]), &["a", "c"]),
+        (SchedulerRequest::Revive(Vec::new()), &[]),
     ] {
-        driver.ask(request, NOW);
-        let call = driver.part.subscription();
+        driver.request(request, NOW);
+        let call = driver.protocol.subscription();
         let body = frames::bytes(&call, 3).unwrap();
         let found: Vec<_> = frames::all(body, 2).collect();
         assert_eq!(
@@ -256,13 +267,13 @@ fn a_subscription_names_the_framework_and_what_it_suppressed() {
 #[test]
 fn a_broken_stream_is_followed_by_a_second_registration() {
     let mut driver = connected(info().done());
-    driver.cut();
-    driver.cut();
-    assert_eq!(told(&mut driver), ["disconnected"]);
-    driver.ask(Request::Kill(id("t")), NOW);
+    driver.on_disconnect();
+    driver.on_disconnect();
+    assert_eq!(take_callbacks(&mut driver), ["disconnected"]);
+    driver.request(SchedulerRequest::Kill(id("t")), NOW);
     assert_eq!(sent(&mut driver), [""; 0], "nobody is there");
-    driver.hear(&subscribed());
-    assert_eq!(told(&mut driver), ["reregistered"]);
+    driver.on_event(&subscribed());
+    assert_eq!(take_callbacks(&mut driver), ["reregistered"]);
     assert_eq!(sent(&mut driver), ["KILL"], "nothing is forgotten");
 }
 
@@ -273,70 +284,89 @@ fn tasks_that_nobody_will_launch_are_reported_lost() {
     let wrong = ("t".to_owned(), TASK_ERROR, TASK_INVALID);
     for (info, update) in [(info().done(), lost), (partition_aware(), dropped)] {
         let mut driver = connected(info);
-        driver.cut();
-        told(&mut driver);
-        driver.ask(launch("t"), NOW);
+        driver.on_disconnect();
+        take_callbacks(&mut driver);
+        driver.request(launch("t"), NOW);
         assert_eq!(updates(&mut driver), [update]);
         assert!(driver.is_drained());
     }
     let mut driver = connected(info().done());
-    driver.ask(launch("t"), NOW);
+    driver.request(launch("t"), NOW);
     let (call, _) = driver.next_call().unwrap();
-    driver.settle(call, Outcome::Refused("no".to_owned()), NOW);
+    driver.complete_call(call, CallOutcome::Refused("no".to_owned()), NOW);
     assert_eq!(updates(&mut driver), [wrong]);
 }
 
 #[test]
-fn the_master_is_asked_about_tasks_that_it_may_have_launched() {
+fn tasks_that_may_have_been_launched_are_reconciled() {
     let mut driver = connected(info().done());
-    driver.ask(launch("t"), NOW);
+    driver.request(launch("t"), NOW);
     let (call, _) = driver.next_call().unwrap();
-    driver.settle(call, Outcome::Unsure, NOW);
+    driver.complete_call(call, CallOutcome::Unknown, NOW);
     let (call, bytes) = driver.next_call().unwrap();
     assert_eq!(call.kind, RECONCILE);
-    let task = Message::new().bytes(1, id("t")).bytes(2, id("a-S0")).done();
-    let body = Message::new().bytes(1, task).done();
+    let task = ProtoBuilder::new()
+        .bytes(1, id("t"))
+        .bytes(2, id("a-S0"))
+        .done();
+    let body = ProtoBuilder::new().bytes(1, task).done();
     assert_eq!(frames::bytes(&bytes, 9), Some(&body[..]));
 }
 
 #[test]
 fn calls_are_sent_again_if_that_does_no_harm() {
-    let message = || Request::Message {
+    let message = || SchedulerRequest::Message {
         executor: id("e"),
         agent: id("a-S0"),
         data: Vec::new(),
     };
-    let stale = || Outcome::Stale("not subscribed".to_owned());
-    let failed = || Outcome::Failed("504".to_owned());
+    let stale = || CallOutcome::Stale("not subscribed".to_owned());
+    let failed = || CallOutcome::Failed("504".to_owned());
     for (request, outcome, again) in [
-        (Request::Kill(id("t")), Outcome::Unsure, &["KILL"][..]),
-        (Request::Kill(id("t")), Outcome::Busy, &["KILL"]),
-        (Request::Kill(id("t")), Outcome::Gone, &["KILL"]),
-        (Request::Kill(id("t")), stale(), &["KILL"]),
-        (Request::Kill(id("t")), Outcome::Refused(String::new()), &[]),
-        (message(), Outcome::Unsure, &[]),
-        (message(), Outcome::Busy, &["MESSAGE"]),
-        (launch("t"), Outcome::Gone, &["ACCEPT"]),
-        (Request::Kill(id("t")), failed(), &["KILL"]),
+        (
+            SchedulerRequest::Kill(id("t")),
+            CallOutcome::Unknown,
+            &["KILL"][..],
+        ),
+        (
+            SchedulerRequest::Kill(id("t")),
+            CallOutcome::Busy,
+            &["KILL"],
+        ),
+        (
+            SchedulerRequest::Kill(id("t")),
+            CallOutcome::Unreachable,
+            &["KILL"],
+        ),
+        (SchedulerRequest::Kill(id("t")), stale(), &["KILL"]),
+        (
+            SchedulerRequest::Kill(id("t")),
+            CallOutcome::Refused(String::new()),
+            &[],
+        ),
+        (message(), CallOutcome::Unknown, &[]),
+        (message(), CallOutcome::Busy, &["MESSAGE"]),
+        (launch("t"), CallOutcome::Unreachable, &["ACCEPT"]),
+        (SchedulerRequest::Kill(id("t")), failed(), &["KILL"]),
         (message(), failed(), &[]),
         (launch("t"), failed(), &["RECONCILE"]),
     ] {
         let mut driver = connected(info().done());
-        driver.ask(request, NOW);
+        driver.request(request, NOW);
         let (call, _) = driver.next_call().unwrap();
         assert_eq!(driver.next_call(), None, "one at a time");
-        driver.settle(call, outcome.clone(), NOW);
-        driver.hear(&subscribed());
+        driver.complete_call(call, outcome.clone(), NOW);
+        driver.on_event(&subscribed());
         assert_eq!(sent(&mut driver), again, "{outcome:?}");
     }
-    // A master that never takes the call is not asked for ever.
+    // Retries are bounded if the master never accepts the call.
     for (outcome, most) in [(stale(), 4), (failed(), 11)] {
         let mut driver = connected(info().done());
-        driver.ask(Request::Kill(id("t")), NOW);
+        driver.request(SchedulerRequest::Kill(id("t")), NOW);
         let mut tries = 0;
         while let Some((call, _)) = driver.next_call() {
-            driver.settle(call, outcome.clone(), NOW);
-            driver.hear(&subscribed());
+            driver.complete_call(call, outcome.clone(), NOW);
+            driver.on_event(&subscribed());
             tries += 1;
         }
         assert_eq!(tries, most, "{outcome:?}");
@@ -346,98 +376,106 @@ fn calls_are_sent_again_if_that_does_no_harm() {
 #[test]
 fn stopping_ends_the_framework_last() {
     let mut driver = connected(info().done());
-    driver.hear(&update("0123456789abcdef"));
-    driver.ask(Request::Kill(id("t")), NOW);
-    let teardown = driver.part.teardown();
-    assert_eq!(driver.stop(teardown), Status::Stopped);
-    assert_eq!(told(&mut driver), [""; 0], "callbacks end at once");
-    assert!(driver.keeps_stream() && !driver.is_over());
+    driver.on_event(&update("0123456789abcdef"));
+    driver.request(SchedulerRequest::Kill(id("t")), NOW);
+    let teardown = driver.protocol.teardown();
+    assert_eq!(driver.stop(teardown), DriverStatus::Stopped);
+    assert_eq!(
+        take_callbacks(&mut driver),
+        [""; 0],
+        "callbacks end at once"
+    );
+    assert!(driver.keeps_stream() && !driver.is_finished());
     assert_eq!(sent(&mut driver), ["KILL", "TEARDOWN"]);
-    assert!(!driver.keeps_stream() && driver.is_over());
+    assert!(!driver.keeps_stream() && driver.is_finished());
 }
 
 #[test]
 fn what_is_on_its_way_when_the_driver_closes_is_not_sent_again() {
-    for request in [Request::Kill(id("t")), launch("t")] {
-        for outcome in [Outcome::Busy, Outcome::Gone, Outcome::Unsure] {
+    for request in [SchedulerRequest::Kill(id("t")), launch("t")] {
+        for outcome in [
+            CallOutcome::Busy,
+            CallOutcome::Unreachable,
+            CallOutcome::Unknown,
+        ] {
             let mut driver = connected(info().done());
-            driver.ask(request.clone(), NOW);
+            driver.request(request.clone(), NOW);
             let (call, _) = driver.next_call().unwrap();
             driver.close();
-            assert!(!driver.is_over());
-            driver.settle(call, outcome, NOW);
-            assert!(driver.is_over() && !driver.subscribes());
+            assert!(!driver.is_finished());
+            driver.complete_call(call, outcome, NOW);
+            assert!(driver.is_finished() && !driver.should_subscribe());
         }
     }
 }
 
 #[test]
 fn an_aborted_driver_leaves_the_framework_to_its_successor() {
-    type End = fn(&mut Driver<Scheduler>);
+    type End = fn(&mut MesosDriver<SchedulerProtocol>);
     let ends: [End; 3] = [
         |driver| {
-            driver.hear(&event(
+            driver.on_event(&event(
                 7,
                 8,
-                Message::new().bytes(1, "Framework failed over"),
+                ProtoBuilder::new().bytes(1, "Framework failed over"),
             ))
         },
         |driver| _ = driver.abort(),
         |driver| {
-            driver.hear(&update(""));
+            driver.on_event(&update(""));
             let callback = driver.next_callback().unwrap();
-            driver.returned(callback, true);
+            driver.complete_callback(callback, true);
         },
     ];
     for end in ends {
         let mut driver = connected(info().done());
         end(&mut driver);
-        assert_eq!(driver.status(), Status::Aborted);
-        driver.cut();
-        let teardown = driver.part.teardown();
+        assert_eq!(driver.status(), DriverStatus::Aborted);
+        driver.on_disconnect();
+        let teardown = driver.protocol.teardown();
         driver.stop(teardown);
-        assert!(!driver.subscribes() && driver.is_drained());
+        assert!(!driver.should_subscribe() && driver.is_drained());
     }
 }
 
 #[test]
 fn the_reason_of_an_abort_is_the_last_callback() {
     let mut driver = connected(info().done());
-    driver.hear(&update(""));
+    driver.on_event(&update(""));
     driver.fail("no such host".to_owned());
-    assert!(driver.is_telling());
-    assert_eq!(told(&mut driver), ["error"]);
-    assert!(!driver.is_telling());
+    assert!(driver.has_pending_error());
+    assert_eq!(take_callbacks(&mut driver), ["error"]);
+    assert!(!driver.has_pending_error());
 }
 
 #[test]
 fn calls_that_nobody_takes_do_not_fill_the_memory() {
     let mut driver = connected(info().done());
-    driver.cut();
-    told(&mut driver);
+    driver.on_disconnect();
+    take_callbacks(&mut driver);
     let data = vec![0; 40 << 20];
     for _ in 0..3 {
-        driver.ask(Request::Kill(data.clone()), NOW);
+        driver.request(SchedulerRequest::Kill(data.clone()), NOW);
     }
-    driver.hear(&subscribed());
+    driver.on_event(&subscribed());
     assert_eq!(sent(&mut driver), ["KILL"]);
-    driver.hear(&event(5, 6, Message::new().bytes(3, &data)));
+    driver.on_event(&event(5, 6, ProtoBuilder::new().bytes(3, &data)));
     assert!(!driver.is_full());
-    driver.hear(&event(5, 6, Message::new().bytes(3, &data)));
+    driver.on_event(&event(5, 6, ProtoBuilder::new().bytes(3, &data)));
     assert!(driver.is_full());
-    told(&mut driver);
+    take_callbacks(&mut driver);
     assert!(!driver.is_full());
 }
 
 #[test]
 fn heartbeats_may_be_late_but_not_missing() {
     let mut driver = driver(info().double(4, 2.5).done());
-    assert_eq!(driver.part.silence_max_ms(), None);
-    assert_eq!(driver.part.failover_ms(), 2_500);
-    driver.hear(&subscribed());
-    assert_eq!(driver.part.silence_max_ms(), Some(45_000));
+    assert_eq!(driver.protocol.idle_timeout_ms(), None);
+    assert_eq!(driver.protocol.failover_ms(), 2_500);
+    driver.on_event(&subscribed());
+    assert_eq!(driver.protocol.idle_timeout_ms(), Some(45_000));
     for odd in [0.0, -1.0, f64::NAN, f64::INFINITY] {
-        driver.hear(&event(1, 2, Message::new().double(2, odd)));
-        assert_eq!(driver.part.silence_max_ms(), None, "{odd}");
+        driver.on_event(&event(1, 2, ProtoBuilder::new().double(2, odd)));
+        assert_eq!(driver.protocol.idle_timeout_ms(), None, "{odd}");
     }
 }

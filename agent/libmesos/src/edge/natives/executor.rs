@@ -3,42 +3,46 @@
 use jni::EnvUnowned;
 use jni::objects::JObject;
 
-use super::{Drivers, natives, quiet};
-use crate::driver::Driver;
-use crate::driver::executor::{Executor, Setting};
-use crate::edge::java::{self, Role};
-use crate::edge::link::{Link, Target};
+use super::{Drivers, natives, void_method};
+use crate::driver::MesosDriver;
+use crate::driver::executor::{ExecutorEnvironment, ExecutorProtocol};
+use crate::edge::java::{self, DriverRole};
+use crate::edge::runtime::{DriverRuntime, DriverTarget};
 use crate::edge::system;
-use crate::masters::Place;
+use crate::masters::MasterLocation;
 
-static DRIVERS: Drivers<Executor> = Drivers::new();
+static DRIVERS: Drivers<ExecutorProtocol> = Drivers::new();
 
 #[unsafe(export_name = "Java_org_apache_mesos_MesosExecutorDriver_initialize")]
 extern "system" fn initialize<'local>(mut env: EnvUnowned<'local>, this: JObject<'local>) {
-    quiet(&mut env, |env| {
-        // Whatever is wrong with the environment, the program hears it from `start`.
-        let setting = Setting::read(|name| std::env::var(name).ok());
-        let place = setting.as_ref().map_err(Clone::clone);
-        let place = place.and_then(|setting| Place::read(&setting.agent));
+    void_method(&mut env, |env| {
+        // An invalid environment is reported to the application by `start`.
+        let setting = ExecutorEnvironment::read(|name| std::env::var(name).ok());
+        let location = setting.as_ref().map_err(Clone::clone);
+        let location = location.and_then(|setting| MasterLocation::read(&setting.agent));
         let setting = setting.unwrap_or_default();
         let token = setting.token.as_ref();
-        let target = Target {
-            place,
+        let target = DriverTarget {
+            location,
             authorization: token.map(|token| format!("Bearer {token}")),
             failover_ms: 0,
         };
-        DRIVERS.add(env, &this, Link::new(Executor::new(setting), target))
+        DRIVERS.add(
+            env,
+            &this,
+            DriverRuntime::new(ExecutorProtocol::new(setting), target),
+        )
     });
 }
 
 #[unsafe(export_name = "Java_org_apache_mesos_MesosExecutorDriver_finalize")]
 extern "system" fn finalize<'local>(mut env: EnvUnowned<'local>, this: JObject<'local>) {
-    quiet(&mut env, |env| DRIVERS.remove(env, &this));
+    void_method(&mut env, |env| DRIVERS.remove(env, &this));
 }
 
 natives! {
     "Java_org_apache_mesos_MesosExecutorDriver_start" => start(env, this) {
-        DRIVERS.start(env, &this, Role::Executor)
+        DRIVERS.start(env, &this, DriverRole::Executor)
     }
 
     "Java_org_apache_mesos_MesosExecutorDriver_stop" => stop(env, this) {
@@ -46,7 +50,7 @@ natives! {
     }
 
     "Java_org_apache_mesos_MesosExecutorDriver_abort" => abort(env, this) {
-        Ok(DRIVERS.of(env, &this)?.with(Driver::abort))
+        Ok(DRIVERS.of(env, &this)?.with(MesosDriver::abort))
     }
 
     "Java_org_apache_mesos_MesosExecutorDriver_join" => join(env, this) {

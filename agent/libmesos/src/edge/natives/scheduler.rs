@@ -5,20 +5,20 @@ use jni::objects::JObject;
 use jni::strings::JNIStr;
 use jni::{Env, EnvUnowned, JValue, jni_sig, jni_str, sys};
 
-use super::{Drivers, natives, quiet};
-use crate::driver::scheduler::{Request, Scheduler};
-use crate::driver::{Driver, Status};
-use crate::edge::java::{self, Result, Role};
-use crate::edge::link::{Link, Target};
+use super::{Drivers, natives, void_method};
+use crate::driver::scheduler::{SchedulerProtocol, SchedulerRequest};
+use crate::driver::{DriverStatus, MesosDriver};
+use crate::edge::java::{self, DriverRole, Result};
+use crate::edge::runtime::{DriverRuntime, DriverTarget};
 use crate::edge::system;
-use crate::frames::{self, Message};
-use crate::masters::Place;
+use crate::frames::{self, ProtoBuilder};
+use crate::masters::MasterLocation;
 
-static DRIVERS: Drivers<Scheduler> = Drivers::new();
+static DRIVERS: Drivers<SchedulerProtocol> = Drivers::new();
 
 #[unsafe(export_name = "Java_org_apache_mesos_MesosSchedulerDriver_initialize")]
 extern "system" fn initialize<'local>(mut env: EnvUnowned<'local>, this: JObject<'local>) {
-    quiet(&mut env, |env| {
+    void_method(&mut env, |env| {
         let info = message(env, &this, "framework", "FrameworkInfo")?;
         let credential = message(env, &this, "credential", "Credential")?;
         let master = java::field(env, &this, "master", "java/lang/String")?;
@@ -26,33 +26,33 @@ extern "system" fn initialize<'local>(mut env: EnvUnowned<'local>, this: JObject
         let suppressed = java::field(env, &this, "suppressedRoles", "java/util/Collection")?;
         let suppressed = java::texts(env, &suppressed)?;
         let acknowledges = flag(env, &this, jni_str!("implicitAcknowledgements"), true);
-        let scheduler = Scheduler::new(complete(env, info)?, suppressed, acknowledges);
-        let target = Target {
+        let scheduler = SchedulerProtocol::new(complete(env, info)?, suppressed, acknowledges);
+        let target = DriverTarget {
             failover_ms: scheduler.failover_ms(),
-            place: Place::read(&master),
+            location: MasterLocation::read(&master),
             authorization: basic(&credential),
         };
-        DRIVERS.add(env, &this, Link::new(scheduler, target))
+        DRIVERS.add(env, &this, DriverRuntime::new(scheduler, target))
     });
 }
 
 #[unsafe(export_name = "Java_org_apache_mesos_MesosSchedulerDriver_finalize")]
 extern "system" fn finalize<'local>(mut env: EnvUnowned<'local>, this: JObject<'local>) {
-    quiet(&mut env, |env| DRIVERS.remove(env, &this));
+    void_method(&mut env, |env| DRIVERS.remove(env, &this));
 }
 
 natives! {
     "Java_org_apache_mesos_MesosSchedulerDriver_start" => start(env, this) {
-        DRIVERS.start(env, &this, Role::Scheduler)
+        DRIVERS.start(env, &this, DriverRole::Scheduler)
     }
 
     "Java_org_apache_mesos_MesosSchedulerDriver_stop" => stop(env, this, failover: sys::jboolean) {
-        let teardown = |scheduler: &Scheduler| scheduler.teardown().filter(|_| !failover);
+        let teardown = |scheduler: &SchedulerProtocol| scheduler.teardown().filter(|_| !failover);
         Ok(DRIVERS.of(env, &this)?.stop(teardown))
     }
 
     "Java_org_apache_mesos_MesosSchedulerDriver_abort" => abort(env, this) {
-        Ok(DRIVERS.of(env, &this)?.with(Driver::abort))
+        Ok(DRIVERS.of(env, &this)?.with(MesosDriver::abort))
     }
 
     "Java_org_apache_mesos_MesosSchedulerDriver_join" => join(env, this) {
@@ -64,7 +64,7 @@ natives! {
         let offers = java::messages(env, &offers)?;
         let tasks = java::messages(env, &tasks)?;
         let filters = java::bytes(env, &filters)?;
-        ask(env, &this, Request::launch(offers, tasks, filters))
+        submit(env, &this, SchedulerRequest::launch(offers, tasks, filters))
     }
 
     "Java_org_apache_mesos_MesosSchedulerDriver_launchTasks__Lorg_apache_mesos_Protos_00024OfferID_2Ljava_util_Collection_2Lorg_apache_mesos_Protos_00024Filters_2"
@@ -72,7 +72,7 @@ natives! {
         let offers = vec![java::bytes(env, &offer)?];
         let tasks = java::messages(env, &tasks)?;
         let filters = java::bytes(env, &filters)?;
-        ask(env, &this, Request::launch(offers, tasks, filters))
+        submit(env, &this, SchedulerRequest::launch(offers, tasks, filters))
     }
 
     "Java_org_apache_mesos_MesosSchedulerDriver_acceptOffers__Ljava_util_Collection_2Ljava_util_Collection_2Lorg_apache_mesos_Protos_00024Filters_2"
@@ -80,51 +80,51 @@ natives! {
         let offers = java::messages(env, &offers)?;
         let operations = java::messages(env, &operations)?;
         let filters = java::bytes(env, &filters)?;
-        ask(env, &this, Request::Accept { offers, operations, filters })
+        submit(env, &this, SchedulerRequest::Accept { offers, operations, filters })
     }
 
     "Java_org_apache_mesos_MesosSchedulerDriver_declineOffer"
     => decline_offer(env, this, offer: JObject<'local>, filters: JObject<'local>) {
         let offers = vec![java::bytes(env, &offer)?];
         let filters = java::bytes(env, &filters)?;
-        ask(env, &this, Request::Decline { offers, filters })
+        submit(env, &this, SchedulerRequest::Decline { offers, filters })
     }
 
     "Java_org_apache_mesos_MesosSchedulerDriver_reviveOffers__" => revive_offers(env, this) {
-        ask(env, &this, Request::Revive(Vec::new()))
+        submit(env, &this, SchedulerRequest::Revive(Vec::new()))
     }
 
     "Java_org_apache_mesos_MesosSchedulerDriver_reviveOffers__Ljava_util_Collection_2"
     => revive_offers_of(env, this, roles: JObject<'local>) {
         let roles = java::texts(env, &roles)?;
-        ask(env, &this, Request::Revive(roles))
+        submit(env, &this, SchedulerRequest::Revive(roles))
     }
 
     "Java_org_apache_mesos_MesosSchedulerDriver_suppressOffers__" => suppress_offers(env, this) {
-        ask(env, &this, Request::Suppress(Vec::new()))
+        submit(env, &this, SchedulerRequest::Suppress(Vec::new()))
     }
 
     "Java_org_apache_mesos_MesosSchedulerDriver_suppressOffers__Ljava_util_Collection_2"
     => suppress_offers_of(env, this, roles: JObject<'local>) {
         let roles = java::texts(env, &roles)?;
-        ask(env, &this, Request::Suppress(roles))
+        submit(env, &this, SchedulerRequest::Suppress(roles))
     }
 
     "Java_org_apache_mesos_MesosSchedulerDriver_killTask" => kill_task(env, this, task: JObject<'local>) {
         let task = java::bytes(env, &task)?;
-        ask(env, &this, Request::Kill(task))
+        submit(env, &this, SchedulerRequest::Kill(task))
     }
 
     "Java_org_apache_mesos_MesosSchedulerDriver_acknowledgeStatusUpdate"
     => acknowledge_status_update(env, this, update: JObject<'local>) {
         let update = java::bytes(env, &update)?;
-        ask(env, &this, Request::Acknowledge(update))
+        submit(env, &this, SchedulerRequest::Acknowledge(update))
     }
 
     "Java_org_apache_mesos_MesosSchedulerDriver_reconcileTasks"
     => reconcile_tasks(env, this, statuses: JObject<'local>) {
         let statuses = java::messages(env, &statuses)?;
-        ask(env, &this, Request::Reconcile(statuses))
+        submit(env, &this, SchedulerRequest::Reconcile(statuses))
     }
 
     "Java_org_apache_mesos_MesosSchedulerDriver_sendFrameworkMessage"
@@ -132,13 +132,13 @@ natives! {
         let executor = java::bytes(env, &executor)?;
         let agent = java::bytes(env, &agent)?;
         let data = java::raw_bytes(env, data)?;
-        ask(env, &this, Request::Message { executor, agent, data })
+        submit(env, &this, SchedulerRequest::Message { executor, agent, data })
     }
 
     "Java_org_apache_mesos_MesosSchedulerDriver_requestResources"
     => request_resources(env, this, requests: JObject<'local>) {
         let requests = java::messages(env, &requests)?;
-        ask(env, &this, Request::Resources(requests))
+        submit(env, &this, SchedulerRequest::Resources(requests))
     }
 
     "Java_org_apache_mesos_MesosSchedulerDriver_updateFramework"
@@ -146,7 +146,7 @@ natives! {
         let info = java::bytes(env, &info)?;
         let info = complete(env, info)?;
         let suppressed = java::texts(env, &roles)?;
-        ask(env, &this, Request::Update { info, suppressed, constraints: None })
+        submit(env, &this, SchedulerRequest::Update { info, suppressed, constraints: None })
     }
 
     "Java_org_apache_mesos_MesosSchedulerDriver_updateFrameworkWithConstraints"
@@ -155,24 +155,28 @@ natives! {
         let info = complete(env, info)?;
         let suppressed = java::texts(env, &roles)?;
         let constraints = Some(java::bytes(env, &constraints)?);
-        ask(env, &this, Request::Update { info, suppressed, constraints })
+        submit(env, &this, SchedulerRequest::Update { info, suppressed, constraints })
     }
 }
 
-/// Passes on what the program asks.
-fn ask(env: &mut Env<'_>, this: &JObject<'_>, request: Request) -> Result<Status> {
+/// Passes a request from the application to its driver.
+fn submit(
+    env: &mut Env<'_>,
+    this: &JObject<'_>,
+    request: SchedulerRequest,
+) -> Result<DriverStatus> {
     let link = DRIVERS.of(env, this)?;
-    Ok(link.with(|driver| driver.ask(request, system::now())))
+    Ok(link.with(|driver| driver.request(request, system::now())))
 }
 
-/// The message in a field of the driver.
+/// Serialises the message in a field of the Java driver.
 fn message(env: &mut Env<'_>, this: &JObject<'_>, name: &str, class: &str) -> Result<Vec<u8>> {
     let class = format!("org/apache/mesos/Protos${class}");
     let message = java::field(env, this, name, &class)?;
     java::bytes(env, &message)
 }
 
-/// A boolean field. `default` if this version of Mesos's classes has no such field.
+/// Reads a boolean field. Returns `default` if this version of the Mesos classes lacks it.
 fn flag(env: &mut Env<'_>, this: &JObject<'_>, name: &JNIStr, default: bool) -> bool {
     let value = env.get_field(this, name, jni_sig!("Z"));
     let value = value.and_then(|value| value.z());
@@ -180,11 +184,11 @@ fn flag(env: &mut Env<'_>, this: &JObject<'_>, name: &JNIStr, default: bool) -> 
     value.unwrap_or(default)
 }
 
-/// Completes what a program says about its framework: an empty user or hostname means ours.
+/// Fills in an empty user or hostname in a `FrameworkInfo` with those of this process.
 fn complete(env: &mut Env<'_>, info: Vec<u8>) -> Result<Vec<u8>> {
     let is_empty = |field| frames::bytes(&info, field).is_none_or(<[u8]>::is_empty);
     let (wants_user, wants_hostname) = (is_empty(1), is_empty(7));
-    let mut info = Message::after(info);
+    let mut info = ProtoBuilder::after(info);
     if wants_user {
         let name = env.new_string("user.name")?;
         let user = env.call_static_method(
@@ -201,7 +205,7 @@ fn complete(env: &mut Env<'_>, info: Vec<u8>) -> Result<Vec<u8>> {
     Ok(info.done())
 }
 
-/// HTTP Basic for a `Credential`.
+/// Builds the HTTP Basic `Authorization` value for a `Credential`.
 fn basic(credential: &[u8]) -> Option<String> {
     let mut pair = frames::bytes(credential, 1)?.to_vec();
     pair.push(b':');

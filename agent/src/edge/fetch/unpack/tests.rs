@@ -1,4 +1,4 @@
-//! Archives, good and hostile, made here and unpacked for real.
+//! Extraction tests with valid and malicious archives.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -13,15 +13,15 @@ use ruzstd::encoding::{CompressionLevel, compress_to_vec};
 use tar::{Builder, EntryType, Header};
 
 use super::*;
-use crate::room::Floor;
+use crate::disk_space::DiskThreshold;
 
-/// A folder that holds a sandbox, and nothing else unless somebody writes outside.
-struct Scene {
+/// A temporary directory that contains only a sandbox, so that any write outside it is detectable.
+struct UnpackFixture {
     root: tempfile::TempDir,
     most: Option<u64>,
 }
 
-impl Scene {
+impl UnpackFixture {
     fn new() -> Self {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir(root.path().join("sandbox")).unwrap();
@@ -32,25 +32,25 @@ impl Scene {
         self.root.path().join("sandbox").join(path)
     }
 
-    /// Unpacks a file of this name, as if it lay in `folder`. Answers with what is wrong with it.
-    fn unpack(&self, name: &str, bytes: &[u8], folder: &str) -> Option<String> {
+    /// Extracts an archive called `name` into `dir`. Returns the error message, if any.
+    fn unpack(&self, name: &str, bytes: &[u8], dir: &str) -> Option<String> {
         let mut file = tempfile::tempfile().unwrap();
         file.write_all(bytes).unwrap();
         let sandbox = Sandbox::open(&self.path("")).unwrap();
-        let folder = Inner::parse(Path::new(folder)).unwrap();
-        let floor = Floor { bytes: 0, files: 0 };
-        let allowance = Allowance::new(self.most, self.path(""), floor);
+        let dir = SandboxPath::parse(Path::new(dir)).unwrap();
+        let floor = DiskThreshold { bytes: 0, files: 0 };
+        let allowance = DiskBudget::new(self.most, self.path(""), floor);
         let stop = CancellationToken::new();
-        let target = Target::new(&sandbox, &folder, &allowance, &stop);
-        let unpacked = target.unpack(Format::of(name).unwrap(), &file, name);
+        let target = Extractor::new(&sandbox, &dir, &allowance, &stop);
+        let unpacked = target.unpack(ArchiveFormat::of(name).unwrap(), &file, name);
         unpacked.err().map(|problem| client::chain(&problem))
     }
 }
 
-/// A file of a tar archive: its kind as the format has it, name, target of a link, mode and content.
-type Member<'a> = (u8, &'a str, &'a str, u32, &'a [u8]);
+/// A tar entry: type flag, name, link target, mode and content.
+type UnpackTestEntry<'a> = (u8, &'a str, &'a str, u32, &'a [u8]);
 
-fn tar(members: &[Member<'_>]) -> Vec<u8> {
+fn tar(members: &[UnpackTestEntry<'_>]) -> Vec<u8> {
     let mut archive = Builder::new(Vec::new());
     for (kind, name, link, mode, content) in members {
         let mut header = Header::new_gnu();
@@ -58,7 +58,7 @@ fn tar(members: &[Member<'_>]) -> Vec<u8> {
         header.set_mode(*mode);
         header.set_mtime(1_000_000_000);
         header.set_size(content.len() as u64);
-        // Names that an honest program would not write are written, too.
+        // Writes the name directly, so that malicious names are possible.
         let old = header.as_old_mut();
         old.name[..name.len()].copy_from_slice(name.as_bytes());
         old.linkname[..link.len()].copy_from_slice(link.as_bytes());
@@ -72,13 +72,10 @@ fn mode(path: &Path) -> u32 {
     fs::metadata(path).unwrap().permissions().mode() & 0o7777
 }
 
-const TEXT: Member<'static> = (b'0', "folder/file", "", 0o644, b"some text\n");
+const TEXT: UnpackTestEntry<'static> = (b'0', "subdir/file", "", 0o644, b"some text\n");
 
-/// `folder/file` as a tar archive in two streams of xz, with zeros between them.
-const XZ: &str = "/Td6WFoAAATm1rRGAgAhAQwAAACPmEGc4AK7AEtdADMbyc2KqWBCt72g+1taY08413QUygAGkeJy/HdT1j1Npe3mE0C9\
-                  HWkONMo7Gj9QujMdZGpWnGCQNt3L3s+maRv4W3FzisfEI5UKAAAALB2WzP/mkb0AAWe8BQAAABj+TTSxxGf7AgAAAAAE\
-                  WVoAAAAAAAAAAP03elhaAAAE5ta0RgIAIQEMAAAAj5hBnOAFQwANXQAAb/3//6O3/0VF4BQAAAAAAOMggO0VnYfqAAEp\
-                  xAoAAABcLt6QscRn+wIAAAAABFla";
+/// `subdir/file` in a tar archive, compressed as two xz streams with zero padding between them.
+const XZ: &str = "/Td6WFoAAATm1rRGAgAhAQwAAACPmEGc4AK7AEZdADmdSGfMFTvVutPzbJ85ueMn2DQnNUzvDMVUFRMB8kSrUJ1WDXlfbcOVGta5nwWilk8aV4cCk/r1p7EUhJ7/TUKUW9jIKgAAAACaCHpiWtrD0QABYrwFAAAAq2+AZLHEZ/sCAAAAAARZWgAAAAAAAAAA/Td6WFoAAATm1rRGAgAhAQwAAACPmEGc4AVDAA1dAABv/f//o7f/RUXgFAAAAAAA4yCA7RWdh+oAASnECgAAAFwu3pCxxGf7AgAAAAAEWVo=";
 
 #[test]
 fn every_packing_gives_the_same() {
@@ -94,29 +91,32 @@ fn every_packing_gives_the_same() {
         ("a.tar.bz2", bzip2.finish().unwrap()),
         ("a.txz", STANDARD.decode(XZ).unwrap()),
         ("a.tar.zst", zstd),
-        ("a.zip", zip(&[("folder/file", 0o100_644, b"some text\n")])),
+        ("a.zip", zip(&[("subdir/file", 0o100_644, b"some text\n")])),
         ("a.tar", plain),
     ] {
-        for folder in ["", "lib"] {
-            let scene = Scene::new();
-            assert_eq!(scene.unpack(name, &bytes, folder), None, "{name}");
-            let file = scene.path(folder).join("folder/file");
+        for dir in ["", "lib"] {
+            let fixture = UnpackFixture::new();
+            assert_eq!(fixture.unpack(name, &bytes, dir), None, "{name}");
+            let file = fixture.path(dir).join("subdir/file");
             assert_eq!(fs::read_to_string(file).unwrap(), "some text\n", "{name}");
         }
-        let (scene, half) = (Scene::new(), &bytes[..bytes.len() / 3]);
-        let problem = scene.unpack(name, half, "").unwrap();
+        let (fixture, half) = (UnpackFixture::new(), &bytes[..bytes.len() / 3]);
+        let problem = fixture.unpack(name, half, "").unwrap();
         assert!(problem.contains("cannot be unpacked"), "{name}: {problem}");
     }
     let mut alone = GzEncoder::new(Vec::new(), Compression::fast());
     alone.write_all(b"a,b\n").unwrap();
-    let scene = Scene::new();
-    assert_eq!(scene.unpack("a.csv.gz", &alone.finish().unwrap(), ""), None);
-    assert_eq!(fs::read_to_string(scene.path("a.csv")).unwrap(), "a,b\n");
+    let fixture = UnpackFixture::new();
+    assert_eq!(
+        fixture.unpack("a.csv.gz", &alone.finish().unwrap(), ""),
+        None
+    );
+    assert_eq!(fs::read_to_string(fixture.path("a.csv")).unwrap(), "a,b\n");
 }
 
 #[test]
 fn an_archive_keeps_modes_times_and_links() {
-    let scene = Scene::new();
+    let fixture = UnpackFixture::new();
     let archive = tar(&[
         (b'g', "pax_global_header", "", 0o644, b""),
         (b'5', "./", "", 0o755, b""),
@@ -127,30 +127,30 @@ fn an_archive_keeps_modes_times_and_links() {
         (b'1', "twin", "closed/run", 0o644, b""),
         (b'0', "old/", "", 0o755, b""),
     ]);
-    assert_eq!(scene.unpack("a.tar", &archive, ""), None);
-    let run = scene.path("closed/run");
-    assert_eq!((mode(&run), mode(&scene.path("closed"))), (0o750, 0o555));
+    assert_eq!(fixture.unpack("a.tar", &archive, ""), None);
+    let run = fixture.path("closed/run");
+    assert_eq!((mode(&run), mode(&fixture.path("closed"))), (0o750, 0o555));
     let found = fs::metadata(&run).unwrap();
     assert_eq!((found.mtime(), found.nlink()), (1_000_000_000, 2));
     assert_eq!(
-        fs::read_to_string(scene.path("link")).unwrap(),
+        fs::read_to_string(fixture.path("link")).unwrap(),
         "#!/bin/sh\n"
     );
-    let java = fs::read_link(scene.path("java")).unwrap();
+    let java = fs::read_link(fixture.path("java")).unwrap();
     assert_eq!(java, Path::new("/usr/lib/jvm/java"));
-    assert!(scene.path("old").is_dir());
-    let scene = Scene::new();
+    assert!(fixture.path("old").is_dir());
+    let fixture = UnpackFixture::new();
     let archive = zip(&[
         ("bin/", 0o040_755, b""),
         ("bin/run", 0o100_755, b"#!/bin/sh\n"),
         ("bare", 0, b"x"),
         ("link", 0o120_777, b"bin/run"),
     ]);
-    assert_eq!(scene.unpack("a.zip", &archive, ""), None);
-    let modes = [mode(&scene.path("bin/run")), mode(&scene.path("bare"))];
+    assert_eq!(fixture.unpack("a.zip", &archive, ""), None);
+    let modes = [mode(&fixture.path("bin/run")), mode(&fixture.path("bare"))];
     assert_eq!(modes, [0o755, 0o644]);
     assert_eq!(
-        fs::read_link(scene.path("link")).unwrap(),
+        fs::read_link(fixture.path("link")).unwrap(),
         Path::new("bin/run")
     );
 }
@@ -161,62 +161,66 @@ fn nothing_leaves_the_sandbox() {
     let other = |kind, name, to| (kind, name, to, 0o755, &b""[..]);
     let link = |name, to| other(b'2', name, to);
     for (members, part) in [
-        (vec![file("/tmp/x")], "full path"),
+        (vec![file("/tmp/x")], "absolute path"),
         (vec![file("../x")], "leads out"),
         (vec![file("a/../../x")], "leads out"),
-        (vec![link("a", ".."), file("a/x")], "behind a link"),
+        (vec![link("a", ".."), file("a/x")], "behind a symlink"),
         (
             vec![link("a", "/tmp"), link("b", "a"), file("b/x")],
-            "behind a link",
+            "behind a symlink",
         ),
         (
             vec![link("a", ".."), other(b'5', "a/x", "")],
-            "behind a link",
+            "behind a symlink",
         ),
         (vec![other(b'1', "a", "../sandbox")], "leads out"),
         (vec![file("./stdout")], "own output"),
         (vec![link("stderr", "../x")], "own output"),
-        (vec![other(b'3', "null", "")], "a device or a pipe"),
-        (vec![other(b'6', "pipe", "")], "a device or a pipe"),
+        (vec![other(b'3', "null", "")], "a device or a FIFO"),
+        (vec![other(b'6', "pipe", "")], "a device or a FIFO"),
     ] {
-        let scene = Scene::new();
-        let problem = scene.unpack("a.tar", &tar(&members), "").unwrap();
+        let fixture = UnpackFixture::new();
+        let problem = fixture.unpack("a.tar", &tar(&members), "").unwrap();
         assert!(problem.contains(part), "{members:?}: {problem}");
-        let outside = fs::read_dir(scene.root.path()).unwrap().count();
+        let outside = fs::read_dir(fixture.root.path()).unwrap().count();
         assert_eq!(outside, 1, "{members:?}");
     }
     for name in ["/tmp/x", "../x"] {
-        let problem = Scene::new().unpack("a.zip", &zip(&[(name, 0, b"x")]), "");
+        let problem = UnpackFixture::new().unpack("a.zip", &zip(&[(name, 0, b"x")]), "");
         assert!(problem.is_some(), "{name}");
     }
-    // A link that an earlier file brought holds for later ones, too. At the place of a file it makes way.
-    let scene = Scene::new();
-    assert_eq!(scene.unpack("a.tar", &tar(&[link("x", "../x")]), ""), None);
-    assert_eq!(scene.unpack("b.tar", &tar(&[file("x")]), ""), None);
-    assert!(scene.path("x").symlink_metadata().unwrap().is_file());
-    assert!(!scene.root.path().join("x").exists());
+    // A symlink from an earlier archive also affects later ones. A file at the symlink's own path
+    // replaces it.
+    let fixture = UnpackFixture::new();
+    assert_eq!(
+        fixture.unpack("a.tar", &tar(&[link("x", "../x")]), ""),
+        None
+    );
+    assert_eq!(fixture.unpack("b.tar", &tar(&[file("x")]), ""), None);
+    assert!(fixture.path("x").symlink_metadata().unwrap().is_file());
+    assert!(!fixture.root.path().join("x").exists());
 }
 
 #[test]
 fn a_small_archive_does_not_fill_disk_or_memory() {
     let zeros = vec![0; 4 << 20];
-    let pack = |members: &[Member<'_>]| {
+    let pack = |members: &[UnpackTestEntry<'_>]| {
         let mut packed = GzEncoder::new(Vec::new(), Compression::fast());
         packed.write_all(&tar(members)).unwrap();
         packed.finish().unwrap()
     };
-    let mut scene = Scene::new();
-    scene.most = Some(1 << 20);
+    let mut fixture = UnpackFixture::new();
+    fixture.most = Some(1 << 20);
     let large = pack(&[(b'0', "large", "", 0o644, &zeros)]);
-    let problem = scene.unpack("a.tgz", &large, "").unwrap();
+    let problem = fixture.unpack("a.tgz", &large, "").unwrap();
     assert!(problem.contains("spec.resources.disk"), "{problem}");
-    assert!(fs::metadata(scene.path("large")).unwrap().len() <= 1 << 20);
+    assert!(fs::metadata(fixture.path("large")).unwrap().len() <= 1 << 20);
     let name = pack(&[(b'L', "././@LongLink", "", 0o644, &zeros), TEXT]);
-    let problem = scene.unpack("a.tgz", &name, "").unwrap();
-    assert!(problem.contains("more than a megabyte"), "{problem}");
+    let problem = fixture.unpack("a.tgz", &name, "").unwrap();
+    assert!(problem.contains("exceed 1 MiB"), "{problem}");
 }
 
-/// A zip archive of files with these names, modes as Unix has them, and contents. Every second is deflated.
+/// Builds a zip archive from names, Unix modes and contents. Every second entry is deflated.
 fn zip(members: &[(&str, u32, &[u8])]) -> Vec<u8> {
     let (mut archive, mut directory) = (Vec::<u8>::new(), Vec::<u8>::new());
     for (index, (name, mode, content)) in members.iter().enumerate() {

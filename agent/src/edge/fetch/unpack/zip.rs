@@ -1,4 +1,4 @@
-//! Zip archives.
+//! Extraction of zip archives.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -9,50 +9,50 @@ use std::path::Path;
 use flate2::read::DeflateDecoder;
 use rawzip::{CompressionMethod, RECOMMENDED_BUFFER_SIZE, ZipArchive};
 
-use super::{Target, damaged};
-use crate::fetch::problem::Problem;
+use super::{Extractor, corrupt};
+use crate::fetch::error::FetchError;
 
-/// Longest target of a link, as in the kernel.
+/// Maximum length of a symlink target (PATH_MAX).
 const LINK_MAX: u64 = 4_096;
 
-/// Unpacks every file.
-pub(super) fn unpack(file: &File, target: &Target<'_>) -> Result<(), Problem> {
-    let file = file.try_clone().map_err(Problem::disk("read it"))?;
+/// Extracts all entries.
+pub(super) fn unpack(file: &File, target: &Extractor<'_>) -> Result<(), FetchError> {
+    let file = file.try_clone().map_err(FetchError::disk("read it"))?;
     let mut buffer = vec![0; RECOMMENDED_BUFFER_SIZE];
-    let archive = ZipArchive::from_file(file, &mut buffer).map_err(damaged)?;
+    let archive = ZipArchive::from_file(file, &mut buffer).map_err(corrupt)?;
     let mut entries = archive.entries(&mut buffer);
-    while let Some(entry) = entries.next_entry().map_err(damaged)? {
-        target.go_on()?;
+    while let Some(entry) = entries.next_entry().map_err(corrupt)? {
+        target.start_entry()?;
         let path = Path::new(OsStr::from_bytes(entry.file_path().as_bytes())).to_path_buf();
-        let place = target.place(&path)?;
+        let place = target.entry_path(&path)?;
         let mode = entry.mode();
-        // Programs that know no modes leave them out, or let everybody write.
+        // Archivers without Unix modes store either no mode or a world-writable one.
         let permissions = |usual: u32| match mode.permissions() {
             0 => usual,
             some => some & 0o755,
         };
         if entry.is_dir() {
-            target.folder(&place, permissions(0o755))?;
+            target.create_dir(&place, permissions(0o755))?;
             continue;
         }
         let refuse = |why: &str| {
             let path = path.display();
-            Problem::Unpackable(format!("its file {path} is {why}"))
+            FetchError::Unpackable(format!("its file {path} is {why}"))
         };
         if entry.flags().is_encrypted() {
             return Err(refuse("encrypted"));
         }
-        let content = archive.get_entry(entry.wayfinder()).map_err(damaged)?;
+        let content = archive.get_entry(entry.wayfinder()).map_err(corrupt)?;
         let packed: Box<dyn Read + '_> = match entry.compression_method() {
             CompressionMethod::STORE => Box::new(content.reader()),
             CompressionMethod::DEFLATE => Box::new(DeflateDecoder::new(content.reader())),
-            _ => return Err(refuse("packed in an unusual way; deflate is the usual one")),
+            _ => return Err(refuse("compressed with an unsupported method; use deflate")),
         };
         let packed = content.verifying_reader(packed);
         if mode.is_symlink() {
             let mut to = Vec::new();
             let read = packed.take(LINK_MAX).read_to_end(&mut to);
-            read.map_err(damaged)?;
+            read.map_err(corrupt)?;
             target.symlink(&place, Path::new(OsStr::from_bytes(&to)))?;
         } else {
             target.file(&place, permissions(0o644), None, packed)?;

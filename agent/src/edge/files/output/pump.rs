@@ -1,5 +1,5 @@
-//! Moves what the processes of a run write from their pipes into the files, whenever their supervisor
-//! waits for something.
+//! Copies the output of a run's processes from pipes to log files. Runs whenever the supervisor
+//! waits.
 
 use std::io::{self, PipeReader, PipeWriter};
 use std::mem::MaybeUninit;
@@ -10,44 +10,44 @@ use std::time::Duration;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
-use super::Output;
-use crate::edge::files::pieces::Pieces;
+use super::LogWriter;
+use crate::edge::files::segments::LogSegments;
 use crate::edge::kernel::clock;
-use crate::task::Kept;
+use crate::task::LogRotation;
 
-/// Read at a time: what a pipe holds.
+/// Read buffer size: the default pipe capacity.
 const CHUNK: usize = 64 * 1024;
 
-/// Reads after the last process of the run has ended. It suffices for the largest pipe. Only a process
-/// outside the run that was handed the pipe can have written more.
-const LAST_READS: usize = 64;
+/// Maximum reads after the run's last process has exited, enough to drain the largest pipe. Any
+/// further data comes from a process outside the run that was passed the pipe.
+const DRAIN_READS_MAX: usize = 64;
 
-/// Pause before another look when the kernel has no memory for the moment.
-const PAUSE: Duration = Duration::from_millis(100);
+/// Delay before polling again after ENOMEM.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The outputs of a run: two for each process.
+/// The output streams of a run: stdout and stderr of each process.
 #[derive(Debug, Default)]
-pub(crate) struct Pump(Vec<Source>);
+pub(crate) struct LogPump(Vec<LogPipe>);
 
-/// A pipe that a process writes into, and the files of what comes out.
+/// The pipe of one output stream and its log writer.
 #[derive(Debug)]
-struct Source {
+struct LogPipe {
     pipe: PipeReader,
-    /// Stays open here for the next start of the process, so that the pipe never ends.
+    /// Kept open for restarts of the process, so that the pipe never reaches EOF.
     writer: PipeWriter,
-    output: Output,
+    output: LogWriter,
 }
 
-impl Pump {
-    /// Opens both outputs of the next process.
+impl LogPump {
+    /// Opens stdout and stderr for the next process.
     ///
     /// # Errors
-    /// When a file cannot be opened, or the machine has no pipe left.
-    pub(crate) fn open(&mut self, outputs: [Pieces; 2], kept: Kept) -> io::Result<()> {
-        for pieces in outputs {
-            let output = Output::open(pieces, kept)?;
+    /// A log file cannot be opened or a pipe cannot be created.
+    pub(crate) fn open(&mut self, outputs: [LogSegments; 2], kept: LogRotation) -> io::Result<()> {
+        for segments in outputs {
+            let output = LogWriter::open(segments, kept)?;
             let (pipe, writer) = io::pipe()?;
-            self.0.push(Source {
+            self.0.push(LogPipe {
                 pipe,
                 writer,
                 output,
@@ -56,43 +56,43 @@ impl Pump {
         Ok(())
     }
 
-    /// The ends that a process writes to: for its standard output, and for its errors. `who` counts the
-    /// processes in the order of [`Self::open`].
-    pub(crate) fn ends(&self, who: usize) -> io::Result<[OwnedFd; 2]> {
+    /// Returns the write ends of a process's stdout and stderr pipes. `index` is the process's
+    /// position in the order of [`Self::open`] calls.
+    pub(crate) fn write_ends(&self, index: usize) -> io::Result<[OwnedFd; 2]> {
         let end = |number: usize| {
             let source = self.0.get(number);
-            let source = source.ok_or_else(|| io::Error::other("a process without outputs"))?;
+            let source =
+                source.ok_or_else(|| io::Error::other("the process has no output pipes"))?;
             source.writer.as_fd().try_clone_to_owned()
         };
-        Ok([end(2 * who)?, end(2 * who + 1)?])
+        Ok([end(2 * index)?, end(2 * index + 1)?])
     }
 
-    /// Waits until one of the others is readable, this much time has passed, or a process has written
-    /// something, which is then in the files.
+    /// Blocks until one of `others` is readable, `within` elapses, or a process produces output,
+    /// which is then written to its log.
     pub(crate) fn wait(&mut self, others: &[BorrowedFd<'_>], within: Option<Duration>) {
-        match self.turn(others, within) {
+        match self.poll_once(others, within) {
             Ok(_) | Err(Errno::INTR) => {}
-            Err(_no_memory) => thread::sleep(PAUSE),
+            Err(_no_memory) => thread::sleep(RETRY_DELAY),
         }
     }
 
-    /// Returns when everything that the run has written is in the files. Call it when no process of the
-    /// run is left.
+    /// Drains the pipes into the log files. Call it after all processes of the run have exited.
     pub(crate) fn finish(mut self) {
-        for _ in 0..LAST_READS {
-            match self.turn(&[], Some(Duration::ZERO)) {
+        for _ in 0..DRAIN_READS_MAX {
+            match self.poll_once(&[], Some(Duration::ZERO)) {
                 Ok(0) => break,
                 Ok(_) | Err(Errno::INTR) => {}
-                Err(_no_memory) => thread::sleep(PAUSE),
+                Err(_no_memory) => thread::sleep(RETRY_DELAY),
             }
         }
         for source in &mut self.0 {
-            source.output.tell_loss(now_s());
+            source.output.report_dropped(now_s());
         }
     }
 
-    /// One look at everything. Answers with how many outputs had something to read.
-    fn turn(
+    /// Polls all file descriptors once. Returns the number of output pipes that were readable.
+    fn poll_once(
         &mut self,
         others: &[BorrowedFd<'_>],
         within: Option<Duration>,
@@ -118,13 +118,13 @@ impl Pump {
     }
 }
 
-impl Source {
-    /// Moves what is there. Waits if nothing is.
+impl LogPipe {
+    /// Copies one chunk from the pipe to the log. Blocks if the pipe is empty.
     fn read(&mut self) {
         let mut buffer = [const { MaybeUninit::<u8>::uninit() }; CHUNK];
-        // A signal may come first; the next look finds the rest.
+        // If a signal interrupts the read, the next poll retries it.
         if let Ok((bytes, _rest)) = rustix::io::read(&self.pipe, buffer.as_mut_slice()) {
-            self.output.take(bytes, now_s());
+            self.output.append(bytes, now_s());
         }
     }
 }

@@ -1,24 +1,24 @@
-//! Outputs are written in pieces, without a gap, within their bound.
+//! Tests that log rotation loses no output and respects its size limits.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use super::pump::Pump;
+use super::pump::LogPump;
 use super::*;
 
 const NOW_S: u32 = 1_000;
 
-fn pieces(dir: &Path) -> Pieces {
-    Pieces::new(dir, dir, "stdout")
+fn segments(dir: &Path) -> LogSegments {
+    LogSegments::new(dir, dir, "stdout")
 }
 
-fn output(dir: &Path, file_bytes: u64, files: u32) -> Output {
-    Output::open(pieces(dir), Kept { file_bytes, files }).unwrap()
+fn output(dir: &Path, file_bytes: u64, files: u32) -> LogWriter {
+    LogWriter::open(segments(dir), LogRotation { file_bytes, files }).unwrap()
 }
 
-/// The content of each piece in order.
+/// Returns the content of each segment, in order.
 fn contents(dir: &Path) -> Vec<String> {
-    let pieces = pieces(dir);
+    let pieces = segments(dir);
     let numbers = pieces.numbers().unwrap().into_iter();
     let read = |number| io::read_to_string(pieces.open(number).unwrap().unwrap()).unwrap();
     numbers.map(read).collect()
@@ -28,7 +28,8 @@ fn contents(dir: &Path) -> Vec<String> {
 fn a_piece_ends_with_a_line_where_it_can() {
     let long = "x".repeat(50);
     let cut = ["x".repeat(40), "x".repeat(10)];
-    // Pieces of forty bytes. A mark of the time takes twelve of them, which the first bytes do not see.
+    // Segments are 40 bytes. A time index entry takes 12 of them, but is not yet counted for the
+    // first write.
     let table: [(&[&str], &[&str]); 5] = [
         (&["short\n"], &["short\n"]),
         (
@@ -36,8 +37,8 @@ fn a_piece_ends_with_a_line_where_it_can() {
             &["one\ntwo\na line of its own 1\n"],
         ),
         (
-            &["one\n", "a line that is longer than the room\n"],
-            &["one\n", "a line that is longer than the room\n"],
+            &["one\n", "a line that is longer than the rest\n"],
+            &["one\n", "a line that is longer than the rest\n"],
         ),
         (
             &["one\ntwo and more than fits in here\nthree\n"],
@@ -50,7 +51,7 @@ fn a_piece_ends_with_a_line_where_it_can() {
         let mut output = output(dir.path(), 40, 99);
         written
             .iter()
-            .for_each(|text| output.take(text.as_bytes(), NOW_S));
+            .for_each(|text| output.append(text.as_bytes(), NOW_S));
         let found = contents(dir.path());
         assert_eq!(found.concat(), written.concat());
         assert_eq!(found, expected);
@@ -58,11 +59,11 @@ fn a_piece_ends_with_a_line_where_it_can() {
 }
 
 #[test]
-fn old_pieces_go_and_the_bound_holds() {
+fn old_segments_go_and_the_bound_holds() {
     let dir = tempfile::tempdir().unwrap();
     let mut output = output(dir.path(), 100, 3);
     for n in 0..1_000 {
-        output.take(format!("line {n}\n").as_bytes(), NOW_S + n);
+        output.append(format!("line {n}\n").as_bytes(), NOW_S + n);
     }
     let found = contents(dir.path());
     assert_eq!(found.len(), 3);
@@ -76,24 +77,24 @@ fn old_pieces_go_and_the_bound_holds() {
 fn a_command_may_remove_its_own_output() {
     let dir = tempfile::tempdir().unwrap();
     let mut output = output(dir.path(), 40, 3);
-    output.take(b"lost with its file\n", NOW_S);
+    output.append(b"lost with its file\n", NOW_S);
     fs::remove_file(dir.path().join("stdout")).unwrap();
-    output.take(b"the next piece is there\n", NOW_S);
+    output.append(b"the next piece is there\n", NOW_S);
     let found = fs::read_to_string(dir.path().join("stdout")).unwrap();
     assert_eq!(found, "the next piece is there\n");
 }
 
 #[test]
-fn output_without_room_is_counted_and_told() {
+fn output_dropped_on_full_disk_is_counted_and_reported() {
     let dir = tempfile::tempdir().unwrap();
     let mut output = output(dir.path(), 1_000, 3);
-    output.take(b"before", NOW_S);
+    output.append(b"before", NOW_S);
     let why = || io::Error::from_raw_os_error(Errno::NOSPC.raw_os_error());
-    output.lost = Some(Lost {
+    output.lost = Some(DroppedOutput {
         bytes: 7,
         why: why(),
     });
-    output.take(b"after\n", NOW_S);
+    output.append(b"after\n", NOW_S);
     let expected = format!(
         "before\n[stoa: 7 bytes of output are missing here: {}]\nafter\n",
         why()
@@ -104,16 +105,16 @@ fn output_without_room_is_counted_and_told() {
 #[test]
 fn a_pump_moves_everything_and_ends_with_the_run() {
     let dir = tempfile::tempdir().unwrap();
-    let kept = Kept {
+    let kept = LogRotation {
         file_bytes: 100_000,
         files: 99,
     };
-    let mut pump = Pump::default();
-    let outputs = Pieces::of_process(dir.path(), dir.path(), "main");
+    let mut pump = LogPump::default();
+    let outputs = LogSegments::of_process(dir.path(), dir.path(), "main");
     pump.open(outputs, kept).unwrap();
-    let [out, err] = pump.ends(0).unwrap();
+    let [out, err] = pump.write_ends(0).unwrap();
     let mut command = Command::new("sh");
-    // The last process of the run writes more than a pipe holds just before its end.
+    // The run's last process writes more than the pipe capacity just before it exits.
     command.args(["-c", "echo oops >&2; exec 2>&-; seq 100000"]);
     command.stdin(Stdio::null()).stdout(out).stderr(err);
     let mut child = command.spawn().unwrap();
@@ -121,7 +122,8 @@ fn a_pump_moves_everything_and_ends_with_the_run() {
         pump.wait(&[], Some(Duration::from_millis(10)));
     }
     assert!(child.wait().unwrap().success());
-    // A process outside the run holds the pipe: this one, for the command is not dropped yet.
+    // A process outside the run still holds the pipe: this test, because the `Command` has not been
+    // dropped.
     pump.finish();
     let expected: String = (1..=100_000).map(|n| format!("{n}\n")).collect();
     let found = contents(dir.path());

@@ -1,4 +1,4 @@
-//! Layers, good and hostile, made here and unpacked for real. What only root may do is tried when root runs this.
+//! Tests that unpack valid and malicious layers. Cases that need root only run as root.
 
 use std::fs;
 use std::io::Write;
@@ -12,17 +12,17 @@ use rustix::process::{getegid, geteuid};
 use ruzstd::encoding::{CompressionLevel, compress_to_vec};
 use tar::{Builder, EntryType, Header};
 
-use super::super::root::inherit;
+use super::super::layer_dir::inherit;
 use super::*;
-use crate::room::Floor;
+use crate::disk_space::DiskThreshold;
 
-/// A folder that holds a layer, and nothing else unless somebody writes outside.
-struct Scene {
+/// A temporary directory that contains only a layer, so that any write outside it is detectable.
+struct LayerFixture {
     root: tempfile::TempDir,
     most: Option<u64>,
 }
 
-impl Scene {
+impl LayerFixture {
     fn new() -> Self {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir(root.path().join("layer")).unwrap();
@@ -33,13 +33,13 @@ impl Scene {
         self.root.path().join("layer").join(path)
     }
 
-    /// Unpacks an archive whose unpacked form has this digest.
+    /// Unpacks an archive that is expected to have the uncompressed digest `content`.
     fn unpack(&self, bytes: &[u8], content: &Digest) -> Result<BTreeSet<PathBuf>, String> {
-        let floor = Floor { bytes: 0, files: 0 };
-        let allowance = Allowance::new(self.most, self.path(""), floor);
+        let floor = DiskThreshold { bytes: 0, files: 0 };
+        let allowance = DiskBudget::new(self.most, self.path(""), floor);
         let stop = CancellationToken::new();
-        let bounds = Bounds {
-            allowance: &allowance,
+        let bounds = LayerLimits {
+            budget: &allowance,
             stop: &stop,
         };
         let unpacked = unpack(bytes, content, &self.path(""), bounds);
@@ -51,7 +51,7 @@ impl Scene {
     }
 }
 
-/// An owner that this test may give files to.
+/// Returns a UID and GID that this process may chown files to.
 fn owner() -> (u32, u32) {
     match geteuid().is_root() {
         true => (1_000, 1_001),
@@ -59,10 +59,10 @@ fn owner() -> (u32, u32) {
     }
 }
 
-/// A file of a layer: its kind as the format has it, name, target of a link, mode and content.
-type File<'a> = (u8, &'a str, &'a str, u32, &'a str);
+/// A layer entry: type flag, name, link target, mode and content.
+type LayerTestEntry<'a> = (u8, &'a str, &'a str, u32, &'a str);
 
-fn add(archive: &mut Builder<Vec<u8>>, (kind, name, link, mode, content): File<'_>) {
+fn add(archive: &mut Builder<Vec<u8>>, (kind, name, link, mode, content): LayerTestEntry<'_>) {
     let mut header = Header::new_gnu();
     header.set_entry_type(EntryType::new(kind));
     header.set_mode(mode);
@@ -70,7 +70,7 @@ fn add(archive: &mut Builder<Vec<u8>>, (kind, name, link, mode, content): File<'
     header.set_uid(owner().0.into());
     header.set_gid(owner().1.into());
     header.set_size(content.len() as u64);
-    // Names that an honest program would not write are written, too.
+    // Writes the name directly, so that malicious names are possible.
     let old = header.as_old_mut();
     old.name[..name.len()].copy_from_slice(name.as_bytes());
     old.linkname[..link.len()].copy_from_slice(link.as_bytes());
@@ -78,13 +78,13 @@ fn add(archive: &mut Builder<Vec<u8>>, (kind, name, link, mode, content): File<'
     archive.append(&header, content.as_bytes()).unwrap();
 }
 
-fn layer(files: &[File<'_>]) -> Vec<u8> {
+fn layer(files: &[LayerTestEntry<'_>]) -> Vec<u8> {
     let mut archive = Builder::new(Vec::new());
     files.iter().for_each(|file| add(&mut archive, *file));
     archive.into_inner().unwrap()
 }
 
-const TEXT: File<'static> = (b'0', "etc/motd", "", 0o644, "hello\n");
+const TEXT: LayerTestEntry<'static> = (b'0', "etc/motd", "", 0o644, "hello\n");
 
 #[test]
 fn every_packing_gives_the_same() {
@@ -92,7 +92,7 @@ fn every_packing_gives_the_same() {
     let content = Digest::of(&plain);
     let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
     gzip.write_all(&plain).unwrap();
-    // Some programs write neither padding nor an end.
+    // Some tools omit both the padding and the end-of-archive marker.
     let bare = &plain[..512 + TEXT.4.len()];
     for (bytes, content) in [
         (gzip.finish().unwrap(), &content),
@@ -103,18 +103,18 @@ fn every_packing_gives_the_same() {
         (plain.clone(), &content),
         (bare.to_vec(), &Digest::of(bare)),
     ] {
-        let scene = Scene::new();
-        let implied = scene.unpack(&bytes, content).unwrap();
+        let fixture = LayerFixture::new();
+        let implied = fixture.unpack(&bytes, content).unwrap();
         assert_eq!(implied, BTreeSet::from(["", "etc"].map(PathBuf::from)));
         assert_eq!(
-            fs::read_to_string(scene.path("etc/motd")).unwrap(),
+            fs::read_to_string(fixture.path("etc/motd")).unwrap(),
             "hello\n"
         );
         let half = &bytes[..bytes.len() / 3];
-        let why = Scene::new().unpack(half, content).unwrap_err();
+        let why = LayerFixture::new().unpack(half, content).unwrap_err();
         assert!(why.contains("cannot be") || why.contains("digest"), "{why}");
     }
-    let why = Scene::new()
+    let why = LayerFixture::new()
         .unpack(&plain, &Digest::of(b"other"))
         .unwrap_err();
     assert!(why.contains("its digest is sha256:"), "{why}");
@@ -122,9 +122,9 @@ fn every_packing_gives_the_same() {
 
 #[test]
 fn files_keep_what_they_have() {
-    let scene = Scene::new();
+    let fixture = LayerFixture::new();
     let long = "long/".repeat(60) + "name";
-    // A line end is part of it: CAP_DAC_OVERRIDE and CAP_FOWNER.
+    // The value contains a newline byte (CAP_DAC_OVERRIDE | CAP_FOWNER).
     let capability = [&[1, 0, 0, 2, 10][..], &[0; 15]].concat();
     let mut archive = Builder::new(Vec::new());
     add(&mut archive, (b'5', "./", "", 0o755, ""));
@@ -145,9 +145,9 @@ fn files_keep_what_they_have() {
     archive
         .append_data(&mut header, &long, b"x".as_slice())
         .unwrap();
-    // Through the link, which leads to a place in the layer.
+    // Written through the symlink, which resolves inside the layer.
     add(&mut archive, (b'0', "sbin/init", "", 0o700, "x"));
-    let implied = scene.plain(&archive.into_inner().unwrap()).unwrap();
+    let implied = fixture.plain(&archive.into_inner().unwrap()).unwrap();
     assert!(implied.contains(Path::new("long")) && !implied.contains(Path::new("bin")));
     for (path, mode, links) in [
         ("", 0o755, None),
@@ -157,20 +157,20 @@ fn files_keep_what_they_have() {
         ("pipe", 0o620, Some(1)),
         (long.as_str(), 0o600, Some(1)),
     ] {
-        let found = fs::metadata(scene.path(path)).unwrap();
+        let found = fs::metadata(fixture.path(path)).unwrap();
         assert_eq!((found.uid(), found.gid()), owner(), "{path}");
         assert_eq!(found.permissions().mode() & 0o7777, mode, "{path}");
         assert!(links.is_none_or(|links| links == found.nlink()), "{path}");
     }
-    let folder = fs::metadata(scene.path("bin")).unwrap();
-    assert_eq!(folder.mtime(), 1_000_000_000);
+    let dir = fs::metadata(fixture.path("bin")).unwrap();
+    assert_eq!(dir.mtime(), 1_000_000_000);
     assert_eq!(
-        fs::read_link(scene.path("sbin")).unwrap(),
+        fs::read_link(fixture.path("sbin")).unwrap(),
         Path::new("/bin")
     );
     if geteuid().is_root() {
         let mut found = [0; 64];
-        let su = scene.path("bin/su");
+        let su = fixture.path("bin/su");
         let length = getxattr(&su, "security.capability", found.as_mut_slice()).unwrap();
         assert_eq!(found[..length], capability);
     }
@@ -178,7 +178,7 @@ fn files_keep_what_they_have() {
 
 #[test]
 fn of_two_members_at_one_place_the_later_one_counts() {
-    let scene = Scene::new();
+    let fixture = LayerFixture::new();
     let archive = layer(&[
         (b'5', "lib", "", 0o755, ""),
         (b'0', "lib/old", "", 0o644, "x"),
@@ -188,64 +188,64 @@ fn of_two_members_at_one_place_the_later_one_counts() {
         (b'0', "c", "", 0o644, "x"),
         (b'0', "c/", "", 0o755, ""),
     ]);
-    let implied = scene.plain(&archive).unwrap();
-    inherit(&scene.path(""), &implied, &[]).unwrap();
-    let lib = fs::read_link(scene.path("lib")).unwrap();
+    let implied = fixture.plain(&archive).unwrap();
+    inherit(&fixture.path(""), &implied, &[]).unwrap();
+    let lib = fs::read_link(fixture.path("lib")).unwrap();
     assert_eq!(lib, Path::new("usr/lib"));
-    assert_eq!(fs::read_to_string(scene.path("a")).unwrap(), "new");
-    assert!(scene.path("c").is_dir());
+    assert_eq!(fs::read_to_string(fixture.path("a")).unwrap(), "new");
+    assert!(fixture.path("c").is_dir());
 }
 
 #[test]
 fn what_a_layer_removes_is_written_down_for_the_kernel() {
-    let scene = Scene::new();
+    let fixture = LayerFixture::new();
     let archive = layer(&[
         (b'5', "a/", "", 0o755, ""),
         (b'0', "a/.wh.old", "", 0o644, ""),
-        // As a hard link, as some programs have it.
+        // Some tools store this as a hard link.
         (b'1', "a/.wh.linked", "a/.wh.old", 0o644, ""),
         (b'0', "a/.wh.new", "", 0o644, ""),
         (b'0', "a/new", "", 0o644, "x"),
         (b'0', ".wh..wh.plnk", "", 0o644, "x"),
     ]);
-    scene.plain(&archive).unwrap();
+    fixture.plain(&archive).unwrap();
     for name in ["a/old", "a/linked"] {
-        let gone = fs::symlink_metadata(scene.path(name)).unwrap();
+        let gone = fs::symlink_metadata(fixture.path(name)).unwrap();
         assert!(
             gone.file_type().is_char_device() && gone.rdev() == 0,
             "{name}"
         );
     }
-    assert!(scene.path("a/new").is_file());
-    assert_eq!(fs::read_dir(scene.path("")).unwrap().count(), 1);
-    let scene = Scene::new();
+    assert!(fixture.path("a/new").is_file());
+    assert_eq!(fs::read_dir(fixture.path("")).unwrap().count(), 1);
+    let fixture = LayerFixture::new();
     let opaque = layer(&[
         (b'0', "a/.wh..wh..opq", "", 0o644, ""),
         (b'0', ".wh.b", "", 0o644, ""),
         (b'5', "b", "", 0o755, ""),
     ]);
-    match scene.plain(&opaque) {
+    match fixture.plain(&opaque) {
         Ok(_) => {
             for name in ["a", "b"] {
                 let mut found = [0; 1];
-                let folder = scene.path(name);
-                getxattr(&folder, "trusted.overlay.opaque", found.as_mut_slice()).unwrap();
+                let dir = fixture.path(name);
+                getxattr(&dir, "trusted.overlay.opaque", found.as_mut_slice()).unwrap();
                 assert_eq!(found, *b"y", "{name}");
             }
         }
-        // Only root of the machine itself may write that down.
+        // Only root in the initial user namespace may set this attribute.
         Err(why) => assert!(why.contains("write a/.wh..wh..opq"), "{why}"),
     }
 }
 
 #[test]
 fn nothing_is_written_outside() {
-    let beside = |scene: &Scene| scene.root.path().join("beside");
+    let beside = |fixture: &LayerFixture| fixture.root.path().join("beside");
     for case in ["dots", "full", "link", "upward", "hard"] {
-        let scene = Scene::new();
-        fs::create_dir(beside(&scene)).unwrap();
-        fs::write(beside(&scene).join("file"), "old").unwrap();
-        let full = beside(&scene).display().to_string();
+        let fixture = LayerFixture::new();
+        fs::create_dir(beside(&fixture)).unwrap();
+        fs::write(beside(&fixture).join("file"), "old").unwrap();
+        let full = beside(&fixture).display().to_string();
         let inside = format!("{full}/new");
         let files = match case {
             "dots" => vec![(b'0', "../beside/new", "", 0o644, "x")],
@@ -263,11 +263,11 @@ fn nothing_is_written_outside() {
                 (b'1', "mine", "out/file", 0o644, ""),
             ],
         };
-        // Whether it is refused or lands inside is another question.
-        let unpacked = scene.plain(&layer(&files));
-        let left = fs::read_dir(beside(&scene)).unwrap().count();
+        // Either rejecting the entry or unpacking it inside the layer is acceptable.
+        let unpacked = fixture.plain(&layer(&files));
+        let left = fs::read_dir(beside(&fixture)).unwrap().count();
         assert_eq!(left, 1, "{case}: {unpacked:?}");
-        assert!(!scene.path("mine").exists(), "{case}");
+        assert!(!fixture.path("mine").exists(), "{case}");
         assert_eq!(unpacked.is_ok(), case == "full", "{case}: {unpacked:?}");
     }
 }
@@ -284,47 +284,47 @@ fn files_with_holes_keep_them() {
         tar.args(["--sparse", "--format", format, "-cf", "-", "holes"]);
         let packed = tar.current_dir(work.path()).output().unwrap().stdout;
         assert!(packed.len() < 1 << 20, "{format}");
-        let scene = Scene::new();
-        scene.plain(&packed).unwrap();
-        let same = fs::read(scene.path("holes")).unwrap();
+        let fixture = LayerFixture::new();
+        fixture.plain(&packed).unwrap();
+        let same = fs::read(fixture.path("holes")).unwrap();
         assert!(
             same == fs::read(work.path().join("holes")).unwrap(),
             "{format}"
         );
-        let found = fs::metadata(scene.path("holes")).unwrap();
+        let found = fs::metadata(fixture.path("holes")).unwrap();
         assert!(found.blocks() * 512 < 1 << 20, "{format}");
     }
 }
 
 #[test]
-fn folders_that_are_not_named_are_as_below() {
-    let scene = Scene::new();
-    let below = scene.root.path().join("below");
+fn implied_directories_inherit_from_lower_layers() {
+    let fixture = LayerFixture::new();
+    let below = fixture.root.path().join("below");
     fs::create_dir_all(below.join("tmp")).unwrap();
     fs::set_permissions(below.join("tmp"), fs::Permissions::from_mode(0o1_777)).unwrap();
     fs::set_permissions(&below, fs::Permissions::from_mode(0o751)).unwrap();
-    let implied = scene
+    let implied = fixture
         .plain(&layer(&[(b'0', "tmp/a/b", "", 0o644, "x")]))
         .unwrap();
-    inherit(&scene.path(""), &implied, &[below]).unwrap();
+    inherit(&fixture.path(""), &implied, &[below]).unwrap();
     for (path, expected) in [("", 0o751), ("tmp", 0o1_777), ("tmp/a", 0o755)] {
-        let found = fs::metadata(scene.path(path)).unwrap();
+        let found = fs::metadata(fixture.path(path)).unwrap();
         assert_eq!(found.permissions().mode() & 0o7777, expected, "{path}");
     }
 }
 
 #[test]
 fn a_small_layer_does_not_fill_disk_or_memory() {
-    let mut scene = Scene::new();
-    scene.most = Some(2);
-    let why = scene.plain(&layer(&[TEXT])).unwrap_err();
+    let mut fixture = LayerFixture::new();
+    fixture.most = Some(2);
+    let why = fixture.plain(&layer(&[TEXT])).unwrap_err();
     assert!(why.contains("more than the 2 bytes"), "{why}");
     let zeros = "\0".repeat(2 << 20);
     let name = layer(&[(b'L', "././@LongLink", "", 0o644, &zeros), TEXT]);
-    // Each of these is short enough, and there could be any number of them.
+    // Each header is within the limit, but their number is unbounded.
     let half = (b'L', "././@LongLink", "", 0o644, &zeros[..600 << 10]);
     for archive in [name, layer(&[half, half, TEXT])] {
-        let why = Scene::new().plain(&archive).unwrap_err();
-        assert!(why.contains("more than a megabyte"), "{why}");
+        let why = LayerFixture::new().plain(&archive).unwrap_err();
+        assert!(why.contains("exceed 1 MiB"), "{why}");
     }
 }

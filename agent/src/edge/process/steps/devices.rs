@@ -1,4 +1,4 @@
-//! `/dev`: the devices that every program expects, those that the run was given, and nothing else.
+//! Populates a container's `/dev` with only the standard devices and those assigned to the run.
 
 use std::fs::{self, Metadata};
 use std::io::{self, ErrorKind};
@@ -13,9 +13,9 @@ use rustix::fs::{
 use rustix::mount::MountFlags;
 use rustix::stdio;
 
-use super::place::{Kind, Place};
+use super::mount_points::{ContainerRoot, MountPointKind};
 
-/// Names and numbers, as Linux has given them out for ever.
+/// Names and fixed major and minor numbers of the standard devices.
 const NODES: [(&str, u32, u32); 6] = [
     ("null", 1, 3),
     ("zero", 1, 5),
@@ -34,26 +34,20 @@ const LINKS: [(&str, &str); 5] = [
 ];
 
 pub(super) fn make(
-    place: &Place,
+    place: &ContainerRoot,
     at: &Path,
     extra: &[PathBuf],
     groups: &[PathBuf],
 ) -> io::Result<()> {
     place.mount(at, "tmpfs", MountFlags::NOSUID, c"mode=755,size=64m")?;
-    let folder = place.ensure(at, Kind::Folder)?;
+    let dir = place.ensure(at, MountPointKind::Directory)?;
     for (name, major, minor) in NODES {
         let mode = Mode::from_raw_mode(0o666);
         let device = makedev(major, minor);
-        mknodat(
-            folder.as_fd(),
-            name,
-            FileType::CharacterDevice,
-            mode,
-            device,
-        )?;
+        mknodat(dir.as_fd(), name, FileType::CharacterDevice, mode, device)?;
     }
     for (name, target) in LINKS {
-        symlinkat(target, folder.as_fd(), name)?;
+        symlinkat(target, dir.as_fd(), name)?;
     }
     let bare = MountFlags::NOSUID | MountFlags::NOEXEC;
     let terminals = c"newinstance,ptmxmode=0666,mode=0620,gid=5";
@@ -61,59 +55,65 @@ pub(super) fn make(
     let bare = bare | MountFlags::NODEV;
     place.mount(&at.join("shm"), "tmpfs", bare, c"mode=1777,size=64m")?;
     match place.mount(&at.join("mqueue"), "mqueue", bare, c"") {
-        // A kernel without message queues.
+        // The kernel has no POSIX message queue support.
         Err(e) if e.raw_os_error() == Some(rustix::io::Errno::NODEV.raw_os_error()) => {}
         made => made?,
     }
     for device in extra {
-        give(place, at, device, groups)
+        add_device(place, at, device, groups)
             .map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", device.display())))?;
     }
     Ok(())
 }
 
-/// Replaces the machine's `/dev/null` among input and outputs by the one that this process sees. Root in an image owns
-/// the machine's too, and could close it to everybody else by `chmod` on its own input.
-pub(in crate::edge::process) fn own_nothing() -> io::Result<()> {
-    if is_nothing(stdio::stdin())? {
-        stdio::dup2_stdin(nothing()?)?;
+/// Replaces the host's `/dev/null` in stdin, stdout and stderr with the container's own. Otherwise
+/// root in the container could `chmod` the host's device through its stdin and lock out all other
+/// users.
+pub(in crate::edge::process) fn reopen_dev_null() -> io::Result<()> {
+    if is_dev_null(stdio::stdin())? {
+        stdio::dup2_stdin(open_dev_null()?)?;
     }
-    if is_nothing(stdio::stdout())? {
-        stdio::dup2_stdout(nothing()?)?;
+    if is_dev_null(stdio::stdout())? {
+        stdio::dup2_stdout(open_dev_null()?)?;
     }
-    if is_nothing(stdio::stderr())? {
-        stdio::dup2_stderr(nothing()?)?;
+    if is_dev_null(stdio::stderr())? {
+        stdio::dup2_stderr(open_dev_null()?)?;
     }
     Ok(())
 }
 
-fn nothing() -> io::Result<OwnedFd> {
-    // A volume may have put anything in its place, a pipe that waits for its other end for instance.
+fn open_dev_null() -> io::Result<OwnedFd> {
+    // A volume may have replaced it, for example with a FIFO that would block.
     let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let opened = open("/dev/null", flags, Mode::empty());
     let opened = opened.map_err(|e| io::Error::new(e.kind(), format!("/dev/null: {e}")))?;
-    if is_nothing(&opened)? {
+    if is_dev_null(&opened)? {
         Ok(opened)
     } else {
-        Err(io::Error::other("/dev/null is something else"))
+        Err(io::Error::other("/dev/null is not the null device"))
     }
 }
 
-fn is_nothing(file: impl AsFd) -> io::Result<bool> {
+fn is_dev_null(file: impl AsFd) -> io::Result<bool> {
     let found = fstat(file)?;
     let is_device = FileType::from_raw_mode(found.st_mode) == FileType::CharacterDevice;
     Ok(is_device && (major(found.st_rdev), minor(found.st_rdev)) == (1, 3))
 }
 
-/// Makes a device of the machine's appear under its own name.
-fn give(place: &Place, at: &Path, device: &Path, groups: &[PathBuf]) -> io::Result<()> {
+/// Creates a node for a host device in the container, under the same name.
+fn add_device(
+    place: &ContainerRoot,
+    at: &Path,
+    device: &Path,
+    groups: &[PathBuf],
+) -> io::Result<()> {
     let found = fs::metadata(device)?;
     let kind = FileType::from_raw_mode(found.mode());
     let name = device.strip_prefix("/dev").ok();
     let (Some(name), FileType::CharacterDevice | FileType::BlockDevice) = (name, kind) else {
         return Err(io::Error::new(
             ErrorKind::InvalidInput,
-            "it is no device below /dev",
+            "it is not a device under /dev",
         ));
     };
     allow(&found, kind, groups)?;
@@ -121,7 +121,7 @@ fn give(place: &Place, at: &Path, device: &Path, groups: &[PathBuf]) -> io::Resu
     let (Some(parent), Some(name)) = (at.parent(), at.file_name()) else {
         return Err(ErrorKind::InvalidInput.into());
     };
-    let parent = place.ensure(parent, Kind::Folder)?;
+    let parent = place.ensure(parent, MountPointKind::Directory)?;
     let mode = Mode::from_raw_mode(found.mode() & 0o777);
     mknodat(parent.as_fd(), name, kind, mode, found.rdev())?;
     let (user, group) = (Uid::from_raw(found.uid()), Gid::from_raw(found.gid()));
@@ -135,9 +135,8 @@ fn give(place: &Place, at: &Path, device: &Path, groups: &[PathBuf]) -> io::Resu
     )?)
 }
 
-/// The run's control group of the first generation refuses what it does not list. In the second one the kernel
-/// wants a program for that, which Stoa does not have: there, processes are kept from devices by having no node
-/// of them, and no right to make one.
+/// Adds a device to the run's cgroup v1 allowlist. Cgroup v2 needs an eBPF program, which Stoa does
+/// not have. There, devices are only protected by the absence of device nodes and of CAP_MKNOD.
 fn allow(found: &Metadata, kind: FileType, groups: &[PathBuf]) -> io::Result<()> {
     let letter = if kind == FileType::BlockDevice {
         'b'

@@ -1,4 +1,4 @@
-//! Makes a process another user's, and takes rights from it.
+//! Switches a process's user and groups, and drops its capabilities.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
@@ -14,53 +14,59 @@ use rustix::thread::{
     set_thread_res_uid,
 };
 
-use crate::task::Identity;
-use crate::task::isolate::{Account, find_account};
+use crate::task::ProcessIdentity;
+use crate::task::isolate::{ResolvedUser, find_account};
 
-/// More than any list of users needs, and little enough for any process.
+/// Maximum bytes read from `/etc/passwd` or `/etc/group`. Enough for any real file, and within any
+/// process's memory limit.
 const LIST_BYTES_MAX: u64 = 4 << 20;
 
-pub(super) fn assume(wanted: &Identity) -> io::Result<()> {
+pub(super) fn assume(wanted: &ProcessIdentity) -> io::Result<()> {
     let account = account(wanted)?;
     if wanted.not_root && account.user == 0 {
         return Err(io::Error::new(
             ErrorKind::PermissionDenied,
-            "runAsNonRoot forbids to start it as root; name another user",
+            "runAsNonRoot is set, but the container would run as root; specify another user",
         ));
     }
     let kept = wanted.capabilities.map(CapabilitySet::from_bits_retain);
-    kept.map_or(Ok(()), bound)?;
+    kept.map_or(Ok(()), restrict_bounding_set)?;
     if wanted.user.is_some() || wanted.group.is_some() || !wanted.groups.is_empty() {
-        hand_over(&account, wanted.sandbox.as_deref())?;
+        chown_for_user(&account, wanted.sandbox.as_deref())?;
         become_user(&account)?;
     }
-    kept.map_or(Ok(()), narrow)
+    kept.map_or(Ok(()), restrict_capabilities)
 }
 
-/// Takes this id as user and only group, and drops every capability permanently.
+/// Switches to this UID, with the same ID as the only group, and permanently drops all
+/// capabilities.
 pub(super) fn become_unprivileged(id: u32) -> io::Result<()> {
-    bound(CapabilitySet::empty())?;
-    give_pipes(id, Some(id))?;
-    become_user(&Account {
+    restrict_bounding_set(CapabilitySet::empty())?;
+    chown_pipes(id, Some(id))?;
+    become_user(&ResolvedUser {
         user: id,
         group: id,
         groups: vec![],
         home: None,
     })?;
-    narrow(CapabilitySet::empty())?;
-    // The change of user has reset this to the host's default, and the supervisor's descriptors are still open.
+    restrict_capabilities(CapabilitySet::empty())?;
+    // Changing the user reset this flag to the host's default, and the supervisor's file
+    // descriptors are still open.
     Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
 }
 
-/// Who it will be, in numbers.
-fn account(wanted: &Identity) -> io::Result<Account> {
+/// Resolves the requested identity to numeric IDs.
+fn account(wanted: &ProcessIdentity) -> io::Result<ResolvedUser> {
     let mut account = match &wanted.user {
         Some(user) => {
-            let (users, groups) = (list("/etc/passwd")?, list("/etc/group")?);
+            let (users, groups) = (
+                read_account_file("/etc/passwd")?,
+                read_account_file("/etc/group")?,
+            );
             let found = find_account(user, &users, &groups);
             found.map_err(|problem| io::Error::new(ErrorKind::NotFound, problem))?
         }
-        None => Account {
+        None => ResolvedUser {
             user: geteuid().as_raw(),
             group: getegid().as_raw(),
             groups: vec![],
@@ -72,9 +78,9 @@ fn account(wanted: &Identity) -> io::Result<Account> {
     Ok(account)
 }
 
-/// The text of a list of users or groups. An image need not have one.
-fn list(path: &str) -> io::Result<String> {
-    // To open a pipe would mean to wait for its other end.
+/// Reads a passwd or group file. It is treated as empty if the image has none.
+fn read_account_file(path: &str) -> io::Result<String> {
+    // Opening a FIFO would block without O_NONBLOCK.
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
     let file = match rustix::fs::open(path, flags, Mode::empty()) {
         Err(rustix::io::Errno::NOENT) => return Ok(String::new()),
@@ -87,38 +93,40 @@ fn list(path: &str) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&text).into_owned())
 }
 
-/// The home folder of the user that this process is.
+/// Returns the home directory of this process's user.
 pub(in crate::edge::process) fn home() -> Option<String> {
-    let users = list("/etc/passwd").ok()?;
+    let users = read_account_file("/etc/passwd").ok()?;
     let user = geteuid().as_raw().to_string();
     find_account(&user, &users, "").ok()?.home
 }
 
-/// Gives the user what it has to write to.
-fn hand_over(account: &Account, sandbox: Option<&Path>) -> io::Result<()> {
+/// Chowns the stdio pipes and the sandbox to the user.
+fn chown_for_user(account: &ResolvedUser, sandbox: Option<&Path>) -> io::Result<()> {
     if account.user == 0 {
         return Ok(());
     }
-    give_pipes(account.user, None)?;
+    chown_pipes(account.user, None)?;
     if let Some(sandbox) = sandbox {
         chown(sandbox, Some(Uid::from_raw(account.user)), None)?;
-        // Other processes of the run may be other users. The folders above are closed to everybody else.
+        // Other containers of the run may be other users. The parent directories keep all other
+        // users out.
         chmod(sandbox, Mode::from_raw_mode(0o1777))?;
     }
     Ok(())
 }
 
-/// Programs open `/dev/stdout` by its name, which takes the right to it.
-pub(super) fn give_pipes(user: u32, group: Option<u32>) -> io::Result<()> {
+/// Chowns the stdio pipes, because programs that open `/dev/stdout` by name need permission on
+/// them.
+pub(super) fn chown_pipes(user: u32, group: Option<u32>) -> io::Result<()> {
     let (user, group) = (Some(Uid::from_raw(user)), group.map(Gid::from_raw));
     let all = [stdio::stdin(), stdio::stdout(), stdio::stderr()];
     let mut pipes = all.into_iter().filter(|file| is_pipe(*file));
     Ok(pipes.try_for_each(|pipe| fchown(pipe, user, group))?)
 }
 
-/// Makes this process root of the user namespace that it has joined.
+/// Switches to root in the user namespace that this process has joined.
 pub(super) fn become_root() -> io::Result<()> {
-    become_user(&Account {
+    become_user(&ResolvedUser {
         user: 0,
         group: 0,
         groups: vec![],
@@ -130,8 +138,8 @@ fn is_pipe(file: BorrowedFd<'_>) -> bool {
     fstat(file).is_ok_and(|found| FileType::from_raw_mode(found.st_mode) == FileType::Fifo)
 }
 
-/// The groups first: only root may change them.
-fn become_user(account: &Account) -> io::Result<()> {
+/// Switches groups first, because only root may change them.
+fn become_user(account: &ResolvedUser) -> io::Result<()> {
     let groups: Vec<Gid> = account.groups.iter().copied().map(Gid::from_raw).collect();
     set_thread_groups(&groups)?;
     let group = Gid::from_raw(account.group);
@@ -140,10 +148,10 @@ fn become_user(account: &Account) -> io::Result<()> {
     Ok(set_thread_res_uid(user, user, user)?)
 }
 
-/// Takes rights from every program that this process will ever start.
-fn bound(kept: CapabilitySet) -> io::Result<()> {
-    for place in 0..u64::BITS {
-        let one = CapabilitySet::from_bits_retain(1 << place);
+/// Restricts the capability bounding set, which limits every program that this process executes.
+fn restrict_bounding_set(kept: CapabilitySet) -> io::Result<()> {
+    for bit in 0..u64::BITS {
+        let one = CapabilitySet::from_bits_retain(1 << bit);
         match capability_is_in_bounding_set(one) {
             Ok(true) if !kept.contains(one) => remove_capability_from_bounding_set(one)?,
             Ok(_) => {}
@@ -153,15 +161,15 @@ fn bound(kept: CapabilitySet) -> io::Result<()> {
     Ok(())
 }
 
-/// Leaves process 1 of an image nothing but the right to send signals to every user there. A command that may look into
-/// its neighbours would have what they have, and this one stays for as long as the command.
-pub(in crate::edge::process) fn retire() -> io::Result<()> {
-    bound(CapabilitySet::KILL)?;
-    narrow(CapabilitySet::KILL)
+/// Drops all capabilities of a container's init process except CAP_KILL. It lives as long as the
+/// command, which could gain its capabilities through ptrace.
+pub(in crate::edge::process) fn drop_init_capabilities() -> io::Result<()> {
+    restrict_bounding_set(CapabilitySet::KILL)?;
+    restrict_capabilities(CapabilitySet::KILL)
 }
 
-/// Takes rights from this process. Another user than root has none left by now.
-fn narrow(kept: CapabilitySet) -> io::Result<()> {
+/// Restricts this process's own capability sets. A non-root user has none left at this point.
+fn restrict_capabilities(kept: CapabilitySet) -> io::Result<()> {
     let held = capabilities(None)?;
     let sets = CapabilitySets {
         effective: held.effective & kept,

@@ -1,5 +1,5 @@
-//! Gives a process files of its own: lays an image's layers over each other, mounts what belongs there, and
-//! leaves the machine's files behind.
+//! Builds a container's root file system: mounts the image's layers with overlayfs, adds the other
+//! mounts, and calls `pivot_root`.
 
 use std::ffi::CString;
 use std::fs::DirBuilder;
@@ -17,19 +17,21 @@ use rustix::process::{chdir, fchdir, pivot_root, umask};
 use rustix::thread::UnshareFlags;
 
 use super::devices;
-use super::place::{self, Kind, Place, READ_ONLY, copy, kind, link, onto};
-use super::users::Users;
+use super::mount_points::{
+    self, ContainerRoot, MountPointKind, READ_ONLY, attach_at, clone_tree, fd_path, kind,
+};
+use super::user_namespace::UserNamespace;
 use crate::edge::files::tree;
-use crate::edge::kernel::raw::{self, Change};
-use crate::task::tree::{Base, Bind, Mount, Source, Tree};
+use crate::edge::kernel::raw::{self, MountChange};
+use crate::task::rootfs::{BindMount, MountSource, MountTree, RootfsBase, RootfsMount};
 
-/// The kernel takes one page of options.
+/// The kernel accepts at most one page of mount options.
 const OPTIONS_MAX: usize = 4_095;
 
-/// Builds the tree in a mount namespace of its own and moves this process there.
-pub(super) fn enter(tree: &Tree, users: Option<&Users>) -> io::Result<()> {
-    raw::leave_namespaces(UnshareFlags::NEWNS)?;
-    // Nothing that is mounted here reaches the machine.
+/// Builds the mount tree in a new mount namespace and moves this process into it.
+pub(super) fn enter(tree: &MountTree, users: Option<&UserNamespace>) -> io::Result<()> {
+    raw::unshare_namespaces(UnshareFlags::NEWNS)?;
+    // Slave propagation keeps these mounts from reaching the host.
     let inward = MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC;
     mount_change("/", inward)?;
     let mask = umask(Mode::empty());
@@ -38,89 +40,96 @@ pub(super) fn enter(tree: &Tree, users: Option<&Users>) -> io::Result<()> {
     built
 }
 
-fn build(tree: &Tree, users: Option<&Users>) -> io::Result<()> {
-    // The sources are opened before anything covers them.
+fn build(tree: &MountTree, users: Option<&UserNamespace>) -> io::Result<()> {
+    // Open the bind sources first, before any mount can hide them.
     let opened = tree.mounts.iter().map(|mount| open(mount, users));
     let opened: Vec<Option<OwnedFd>> = opened.collect::<io::Result<_>>()?;
     match users {
-        Some(own) => own.in_their_name(|| furnish(tree, &opened, users)),
-        None => furnish(tree, &opened, None),
+        Some(own) => own.as_namespace_root(|| mount_all(tree, &opened, users)),
+        None => mount_all(tree, &opened, None),
     }
 }
 
-fn furnish(tree: &Tree, opened: &[Option<OwnedFd>], users: Option<&Users>) -> io::Result<()> {
-    let mut place = bottom(&tree.base, users)?;
-    let freeze = |all| Change {
+fn mount_all(
+    tree: &MountTree,
+    opened: &[Option<OwnedFd>],
+    users: Option<&UserNamespace>,
+) -> io::Result<()> {
+    let mut rootfs = open_base(&tree.base, users)?;
+    let freeze = |recursive| MountChange {
         set: READ_ONLY,
-        all,
-        ..Change::default()
+        recursive,
+        ..MountChange::default()
     };
     if tree.read_only && !tree.has_layers() {
-        raw::change_mount(&place.root, freeze(true))?;
+        raw::change_mount(&rootfs.root, freeze(true))?;
     }
     for (mount, opened) in tree.mounts.iter().zip(opened) {
-        put(&place, mount, opened.as_ref()).map_err(|e| name(&mount.at, &e))?;
+        apply_mount(&rootfs, mount, opened.as_ref()).map_err(|e| with_path(&mount.at, &e))?;
         let top = match opened {
             Some(opened) => Some(opened.try_clone()?),
-            // The agent has chosen this path, and the task cannot change what it leads through.
-            None if matches!(mount.source, Source::Memory { .. }) => place.find(&mount.at)?,
+            // The agent chose this path, and the task cannot modify any of its components.
+            None if matches!(mount.source, MountSource::Tmpfs { .. }) => rootfs.find(&mount.at)?,
             None => None,
         };
-        if let Some(own) = &mut place.own {
+        if let Some(own) = &mut rootfs.private_mounts {
             own.extend(top.map(|top| (mount.at.clone(), top)));
         }
     }
-    for folder in &tree.folders {
-        let made = place.ensure(folder, Kind::Folder);
-        made.map_err(|e| name(folder, &e))?;
+    for dir in &tree.dirs {
+        let made = rootfs.ensure(dir, MountPointKind::Directory);
+        made.map_err(|e| with_path(dir, &e))?;
     }
     if tree.has_layers() {
         if tree.read_only {
-            raw::change_mount(&place.root, freeze(false))?;
+            raw::change_mount(&rootfs.root, freeze(false))?;
         }
-        leave(&place.root)?;
+        pivot_into(&rootfs.root)?;
     }
     Ok(())
 }
 
-fn name(path: &Path, error: &io::Error) -> io::Error {
+fn with_path(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
-fn open(mount: &Mount, users: Option<&Users>) -> io::Result<Option<OwnedFd>> {
-    let Source::Bind(bind) = &mount.source else {
+fn open(mount: &RootfsMount, users: Option<&UserNamespace>) -> io::Result<Option<OwnedFd>> {
+    let MountSource::Bind(bind) = &mount.source else {
         return Ok(None);
     };
-    place::open(bind, users).map_err(|e| name(&bind.path.join(&bind.inner), &e))
+    mount_points::open(bind, users).map_err(|e| with_path(&bind.path.join(&bind.inner), &e))
 }
 
-/// Opens the root that everything else is mounted on.
-fn bottom(base: &Base, users: Option<&Users>) -> io::Result<Place> {
+/// Opens the base root file system: the host's root, or an overlay of the image's layers.
+fn open_base(base: &RootfsBase, users: Option<&UserNamespace>) -> io::Result<ContainerRoot> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let open = |path: &Path| rustix::fs::open(path, flags, Mode::empty());
-    let Base::Layers { layers, changes } = base else {
-        let own = Some(vec![]);
+    let RootfsBase::Layers { layers, changes } = base else {
+        let private_mounts = Some(vec![]);
         let root = open(Path::new("/"))?;
-        return Ok(Place { root, own });
+        return Ok(ContainerRoot {
+            root,
+            private_mounts,
+        });
     };
-    let [upper, work, root, empty] = fresh(changes)?;
+    let [upper, work, root, empty] = reset_overlay_dirs(changes)?;
     let none = vec![empty];
     let lower = if layers.is_empty() { &none } else { layers };
-    // By their descriptors the paths are short enough for some 200 layers, and may contain any letter. The
-    // process does not learn where its files lie.
+    // `/proc/self/fd` paths are short enough for about 200 layers and need no escaping. They also
+    // hide the layers' host paths from the container.
     let lower: io::Result<Vec<OwnedFd>> = lower
         .iter()
-        .map(|layer| shown(open(layer), users).map_err(|e| name(layer, &e)))
+        .map(|layer| idmap_layer(open(layer), users).map_err(|e| with_path(layer, &e)))
         .collect();
     let lower = lower?;
-    let links: Vec<String> = lower.iter().map(link).collect();
+    let links: Vec<String> = lower.iter().map(fd_path).collect();
     let (upper, work) = (open(&upper)?, open(&work)?);
-    // Nobody needs these changes after a crash of the machine, so nothing waits until they are on disk.
+    // `volatile` skips fsync, since the writable layer is not needed after a host crash.
     let options = format!(
         "lowerdir={},upperdir={},workdir={},volatile",
         links.join(":"),
-        link(&upper),
-        link(&work)
+        fd_path(&upper),
+        fd_path(&work)
     );
     if options.len() > OPTIONS_MAX {
         let message = format!(
@@ -134,111 +143,123 @@ fn bottom(base: &Base, users: Option<&Users>) -> io::Result<Place> {
     match mount("overlay", &root, "overlay", flags, options.as_c_str()) {
         Err(Errno::INVAL) => {
             return Err(io::Error::other(
-                "the kernel cannot lay layers over each other in the agent's data folder; if the agent runs in a \
-                 container itself, that folder has to be a volume",
+                "cannot mount overlayfs in the agent's data directory; if the agent itself runs \
+                 in a container, that directory must be a volume",
             ));
         }
         mounted => mounted?,
     }
     let root = open(&root)?;
-    Ok(Place { root, own: None })
+    Ok(ContainerRoot {
+        root,
+        private_mounts: None,
+    })
 }
 
-/// A layer as the run's users see it. Kernels before 6.15 take only layers that are mounted somewhere.
-fn shown(layer: rustix::io::Result<OwnedFd>, users: Option<&Users>) -> io::Result<OwnedFd> {
+/// ID-maps a layer to the run's user namespace, if any. Before Linux 6.15, overlayfs only accepts
+/// attached mounts, so it is mounted over itself.
+fn idmap_layer(
+    layer: rustix::io::Result<OwnedFd>,
+    users: Option<&UserNamespace>,
+) -> io::Result<OwnedFd> {
     let layer = layer?;
     let Some(users) = users else {
         return Ok(layer);
     };
-    let shifted = copy(&layer, Change::default())?;
-    place::shift(&shifted, users)?;
-    onto(&shifted, &layer).map(|()| shifted)
+    let shifted = clone_tree(&layer, MountChange::default())?;
+    mount_points::idmap(&shifted, users)?;
+    attach_at(&shifted, &layer).map(|()| shifted)
 }
 
-/// The folders `upper`, `work`, `root` and `empty`, without anything of an earlier start.
-fn fresh(changes: &Path) -> io::Result<[PathBuf; 4]> {
+/// Creates the directories `upper`, `work`, `root` and `empty`, after removing those of an earlier
+/// start.
+fn reset_overlay_dirs(changes: &Path) -> io::Result<[PathBuf; 4]> {
     match tree::remove(changes) {
-        Err(e) if e.kind() != ErrorKind::NotFound => return Err(name(changes, &e)),
+        Err(e) if e.kind() != ErrorKind::NotFound => return Err(with_path(changes, &e)),
         Ok(()) | Err(_) => {}
     }
-    let folders = ["upper", "work", "root", "empty"].map(|name| changes.join(name));
-    for folder in &folders {
-        let made = DirBuilder::new().recursive(true).mode(0o755).create(folder);
-        made.map_err(|e| name(folder, &e))?;
+    let dirs = ["upper", "work", "root", "empty"].map(|name| changes.join(name));
+    for dir in &dirs {
+        let made = DirBuilder::new().recursive(true).mode(0o755).create(dir);
+        made.map_err(|e| with_path(dir, &e))?;
     }
-    Ok(folders)
+    Ok(dirs)
 }
 
-fn put(place: &Place, mount: &Mount, opened: Option<&OwnedFd>) -> io::Result<()> {
+fn apply_mount(
+    rootfs: &ContainerRoot,
+    mount: &RootfsMount,
+    opened: Option<&OwnedFd>,
+) -> io::Result<()> {
     let at = &mount.at;
     let bare = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
     match &mount.source {
-        Source::Bind(_) => opened.map_or(Ok(()), |opened| place.attach(at, opened)),
-        Source::Processes => place.mount(at, "proc", bare, c""),
-        Source::OwnProcesses => place.mount(at, "proc", bare, c"hidepid=2"),
-        Source::Kernel { read_only: true } => {
-            place.mount(at, "sysfs", bare | MountFlags::RDONLY, c"")
+        MountSource::Bind(_) => opened.map_or(Ok(()), |opened| rootfs.attach(at, opened)),
+        MountSource::Proc => rootfs.mount(at, "proc", bare, c""),
+        MountSource::ProcHidePid => rootfs.mount(at, "proc", bare, c"hidepid=2"),
+        MountSource::Sysfs { read_only: true } => {
+            rootfs.mount(at, "sysfs", bare | MountFlags::RDONLY, c"")
         }
-        Source::Kernel { read_only: false } => place.mount(at, "sysfs", bare, c""),
-        Source::Devices { extra, groups } => devices::make(place, at, extra, groups),
-        Source::Groups { groups } => show_groups(place, at, groups),
-        Source::Memory { bytes } => {
+        MountSource::Sysfs { read_only: false } => rootfs.mount(at, "sysfs", bare, c""),
+        MountSource::Devices { extra, groups } => devices::make(rootfs, at, extra, groups),
+        MountSource::Cgroups { groups } => mount_cgroups(rootfs, at, groups),
+        MountSource::Tmpfs { bytes } => {
             let options = CString::new(format!("mode=755,size={bytes}"))?;
-            place.mount(at, "tmpfs", bare, &options)
+            rootfs.mount(at, "tmpfs", bare, &options)
         }
-        Source::Hidden => hide(place, at),
-        Source::Frozen => freeze(place, at),
+        MountSource::Masked => mask_path(rootfs, at),
+        MountSource::ReadOnly => remount_read_only(rootfs, at),
     }
 }
 
-fn hide(place: &Place, at: &Path) -> io::Result<()> {
-    let Some(found) = place.find(at)? else {
+fn mask_path(rootfs: &ContainerRoot, at: &Path) -> io::Result<()> {
+    let Some(found) = rootfs.find(at)? else {
         return Ok(());
     };
-    if kind(&found)? == Kind::Folder {
+    if kind(&found)? == MountPointKind::Directory {
         let flags = MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV;
         return Ok(mount(
             "tmpfs",
-            link(&found),
+            fd_path(&found),
             "tmpfs",
             flags,
             c"mode=755,size=4k",
         )?);
     }
-    // Its owner, root in the image, could change its mode for the whole machine otherwise. It takes and gives nothing all
-    // the same.
-    let nothing = Bind {
+    // Read-only, or root in the container could chmod the host's `/dev/null`. Reads and writes on
+    // the device still work.
+    let dev_null = BindMount {
         read_only: true,
         devices: true,
-        ..Bind::of(Path::new("/dev/null"))
+        ..BindMount::of(Path::new("/dev/null"))
     };
-    let nothing = place::open(&nothing, None)?;
-    nothing.map_or(Ok(()), |nothing| onto(&nothing, &found))
+    let dev_null = mount_points::open(&dev_null, None)?;
+    dev_null.map_or(Ok(()), |dev_null| attach_at(&dev_null, &found))
 }
 
-fn freeze(place: &Place, at: &Path) -> io::Result<()> {
-    let Some(found) = place.find(at)? else {
+fn remount_read_only(rootfs: &ContainerRoot, at: &Path) -> io::Result<()> {
+    let Some(found) = rootfs.find(at)? else {
         return Ok(());
     };
-    let change = Change {
+    let change = MountChange {
         set: READ_ONLY,
-        all: true,
-        ..Change::default()
+        recursive: true,
+        ..MountChange::default()
     };
-    onto(&copy(&found, change)?, &found)
+    attach_at(&clone_tree(&found, change)?, &found)
 }
 
-/// Programs read there how much memory and how many processors they have.
-fn show_groups(place: &Place, at: &Path, groups: &[PathBuf]) -> io::Result<()> {
-    if groups.is_empty() || place.find(at)?.is_none() {
+/// Mounts the run's cgroups read-only, so that programs can discover their memory and CPU limits.
+fn mount_cgroups(rootfs: &ContainerRoot, at: &Path, groups: &[PathBuf]) -> io::Result<()> {
+    if groups.is_empty() || rootfs.find(at)?.is_none() {
         return Ok(());
     }
     let show = |group: &Path, at: &Path| {
-        let bind = Bind {
+        let bind = BindMount {
             read_only: true,
-            ..Bind::of(group)
+            ..BindMount::of(group)
         };
-        place::open(&bind, None)?.map_or(Ok(()), |opened| place.attach(at, &opened))
+        mount_points::open(&bind, None)?.map_or(Ok(()), |opened| rootfs.attach(at, &opened))
     };
     if let Some(unified) = groups
         .iter()
@@ -247,7 +268,7 @@ fn show_groups(place: &Place, at: &Path, groups: &[PathBuf]) -> io::Result<()> {
         return show(unified, at);
     }
     let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
-    place.mount(at, "tmpfs", flags, c"mode=755,size=64k")?;
+    rootfs.mount(at, "tmpfs", flags, c"mode=755,size=64k")?;
     for group in groups {
         let known = CONTROLLERS
             .iter()
@@ -259,7 +280,7 @@ fn show_groups(place: &Place, at: &Path, groups: &[PathBuf]) -> io::Result<()> {
     Ok(())
 }
 
-/// A file by which each controller of the first generation is known.
+/// A file that identifies each cgroup v1 controller.
 const CONTROLLERS: [(&str, &str); 4] = [
     ("memory.limit_in_bytes", "memory"),
     ("cpu.shares", "cpu"),
@@ -267,9 +288,9 @@ const CONTROLLERS: [(&str, &str); 4] = [
     ("pids.max", "pids"),
 ];
 
-/// Makes this folder the root of everything. The machine's root is mounted over it for a moment, so that no folder
-/// in the image has to be made for that.
-fn leave(root: &OwnedFd) -> io::Result<()> {
+/// Makes this directory the root with `pivot_root(".", ".")`. That briefly stacks the old root on
+/// top, so the image needs no directory for it.
+fn pivot_into(root: &OwnedFd) -> io::Result<()> {
     fchdir(root)?;
     pivot_root(".", ".")?;
     unmount(".", UnmountFlags::DETACH)?;

@@ -1,4 +1,4 @@
-//! Servers that answer, refuse, break off or are not there.
+//! Failover tests with servers that respond, reject, disconnect or are down.
 
 use std::convert::Infallible;
 use std::sync::Mutex;
@@ -7,33 +7,33 @@ use super::*;
 
 /// What a server does with a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
-    Answers(u16),
-    /// It takes the request, and the connection breaks.
+enum ServerBehavior {
+    Responses(u16),
+    /// Accepts the request, then drops the connection.
     Breaks,
-    /// Nobody listens.
+    /// Nothing listens on the port.
     Gone,
 }
 
-use Fate::{Answers, Breaks, Gone};
+use ServerBehavior::{Breaks, Gone, Responses};
 
-/// An address on which nobody listens.
+/// Returns an address on which nothing listens.
 fn nowhere() -> String {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     format!("http://{}", listener.local_addr().unwrap())
 }
 
-type Seen = Arc<Mutex<Vec<usize>>>;
+type ContactedServers = Arc<Mutex<Vec<usize>>>;
 
-/// A client for these servers, and the places of those that were asked.
-fn failover(servers: &[Fate]) -> (kube::Client, Seen) {
-    let seen = Seen::default();
+/// Returns a client for these servers and a log of the indexes of those that received a request.
+fn failover(servers: &[ServerBehavior]) -> (kube::Client, ContactedServers) {
+    let seen = ContactedServers::default();
     let servers = servers.iter().enumerate().map(|(place, server)| {
-        let way = Way {
+        let way = ServerEndpoint {
             config: kube::Config::new(nowhere().parse().unwrap()),
             proxy: None,
         };
-        let made = super::Server::new(way);
+        let made = super::LazyServerClient::new(way);
         let seen = Arc::clone(&seen);
         let note = move || seen.lock().unwrap().push(place);
         let client = match *server {
@@ -45,11 +45,11 @@ fn failover(servers: &[Fate]) -> (kube::Client, Seen) {
                 });
                 kube::Client::new(service, "default")
             }
-            Answers(code) => {
+            Responses(code) => {
                 let service = tower::service_fn(move |_: Request<Body>| {
                     note();
-                    let answer = Response::builder().status(code).body(Body::empty());
-                    std::future::ready(Ok::<_, Infallible>(answer.unwrap()))
+                    let response = Response::builder().status(code).body(Body::empty());
+                    std::future::ready(Ok::<_, Infallible>(response.unwrap()))
                 });
                 kube::Client::new(service, "default")
             }
@@ -71,66 +71,66 @@ fn request(method: &Method, media: &str) -> Request<Body> {
 }
 
 #[tokio::test]
-async fn the_next_server_is_asked_where_that_does_no_harm() {
+async fn fails_over_only_when_safe() {
     let (json, apply) = ("application/json", "application/apply-patch+yaml");
     let (get, post, patch) = (Method::GET, Method::POST, Method::PATCH);
-    // The method, the media type, the servers, the code of the answer if there is one, and who was asked.
-    for (method, media, servers, expected, asked) in [
+    // Columns: method, media type, servers, response code if any, servers contacted.
+    for (method, media, servers, expected, requested) in [
         (
             &get,
             json,
-            vec![Answers(200), Answers(200)],
+            vec![Responses(200), Responses(200)],
             Some(200),
             vec![0],
         ),
         (
             &get,
             json,
-            vec![Answers(404), Answers(200)],
+            vec![Responses(404), Responses(200)],
             Some(404),
             vec![0],
         ),
-        (&get, json, vec![Gone, Answers(200)], Some(200), vec![1]),
+        (&get, json, vec![Gone, Responses(200)], Some(200), vec![1]),
         (
             &get,
             json,
-            vec![Breaks, Answers(200)],
+            vec![Breaks, Responses(200)],
             Some(200),
             vec![0, 1],
         ),
-        (&post, json, vec![Gone, Answers(201)], Some(201), vec![1]),
+        (&post, json, vec![Gone, Responses(201)], Some(201), vec![1]),
         (
             &post,
             json,
-            vec![Answers(503), Answers(201)],
+            vec![Responses(503), Responses(201)],
             Some(201),
             vec![0, 1],
         ),
-        (&post, json, vec![Breaks, Answers(201)], None, vec![0]),
-        (&post, json, vec![Answers(503), Breaks], None, vec![0, 1]),
-        (&patch, json, vec![Breaks, Answers(200)], None, vec![0]),
+        (&post, json, vec![Breaks, Responses(201)], None, vec![0]),
+        (&post, json, vec![Responses(503), Breaks], None, vec![0, 1]),
+        (&patch, json, vec![Breaks, Responses(200)], None, vec![0]),
         (
             &patch,
             apply,
-            vec![Breaks, Answers(200)],
+            vec![Breaks, Responses(200)],
             Some(200),
             vec![0, 1],
         ),
-        (&get, json, vec![Answers(503), Gone], Some(503), vec![0]),
+        (&get, json, vec![Responses(503), Gone], Some(503), vec![0]),
         (&get, json, vec![Gone, Gone], None, vec![]),
     ] {
         let (client, seen) = failover(&servers);
-        let answer = client.send(request(method, media)).await;
-        let code = answer.ok().map(|answer| answer.status().as_u16());
+        let response = client.send(request(method, media)).await;
+        let code = response.ok().map(|response| response.status().as_u16());
         let case = format!("{method} {media} {servers:?}");
         assert_eq!(code, expected, "{case}");
-        assert_eq!(*seen.lock().unwrap(), asked, "{case}");
+        assert_eq!(*seen.lock().unwrap(), requested, "{case}");
     }
 }
 
 #[tokio::test]
-async fn the_server_that_answered_is_asked_first() {
-    let (client, seen) = failover(&[Breaks, Answers(200), Answers(200)]);
+async fn the_last_responding_server_is_tried_first() {
+    let (client, seen) = failover(&[Breaks, Responses(200), Responses(200)]);
     for _ in 0..2 {
         client.send(request(&Method::GET, "")).await.unwrap();
     }
@@ -145,7 +145,7 @@ async fn an_error_names_every_server_and_knows_what_was_sent() {
     ] {
         let (client, _) = failover(&servers);
         let error = client.send(request(&Method::POST, "")).await.unwrap_err();
-        let refused = Refused::from(error);
+        let refused = ApiRequestError::from(error);
         assert_eq!(refused.was_sent(), was_sent, "{servers:?}");
         let text = crate::chain(&refused);
         assert_eq!(text.matches("http://127.0.0.1:").count(), 2, "{text}");

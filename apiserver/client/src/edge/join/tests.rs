@@ -1,4 +1,5 @@
-//! Joining over real TLS: a server of the token's cluster, one of another, and none.
+//! Join tests over real TLS: a server of the token's cluster, a server of another cluster, and no
+//! server.
 
 use std::sync::Arc;
 
@@ -16,16 +17,16 @@ use tokio_rustls::TlsAcceptor;
 
 use super::*;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A server whose certificate carries `name`, and the hash of its authority. It answers requests to join
-/// with `code`, and stops with the test's runtime.
+/// Starts a server with a certificate for `name` and returns its URL and CA hash. It responds to
+/// join requests with `code` and stops with the test's runtime.
 async fn server(name: &str, code: u16) -> (String, String) {
-    let mut authority = CertificateParams::new(Vec::new()).unwrap();
-    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let authority_key = KeyPair::generate().unwrap();
-    let ca = authority.self_signed(&authority_key).unwrap();
-    let issuer = Issuer::new(authority, authority_key);
+    let mut ca_params = CertificateParams::new(Vec::new()).unwrap();
+    ca_params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let ca_key = KeyPair::generate().unwrap();
+    let ca = ca_params.self_signed(&ca_key).unwrap();
+    let issuer = Issuer::new(ca_params, ca_key);
     let key = KeyPair::generate().unwrap();
     let params = CertificateParams::new([name.to_owned()]).unwrap();
     let certificate = params.signed_by(&key, &issuer).unwrap();
@@ -45,7 +46,7 @@ async fn server(name: &str, code: u16) -> (String, String) {
             let Ok(stream) = acceptor.accept(stream).await else {
                 continue;
             };
-            let service = service_fn(move |request| answer(request, code));
+            let service = service_fn(move |request| respond(request, code));
             let _client_left = served::Builder::new()
                 .serve_connection(TokioIo::new(stream), service)
                 .await;
@@ -58,18 +59,18 @@ async fn server(name: &str, code: u16) -> (String, String) {
     (url, hash)
 }
 
-/// Answers with what it was asked as the certificate.
-async fn answer(
+/// Echoes the request back as the certificate.
+async fn respond(
     request: Request<Incoming>,
     code: u16,
 ) -> Result<http::Response<Full<Bytes>>, hyper::Error> {
     let token = request.headers()[header::AUTHORIZATION].to_str().unwrap();
     assert!(token.starts_with("Bearer stoa."), "{token}");
     let body = request.into_body().collect().await?.to_bytes();
-    let asked: JoinRequest = serde_json::from_slice(&body).unwrap();
+    let request: JoinRequest = serde_json::from_slice(&body).unwrap();
     let text = if code == 200 {
         let response = JoinResponse {
-            certificate: asked.csr,
+            certificate: request.csr,
             ..JoinResponse::default()
         };
         serde_json::to_string(&response).unwrap()
@@ -85,41 +86,44 @@ fn token(role: &str, ca_hash: &str) -> String {
     format!("stoa.{role}.4000000000.0123456789abcdef.{mac}.{ca_hash}\n")
 }
 
-async fn ask(url: &str, token: &str) -> Result<JoinResponse, JoinError> {
+async fn try_join(url: &str, token: &str) -> Result<JoinResponse, JoinError> {
     let request = JoinRequest {
         role: "agent".into(),
         csr: "a request".into(),
         ..JoinRequest::default()
     };
-    join(url, token, &request, PATIENCE).await
+    join(url, token, &request, TIMEOUT).await
 }
 
 #[tokio::test]
 async fn the_token_says_whom_to_trust() {
     let (url, hash) = server("stoa-server", 200).await;
-    let issued = ask(&url, &token("agent", &hash)).await.unwrap();
+    let issued = try_join(&url, &token("agent", &hash)).await.unwrap();
     assert_eq!(issued.certificate, "a request");
-    let other = ask(&url, &token("agent", &"0".repeat(64))).await;
+    let other = try_join(&url, &token("agent", &"0".repeat(64))).await;
     let error = other.unwrap_err();
     assert!(
-        error.is_passing() && error.to_string().contains("certificate"),
+        error.is_transient() && error.to_string().contains("certificate"),
         "{error}"
     );
-    // A certificate of the cluster that is no server's.
+    // A certificate from the cluster CA that is not a server certificate.
     let (url, hash) = server("stoa-agent", 200).await;
-    let error = ask(&url, &token("agent", &hash)).await.unwrap_err();
+    let error = try_join(&url, &token("agent", &hash)).await.unwrap_err();
     assert!(error.to_string().contains("not valid for name"), "{error}");
 }
 
 #[tokio::test]
-async fn a_refusal_is_told_from_a_server_in_trouble() {
+async fn a_rejection_differs_from_a_server_error() {
     let (url, hash) = server("stoa-server", 403).await;
-    let error = ask(&url, &token("agent", &hash)).await.unwrap_err();
-    assert!(!error.is_passing());
-    assert_eq!(error.to_string(), "the server refuses: not you");
+    let error = try_join(&url, &token("agent", &hash)).await.unwrap_err();
+    assert!(!error.is_transient());
+    assert_eq!(
+        error.to_string(),
+        "the server rejected the request: not you"
+    );
     let (url, hash) = server("stoa-server", 503).await;
-    let error = ask(&url, &token("agent", &hash)).await.unwrap_err();
-    assert!(error.is_passing());
+    let error = try_join(&url, &token("agent", &hash)).await.unwrap_err();
+    assert!(error.is_transient());
     assert_eq!(error.to_string(), format!("{url}: not you"));
 }
 
@@ -133,13 +137,13 @@ fn the_address_is_that_of_the_url() {
         ("https://[::1]:7443", "[::1]:7443"),
         ("https://[::1]", "[::1]:443"),
     ] {
-        assert_eq!(authority(server), expected);
+        assert_eq!(server_host_port(server), expected);
     }
 }
 
 #[tokio::test]
 async fn a_token_of_the_other_role_is_sent_nowhere() {
-    let error = ask("https://127.0.0.1:1", &token("server", &"0".repeat(64))).await;
-    let text = "the join token is one for servers; an agent joins with one for agents";
+    let error = try_join("https://127.0.0.1:1", &token("server", &"0".repeat(64))).await;
+    let text = "this is a server join token; an agent needs an agent join token";
     assert_eq!(error.unwrap_err().to_string(), text);
 }

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::line::Wire;
+use super::connection::ProxyStream;
 use crate::proxy::Proxy;
 
 const VERSION: u8 = 5;
@@ -15,7 +15,7 @@ const CONNECT: u8 = 1;
 
 /// Asks for a way to the server. What is returned is the proxy's refusal.
 pub(super) async fn open(
-    wire: &mut Wire,
+    wire: &mut ProxyStream,
     proxy: &Proxy,
     host: &str,
     port: u16,
@@ -48,7 +48,7 @@ pub(super) async fn open(
 }
 
 /// Agrees on how the client shows who it is, and does so.
-async fn enter(wire: &mut Wire, credentials: Option<&str>) -> io::Result<Option<String>> {
+async fn enter(wire: &mut ProxyStream, credentials: Option<&str>) -> io::Result<Option<String>> {
     let offered: &[u8] = match credentials {
         Some(_) => &[VERSION, 2, OPEN, PASSWORD],
         None => &[VERSION, 1, OPEN],
@@ -65,7 +65,7 @@ async fn enter(wire: &mut Wire, credentials: Option<&str>) -> io::Result<Option<
     }
 }
 
-async fn identify(wire: &mut Wire, credentials: &str) -> io::Result<Option<String>> {
+async fn identify(wire: &mut ProxyStream, credentials: &str) -> io::Result<Option<String>> {
     let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
     let mut message = vec![1];
     for word in [user, password] {
@@ -77,9 +77,9 @@ async fn identify(wire: &mut Wire, credentials: &str) -> io::Result<Option<Strin
     }
     wire.write_all(&message).await?;
     wire.flush().await?;
-    let mut answer = [0; 2];
-    wire.read_exact(&mut answer).await?;
-    Ok((answer[1] != 0).then(|| "wrong user or password".to_owned()))
+    let mut response = [0; 2];
+    wire.read_exact(&mut response).await?;
+    Ok((response[1] != 0).then(|| "wrong user or password".to_owned()))
 }
 
 /// The request; none for a name that does not fit.

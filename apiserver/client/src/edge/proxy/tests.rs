@@ -1,4 +1,4 @@
-//! Small real proxies on loopback, and a server whose name only they know.
+//! Tests with real proxies on loopback and a server name that only they can resolve.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -20,13 +20,14 @@ use tokio_rustls::TlsAcceptor;
 use super::*;
 use crate::chain;
 
-/// `u:p`, which every proxy here asks for.
+/// `u:p`, which all test proxies require.
 const CREDENTIALS: &str = "Basic dTpw";
 
-/// The addresses that a proxy was asked for.
-type Asked = Arc<Mutex<Vec<String>>>;
+/// The target addresses that a proxy received.
+type ProxyTargets = Arc<Mutex<Vec<String>>>;
 
-/// A certificate of the server and of the proxy, and what a client trusts to know it.
+/// Returns a TLS acceptor for the server and the proxy, and the certificate that clients must
+/// trust.
 fn identity() -> (TlsAcceptor, Vec<u8>) {
     let key = KeyPair::generate().unwrap();
     let names = ["cluster.test", "127.0.0.1"].map(str::to_owned);
@@ -43,7 +44,7 @@ fn identity() -> (TlsAcceptor, Vec<u8>) {
     (TlsAcceptor::from(Arc::new(config)), trusted)
 }
 
-async fn accept(listener: &TcpListener, tls: Option<&TlsAcceptor>) -> io::Result<Wire> {
+async fn accept(listener: &TcpListener, tls: Option<&TlsAcceptor>) -> io::Result<ProxyStream> {
     let (stream, _) = listener.accept().await?;
     Ok(match tls {
         None => Box::new(stream),
@@ -51,13 +52,13 @@ async fn accept(listener: &TcpListener, tls: Option<&TlsAcceptor>) -> io::Result
     })
 }
 
-/// Starts a server that answers with the host it was asked for.
+/// Starts a server that echoes the requested host.
 async fn server(tls: Option<TlsAcceptor>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
         while let Ok(wire) = accept(&listener, tls.as_ref()).await {
-            let service = service_fn(answer);
+            let service = service_fn(respond);
             let serve = served::Builder::new().serve_connection(TokioIo::new(wire), service);
             tokio::spawn(serve);
         }
@@ -65,36 +66,36 @@ async fn server(tls: Option<TlsAcceptor>) -> SocketAddr {
     address
 }
 
-async fn answer(request: Request<Incoming>) -> Result<Response<String>, Infallible> {
+async fn respond(request: Request<Incoming>) -> Result<Response<String>, Infallible> {
     let host = request.headers()[http::header::HOST].to_str().unwrap();
     Ok(Response::new(host.to_owned()))
 }
 
-/// Starts a proxy that leads to `server`, whatever name it is asked for.
+/// Starts a proxy that connects to `server` regardless of the requested name.
 async fn proxy(
-    protocol: Protocol,
+    protocol: ProxyProtocol,
     tls: Option<TlsAcceptor>,
     server: SocketAddr,
-    asked: Asked,
+    request: ProxyTargets,
 ) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
         while let Ok(wire) = accept(&listener, tls.as_ref()).await {
-            tokio::spawn(relay(wire, protocol, server, Arc::clone(&asked)));
+            tokio::spawn(relay(wire, protocol, server, Arc::clone(&request)));
         }
     });
     address
 }
 
 async fn relay(
-    mut client: Wire,
-    protocol: Protocol,
+    mut client: ProxyStream,
+    protocol: ProxyProtocol,
     server: SocketAddr,
-    asked: Asked,
+    request: ProxyTargets,
 ) -> io::Result<()> {
     let mut upstream = TcpStream::connect(server).await?;
-    let target = if protocol == Protocol::Socks {
+    let target = if protocol == ProxyProtocol::Socks {
         socks(&mut client).await?
     } else {
         let mut head = Vec::new();
@@ -112,19 +113,19 @@ async fn relay(
         }
         text.split(' ').nth(1).unwrap_or_default().to_owned()
     };
-    asked.lock().unwrap().push(target);
+    request.lock().unwrap().push(target);
     copy_bidirectional(&mut client, &mut upstream).await?;
     Ok(())
 }
 
-async fn word(client: &mut Wire) -> io::Result<String> {
+async fn word(client: &mut ProxyStream) -> io::Result<String> {
     let mut text = vec![0; usize::from(client.read_u8().await?)];
     client.read_exact(&mut text).await?;
     Ok(String::from_utf8_lossy(&text).into_owned())
 }
 
 /// The server's side of SOCKS 5.
-async fn socks(client: &mut Wire) -> io::Result<String> {
+async fn socks(client: &mut ProxyStream) -> io::Result<String> {
     assert_eq!(client.read_u8().await?, 5);
     let methods = word(client).await?;
     assert_eq!(methods, "\0\u{2}");
@@ -141,7 +142,7 @@ async fn socks(client: &mut Wire) -> io::Result<String> {
     Ok(format!("{host}:{port}"))
 }
 
-async fn ask(scheme: &str, proxy: &str, trusted: &[u8]) -> Result<String, kube::Error> {
+async fn fetch(scheme: &str, proxy: &str, trusted: &[u8]) -> Result<String, kube::Error> {
     let url = format!("{scheme}://cluster.test:7443");
     let mut config = kube::Config::new(url.parse().unwrap());
     config.root_cert = Some(vec![trusted.to_vec()]);
@@ -157,23 +158,23 @@ async fn every_kind_of_proxy_leads_to_every_kind_of_server() {
     for scheme in ["http", "https"] {
         let server = server((scheme == "https").then(|| acceptor.clone())).await;
         for (protocol, spoken) in [
-            (Protocol::Http, "http"),
-            (Protocol::Https, "https"),
-            (Protocol::Socks, "socks5"),
+            (ProxyProtocol::Http, "http"),
+            (ProxyProtocol::Https, "https"),
+            (ProxyProtocol::Socks, "socks5"),
         ] {
-            let asked = Asked::default();
-            let tls = (protocol == Protocol::Https).then(|| acceptor.clone());
-            let address = proxy(protocol, tls, server, Arc::clone(&asked)).await;
+            let request = ProxyTargets::default();
+            let tls = (protocol == ProxyProtocol::Https).then(|| acceptor.clone());
+            let address = proxy(protocol, tls, server, Arc::clone(&request)).await;
             let url = format!("{spoken}://u:p@{address}");
-            let answer = ask(scheme, &url, &trusted).await;
-            assert_eq!(answer.unwrap(), "cluster.test:7443", "{scheme} by {url}");
-            let forwards = scheme == "http" && protocol != Protocol::Socks;
+            let response = fetch(scheme, &url, &trusted).await;
+            assert_eq!(response.unwrap(), "cluster.test:7443", "{scheme} by {url}");
+            let forwards = scheme == "http" && protocol != ProxyProtocol::Socks;
             let target = if forwards {
                 "http://cluster.test:7443/version"
             } else {
                 "cluster.test:7443"
             };
-            assert_eq!(*asked.lock().unwrap(), [target], "{scheme} by {url}");
+            assert_eq!(*request.lock().unwrap(), [target], "{scheme} by {url}");
         }
     }
 }
@@ -182,7 +183,7 @@ async fn every_kind_of_proxy_leads_to_every_kind_of_server() {
 async fn a_proxy_that_opens_no_way_is_named() {
     let (acceptor, trusted) = identity();
     let server = server(Some(acceptor)).await;
-    let address = proxy(Protocol::Http, None, server, Asked::default()).await;
+    let address = proxy(ProxyProtocol::Http, None, server, ProxyTargets::default()).await;
     let nobody = "127.0.0.1:1";
     for (url, said) in [
         (
@@ -194,11 +195,11 @@ async fn a_proxy_that_opens_no_way_is_named() {
             format!("the proxy socks5://{nobody} is out of reach: "),
         ),
     ] {
-        let error = ask("https", &url, &trusted).await.unwrap_err();
+        let error = fetch("https", &url, &trusted).await.unwrap_err();
         let text = chain(&error);
         assert!(text.contains(&said), "{text}");
         assert!(!text.contains("secret"), "{text}");
-        assert!(!crate::Refused::from(error).was_sent(), "{url}");
+        assert!(!crate::ApiRequestError::from(error).was_sent(), "{url}");
     }
 }
 
@@ -211,7 +212,7 @@ async fn a_proxy_that_is_silent_is_not_waited_for() {
     config.root_cert = Some(vec![identity().1]);
     let proxy = Proxy::parse(&format!("http://{address}")).unwrap();
     let request = Request::get("/").body(Vec::new()).unwrap();
-    let answer = client(config, proxy).unwrap().request_text(request).await;
-    let text = chain(&answer.unwrap_err());
-    assert!(text.contains("opened no way"), "{text}");
+    let response = client(config, proxy).unwrap().request_text(request).await;
+    let text = chain(&response.unwrap_err());
+    assert!(text.contains("did not connect"), "{text}");
 }

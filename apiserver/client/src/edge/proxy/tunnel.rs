@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use http::HeaderValue;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::line::Wire;
+use super::connection::ProxyStream;
 use crate::proxy::Proxy;
 
 /// Longest head of an answer.
@@ -23,7 +23,7 @@ pub(super) fn authorization(proxy: &Proxy) -> Option<HeaderValue> {
 
 /// Asks for a way to the server. What is returned is the proxy's refusal.
 pub(super) async fn open(
-    wire: &mut Wire,
+    wire: &mut ProxyStream,
     proxy: &Proxy,
     host: &str,
     port: u16,

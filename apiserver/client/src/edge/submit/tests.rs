@@ -1,4 +1,4 @@
-//! Transactions against a server that answers by a script.
+//! Transaction tests against a scripted server.
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
@@ -12,15 +12,15 @@ use crate::transaction::PATH;
 
 /// What a server does with one attempt.
 #[derive(Clone, Copy, Debug)]
-enum Answer {
+enum ScriptedReply {
     Applied,
     Status(u16),
-    /// The answer breaks off in its middle.
+    /// The response is cut off halfway.
     Torn,
 }
 
-/// A server that answers by a script, and keeps what it was sent.
-fn server(script: &[Answer]) -> (kube::Client, Arc<Mutex<Vec<Value>>>) {
+/// Returns a client for a scripted server, and the requests that the server received.
+fn server(script: &[ScriptedReply]) -> (kube::Client, Arc<Mutex<Vec<Value>>>) {
     let seen = Arc::new(Mutex::new(Vec::new()));
     let (kept, script) = (Arc::clone(&seen), script.to_vec());
     let service = tower::service_fn(move |request: Request<Body>| {
@@ -33,9 +33,9 @@ fn server(script: &[Answer]) -> (kube::Client, Arc<Mutex<Vec<Value>>>) {
             let result = r#"{"apiVersion":"stoa.dev/v1","kind":"TransactionResult","revision":"7",
                 "results":[]}"#;
             let (code, text) = match script[kept.len() - 1] {
-                Answer::Applied => (200, result.to_owned()),
-                Answer::Status(code) => (code, json!({"message": "no"}).to_string()),
-                Answer::Torn => (200, result[..40].to_owned()),
+                ScriptedReply::Applied => (200, result.to_owned()),
+                ScriptedReply::Status(code) => (code, json!({"message": "no"}).to_string()),
+                ScriptedReply::Torn => (200, result[..40].to_owned()),
             };
             let body = Body::from(text.into_bytes());
             Ok::<_, Infallible>(Response::builder().status(code).body(body).unwrap())
@@ -44,7 +44,10 @@ fn server(script: &[Answer]) -> (kube::Client, Arc<Mutex<Vec<Value>>>) {
     (kube::Client::new(service, "default"), seen)
 }
 
-async fn send(script: &[Answer], go_on: impl Fn(&Doubt) -> bool + Send) -> (Outcome, Vec<Value>) {
+async fn send(
+    script: &[ScriptedReply],
+    go_on: impl Fn(&UnresolvedTransaction) -> bool + Send,
+) -> (TransactionOutcome, Vec<Value>) {
     let (client, seen) = server(script);
     let transaction = Transaction::default();
     let outcome = submit(&client, PATH, transaction, Backoff::steady(1), go_on).await;
@@ -53,15 +56,15 @@ async fn send(script: &[Answer], go_on: impl Fn(&Doubt) -> bool + Send) -> (Outc
 }
 
 #[tokio::test]
-async fn a_lost_answer_is_asked_for_again_under_the_same_id() {
+async fn a_lost_response_is_retried_with_the_same_id() {
     let script = [
-        Answer::Status(503),
-        Answer::Torn,
-        Answer::Status(504),
-        Answer::Applied,
+        ScriptedReply::Status(503),
+        ScriptedReply::Torn,
+        ScriptedReply::Status(504),
+        ScriptedReply::Applied,
     ];
     let (outcome, seen) = send(&script, |_| true).await;
-    assert!(matches!(outcome, Outcome::Applied(result) if result.revision == "7"));
+    assert!(matches!(outcome, TransactionOutcome::Applied(result) if result.revision == "7"));
     assert_eq!(seen.len(), 4);
     assert_eq!(seen[0]["requestId"].as_str().unwrap().len(), 36);
     assert!(seen.iter().all(|body| *body == seen[0]));
@@ -69,23 +72,27 @@ async fn a_lost_answer_is_asked_for_again_under_the_same_id() {
 
 #[tokio::test]
 async fn a_judgement_ends_it() {
-    let (outcome, seen) = send(&[Answer::Status(504), Answer::Status(409)], |_| true).await;
-    assert!(matches!(outcome, Outcome::Refused(denial) if denial.code == 409));
+    let (outcome, seen) = send(
+        &[ScriptedReply::Status(504), ScriptedReply::Status(409)],
+        |_| true,
+    )
+    .await;
+    assert!(matches!(outcome, TransactionOutcome::Refused(failure) if failure.code == 409));
     assert_eq!(seen.len(), 2);
 }
 
 #[tokio::test]
 async fn the_sender_says_when_it_gives_up() {
     let script = [
-        Answer::Status(503),
-        Answer::Status(504),
-        Answer::Status(503),
+        ScriptedReply::Status(503),
+        ScriptedReply::Status(504),
+        ScriptedReply::Status(503),
     ];
-    let (outcome, seen) = send(&script, |doubt| doubt.answers < 3).await;
-    let Outcome::Open(doubt) = outcome else {
+    let (outcome, seen) = send(&script, |doubt| doubt.responses < 3).await;
+    let TransactionOutcome::Unknown(doubt) = outcome else {
         panic!("{outcome:?}");
     };
-    assert_eq!((doubt.answers, doubt.may_be_written), (3, true));
+    assert_eq!((doubt.responses, doubt.may_be_written), (3, true));
     assert_eq!(seen.len(), 3);
 }
 
@@ -93,17 +100,17 @@ async fn the_sender_says_when_it_gives_up() {
 async fn what_reached_no_server_is_not_in_doubt() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("https://{}", listener.local_addr().unwrap());
-    // From here on nothing listens there.
+    // Nothing listens on the port from here on.
     drop(listener);
     let tls = crate::pin::by_hash("").unwrap();
-    let client = crate::connect(tls, crate::Servers::new("a1", &[url]));
+    let client = crate::connect(tls, crate::SharedServerList::new("a1", &[url]));
     let transaction = Transaction::default();
     let outcome = submit(&client, PATH, transaction, Backoff::steady(1), |_| false).await;
-    let Outcome::Open(doubt) = outcome else {
+    let TransactionOutcome::Unknown(doubt) = outcome else {
         panic!("{outcome:?}");
     };
     assert_eq!(
-        (doubt.answers, doubt.may_be_written),
+        (doubt.responses, doubt.may_be_written),
         (0, false),
         "{doubt:?}"
     );

@@ -1,31 +1,37 @@
-//! Agents that get no new tasks, are emptied, or are gone.
+//! Deactivating, reactivating and draining agents, and marking them gone.
 
-use manifests::bundle::{Operation, Verb};
+use manifests::bundle::{TransactionOperation, TransactionVerb};
 use manifests::duration::Span;
 use manifests::kinds::{Agent, Task};
 use manifests::lifecycle::TaskState;
 use serde_json::{Value, json};
 
 use super::operation;
-use crate::operator::board::Board;
+use crate::operator::error::OperatorError;
 use crate::operator::message::DRAIN;
-use crate::operator::refusal::Refusal;
-use crate::operator::tally::Tally;
+use crate::operator::snapshot::OperatorSnapshot;
+use crate::operator::totals::SnapshotTotals;
 
-/// How long a task without a `killPolicy` is given to stop.
+/// Default grace period of a task without a `killPolicy`.
 const GRACE: Span = Span::from_secs(3);
 
 /// `DEACTIVATE_AGENT`: no new tasks are placed there.
-pub(crate) fn deactivate(board: &Board, name: &str) -> Result<Operation, Refusal> {
-    known(board, name)?;
+pub(crate) fn deactivate(
+    snapshot: &OperatorSnapshot,
+    name: &str,
+) -> Result<TransactionOperation, OperatorError> {
+    known(snapshot, name)?;
     Ok(patch(name, json!({"spec": {"unschedulable": true}})))
 }
 
 /// `REACTIVATE_AGENT`.
-pub(crate) fn reactivate(board: &Board, name: &str) -> Result<Operation, Refusal> {
-    let agent = known(board, name)?;
+pub(crate) fn reactivate(
+    snapshot: &OperatorSnapshot,
+    name: &str,
+) -> Result<TransactionOperation, OperatorError> {
+    let agent = known(snapshot, name)?;
     if !agent.spec.unschedulable {
-        return Err(Refusal::bad("Agent is not deactivated"));
+        return Err(OperatorError::bad_request("Agent is not deactivated"));
     }
     let drains = agent
         .metadata
@@ -33,28 +39,30 @@ pub(crate) fn reactivate(board: &Board, name: &str) -> Result<Operation, Refusal
         .iter()
         .flatten()
         .any(|(key, _)| key == DRAIN);
-    let tally = Tally::of(board);
-    let busy = tally.agents.get(name).is_some_and(|sum| sum.is_busy());
+    let totals = SnapshotTotals::of(snapshot);
+    let busy = totals.agents.get(name).is_some_and(|sum| sum.is_busy());
     if drains && busy {
-        return Err(Refusal::bad("Agent is still in the DRAINING state"));
+        return Err(OperatorError::bad_request(
+            "Agent is still in the DRAINING state",
+        ));
     }
     let annotations = json!({DRAIN: null});
     let body = json!({"metadata": {"annotations": annotations}, "spec": {"unschedulable": false, "drain": null}});
     Ok(patch(name, body))
 }
 
-/// What `DRAIN_AGENT` asks for.
+/// The parameters of `DRAIN_AGENT`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Drain {
-    /// Tasks get at most this long to stop.
+pub(crate) struct DrainAgentCall {
+    /// Upper bound on the tasks' grace period.
     pub(crate) grace: Option<Span>,
 }
 
-impl Drain {
-    /// Reads the call.
-    pub(crate) fn read(body: &Value) -> Result<Self, Refusal> {
+impl DrainAgentCall {
+    /// Parses the call.
+    pub(crate) fn read(body: &Value) -> Result<Self, OperatorError> {
         if body["mark_gone"] == true {
-            return Err(Refusal::bad(
+            return Err(OperatorError::bad_request(
                 "'mark_gone' is not supported: call MARK_AGENT_GONE once the agent is drained",
             ));
         }
@@ -70,7 +78,9 @@ impl Drain {
         }
         let ms: f64 = parts.into_iter().flatten().sum();
         if !(0.0..=1.0e15).contains(&ms) {
-            return Err(Refusal::bad("'max_grace_period' must not be negative"));
+            return Err(OperatorError::bad_request(
+                "'max_grace_period' must not be negative",
+            ));
         }
         #[expect(
             clippy::cast_possible_truncation,
@@ -83,16 +93,20 @@ impl Drain {
         })
     }
 
-    /// The first write: no new tasks are placed there, and everybody sees why.
-    pub(crate) fn begin(self, board: &Board, name: &str) -> Result<Operation, Refusal> {
-        known(board, name)?;
+    /// Returns the first write, which cordons the agent and records the reason.
+    pub(crate) fn start(
+        self,
+        snapshot: &OperatorSnapshot,
+        name: &str,
+    ) -> Result<TransactionOperation, OperatorError> {
+        known(snapshot, name)?;
         let mut config = json!({"mark_gone": false});
         if let Some(grace) = self.grace {
             let nanoseconds = grace.ms().saturating_mul(1_000_000);
             config["max_grace_period"] = json!({"nanoseconds": nanoseconds});
         }
         let annotations = json!({DRAIN: config.to_string()});
-        // The controllers move the tasks that are not of a Mesos framework.
+        // The controllers move the tasks that do not belong to a Mesos framework.
         let drain =
             json!({"since": null, "deadline": null, "afterwards": null, "reason": "DRAIN_AGENT"});
         let spec = json!({"unschedulable": true, "drain": drain});
@@ -100,9 +114,9 @@ impl Drain {
         Ok(patch(name, body))
     }
 
-    /// Asks a task to stop. None for one that stops already, and for those that are not of a Mesos framework:
-    /// nobody would start them elsewhere.
-    pub(crate) fn stop(self, task: &Task) -> Option<Operation> {
+    /// Returns the write that kills a task. Returns `None` if it is already stopping, or does not
+    /// belong to a Mesos framework: nothing would restart it elsewhere.
+    pub(crate) fn stop(self, task: &Task) -> Option<TransactionOperation> {
         let state = task
             .status
             .as_ref()
@@ -129,7 +143,7 @@ impl Drain {
         let namespace = task.metadata.namespace.as_deref()?;
         let name = task.metadata.name.as_deref()?;
         Some(operation(
-            Verb::Patch,
+            TransactionVerb::Patch,
             "tasks",
             (namespace, name),
             json!({"spec": spec}),
@@ -137,35 +151,35 @@ impl Drain {
     }
 }
 
-/// What `MARK_AGENT_GONE` does.
+/// The effect of `MARK_AGENT_GONE`.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Gone {
-    /// The agent was removed before.
+pub(crate) enum MarkGonePlan {
+    /// The agent was already removed.
     Already,
-    /// Its tasks become `GoneByOperator`.
-    Remove(Operation),
+    /// Deletes the agent. Its tasks become `GoneByOperator`.
+    Remove(TransactionOperation),
 }
 
 /// `MARK_AGENT_GONE`.
-pub(crate) fn gone(board: &Board, name: &str) -> Result<Gone, Refusal> {
-    if board.agent(name).is_some() {
-        let remove = operation(Verb::Delete, "agents", ("", name), Value::Null);
-        return Ok(Gone::Remove(remove));
+pub(crate) fn gone(snapshot: &OperatorSnapshot, name: &str) -> Result<MarkGonePlan, OperatorError> {
+    if snapshot.agent(name).is_some() {
+        let remove = operation(TransactionVerb::Delete, "agents", ("", name), Value::Null);
+        return Ok(MarkGonePlan::Remove(remove));
     }
-    let mut tasks = board.tasks.values();
-    if tasks.any(|card| card.agent == name && card.state == TaskState::GoneByOperator) {
-        return Ok(Gone::Already);
+    let mut tasks = snapshot.tasks.values();
+    if tasks.any(|summary| summary.agent == name && summary.state == TaskState::GoneByOperator) {
+        return Ok(MarkGonePlan::Already);
     }
     let message = format!("Agent '{name}' not found");
-    Err(Refusal::new(http::StatusCode::NOT_FOUND, message))
+    Err(OperatorError::new(http::StatusCode::NOT_FOUND, message))
 }
 
-fn known<'a>(board: &'a Board, name: &str) -> Result<&'a Agent, Refusal> {
-    board
+fn known<'a>(snapshot: &'a OperatorSnapshot, name: &str) -> Result<&'a Agent, OperatorError> {
+    snapshot
         .agent(name)
-        .ok_or_else(|| Refusal::bad("Unknown agent"))
+        .ok_or_else(|| OperatorError::bad_request("Unknown agent"))
 }
 
-fn patch(name: &str, body: Value) -> Operation {
-    operation(Verb::Patch, "agents", ("", name), body)
+fn patch(name: &str, body: Value) -> TransactionOperation {
+    operation(TransactionVerb::Patch, "agents", ("", name), body)
 }

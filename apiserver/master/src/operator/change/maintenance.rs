@@ -1,72 +1,72 @@
-//! The maintenance schedule: when machines are away. Each agent has its own windows (`spec.maintenance`), and the
-//! controllers drain it when one begins.
+//! The Mesos maintenance schedule. Each agent has its own windows (`spec.maintenance`), and the
+//! controllers drain it when one starts.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use manifests::bundle::{Operation, Verb};
+use manifests::bundle::{TransactionOperation, TransactionVerb};
 use manifests::kinds::{Agent, Maintenance};
 use mesos::offer::unavailability;
 use serde_json::{Map, Value, json};
 
 use super::operation;
-use crate::operator::board::Board;
-use crate::operator::message::place;
-use crate::operator::refusal::Refusal;
+use crate::operator::error::OperatorError;
+use crate::operator::message::host_and_port;
+use crate::operator::snapshot::OperatorSnapshot;
 
 /// `maintenance::Schedule`.
-pub(crate) fn schedule(board: &Board) -> Value {
+pub(crate) fn schedule(snapshot: &OperatorSnapshot) -> Value {
     let mut windows = Vec::new();
-    for ((_, name), agent) in board.agents.iter() {
+    for ((_, name), agent) in snapshot.agents.iter() {
         let own = agent.spec.maintenance.iter();
         windows.extend(own.map(|window| {
             json!({
-                "machine_ids": [machine(name, agent)], "unavailability": unavailability(window),
+                "machine_ids": [target_id(name, agent)], "unavailability": unavailability(window),
             })
         }));
     }
     present([("windows", windows)])
 }
 
-/// `maintenance::ClusterStatus`: machines are down from the beginning of a window on, and draining before.
-pub(crate) fn status(board: &Board, now: Timestamp) -> Value {
+/// `maintenance::ClusterStatus`: a host is draining until its window starts, and down from then on.
+pub(crate) fn status(snapshot: &OperatorSnapshot, now: Timestamp) -> Value {
     let (mut draining, mut down) = (Vec::new(), Vec::new());
-    for ((_, name), agent) in board.agents.iter() {
+    for ((_, name), agent) in snapshot.agents.iter() {
         let windows = &agent.spec.maintenance;
         let mut ahead = windows.iter().filter(|one| !is_over(one, now)).peekable();
         let is_scheduled = ahead.peek().is_some();
-        if ahead.any(|window| has_begun(window, now)) {
-            down.push(machine(name, agent));
+        if ahead.any(|window| has_started(window, now)) {
+            down.push(target_id(name, agent));
         } else if is_scheduled {
-            draining.push(json!({"id": machine(name, agent)}));
+            draining.push(json!({"id": target_id(name, agent)}));
         }
     }
     present([("draining_machines", draining), ("down_machines", down)])
 }
 
-/// `UPDATE_MAINTENANCE_SCHEDULE`: this schedule takes the place of the present one. A machine that is down stays so.
+/// `UPDATE_MAINTENANCE_SCHEDULE`: replaces the current schedule. A host that is down stays down.
 pub(crate) fn update(
-    board: &Board,
+    snapshot: &OperatorSnapshot,
     schedule: &Value,
     now: Timestamp,
-) -> Result<Vec<Operation>, Refusal> {
-    let machines = Machines::of(board);
+) -> Result<Vec<TransactionOperation>, OperatorError> {
+    let targets = MaintenanceTargets::of(snapshot);
     let mut wanted: BTreeMap<&str, Vec<Maintenance>> = BTreeMap::new();
     for window in schedule["windows"].as_array().into_iter().flatten() {
         let times = read(&window["unavailability"])?;
-        for name in machines.named(&window["machine_ids"])?.into_keys() {
+        for name in targets.named(&window["machine_ids"])?.into_keys() {
             wanted.entry(name).or_default().push(times.clone());
         }
     }
     let mut changes = Vec::new();
-    for ((_, name), agent) in board.agents.iter() {
+    for ((_, name), agent) in snapshot.agents.iter() {
         let mut windows = wanted.remove(name.as_str()).unwrap_or_default();
         let mut present = agent.spec.maintenance.iter();
-        if let Some(down) = present.find(|one| one.until.is_none() && has_begun(one, now)) {
+        if let Some(down) = present.find(|one| one.until.is_none() && has_started(one, now)) {
             let Some(next) = next(&mut windows, now) else {
-                return Err(Refusal::bad(format!(
+                return Err(OperatorError::bad_request(format!(
                     "Machine '{name}' is down and cannot be removed from the schedule: \
                      STOP_MAINTENANCE brings it up"
                 )));
@@ -80,22 +80,22 @@ pub(crate) fn update(
     Ok(changes)
 }
 
-/// `START_MAINTENANCE`: the next window of each machine begins now, and lasts until `STOP_MAINTENANCE`. How long it was
-/// to be was a guess, and the machine may still be in pieces by then.
+/// `START_MAINTENANCE`: starts each host's next window now and keeps it open until
+/// `STOP_MAINTENANCE`. The scheduled duration was only an estimate, and the work may take longer.
 pub(crate) fn start(
-    board: &Board,
+    snapshot: &OperatorSnapshot,
     body: &Value,
     now: Timestamp,
-) -> Result<Vec<Operation>, Refusal> {
+) -> Result<Vec<TransactionOperation>, OperatorError> {
     let mut changes = Vec::new();
-    for (name, agent) in Machines::of(board).named(machines(body))? {
+    for (name, agent) in MaintenanceTargets::of(snapshot).named(target_ids(body))? {
         let mut windows = agent.spec.maintenance.clone();
         let Some(next) = next(&mut windows, now) else {
-            return Err(Refusal::bad(format!(
+            return Err(OperatorError::bad_request(format!(
                 "Machine '{name}' is not part of a maintenance schedule"
             )));
         };
-        if !has_begun(next, now) {
+        if !has_started(next, now) {
             next.from = Some(Time(now));
         }
         next.until = None;
@@ -106,15 +106,19 @@ pub(crate) fn start(
     Ok(changes)
 }
 
-/// `STOP_MAINTENANCE`: the machines are back.
-pub(crate) fn stop(board: &Board, body: &Value, now: Timestamp) -> Result<Vec<Operation>, Refusal> {
+/// `STOP_MAINTENANCE`: brings the hosts back up.
+pub(crate) fn stop(
+    snapshot: &OperatorSnapshot,
+    body: &Value,
+    now: Timestamp,
+) -> Result<Vec<TransactionOperation>, OperatorError> {
     let mut changes = Vec::new();
-    for (name, agent) in Machines::of(board).named(machines(body))? {
+    for (name, agent) in MaintenanceTargets::of(snapshot).named(target_ids(body))? {
         let mut windows = agent.spec.maintenance.clone();
         let before = windows.len();
-        windows.retain(|window| !has_begun(window, now));
+        windows.retain(|window| !has_started(window, now));
         if windows.len() == before {
-            return Err(Refusal::bad(format!(
+            return Err(OperatorError::bad_request(format!(
                 "Machine '{name}' is not in DOWN mode and cannot be brought up"
             )));
         }
@@ -123,8 +127,8 @@ pub(crate) fn stop(board: &Board, body: &Value, now: Timestamp) -> Result<Vec<Op
     Ok(changes)
 }
 
-/// The list of a call, or the body of the older page, which is the list itself.
-fn machines(body: &Value) -> &Value {
+/// Returns the `MachineID` list of a v1 call. For the legacy endpoint, the body is the list.
+fn target_ids(body: &Value) -> &Value {
     if body.is_array() {
         body
     } else {
@@ -132,12 +136,12 @@ fn machines(body: &Value) -> &Value {
     }
 }
 
-fn write(name: &str, windows: &[Maintenance]) -> Operation {
+fn write(name: &str, windows: &[Maintenance]) -> TransactionOperation {
     let body = json!({"spec": {"maintenance": windows}});
-    operation(Verb::Patch, "agents", ("", name), body)
+    operation(TransactionVerb::Patch, "agents", ("", name), body)
 }
 
-fn has_begun(window: &Maintenance, now: Timestamp) -> bool {
+fn has_started(window: &Maintenance, now: Timestamp) -> bool {
     window.from.as_ref().is_none_or(|from| from.0 <= now)
 }
 
@@ -145,13 +149,13 @@ fn is_over(window: &Maintenance, now: Timestamp) -> bool {
     window.until.as_ref().is_some_and(|until| until.0 <= now)
 }
 
-/// The window that lasts, or is the next to begin.
+/// Returns the current or next window.
 fn next(windows: &mut [Maintenance], now: Timestamp) -> Option<&mut Maintenance> {
     let ahead = windows.iter_mut().filter(|window| !is_over(window, now));
     ahead.min_by_key(|window| window.from.as_ref().map(|from| from.0))
 }
 
-/// Lists that are not empty: Mesos leaves out the others.
+/// Builds an object from the non-empty lists. Mesos omits empty ones.
 fn present<const N: usize>(lists: [(&str, Vec<Value>); N]) -> Value {
     let lists = lists.into_iter().filter(|(_, list)| !list.is_empty());
     let lists = lists.map(|(name, list)| (name.to_owned(), Value::from(list)));
@@ -159,8 +163,8 @@ fn present<const N: usize>(lists: [(&str, Vec<Value>); N]) -> Value {
 }
 
 /// `MachineID`.
-fn machine(name: &str, agent: &Agent) -> Value {
-    let (host, _) = place(name, agent);
+fn target_id(name: &str, agent: &Agent) -> Value {
+    let (host, _) = host_and_port(name, agent);
     if host.parse::<IpAddr>().is_ok() {
         json!({"hostname": name, "ip": host})
     } else {
@@ -168,15 +172,15 @@ fn machine(name: &str, agent: &Agent) -> Value {
     }
 }
 
-/// The agents by what their machines are called: by their own names, and by their hosts.
-struct Machines<'a>(BTreeMap<String, BTreeMap<&'a str, &'a Agent>>);
+/// Indexes agents by the names that a `MachineID` can use: agent name and host.
+struct MaintenanceTargets<'a>(BTreeMap<String, BTreeMap<&'a str, &'a Agent>>);
 
-impl<'a> Machines<'a> {
-    fn of(board: &'a Board) -> Self {
+impl<'a> MaintenanceTargets<'a> {
+    fn of(snapshot: &'a OperatorSnapshot) -> Self {
         let mut all: BTreeMap<String, BTreeMap<&'a str, &'a Agent>> = BTreeMap::new();
-        for ((_, name), agent) in board.agents.iter() {
+        for ((_, name), agent) in snapshot.agents.iter() {
             let (name, agent) = (name.as_str(), &**agent);
-            let (host, _) = place(name, agent);
+            let (host, _) = host_and_port(name, agent);
             for word in [name, host] {
                 let those = all.entry(word.to_ascii_lowercase()).or_default();
                 those.insert(name, agent);
@@ -185,18 +189,18 @@ impl<'a> Machines<'a> {
         Self(all)
     }
 
-    /// The agents on the machines of this list.
-    fn named(&self, ids: &Value) -> Result<BTreeMap<&'a str, &'a Agent>, Refusal> {
+    /// Returns the agents that match a list of `MachineID`s.
+    fn named(&self, ids: &Value) -> Result<BTreeMap<&'a str, &'a Agent>, OperatorError> {
         let ids = ids.as_array().filter(|ids| !ids.is_empty());
-        let ids = ids.ok_or_else(|| Refusal::bad("List of machines is empty"))?;
+        let ids = ids.ok_or_else(|| OperatorError::bad_request("List of machines is empty"))?;
         let mut found = BTreeMap::new();
         for id in ids {
             let text = |field: &str| id[field].as_str().filter(|text| !text.is_empty());
             let (hostname, ip) = (text("hostname"), text("ip"));
             let wanted = hostname.or(ip).unwrap_or_default();
             let fits = |name: &str, agent: &Agent| {
-                let (host, _) = place(name, agent);
-                // Of an agent that is reached by name, the address is not known.
+                let (host, _) = host_and_port(name, agent);
+                // The IP address of an agent that advertises a host name is unknown.
                 let is_unknown = hostname.is_some() && host.parse::<IpAddr>().is_err();
                 is_unknown || ip.is_none_or(|ip| ip == host)
             };
@@ -205,8 +209,9 @@ impl<'a> Machines<'a> {
             let those = those.map(|(name, agent)| (*name, *agent));
             let mut those = those.filter(|(name, agent)| fits(name, agent)).peekable();
             if those.peek().is_none() {
-                return Err(Refusal::bad(format!(
-                    "Machine '{wanted}' has no agent of this cluster: name an agent, or its host"
+                return Err(OperatorError::bad_request(format!(
+                    "Machine '{wanted}' matches no agent in this cluster: specify an agent's name \
+                     or host"
                 )));
             }
             found.extend(those);
@@ -215,9 +220,12 @@ impl<'a> Machines<'a> {
     }
 }
 
-fn read(unavailability: &Value) -> Result<Maintenance, Refusal> {
-    let wrong =
-        || Refusal::bad("'unavailability' needs a 'start', and a 'duration' above 0 if any");
+fn read(unavailability: &Value) -> Result<Maintenance, OperatorError> {
+    let wrong = || {
+        OperatorError::bad_request(
+            "'unavailability' requires a 'start'; 'duration', if set, must be positive",
+        )
+    };
     let part = |field: &str| unavailability[field]["nanoseconds"].as_i64();
     let start = part("start").ok_or_else(wrong)?;
     let from = Timestamp::from_nanosecond(i128::from(start)).ok();
@@ -225,7 +233,7 @@ fn read(unavailability: &Value) -> Result<Maintenance, Refusal> {
     let until = match part("duration") {
         None => None,
         Some(length) if length > 0 => {
-            // Longer than time can be told is for ever.
+            // An end time that overflows means no end.
             let end = from.checked_add(SignedDuration::from_nanos(length)).ok();
             end.map(Time)
         }

@@ -1,51 +1,58 @@
 //! Weights and quotas of roles.
 
-use manifests::bundle::{Operation, Verb};
+use manifests::bundle::{TransactionOperation, TransactionVerb};
 use manifests::kinds::{API_VERSION, Quota};
 use manifests::resources::ResourceList;
 use mesos::names;
 use serde_json::{Map, Value, json};
 
 use super::operation;
-use crate::operator::board::Board;
-use crate::operator::quota::Wanted;
-use crate::operator::refusal::Refusal;
+use crate::operator::error::OperatorError;
+use crate::operator::quota::RoleQuotaRequest;
+use crate::operator::snapshot::OperatorSnapshot;
 
-/// Weights that a pool can have.
+/// The valid range of pool weights.
 const WEIGHTS: std::ops::RangeInclusive<f64> = 0.001..=1_000_000.0;
 
 /// `UPDATE_WEIGHTS`.
-pub(crate) fn weights(board: &Board, infos: &Value) -> Result<Vec<Operation>, Refusal> {
+pub(crate) fn weights(
+    snapshot: &OperatorSnapshot,
+    infos: &Value,
+) -> Result<Vec<TransactionOperation>, OperatorError> {
     let infos = infos.as_array().into_iter().flatten();
     let read = infos.map(|info| {
         let role = info["role"].as_str().unwrap_or_default();
         let pool = names::pool(role);
-        let pool = pool.map_err(|why| Refusal::bad(format!("Invalid role in weight: {why}")))?;
+        let pool = pool
+            .map_err(|why| OperatorError::bad_request(format!("Invalid role in weight: {why}")))?;
         let weight = info["weight"].as_f64().unwrap_or_default();
         if !WEIGHTS.contains(&weight) {
-            return Err(Refusal::bad(format!(
+            return Err(OperatorError::bad_request(format!(
                 "Invalid weight '{weight}' for role '{role}': it must be between 0.001 and 1000000"
             )));
         }
-        Ok(write(board, &pool, &json!({"weight": weight})))
+        Ok(write(snapshot, &pool, &json!({"weight": weight})))
     });
     read.collect()
 }
 
 /// `UPDATE_QUOTA`, `SET_QUOTA`, `REMOVE_QUOTA`.
-pub(crate) fn quotas(board: &Board, wanted: &[Wanted]) -> Vec<Operation> {
+pub(crate) fn quotas(
+    snapshot: &OperatorSnapshot,
+    wanted: &[RoleQuotaRequest],
+) -> Vec<TransactionOperation> {
     let writes = wanted.iter().filter_map(|one| {
-        let live = board.pools.get(&(String::new(), one.pool.clone()));
+        let live = snapshot.pools.get(&(String::new(), one.pool.clone()));
         let before = live.and_then(|pool| pool.spec.quota.clone());
         let patch = quota(&before.unwrap_or_default(), &one.quota);
-        // A role without a pool has no quota already.
+        // A role without a pool has no quota to remove.
         let is_moot = live.is_none() && patch.is_null();
-        (!is_moot).then(|| write(board, &one.pool, &json!({"quota": patch})))
+        (!is_moot).then(|| write(snapshot, &one.pool, &json!({"quota": patch})))
     });
     writes.collect()
 }
 
-/// The patch from one quota to another.
+/// Returns the merge patch from one quota to another.
 fn quota(before: &Quota, after: &Quota) -> Value {
     if after.guarantees.is_empty() && after.limits.is_empty() {
         return Value::Null;
@@ -56,7 +63,7 @@ fn quota(before: &Quota, after: &Quota) -> Value {
     })
 }
 
-/// A merge patch keeps what it does not name: what is to go is named, too.
+/// Returns a merge patch that replaces the whole list, with nulls for removed entries.
 pub(crate) fn replaced(before: &ResourceList, after: &ResourceList) -> Value {
     let gone = before
         .iter()
@@ -70,14 +77,22 @@ pub(crate) fn replaced(before: &ResourceList, after: &ResourceList) -> Value {
     patch.into()
 }
 
-/// Changes a pool, or makes it.
-fn write(board: &Board, pool: &str, spec: &Value) -> Operation {
+/// Patches a pool, or creates it.
+fn write(snapshot: &OperatorSnapshot, pool: &str, spec: &Value) -> TransactionOperation {
     let place = ("", pool);
-    if board.pools.contains_key(&(String::new(), pool.to_owned())) {
-        return operation(Verb::Patch, "resourcepools", place, json!({"spec": spec}));
+    if snapshot
+        .pools
+        .contains_key(&(String::new(), pool.to_owned()))
+    {
+        return operation(
+            TransactionVerb::Patch,
+            "resourcepools",
+            place,
+            json!({"spec": spec}),
+        );
     }
     let body = json!({
         "apiVersion": API_VERSION, "kind": "ResourcePool", "metadata": {"name": pool}, "spec": spec,
     });
-    operation(Verb::Create, "resourcepools", place, body)
+    operation(TransactionVerb::Create, "resourcepools", place, body)
 }

@@ -1,59 +1,66 @@
-//! Writes what calls change, with the rights of the caller.
+//! Executes mutating operator API calls with the caller's permissions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use client::{Backoff, Outcome, submit, transaction};
+use client::{Backoff, TransactionOutcome, submit, transaction};
 use http::StatusCode;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::api::{Api, ListParams, Patch, PatchParams};
-use manifests::bundle::{Guard, Operation, Transaction, TransactionResult, Verb};
+use manifests::bundle::{
+    Transaction, TransactionGuard, TransactionOperation, TransactionResult, TransactionVerb,
+};
 use manifests::kinds::{Framework, Task};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::now;
-use crate::callers::Caller;
-use crate::office::Office;
-use crate::operator::board::{Board, Key, id_of};
+use crate::auth::MesosCaller;
+use crate::context::MasterContext;
 use crate::operator::change::{agents, maintenance, pools, reservations};
-use crate::operator::message::{id, is_over};
-use crate::operator::quota::{self, Objection, Wanted};
-use crate::operator::refusal::Refusal;
+use crate::operator::error::OperatorError;
+use crate::operator::message::{has_ended, id};
+use crate::operator::quota::{self, QuotaCheckFailure, RoleQuotaRequest};
+use crate::operator::snapshot::{OperatorSnapshot, SnapshotKey, id_of};
 
-/// How long a change may be without an outcome.
-const PATIENCE: Duration = Duration::from_secs(15);
+/// How long to retry a transaction whose outcome is unknown.
+const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How often the tasks of an agent are looked at that is being emptied: some may have been on their way there.
-const LOOKS: usize = 8;
+/// Maximum passes over the tasks of a draining agent. One is not enough, because some tasks may
+/// still be launching.
+const DRAIN_PASSES: usize = 8;
 
-/// How often a change is planned that others get in the way of.
+/// Maximum attempts to plan a change that conflicts with other writes.
 const TRIES: usize = 8;
 
-/// Pause before such a change is planned again. The mirror sees what the others wrote meanwhile.
-const AGAIN: Duration = Duration::from_millis(50);
+/// Delay before replanning, so that the cache sees the conflicting write.
+const REPLAN_DELAY: Duration = Duration::from_millis(50);
 
-/// What a change needs.
-struct Desk<'a> {
-    office: &'a Office,
-    caller: &'a Caller,
-    board: Board,
+/// The context of one mutating call.
+struct OperatorCallContext<'a> {
+    context: &'a MasterContext,
+    caller: &'a MesosCaller,
+    snapshot: OperatorSnapshot,
 }
 
-/// Performs a call that changes something. Answers the code of success.
+/// Executes a mutating call and returns the success status code.
 pub(crate) async fn perform(
-    office: &Office,
-    caller: &Caller,
+    context: &MasterContext,
+    caller: &MesosCaller,
     kind: &str,
     body: &Value,
-) -> Result<StatusCode, Refusal> {
-    let at = Desk {
-        office,
+) -> Result<StatusCode, OperatorError> {
+    let at = OperatorCallContext {
+        context,
         caller,
-        board: office.mirror.board(&office.client).await?,
+        snapshot: context.cache.snapshot(&context.client).await?,
     };
-    let (board, agent, namespace) = (&at.board, id(&body["agent_id"]), caller.namespace.as_str());
-    // Plans and their errors reveal the objects that they are made from.
+    let (snapshot, agent, namespace) = (
+        &at.snapshot,
+        id(&body["agent_id"]),
+        caller.namespace.as_str(),
+    );
+    // Authorize before planning: plans and their errors reveal the objects that they read.
     match kind {
         "TEARDOWN" => {}
         "RESERVE_RESOURCES" => at.require_either(["create", "patch"], "reservations")?,
@@ -65,64 +72,75 @@ pub(crate) async fn perform(
     }
     let operations = match kind {
         "TEARDOWN" => return at.teardown(id(&body["framework_id"])).await,
-        "DRAIN_AGENT" => return at.drain(agent, agents::Drain::read(body)?).await,
-        "MARK_AGENT_GONE" => match agents::gone(board, agent)? {
-            agents::Gone::Already => Vec::new(),
-            agents::Gone::Remove(operation) => vec![operation],
+        "DRAIN_AGENT" => return at.drain(agent, agents::DrainAgentCall::read(body)?).await,
+        "MARK_AGENT_GONE" => match agents::gone(snapshot, agent)? {
+            agents::MarkGonePlan::Already => Vec::new(),
+            agents::MarkGonePlan::Remove(operation) => vec![operation],
         },
-        "DEACTIVATE_AGENT" => vec![agents::deactivate(board, agent)?],
-        "REACTIVATE_AGENT" => vec![agents::reactivate(board, agent)?],
-        "UPDATE_MAINTENANCE_SCHEDULE" => maintenance::update(board, &body["schedule"], now())?,
-        "START_MAINTENANCE" => maintenance::start(board, body, now())?,
-        "STOP_MAINTENANCE" => maintenance::stop(board, body, now())?,
-        "UPDATE_WEIGHTS" => pools::weights(board, &body["weight_infos"])?,
+        "DEACTIVATE_AGENT" => vec![agents::deactivate(snapshot, agent)?],
+        "REACTIVATE_AGENT" => vec![agents::reactivate(snapshot, agent)?],
+        "UPDATE_MAINTENANCE_SCHEDULE" => maintenance::update(snapshot, &body["schedule"], now())?,
+        "START_MAINTENANCE" => maintenance::start(snapshot, body, now())?,
+        "STOP_MAINTENANCE" => maintenance::stop(snapshot, body, now())?,
+        "UPDATE_WEIGHTS" => pools::weights(snapshot, &body["weight_infos"])?,
         "UPDATE_QUOTA" => {
-            let wanted = quota::update(body).map_err(Refusal::bad)?;
+            let wanted = quota::update(body).map_err(OperatorError::bad_request)?;
             at.quotas(&wanted, &body["force"], false)?
         }
         "SET_QUOTA" => {
             let request = &body["quota_request"];
-            let wanted = quota::set(request, board).map_err(Refusal::bad)?;
+            let wanted = quota::set(request, snapshot).map_err(OperatorError::bad_request)?;
             at.quotas(&[wanted], &request["force"], true)?
         }
         "REMOVE_QUOTA" => {
-            let wanted = quota::remove(&body["role"], board).map_err(Refusal::bad)?;
-            pools::quotas(board, &[wanted])
+            let wanted =
+                quota::remove(&body["role"], snapshot).map_err(OperatorError::bad_request)?;
+            pools::quotas(snapshot, &[wanted])
         }
         "RESERVE_RESOURCES" => {
-            let plan =
-                |now: &Board| reservations::reserve(now, namespace, agent, &body["resources"]);
-            return at.hold(plan).await;
+            let plan = |now: &OperatorSnapshot| {
+                reservations::reserve(now, namespace, agent, &body["resources"])
+            };
+            return at.update_reservations(plan).await;
         }
         "UNRESERVE_RESOURCES" => {
-            let plan =
-                |now: &Board| reservations::unreserve(now, namespace, agent, &body["resources"]);
-            return at.hold(plan).await;
+            let plan = |now: &OperatorSnapshot| {
+                reservations::unreserve(now, namespace, agent, &body["resources"])
+            };
+            return at.update_reservations(plan).await;
         }
-        other => return Err(Refusal::missing(format!("Stoa does not have {other}"))),
+        other => {
+            return Err(OperatorError::not_implemented(format!(
+                "Stoa does not support {other}"
+            )));
+        }
     };
     at.write(Vec::new(), operations).await?;
     Ok(StatusCode::OK)
 }
 
-impl Desk<'_> {
-    fn require(&self, verb: &str, plural: &str, object: (&str, &str)) -> Result<(), Refusal> {
+impl OperatorCallContext<'_> {
+    fn require(&self, verb: &str, plural: &str, object: (&str, &str)) -> Result<(), OperatorError> {
         self.caller
             .require_in(verb, plural, object)
-            .map_err(Refusal::forbidden)
+            .map_err(OperatorError::forbidden)
     }
 
     /// Requires one of two verbs in the caller's namespace.
-    fn require_either(&self, [first, second]: [&str; 2], plural: &str) -> Result<(), Refusal> {
+    fn require_either(
+        &self,
+        [first, second]: [&str; 2],
+        plural: &str,
+    ) -> Result<(), OperatorError> {
         let own = (self.caller.namespace.as_str(), "");
         self.require(second, plural, own)
             .or_else(|_denied| self.require(first, plural, own))
     }
 
-    /// The live framework of this id: the one in the caller's namespace, or else the only one that the caller may know
-    /// of. `NAMESPACE:ID` selects among several.
-    fn framework(&self, id: &str) -> Result<(&Key, &Framework), Refusal> {
-        let known = self.board.frameworks.iter().filter(|(key, framework)| {
+    /// Finds the active framework with this id: the one in the caller's namespace, or else the only
+    /// one visible to the caller. `NAMESPACE:ID` disambiguates.
+    fn framework(&self, id: &str) -> Result<(&SnapshotKey, &Framework), OperatorError> {
+        let known = self.snapshot.frameworks.iter().filter(|(key, framework)| {
             let may = |verb, name| self.caller.may(verb, "frameworks", (&key.0, name));
             let is_named =
                 id_of(key, framework) == id || id.split_once(':') == Some((&key.0, &key.1));
@@ -131,31 +149,38 @@ impl Desk<'_> {
         let (own, others): (Vec<_>, Vec<_>) =
             known.partition(|(key, _)| key.0 == self.caller.namespace);
         let mut found = if own.is_empty() { others } else { own };
-        found.retain(|(_, framework)| !is_over(framework));
+        found.retain(|(_, framework)| !has_ended(framework));
         match found.as_slice() {
             [] => {
                 self.require_either(["delete", "list"], "frameworks")?;
-                Err(Refusal::bad("No framework found with specified ID"))
+                Err(OperatorError::bad_request(
+                    "No framework found with specified ID",
+                ))
             }
             [(key, framework)] => Ok((key, framework)),
-            [_, _, ..] => Err(Refusal::conflict(format!(
-                "Several namespaces have a framework '{id}': name one as NAMESPACE:{id}"
+            [_, _, ..] => Err(OperatorError::conflict(format!(
+                "Several namespaces have a framework '{id}': specify one as NAMESPACE:{id}"
             ))),
         }
     }
 
-    /// Writes all of it, or nothing.
-    async fn write(&self, guards: Vec<Guard>, operations: Vec<Operation>) -> Result<(), Refusal> {
+    /// Submits the operations as one transaction.
+    async fn write(
+        &self,
+        guards: Vec<TransactionGuard>,
+        operations: Vec<TransactionOperation>,
+    ) -> Result<(), OperatorError> {
         if operations.is_empty() {
             return Ok(());
         }
-        // The API checks again, but would name the object, and does not confine local programs.
-        for Operation { target, verb, .. } in &operations {
+        // The API authorizes again, but its error would name the object, and it does not confine
+        // local programs to their namespace.
+        for TransactionOperation { target, verb, .. } in &operations {
             let verb = match verb {
-                Verb::Create => "create",
-                Verb::Update => "update",
-                Verb::Patch | Verb::Apply => "patch",
-                Verb::Delete => "delete",
+                TransactionVerb::Create => "create",
+                TransactionVerb::Update => "update",
+                TransactionVerb::Patch | TransactionVerb::Apply => "patch",
+                TransactionVerb::Delete => "delete",
             };
             let namespace = target.namespace.as_deref().unwrap_or_default();
             self.require(verb, &target.resource, (namespace, &target.name))?;
@@ -163,121 +188,127 @@ impl Desk<'_> {
         let kinds = operations
             .iter()
             .map(|one| (one.target.resource.clone(), one.verb));
-        let kinds: Vec<(String, Verb)> = kinds.collect();
+        let kinds: Vec<(String, TransactionVerb)> = kinds.collect();
         let transaction = Transaction::new(guards, operations);
-        let pauses = Backoff::doubling(50, 1_000);
+        let backoff = Backoff::doubling(50, 1_000);
         let outcome = submit(
             &self.caller.client,
             transaction::PATH,
             transaction,
-            pauses,
-            |doubt| doubt.elapsed < PATIENCE,
+            backoff,
+            |unresolved| unresolved.elapsed < TRANSACTION_TIMEOUT,
         );
         let result = match outcome.await {
-            Outcome::Applied(result) => result,
-            Outcome::Refused(denial) => return Err(denial.into()),
-            Outcome::Open(doubt) => return Err(doubt.into()),
+            TransactionOutcome::Applied(result) => result,
+            TransactionOutcome::Refused(failure) => return Err(failure.into()),
+            TransactionOutcome::Unknown(unresolved) => return Err(unresolved.into()),
         };
         for (plural, version) in versions(&kinds, &result) {
-            self.office.mirror.reach(plural, version).await;
+            self.context.cache.wait_for_version(plural, version).await;
         }
         Ok(())
     }
 
-    /// Changes what is reserved on an agent. The new sums are made from the present ones, so they are made anew when
-    /// somebody else has changed those meanwhile.
-    async fn hold(
+    /// Changes the reservations on an agent. The new totals are computed from the current ones, so
+    /// a conflict triggers a replan.
+    async fn update_reservations(
         &self,
-        plan: impl Fn(&Board) -> Result<Vec<Operation>, Refusal>,
-    ) -> Result<StatusCode, Refusal> {
-        let (mut board, mut tries) = (self.board.clone(), 1);
+        plan: impl Fn(&OperatorSnapshot) -> Result<Vec<TransactionOperation>, OperatorError>,
+    ) -> Result<StatusCode, OperatorError> {
+        let (mut snapshot, mut tries) = (self.snapshot.clone(), 1);
         loop {
-            let operations = plan(&board).map_err(|refusal| {
+            let operations = plan(&snapshot).map_err(|error| {
                 // The amounts in the message include what other namespaces use.
-                if refusal.code == StatusCode::CONFLICT
+                if error.code == StatusCode::CONFLICT
                     && !self.caller.may("list", "agents", ("", ""))
                 {
-                    return Refusal::conflict(
-                        "The agent has too little free capacity, or less than that is reserved",
+                    return OperatorError::conflict(
+                        "The agent does not have enough free or reserved resources",
                     );
                 }
-                refusal
+                error
             })?;
-            let guards = reservations::unchanged(&board, &operations);
+            let guards = reservations::unchanged(&snapshot, &operations);
             match self.write(guards, operations).await {
-                Err(refusal) if refusal.code == StatusCode::CONFLICT && tries < TRIES => tries += 1,
+                Err(error) if error.code == StatusCode::CONFLICT && tries < TRIES => tries += 1,
                 done => return done.map(|()| StatusCode::ACCEPTED),
             }
-            sleep(AGAIN).await;
-            board = self.office.mirror.board(&self.office.client).await?;
+            sleep(REPLAN_DELAY).await;
+            snapshot = self.context.cache.snapshot(&self.context.client).await?;
         }
     }
 
-    /// The writes for these quotas, unless something speaks against them that nobody forces.
+    /// Returns the writes for these quotas. Fails if a quota check fails and `force` is not set.
     fn quotas(
         &self,
-        wanted: &[Wanted],
+        wanted: &[RoleQuotaRequest],
         force: &Value,
         old: bool,
-    ) -> Result<Vec<Operation>, Refusal> {
+    ) -> Result<Vec<TransactionOperation>, OperatorError> {
         for one in wanted {
             let pool = ("", one.pool.as_str());
             self.require("create", "resourcepools", pool)
                 .or_else(|_denied| self.require("patch", "resourcepools", pool))?;
         }
-        let objection = quota::objection(&self.board, wanted).filter(|_| *force != true);
+        let objection = quota::check(&self.snapshot, wanted).filter(|_| *force != true);
         match objection {
-            None => Ok(pools::quotas(&self.board, wanted)),
-            // The old call has a limit only because its guarantee is one.
-            Some(Objection::Overcommitted(why)) if old => Err(Refusal::conflict(why)),
-            Some(Objection::Consumed(why) | Objection::Overcommitted(why)) => {
-                Err(Refusal::bad(format!("Invalid QuotaConfig: {why}")))
-            }
+            None => Ok(pools::quotas(&self.snapshot, wanted)),
+            // For SET_QUOTA, the limit is only implied by the guarantee.
+            Some(QuotaCheckFailure::Overcommitted(why)) if old => Err(OperatorError::conflict(why)),
+            Some(QuotaCheckFailure::Consumed(why) | QuotaCheckFailure::Overcommitted(why)) => Err(
+                OperatorError::bad_request(format!("Invalid QuotaConfig: {why}")),
+            ),
         }
     }
 
-    /// Ends a framework for good. The controllers stop its tasks.
-    async fn teardown(&self, framework: &str) -> Result<StatusCode, Refusal> {
+    /// Ends a framework permanently. The controllers stop its tasks.
+    async fn teardown(&self, framework: &str) -> Result<StatusCode, OperatorError> {
         let ((namespace, name), known) = self.framework(framework)?;
         self.require("delete", "frameworks", (namespace, name))?;
         if known.spec.mesos.is_none() {
-            return Err(Refusal::bad(format!(
-                "Framework '{framework}' does not speak Mesos's API: `stoa delete framework {name} -n \
-                 {namespace}` ends it"
+            return Err(OperatorError::bad_request(format!(
+                "Framework '{framework}' is not a Mesos framework: remove it with `stoa delete \
+                 framework {name} -n {namespace}`"
             )));
         }
-        // No user may write the status; the permission to delete stands for it.
-        let frameworks: Api<Framework> = Api::namespaced(self.office.client.clone(), namespace);
+        // Users may not write the status, so the delete permission authorizes this write.
+        let frameworks: Api<Framework> = Api::namespaced(self.context.client.clone(), namespace);
         let patch = json!({"status": {"endedAt": MicroTime(now())}});
         let patch = Patch::Merge(&patch);
         let ended = frameworks
             .patch_status(name, &PatchParams::default(), &patch)
             .await;
-        let version = ended.map_err(refused)?.metadata.resource_version;
+        let version = ended.map_err(to_operator_error)?.metadata.resource_version;
         let version = version.and_then(|version| version.parse().ok());
-        self.office
-            .mirror
-            .reach("frameworks", version.unwrap_or_default())
+        self.context
+            .cache
+            .wait_for_version("frameworks", version.unwrap_or_default())
             .await;
         Ok(StatusCode::OK)
     }
 
-    /// Takes an agent out of service, and asks its tasks to stop.
-    async fn drain(&self, agent: &str, drain: agents::Drain) -> Result<StatusCode, Refusal> {
-        let mut begin = Some(drain.begin(&self.board, agent)?);
+    /// Cordons an agent and kills its tasks.
+    async fn drain(
+        &self,
+        agent: &str,
+        drain: agents::DrainAgentCall,
+    ) -> Result<StatusCode, OperatorError> {
+        let mut begin = Some(drain.start(&self.snapshot, agent)?);
         let mut is_missed = false;
-        let tasks: Api<Task> = Api::all(self.office.client.clone());
+        let tasks: Api<Task> = Api::all(self.context.client.clone());
         let there = ListParams::default().fields(&format!("spec.agent={agent}"));
-        for _ in 0..LOOKS {
-            let list = tasks.list(&there).await.map_err(refused)?;
+        for _ in 0..DRAIN_PASSES {
+            let list = tasks.list(&there).await.map_err(to_operator_error)?;
             let stops = list.items.iter().filter_map(|task| drain.stop(task));
-            let operations: Vec<Operation> = begin.iter().cloned().chain(stops).collect();
+            let operations: Vec<TransactionOperation> =
+                begin.iter().cloned().chain(stops).collect();
             if operations.is_empty() {
                 return Ok(StatusCode::OK);
             }
             match self.write(Vec::new(), operations).await {
-                // A task went away meanwhile: nothing is written, and the next look knows.
-                Err(refusal) if refusal.code == StatusCode::NOT_FOUND => is_missed = true,
+                // A task was deleted in the meantime, so nothing was written. The next pass lists
+                // again.
+                Err(error) if error.code == StatusCode::NOT_FOUND => is_missed = true,
                 done => {
                     done?;
                     (begin, is_missed) = (None, false);
@@ -285,23 +316,25 @@ impl Desk<'_> {
             }
         }
         if is_missed {
-            let why =
-                "Tasks of the agent went away faster than they could be stopped: drain it again";
-            return Err(Refusal::later(why));
+            let why = "The agent's tasks kept changing during the drain: retry DRAIN_AGENT";
+            return Err(OperatorError::unavailable(why));
         }
         Ok(StatusCode::OK)
     }
 }
 
-/// How far each kind has to be seen until all these writes are.
-fn versions<'a>(kinds: &'a [(String, Verb)], result: &TransactionResult) -> BTreeMap<&'a str, u64> {
+/// Returns, for each kind, the resourceVersion that the cache must reach to include these writes.
+fn versions<'a>(
+    kinds: &'a [(String, TransactionVerb)],
+    result: &TransactionResult,
+) -> BTreeMap<&'a str, u64> {
     let mut versions = BTreeMap::new();
     for ((plural, verb), object) in kinds.iter().zip(&result.results) {
         let own = object
             .pointer("/metadata/resourceVersion")
             .and_then(Value::as_str);
-        // An object that is gone shows its last version, which was before that.
-        let own = own.filter(|_| *verb != Verb::Delete);
+        // A deleted object carries its last version, which precedes the deletion.
+        let own = own.filter(|_| *verb != TransactionVerb::Delete);
         let version = own.unwrap_or(&result.revision);
         let version: u64 = version.parse().unwrap_or_default();
         let last = versions.entry(plural.as_str()).or_insert(version);
@@ -310,9 +343,11 @@ fn versions<'a>(kinds: &'a [(String, Verb)], result: &TransactionResult) -> BTre
     versions
 }
 
-fn refused(error: kube::Error) -> Refusal {
-    match client::Refused::from(error) {
-        client::Refused::Status(denial) => (*denial).into(),
-        unreached @ client::Refused::Unreached(_) => Refusal::later(client::chain(&unreached)),
+fn to_operator_error(error: kube::Error) -> OperatorError {
+    match client::ApiRequestError::from(error) {
+        client::ApiRequestError::Status(failure) => (*failure).into(),
+        unreached @ client::ApiRequestError::NoResponse(_) => {
+            OperatorError::unavailable(client::chain(&unreached))
+        }
     }
 }

@@ -4,30 +4,30 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use door::{Answer, Body, Feed, FeedLimits};
 use http::HeaderValue;
 use http::header::CONTENT_TYPE;
-use mesos::wire::{self, Format, Message};
+use mesos::wire::{self, MesosMessageType, MesosWireFormat};
+use mesos_listener::{MesosBody, MesosResponse, RecordSender, RecordStreamLimits};
 use serde_json::{Value, json};
 use tokio::sync::broadcast;
 use tokio::time::{Instant, interval_at};
 
-use crate::callers::Caller;
-use crate::office::Office;
-use crate::operator::board::Board;
+use crate::auth::MesosCaller;
+use crate::context::MasterContext;
+use crate::operator::error::OperatorError;
 use crate::operator::event::heartbeat;
-use crate::operator::read::{self, View};
-use crate::operator::refusal::Refusal;
-use crate::operator::sheet::Sheet;
-use crate::operator::sight::Sight;
+use crate::operator::read::{self, OperatorView};
+use crate::operator::snapshot::OperatorSnapshot;
+use crate::operator::visibility::CallerVisibility;
+use crate::operator::writer::ResponseWriter;
 use crate::scheduler::events::HEARTBEAT_S;
 
-/// Subscribers of one server, as many as Mesos has.
+/// Maximum subscribers per server, the same as in Mesos.
 const SUBSCRIBERS: usize = 1_000;
 
-/// An event for all who may watch its object. It is encoded once for each format.
+/// An event for all subscribers who may watch its object. It is encoded once per format.
 #[derive(Debug)]
-pub(crate) struct News {
+pub(crate) struct OperatorEvent {
     plural: &'static str,
     namespace: String,
     event: Value,
@@ -35,8 +35,8 @@ pub(crate) struct News {
     protobuf: OnceLock<Bytes>,
 }
 
-impl News {
-    /// An event about an object of this kind and namespace.
+impl OperatorEvent {
+    /// Creates an event about an object of this kind and namespace.
     pub(crate) const fn new(plural: &'static str, namespace: String, event: Value) -> Self {
         Self {
             plural,
@@ -47,48 +47,58 @@ impl News {
         }
     }
 
-    fn record(&self, format: Format) -> Bytes {
+    fn record(&self, format: MesosWireFormat) -> Bytes {
         let cell = match format {
-            Format::Json => &self.json,
-            Format::Protobuf => &self.protobuf,
+            MesosWireFormat::Json => &self.json,
+            MesosWireFormat::Protobuf => &self.protobuf,
         };
         cell.get_or_init(|| record(&self.event, format)).clone()
     }
 }
 
-fn record(event: &Value, format: Format) -> Bytes {
-    let message = wire::encode(Message::MasterEvent, format, event);
+fn record(event: &Value, format: MesosWireFormat) -> Bytes {
+    let message = wire::encode(MesosMessageType::MasterEvent, format, event);
     wire::record(&message).into()
 }
 
-/// The reader of one stream.
+/// The client of one event stream.
 struct Subscriber {
-    caller: Caller,
-    /// What it has been shown. The stream ends when it loses the permission for any of that.
-    sight: Mutex<Sight>,
+    caller: MesosCaller,
+    /// The kinds and namespaces sent so far. The stream ends if the caller loses permission for any
+    /// of them.
+    visibility: Mutex<CallerVisibility>,
 }
 
-/// What becomes of an event.
+/// What to do with an event for one subscriber.
 enum Delivery {
     Send,
     Skip,
-    /// The subscriber has lost the permission, and would miss the event.
+    /// End the stream: the subscriber has lost the permission and would silently miss the event.
     End,
 }
 
 impl Subscriber {
     fn is_permitted(&self) -> bool {
-        let sight = self.sight.lock().unwrap_or_else(PoisonError::into_inner);
-        sight.holds(|plural, namespace| may_watch(&self.caller, plural, namespace))
+        let visibility = self
+            .visibility
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        visibility.is_still_allowed(|plural, namespace| may_watch(&self.caller, plural, namespace))
     }
 
-    fn delivery(&self, event: &News) -> Delivery {
-        let mut sight = self.sight.lock().unwrap_or_else(PoisonError::into_inner);
+    fn delivery(&self, event: &OperatorEvent) -> Delivery {
+        let mut visibility = self
+            .visibility
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         let is_allowed = may_watch(&self.caller, event.plural, &event.namespace);
-        match (is_allowed, sight.reaches(event.plural, &event.namespace)) {
+        match (
+            is_allowed,
+            visibility.includes(event.plural, &event.namespace),
+        ) {
             (true, true) => Delivery::Send,
             (true, false) => {
-                sight.extend(event.plural, &event.namespace);
+                visibility.extend(event.plural, &event.namespace);
                 Delivery::Send
             }
             (false, true) => Delivery::End,
@@ -97,98 +107,104 @@ impl Subscriber {
     }
 }
 
-fn may_watch(caller: &Caller, plural: &str, namespace: &str) -> bool {
+fn may_watch(caller: &MesosCaller, plural: &str, namespace: &str) -> bool {
     caller.may("watch", plural, (namespace, ""))
 }
 
-/// `SUBSCRIBE`: the whole state, and then what happens.
+/// Handles `SUBSCRIBE`: sends the full state, then streams events.
 pub(crate) async fn subscribe(
-    office: &Office,
-    caller: &Caller,
-    format: Format,
-) -> Result<Answer, Refusal> {
-    if office.mirror.listeners() >= SUBSCRIBERS {
-        let message = format!("There are {SUBSCRIBERS} subscribers already; try another server");
-        return Err(Refusal::later(message));
+    context: &MasterContext,
+    caller: &MesosCaller,
+    format: MesosWireFormat,
+) -> Result<MesosResponse, OperatorError> {
+    if context.cache.listeners() >= SUBSCRIBERS {
+        let message =
+            format!("This server already has {SUBSCRIBERS} subscribers; try another server");
+        return Err(OperatorError::unavailable(message));
     }
-    let (board, news) = office.mirror.listen(&office.client).await?;
-    let (feed, body) = door::feed(FeedLimits::default());
-    let mirror = office.mirror.clone();
-    let seen = Sight::of(&board, |plural, namespace| {
+    let (snapshot, events) = context.cache.listen(&context.client).await?;
+    let (sender, body) = mesos_listener::record_stream(RecordStreamLimits::default());
+    let mirror = context.cache.clone();
+    let seen = CallerVisibility::of(&snapshot, |plural, namespace| {
         may_watch(caller, plural, namespace)
     });
     let subscriber = Subscriber {
         caller: caller.clone(),
-        sight: Mutex::new(seen.clone()),
+        visibility: Mutex::new(seen.clone()),
     };
     tokio::spawn(async move {
-        let first = mirror.once(board, move |board| subscribed(&seen.filter(board), format));
+        let first = mirror.once(snapshot, move |snapshot| {
+            subscribed(&seen.filter(snapshot), format)
+        });
         match first.await {
             Ok(first) => tokio::select! {
                 biased;
                 () = subscriber.caller.access_ended(|| subscriber.is_permitted()) => {}
-                () = tell(feed, first, news, &subscriber, format) => {}
+                () = send_events(sender, first, events, &subscriber, format) => {}
             },
-            // The stream ends, and the client comes again.
-            Err(refusal) => tracing::debug!(why = refusal.message, "a subscriber is sent away"),
+            // The stream ends, and the client reconnects.
+            Err(error) => {
+                tracing::debug!(why = error.message, "dropping an operator API subscriber")
+            }
         }
     });
     Ok(streamed(body, format))
 }
 
-fn streamed(body: Body, format: Format) -> Answer {
-    let mut answer = Answer::new(body);
+fn streamed(body: MesosBody, format: MesosWireFormat) -> MesosResponse {
+    let mut response = MesosResponse::new(body);
     let media = HeaderValue::from_static(format.media());
-    answer.headers_mut().insert(CONTENT_TYPE, media);
-    answer
+    response.headers_mut().insert(CONTENT_TYPE, media);
+    response
 }
 
-/// Tells one subscriber until it is gone, or too far behind.
-async fn tell(
-    feed: Feed,
+/// Sends events to one subscriber until it disconnects or lags too far behind.
+async fn send_events(
+    sender: RecordSender,
     first: Bytes,
-    mut news: broadcast::Receiver<Arc<News>>,
+    mut events: broadcast::Receiver<Arc<OperatorEvent>>,
     subscriber: &Subscriber,
-    format: Format,
+    format: MesosWireFormat,
 ) {
-    // The first heartbeat follows at once: some clients handle a record only when the next begins.
+    // Send the first heartbeat immediately: some clients process a record only when the next one
+    // starts.
     let beat = record(&heartbeat(), format);
-    if feed
+    if sender
         .send(first)
-        .and_then(|()| feed.send(beat.clone()))
+        .and_then(|()| sender.send(beat.clone()))
         .is_err()
     {
         return;
     }
-    let pause = Duration::from_secs(HEARTBEAT_S.into());
-    let mut beats = interval_at(Instant::now() + pause, pause);
+    let interval = Duration::from_secs(HEARTBEAT_S.into());
+    let mut beats = interval_at(Instant::now() + interval, interval);
     loop {
         let record = tokio::select! {
-            () = feed.closed() => return,
+            () = sender.closed() => return,
             _ = beats.tick() => beat.clone(),
-            heard = news.recv() => match heard {
-                Ok(news) => match subscriber.delivery(&news) {
-                    Delivery::Send => news.record(format),
+            received = events.recv() => match received {
+                Ok(events) => match subscriber.delivery(&events) {
+                    Delivery::Send => events.record(format),
                     Delivery::Skip => continue,
                     Delivery::End => return,
                 },
-                // It missed something, so it has to begin anew.
+                // The subscriber missed events and must resubscribe.
                 Err(_) => return,
             },
         };
-        if feed.send(record).is_err() {
+        if sender.send(record).is_err() {
             return;
         }
     }
 }
 
 /// `SUBSCRIBED`.
-fn subscribed(board: &Board, format: Format) -> Vec<u8> {
-    let mut sheet = Sheet::new(Message::MasterEvent, format);
-    sheet.field("type", &"SUBSCRIBED".into());
-    sheet.enter("subscribed");
-    read::state(&View::new(board), &mut sheet);
-    sheet.field("heartbeat_interval_seconds", &json!(f64::from(HEARTBEAT_S)));
-    sheet.leave();
-    wire::record(&sheet.end())
+fn subscribed(snapshot: &OperatorSnapshot, format: MesosWireFormat) -> Vec<u8> {
+    let mut writer = ResponseWriter::new(MesosMessageType::MasterEvent, format);
+    writer.field("type", &"SUBSCRIBED".into());
+    writer.enter("subscribed");
+    read::state(&OperatorView::new(snapshot), &mut writer);
+    writer.field("heartbeat_interval_seconds", &json!(f64::from(HEARTBEAT_S)));
+    writer.leave();
+    wire::record(&writer.finish())
 }

@@ -1,4 +1,5 @@
-//! Tasks, frameworks and agents in the shapes of Mesos's pages: ids are plain text, and amounts are a map.
+//! Tasks, frameworks and agents in the format of the legacy endpoints: ids are plain strings and
+//! resources are a map.
 
 use manifests::kinds::{Agent, Framework};
 use manifests::lifecycle::TaskState;
@@ -7,12 +8,12 @@ use mesos::status::state;
 use mesos::{amounts, names};
 use serde_json::{Map, Value, json};
 
-use crate::operator::board::Key;
-use crate::operator::card::Card;
 use crate::operator::message::{self, parsed};
-use crate::operator::tally::{Sum, add};
+use crate::operator::snapshot::SnapshotKey;
+use crate::operator::task_summary::MesosTaskSummary;
+use crate::operator::totals::{UsageTotals, add};
 
-/// States that summaries count.
+/// The task states that summaries count.
 const COUNTED: [TaskState; 10] = [
     TaskState::Staging,
     TaskState::Starting,
@@ -26,7 +27,7 @@ const COUNTED: [TaskState; 10] = [
     TaskState::Unreachable,
 ];
 
-/// Amounts: `{cpus: 0.5, mem: 64, ports: "[31000-31005]"}`.
+/// Formats resources as `{cpus: 0.5, mem: 64, ports: "[31000-31005]"}`.
 pub(crate) fn resources(exact: &Resources) -> Value {
     let usual = [CPUS, GPUS, MEM, DISK].map(|name| (name.to_owned(), json!(0)));
     let mut map = Map::from_iter(usual);
@@ -47,14 +48,14 @@ fn ranges(ports: &Ranges) -> String {
     format!("[{}]", ranges.join(", "))
 }
 
-/// A task.
-pub(crate) fn task(card: &Card, role: &str) -> Value {
-    let mut details = parsed(&card.details);
-    let status = parsed(&card.status);
+/// Formats a task.
+pub(crate) fn task(summary: &MesosTaskSummary, role: &str) -> Value {
+    let mut details = parsed(&summary.details);
+    let status = parsed(&summary.status);
     let mut task = json!({
-        "id": card.id, "name": card.name, "framework_id": card.framework_id,
-        "executor_id": card.executor.as_deref().unwrap_or_default(), "slave_id": card.agent,
-        "state": state(card.state), "resources": resources(&card.resources), "role": role,
+        "id": summary.id, "name": summary.name, "framework_id": summary.framework_id,
+        "executor_id": summary.executor.as_deref().unwrap_or_default(), "slave_id": summary.agent,
+        "state": state(summary.state), "resources": resources(&summary.resources), "role": role,
         "statuses": [picked(&status, &["state", "timestamp", "container_status", "healthy"])],
     });
     for field in ["user", "discovery", "container", "health_check"] {
@@ -77,17 +78,17 @@ pub(crate) fn task(card: &Card, role: &str) -> Value {
     task
 }
 
-/// An executor.
-pub(crate) fn executor(card: &Card, role: &str) -> Value {
-    let info = parsed(&card.details);
+/// Formats an executor.
+pub(crate) fn executor(summary: &MesosTaskSummary, role: &str) -> Value {
+    let info = parsed(&summary.details);
     let command = &info["command"];
     let list = |field: &str| command.get(field).cloned().unwrap_or_else(|| json!([]));
     let mut shown = picked(command, &["shell", "value", "environment"]);
     shown["argv"] = list("arguments");
     shown["uris"] = list("uris");
     let mut executor = json!({
-        "executor_id": card.id, "name": card.name, "framework_id": card.framework_id,
-        "slave_id": card.agent, "command": shown, "resources": resources(&card.resources),
+        "executor_id": summary.id, "name": summary.name, "framework_id": summary.framework_id,
+        "slave_id": summary.agent, "command": shown, "resources": resources(&summary.resources),
         "role": role, "type": info["type"].as_str().unwrap_or("CUSTOM"),
     });
     if let Some(labels) = info.pointer("/labels/labels") {
@@ -96,7 +97,7 @@ pub(crate) fn executor(card: &Card, role: &str) -> Value {
     executor
 }
 
-/// Some of an object's fields.
+/// Copies the given fields of an object.
 fn picked(from: &Value, fields: &[&str]) -> Value {
     let there = fields.iter().filter_map(|field| {
         let value = from.get(field)?;
@@ -105,8 +106,8 @@ fn picked(from: &Value, fields: &[&str]) -> Value {
     there.collect::<Map<_, _>>().into()
 }
 
-/// What every page says of a framework.
-pub(crate) fn framework(key: &Key, framework: &Framework, sum: &Sum<'_>) -> Value {
+/// Returns the framework fields that all endpoints include.
+pub(crate) fn framework(key: &SnapshotKey, framework: &Framework, sum: &UsageTotals<'_>) -> Value {
     let info = message::framework_info(key, framework);
     let types = info["capabilities"].as_array().into_iter().flatten();
     let types: Vec<&Value> = types.map(|capability| &capability["type"]).collect();
@@ -120,8 +121,12 @@ pub(crate) fn framework(key: &Key, framework: &Framework, sum: &Sum<'_>) -> Valu
     })
 }
 
-/// What longer pages add to it.
-pub(crate) fn framework_details(key: &Key, framework: &Framework, sum: &Sum<'_>) -> Value {
+/// Returns the additional framework fields of `/state` and `/frameworks`.
+pub(crate) fn framework_details(
+    key: &SnapshotKey,
+    framework: &Framework,
+    sum: &UsageTotals<'_>,
+) -> Value {
     let info = message::framework_info(key, framework);
     let mut taken = sum.used.clone();
     add(&mut taken, &sum.offered);
@@ -146,7 +151,7 @@ pub(crate) fn framework_details(key: &Key, framework: &Framework, sum: &Sum<'_>)
     if let Some(labels) = info.pointer("/labels/labels") {
         details["labels"] = labels.clone();
     }
-    // One of the two, as the framework has one role or several.
+    // `roles` for a multi-role framework, otherwise `role`.
     match info.get("roles") {
         Some(roles) => details["roles"] = roles.clone(),
         None => details["role"] = info["role"].as_str().unwrap_or("*").into(),
@@ -154,10 +159,10 @@ pub(crate) fn framework_details(key: &Key, framework: &Framework, sum: &Sum<'_>)
     details
 }
 
-/// What every page says of an agent that is heard from.
-pub(crate) fn agent(name: &str, agent: &Agent, sum: &Sum<'_>) -> Value {
+/// Returns the fields that all endpoints include for a ready agent.
+pub(crate) fn agent(name: &str, agent: &Agent, sum: &UsageTotals<'_>) -> Value {
     let full = message::agent(name, agent, sum);
-    let mut shown = machine(name, agent);
+    let mut shown = agent_identity(name, agent);
     let reserved = sum
         .reserved
         .iter()
@@ -180,9 +185,9 @@ pub(crate) fn agent(name: &str, agent: &Agent, sum: &Sum<'_>) -> Value {
     shown
 }
 
-/// What every page says of any agent.
-pub(crate) fn machine(name: &str, agent: &Agent) -> Value {
-    let (hostname, port) = message::place(name, agent);
+/// Returns the fields that all endpoints include for any agent.
+pub(crate) fn agent_identity(name: &str, agent: &Agent) -> Value {
+    let (hostname, port) = message::host_and_port(name, agent);
     let mut shown = json!({
         "id": name, "hostname": hostname, "port": port, "attributes": agent.spec.attributes,
     });
@@ -192,8 +197,8 @@ pub(crate) fn machine(name: &str, agent: &Agent) -> Value {
     shown
 }
 
-/// Every amount of an agent as a list of `Resource`, by whom it is for.
-pub(crate) fn full_resources(agent: &Agent, sum: &Sum<'_>) -> Value {
+/// Returns an agent's reserved, unreserved, used and offered resources as lists of `Resource`.
+pub(crate) fn full_resources(agent: &Agent, sum: &UsageTotals<'_>) -> Value {
     let reserved = sum.reserved.iter().map(|(pool, held)| {
         let role = names::role(pool);
         let list = amounts::to_mesos(&held.to_list(), &role, true);
@@ -207,13 +212,13 @@ pub(crate) fn full_resources(agent: &Agent, sum: &Sum<'_>) -> Value {
     })
 }
 
-/// How many tasks are in each state.
-pub(crate) fn counts(sum: &Sum<'_>) -> Value {
+/// Returns the number of tasks in each state.
+pub(crate) fn counts(sum: &UsageTotals<'_>) -> Value {
     let counts = COUNTED.map(|one| (state(one).to_owned(), json!(sum.in_state(one))));
     Map::from_iter(counts).into()
 }
 
-/// Adds the fields of another object. Those without a value are left out.
+/// Adds the non-null fields of another object.
 fn merge(into: &mut Value, more: Value) {
     if let (Value::Object(into), Value::Object(more)) = (into, more) {
         into.extend(more.into_iter().filter(|(_, value)| !value.is_null()));

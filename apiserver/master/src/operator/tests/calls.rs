@@ -1,10 +1,10 @@
-//! The v1 API: how calls are judged, what they answer, and what subscribers are told.
+//! The v1 API: call validation, responses and subscriber events.
 
 use manifests::kinds::{Agent, Framework, Task};
 
 use super::*;
-use crate::operator::call::judge;
-use crate::operator::place;
+use crate::operator::call::decode_call;
+use crate::operator::normalize_path;
 
 fn ids(list: &Value, id: &str) -> Vec<String> {
     let list = list.as_array().into_iter().flatten();
@@ -44,7 +44,7 @@ fn calls_are_judged_in_mesos_order() {
             "",
         ),
     ] {
-        match judge(media, body.as_bytes()) {
+        match decode_call(media, body.as_bytes()) {
             Ok(_) => assert_eq!(code, 200, "{body}"),
             Err(refusal) => {
                 assert_eq!(refusal.code.as_u16(), code, "{body}: {refusal:?}");
@@ -67,14 +67,14 @@ fn pages_have_their_names_with_and_without_master() {
         ("/api/v1/", "api/v1"),
         ("/metrics/snapshot", "metrics/snapshot"),
     ] {
-        assert_eq!(place(path), name, "{path}");
+        assert_eq!(normalize_path(path), name, "{path}");
     }
 }
 
 #[test]
 fn the_state_is_the_same_in_both_formats() {
-    let board = cluster();
-    let json = state(&board, Format::Json);
+    let snapshot = cluster();
+    let json = state(&snapshot, MesosWireFormat::Json);
     let state = &json["get_state"];
     let tasks = &state["get_tasks"];
     assert_eq!(ids(&tasks["tasks"], "/task_id/value"), ["own.1", "1", "2"]);
@@ -110,7 +110,7 @@ fn the_state_is_the_same_in_both_formats() {
     assert_eq!(agents["agents"][0]["pid"], "slave(1)@10.0.0.5:7000");
     assert_eq!(ids(&agents["recovered_agents"], "/id/value"), ["a2"]);
 
-    let protobuf = super::state(&board, Format::Protobuf);
+    let protobuf = super::state(&snapshot, MesosWireFormat::Protobuf);
     let tasks = &protobuf["get_state"]["get_tasks"];
     assert_eq!(ids(&tasks["tasks"], "/task_id/value"), ["own.1", "1", "2"]);
     assert_eq!(protobuf["type"], "GET_STATE");
@@ -122,22 +122,22 @@ fn the_state_is_the_same_in_both_formats() {
 
 #[test]
 fn long_lists_in_protobuf_are_one_list() {
-    let mut board = cluster();
+    let mut snapshot = cluster();
     for n in 0..250 {
-        put::<Task>(&mut board, task(&format!("x{n}"), "Running", &json!([])));
+        put::<Task>(&mut snapshot, task(&format!("x{n}"), "Running", &json!([])));
     }
-    let state = state(&board, Format::Protobuf);
+    let state = state(&snapshot, MesosWireFormat::Protobuf);
     let tasks = state["get_state"]["get_tasks"]["tasks"].as_array().unwrap();
     assert_eq!(tasks.len(), 253);
 }
 
 #[test]
 fn who_may_not_see_everything_sees_their_own() {
-    let board = cluster();
-    let sight = Sight::of(&board, |plural, namespace| {
+    let snapshot = cluster();
+    let visibility = CallerVisibility::of(&snapshot, |plural, namespace| {
         plural == "agents" || namespace == "other"
     });
-    let state = state(&sight.filter(&board), Format::Json);
+    let state = state(&visibility.filter(&snapshot), MesosWireFormat::Json);
     let state = &state["get_state"];
     assert_eq!(ids(&state["get_tasks"]["tasks"], "/name"), [""; 0]);
     assert_eq!(
@@ -151,8 +151,8 @@ fn who_may_not_see_everything_sees_their_own() {
 }
 
 #[test]
-fn subscribers_are_told_what_happens() {
-    let mut board = Board::default();
+fn subscribers_receive_events() {
+    let mut snapshot = OperatorSnapshot::default();
     let kind = |event: Option<Value>| {
         event.map_or("-".to_owned(), |event| {
             event["type"].as_str().unwrap().to_owned()
@@ -164,52 +164,55 @@ fn subscribers_are_told_what_happens() {
     let mut counted = spark(true);
     counted["status"]["running"] = json!(5);
     for (n, (event, wanted)) in [
-        (put::<Framework>(&mut board, spark(true)), "FRAMEWORK_ADDED"),
-        (put::<Framework>(&mut board, counted), "-"),
         (
-            put::<Framework>(&mut board, spark(false)),
+            put::<Framework>(&mut snapshot, spark(true)),
+            "FRAMEWORK_ADDED",
+        ),
+        (put::<Framework>(&mut snapshot, counted), "-"),
+        (
+            put::<Framework>(&mut snapshot, spark(false)),
             "FRAMEWORK_UPDATED",
         ),
         (
-            put::<Agent>(&mut board, agent("a1", "Registering", false)),
+            put::<Agent>(&mut snapshot, agent("a1", "Registering", false)),
             "-",
         ),
         (
-            put::<Agent>(&mut board, agent("a1", "Ready", false)),
+            put::<Agent>(&mut snapshot, agent("a1", "Ready", false)),
             "AGENT_ADDED",
         ),
-        (put::<Agent>(&mut board, agent("a1", "Ready", true)), "-"),
-        (put::<Task>(&mut board, task("1", "Pending", &none)), "-"),
+        (put::<Agent>(&mut snapshot, agent("a1", "Ready", true)), "-"),
+        (put::<Task>(&mut snapshot, task("1", "Pending", &none)), "-"),
         (
-            put::<Task>(&mut board, task("1", "Staging", &none)),
+            put::<Task>(&mut snapshot, task("1", "Staging", &none)),
             "TASK_ADDED",
         ),
-        (put::<Task>(&mut board, task("1", "Staging", &none)), "-"),
+        (put::<Task>(&mut snapshot, task("1", "Staging", &none)), "-"),
         (
-            put::<Task>(&mut board, task("1", "Running", &none)),
+            put::<Task>(&mut snapshot, task("1", "Running", &none)),
             "TASK_UPDATED",
         ),
         (
-            put::<Agent>(&mut board, agent("a1", "Unreachable", false)),
+            put::<Agent>(&mut snapshot, agent("a1", "Unreachable", false)),
             "AGENT_REMOVED",
         ),
-        (put::<Framework>(&mut board, ended), "FRAMEWORK_REMOVED"),
+        (put::<Framework>(&mut snapshot, ended), "FRAMEWORK_REMOVED"),
     ]
     .into_iter()
     .enumerate()
     {
         assert_eq!(kind(event), wanted, "change {n}");
     }
-    let event = put::<Task>(&mut board, task("1", "Failed", &none)).unwrap();
+    let event = put::<Task>(&mut snapshot, task("1", "Failed", &none)).unwrap();
     let update = &event["task_updated"];
     assert_eq!(update["framework_id"]["value"], "spark");
     assert_eq!(
         (&update["state"], &update["status"]["state"]),
         (&json!("TASK_FAILED"), &json!("TASK_FAILED"))
     );
-    for format in [Format::Json, Format::Protobuf] {
-        let bytes = wire::encode(Message::MasterEvent, format, &event);
-        let back = wire::decode(Message::MasterEvent, format, &bytes).unwrap();
+    for format in [MesosWireFormat::Json, MesosWireFormat::Protobuf] {
+        let bytes = wire::encode(MesosMessageType::MasterEvent, format, &event);
+        let back = wire::decode(MesosMessageType::MasterEvent, format, &bytes).unwrap();
         assert_eq!(back["task_updated"]["status"]["task_id"]["value"], "1");
     }
 }

@@ -1,61 +1,67 @@
-//! Calls that change something: state × call → what is written, or which code is answered.
+//! Mutating calls: for each state and call, the expected writes or error code.
 
-use manifests::bundle::{Guard, Operation, Verb};
+use manifests::bundle::{TransactionGuard, TransactionOperation, TransactionVerb};
 use manifests::kinds::{Agent, Reservation, Task};
 
 use super::*;
 use crate::operator::change::{agents, maintenance, pools, reservations};
+use crate::operator::error::OperatorError;
 use crate::operator::message::DRAIN;
-use crate::operator::quota::{self, Objection};
-use crate::operator::refusal::Refusal;
+use crate::operator::quota::{self, QuotaCheckFailure};
 
-/// Code and words of a refusal, or `ok`.
-fn told<T>(result: Result<T, Refusal>) -> String {
+/// Formats an error as code and message, or returns `ok`.
+fn describe<T>(result: Result<T, OperatorError>) -> String {
     result.map_or_else(
         |why| format!("{} {}", why.code.as_u16(), why.message),
         |_| "ok".to_owned(),
     )
 }
 
-fn short(operation: &Operation) -> String {
+fn short(operation: &TransactionOperation) -> String {
     let target = &operation.target;
     format!("{:?} {}/{}", operation.verb, target.resource, target.name)
 }
 
 #[test]
 fn agents_leave_and_return() {
-    let mut board = cluster();
+    let mut snapshot = cluster();
     let unknown = "400 Unknown agent";
-    assert_eq!(told(agents::deactivate(&board, "x")), unknown);
-    assert_eq!(told(agents::deactivate(&board, "a1")), "ok");
-    assert_eq!(told(agents::reactivate(&board, "x")), unknown);
+    assert_eq!(describe(agents::deactivate(&snapshot, "x")), unknown);
+    assert_eq!(describe(agents::deactivate(&snapshot, "a1")), "ok");
+    assert_eq!(describe(agents::reactivate(&snapshot, "x")), unknown);
     assert_eq!(
-        told(agents::reactivate(&board, "a1")),
+        describe(agents::reactivate(&snapshot, "a1")),
         "400 Agent is not deactivated"
     );
     let mut drained = agent("a1", "Ready", true);
     drained["metadata"]["annotations"] = json!({DRAIN: "{}"});
-    put::<Agent>(&mut board, drained);
+    put::<Agent>(&mut snapshot, drained);
     let busy = "400 Agent is still in the DRAINING state";
-    assert_eq!(told(agents::reactivate(&board, "a1")), busy);
-    assert_eq!(told(agents::gone(&board, "x")), "404 Agent 'x' not found");
-    let gone = agents::gone(&board, "a1").unwrap();
-    assert!(matches!(gone, agents::Gone::Remove(one) if short(&one) == "Delete agents/a1"));
+    assert_eq!(describe(agents::reactivate(&snapshot, "a1")), busy);
+    assert_eq!(
+        describe(agents::gone(&snapshot, "x")),
+        "404 Agent 'x' not found"
+    );
+    let gone = agents::gone(&snapshot, "a1").unwrap();
+    assert!(matches!(gone, agents::MarkGonePlan::Remove(one) if short(&one) == "Delete agents/a1"));
 }
 
 #[test]
 fn an_agent_that_was_marked_gone_stays_gone() {
-    let mut board = Board::default();
-    put::<Task>(&mut board, task("1", "GoneByOperator", &json!([])));
-    assert_eq!(agents::gone(&board, "a1"), Ok(agents::Gone::Already));
+    let mut snapshot = OperatorSnapshot::default();
+    put::<Task>(&mut snapshot, task("1", "GoneByOperator", &json!([])));
+    assert_eq!(
+        agents::gone(&snapshot, "a1"),
+        Ok(agents::MarkGonePlan::Already)
+    );
 }
 
 #[test]
 fn draining_stops_mesos_tasks_within_the_grace() {
-    let read = |body: Value| agents::Drain::read(&body);
-    assert!(told(read(json!({"mark_gone": true}))).starts_with("400 'mark_gone'"));
-    assert!(told(read(json!({"max_grace_period": {"seconds": -1}}))).starts_with("400"));
-    let stop = |drain: agents::Drain, task: Value| {
+    let read = |body: Value| agents::DrainAgentCall::read(&body);
+    assert!(describe(read(json!({"mark_gone": true}))).starts_with("400 'mark_gone'"));
+    assert!(describe(read(json!({"max_grace_period": {"seconds": -1}}))).starts_with("400"));
+    let stop = |drain: agents::DrainAgentCall, task: Value| {
         let stopped = drain.stop(&serde_json::from_value(task).unwrap());
         stopped.map(|operation| operation.body["spec"].clone())
     };
@@ -78,16 +84,16 @@ fn draining_stops_mesos_tasks_within_the_grace() {
 
 #[test]
 fn a_schedule_becomes_windows_of_agents() {
-    let board = cluster();
+    let snapshot = cluster();
     let now = jiff::Timestamp::from_second(2_000).unwrap();
     let schedule = |host: &str, start: Value, length: i64| {
         let unavailability = json!({"start": start, "duration": {"nanoseconds": length}});
-        let machines = json!([{"hostname": host}]);
-        json!({"windows": [{"machine_ids": machines, "unavailability": unavailability}]})
+        let hosts = json!([{"hostname": host}]);
+        json!({"windows": [{"machine_ids": hosts, "unavailability": unavailability}]})
     };
     let start = json!({"nanoseconds": 3_000_000_000_000_i64});
     let wanted = schedule("a1", start.clone(), 60_000_000_000);
-    let written = maintenance::update(&board, &wanted, now).unwrap();
+    let written = maintenance::update(&snapshot, &wanted, now).unwrap();
     assert_eq!(short(&written[0]), "Patch agents/a1");
     let windows = &written[0].body["spec"]["maintenance"];
     let expected = json!([{"from": "1970-01-01T00:50:00Z", "until": "1970-01-01T00:51:00Z"}]);
@@ -98,55 +104,55 @@ fn a_schedule_becomes_windows_of_agents() {
         ("a1", json!({}), 1),
     ] {
         let wanted = schedule(host, start, length);
-        let told = told(maintenance::update(&board, &wanted, now));
-        assert!(told.starts_with("400 "), "{told}");
+        let reported = describe(maintenance::update(&snapshot, &wanted, now));
+        assert!(reported.starts_with("400 "), "{reported}");
     }
-    let (mut planned, mut scheduled) = (board.clone(), agent("a1", "Ready", false));
-    let machines = json!({"machines": [{"hostname": "a1"}]});
-    assert!(maintenance::start(&board, &machines, now).is_err());
+    let (mut planned, mut scheduled) = (snapshot.clone(), agent("a1", "Ready", false));
+    let hosts = json!({"machines": [{"hostname": "a1"}]});
+    assert!(maintenance::start(&snapshot, &hosts, now).is_err());
     scheduled["spec"]["maintenance"] = windows.clone();
     put::<Agent>(&mut planned, scheduled);
-    let begun = maintenance::start(&planned, &machines, now).unwrap();
+    let begun = maintenance::start(&planned, &hosts, now).unwrap();
     let begun = &begun[0].body["spec"]["maintenance"];
     assert_eq!(
         *begun,
         json!([{"from": "1970-01-01T00:33:20Z"}]),
         "until it is stopped"
     );
-    let (mut down, mut one) = (board.clone(), agent("a1", "Ready", false));
+    let (mut down, mut one) = (snapshot.clone(), agent("a1", "Ready", false));
     one["spec"]["maintenance"] = begun.clone();
     put::<Agent>(&mut down, one);
     let again = maintenance::update(&down, &wanted, now).unwrap();
-    assert!(again.is_empty(), "a machine that is down stays so");
-    assert!(told(maintenance::update(&down, &json!({}), now)).contains("STOP_MAINTENANCE"));
+    assert!(again.is_empty(), "a host that is down stays down");
+    assert!(describe(maintenance::update(&down, &json!({}), now)).contains("STOP_MAINTENANCE"));
     for nobody in [json!({}), json!({"machines": []})] {
-        assert!(told(maintenance::start(&planned, &nobody, now)).starts_with("400 "));
+        assert!(describe(maintenance::start(&planned, &nobody, now)).starts_with("400 "));
     }
-    assert!(maintenance::stop(&planned, &machines, now).is_err());
+    assert!(maintenance::stop(&planned, &hosts, now).is_err());
     let later = jiff::Timestamp::from_second(3_001).unwrap();
-    let over = maintenance::stop(&planned, &machines, later).unwrap();
+    let over = maintenance::stop(&planned, &hosts, later).unwrap();
     assert_eq!(over[0].body["spec"]["maintenance"], json!([]));
 }
 
 #[test]
 fn weights_change_pools_or_make_them() {
-    let board = cluster();
+    let snapshot = cluster();
     let infos = json!([{"role": "eng", "weight": 3.0}, {"role": "new/one", "weight": 1}]);
-    let writes = pools::weights(&board, &infos).unwrap();
+    let writes = pools::weights(&snapshot, &infos).unwrap();
     let writes: Vec<_> = writes.iter().map(short).collect();
     assert_eq!(
         writes,
         ["Patch resourcepools/eng", "Create resourcepools/new.one"]
     );
     for (role, weight) in [("eng", -1.0), ("eng", 0.0), ("eng", 1.0e9), ("a//b", 1.0)] {
-        let refused = pools::weights(&board, &json!([{"role": role, "weight": weight}]));
-        assert!(told(refused).starts_with("400"), "{role} {weight}");
+        let refused = pools::weights(&snapshot, &json!([{"role": role, "weight": weight}]));
+        assert!(describe(refused).starts_with("400"), "{role} {weight}");
     }
 }
 
 #[test]
 fn quotas_are_read_checked_and_replaced() {
-    let board = cluster();
+    let snapshot = cluster();
     let config = |role: &str, limits: Value, guarantees: Value| {
         let config = json!({"role": role, "limits": limits, "guarantees": guarantees});
         quota::update(&json!({"quota_configs": [config]}))
@@ -155,7 +161,7 @@ fn quotas_are_read_checked_and_replaced() {
     let cpus = |n: f64| json!({"cpus": {"value": n}});
     for (role, limits, guarantees, words) in [
         ("*", cpus(1.0), none(), "default role"),
-        ("a//b", cpus(1.0), none(), "empty part"),
+        ("a//b", cpus(1.0), none(), "empty path component"),
         ("eng", cpus(1.0), cpus(2.0), "guaranteed more cpus"),
         ("eng", cpus(-1.0), none(), "cannot be -1"),
         ("eng", json!({"ports": {"value": 1}}), none(), "ports"),
@@ -166,40 +172,40 @@ fn quotas_are_read_checked_and_replaced() {
             "{why}"
         );
     }
-    // eng and what is below it use 1.5 cpus; the cluster has 8.
+    // eng and its descendants use 1.5 cpus; the cluster has 8.
     for (limit, guarantee, objection) in [
         (2.0, 1.0, "-"),
         (1.0, 0.5, "consumed"),
         (9.0, 9.0, "overcommitted"),
     ] {
         let wanted = config("eng", cpus(limit), cpus(guarantee)).unwrap();
-        let found = match quota::objection(&board, &wanted) {
+        let found = match quota::check(&snapshot, &wanted) {
             None => "-",
-            Some(Objection::Consumed(_)) => "consumed",
-            Some(Objection::Overcommitted(_)) => "overcommitted",
+            Some(QuotaCheckFailure::Consumed(_)) => "consumed",
+            Some(QuotaCheckFailure::Overcommitted(_)) => "overcommitted",
         };
         assert_eq!(found, objection, "{limit} {guarantee}");
     }
     let wanted = config("eng", cpus(4.0), none()).unwrap();
-    let writes = pools::quotas(&board, &wanted);
+    let writes = pools::quotas(&snapshot, &wanted);
     let quota = json!({"guarantees": {"cpus": null}, "limits": {"cpus": "4", "gpus": null}});
     assert_eq!(writes[0].body, json!({"spec": {"quota": quota}}));
-    let removed = quota::remove(&json!("eng"), &board).unwrap();
+    let removed = quota::remove(&json!("eng"), &snapshot).unwrap();
     assert_eq!(
-        pools::quotas(&board, &[removed])[0].body,
+        pools::quotas(&snapshot, &[removed])[0].body,
         json!({"spec": {"quota": null}})
     );
-    assert!(quota::remove(&json!("none"), &board).is_err());
+    assert!(quota::remove(&json!("none"), &snapshot).is_err());
     let request = |role: &str| {
         json!({"role": role, "guarantee": [
         {"name": "cpus", "type": "SCALAR", "scalar": {"value": 1.0}}]})
     };
     assert!(
-        quota::set(&request("eng"), &board)
+        quota::set(&request("eng"), &snapshot)
             .unwrap_err()
             .contains("already has quota")
     );
-    assert_eq!(quota::set(&request("new"), &board).unwrap().pool, "new");
+    assert_eq!(quota::set(&request("new"), &snapshot).unwrap().pool, "new");
 }
 
 fn reserved(name: &str, value: f64, role: &str) -> Value {
@@ -209,8 +215,8 @@ fn reserved(name: &str, value: f64, role: &str) -> Value {
 
 #[test]
 fn reservations_grow_and_shrink() {
-    let mut board = cluster();
-    let reserve = |resources: &Value| reservations::reserve(&board, "eng", "a1", resources);
+    let mut snapshot = cluster();
+    let reserve = |resources: &Value| reservations::reserve(&snapshot, "eng", "a1", resources);
     for (resources, words) in [
         (json!([]), "400"),
         (reserved("cpus", 1.0, "*"), "400"),
@@ -225,38 +231,43 @@ fn reservations_grow_and_shrink() {
         (reserved("cpus", 100.0, "eng"), "409"),
         (reserved("cpus", 1.0, "eng"), "ok"),
     ] {
-        assert!(told(reserve(&resources)).starts_with(words), "{resources}");
+        assert!(
+            describe(reserve(&resources)).starts_with(words),
+            "{resources}"
+        );
     }
     let made = reserve(&reserved("cpus", 1.0, "eng")).unwrap();
-    assert_eq!(made[0].verb, Verb::Create);
+    assert_eq!(made[0].verb, TransactionVerb::Create);
     let mut there = made[0].body.clone();
     there["metadata"]["namespace"] = "eng".into();
     there["metadata"]["resourceVersion"] = "7".into();
-    assert!(reservations::unchanged(&board, &made).is_empty());
+    assert!(reservations::unchanged(&snapshot, &made).is_empty());
     let name = there["metadata"]["name"].clone();
     assert_eq!(name, reservations::name("a1", "eng"));
     assert_ne!(
         reservations::name("a-b", "c"),
         reservations::name("a", "b-c")
     );
-    put::<Reservation>(&mut board, there);
+    put::<Reservation>(&mut snapshot, there);
 
-    let more = reservations::reserve(&board, "eng", "a1", &reserved("cpus", 0.5, "eng")).unwrap();
+    let more =
+        reservations::reserve(&snapshot, "eng", "a1", &reserved("cpus", 0.5, "eng")).unwrap();
     assert_eq!(
         more[0].body,
         json!({"spec": {"resources": {"cpus": "1.5"}}})
     );
     let version = Some("7".to_owned());
-    let guard = Guard::Exists(more[0].target.clone(), version);
-    assert_eq!(reservations::unchanged(&board, &more), [guard]);
-    let unreserve =
-        |value: f64| reservations::unreserve(&board, "eng", "a1", &reserved("cpus", value, "eng"));
+    let guard = TransactionGuard::Exists(more[0].target.clone(), version);
+    assert_eq!(reservations::unchanged(&snapshot, &more), [guard]);
+    let unreserve = |value: f64| {
+        reservations::unreserve(&snapshot, "eng", "a1", &reserved("cpus", value, "eng"))
+    };
     assert_eq!(
         unreserve(0.25).unwrap()[0].body,
         json!({"spec": {"resources": {"cpus": "0.75"}}})
     );
-    assert_eq!(unreserve(1.0).unwrap()[0].verb, Verb::Delete);
-    assert!(told(unreserve(2.0)).starts_with("409"));
-    let nobody = reservations::reserve(&board, "eng", "x", &reserved("cpus", 1.0, "eng"));
-    assert_eq!(told(nobody), "400 No agent found with specified ID");
+    assert_eq!(unreserve(1.0).unwrap()[0].verb, TransactionVerb::Delete);
+    assert!(describe(unreserve(2.0)).starts_with("409"));
+    let nobody = reservations::reserve(&snapshot, "eng", "x", &reserved("cpus", 1.0, "eng"));
+    assert_eq!(describe(nobody), "400 No agent found with specified ID");
 }

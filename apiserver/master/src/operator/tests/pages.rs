@@ -1,14 +1,19 @@
-//! The pages, field by field as public clients read them.
+//! The legacy endpoints, checked for the fields that public clients read.
 
 use super::*;
 use crate::operator::query::Query;
 use crate::operator::{legacy, metrics};
 
-fn page(write: legacy::Write, query: &str) -> Value {
-    let (board, query) = (cluster(), Query::read(query));
-    let mut sheet = Sheet::page();
-    write(&View::new(&board), &facts(), &query, &mut sheet);
-    serde_json::from_slice(&sheet.end()).unwrap()
+fn page(write: legacy::WriteEndpointFn, query: &str) -> Value {
+    let (snapshot, query) = (cluster(), Query::read(query));
+    let mut writer = ResponseWriter::page();
+    write(
+        &OperatorView::new(&snapshot),
+        &details(),
+        &query,
+        &mut writer,
+    );
+    serde_json::from_slice(&writer.finish()).unwrap()
 }
 
 fn holds(page: &Value, fields: &[(&str, Value)]) {
@@ -146,8 +151,8 @@ fn the_rest_is_as_tools_expect() {
 
 #[test]
 fn metrics_have_mesos_names() {
-    let board = cluster();
-    let figures = metrics::all(&View::new(&board), &facts());
+    let snapshot = cluster();
+    let metrics = metrics::all(&OperatorView::new(&snapshot), &details());
     for (name, wanted) in [
         ("master/elected", 1.0),
         ("master/uptime_secs", 60.0),
@@ -164,6 +169,6 @@ fn metrics_have_mesos_names() {
         ("master/frameworks/Spark/spark/tasks/active/running", 1.0),
         ("allocator/mesos/quota/roles/eng/resources/cpus/limit", 2.0),
     ] {
-        assert_eq!(figures.get(name), Some(&wanted), "{name}");
+        assert_eq!(metrics.get(name), Some(&wanted), "{name}");
     }
 }

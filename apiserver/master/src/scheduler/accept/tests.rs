@@ -1,4 +1,4 @@
-//! What is launched of an acceptance, and what comes back.
+//! Tests of which tasks an ACCEPT launches and which it rejects.
 
 use super::*;
 
@@ -20,8 +20,8 @@ fn info(id: &str, cpus: f64, more: &Value) -> Value {
     info
 }
 
-fn framework() -> Framework<'static> {
-    Framework {
+fn framework() -> LaunchingFramework<'static> {
+    LaunchingFramework {
         id: "f",
         info: &Value::Null,
     }
@@ -31,16 +31,16 @@ fn command() -> Value {
     json!({"command": {"value": "true"}})
 }
 
-fn names(plan: &Plan) -> Vec<&str> {
+fn names(plan: &AcceptPlan) -> Vec<&str> {
     let meta = plan.tasks.iter().filter_map(|task| task.metadata.as_ref());
     meta.filter_map(|meta| meta.name.as_deref()).collect()
 }
 
-fn launch(infos: &[Value]) -> Plan {
+fn launch(infos: &[Value]) -> AcceptPlan {
     let operations = [json!({"type": "LAUNCH", "launch": {"task_infos": infos}})];
     let hosts = BTreeMap::from([(
         "E".to_owned(),
-        Host::New {
+        ResolvedExecutor::New {
             name: "f.e".to_owned(),
         },
     )]);

@@ -1,53 +1,60 @@
-//! Inverse offers: the framework is told that an agent on which it has tasks will be away.
+//! Inverse offers: notify a framework that an agent running its tasks is scheduled for maintenance.
 //!
-//! They are advice, as in Mesos: the agent is drained on time whatever the framework answers. So they are not stored,
-//! and each new stream is told them again.
+//! As in Mesos they are advisory: the agent is drained on time whatever the framework responds.
+//! They are therefore not stored, and are sent again on each new stream.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::kinds::Maintenance;
 use serde_json::Value;
 
-use super::{Out, Session, events};
+use super::{SchedulerSession, SessionEffect, events};
 
-/// An answered inverse offer is made again after this, unless the answer names a time: Mesos's default.
+/// Default delay before an accepted or declined inverse offer is sent again, as in Mesos.
 const REFUSE_MS: u64 = 5_000;
 
-/// The maintenance windows of those agents that have any.
-pub type Windows = BTreeMap<String, Vec<Maintenance>>;
+/// Maintenance windows by agent, for agents that have any.
+pub type MaintenanceWindowsByAgent = BTreeMap<String, Vec<Maintenance>>;
 
 /// The inverse offers of one stream.
 #[derive(Debug, Default)]
-pub(super) struct Notices {
-    by_agent: BTreeMap<String, Notice>,
+pub(super) struct InverseOffers {
+    by_agent: BTreeMap<String, InverseOffer>,
     made: u64,
 }
 
 #[derive(Debug)]
-struct Notice {
+struct InverseOffer {
     id: String,
     window: Maintenance,
-    /// Once it is answered: when it is made again.
-    again_ms: Option<u64>,
+    /// Set once the framework has responded: when to send it again.
+    resend_at_ms: Option<u64>,
 }
 
-impl Session {
-    /// Makes the inverse offers that are due, and rescinds those whose window or tasks are gone.
-    pub fn warn(&mut self, framework: &Value, windows: &Windows, now_ms: u64) -> Vec<Out> {
-        if windows.is_empty() && self.notices.by_agent.is_empty() {
+impl SchedulerSession {
+    /// Sends the inverse offers that are due, and rescinds those whose window or tasks are gone.
+    pub fn update_inverse_offers(
+        &mut self,
+        framework: &Value,
+        windows: &MaintenanceWindowsByAgent,
+        now_ms: u64,
+    ) -> Vec<SessionEffect> {
+        if windows.is_empty() && self.inverse_offers.by_agent.is_empty() {
             return Vec::new();
         }
         let running = self.tasks.values().filter(|task| task.state.is_active());
         let agents: BTreeSet<&String> = running.filter_map(|task| task.agent.as_ref()).collect();
         let next = |agent: &String| Maintenance::next(windows.get(agent)?, now_ms);
         let mut out = Vec::new();
-        let Notices { by_agent, made } = &mut self.notices;
+        let InverseOffers { by_agent, made } = &mut self.inverse_offers;
         by_agent.retain(|agent, notice| {
             let holds = agents.contains(agent) && next(agent) == Some(&notice.window);
-            if !holds && notice.again_ms.is_none() {
-                out.push(Out::Tell(events::rescind_inverse_offer(&notice.id)));
+            if !holds && notice.resend_at_ms.is_none() {
+                out.push(SessionEffect::Send(events::rescind_inverse_offer(
+                    &notice.id,
+                )));
             }
-            holds && notice.again_ms.is_none_or(|again_ms| again_ms > now_ms)
+            holds && notice.resend_at_ms.is_none_or(|again_ms| again_ms > now_ms)
         });
         for agent in agents {
             let Some(window) = next(agent).filter(|_| !by_agent.contains_key(agent)) else {
@@ -56,25 +63,31 @@ impl Session {
             *made += 1;
             let id = format!("inverse-{}-{made}", self.stream);
             let away = mesos::offer::unavailability(window);
-            out.push(Out::Tell(events::inverse_offer(
+            out.push(SessionEffect::Send(events::inverse_offer(
                 &id, framework, agent, &away,
             )));
-            let notice = Notice {
+            let notice = InverseOffer {
                 id,
                 window: window.clone(),
-                again_ms: None,
+                resend_at_ms: None,
             };
             by_agent.insert(agent.clone(), notice);
         }
         out
     }
 
-    /// The framework accepts or declines these inverse offers, and does not want them again for `refuse_ms`.
-    pub fn heed(&mut self, ids: &BTreeSet<String>, refuse_ms: Option<u64>, now_ms: u64) {
+    /// Records that the framework accepted or declined these inverse offers. They are not sent
+    /// again for `refuse_ms`.
+    pub fn resolve_inverse_offers(
+        &mut self,
+        ids: &BTreeSet<String>,
+        refuse_ms: Option<u64>,
+        now_ms: u64,
+    ) {
         let again_ms = now_ms.saturating_add(refuse_ms.unwrap_or(REFUSE_MS));
-        let notices = self.notices.by_agent.values_mut();
+        let notices = self.inverse_offers.by_agent.values_mut();
         for notice in notices.filter(|notice| ids.contains(&notice.id)) {
-            notice.again_ms = Some(again_ms);
+            notice.resend_at_ms = Some(again_ms);
         }
     }
 }

@@ -1,41 +1,49 @@
-//! RECONCILE: what became of a framework's tasks.
+//! RECONCILE: reports the current status of a framework's tasks.
 
 use std::collections::BTreeMap;
 
 use mesos::status;
 use serde_json::Value;
 
-use super::{Known, Out, Session, check, events};
+use super::{SchedulerSession, SessionEffect, SessionTask, check, events};
 
-impl Session {
-    /// Answers RECONCILE. `asked`: the tasks in question, none for all. `others`: by id, what there is to say of
-    /// tasks that this stream has not heard of. A task that has gone meanwhile has had its last word.
+impl SchedulerSession {
+    /// Handles RECONCILE. `requested` lists the tasks; empty means all. `others` has the statuses,
+    /// by id, of tasks that this session does not know. A task deleted in the meantime has already
+    /// had its final update.
     #[must_use]
-    pub fn reconcile(&self, asked: &[Value], others: &BTreeMap<String, Value>) -> Vec<Out> {
-        let latest = |task: &Known| status::reconciled(task.status.clone());
-        if asked.is_empty() {
+    pub fn reconcile(
+        &self,
+        requested: &[Value],
+        others: &BTreeMap<String, Value>,
+    ) -> Vec<SessionEffect> {
+        let latest = |task: &SessionTask| status::reconciled(task.status.clone());
+        if requested.is_empty() {
             let tasks = self.tasks.values().filter(|task| task.executor.is_none());
             let held = tasks.filter(|task| !task.state.is_terminal() || !task.updates.is_empty());
             return held
-                .filter_map(|task| self.answer_of(latest(task)))
+                .filter_map(|task| self.update_for(latest(task)))
                 .collect();
         }
-        let ids = asked.iter().filter_map(|one| check::text(&one["task_id"]));
+        let ids = requested
+            .iter()
+            .filter_map(|one| check::text(&one["task_id"]));
         let statuses = ids.filter_map(|id| {
             let known = self.ids.get(id).and_then(|name| self.tasks.get(name));
             known.map(latest).or_else(|| others.get(id).cloned())
         });
         statuses
-            .filter_map(|status| self.answer_of(status))
+            .filter_map(|status| self.update_for(status))
             .collect()
     }
 
-    /// A status in words that the framework knows: a task that stops still runs for those without `TASK_KILLING`.
-    fn answer_of(&self, mut status: Value) -> Option<Out> {
-        if status["state"] == "TASK_KILLING" && !self.can.killing_state {
+    /// Adapts a status to the framework's capabilities. Without `TASK_KILLING` support, a stopping
+    /// task is reported as running.
+    fn update_for(&self, mut status: Value) -> Option<SessionEffect> {
+        if status["state"] == "TASK_KILLING" && !self.capabilities.killing_state {
             status["state"] = "TASK_RUNNING".into();
         }
-        let status = status::for_framework(&status, self.can)?;
-        Some(Out::Tell(events::update(&status)))
+        let status = status::for_framework(&status, self.capabilities)?;
+        Some(SessionEffect::Send(events::update(&status)))
     }
 }

@@ -1,4 +1,4 @@
-//! What a framework is told, event by event.
+//! Tests of the events that a framework receives.
 
 use super::*;
 
@@ -18,9 +18,9 @@ fn task(state: &str, updates: &[(&str, &str)]) -> Task {
     .unwrap()
 }
 
-fn session() -> Session {
-    let mut session = Session::new("s", &json!({}));
-    assert!(session.speak(0).is_empty());
+fn session() -> SchedulerSession {
+    let mut session = SchedulerSession::new("s", &json!({}));
+    assert!(session.release_updates(0).is_empty());
     session
 }
 
@@ -33,10 +33,10 @@ fn offer(phase: &str) -> Offer {
     .unwrap()
 }
 
-fn told(out: impl IntoIterator<Item = Out>) -> Vec<String> {
+fn describe(out: impl IntoIterator<Item = SessionEffect>) -> Vec<String> {
     out.into_iter()
         .map(|out| match out {
-            Out::Tell(event) => {
+            SessionEffect::Send(event) => {
                 let status = &event["update"]["status"];
                 let state = status["state"].as_str().unwrap_or_default();
                 let uuid = if status.get("uuid").is_some() {
@@ -46,11 +46,11 @@ fn told(out: impl IntoIterator<Item = Out>) -> Vec<String> {
                 };
                 format!("{} {state}{uuid}", event["type"].as_str().unwrap())
             }
-            other @ (Out::Acknowledge { .. }
-            | Out::Delivered { .. }
-            | Out::Kill(_)
-            | Out::Stay(_)
-            | Out::End(_)) => {
+            other @ (SessionEffect::Acknowledge { .. }
+            | SessionEffect::Delivered { .. }
+            | SessionEffect::Kill(_)
+            | SessionEffect::MarkConnected(_)
+            | SessionEffect::End(_)) => {
                 format!("{other:?}")
             }
         })
@@ -61,32 +61,38 @@ fn told(out: impl IntoIterator<Item = Out>) -> Vec<String> {
 fn updates_come_in_order_one_at_a_time_and_again_until_acknowledged() {
     let mut session = session();
     let both = task("Finished", &[("TASK_RUNNING", A), ("TASK_FINISHED", B)]);
-    assert_eq!(told(session.task(&both, 0)), ["UPDATE TASK_RUNNING!"]);
-    assert!(session.task(&both, 5_000).is_empty(), "told already");
+    assert_eq!(describe(session.task(&both, 0)), ["UPDATE TASK_RUNNING!"]);
+    assert!(session.task(&both, 5_000).is_empty(), "already sent");
     assert!(session.tick(9_999).is_empty());
-    assert_eq!(told(session.tick(10_000)), ["UPDATE TASK_RUNNING!"]);
+    assert_eq!(describe(session.tick(10_000)), ["UPDATE TASK_RUNNING!"]);
     assert!(session.tick(29_999).is_empty(), "the pause has doubled");
     let rest = task("Finished", &[("TASK_FINISHED", B)]);
-    assert_eq!(told(session.task(&rest, 11_000)), ["UPDATE TASK_FINISHED!"]);
+    assert_eq!(
+        describe(session.task(&rest, 11_000)),
+        ["UPDATE TASK_FINISHED!"]
+    );
     assert!(session.task(&task("Finished", &[]), 12_000).is_empty());
     assert!(session.tick(99_000).is_empty());
 }
 
 #[test]
 fn updates_wait_for_the_first_offers() {
-    let mut session = Session::new("s", &json!({}));
+    let mut session = SchedulerSession::new("s", &json!({}));
     let running = task("Running", &[("TASK_RUNNING", A)]);
     assert!(session.task(&running, 0).is_empty());
-    assert_eq!(told(session.offer(&offer("Open"), "a1:1")), ["OFFERS "]);
-    assert_eq!(told(session.speak(1)), ["UPDATE TASK_RUNNING!"]);
-    assert!(session.speak(2).is_empty());
+    assert_eq!(describe(session.offer(&offer("Open"), "a1:1")), ["OFFERS "]);
+    assert_eq!(
+        describe(session.release_updates(1)),
+        ["UPDATE TASK_RUNNING!"]
+    );
+    assert!(session.release_updates(2).is_empty());
 }
 
 #[test]
 fn states_that_a_framework_does_not_know_are_acknowledged_for_it() {
     let mut session = session();
     let out = session.task(&task("Killing", &[("TASK_KILLING", A)]), 0);
-    let wanted = Out::Acknowledge {
+    let wanted = SessionEffect::Acknowledge {
         task: "f.t".to_owned(),
         uuid: A.to_owned(),
     };
@@ -100,47 +106,53 @@ fn what_a_deleted_task_had_to_say_is_said() {
         &task("Killed", &[("TASK_RUNNING", A), ("TASK_KILLED", B)]),
         0,
     );
-    assert_eq!(told(session.task_gone("f.t")), ["UPDATE TASK_KILLED"]);
+    assert_eq!(describe(session.task_gone("f.t")), ["UPDATE TASK_KILLED"]);
     session.task(&task("Running", &[]), 0);
-    session.tasks_begin();
-    assert_eq!(told(session.tasks_end()), ["UPDATE TASK_LOST"]);
+    session.start_task_list();
+    assert_eq!(describe(session.finish_task_list()), ["UPDATE TASK_LOST"]);
 }
 
 #[test]
-fn offers_are_told_once_and_rescinded_unless_answered() {
+fn offers_are_sent_once_and_rescinded_unless_resolved() {
     let mut session = session();
-    assert_eq!(told(session.offer(&offer("Open"), "a1:1")), ["OFFERS "]);
+    assert_eq!(describe(session.offer(&offer("Open"), "a1:1")), ["OFFERS "]);
     assert!(session.offer(&offer("Open"), "a1:1").is_none());
-    assert_eq!(told(session.offer_gone("o")), ["RESCIND "]);
+    assert_eq!(describe(session.offer_gone("o")), ["RESCIND "]);
     session.offer(&offer("Open"), "a1:1");
-    session.answer(["o"]);
+    session.resolve_offers(["o"]);
     assert!(session.offer(&offer("Accepted"), "a1:1").is_none());
     assert!(session.offer_gone("o").is_none());
     session.offer(&offer("Open"), "a1:1");
-    assert_eq!(told(session.offers_are(&BTreeSet::new())), ["RESCIND "]);
+    assert_eq!(
+        describe(session.offers_listed(&BTreeSet::new())),
+        ["RESCIND "]
+    );
 }
 
 #[test]
-fn reconciliation_answers_for_each_task_that_is_asked_for() {
+fn reconciliation_reports_each_requested_task() {
     let mut session = session();
     session.task(&task("Running", &[]), 0);
-    let asked = [
+    let request = [
         json!({"task_id": {"value": "T"}}),
         json!({"task_id": {"value": "U"}}),
     ];
     let unknown = status::unknown("U", Some("a1"), true, 0.0);
     let others = BTreeMap::from([("U".to_owned(), unknown)]);
     assert_eq!(
-        told(session.reconcile(&asked, &others)),
+        describe(session.reconcile(&request, &others)),
         ["UPDATE TASK_RUNNING", "UPDATE TASK_LOST"]
     );
     let none = BTreeMap::new();
     assert_eq!(
-        told(session.reconcile(&asked, &none)),
+        describe(session.reconcile(&request, &none)),
         ["UPDATE TASK_RUNNING"],
         "nobody has looked for the other: it may be there"
     );
-    assert_eq!(told(session.reconcile(&[], &none)), ["UPDATE TASK_RUNNING"]);
+    assert_eq!(
+        describe(session.reconcile(&[], &none)),
+        ["UPDATE TASK_RUNNING"]
+    );
     session.task(&task("Finished", &[]), 0);
     assert!(
         session.reconcile(&[], &none).is_empty(),
@@ -161,18 +173,23 @@ fn a_newer_stream_or_the_end_of_the_framework_ends_the_stream() {
     let own =
         |connected: bool| framework(json!({"connection": {"stream": "s", "connected": connected}}));
     assert_eq!(session.framework(&own(true)), None);
-    let stay = Out::Stay("7".to_owned());
+    let stay = SessionEffect::MarkConnected("7".to_owned());
     assert_eq!(session.framework(&own(false)), Some(stay.clone()));
     assert_eq!(session.tick(0), [stay]);
     assert_eq!(session.framework(&own(true)), None);
     assert!(session.tick(0).is_empty());
     let over = session.framework(&framework(json!({"connection": {"stream": "t"}})));
-    assert_eq!(over, Some(Out::End(events::error("Framework failed over"))));
+    assert_eq!(
+        over,
+        Some(SessionEffect::End(events::error("Framework failed over")))
+    );
     let ended =
         framework(json!({"connection": {"stream": "s"}, "endedAt": "2026-01-01T00:00:00.000000Z"}));
     assert_eq!(
         session.framework(&ended),
-        Some(Out::End(events::error("Framework has been removed")))
+        Some(SessionEffect::End(events::error(
+            "Framework has been removed"
+        )))
     );
 }
 
@@ -192,7 +209,7 @@ fn an_executor_is_found_on_its_agent_until_it_ends() {
     assert!(session.has_ended("first") && !session.has_ended("second"));
     assert_eq!(session.executor("a1", "E"), Some("second"));
     assert_eq!(session.executor("a2", "E"), None);
-    let Some(Out::Tell(event)) = session.offer(&offer("Open"), "a1:1") else {
+    let Some(SessionEffect::Send(event)) = session.offer(&offer("Open"), "a1:1") else {
         panic!("no offer");
     };
     let shown = &event["offers"]["offers"][0]["executor_ids"];
@@ -212,16 +229,16 @@ fn a_group_is_stopped_in_whatever_order_its_tasks_are_seen() {
         .unwrap()
     };
     let mut session = session();
-    let kill = [Out::Kill("b".to_owned())];
+    let kill = [SessionEffect::Kill("b".to_owned())];
     session.task(&one("b", "Running", false), 0);
     assert_eq!(session.task(&one("a", "Failed", false), 0), kill);
-    assert_eq!(session.tick(1), kill, "until it is known to be asked");
+    assert_eq!(session.tick(1), kill, "repeated until the kill is observed");
     session.task(&one("b", "Running", true), 2);
     assert!(session.tick(3).is_empty());
     session.task(&one("c", "Running", false), 4);
     assert_eq!(
         session.tick(5),
-        [Out::Kill("c".to_owned())],
+        [SessionEffect::Kill("c".to_owned())],
         "it was listed late"
     );
     session.task_gone("a");
@@ -230,7 +247,7 @@ fn a_group_is_stopped_in_whatever_order_its_tasks_are_seen() {
 
 #[test]
 fn a_framework_is_warned_of_maintenance_where_it_has_tasks() {
-    let windows = |from: &str| -> Windows {
+    let windows = |from: &str| -> MaintenanceWindowsByAgent {
         let window = json!([{"from": from, "until": "1970-01-01T01:00:00Z"}]);
         serde_json::from_value(json!({"a1": window, "a2": window})).unwrap()
     };
@@ -239,7 +256,7 @@ fn a_framework_is_warned_of_maintenance_where_it_has_tasks() {
         windows("1970-01-01T00:20:00Z"),
     );
     let (mut session, id) = (session(), json!({"value": "f"}));
-    assert!(session.warn(&id, &early, 0).is_empty());
+    assert!(session.update_inverse_offers(&id, &early, 0).is_empty());
 
     session.task(&task("Running", &[]), 0);
     let expected = events::inverse_offer(
@@ -248,15 +265,29 @@ fn a_framework_is_warned_of_maintenance_where_it_has_tasks() {
         "a1",
         &json!({"start": {"nanoseconds": 600_000_000_000_i64}, "duration": {"nanoseconds": 3_000_000_000_000_i64}}),
     );
-    assert_eq!(session.warn(&id, &early, 0), [Out::Tell(expected)]);
-    assert!(session.warn(&id, &early, 60_000).is_empty());
+    assert_eq!(
+        session.update_inverse_offers(&id, &early, 0),
+        [SessionEffect::Send(expected)]
+    );
+    assert!(
+        session
+            .update_inverse_offers(&id, &early, 60_000)
+            .is_empty()
+    );
 
-    session.heed(&["inverse-s-1".to_owned()].into(), None, 60_000);
-    assert!(session.warn(&id, &early, 64_999).is_empty());
-    assert_eq!(told(session.warn(&id, &early, 65_000)), ["INVERSE_OFFERS "]);
+    session.resolve_inverse_offers(&["inverse-s-1".to_owned()].into(), None, 60_000);
+    assert!(
+        session
+            .update_inverse_offers(&id, &early, 64_999)
+            .is_empty()
+    );
+    assert_eq!(
+        describe(session.update_inverse_offers(&id, &early, 65_000)),
+        ["INVERSE_OFFERS "]
+    );
 
-    let moved = told(session.warn(&id, &late, 66_000));
+    let moved = describe(session.update_inverse_offers(&id, &late, 66_000));
     assert_eq!(moved, ["RESCIND_INVERSE_OFFER ", "INVERSE_OFFERS "]);
-    let over = told(session.warn(&id, &late, 3_600_000));
+    let over = describe(session.update_inverse_offers(&id, &late, 3_600_000));
     assert_eq!(over, ["RESCIND_INVERSE_OFFER "]);
 }

@@ -1,42 +1,44 @@
-//! Compiles a schema to a type.
+//! Compiles an OpenAPI schema to a structured-merge-diff type.
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::{Key, List, Map, Relation, Rest, Scalar, Type};
-use crate::managed::lists::{self, Treatment};
+use super::{ElementType, ListKeyField, ListRelation, MergeList, MergeMap, MergeScalar, MergeType};
+use crate::managed::lists::{self, ListMergeType};
 
-/// Deepest level that is compiled, the same as for structural schemas. Anything is allowed below.
+/// The maximum depth that is compiled, as for structural schemas. Deeper values have a deduced
+/// type.
 const DEPTH_MAX: usize = 64;
 
 /// The type of a whole object of this kind. Without a schema, only the metadata has a type.
 #[must_use]
-pub fn object(kind: &str, schema: Option<&Value>) -> Type {
-    let place = Place {
+pub fn object(kind: &str, schema: Option<&Value>) -> MergeType {
+    let place = SchemaCursor {
         kind,
         path: String::new(),
         depth: 0,
     };
-    let mut type_ = schema.map_or_else(Type::deduced, |schema| place.compile(schema));
-    let map = type_.map.get_or_insert_with(|| Map {
+    let mut type_ = schema.map_or_else(MergeType::deduced, |schema| place.compile(schema));
+    let map = type_.map.get_or_insert_with(|| MergeMap {
         fields: BTreeMap::new(),
-        rest: Rest::Deduced,
+        rest: ElementType::Deduced,
         atomic: false,
     });
     head(map);
     type_
 }
 
-/// The fields that every object has.
-fn head(map: &mut Map) {
+/// Adds the fields that every object has.
+fn head(map: &mut MergeMap) {
     for field in ["apiVersion", "kind"] {
-        map.fields.insert(field.into(), Type::scalar(Scalar::Text));
+        map.fields
+            .insert(field.into(), MergeType::scalar(MergeScalar::Text));
     }
     map.fields.insert("metadata".into(), metadata());
 }
 
-fn metadata() -> Type {
+fn metadata() -> MergeType {
     const TEXTS: [&str; 8] = [
         "creationTimestamp",
         "deletionTimestamp",
@@ -47,10 +49,10 @@ fn metadata() -> Type {
         "selfLink",
         "uid",
     ];
-    let text = || Type::scalar(Scalar::Text);
-    let number = || Type::scalar(Scalar::Number);
-    let words = || Type::map(BTreeMap::new(), Rest::Of(Box::new(text())), false);
-    let mut fields: BTreeMap<String, Type> = TEXTS
+    let text = || MergeType::scalar(MergeScalar::Text);
+    let number = || MergeType::scalar(MergeScalar::Number);
+    let words = || MergeType::map(BTreeMap::new(), ElementType::Of(Box::new(text())), false);
+    let mut fields: BTreeMap<String, MergeType> = TEXTS
         .into_iter()
         .map(|name| (name.to_owned(), text()))
         .collect();
@@ -58,50 +60,53 @@ fn metadata() -> Type {
     fields.insert("generation".into(), number());
     fields.insert("labels".into(), words());
     fields.insert("annotations".into(), words());
-    fields.insert("finalizers".into(), Type::list(text(), Relation::Set));
+    fields.insert(
+        "finalizers".into(),
+        MergeType::list(text(), ListRelation::Set),
+    );
     fields.insert("ownerReferences".into(), owners());
-    let entries = Type::list(Type::deduced(), Relation::Atomic);
+    let entries = MergeType::list(MergeType::deduced(), ListRelation::Atomic);
     fields.insert("managedFields".into(), entries);
-    Type::map(fields, Rest::Nothing, false)
+    MergeType::map(fields, ElementType::Nothing, false)
 }
 
-fn owners() -> Type {
-    let texts = ["apiVersion", "kind", "name", "uid"].map(|name| (name, Scalar::Text));
-    let flags = ["blockOwnerDeletion", "controller"].map(|name| (name, Scalar::Boolean));
+fn owners() -> MergeType {
+    let texts = ["apiVersion", "kind", "name", "uid"].map(|name| (name, MergeScalar::Text));
+    let flags = ["blockOwnerDeletion", "controller"].map(|name| (name, MergeScalar::Boolean));
     let fields = texts.into_iter().chain(flags);
-    let fields = fields.map(|(name, scalar)| (name.to_owned(), Type::scalar(scalar)));
-    let uid = Key {
+    let fields = fields.map(|(name, scalar)| (name.to_owned(), MergeType::scalar(scalar)));
+    let uid = ListKeyField {
         name: "uid".into(),
         default: None,
     };
-    let owner = Type::map(fields.collect(), Rest::Nothing, true);
-    Type::list(owner, Relation::Keyed(vec![uid]))
+    let owner = MergeType::map(fields.collect(), ElementType::Nothing, true);
+    MergeType::list(owner, ListRelation::Keyed(vec![uid]))
 }
 
-/// A place in the schema of a kind.
-struct Place<'a> {
+/// A position in the schema of a kind.
+struct SchemaCursor<'a> {
     kind: &'a str,
-    /// Names of fields, joined by dots.
+    /// The field names, joined by dots.
     path: String,
     depth: usize,
 }
 
-impl Place<'_> {
+impl SchemaCursor<'_> {
     fn below(&self, field: &str) -> Self {
         let dot = if self.path.is_empty() { "" } else { "." };
         let more = if field.is_empty() { "" } else { dot };
-        Place {
+        SchemaCursor {
             kind: self.kind,
             path: format!("{}{more}{field}", self.path),
             depth: self.depth + 1,
         }
     }
 
-    fn compile(&self, schema: &Value) -> Type {
+    fn compile(&self, schema: &Value) -> MergeType {
         if self.depth > DEPTH_MAX || !schema.is_object() {
-            return Type::deduced();
+            return MergeType::deduced();
         }
-        // Schema generators wrap a reference in an `allOf` of its own.
+        // Schema generators wrap a reference in a single-element `allOf`.
         if let Some([only]) = schema
             .get("allOf")
             .and_then(Value::as_array)
@@ -111,21 +116,21 @@ impl Place<'_> {
             return self.compile(only);
         }
         if flag(schema, "x-kubernetes-int-or-string") {
-            return Type::scalar(Scalar::Any);
+            return MergeType::scalar(MergeScalar::Any);
         }
         match type_of(schema) {
             "object" => self.map(schema),
             "array" => self.list(schema),
-            "string" => Type::scalar(Scalar::Text),
-            "integer" | "number" => Type::scalar(Scalar::Number),
-            "boolean" => Type::scalar(Scalar::Boolean),
-            _ => Type::deduced(),
+            "string" => MergeType::scalar(MergeScalar::Text),
+            "integer" | "number" => MergeType::scalar(MergeScalar::Number),
+            "boolean" => MergeType::scalar(MergeScalar::Boolean),
+            _ => MergeType::deduced(),
         }
     }
 
-    fn map(&self, schema: &Value) -> Type {
+    fn map(&self, schema: &Value) -> MergeType {
         let declared = schema.get("properties").and_then(Value::as_object);
-        let mut fields: BTreeMap<String, Type> = declared
+        let mut fields: BTreeMap<String, MergeType> = declared
             .into_iter()
             .flatten()
             .map(|(name, schema)| (name.clone(), self.below(name).compile(schema)))
@@ -135,32 +140,34 @@ impl Place<'_> {
         }
         let keeps_unknown = flag(schema, "x-kubernetes-preserve-unknown-fields");
         let rest = match schema.get("additionalProperties") {
-            Some(rest @ Value::Object(_)) => Rest::Of(Box::new(self.below("").compile(rest))),
-            Some(Value::Bool(true)) => Rest::Deduced,
-            Some(_) | None if keeps_unknown || declared.is_none() => Rest::Deduced,
-            Some(_) | None => Rest::Nothing,
+            Some(rest @ Value::Object(_)) => {
+                ElementType::Of(Box::new(self.below("").compile(rest)))
+            }
+            Some(Value::Bool(true)) => ElementType::Deduced,
+            Some(_) | None if keeps_unknown || declared.is_none() => ElementType::Deduced,
+            Some(_) | None => ElementType::Nothing,
         };
-        let said = schema.get("x-kubernetes-map-type") == Some(&Value::from("atomic"));
-        let atomic = said || self.fact().is_some_and(|fact| fact.is_atomic_map);
-        Type::map(fields, rest, atomic)
+        let is_marked_atomic = schema.get("x-kubernetes-map-type") == Some(&Value::from("atomic"));
+        let atomic = is_marked_atomic || self.merge_rule().is_some_and(|fact| fact.is_atomic_map);
+        MergeType::map(fields, rest, atomic)
     }
 
-    fn list(&self, schema: &Value) -> Type {
+    fn list(&self, schema: &Value) -> MergeType {
         let items = schema.get("items");
-        let item = items.map_or_else(Type::deduced, |items| self.below("").compile(items));
+        let item = items.map_or_else(MergeType::deduced, |items| self.below("").compile(items));
         let relation = self.relation(schema, &item);
-        Type {
-            list: Some(List {
-                items: Rest::Of(Box::new(item)),
+        MergeType {
+            list: Some(MergeList {
+                items: ElementType::Of(Box::new(item)),
                 relation,
             }),
-            ..Type::default()
+            ..MergeType::default()
         }
     }
 
-    fn relation(&self, schema: &Value, item: &Type) -> Relation {
+    fn relation(&self, schema: &Value, item: &MergeType) -> ListRelation {
         match schema.get("x-kubernetes-list-type").and_then(Value::as_str) {
-            Some("set") => Relation::Set,
+            Some("set") => ListRelation::Set,
             Some("map") => {
                 let keys = schema
                     .get("x-kubernetes-list-map-keys")
@@ -171,36 +178,41 @@ impl Place<'_> {
                     item,
                 )
             }
-            Some(_) => Relation::Atomic,
-            None => match self.fact().and_then(|fact| fact.list) {
-                Some(Treatment::Set) => Relation::Set,
-                Some(Treatment::Keyed(keys)) => keyed(keys.iter().copied(), schema, item),
-                Some(Treatment::Atomic) | None => Relation::Atomic,
+            Some(_) => ListRelation::Atomic,
+            None => match self.merge_rule().and_then(|fact| fact.list) {
+                Some(ListMergeType::Set) => ListRelation::Set,
+                Some(ListMergeType::Keyed(keys)) => keyed(keys.iter().copied(), schema, item),
+                Some(ListMergeType::Atomic) | None => ListRelation::Atomic,
             },
         }
     }
 
-    fn fact(&self) -> Option<lists::Fact> {
+    fn merge_rule(&self) -> Option<lists::MergeRule> {
         lists::at(self.kind, &self.path)
     }
 }
 
-/// A keyed list. Without keys, or with entries that are no maps, it is atomic.
-fn keyed<'k>(names: impl Iterator<Item = &'k str>, schema: &Value, item: &Type) -> Relation {
+/// Builds the relation of a keyed list. The list is atomic if it has no keys or its entries are not
+/// maps.
+fn keyed<'k>(
+    names: impl Iterator<Item = &'k str>,
+    schema: &Value,
+    item: &MergeType,
+) -> ListRelation {
     let default = |name: &str| {
         let field = schema.get("items")?.get("properties")?.get(name)?;
         field.get("default").cloned()
     };
-    let keys: Vec<Key> = names
-        .map(|name| Key {
+    let keys: Vec<ListKeyField> = names
+        .map(|name| ListKeyField {
             name: name.to_owned(),
             default: default(name),
         })
         .collect();
     if keys.is_empty() || item.map.is_none() {
-        Relation::Atomic
+        ListRelation::Atomic
     } else {
-        Relation::Keyed(keys)
+        ListRelation::Keyed(keys)
     }
 }
 
@@ -226,12 +238,12 @@ mod tests {
     use crate::registry::builtin;
     use serde_json::json;
 
-    fn compile(schema: &Value) -> Type {
+    fn compile(schema: &Value) -> MergeType {
         object("Foo", Some(schema)).map.unwrap().fields["spec"].clone()
     }
 
-    fn key(name: &str, default: Option<Value>) -> Key {
-        Key {
+    fn key(name: &str, default: Option<Value>) -> ListKeyField {
+        ListKeyField {
             name: name.into(),
             default,
         }
@@ -239,17 +251,17 @@ mod tests {
 
     #[test]
     fn schemas() {
-        let deduced = Type::deduced();
-        let text = Type::scalar(Scalar::Text);
+        let deduced = MergeType::deduced();
+        let text = MergeType::scalar(MergeScalar::Text);
         for (spec, expected) in [
             (json!({"type": "string"}), text.clone()),
             (
                 json!({"type": ["null", "integer"]}),
-                Type::scalar(Scalar::Number),
+                MergeType::scalar(MergeScalar::Number),
             ),
             (
                 json!({"x-kubernetes-int-or-string": true}),
-                Type::scalar(Scalar::Any),
+                MergeType::scalar(MergeScalar::Any),
             ),
             (
                 json!({"x-kubernetes-preserve-unknown-fields": true}),
@@ -259,28 +271,32 @@ mod tests {
             (json!(true), deduced.clone()),
             (
                 json!({"type": "array", "items": {"type": "string"}}),
-                Type::list(text.clone(), Relation::Atomic),
+                MergeType::list(text.clone(), ListRelation::Atomic),
             ),
             (
                 json!({"type": "array", "x-kubernetes-list-type": "set", "items": {"type": "string"}}),
-                Type::list(text.clone(), Relation::Set),
+                MergeType::list(text.clone(), ListRelation::Set),
             ),
             // No map can have this key.
             (
                 json!({"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["a"],
                        "items": {"type": "string"}}),
-                Type::list(text.clone(), Relation::Atomic),
+                MergeType::list(text.clone(), ListRelation::Atomic),
             ),
             (
                 json!({"type": "object", "x-kubernetes-map-type": "atomic",
                        "additionalProperties": {"type": "string"}}),
-                Type::map(BTreeMap::new(), Rest::Of(Box::new(text.clone())), true),
+                MergeType::map(
+                    BTreeMap::new(),
+                    ElementType::Of(Box::new(text.clone())),
+                    true,
+                ),
             ),
             (
                 json!({"type": "object", "properties": {"a": {"type": "string"}}}),
-                Type::map(
+                MergeType::map(
                     BTreeMap::from([("a".into(), text.clone())]),
-                    Rest::Nothing,
+                    ElementType::Nothing,
                     false,
                 ),
             ),
@@ -299,7 +315,7 @@ mod tests {
         }}});
         let list = compile(&schema).list.unwrap();
         let keys = vec![key("port", None), key("protocol", Some(json!("TCP")))];
-        assert_eq!(list.relation, Relation::Keyed(keys));
+        assert_eq!(list.relation, ListRelation::Keyed(keys));
     }
 
     #[test]
@@ -313,14 +329,17 @@ mod tests {
         };
         let accounts = of("ServiceAccount");
         let secrets = accounts.fields["secrets"].list.as_ref().unwrap();
-        assert_eq!(secrets.relation, Relation::Keyed(vec![key("name", None)]));
+        assert_eq!(
+            secrets.relation,
+            ListRelation::Keyed(vec![key("name", None)])
+        );
         assert!(secrets.item().map.as_ref().unwrap().atomic);
         let namespaces = of("Namespace");
         let status = namespaces.fields["status"].map.as_ref().unwrap();
         let conditions = status.fields["conditions"].list.as_ref().unwrap();
         assert_eq!(
             conditions.relation,
-            Relation::Keyed(vec![key("type", None)])
+            ListRelation::Keyed(vec![key("type", None)])
         );
         assert!(!of("ConfigMap").fields["data"].map.as_ref().unwrap().atomic);
         assert!(
@@ -336,6 +355,9 @@ mod tests {
             .as_ref()
             .unwrap()
             .field("finalizers");
-        assert_eq!(finalizers.list.as_ref().unwrap().relation, Relation::Set);
+        assert_eq!(
+            finalizers.list.as_ref().unwrap().relation,
+            ListRelation::Set
+        );
     }
 }

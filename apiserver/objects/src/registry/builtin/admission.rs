@@ -1,5 +1,5 @@
-//! Kinds that steer admission: webhooks, policies and their bindings, quotas and limit ranges.
-//! `apiserver` acts on them in `admission/` and checks them in `special/`.
+//! Descriptors of the kinds that configure admission: webhooks, policies and their bindings, quotas
+//! and limit ranges. The `apiserver` crate validates and enforces them.
 
 use k8s_openapi::api::admissionregistration::v1::{
     MutatingWebhookConfiguration, ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding,
@@ -8,31 +8,31 @@ use k8s_openapi::api::admissionregistration::v1::{
 use serde_json::{Value, json};
 
 use super::{age, base, column, count, path, schema_of};
-use crate::registry::{Descriptor, Source, Special, Subresources};
+use crate::registry::{ColumnSource, ResourceDescriptor, SpecialKind, Subresources};
 
-/// Group of webhooks and policies.
+/// API group of webhook configurations and policies.
 pub const GROUP: &str = "admissionregistration.k8s.io";
 
-/// Plural of the mutating webhooks' configurations.
+/// Plural of MutatingWebhookConfiguration.
 pub const MUTATING: &str = "mutatingwebhookconfigurations";
 
-/// Plural of the validating webhooks' configurations.
+/// Plural of ValidatingWebhookConfiguration.
 pub const VALIDATING: &str = "validatingwebhookconfigurations";
 
-/// Plural of the policies.
+/// Plural of ValidatingAdmissionPolicy.
 pub const POLICIES: &str = "validatingadmissionpolicies";
 
-/// Plural of their bindings.
+/// Plural of ValidatingAdmissionPolicyBinding.
 pub const BINDINGS: &str = "validatingadmissionpolicybindings";
 
-/// Plural of the quotas.
+/// Plural of ResourceQuota.
 pub const QUOTAS: &str = "resourcequotas";
 
-/// Plural of the limit ranges.
+/// Plural of LimitRange.
 pub const RANGES: &str = "limitranges";
 
-/// All of them, in the order of discovery.
-pub(super) fn descriptors() -> Vec<Descriptor> {
+/// Returns the admission kinds in discovery order.
+pub(super) fn descriptors() -> Vec<ResourceDescriptor> {
     vec![
         resource_quota(),
         limit_range(),
@@ -51,26 +51,26 @@ pub(super) fn descriptors() -> Vec<Descriptor> {
     ]
 }
 
-fn cluster_wide(kind: &str, plural: &str, schema: Value) -> Descriptor {
-    Descriptor {
+fn cluster_wide(kind: &str, plural: &str, schema: Value) -> ResourceDescriptor {
+    ResourceDescriptor {
         categories: vec!["api-extensions".into()],
         namespaced: false,
         unconditional_update: false,
         generation: true,
-        special: Special::Admission,
+        special: SpecialKind::Admission,
         ..base(GROUP, kind, plural, schema)
     }
 }
 
-fn webhooks(kind: &str, plural: &str, schema: Value) -> Descriptor {
-    Descriptor {
+fn webhooks(kind: &str, plural: &str, schema: Value) -> ResourceDescriptor {
+    ResourceDescriptor {
         columns: vec![count("Webhooks", ".webhooks"), age()],
         ..cluster_wide(kind, plural, schema)
     }
 }
 
-fn policy() -> Descriptor {
-    Descriptor {
+fn policy() -> ResourceDescriptor {
+    ResourceDescriptor {
         subresources: Subresources {
             status: true,
             ..Subresources::default()
@@ -88,8 +88,8 @@ fn policy() -> Descriptor {
     }
 }
 
-fn binding() -> Descriptor {
-    Descriptor {
+fn binding() -> ResourceDescriptor {
+    ResourceDescriptor {
         columns: vec![
             path("PolicyName", "string", ".spec.policyName"),
             path("ParamRef", "string", ".spec.paramRef.name"),
@@ -103,7 +103,8 @@ fn binding() -> Descriptor {
     }
 }
 
-/// A map from names to amounts, written as strings or plain numbers like a task's resources.
+/// Returns the schema of a map from resource names to quantities, which are strings or numbers as
+/// in a task's resources.
 fn amounts(description: &str) -> Value {
     json!({
         "type": "object", "description": description,
@@ -111,7 +112,7 @@ fn amounts(description: &str) -> Value {
     })
 }
 
-fn resource_quota() -> Descriptor {
+fn resource_quota() -> ResourceDescriptor {
     let words = json!({"type": "array", "items": {"type": "string"}});
     let open = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
     let schema = json!({
@@ -134,8 +135,8 @@ fn resource_quota() -> Descriptor {
             },
         },
     });
-    let usage = |name: &str, limits| column(name, "string", Source::Usage { limits });
-    Descriptor {
+    let usage = |name: &str, limits| column(name, "string", ColumnSource::Usage { limits });
+    ResourceDescriptor {
         short_names: vec!["quota".into()],
         subresources: Subresources {
             status: true,
@@ -143,21 +144,21 @@ fn resource_quota() -> Descriptor {
         },
         columns: vec![usage("Request", false), usage("Limit", true), age()],
         returns_deleted: true,
-        special: Special::Admission,
+        special: SpecialKind::Admission,
         ..base("", "ResourceQuota", QUOTAS, schema)
     }
 }
 
-fn limit_range() -> Descriptor {
+fn limit_range() -> ResourceDescriptor {
     let item = json!({
         "type": "object", "required": ["type"],
         "properties": {
             "type": {"type": "string", "description": "Type of resource that this limit applies to."},
-            "default": amounts("Limit of a resource that has none."),
-            "defaultRequest": amounts("Request of a resource that has none."),
-            "max": amounts("Most of a resource."),
-            "min": amounts("Least of a resource."),
-            "maxLimitRequestRatio": amounts("Most that a limit may exceed its request by, as a factor."),
+            "default": amounts("Default limit for each resource, used if a task sets none."),
+            "defaultRequest": amounts("Default request for each resource, used if a task sets none."),
+            "max": amounts("Maximum amount of each resource."),
+            "min": amounts("Minimum amount of each resource."),
+            "maxLimitRequestRatio": amounts("Maximum ratio of limit to request for each resource."),
         },
     });
     let schema = json!({
@@ -171,11 +172,11 @@ fn limit_range() -> Descriptor {
             },
         },
     });
-    Descriptor {
+    ResourceDescriptor {
         short_names: vec!["limits".into()],
         columns: vec![path("Created At", "string", ".metadata.creationTimestamp")],
         create_on_update: true,
-        special: Special::Admission,
+        special: SpecialKind::Admission,
         ..base("", "LimitRange", RANGES, schema)
     }
 }

@@ -1,5 +1,5 @@
-//! policy/v1 PodDisruptionBudget: how many tasks with certain labels may be stopped at a time. The controllers keep
-//! to it, and write its status.
+//! policy/v1 PodDisruptionBudget, which limits concurrent evictions of the selected tasks. The
+//! controllers enforce it and write its status.
 
 use std::sync::Arc;
 
@@ -7,18 +7,18 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use serde_json::{Value, json};
 
 use super::{age, base, path, schema_of};
-use crate::registry::{Descriptor, Subresources};
-use crate::rules::Rules;
+use crate::registry::{ResourceDescriptor, Subresources};
+use crate::rules::ValidationRules;
 
-/// Group of the budgets.
+/// API group of PodDisruptionBudget.
 pub const GROUP: &str = "policy";
 
-/// Plural of the budgets.
+/// Plural of PodDisruptionBudget.
 pub const PLURAL: &str = "poddisruptionbudgets";
 
-pub(super) fn budget() -> Descriptor {
+pub(super) fn budget() -> ResourceDescriptor {
     let schema = schema();
-    Descriptor {
+    ResourceDescriptor {
         short_names: vec!["pdb".into()],
         subresources: Subresources {
             status: true,
@@ -35,12 +35,15 @@ pub(super) fn budget() -> Descriptor {
             age(),
         ],
         generation: true,
-        rules: Rules::compile(&schema, "").ok().flatten().map(Arc::new),
+        rules: ValidationRules::compile(&schema, "")
+            .ok()
+            .flatten()
+            .map(Arc::new),
         ..base(GROUP, "PodDisruptionBudget", PLURAL, schema)
     }
 }
 
-/// Kubernetes checks in code what the schema does not say.
+/// Returns the upstream schema, plus the rules that Kubernetes validates in code.
 fn schema() -> Value {
     let mut schema = schema_of::<PodDisruptionBudget>();
     let Some(spec) = schema.pointer_mut("/properties/spec") else {

@@ -1,19 +1,19 @@
-//! CertificateSigningRequest.
+//! Descriptor of CertificateSigningRequest.
 
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 
 use super::{age, base, column, parse, path, schema_of};
-use crate::registry::{Descriptor, Source, Special, Subresources};
+use crate::registry::{ColumnSource, ResourceDescriptor, SpecialKind, Subresources};
 
-/// Group of the kind.
+/// API group of CertificateSigningRequest.
 pub const GROUP: &str = "certificates.k8s.io";
 
-/// Plural of the kind.
+/// Plural of CertificateSigningRequest.
 pub const PLURAL: &str = "certificatesigningrequests";
 
-pub(super) fn descriptors() -> Vec<Descriptor> {
+pub(super) fn descriptors() -> Vec<ResourceDescriptor> {
     let schema = schema_of::<CertificateSigningRequest>();
-    vec![Descriptor {
+    vec![ResourceDescriptor {
         short_names: vec!["csr".into()],
         namespaced: false,
         subresources: Subresources {
@@ -28,13 +28,13 @@ pub(super) fn descriptors() -> Vec<Descriptor> {
             column(
                 "RequestedDuration",
                 "string",
-                Source::Span(parse(".spec.expirationSeconds")),
+                ColumnSource::Duration(parse(".spec.expirationSeconds")),
             ),
-            column("Condition", "string", Source::Signing),
+            column("Condition", "string", ColumnSource::CsrCondition),
         ],
         selectable: vec!["spec.signerName".into()],
         returns_deleted: false,
-        special: Special::Csr,
+        special: SpecialKind::Csr,
         ..base(GROUP, "CertificateSigningRequest", PLURAL, schema)
     }]
 }

@@ -6,10 +6,10 @@ use k8s_openapi::api::core::v1::Event;
 use k8s_openapi::api::events::v1::Event as NewEvent;
 
 use super::{base, column, parse, path, schema_of, wide};
-use crate::registry::view::View;
-use crate::registry::{Column, Descriptor, Source, Special};
+use crate::registry::view::ResourceView;
+use crate::registry::{Column, ColumnSource, ResourceDescriptor, SpecialKind};
 
-/// Group of the newer view.
+/// API group of the newer Event version.
 pub const GROUP: &str = "events.k8s.io";
 
 /// Fields of events.k8s.io/v1 and their names in core/v1 (kubernetes/kubernetes
@@ -35,22 +35,22 @@ const REFERENCE: [&str; 7] = [
     "fieldPath",
 ];
 
-/// Both resources.
-pub(super) fn descriptors() -> [Descriptor; 2] {
+/// Returns the descriptors of both Event versions.
+pub(super) fn descriptors() -> [ResourceDescriptor; 2] {
     let stored = core();
-    let view = View {
+    let view = ResourceView {
         stored: Arc::new(stored.clone()),
         renames: RENAMES,
     };
-    let newer = Descriptor {
+    let newer = ResourceDescriptor {
         selectable: selectable("regarding", &["reason", "reportingController", "type"]),
         view: Some(view),
-        ..described(base(GROUP, "Event", "events", schema_of::<NewEvent>()))
+        ..with_common_settings(base(GROUP, "Event", "events", schema_of::<NewEvent>()))
     };
     [stored, newer]
 }
 
-fn core() -> Descriptor {
+fn core() -> ResourceDescriptor {
     let others = [
         "reason",
         "reportingComponent",
@@ -58,9 +58,9 @@ fn core() -> Descriptor {
         "source.component",
         "type",
     ];
-    Descriptor {
+    ResourceDescriptor {
         selectable: selectable("involvedObject", &others),
-        ..described(base("", "Event", "events", schema_of::<Event>()))
+        ..with_common_settings(base("", "Event", "events", schema_of::<Event>()))
     }
 }
 
@@ -71,13 +71,13 @@ fn selectable(reference: &str, others: &[&str]) -> Vec<String> {
         .collect()
 }
 
-/// The parts that both have in common. Columns are computed from stored objects.
-fn described(event: Descriptor) -> Descriptor {
-    Descriptor {
+/// Adds the settings that both versions share. Columns are computed from the stored form.
+fn with_common_settings(event: ResourceDescriptor) -> ResourceDescriptor {
+    ResourceDescriptor {
         short_names: vec!["ev".into()],
         columns: columns(),
         create_on_update: true,
-        special: Special::Event,
+        special: SpecialKind::Event,
         ..event
     }
 }
@@ -94,7 +94,8 @@ fn columns() -> Vec<Column> {
         ".eventTime",
         ".metadata.creationTimestamp",
     ];
-    let first_of = |paths: &[&str]| Source::First(paths.iter().map(|path| parse(path)).collect());
+    let first_of =
+        |paths: &[&str]| ColumnSource::First(paths.iter().map(|path| parse(path)).collect());
     vec![
         column("Last Seen", "date", first_of(&last)),
         path("Type", "string", ".type"),
@@ -102,7 +103,7 @@ fn columns() -> Vec<Column> {
         column(
             "Object",
             "string",
-            Source::Reference(parse(".involvedObject")),
+            ColumnSource::Reference(parse(".involvedObject")),
         ),
         wide(path("Subobject", "string", ".involvedObject.fieldPath")),
         wide(column(

@@ -1,15 +1,15 @@
-//! Roles and bindings.
+//! Descriptors of the RBAC kinds: roles and bindings.
 
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBinding};
 use schemars::JsonSchema;
 
 use super::{age, base, column, path, schema_of, wide};
-use crate::registry::{Column, Descriptor, Source, Special};
+use crate::registry::{Column, ColumnSource, ResourceDescriptor, SpecialKind};
 
-/// Group of the kinds.
+/// API group of the RBAC kinds.
 pub const GROUP: &str = "rbac.authorization.k8s.io";
 
-pub(super) fn descriptors() -> Vec<Descriptor> {
+pub(super) fn descriptors() -> Vec<ResourceDescriptor> {
     vec![
         of::<ClusterRoleBinding>("ClusterRoleBinding", "clusterrolebindings", binding()),
         of::<ClusterRole>("ClusterRole", "clusterroles", role()),
@@ -18,12 +18,12 @@ pub(super) fn descriptors() -> Vec<Descriptor> {
     ]
 }
 
-fn of<T: JsonSchema>(kind: &str, plural: &str, columns: Vec<Column>) -> Descriptor {
-    Descriptor {
+fn of<T: JsonSchema>(kind: &str, plural: &str, columns: Vec<Column>) -> ResourceDescriptor {
+    ResourceDescriptor {
         namespaced: !plural.starts_with("cluster"),
         columns,
         create_on_update: true,
-        special: Special::Rbac,
+        special: SpecialKind::Rbac,
         ..base(GROUP, kind, plural, schema_of::<T>())
     }
 }
@@ -33,9 +33,9 @@ fn role() -> Vec<Column> {
 }
 
 fn binding() -> Vec<Column> {
-    let subjects = |name: &str, kind| wide(column(name, "string", Source::Subjects(kind)));
+    let subjects = |name: &str, kind| wide(column(name, "string", ColumnSource::Subjects(kind)));
     vec![
-        column("Role", "string", Source::Role),
+        column("Role", "string", ColumnSource::Role),
         age(),
         subjects("Users", "User"),
         subjects("Groups", "Group"),

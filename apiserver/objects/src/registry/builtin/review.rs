@@ -1,4 +1,5 @@
-//! Kinds that are answered at once and never stored. `apiserver/src/edge/reviews.rs` answers them.
+//! Descriptors of the review kinds, such as TokenReview and SubjectAccessReview, which the server
+//! evaluates immediately and never stores.
 
 use k8s_openapi::api::authentication::v1::{SelfSubjectReview, TokenReview};
 use k8s_openapi::api::authorization::v1::{
@@ -7,18 +8,18 @@ use k8s_openapi::api::authorization::v1::{
 use serde_json::Value;
 
 use super::{base, schema_of};
-use crate::registry::{Descriptor, Special};
+use crate::registry::{ResourceDescriptor, SpecialKind};
 
-/// Group of the reviews of permissions.
+/// API group of access reviews.
 pub const AUTHORIZATION_GROUP: &str = "authorization.k8s.io";
 
-/// Group of the reviews of identities.
+/// API group of token and identity reviews.
 pub const AUTHENTICATION_GROUP: &str = "authentication.k8s.io";
 
-pub(super) fn descriptors() -> Vec<Descriptor> {
+pub(super) fn descriptors() -> Vec<ResourceDescriptor> {
     let authorization = |kind, plural, schema| review(AUTHORIZATION_GROUP, kind, plural, schema);
     vec![
-        Descriptor {
+        ResourceDescriptor {
             namespaced: true,
             ..authorization(
                 "LocalSubjectAccessReview",
@@ -56,14 +57,14 @@ pub(super) fn descriptors() -> Vec<Descriptor> {
     ]
 }
 
-/// A kind with one verb, whose objects are never stored.
-pub(super) fn review(group: &str, kind: &str, plural: &str, schema: Value) -> Descriptor {
-    Descriptor {
+/// Describes a kind that supports only `create`, and whose objects are never stored.
+pub(super) fn review(group: &str, kind: &str, plural: &str, schema: Value) -> ResourceDescriptor {
+    ResourceDescriptor {
         namespaced: false,
         verbs: vec!["create".into()],
         strategic_merge: false,
         unconditional_update: false,
-        special: Special::Review,
+        special: SpecialKind::Review,
         ..base(group, kind, plural, schema)
     }
 }

@@ -1,13 +1,15 @@
-//! core/v1 Service. It is stored, and nothing acts on it.
+//! Descriptor of core/v1 Service. Services are stored, but no controller acts on them.
 
 use k8s_openapi::api::core::v1::Service;
 use serde_json::Value;
 
 use super::{age, base, column, path, schema_of, wide};
-use crate::registry::{Column, Descriptor, Facet, Source, Special, Subresources};
+use crate::registry::{
+    Column, ColumnSource, ResourceDescriptor, ServiceColumn, SpecialKind, Subresources,
+};
 
-pub(super) fn service() -> Descriptor {
-    Descriptor {
+pub(super) fn service() -> ResourceDescriptor {
+    ResourceDescriptor {
         short_names: vec!["svc".into()],
         categories: vec!["all".into()],
         subresources: Subresources {
@@ -16,26 +18,26 @@ pub(super) fn service() -> Descriptor {
         },
         columns: vec![
             path("Type", "string", ".spec.type"),
-            part("Cluster-IP", Facet::Address),
-            part("External-IP", Facet::Outside),
-            part("Port(s)", Facet::Ports),
+            part("Cluster-IP", ServiceColumn::ClusterIp),
+            part("External-IP", ServiceColumn::ExternalIp),
+            part("Port(s)", ServiceColumn::Ports),
             age(),
-            wide(part("Selector", Facet::Selector)),
+            wide(part("Selector", ServiceColumn::Selector)),
         ],
         selectable: vec!["spec.clusterIP".into(), "spec.type".into()],
         returns_deleted: true,
         create_on_update: true,
-        special: Special::Service,
+        special: SpecialKind::Service,
         ..base("", "Service", "services", schema())
     }
 }
 
-fn part(name: &str, facet: Facet) -> Column {
-    column(name, "string", Source::Service(facet))
+fn part(name: &str, facet: ServiceColumn) -> Column {
+    column(name, "string", ColumnSource::Service(facet))
 }
 
-/// Server-side apply finds a port by number and protocol, so the schema must say what a missing protocol
-/// means.
+/// Returns the schema with a default protocol, which server-side apply needs because it identifies
+/// a port by number and protocol.
 fn schema() -> Value {
     const PROTOCOL: &str = "/properties/spec/properties/ports/items/properties/protocol";
     let mut schema = schema_of::<Service>();

@@ -1,4 +1,5 @@
-//! Checks a definition, with Kubernetes' texts (`apiextensions/validation/validation.go`).
+//! Validates a CRD, with the same messages as Kubernetes
+//! (`apiextensions/validation/validation.go`).
 
 use cel::flag;
 use manifests::names;
@@ -6,35 +7,35 @@ use serde_json::Value;
 
 use super::{columns, conversion, defaults, openapi, string, strings};
 use crate::registry::structural;
-use crate::rules::Rules;
-use crate::status::Cause;
+use crate::rules::ValidationRules;
+use crate::status::StatusCause;
 
 const SCHEMA: &str = "/schema/openAPIV3Schema";
 
-/// All mistakes in the spec of a definition.
+/// Returns all validation errors in a CRD's spec.
 #[must_use]
-pub fn spec(spec: &Value) -> Vec<Cause> {
+pub fn spec(spec: &Value) -> Vec<StatusCause> {
     let mut causes = Vec::new();
     group(spec, &mut causes);
     scope(spec, &mut causes);
     if flag(spec, "preserveUnknownFields") {
         const TEXT: &str = "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead";
-        causes.push(Cause::invalid(
+        causes.push(StatusCause::invalid(
             "spec.preserveUnknownFields",
             &true.into(),
             TEXT,
         ));
     }
     versions(spec, &mut causes);
-    words(spec, &mut causes);
+    check_names(spec, &mut causes);
     conversion::check(spec, &mut causes);
     causes
 }
 
-fn group(spec: &Value, causes: &mut Vec<Cause>) {
+fn group(spec: &Value, causes: &mut Vec<StatusCause>) {
     let group = string(spec, "/group");
     let text = if group.is_empty() {
-        causes.push(Cause::required("spec.group", ""));
+        causes.push(StatusCause::required("spec.group", ""));
         return;
     } else if let Some(problem) = names::dns_subdomain(&group) {
         problem
@@ -43,12 +44,12 @@ fn group(spec: &Value, causes: &mut Vec<Cause>) {
     } else {
         return;
     };
-    causes.push(Cause::invalid("spec.group", &group.into(), &text));
+    causes.push(StatusCause::invalid("spec.group", &group.into(), &text));
 }
 
-fn scope(spec: &Value, causes: &mut Vec<Cause>) {
+fn scope(spec: &Value, causes: &mut Vec<StatusCause>) {
     match string(spec, "/scope").as_str() {
-        "" => causes.push(Cause::required("spec.scope", "")),
+        "" => causes.push(StatusCause::required("spec.scope", "")),
         "Cluster" | "Namespaced" => {}
         other => causes.push(super::unsupported(
             "spec.scope".into(),
@@ -58,13 +59,13 @@ fn scope(spec: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-fn versions(spec: &Value, causes: &mut Vec<Cause>) {
+fn versions(spec: &Value, causes: &mut Vec<StatusCause>) {
     let versions = spec["versions"].as_array().map_or(&[][..], Vec::as_slice);
     for (n, version) in versions.iter().enumerate() {
         let place = format!("spec.versions[{n}]");
         let name = string(version, "/name");
         if let Some(problem) = names::dns1035_label(&name) {
-            causes.push(Cause::invalid(
+            causes.push(StatusCause::invalid(
                 format!("{place}.name"),
                 &name.into(),
                 &problem,
@@ -78,7 +79,7 @@ fn versions(spec: &Value, causes: &mut Vec<Cause>) {
             .any(|other| other["name"] == versions[n]["name"])
     };
     if (0..versions.len()).any(twice) {
-        causes.push(Cause::invalid(
+        causes.push(StatusCause::invalid(
             "spec.versions",
             &spec["versions"],
             "must contain unique version names",
@@ -91,14 +92,18 @@ fn versions(spec: &Value, causes: &mut Vec<Cause>) {
         != 1
     {
         const TEXT: &str = "must have exactly one version marked as storage version";
-        causes.push(Cause::invalid("spec.versions", &spec["versions"], TEXT));
+        causes.push(StatusCause::invalid(
+            "spec.versions",
+            &spec["versions"],
+            TEXT,
+        ));
     }
 }
 
-fn version(version: &Value, place: &str, causes: &mut Vec<Cause>) {
+fn version(version: &Value, place: &str, causes: &mut Vec<StatusCause>) {
     for problem in deprecation(version) {
         let shown = &version["deprecationWarning"];
-        causes.push(Cause::invalid(
+        causes.push(StatusCause::invalid(
             format!("{place}.deprecationWarning"),
             shown,
             &problem,
@@ -106,7 +111,7 @@ fn version(version: &Value, place: &str, causes: &mut Vec<Cause>) {
     }
     let field = format!("{place}.schema.openAPIV3Schema");
     match version.pointer(SCHEMA).filter(|schema| !schema.is_null()) {
-        None => causes.push(Cause::required(field, "")),
+        None => causes.push(StatusCause::required(field, "")),
         Some(schema) => {
             self::schema(schema, &field, causes);
             columns::selectable(version, schema, place, causes);
@@ -115,10 +120,10 @@ fn version(version: &Value, place: &str, causes: &mut Vec<Cause>) {
     columns::check(version, place, causes);
 }
 
-/// Checks a schema. Each step runs only if the one before found no mistake.
-fn schema(schema: &Value, field: &str, causes: &mut Vec<Cause>) {
+/// Validates a schema. Each step runs only if the steps that it depends on found no error.
+fn schema(schema: &Value, field: &str, causes: &mut Vec<StatusCause>) {
     if flag(schema, "nullable") {
-        causes.push(Cause::forbidden(
+        causes.push(StatusCause::forbidden(
             format!("{field}.nullable"),
             "nullable cannot be true at the root",
         ));
@@ -126,13 +131,19 @@ fn schema(schema: &Value, field: &str, causes: &mut Vec<Cause>) {
     let before = causes.len();
     structural::check(schema, field, causes);
     let structural = causes.len() == before;
-    openapi::check(schema, field, true, openapi::Above::default(), causes);
+    openapi::check(
+        schema,
+        field,
+        true,
+        openapi::InheritedRestrictions::default(),
+        causes,
+    );
     let sound = causes.len() == before;
     if structural {
         defaults::check(schema, field, causes);
     }
     if sound {
-        let rules = Rules::compile(schema, field);
+        let rules = ValidationRules::compile(schema, field);
         causes.extend(rules.map_or_else(
             |problems| problems,
             |rules| rules.map_or(Vec::new(), |rules| rules.broken_patterns(field)),
@@ -160,12 +171,12 @@ fn deprecation(version: &Value) -> Vec<String> {
     problems
 }
 
-fn words(spec: &Value, causes: &mut Vec<Cause>) {
+fn check_names(spec: &Value, causes: &mut Vec<StatusCause>) {
     for name in ["plural", "singular", "kind", "listKind"] {
         let text = string(spec, &format!("/names/{name}"));
         let place = format!("spec.names.{name}");
         if text.is_empty() {
-            causes.push(Cause::required(place, ""));
+            causes.push(StatusCause::required(place, ""));
             continue;
         }
         let mixed = matches!(name, "kind" | "listKind");
@@ -180,7 +191,7 @@ fn words(spec: &Value, causes: &mut Vec<Cause>) {
             } else {
                 ""
             };
-            causes.push(Cause::invalid(
+            causes.push(StatusCause::invalid(
                 place,
                 &text.into(),
                 &format!("{intro}{problem}"),
@@ -191,13 +202,17 @@ fn words(spec: &Value, causes: &mut Vec<Cause>) {
         for (n, word) in strings(spec, &format!("/names/{list}")).iter().enumerate() {
             if let Some(problem) = names::dns1035_label(word) {
                 let place = format!("spec.names.{list}[{n}]");
-                causes.push(Cause::invalid(place, &word.as_str().into(), &problem));
+                causes.push(StatusCause::invalid(place, &word.as_str().into(), &problem));
             }
         }
     }
     let (kind, list) = (string(spec, "/names/kind"), string(spec, "/names/listKind"));
     if !kind.is_empty() && kind == list {
         const TEXT: &str = "kind and listKind may not be the same";
-        causes.push(Cause::invalid("spec.names.listKind", &list.into(), TEXT));
+        causes.push(StatusCause::invalid(
+            "spec.names.listKind",
+            &list.into(),
+            TEXT,
+        ));
     }
 }

@@ -1,13 +1,13 @@
-//! Printer columns, subresources and selectable fields of a version.
+//! Validates the printer columns, subresources and selectable fields of a CRD version.
 
 use std::collections::BTreeSet;
 
 use serde_json::Value;
 
 use super::{path, string};
-use crate::status::Cause;
+use crate::status::StatusCause;
 
-/// Most selectable fields of a version, as in Kubernetes.
+/// Maximum number of selectable fields per version, as in Kubernetes.
 const SELECTABLE_MAX: usize = 8;
 
 const TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string"];
@@ -28,7 +28,7 @@ fn entries<'v>(version: &'v Value, list: &str) -> &'v [Value] {
 }
 
 /// Checks the columns and subresources of a version.
-pub(super) fn check(version: &Value, place: &str, causes: &mut Vec<Cause>) {
+pub(super) fn check(version: &Value, place: &str, causes: &mut Vec<StatusCause>) {
     for (n, column) in entries(version, "additionalPrinterColumns")
         .iter()
         .enumerate()
@@ -47,20 +47,24 @@ pub(super) fn check(version: &Value, place: &str, causes: &mut Vec<Cause>) {
     }
 }
 
-fn column(column: &Value, place: &str, causes: &mut Vec<Cause>) {
+fn column(column: &Value, place: &str, causes: &mut Vec<StatusCause>) {
     if string(column, "/name").is_empty() {
-        causes.push(Cause::required(format!("{place}.name"), ""));
+        causes.push(StatusCause::required(format!("{place}.name"), ""));
     }
     let (kind, format) = (string(column, "/type"), string(column, "/format"));
     let text = format!("must be one of {}", TYPES.join(","));
     if kind.is_empty() {
-        causes.push(Cause::required(format!("{place}.type"), &text));
+        causes.push(StatusCause::required(format!("{place}.type"), &text));
     } else if !TYPES.contains(&kind.as_str()) {
-        causes.push(Cause::invalid(format!("{place}.type"), &kind.into(), &text));
+        causes.push(StatusCause::invalid(
+            format!("{place}.type"),
+            &kind.into(),
+            &text,
+        ));
     }
     if !format.is_empty() && !FORMATS.contains(&format.as_str()) {
         let text = format!("must be one of {}", FORMATS.join(","));
-        causes.push(Cause::invalid(
+        causes.push(StatusCause::invalid(
             format!("{place}.format"),
             &format.into(),
             &text,
@@ -69,24 +73,24 @@ fn column(column: &Value, place: &str, causes: &mut Vec<Cause>) {
     let path = string(column, "/jsonPath");
     let place = format!("{place}.JSONPath");
     if path.is_empty() {
-        causes.push(Cause::required(place, ""));
+        causes.push(StatusCause::required(place, ""));
     } else if !simple(&path, &place, causes) {
-        // Reported already.
-    } else if let Err(problem) = manifests::jsonpath::Path::parse(&path) {
-        causes.push(Cause::invalid(place, &path.into(), &problem));
+        // `simple` has already reported the error.
+    } else if let Err(problem) = manifests::jsonpath::JsonPathExpr::parse(&path) {
+        causes.push(StatusCause::invalid(place, &path.into(), &problem));
     }
 }
 
-fn simple(path: &str, place: &str, causes: &mut Vec<Cause>) -> bool {
+fn simple(path: &str, place: &str, causes: &mut Vec<StatusCause>) -> bool {
     let starts = path.starts_with('.');
     if !starts {
         let text = "must be a simple json path starting with .";
-        causes.push(Cause::invalid(place, &path.into(), text));
+        causes.push(StatusCause::invalid(place, &path.into(), text));
     }
     starts
 }
 
-fn scale(scale: &Value, place: &str, causes: &mut Vec<Cause>) {
+fn scale(scale: &Value, place: &str, causes: &mut Vec<StatusCause>) {
     let paths = [
         (
             "specReplicasPath",
@@ -109,46 +113,51 @@ fn scale(scale: &Value, place: &str, causes: &mut Vec<Cause>) {
         let place = format!("{place}.{name}");
         if path.is_empty() {
             if name != "labelSelectorPath" {
-                causes.push(Cause::required(place, ""));
+                causes.push(StatusCause::required(place, ""));
             }
         } else if simple(&path, &place, causes) && !prefixes.iter().any(|p| path.starts_with(p)) {
-            causes.push(Cause::invalid(place, &path.into(), text));
+            causes.push(StatusCause::invalid(place, &path.into(), text));
         }
     }
 }
 
 /// Checks the selectable fields of a version against its schema.
-pub(super) fn selectable(version: &Value, schema: &Value, place: &str, causes: &mut Vec<Cause>) {
+pub(super) fn selectable(
+    version: &Value,
+    schema: &Value,
+    place: &str,
+    causes: &mut Vec<StatusCause>,
+) {
     let place = format!("{place}.selectableFields");
     let mut seen = BTreeSet::new();
     for (n, entry) in entries(version, "selectableFields").iter().enumerate() {
         let path = string(entry, "/jsonPath");
         let place = format!("{place}[{n}].jsonPath");
         if path.is_empty() {
-            causes.push(Cause::required(place, ""));
+            causes.push(StatusCause::required(place, ""));
             continue;
         }
         let found = match path::resolve(schema, &path, false) {
             Ok(found) => found,
             Err(problem) => {
                 let text = format!("is an invalid path: {problem}");
-                causes.push(Cause::invalid(place, &path.into(), &text));
+                causes.push(StatusCause::invalid(place, &path.into(), &text));
                 continue;
             }
         };
         if path == ".metadata" || path.starts_with(".metadata.") {
             const TEXT: &str = "must not point to fields in metadata";
-            causes.push(Cause::invalid(&place, &path.as_str().into(), TEXT));
+            causes.push(StatusCause::invalid(&place, &path.as_str().into(), TEXT));
         }
         if !matches!(
             string(found, "/type").as_str(),
             "string" | "boolean" | "integer"
         ) {
             const TEXT: &str = "must point to a field of type string, boolean or integer. Enum string fields and strings with formats are allowed.";
-            causes.push(Cause::invalid(&place, &path.as_str().into(), TEXT));
+            causes.push(StatusCause::invalid(&place, &path.as_str().into(), TEXT));
         }
         if !seen.insert(path.clone()) {
-            causes.push(Cause::of(place, format!("Duplicate value: {path:?}")));
+            causes.push(StatusCause::of(place, format!("Duplicate value: {path:?}")));
         }
     }
     if seen.len() > SELECTABLE_MAX {
@@ -156,6 +165,6 @@ pub(super) fn selectable(version: &Value, schema: &Value, place: &str, causes: &
             "Too many: {}: must have at most {SELECTABLE_MAX} items",
             seen.len()
         );
-        causes.push(Cause::of(place, text));
+        causes.push(StatusCause::of(place, text));
     }
 }

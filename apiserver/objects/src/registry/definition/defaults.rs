@@ -1,17 +1,17 @@
-//! Checks the defaults in a definition's schema: they must be valid, and no part may be pruned
+//! Validates the defaults in a CRD's schema: each must be valid and must survive pruning
 //! (`schema/defaulting/validation.go`).
 
 use manifests::schema;
 use serde_json::Value;
 
-use crate::rules::Rules;
-use crate::status::Cause;
+use crate::rules::ValidationRules;
+use crate::status::StatusCause;
 
-/// Checks the defaults of a node and of those below. `additionalProperties` can have none, as in
-/// Kubernetes.
-pub(super) fn check(schema: &Value, field: &str, causes: &mut Vec<Cause>) {
+/// Validates the defaults of a node and its descendants. As in Kubernetes, `additionalProperties`
+/// cannot have defaults.
+pub(super) fn check(schema: &Value, field: &str, causes: &mut Vec<StatusCause>) {
     if let Some(default) = schema.get("default").filter(|default| !default.is_null()) {
-        one(schema, default, &format!("{field}.default"), causes);
+        check_default(schema, default, &format!("{field}.default"), causes);
     }
     if let Some(items) = schema.get("items").filter(|items| items.is_object()) {
         check(items, &format!("{field}.items"), causes);
@@ -22,9 +22,9 @@ pub(super) fn check(schema: &Value, field: &str, causes: &mut Vec<Cause>) {
     }
 }
 
-fn one(schema: &Value, default: &Value, field: &str, causes: &mut Vec<Cause>) {
+fn check_default(schema: &Value, default: &Value, field: &str, causes: &mut Vec<StatusCause>) {
     if !unknown(schema, default).is_empty() {
-        causes.push(Cause::invalid(
+        causes.push(StatusCause::invalid(
             field,
             default,
             "must not have unknown fields",
@@ -32,21 +32,21 @@ fn one(schema: &Value, default: &Value, field: &str, causes: &mut Vec<Cause>) {
     }
     let before = causes.len();
     for error in schema::validate_at(schema, default, field) {
-        causes.push(Cause {
+        causes.push(StatusCause {
             reason: error.reason.as_str(),
             message: error.message,
             field: error.path,
         });
     }
     if causes.len() == before
-        && let Ok(Some(rules)) = Rules::compile(schema, field)
+        && let Ok(Some(rules)) = ValidationRules::compile(schema, field)
     {
         causes.extend(rules.check_at(default, field));
     }
 }
 
-/// Fields of a default that its schema does not know. It is checked as a field of an object, because
-/// type and metadata are only allowed in whole objects.
+/// Returns the fields of a default that its schema does not declare. The default is wrapped in an
+/// object, because `apiVersion`, `kind` and `metadata` are implicitly allowed only at the root.
 fn unknown(schema: &Value, default: &Value) -> Vec<String> {
     let wrapped = serde_json::json!({"properties": {"d": schema}});
     schema::unknown_fields(&wrapped, &serde_json::json!({"d": default}))

@@ -1,9 +1,9 @@
-//! Checks the list and map types in a definition's schema.
+//! Validates the list and map types in a CRD's schema.
 
 use cel::flag;
 use serde_json::Value;
 
-use crate::status::Cause;
+use crate::status::StatusCause;
 
 const LIST_TYPE: &str = "x-kubernetes-list-type";
 
@@ -16,7 +16,7 @@ fn word<'s>(schema: &'s Value, name: &str) -> Option<&'s str> {
 }
 
 /// Checks `x-kubernetes-list-type`, `-map-type` and `-list-map-keys` of a node.
-pub(super) fn check(schema: &Value, field: &str, causes: &mut Vec<Cause>) {
+pub(super) fn check(schema: &Value, field: &str, causes: &mut Vec<StatusCause>) {
     kind(
         schema,
         field,
@@ -43,8 +43,8 @@ pub(super) fn check(schema: &Value, field: &str, causes: &mut Vec<Cause>) {
         const TEXT: &str = "must be map if x-kubernetes-list-map-keys is non-empty";
         let place = format!("{field}.{LIST_TYPE}");
         causes.push(match list {
-            None => Cause::required(place, TEXT),
-            Some(list) => Cause::invalid(place, &list.into(), TEXT),
+            None => StatusCause::required(place, TEXT),
+            Some(list) => StatusCause::invalid(place, &list.into(), TEXT),
         });
     }
     if list == Some("map") {
@@ -57,17 +57,20 @@ pub(super) fn check(schema: &Value, field: &str, causes: &mut Vec<Cause>) {
             .is_some_and(|items| flag(items, "nullable"))
     {
         let text = format!("cannot be nullable when x-kubernetes-list-type is {list}");
-        causes.push(Cause::forbidden(format!("{field}.items.nullable"), &text));
+        causes.push(StatusCause::forbidden(
+            format!("{field}.items.nullable"),
+            &text,
+        ));
     }
 }
 
-/// Checks that an extension stands at its type and has one of the allowed values.
+/// Checks that an extension is on a node of the required type, and has one of the allowed values.
 fn kind(
     schema: &Value,
     field: &str,
     extension: &str,
     (wanted, values): (&str, &[&str]),
-    causes: &mut Vec<Cause>,
+    causes: &mut Vec<StatusCause>,
 ) {
     let Some(value) = word(schema, extension) else {
         return;
@@ -75,8 +78,12 @@ fn kind(
     let text = format!("must be {wanted} if {extension} is specified");
     match word(schema, "type") {
         Some(kind) if kind == wanted => {}
-        None | Some("") => causes.push(Cause::required(format!("{field}.type"), &text)),
-        Some(kind) => causes.push(Cause::invalid(format!("{field}.type"), &kind.into(), &text)),
+        None | Some("") => causes.push(StatusCause::required(format!("{field}.type"), &text)),
+        Some(kind) => causes.push(StatusCause::invalid(
+            format!("{field}.type"),
+            &kind.into(),
+            &text,
+        )),
     }
     if !values.contains(&value) {
         causes.push(super::unsupported(
@@ -87,7 +94,7 @@ fn kind(
     }
 }
 
-fn atomic_items(schema: &Value, field: &str, causes: &mut Vec<Cause>) {
+fn atomic_items(schema: &Value, field: &str, causes: &mut Vec<StatusCause>) {
     const TEXT: &str = "must be atomic as item of a list with x-kubernetes-list-type=set";
     let Some(items) = schema.get("items") else {
         return;
@@ -102,7 +109,7 @@ fn atomic_items(schema: &Value, field: &str, causes: &mut Vec<Cause>) {
     };
     if !atomic {
         let value = items.get(LIST_TYPE).cloned().unwrap_or_default();
-        causes.push(Cause::invalid(
+        causes.push(StatusCause::invalid(
             format!("{field}.items.{extension}"),
             &value,
             TEXT,
@@ -110,21 +117,25 @@ fn atomic_items(schema: &Value, field: &str, causes: &mut Vec<Cause>) {
     }
 }
 
-fn map(schema: &Value, field: &str, keys: &[Value], causes: &mut Vec<Cause>) {
+fn map(schema: &Value, field: &str, keys: &[Value], causes: &mut Vec<StatusCause>) {
     let place = format!("{field}.{KEYS}");
     if keys.is_empty() {
         const TEXT: &str = "must not be empty if x-kubernetes-list-type is map";
-        causes.push(Cause::required(&place, TEXT));
+        causes.push(StatusCause::required(&place, TEXT));
     }
     let Some(items) = schema.get("items") else {
         const TEXT: &str = "must have a schema if x-kubernetes-list-type is map";
-        causes.push(Cause::required(format!("{field}.items"), TEXT));
+        causes.push(StatusCause::required(format!("{field}.items"), TEXT));
         return;
     };
     if word(items, "type") != Some("object") {
         const TEXT: &str = "must be object if parent array's x-kubernetes-list-type is map";
         let kind = word(items, "type").unwrap_or_default().into();
-        causes.push(Cause::invalid(format!("{field}.items.type"), &kind, TEXT));
+        causes.push(StatusCause::invalid(
+            format!("{field}.items.type"),
+            &kind,
+            TEXT,
+        ));
         return;
     }
     let shown = Value::from(keys.to_vec());
@@ -134,11 +145,11 @@ fn map(schema: &Value, field: &str, keys: &[Value], causes: &mut Vec<Cause>) {
             Some(own) => key_field(items, own, name, field, causes),
             None => {
                 const TEXT: &str = "entries must all be names of item properties";
-                causes.push(Cause::invalid(&place, &shown, TEXT));
+                causes.push(StatusCause::invalid(&place, &shown, TEXT));
             }
         }
         if keys[..n].contains(key) {
-            causes.push(Cause::invalid(
+            causes.push(StatusCause::invalid(
                 &place,
                 &shown,
                 "must not contain duplicate entries",
@@ -147,11 +158,11 @@ fn map(schema: &Value, field: &str, keys: &[Value], causes: &mut Vec<Cause>) {
     }
 }
 
-fn key_field(items: &Value, own: &Value, name: &str, field: &str, causes: &mut Vec<Cause>) {
+fn key_field(items: &Value, own: &Value, name: &str, field: &str, causes: &mut Vec<StatusCause>) {
     let place = format!("{field}.items.properties[{name}]");
     if matches!(word(own, "type"), Some("array" | "object")) {
         const TEXT: &str = "must be a scalar type if parent array's x-kubernetes-list-type is map";
-        causes.push(Cause::invalid(
+        causes.push(StatusCause::invalid(
             format!("{place}.type"),
             &"object".into(),
             TEXT,
@@ -161,11 +172,11 @@ fn key_field(items: &Value, own: &Value, name: &str, field: &str, causes: &mut V
     let required = required.is_some_and(|all| all.contains(&name.into()));
     if !required && own.get("default").is_none() {
         const TEXT: &str = "this property is in x-kubernetes-list-map-keys, so it must have a default or be a required property";
-        causes.push(Cause::required(format!("{place}.default"), TEXT));
+        causes.push(StatusCause::required(format!("{place}.default"), TEXT));
     }
     if flag(own, "nullable") {
         const TEXT: &str =
             "this property is in x-kubernetes-list-map-keys, so it cannot be nullable";
-        causes.push(Cause::forbidden(format!("{place}.nullable"), TEXT));
+        causes.push(StatusCause::forbidden(format!("{place}.nullable"), TEXT));
     }
 }

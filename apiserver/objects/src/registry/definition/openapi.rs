@@ -1,12 +1,12 @@
-//! Checks what a definition's schema may contain beside the structural rules
-//! (`apiextensions/validation/validation.go`, `ValidateCustomResourceDefinitionOpenAPISchema`).
+//! Validates a CRD's schema beyond the structural rules (`apiextensions/validation/validation.go`,
+//! `ValidateCustomResourceDefinitionOpenAPISchema`).
 
 use cel::flag;
 use serde_json::Value;
 
-use crate::status::Cause;
+use crate::status::StatusCause;
 
-/// Keywords of OpenAPI or JSON Schema that definitions do not support.
+/// OpenAPI and JSON Schema keywords that CRDs do not support.
 const UNSUPPORTED: [&str; 6] = [
     "id",
     "additionalItems",
@@ -18,28 +18,28 @@ const UNSUPPORTED: [&str; 6] = [
 
 const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
 
-/// What the nodes above a place determine.
+/// Restrictions that a schema node inherits from its ancestors.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Above {
+pub(super) struct InheritedRestrictions {
     /// Why defaults are forbidden here, if they are.
     no_defaults: Option<&'static str>,
-    /// The place lies in the metadata of an object.
+    /// True if the node is inside an object's metadata.
     metadata: bool,
 }
 
-/// Checks a node and all below it. `structural` reports nodes that are no objects.
+/// Validates a node and its descendants. Nodes that are not objects are reported by `structural`.
 pub(super) fn check(
     schema: &Value,
     field: &str,
     root: bool,
-    above: Above,
-    causes: &mut Vec<Cause>,
+    above: InheritedRestrictions,
+    causes: &mut Vec<StatusCause>,
 ) {
     standard(schema, field, above, causes);
     if flag(schema, "uniqueItems") {
         const TEXT: &str =
             "uniqueItems cannot be set to true since the runtime complexity becomes quadratic";
-        causes.push(Cause::forbidden(format!("{field}.uniqueItems"), TEXT));
+        causes.push(StatusCause::forbidden(format!("{field}.uniqueItems"), TEXT));
     }
     map_of(schema, field, above, causes);
     properties(schema, field, root, above, causes);
@@ -67,7 +67,7 @@ pub(super) fn check(
     let preserve = "x-kubernetes-preserve-unknown-fields";
     if schema.get(preserve) == Some(&Value::Bool(false)) {
         let place = format!("{field}.{preserve}");
-        causes.push(Cause::invalid(
+        causes.push(StatusCause::invalid(
             place,
             &false.into(),
             "must be true or undefined",
@@ -81,39 +81,49 @@ fn word<'s>(schema: &'s Value, name: &str) -> &'s str {
     schema.get(name).and_then(Value::as_str).unwrap_or_default()
 }
 
-fn standard(schema: &Value, field: &str, above: Above, causes: &mut Vec<Cause>) {
+fn standard(
+    schema: &Value,
+    field: &str,
+    above: InheritedRestrictions,
+    causes: &mut Vec<StatusCause>,
+) {
     let kind = word(schema, "type");
     if !kind.is_empty() && !TYPES.contains(&kind) {
         causes.push(super::unsupported(format!("{field}.type"), kind, &TYPES));
     }
     if let (Some(why), Some(_)) = (above.no_defaults, schema.get("default")) {
         let text = format!("must not be set {why}");
-        causes.push(Cause::forbidden(format!("{field}.default"), &text));
+        causes.push(StatusCause::forbidden(format!("{field}.default"), &text));
     }
     for word in UNSUPPORTED {
         if schema.get(word).is_some_and(|value| !value.is_null()) {
             let text = format!("{word} is not supported");
-            causes.push(Cause::forbidden(format!("{field}.{word}"), &text));
+            causes.push(StatusCause::forbidden(format!("{field}.{word}"), &text));
         }
     }
     if kind == "null" {
         const TEXT: &str = "type cannot be set to null, use nullable as an alternative";
-        causes.push(Cause::forbidden(format!("{field}.type"), TEXT));
+        causes.push(StatusCause::forbidden(format!("{field}.type"), TEXT));
     }
     if schema.get("items").is_some_and(Value::is_array) {
         const TEXT: &str = "items must be a schema object and not an array";
-        causes.push(Cause::forbidden(format!("{field}.items"), TEXT));
+        causes.push(StatusCause::forbidden(format!("{field}.items"), TEXT));
     }
     if above.metadata && flag(schema, "x-kubernetes-embedded-resource") {
         let place = format!("{field}.x-kubernetes-embedded-resource");
-        causes.push(Cause::forbidden(
+        causes.push(StatusCause::forbidden(
             place,
             "must not be used inside of resource meta",
         ));
     }
 }
 
-fn map_of(schema: &Value, field: &str, above: Above, causes: &mut Vec<Cause>) {
+fn map_of(
+    schema: &Value,
+    field: &str,
+    above: InheritedRestrictions,
+    causes: &mut Vec<StatusCause>,
+) {
     let Some(rest) = schema
         .get("additionalProperties")
         .filter(|rest| !rest.is_null())
@@ -124,7 +134,7 @@ fn map_of(schema: &Value, field: &str, above: Above, causes: &mut Vec<Cause>) {
     let fields = schema.get("properties").and_then(Value::as_object);
     if fields.is_some_and(|fields| !fields.is_empty()) && *rest != Value::Bool(true) {
         const TEXT: &str = "additionalProperties and properties are mutual exclusive";
-        causes.push(Cause::forbidden(&place, TEXT));
+        causes.push(StatusCause::forbidden(&place, TEXT));
     }
     if rest.is_object() {
         let inside = "inside additionalProperties applying to object metadata";
@@ -133,7 +143,7 @@ fn map_of(schema: &Value, field: &str, above: Above, causes: &mut Vec<Cause>) {
             rest,
             &place,
             false,
-            Above {
+            InheritedRestrictions {
                 no_defaults,
                 ..above
             },
@@ -142,7 +152,13 @@ fn map_of(schema: &Value, field: &str, above: Above, causes: &mut Vec<Cause>) {
     }
 }
 
-fn properties(schema: &Value, field: &str, root: bool, above: Above, causes: &mut Vec<Cause>) {
+fn properties(
+    schema: &Value,
+    field: &str,
+    root: bool,
+    above: InheritedRestrictions,
+    causes: &mut Vec<StatusCause>,
+) {
     let object = root || flag(schema, "x-kubernetes-embedded-resource");
     let fields = schema.get("properties").and_then(Value::as_object);
     for (name, inner) in fields.into_iter().flatten() {
@@ -167,8 +183,9 @@ fn properties(schema: &Value, field: &str, root: bool, above: Above, causes: &mu
     }
 }
 
-/// Checks the fields of CEL rules. They are compiled only if everything else is right.
-fn rules(schema: &Value, field: &str, causes: &mut Vec<Cause>) {
+/// Validates the fields of CEL rules. The rules are compiled only if the rest of the schema is
+/// valid.
+fn rules(schema: &Value, field: &str, causes: &mut Vec<StatusCause>) {
     let all = schema
         .get("x-kubernetes-validations")
         .and_then(Value::as_array);
@@ -178,33 +195,38 @@ fn rules(schema: &Value, field: &str, causes: &mut Vec<Cause>) {
         let broken = |text: &str| text.contains(['\n', '\r']);
         let shown = || message.into();
         if rule.is_empty() {
-            causes.push(Cause::required(at("rule"), "rule is not specified"));
+            causes.push(StatusCause::required(at("rule"), "rule is not specified"));
         } else if !message.is_empty() && message.trim().is_empty() {
-            causes.push(Cause::invalid(
+            causes.push(StatusCause::invalid(
                 at("message"),
                 &shown(),
                 "must be non-empty if specified",
             ));
         } else if broken(message.trim()) {
-            causes.push(Cause::invalid(
+            causes.push(StatusCause::invalid(
                 at("message"),
                 &shown(),
                 "must not contain line breaks",
             ));
         } else if broken(rule) && message.is_empty() {
             const TEXT: &str = "message must be specified if rule contains line breaks";
-            causes.push(Cause::required(at("message"), TEXT));
+            causes.push(StatusCause::required(at("message"), TEXT));
         }
         let expression = word(entry, "messageExpression");
         if !expression.is_empty() && expression.trim().is_empty() {
             const TEXT: &str = "messageExpression must be non-empty if specified";
-            causes.push(Cause::required(at("messageExpression"), TEXT));
+            causes.push(StatusCause::required(at("messageExpression"), TEXT));
         }
-        place_of(schema, entry, &at, causes);
+        check_reason_and_path(schema, entry, &at, causes);
     }
 }
 
-fn place_of(schema: &Value, entry: &Value, at: &dyn Fn(&str) -> String, causes: &mut Vec<Cause>) {
+fn check_reason_and_path(
+    schema: &Value,
+    entry: &Value,
+    at: &dyn Fn(&str) -> String,
+    causes: &mut Vec<StatusCause>,
+) {
     const REASONS: [&str; 4] = [
         "FieldValueDuplicate",
         "FieldValueForbidden",
@@ -229,5 +251,5 @@ fn place_of(schema: &Value, entry: &Value, at: &dyn Fn(&str) -> String, causes: 
     } else {
         return;
     };
-    causes.push(Cause::invalid(at("fieldPath"), &path.into(), problem));
+    causes.push(StatusCause::invalid(at("fieldPath"), &path.into(), problem));
 }

@@ -3,10 +3,10 @@
 use cel::entries;
 use serde_json::Value;
 
-/// The schema at a path, and the path without quotes and brackets.
+/// Returns the schema at a path. `brackets` allows the `['name']` notation.
 ///
 /// # Errors
-/// What is wrong with the path.
+/// A message that explains why the path is invalid.
 pub(super) fn resolve<'s>(
     schema: &'s Value,
     path: &str,

@@ -4,9 +4,9 @@
 use cel::compiles;
 use serde_json::{Value, json};
 
-use crate::status::Cause;
+use crate::status::StatusCause;
 
-/// Keywords that must not occur inside, and the text for each.
+/// Keywords that are forbidden inside a branch, each with its error message.
 const FORBIDDEN: [(&str, &str); 12] = [
     ("type", "must be empty to be structural"),
     ("additionalProperties", "must be undefined to be structural"),
@@ -40,7 +40,7 @@ const FORBIDDEN: [(&str, &str); 12] = [
     ),
 ];
 
-/// The branches of a node, each with its place.
+/// Returns the branches of a node, each with its field path.
 fn branches<'s>(schema: &'s Value, field: &str) -> Vec<(String, &'s Value)> {
     let mut found = Vec::new();
     for word in ["anyOf", "allOf", "oneOf"] {
@@ -62,14 +62,14 @@ fn branches<'s>(schema: &'s Value, field: &str) -> Vec<(String, &'s Value)> {
     found
 }
 
-/// True for the two spellings of `int-or-string`.
+/// Returns true if the branch is the `allOf` form of `int-or-string`.
 fn is_int_or_string(branch: &Value, field: &str) -> bool {
     let types = json!([{"type": "integer"}, {"type": "string"}]);
     field.ends_with(".allOf[0]") && branch.get("anyOf") == Some(&types)
 }
 
-/// Checks the logic and the pattern of a node.
-pub(super) fn check(schema: &Value, field: &str, causes: &mut Vec<Cause>) {
+/// Validates the `allOf`, `anyOf`, `oneOf`, `not` and `pattern` of a node.
+pub(super) fn check(schema: &Value, field: &str, causes: &mut Vec<StatusCause>) {
     let types = json!([{"type": "integer"}, {"type": "string"}]);
     let spelled = schema.get("anyOf") == Some(&types);
     for (place, branch) in branches(schema, field) {
@@ -88,7 +88,7 @@ pub(super) fn check(schema: &Value, field: &str, causes: &mut Vec<Cause>) {
         && let Err(error) = compiles(pattern)
     {
         let text = format!("must be a valid regular expression, but isn't: {error}");
-        causes.push(Cause::invalid(
+        causes.push(StatusCause::invalid(
             format!("{field}.pattern"),
             &pattern.into(),
             &text,
@@ -107,15 +107,18 @@ fn is_set(branch: &Value, word: &str) -> bool {
     }
 }
 
-fn nested(branch: &Value, field: &str, causes: &mut Vec<Cause>) {
+fn nested(branch: &Value, field: &str, causes: &mut Vec<StatusCause>) {
     for (word, text) in FORBIDDEN {
         if is_set(branch, word) {
-            causes.push(Cause::forbidden(format!("{field}.{word}"), text));
+            causes.push(StatusCause::forbidden(format!("{field}.{word}"), text));
         }
     }
     if is_set(branch, "x-kubernetes-validations") {
         let place = format!("{field}.x-kubernetes-validations");
-        causes.push(Cause::forbidden(place, "must be empty to be structural"));
+        causes.push(StatusCause::forbidden(
+            place,
+            "must be empty to be structural",
+        ));
     }
     check(branch, field, causes);
     if let Some(items) = branch.get("items").filter(|items| items.is_object()) {
@@ -125,7 +128,7 @@ fn nested(branch: &Value, field: &str, causes: &mut Vec<Cause>) {
     for (name, inner) in properties.into_iter().flatten() {
         let place = format!("{field}.properties[{name}]");
         if name == "metadata" {
-            causes.push(Cause::forbidden(
+            causes.push(StatusCause::forbidden(
                 &place,
                 "must not be specified in a nested context",
             ));
@@ -140,7 +143,7 @@ pub(super) fn complete(
     schema: &Value,
     field: &str,
     place: &str,
-    causes: &mut Vec<Cause>,
+    causes: &mut Vec<StatusCause>,
 ) {
     for (place, branch) in branches(value, place) {
         within(branch, schema, field, &place, causes);
@@ -155,12 +158,12 @@ pub(super) fn complete(
     }
 }
 
-fn within(branch: &Value, schema: &Value, field: &str, place: &str, causes: &mut Vec<Cause>) {
+fn within(branch: &Value, schema: &Value, field: &str, place: &str, causes: &mut Vec<StatusCause>) {
     for (place, inner) in branches(branch, place) {
         within(inner, schema, field, &place, causes);
     }
     let missing = |below: &str, place: &str| {
-        Cause::required(
+        StatusCause::required(
             below.to_owned(),
             &format!("because it is defined in {place}"),
         )

@@ -1,21 +1,21 @@
-//! A line of a table: columns separated by commas, or a JSON object.
+//! Parses one row of a trace table, as CSV or JSON.
 
 use serde_json::{Value, json};
 
 use super::{CPUS, MEM_MIB};
 
-/// Times from this on mean "after the end of the trace".
+/// Timestamps from this value on mean "after the end of the trace".
 pub(super) const NEVER_US: u64 = 1 << 62;
 
-/// What a task or machine has, in thousandths of a cpu and mebibytes.
+/// The resources of a task or host, in millicores and MiB.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Size {
+pub(super) struct TraceResources {
     cpus_milli: u32,
     mem_mib: u32,
 }
 
-impl Size {
-    /// Of parts of the largest machine. A table may leave them out.
+impl TraceResources {
+    /// Converts fractions of the largest host. Missing values are passed as zero.
     fn of(cpus: f64, mem: f64) -> Self {
         Self {
             cpus_milli: whole(cpus * CPUS * 1_000.0),
@@ -31,15 +31,15 @@ impl Size {
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
-    reason = "bounded before, and nobody measures a trace to the last mebibyte"
+    reason = "the value is clamped first, and rounding is irrelevant for a trace"
 )]
 fn whole(amount: f64) -> u32 {
     amount.clamp(0.0, f64::from(u32::MAX)).round() as u32
 }
 
-/// What happened to a task.
+/// The type of a task event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Happened {
+pub(super) enum TaskEventKind {
     Submitted,
     Scheduled,
     Evicted,
@@ -47,20 +47,20 @@ pub(super) enum Happened {
     Other,
 }
 
-/// An event of a task.
+/// A row of the task table.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Row {
+pub(super) struct TaskTraceRow {
     pub(super) at_us: u64,
-    pub(super) happened: Happened,
+    pub(super) kind: TaskEventKind,
     pub(super) job: u64,
     pub(super) index: u64,
     pub(super) priority: i32,
-    pub(super) size: Size,
-    /// Priorities of 2019 go up to 450, those of 2011 up to 11.
+    pub(super) size: TraceResources,
+    /// Whether the row uses the 2019 priority range (up to 450) instead of that of 2011 (up to 11).
     is_wide: bool,
 }
 
-impl Row {
+impl TaskTraceRow {
     pub(super) fn read(line: &str) -> Result<Self, String> {
         let line = line.trim();
         if line.starts_with('{') {
@@ -68,17 +68,17 @@ impl Row {
             let size = &row["resource_request"];
             return Ok(Self {
                 at_us: number(&row["time"], "time")?,
-                happened: match number(&row["type"], "type")? {
-                    0 => Happened::Submitted,
-                    3 => Happened::Scheduled,
-                    4 => Happened::Evicted,
-                    5..=8 => Happened::Ended,
-                    _other => Happened::Other,
+                kind: match number(&row["type"], "type")? {
+                    0 => TaskEventKind::Submitted,
+                    3 => TaskEventKind::Scheduled,
+                    4 => TaskEventKind::Evicted,
+                    5..=8 => TaskEventKind::Ended,
+                    _other => TaskEventKind::Other,
                 },
                 job: number(&row["collection_id"], "collection_id")?,
                 index: number(&row["instance_index"], "instance_index")?,
                 priority: small(number(&row["priority"], "priority").unwrap_or(0)),
-                size: Size::of(part(&size["cpus"]), part(&size["memory"])),
+                size: TraceResources::of(part(&size["cpus"]), part(&size["memory"])),
                 is_wide: true,
             });
         }
@@ -87,27 +87,28 @@ impl Row {
         else {
             let count = columns.len();
             return Err(format!(
-                "{count} columns; a line of task_events has 13: time, missing, job, index, machine, event, ..."
+                "{count} columns; a line of task_events has 13: time, missing, job, index, host, \
+                 event, ..."
             ));
         };
         Ok(Self {
             at_us: column(at, "the time")?,
-            happened: match column(event, "the event")? {
-                0 => Happened::Submitted,
-                1 => Happened::Scheduled,
-                2 => Happened::Evicted,
-                3..=6 => Happened::Ended,
-                _other => Happened::Other,
+            kind: match column(event, "the event")? {
+                0 => TaskEventKind::Submitted,
+                1 => TaskEventKind::Scheduled,
+                2 => TaskEventKind::Evicted,
+                3..=6 => TaskEventKind::Ended,
+                _other => TaskEventKind::Other,
             },
             job: column(job, "the job")?,
             index: column(index, "the index")?,
             priority: small(column(priority, "the priority").unwrap_or(0)),
-            size: Size::of(fraction(cpus), fraction(mem)),
+            size: TraceResources::of(fraction(cpus), fraction(mem)),
             is_wide: false,
         })
     }
 
-    /// Who pays for it: the bands that Google names.
+    /// Returns the pool for the task, by Google's priority bands.
     pub(super) fn pool(&self) -> &'static str {
         let (batch, production) = if self.is_wide { (100, 120) } else { (2, 9) };
         match self.priority {
@@ -118,24 +119,24 @@ impl Row {
     }
 }
 
-/// What happened to a machine.
+/// The type of a host event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Change {
+pub(super) enum HostEventKind {
     Added,
     Removed,
     Updated,
 }
 
-/// An event of a machine.
+/// A row of the host table.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Machine {
+pub(super) struct HostTraceRow {
     pub(super) at_us: u64,
     pub(super) id: u64,
-    pub(super) change: Change,
-    pub(super) size: Size,
+    pub(super) change: HostEventKind,
+    pub(super) size: TraceResources,
 }
 
-impl Machine {
+impl HostTraceRow {
     pub(super) fn read(line: &str) -> Result<Self, String> {
         let line = line.trim();
         if line.starts_with('{') {
@@ -145,41 +146,42 @@ impl Machine {
                 at_us: number(&row["time"], "time")?,
                 id: number(&row["machine_id"], "machine_id")?,
                 change: match number(&row["type"], "type")? {
-                    1 => Change::Added,
-                    2 => Change::Removed,
-                    _other => Change::Updated,
+                    1 => HostEventKind::Added,
+                    2 => HostEventKind::Removed,
+                    _other => HostEventKind::Updated,
                 },
-                size: Size::of(part(&size["cpus"]), part(&size["memory"])),
+                size: TraceResources::of(part(&size["cpus"]), part(&size["memory"])),
             });
         }
         let columns: Vec<&str> = line.split(',').collect();
         let [at, id, event, _, cpus, mem] = columns.as_slice() else {
             let count = columns.len();
             return Err(format!(
-                "{count} columns; a line of machine_events has 6: time, machine, event, platform, cpus, memory"
+                "{count} columns; a line of machine_events has 6: time, host, event, platform, \
+                 cpus, memory"
             ));
         };
         Ok(Self {
             at_us: column(at, "the time")?,
-            id: column(id, "the machine")?,
+            id: column(id, "the host")?,
             change: match column(event, "the event")? {
-                0 => Change::Added,
-                1 => Change::Removed,
-                _other => Change::Updated,
+                0 => HostEventKind::Added,
+                1 => HostEventKind::Removed,
+                _other => HostEventKind::Updated,
             },
-            size: Size::of(fraction(cpus), fraction(mem)),
+            size: TraceResources::of(fraction(cpus), fraction(mem)),
         })
     }
 }
 
 fn object(line: &str) -> Result<Value, String> {
-    serde_json::from_str(line).map_err(|error| format!("no JSON: {error}"))
+    serde_json::from_str(line).map_err(|error| format!("invalid JSON: {error}"))
 }
 
-/// A whole number, which BigQuery writes as a text.
+/// Parses an integer, which BigQuery exports as a string.
 fn number(value: &Value, name: &str) -> Result<u64, String> {
     let number = value.as_u64().or_else(|| value.as_str()?.parse().ok());
-    number.ok_or_else(|| format!("{name} is {value}, which is no number"))
+    number.ok_or_else(|| format!("{name} is {value}, which is not a number"))
 }
 
 fn part(value: &Value) -> f64 {
@@ -188,7 +190,7 @@ fn part(value: &Value) -> f64 {
 
 fn column(text: &str, name: &str) -> Result<u64, String> {
     let number = text.trim().parse().ok();
-    number.ok_or_else(|| format!("{name} is {text:?}, which is no number"))
+    number.ok_or_else(|| format!("{name} is {text:?}, which is not a number"))
 }
 
 fn fraction(text: &str) -> f64 {

@@ -1,27 +1,28 @@
-//! Entries of a plan: many machines alike, many tasks alike, and objects of a server that begin anew.
+//! Plan entries: sets of identical agents, sets of identical tasks, and objects exported from a
+//! server.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use manifests::decode::{Document, check};
+use manifests::decode::{ManifestDocument, check};
 use manifests::duration::Span;
 use manifests::lifecycle::TaskState;
 use manifests::resources::ResourceList;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::super::job::{Job, Model};
-use super::super::pace::Pace;
+use super::super::duration_range::DurationRange;
+use super::super::job::{JobTemplate, ReplayJob};
 use super::{object, plural};
-use crate::model::{Key, Name};
+use crate::model::{ObjectKey, ObjectName};
 
-/// Where tasks are that name no namespace.
+/// Default namespace for tasks.
 const NAMESPACE: &str = "default";
 
-/// Machines alike.
+/// A set of identical agents.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(super) struct Nodes {
+pub(super) struct AgentSetSpec {
     name: String,
     #[serde(default)]
     count: Option<u32>,
@@ -32,7 +33,7 @@ pub(super) struct Nodes {
     taints: Vec<Value>,
 }
 
-impl Nodes {
+impl AgentSetSpec {
     pub(super) fn read(value: &Value) -> Result<Self, String> {
         let nodes = Self::deserialize(value).map_err(|error| error.to_string())?;
         let faults = nodes.resources.exact().err().unwrap_or_default();
@@ -53,14 +54,14 @@ impl Nodes {
     }
 }
 
-/// A machine that is ready for tasks.
+/// Builds a Ready agent.
 pub(in crate::sim::replay) fn agent(name: &str, spec: &Value, resources: &Value) -> Value {
-    let mut agent = object("Agent", &Key::new("", name), spec);
+    let mut agent = object("Agent", &ObjectKey::new("", name), spec);
     agent["status"] = json!({ "phase": "Ready", "allocatable": resources });
     agent
 }
 
-/// `NAME`, or `NAME-1` and so on where a number is given.
+/// Returns `NAME`, or `NAME-1`, `NAME-2` and so on if a count is given.
 fn names(name: &str, count: Option<u32>) -> impl Iterator<Item = String> + use<> {
     let name = name.to_owned();
     let numbered = count.is_some();
@@ -73,10 +74,10 @@ fn names(name: &str, count: Option<u32>) -> impl Iterator<Item = String> + use<>
     })
 }
 
-/// Tasks alike that come one after the other.
+/// A set of identical tasks that arrive one after another.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(super) struct Batch {
+pub(super) struct TaskSetSpec {
     name: String,
     #[serde(default)]
     namespace: Option<String>,
@@ -84,41 +85,42 @@ pub(super) struct Batch {
     labels: BTreeMap<String, String>,
     #[serde(default)]
     count: Option<u32>,
-    /// When the first one comes.
+    /// Arrival time of the first task.
     #[serde(default)]
     at: Option<Span>,
-    /// From one to the next; absent: all at once.
+    /// Interval between arrivals. If absent, all arrive at once.
     #[serde(default)]
-    every: Option<Pace>,
-    /// Absent: they run until the simulation ends.
+    every: Option<DurationRange>,
+    /// Duration of each task. If absent, they run until the simulation ends.
     #[serde(default)]
-    lasts: Option<Pace>,
-    /// Their `expectedDuration` says how long they last.
+    lasts: Option<DurationRange>,
+    /// Whether to set `expectedDuration` to the actual duration.
     #[serde(default)]
-    told: bool,
-    /// Each is so many tasks that start together or not at all.
+    #[serde(rename = "told")]
+    declares_duration: bool,
+    /// If not zero, each arrival is a gang of this many tasks.
     #[serde(default)]
     gang: u32,
-    /// As in a manifest; without a command it runs nothing.
+    /// The task spec, as in a manifest. The command may be omitted.
     spec: Value,
 }
 
-impl Batch {
-    /// Returns the tasks, or what is wrong with them: paths within the entry, and texts.
+impl TaskSetSpec {
+    /// Parses an entry. Each error is a path within the entry and a message.
     pub(super) fn read(value: &Value) -> Result<Self, Vec<(String, String)>> {
         let batch = Self::deserialize(value);
         let mut batch = batch.map_err(|error| vec![(String::new(), error.to_string())])?;
         if !batch.spec.is_object() {
-            let text = "is no object; write for example {framework: f, resources: {cpus: 1}}";
+            let text = "must be an object, for example {framework: f, resources: {cpus: 1}}";
             return Err(vec![(".spec".to_owned(), text.to_owned())]);
         }
         let runs = ["command", "args", "image", "containers", "executor"];
         if runs.iter().all(|field| batch.spec[*field].is_null()) {
             batch.spec["command"] = json!(["true"]);
         }
-        let document = Document {
-            object: object("Task", &Key::new(NAMESPACE, &batch.name), &batch.spec),
-            ..Document::default()
+        let document = ManifestDocument {
+            object: object("Task", &ObjectKey::new(NAMESPACE, &batch.name), &batch.spec),
+            ..ManifestDocument::default()
         };
         let problems = check(&document).into_iter().filter(|one| !one.warning);
         let faults: Vec<(String, String)> = problems
@@ -136,13 +138,13 @@ impl Batch {
         usize::try_from(tasks).unwrap_or(usize::MAX)
     }
 
-    pub(super) fn jobs(self) -> impl Iterator<Item = Job> {
-        let namespace: Name = self.namespace.as_deref().unwrap_or(NAMESPACE).into();
-        let model = Arc::new(Model {
+    pub(super) fn jobs(self) -> impl Iterator<Item = ReplayJob> {
+        let namespace: ObjectName = self.namespace.as_deref().unwrap_or(NAMESPACE).into();
+        let model = Arc::new(JobTemplate {
             class: self.name.as_str().into(),
             metadata: json!({ "labels": self.labels }),
             spec: self.spec,
-            told: self.told,
+            declares_duration: self.declares_duration,
             gang: self.gang,
         });
         let (every, lasts) = (self.every.unwrap_or_default(), self.lasts);
@@ -152,9 +154,9 @@ impl Batch {
             if number > 0 {
                 at_ms = at_ms.saturating_add(every.gap_ms(number));
             }
-            Job {
+            ReplayJob {
                 at_ms,
-                key: Key {
+                key: ObjectKey {
                     namespace: namespace.clone(),
                     name: name.into(),
                 },
@@ -165,14 +167,14 @@ impl Batch {
     }
 }
 
-/// A kind of which a simulation takes objects.
-pub(super) struct Kind {
+/// A kind whose objects a simulation imports.
+pub(super) struct ImportedKind {
     pub(super) plural: &'static str,
     is_cluster_wide: bool,
 }
 
-impl Kind {
-    /// `None` for a kind that has nothing to do with allocation, and for a task that has ended.
+impl ImportedKind {
+    /// Returns `None` for a kind that does not affect allocation, and for a terminated task.
     pub(super) fn of(object: &Value) -> Option<Self> {
         let plural = plural(object["kind"].as_str()?)?;
         let is_cluster_wide = match plural {
@@ -190,7 +192,7 @@ impl Kind {
         })
     }
 
-    /// The object without what a server has written about it.
+    /// Returns the object without its server-populated fields.
     pub(super) fn fresh(&self, object: &Value) -> Value {
         let before = &object["metadata"];
         let mut metadata = json!({ "name": before["name"], "labels": before["labels"] });
@@ -207,7 +209,7 @@ impl Kind {
                 let resources = &object["status"]["allocatable"];
                 fresh["status"] = json!({ "phase": "Ready", "allocatable": resources });
             }
-            // Schedulers of their own are not part of a simulation: Stoa's does their work.
+            // External schedulers are not simulated; the built-in scheduler replaces them.
             "frameworks" => forget(&mut fresh, &["scheduler", "mesos", "demand"]),
             "tasks" => forget(
                 &mut fresh,

@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use super::*;
-use crate::item::Item;
+use crate::item::KvItem;
 use crate::state::Counters;
 
 const VALUE: usize = 1024;
@@ -16,12 +16,12 @@ fn key(n: u64) -> Bytes {
 }
 
 /// An item with a value that no disk can compress.
-fn item(n: u64, version: u64) -> Item {
-    let mut random = Random((n << 8) + version + 1);
+fn item(n: u64, version: u64) -> KvItem {
+    let mut random = XorShiftRng((n << 8) + version + 1);
     let value: Vec<u8> = (0..VALUE / 8)
         .flat_map(|_| random.next().to_le_bytes())
         .collect();
-    Item {
+    KvItem {
         key: key(n),
         value: value.into(),
         create_revision: n + 1,
@@ -30,7 +30,7 @@ fn item(n: u64, version: u64) -> Item {
     }
 }
 
-/// Processor time of the whole process so far.
+/// Returns the CPU time that the process has used.
 fn used() -> Duration {
     let stat = fs::read_to_string("/proc/self/stat").unwrap();
     let fields: Vec<&str> = stat.rsplit(") ").next().unwrap().split(' ').collect();
@@ -42,7 +42,7 @@ fn timed<T>(what: &str, action: impl FnOnce() -> T) -> T {
     let (wall, cpu) = (Instant::now(), used());
     let result = action();
     let (wall, cpu) = (wall.elapsed(), used() - cpu);
-    println!("{what}: {wall:.2?}, {cpu:.2?} of processor");
+    println!("{what}: {wall:.2?}, {cpu:.2?} of CPU time");
     result
 }
 
@@ -57,9 +57,9 @@ fn measured() {
         dir.path().join("state-a"),
         CLUSTER,
         Faults::default(),
-        Residence::default(),
+        ValueMemoryPolicy::default(),
     );
-    let mut image = Image::default();
+    let mut image = StateImage::default();
     timed("built in memory", || {
         (0..items).for_each(|n| image.state.restore_item(&item(n, 1)));
     });
@@ -76,7 +76,7 @@ fn measured() {
             request_id: 0,
             stamp_ms: 1,
             guards: vec![],
-            ops: vec![Op::Put { key, value }],
+            ops: vec![TxnOp::Put { key, value }],
         });
     }
     timed("delta", || place.write(&image, Some(&changed)).unwrap());

@@ -1,4 +1,4 @@
-//! What the pool makes while others need the disk's space.
+//! Tests which segments the pool creates while the disk space is claimed.
 
 use std::thread;
 
@@ -9,7 +9,7 @@ use super::*;
 const SEGMENT_BYTES: u64 = 64 << 10;
 
 /// Waits for this level of space and this many ready segments.
-fn until(pool: &Pool, level: Space, ready: usize) {
+fn until(pool: &SegmentPool, level: LogSpace, ready: usize) {
     let deadline = Instant::now() + Duration::from_secs(30);
     let now = || {
         let ready = pool.lock().ready.len();
@@ -22,9 +22,9 @@ fn until(pool: &Pool, level: Space, ready: usize) {
 }
 
 /// Closes the pool in any case, because the test waits for its thread.
-struct Closing<'a>(&'a Pool);
+struct ClosePoolOnDrop<'a>(&'a SegmentPool);
 
-impl Drop for Closing<'_> {
+impl Drop for ClosePoolOnDrop<'_> {
     fn drop(&mut self) {
         self.0.close();
     }
@@ -40,35 +40,35 @@ fn what_others_claim_is_left_and_purged_segments_are_used_again() {
     for seq in 1..=4 {
         segment(&dir, seq);
     }
-    let pool = Pool::open(dir.path(), SEGMENT_BYTES, Faults::default(), 4, &[]).unwrap();
+    let pool = SegmentPool::open(dir.path(), SEGMENT_BYTES, Faults::default(), 4, &[]).unwrap();
     thread::scope(|scope| {
-        let _closing = Closing(&pool);
+        let _closing = ClosePoolOnDrop(&pool);
         scope.spawn(|| pool.run());
-        pool.leave(Claim::Later);
-        assert_eq!(*pool.space().borrow(), Space::Tight);
+        pool.leave(DiskSpaceClaim::Later);
+        assert_eq!(*pool.space().borrow(), LogSpace::Tight);
         pool.used(SEGMENT_BYTES);
-        until(&pool, Space::Low, 0);
+        until(&pool, LogSpace::Low, 0);
         pool.retire(&[1]);
-        until(&pool, Space::Low, 1);
+        until(&pool, LogSpace::Low, 1);
         pool.take(5).unwrap();
-        until(&pool, Space::Low, 0);
+        until(&pool, LogSpace::Low, 0);
         pool.retire(&[2, 3]);
-        until(&pool, Space::Tight, 2);
+        until(&pool, LogSpace::Tight, 2);
         let names = || fs::read_dir(dir.path()).unwrap().count();
         assert_eq!(names(), 4, "three were used again, none was made");
-        // A segment that the log cannot go on without is made all the same, unless others are
-        // taking the space.
+        // A segment that the log needs to make progress is still created, unless the space is
+        // needed now.
         for seq in [6, 7, 8] {
             pool.take(seq).unwrap();
         }
         assert_eq!(names(), 5);
-        pool.leave(Claim::Now);
+        pool.leave(DiskSpaceClaim::Now);
         let taking = scope.spawn(|| pool.take(9).unwrap());
-        until(&pool, Space::Exhausted, 0);
+        until(&pool, LogSpace::Exhausted, 0);
         thread::sleep(2 * RETRY);
         assert!(!taking.is_finished());
-        pool.leave(Claim::Nothing);
+        pool.leave(DiskSpaceClaim::Nothing);
         taking.join().unwrap();
-        until(&pool, Space::Ample, 2);
+        until(&pool, LogSpace::Ample, 2);
     });
 }

@@ -1,0 +1,466 @@
+//! Runs a driver on three threads: one reads events, one sends calls, and one invokes callbacks.
+//!
+//! They share the driver under one lock, which is never held while waiting for the network or the
+//! JVM.
+
+use std::net::TcpStream;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::connection::{CallResponse, MasterConnection, SubscriptionStream, hang_up};
+use super::{detect, system};
+use crate::driver::{CallOutcome, Callback, DriverCall, DriverProtocol, DriverStatus, MesosDriver};
+use crate::masters::{self, MasterLocation, MasterSearch, MasterSearchStep};
+
+/// How long `stop` waits for queued calls, including TEARDOWN, to be sent.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long `join` waits for the `error` callback of an aborted driver to return.
+const ERROR_CALLBACK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Backoff range for retrying a call to a busy server.
+const BUSY_MS: std::ops::Range<u64> = 100..2_000;
+
+/// Timeout for the SUBSCRIBED event, which a server sends immediately. The heartbeat interval is
+/// not known before it.
+const FIRST_EVENT_MAX: Duration = Duration::from_secs(30);
+
+/// A subscription that lasts this long counts as successful.
+const STEADY: Duration = Duration::from_secs(1);
+
+/// Header in which a Stoa server lists all servers that can serve a framework: `host:port,
+/// host:port`.
+const MASTERS_HEADER: &str = "stoa-masters";
+
+/// The server that a driver connects to.
+#[derive(Debug)]
+pub(super) struct DriverTarget {
+    /// The location of the masters or the agent. An error aborts the driver when it is started.
+    pub(super) location: Result<MasterLocation, String>,
+    /// The value of the header `Authorization`.
+    pub(super) authorization: Option<String>,
+    /// The framework's failover timeout.
+    pub(super) failover_ms: u64,
+}
+
+/// An open subscription.
+#[derive(Debug, Clone)]
+struct SubscriptionSession {
+    address: String,
+    /// The `Mesos-Stream-Id`, which is sent with every call.
+    id: Option<String>,
+    socket: Arc<TcpStream>,
+}
+
+impl SubscriptionSession {
+    fn is(&self, other: Option<&Self>) -> bool {
+        other.is_some_and(|other| Arc::ptr_eq(&self.socket, &other.socket))
+    }
+}
+
+#[derive(Debug)]
+struct RuntimeState<P> {
+    driver: MesosDriver<P>,
+    session: Option<SubscriptionSession>,
+}
+
+/// A driver and its threads.
+#[derive(Debug)]
+pub(super) struct DriverRuntime<P> {
+    state: Mutex<RuntimeState<P>>,
+    changed: Condvar,
+    target: DriverTarget,
+}
+
+impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
+    /// Creates a driver that has not been started.
+    pub(super) fn new(part: P, target: DriverTarget) -> Arc<Self> {
+        let driver = MesosDriver::new(part);
+        let session = None;
+        Arc::new(Self {
+            state: Mutex::new(RuntimeState { driver, session }),
+            changed: Condvar::new(),
+            target,
+        })
+    }
+
+    /// Starts the threads. `open` runs on the callback thread and returns the function that invokes
+    /// callbacks, which returns true unless the callback failed.
+    pub(super) fn start<E: FnMut(&Callback) -> bool>(
+        self: &Arc<Self>,
+        open: impl FnOnce() -> E + Send + 'static,
+    ) -> DriverStatus {
+        let before = self.with(|driver| {
+            let before = driver.status();
+            driver.start();
+            before
+        });
+        if before != DriverStatus::NotStarted {
+            return before;
+        }
+        let (events, calls, callbacks) = (Arc::clone(self), Arc::clone(self), Arc::clone(self));
+        let spawned = spawn("mesos-callbacks", move || callbacks.run_callbacks(open()))
+            .and_then(|()| spawn("mesos-calls", move || calls.send()))
+            .and_then(|()| spawn("mesos-events", move || events.run_subscription()));
+        if let Err(error) = spawned {
+            self.with(|driver| driver.fail(format!("a thread could not be started: {error}")));
+        }
+        if let Err(problem) = &self.target.location {
+            self.with(|driver| driver.fail(problem.clone()));
+        }
+        self.with(|driver| driver.status())
+    }
+
+    /// Modifies the driver and wakes its threads.
+    pub(super) fn with<T>(&self, change: impl FnOnce(&mut MesosDriver<P>) -> T) -> T {
+        self.change(|state| change(&mut state.driver))
+    }
+
+    /// Like `with`, but also gives access to the session.
+    fn change<T>(&self, change: impl FnOnce(&mut RuntimeState<P>) -> T) -> T {
+        let mut state = self.lock();
+        let result = change(&mut state);
+        if !state.driver.keeps_stream()
+            && let Some(session) = state.session.take()
+        {
+            hang_up(&session.socket);
+        }
+        let notes = state.driver.take_log_messages();
+        drop(state);
+        self.changed.notify_all();
+        for note in notes {
+            system::log(&note);
+        }
+        result
+    }
+
+    /// Stops the driver. First sends the queued calls and `last`, if a server is reachable.
+    pub(super) fn stop(&self, last: impl FnOnce(&P) -> Option<DriverCall>) -> DriverStatus {
+        let status = self.with(|driver| {
+            let last = last(&driver.protocol);
+            driver.stop(last)
+        });
+        if status != DriverStatus::NotStarted {
+            let is_busy = |state: &mut RuntimeState<P>| !state.driver.is_drained();
+            drop(self.wait(DRAIN_TIMEOUT, is_busy));
+            self.with(MesosDriver::close);
+        }
+        status
+    }
+
+    /// Waits until the driver has been stopped or aborted.
+    pub(super) fn join(&self) -> DriverStatus {
+        let mut state = self.lock();
+        while state.driver.status() == DriverStatus::Running {
+            let woken = self.changed.wait(state);
+            state = woken.unwrap_or_else(PoisonError::into_inner);
+        }
+        drop(state);
+        let state = self.wait(ERROR_CALLBACK_TIMEOUT, |state| {
+            state.driver.has_pending_error()
+        });
+        state.driver.status()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, RuntimeState<P>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits while the condition holds, up to `at_most`.
+    fn wait(
+        &self,
+        at_most: Duration,
+        holds: impl FnMut(&mut RuntimeState<P>) -> bool,
+    ) -> MutexGuard<'_, RuntimeState<P>> {
+        let woken = self.changed.wait_timeout_while(self.lock(), at_most, holds);
+        woken.unwrap_or_else(PoisonError::into_inner).0
+    }
+
+    /// Waits until `find` returns a value. Returns `None` once the driver has finished.
+    fn find<T>(&self, mut find: impl FnMut(&mut RuntimeState<P>) -> Option<T>) -> Option<T> {
+        let mut state = self.lock();
+        loop {
+            if let Some(found) = find(&mut state) {
+                return Some(found);
+            }
+            if state.driver.is_finished() {
+                return None;
+            }
+            let woken = self.changed.wait(state);
+            state = woken.unwrap_or_else(PoisonError::into_inner);
+        }
+    }
+
+    // The callback thread.
+
+    fn run_callbacks(&self, mut call: impl FnMut(&Callback) -> bool) {
+        while let Some(callback) = self.find(|state| state.driver.next_callback()) {
+            let has_thrown = !call(&callback);
+            self.with(|driver| driver.complete_callback(callback, has_thrown));
+        }
+    }
+
+    // The thread that sends calls.
+
+    fn send(&self) {
+        let mut open: Option<(SubscriptionSession, MasterConnection)> = None;
+        let mut backoff_ms = BUSY_MS.start;
+        let next = |state: &mut RuntimeState<P>| {
+            let session = state.session.clone()?;
+            let (call, bytes) = state.driver.next_call()?;
+            Some((session, call, bytes))
+        };
+        while let Some((session, call, bytes)) = self.find(next) {
+            let outcome = self.deliver(&session, &mut open, &bytes);
+            if self.complete_call(&session, call, outcome) {
+                backoff_ms = BUSY_MS.start;
+            } else {
+                drop(self.wait(Duration::from_millis(backoff_ms), |state| {
+                    !state.driver.is_finished() && session.is(state.session.as_ref())
+                }));
+                backoff_ms = (backoff_ms * 2).min(BUSY_MS.end);
+            }
+        }
+    }
+
+    /// Reports the outcome of a call to the driver. Returns true if the call is complete.
+    ///
+    /// The lock is held from the session check to the end. Otherwise a stream opened in between
+    /// would be marked broken, and no call would be sent on it.
+    fn complete_call(
+        &self,
+        session: &SubscriptionSession,
+        call: DriverCall,
+        mut outcome: CallOutcome,
+    ) -> bool {
+        self.change(|state| {
+            let is_current = session.is(state.session.as_ref());
+            match outcome {
+                CallOutcome::Accepted
+                | CallOutcome::Failed(_)
+                | CallOutcome::Unknown
+                | CallOutcome::Busy => {}
+                // The response concerns an earlier stream. The current server may accept the call.
+                CallOutcome::Unreachable | CallOutcome::Stale(_) | CallOutcome::Refused(_)
+                    if !is_current =>
+                {
+                    outcome = CallOutcome::Busy;
+                }
+                CallOutcome::Unreachable | CallOutcome::Stale(_) => hang_up(&session.socket),
+                CallOutcome::Refused(_) => {}
+            }
+            let is_done = matches!(outcome, CallOutcome::Accepted | CallOutcome::Refused(_));
+            state.driver.complete_call(call, outcome, system::now());
+            is_done
+        })
+    }
+
+    fn deliver(
+        &self,
+        session: &SubscriptionSession,
+        open: &mut Option<(SubscriptionSession, MasterConnection)>,
+        call: &[u8],
+    ) -> CallOutcome {
+        let kept = open
+            .take()
+            .filter(|(owner, wire)| owner.is(Some(session)) && wire.is_idle());
+        let wire = kept.map_or_else(
+            || MasterConnection::open(&session.address),
+            |(_, wire)| Ok(wire),
+        );
+        let Ok(mut wire) = wire else {
+            return CallOutcome::Unreachable;
+        };
+        let headers = self.headers(session.id.as_deref());
+        let Ok(response) = wire.call(P::PATH, &headers, call) else {
+            return CallOutcome::Unknown;
+        };
+        if !response.head.closes() {
+            *open = Some((session.clone(), wire));
+        }
+        outcome(response)
+    }
+
+    fn headers<'a>(&'a self, stream: Option<&'a str>) -> Vec<(&'static str, &'a str)> {
+        let authorization = self.target.authorization.as_deref();
+        let authorization = authorization.map(|value| ("Authorization", value));
+        let stream = stream.map(|id| ("Mesos-Stream-Id", id));
+        authorization.into_iter().chain(stream).collect()
+    }
+
+    // The thread that reads events.
+
+    fn run_subscription(&self) {
+        let mut search = MasterSearch::new(self.target.failover_ms);
+        // The masters configured by the application, and those advertised by the last master.
+        let (mut configured, mut advertised) = (self.look_up(), Vec::new());
+        search.start_round(configured.clone());
+        let mut lost = Instant::now();
+        while self
+            .find(|state| state.driver.should_subscribe().then_some(()))
+            .is_some()
+        {
+            match search.next(system::random_fraction()) {
+                MasterSearchStep::Try(address) => {
+                    let Some(stream) = self.subscribe(&address, &mut search) else {
+                        continue;
+                    };
+                    let all = advertised_masters(&stream);
+                    // A server that cannot look up its peers advertises only itself.
+                    if all.len() > 1 {
+                        advertised = all;
+                    }
+                    let begun = Instant::now();
+                    self.listen(stream);
+                    lost = Instant::now();
+                    // A stream that breaks immediately counts as a failure. Otherwise this would
+                    // loop without backoff.
+                    if lost - begun > STEADY {
+                        search.broken(&address, merge_addresses(&advertised, &configured));
+                    }
+                }
+                MasterSearchStep::Backoff(pause_ms) => {
+                    let is_wanted = |state: &mut RuntimeState<P>| state.driver.should_subscribe();
+                    drop(self.wait(Duration::from_millis(pause_ms), is_wanted));
+                    let found = self.look_up();
+                    if !found.is_empty() {
+                        configured = found;
+                    }
+                    search.start_round(merge_addresses(&configured, &advertised));
+                }
+            }
+            let timeout = self.lock().driver.protocol.reconnect_timeout_ms();
+            if timeout.is_some_and(|ms| lost.elapsed() >= Duration::from_millis(ms)) {
+                self.with(MesosDriver::give_up);
+                self.enforce_shutdown();
+                return;
+            }
+        }
+    }
+
+    fn look_up(&self) -> Vec<String> {
+        let masters = self.target.location.as_ref().map_err(Clone::clone);
+        masters.and_then(detect::masters).unwrap_or_else(|error| {
+            system::log(&error);
+            Vec::new()
+        })
+    }
+
+    /// Subscribes at an address. A failure is reported to `search` or to the driver.
+    fn subscribe(&self, address: &str, search: &mut MasterSearch) -> Option<SubscriptionStream> {
+        let body = self.lock().driver.protocol.subscription();
+        let stream = MasterConnection::open(address)
+            .and_then(|wire| SubscriptionStream::open(wire, P::PATH, &self.headers(None), &body));
+        let response = match stream {
+            Ok(Ok(stream)) => return Some(stream),
+            Ok(Err(response)) => response,
+            Err(error) => {
+                system::log(&format!("{address}: {error}"));
+                return None;
+            }
+        };
+        let better = response.head.header("location").and_then(masters::redirect);
+        match (response.head.status, better) {
+            (307, Some(better)) => search.redirected(better),
+            // Servers that are starting return these codes, as do proxies in front of them.
+            (307 | 404 | 500..=599, _) => search.busy(),
+            (status, _) => {
+                let reason = format!(
+                    "{address} refuses the subscription: {status} {}",
+                    response.text
+                );
+                self.with(|driver| driver.fail(reason));
+            }
+        }
+        None
+    }
+
+    /// Reads events until the stream ends.
+    fn listen(&self, mut stream: SubscriptionStream) {
+        let id = stream.head.header("mesos-stream-id").map(str::to_owned);
+        let session = SubscriptionSession {
+            address: stream.address().to_owned(),
+            id,
+            socket: stream.socket(),
+        };
+        self.lock().session = Some(session);
+        // If the application stopped the driver while it was subscribing, this closes the stream.
+        self.with(|_| ());
+        let mut silence = Some(FIRST_EVENT_MAX);
+        let end = loop {
+            if let Err(error) = stream.set_idle_timeout(silence) {
+                break Some(error);
+            }
+            match stream.next() {
+                Ok(Some(event)) => self.with(|driver| driver.on_event(&event)),
+                Ok(None) => break None,
+                Err(error) => break Some(error),
+            }
+            self.enforce_shutdown();
+            let state = self.find(|state| {
+                let part = &state.driver.protocol;
+                (!state.driver.is_full()).then(|| part.idle_timeout_ms())
+            });
+            silence = state.flatten().map(Duration::from_millis);
+        };
+        self.lock().session = None;
+        if let Some(error) = end {
+            system::log(&format!("{}: {error}", stream.address()));
+        }
+        self.with(MesosDriver::on_disconnect);
+    }
+
+    /// Kills an executor that has not exited by the end of its shutdown grace period.
+    fn enforce_shutdown(&self) {
+        if let Some(grace_ms) = self.lock().driver.protocol.take_shutdown_grace_ms() {
+            system::kill_group_after(Duration::from_millis(grace_ms));
+        }
+    }
+}
+
+fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
+    thread::Builder::new()
+        .name(name.to_owned())
+        .spawn(run)
+        .map(drop)
+}
+
+/// Concatenates two lists, skipping entries of the second that are in the first.
+fn merge_addresses(first: &[String], second: &[String]) -> Vec<String> {
+    let new = second.iter().filter(|address| !first.contains(address));
+    first.iter().chain(new).cloned().collect()
+}
+
+/// Returns the failover servers that a Stoa server advertises.
+fn advertised_masters(stream: &SubscriptionStream) -> Vec<String> {
+    let list = stream.head.header(MASTERS_HEADER).map(MasterLocation::read);
+    match list {
+        Some(Ok(MasterLocation::Hosts(mut hosts))) => {
+            // Skip wildcard addresses, which cannot be connected to.
+            hosts.retain(|host| !host.starts_with("0.0.0.0:") && !host.starts_with("[::]:"));
+            hosts
+        }
+        Some(Ok(MasterLocation::ZooKeeper { .. } | MasterLocation::File(_)) | Err(_)) | None => {
+            Vec::new()
+        }
+    }
+}
+
+fn outcome(response: CallResponse) -> CallOutcome {
+    let says = |text| response.text.contains(text);
+    match response.head.status {
+        200..=299 => CallOutcome::Accepted,
+        307 => CallOutcome::Stale("the server no longer serves this framework".to_owned()),
+        403 if says("not subscribed") || says("not connected") => CallOutcome::Stale(response.text),
+        429 | 503 => CallOutcome::Busy,
+        // Stoa returns 504 if the leader died before the outcome of a write was known.
+        status @ (409 | 500 | 502 | 504) => {
+            CallOutcome::Failed(format!("{status} {}", response.text))
+        }
+        status => CallOutcome::Refused(format!("{status} {}", response.text)),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,182 @@
+//! Streaming decompression (gzip, bzip2, xz, zstd) with bounded memory for any input.
+
+use std::cell::Cell;
+use std::io::{self, BufRead, BufReader, ErrorKind, Read, Seek, SeekFrom};
+use std::rc::Rc;
+
+use bzip2::bufread::MultiBzDecoder;
+use flate2::bufread::MultiGzDecoder;
+use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
+use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
+use xz4rust::{XzDecoder, XzNextBlockResult};
+
+use crate::fetch::format::StreamCompression;
+
+/// Maximum decompression window: twice what `xz -9` uses.
+const WINDOW_MAX: u32 = 128 << 20;
+
+/// Read buffer size, in bytes.
+const BUFFER: usize = 256 << 10;
+
+/// Returns a reader of the decompressed contents of `file`.
+pub(crate) fn decompressed<'a>(
+    packing: StreamCompression,
+    file: impl Read + 'a,
+) -> Box<dyn Read + 'a> {
+    let file = BufReader::with_capacity(BUFFER, file);
+    match packing {
+        StreamCompression::Plain => Box::new(file),
+        StreamCompression::Gzip => Box::new(MultiGzDecoder::new(file)),
+        StreamCompression::Bzip2 => Box::new(MultiBzDecoder::new(file)),
+        StreamCompression::Xz => Box::new(Xz::new(file)),
+        StreamCompression::Zstd => Box::new(Zstd::new(file)),
+    }
+}
+
+/// Maximum size of the headers between two archive entries. They contain names and attributes and
+/// are held in memory.
+pub(crate) const HEADER_BYTES_MAX: u64 = 1 << 20;
+
+/// An archive reader that limits the bytes read between two entries' contents.
+pub(crate) struct HeaderLimitReader<R> {
+    pub(crate) from: R,
+    /// Remaining header bytes. `None` while an entry's content is being read.
+    pub(crate) left: Rc<Cell<Option<u64>>>,
+}
+
+impl<R: Read> Read for HeaderLimitReader<R> {
+    fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
+        let Some(left) = self.left.get() else {
+            return self.from.read(to);
+        };
+        if left == 0 {
+            let why = "the name and attributes of one entry exceed 1 MiB";
+            return Err(io::Error::other(why));
+        }
+        let most = usize::try_from(left).unwrap_or(usize::MAX).min(to.len());
+        let count = self.from.read(&mut to[..most])?;
+        self.left.set(Some(left - count as u64));
+        Ok(count)
+    }
+}
+
+impl<R: Seek> Seek for HeaderLimitReader<R> {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        self.from.seek(to)
+    }
+}
+
+/// Decodes one or more concatenated xz streams.
+struct Xz<R> {
+    from: R,
+    decoder: Box<XzDecoder<'static>>,
+    /// True between the end of one stream and the start of the next.
+    is_between: bool,
+}
+
+impl<R: BufRead> Xz<R> {
+    fn new(from: R) -> Self {
+        Self {
+            from,
+            decoder: XzDecoder::in_heap_with_alloc_dict_size(0, WINDOW_MAX as usize),
+            is_between: false,
+        }
+    }
+}
+
+impl<R: BufRead> Read for Xz<R> {
+    fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
+        if to.is_empty() {
+            return Ok(0);
+        }
+        loop {
+            let from = self.from.fill_buf()?;
+            match from.first() {
+                None if self.is_between => return Ok(0),
+                None => return Err(ErrorKind::UnexpectedEof.into()),
+                // Streams may be separated by zero padding.
+                Some(0) if self.is_between => {
+                    self.from.consume(1);
+                    continue;
+                }
+                Some(_) if self.is_between => {
+                    self.decoder.reset();
+                    self.is_between = false;
+                }
+                Some(_) => {}
+            }
+            let (read, written) = match self.decoder.decode(from, to).map_err(corrupt)? {
+                XzNextBlockResult::NeedMoreData(read, written) => (read, written),
+                XzNextBlockResult::EndOfStream(read, written) => {
+                    self.is_between = true;
+                    (read, written)
+                }
+            };
+            self.from.consume(read);
+            if written > 0 {
+                return Ok(written);
+            }
+        }
+    }
+}
+
+/// Decodes one or more concatenated Zstandard frames.
+struct Zstd<R> {
+    from: R,
+    frame: FrameDecoder,
+}
+
+impl<R: BufRead> Zstd<R> {
+    fn new(from: R) -> Self {
+        let mut frame = FrameDecoder::new();
+        frame.set_max_window_size(WINDOW_MAX.into());
+        Self { from, frame }
+    }
+
+    /// Starts the next frame, or skips a skippable frame.
+    fn next_frame(&mut self) -> io::Result<()> {
+        use FrameDecoderError::ReadFrameHeaderError as Head;
+        match self.frame.reset(&mut self.from) {
+            Err(Head(ReadFrameHeaderError::SkipFrame { length, .. })) => {
+                let mut other = self.from.by_ref().take(length.into());
+                io::copy(&mut other, &mut io::sink()).map(|_length| ())
+            }
+            begun => begun.map_err(corrupt),
+        }
+    }
+
+    /// Verifies the checksum of a finished frame.
+    fn verify_checksum(&self) -> io::Result<()> {
+        let expected = self.frame.get_checksum_from_data();
+        if expected.is_some() && expected != self.frame.get_calculated_checksum() {
+            return Err(io::Error::new(
+                ErrorKind::InvalidData,
+                "its checksum is wrong",
+            ));
+        }
+        Ok(())
+    }
+}
+
+impl<R: BufRead> Read for Zstd<R> {
+    fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
+        while self.frame.can_collect() == 0 && !to.is_empty() {
+            if !self.frame.is_finished() {
+                let next = BlockDecodingStrategy::UptoBlocks(1);
+                let decoded = self.frame.decode_blocks(&mut self.from, next);
+                decoded.map_err(corrupt)?;
+                continue;
+            }
+            self.verify_checksum()?;
+            if self.from.fill_buf()?.is_empty() {
+                return Ok(0);
+            }
+            self.next_frame()?;
+        }
+        self.frame.read(to)
+    }
+}
+
+fn corrupt(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, error)
+}

@@ -1,0 +1,133 @@
+//! Limits the disk space of fetched files to the task's disk request and the agent's free space.
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use crate::disk_space::{DiskThreshold, shortage};
+use crate::edge::files::disk_space::measure;
+use crate::fetch::error::FetchError;
+
+/// A disk space budget shared by concurrent downloads.
+#[derive(Debug)]
+pub(crate) struct DiskBudget {
+    /// Limit on the total size in bytes, if any.
+    limit: Option<u64>,
+    used: AtomicU64,
+    /// Bytes written since free space was last checked.
+    unchecked: AtomicU64,
+    dir: PathBuf,
+    min_free: DiskThreshold,
+}
+
+/// Bytes written between two free space checks. A check takes about a microsecond.
+const CHECK_EVERY_BYTES: u64 = 16 << 20;
+
+/// Files created between two free space checks, since even small files can exhaust the inodes.
+const CHECK_EVERY_FILES: u64 = 1_024;
+
+impl DiskBudget {
+    /// Creates a budget of `limit` bytes on the file system that contains `dir`.
+    pub(crate) const fn new(limit: Option<u64>, dir: PathBuf, min_free: DiskThreshold) -> Self {
+        Self {
+            limit,
+            used: AtomicU64::new(0),
+            // Forces a check on the first write.
+            unchecked: AtomicU64::new(CHECK_EVERY_BYTES),
+            dir,
+            min_free,
+        }
+    }
+
+    /// Charges bytes that are about to be written.
+    ///
+    /// # Errors
+    /// The budget is exceeded or the disk is full.
+    pub(crate) fn charge(&self, bytes: u64) -> Result<(), FetchError> {
+        let taken = self.used.fetch_add(bytes, Ordering::Relaxed);
+        self.within(taken.saturating_add(bytes))?;
+        self.note(bytes)
+    }
+
+    /// Charges one new file, regardless of its size.
+    ///
+    /// # Errors
+    /// The disk is full.
+    pub(crate) fn charge_file(&self) -> Result<(), FetchError> {
+        self.note(CHECK_EVERY_BYTES / CHECK_EVERY_FILES)
+    }
+
+    /// Checks that `bytes` more would fit, without charging them.
+    ///
+    /// # Errors
+    /// They would exceed the budget or fill the disk.
+    pub(crate) fn check_fits(&self, bytes: u64) -> Result<(), FetchError> {
+        let taken = self.used.load(Ordering::Relaxed);
+        self.within(taken.saturating_add(bytes))?;
+        self.check_free_space(bytes)
+    }
+
+    /// Refunds bytes that were discarded.
+    pub(crate) fn refund(&self, bytes: u64) {
+        self.used.fetch_sub(bytes, Ordering::Relaxed);
+    }
+
+    fn within(&self, taken: u64) -> Result<(), FetchError> {
+        match self.limit {
+            Some(most) if taken > most => Err(FetchError::OverQuota(most)),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    fn note(&self, bytes: u64) -> Result<(), FetchError> {
+        let unseen = self.unchecked.fetch_add(bytes, Ordering::Relaxed);
+        if unseen.saturating_add(bytes) < CHECK_EVERY_BYTES {
+            return Ok(());
+        }
+        self.unchecked.store(0, Ordering::Relaxed);
+        self.check_free_space(0)
+    }
+
+    /// Checks that the disk would still have enough free space after `more` bytes.
+    fn check_free_space(&self, more: u64) -> Result<(), FetchError> {
+        let what = "check its free disk space";
+        let mut usage = measure(&self.dir).map_err(FetchError::disk(what))?;
+        let free = usage.free_bytes;
+        usage.free_bytes = free.saturating_sub(more);
+        match shortage(usage, self.min_free, false) {
+            Some(_) => Err(FetchError::NoSpace { free }),
+            None => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn budget_is_limited_by_disk_request_and_free_space() {
+        let root = tempfile::tempdir().unwrap();
+        let none = DiskThreshold { bytes: 0, files: 0 };
+        let of = |most| DiskBudget::new(most, root.path().to_path_buf(), none);
+        let small = of(Some(10));
+        assert!(small.charge(6).is_ok() && small.check_fits(4).is_ok());
+        assert!(matches!(
+            small.check_fits(5),
+            Err(FetchError::OverQuota(10))
+        ));
+        small.refund(6);
+        assert!(small.charge(10).is_ok());
+        assert!(matches!(small.charge(1), Err(FetchError::OverQuota(10))));
+        let free = measure(root.path()).unwrap().bytes;
+        let floor = DiskThreshold {
+            bytes: u64::MAX,
+            files: 0,
+        };
+        let strict = DiskBudget::new(None, root.path().to_path_buf(), floor);
+        assert!(matches!(
+            strict.check_fits(free),
+            Err(FetchError::NoSpace { .. })
+        ));
+        assert!(of(None).charge(1).is_ok() && of(None).charge_file().is_ok());
+    }
+}

@@ -1,0 +1,320 @@
+//! HTTP downloads, with redirects, retries and resumption by range request.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::chain;
+use client::edge::proxy;
+use client::proxy::ProxyProtocol;
+use http::header::{ACCEPT, AUTHORIZATION, IF_RANGE, RANGE, USER_AGENT, VIA};
+use http::{Request, Response, Uri, request};
+use http_body_util::{BodyExt, Limited};
+use kube::client::Body;
+use kube::{Client, Config};
+use tokio::time::{sleep, timeout};
+use tracing::debug;
+
+use super::sink::DownloadSink;
+use super::transfer_slots::TransferSlots;
+use crate::fetch::address::FetchUrl;
+use crate::fetch::error::FetchError;
+use crate::fetch::response::{DownloadAction, HttpValidators, classify};
+
+/// Timeout and retry delays of downloads.
+#[derive(Clone, Debug)]
+pub(crate) struct DownloadTimeouts {
+    /// Maximum time without receiving a byte. The default is the same as in Mesos.
+    pub(crate) stall: Duration,
+    /// Delay before each retry.
+    pub(crate) retry_delays: Vec<Duration>,
+}
+
+impl Default for DownloadTimeouts {
+    fn default() -> Self {
+        Self {
+            stall: Duration::from_secs(60),
+            retry_delays: [1, 5].map(Duration::from_secs).to_vec(),
+        }
+    }
+}
+
+/// Maximum number of redirects, as in Go's HTTP client.
+pub(crate) const REDIRECTS_MAX: usize = 10;
+
+/// An attempt that received this many bytes resets the retry count, since large downloads are
+/// interrupted more often.
+const RETRY_RESET_BYTES: u64 = 16 << 20;
+
+/// A request to download one file.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DownloadRequest<'a> {
+    /// The file's URL.
+    pub(crate) address: &'a FetchUrl,
+    /// The version of the cached copy, for a conditional request.
+    pub(crate) cached: Option<&'a HttpValidators>,
+    /// True if the file will be verified against a digest, so that its origin does not matter.
+    pub(crate) has_digest: bool,
+}
+
+/// The result of a download.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum DownloadOutcome {
+    /// The cached copy is current.
+    NotModified,
+    /// The file was downloaded. Holds its ETag and Last-Modified validators.
+    File(HttpValidators),
+}
+
+/// HTTP clients, one per server, shared by the downloads of one run.
+pub(crate) struct Downloader {
+    timeouts: DownloadTimeouts,
+    /// Download concurrency limits, shared by all runs.
+    slots: Arc<TransferSlots>,
+    clients: Mutex<BTreeMap<String, Client>>,
+}
+
+impl Downloader {
+    pub(crate) fn new(timeouts: DownloadTimeouts, slots: Arc<TransferSlots>) -> Self {
+        Self {
+            timeouts,
+            slots,
+            clients: Mutex::default(),
+        }
+    }
+
+    /// Downloads a file into `sink`, retrying transient errors.
+    pub(crate) async fn download(
+        &self,
+        request: DownloadRequest<'_>,
+        sink: &mut DownloadSink,
+    ) -> Result<DownloadOutcome, FetchError> {
+        let (mut stamp, mut failures) = (HttpValidators::default(), 0);
+        loop {
+            let before = sink.received();
+            let problem = match self.attempt(request, &mut stamp, sink).await {
+                Ok(got) => return Ok(got),
+                Err(problem) => problem,
+            };
+            if sink.received().saturating_sub(before) >= RETRY_RESET_BYTES {
+                failures = 0;
+            }
+            // With a cached copy to fall back on, do not retry an unresponsive server.
+            let has_copy = request.cached.is_some() && sink.received() == 0;
+            let delay = self.timeouts.retry_delays.get(failures);
+            let Some(delay) = delay.filter(|_| problem.is_transient() && !has_copy) else {
+                return Err(problem);
+            };
+            debug!(address = %request.address, %problem, "retrying download");
+            failures += 1;
+            sleep(*delay).await;
+        }
+    }
+
+    async fn attempt(
+        &self,
+        request: DownloadRequest<'_>,
+        stamp: &mut HttpValidators,
+        sink: &mut DownloadSink,
+    ) -> Result<DownloadOutcome, FetchError> {
+        let place = self.slots.acquire(request.address.server()).await;
+        let _place = place.ok_or(FetchError::Cancelled)?;
+        let mut address = request.address.clone();
+        for _ in 0..=REDIRECTS_MAX {
+            let response = self.get(&address, request, stamp, sink.received()).await?;
+            let (status, headers) = (response.status(), response.headers());
+            match classify(status, headers, sink.received())? {
+                DownloadAction::Start(whole) => {
+                    *stamp = HttpValidators::of(headers);
+                    sink.restart(whole).await?;
+                }
+                DownloadAction::Resume(whole) => sink.resume(whole)?,
+                DownloadAction::Restart => {
+                    sink.restart(None).await?;
+                    return Err(interrupted(
+                        sink,
+                        "the server cannot resume from that offset",
+                    ));
+                }
+                DownloadAction::NotModified if request.cached.is_some() => {
+                    return Ok(DownloadOutcome::NotModified);
+                }
+                DownloadAction::NotModified => return Err(FetchError::HttpStatus(status)),
+                DownloadAction::Redirect(place) => {
+                    address = follow_redirect(&address, &place, request.has_digest)?;
+                    continue;
+                }
+            }
+            self.write_body(response.into_body(), sink).await?;
+            return Ok(DownloadOutcome::File(stamp.clone()));
+        }
+        let why = "too many redirects";
+        Err(FetchError::Invalid(why.to_owned()))
+    }
+
+    /// Requests the file, or its remaining range if `got` bytes were already received.
+    async fn get(
+        &self,
+        address: &FetchUrl,
+        download: DownloadRequest<'_>,
+        stamp: &HttpValidators,
+        got: u64,
+    ) -> Result<Response<Body>, FetchError> {
+        let mut request = Request::get(address.path()).header(ACCEPT, "*/*");
+        for (name, value) in download
+            .cached
+            .map(HttpValidators::conditional_headers)
+            .unwrap_or_default()
+        {
+            request = request.header(name, value);
+        }
+        let version = stamp.if_range();
+        if got > 0 && (version.is_some() || download.has_digest) {
+            request = request.header(RANGE, format!("bytes={got}-"));
+            if let Some(version) = version {
+                request = request.header(IF_RANGE, version);
+            }
+        }
+        self.send(address, request).await
+    }
+
+    /// Sends a request with the URL's credentials and waits for the response headers.
+    pub(crate) async fn send(
+        &self,
+        address: &FetchUrl,
+        request: request::Builder,
+    ) -> Result<Response<Body>, FetchError> {
+        let agent = concat!("stoa/", env!("CARGO_PKG_VERSION"));
+        // The task chooses the URL, which may point or redirect to a port that trusts local
+        // clients.
+        let request = request.header(VIA, mesos_listener::owner::AGENT_VIA);
+        let mut request = request.header(USER_AGENT, agent);
+        if let Some(value) = address.authorization() {
+            request = request.header(AUTHORIZATION, value);
+        }
+        let request = request.body(Body::empty());
+        let request = request.map_err(|error| FetchError::Invalid(error.to_string()))?;
+        let client = self.client(address)?;
+        match timeout(self.timeouts.stall, client.send(request)).await {
+            Ok(response) => response.map_err(|error| connect_error(&error)),
+            Err(_elapsed) => Err(self.stalled()),
+        }
+    }
+
+    /// Reads a response body of at most `limit` bytes.
+    pub(crate) async fn read(&self, body: Body, limit: usize) -> Result<Bytes, FetchError> {
+        match timeout(self.timeouts.stall, Limited::new(body, limit).collect()).await {
+            Ok(Ok(whole)) => Ok(whole.to_bytes()),
+            Ok(Err(error)) => Err(FetchError::Broken {
+                got: 0,
+                why: chain(&*error),
+            }),
+            Err(_elapsed) => Err(self.stalled()),
+        }
+    }
+
+    async fn write_body(&self, mut body: Body, sink: &mut DownloadSink) -> Result<(), FetchError> {
+        loop {
+            match timeout(self.timeouts.stall, body.frame()).await {
+                Ok(Some(Ok(frame))) => {
+                    if let Ok(bytes) = frame.into_data() {
+                        sink.append(&bytes).await?;
+                    }
+                }
+                Ok(Some(Err(error))) => return Err(interrupted(sink, &chain(&error))),
+                Ok(None) if sink.missing() > 0 => {
+                    return Err(interrupted(
+                        sink,
+                        "the body is shorter than the server announced",
+                    ));
+                }
+                Ok(None) => return Ok(()),
+                Err(_elapsed) => return Err(self.stalled()),
+            }
+        }
+    }
+
+    fn stalled(&self) -> FetchError {
+        FetchError::Stalled(self.timeouts.stall.as_secs())
+    }
+
+    fn client(&self, address: &FetchUrl) -> Result<Client, FetchError> {
+        let server = address.server();
+        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(client) = clients.get(&server) {
+            return Ok(client.clone());
+        }
+        let client = connect(address)?;
+        clients.insert(server, client.clone());
+        Ok(client)
+    }
+}
+
+/// Creates a client for one server. Uses the proxy configured in the agent's environment, if any.
+fn connect(address: &FetchUrl) -> Result<Client, FetchError> {
+    let server: Result<Uri, _> = address.server().parse();
+    let server = server.map_err(|error| FetchError::Invalid(error.to_string()))?;
+    let proxy = proxy::of_environment(&server);
+    let mut config = Config::new(server);
+    config.default_retry = false;
+    let is_proxy_secure = proxy
+        .as_ref()
+        .is_some_and(|proxy| proxy.protocol == ProxyProtocol::Https);
+    let is_secure = address.is_secure() || is_proxy_secure;
+    if !is_secure {
+        // A host without CA certificates can still fetch over plain HTTP.
+        config.root_cert = Some(Vec::new());
+    }
+    let client = match proxy {
+        None => Client::try_from(config),
+        Some(proxy) => proxy::client(config, proxy),
+    };
+    client.map_err(|error| {
+        let why = chain(&error);
+        FetchError::Invalid(if is_secure {
+            format!(
+                "this host has no CA certificates to verify the server's certificate ({why}); \
+                 install the ca-certificates package"
+            )
+        } else {
+            why
+        })
+    })
+}
+
+/// Resolves a redirect. Rejects a downgrade from HTTPS to HTTP unless a digest will verify the
+/// content.
+pub(crate) fn follow_redirect(
+    from: &FetchUrl,
+    location: &str,
+    has_digest: bool,
+) -> Result<FetchUrl, FetchError> {
+    let next = from.redirected(location);
+    let next = next.map_err(|why| FetchError::Invalid(format!("invalid redirect: {why}")))?;
+    if from.is_secure() && !next.is_secure() && !has_digest {
+        return Err(FetchError::Invalid(format!(
+            "it redirects from https to plain http ({next}); specify its digest, or use that URL \
+             directly"
+        )));
+    }
+    Ok(next)
+}
+
+fn connect_error(error: &kube::Error) -> FetchError {
+    let why = chain(error);
+    if why.contains("certificate") {
+        // Not transient: a retry would see the same certificate.
+        return FetchError::Invalid(format!(
+            "the server's certificate is not trusted on this host: {why}"
+        ));
+    }
+    FetchError::Unreachable(why)
+}
+
+fn interrupted(sink: &DownloadSink, why: &str) -> FetchError {
+    FetchError::Broken {
+        got: sink.received(),
+        why: why.to_owned(),
+    }
+}

@@ -1,0 +1,305 @@
+//! The agent's HTTP API for logs and metrics, open only to the cluster's servers. They reach it
+//! through the agent's reverse tunnels (`sync/tunnels.rs`) or its HTTPS endpoint.
+
+pub(crate) mod container;
+pub(crate) mod logs;
+pub(crate) mod metrics;
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{Path, Query, State};
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto::Builder;
+use hyper_util::service::TowerToHyperService;
+use jiff::Timestamp;
+use serde::Deserialize;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Semaphore, watch};
+use tokio::task::spawn_blocking;
+use tokio_rustls::TlsAcceptor;
+use tracing::debug;
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+use super::files::data_dir::AgentDataDir;
+use super::kernel::{clock, host};
+use crate::task::RunId;
+use logs::{LogReadOptions, LogStream, LogStreamSelector};
+
+/// Maximum concurrent log streams. Each uses a connection, three file descriptors and about 100 KB.
+const LOGS_MAX: usize = 4_096;
+
+/// Maximum concurrent connections, and likewise tunnels: one per log stream, plus some for other
+/// requests, including rejected log requests.
+pub(crate) const CONNECTIONS_MAX: usize = LOGS_MAX + 256;
+
+/// TLS handshake timeout.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Delay after `accept` fails, for example with EMFILE.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// The organization (O) in server certificates.
+const SERVERS: &str = "stoa:servers";
+
+/// Serves forever. Each connection uses the TLS configuration that is current when it is accepted.
+pub(crate) async fn serve(
+    listener: TcpListener,
+    tls: watch::Receiver<Arc<rustls::ServerConfig>>,
+    router: Router,
+) {
+    let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    loop {
+        let Ok(slot) = slots.clone().acquire_owned().await else {
+            return;
+        };
+        match listener.accept().await {
+            Ok((stream, peer)) => {
+                let acceptor = TlsAcceptor::from(Arc::clone(&tls.borrow()));
+                let router = router.clone();
+                tokio::spawn(async move {
+                    if let Err(error) = connection(stream, acceptor, router).await {
+                        debug!(%peer, %error, "connection");
+                    }
+                    drop(slot);
+                });
+            }
+            Err(error) => {
+                debug!(%error, "connection failed");
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+            }
+        }
+    }
+}
+
+async fn connection(stream: TcpStream, acceptor: TlsAcceptor, router: Router) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await??;
+    let certificate = stream
+        .get_ref()
+        .1
+        .peer_certificates()
+        .and_then(<[_]>::first);
+    let is_server = certificate.is_some_and(|certificate| is_server_certificate(certificate));
+    // Agents and users have certificates from the same CA but are not authorized here.
+    let router = if is_server {
+        router
+    } else {
+        Router::new().fallback(forbidden)
+    };
+    let builder = Builder::new(TokioExecutor::new());
+    let service = TowerToHyperService::new(router);
+    let served = builder
+        .serve_connection_with_upgrades(TokioIo::new(stream), service)
+        .await;
+    served.map_err(io::Error::other)
+}
+
+async fn forbidden() -> (StatusCode, &'static str) {
+    (
+        StatusCode::FORBIDDEN,
+        "only the cluster's servers may call the agent API\n",
+    )
+}
+
+fn is_server_certificate(certificate: &[u8]) -> bool {
+    X509Certificate::from_der(certificate).is_ok_and(|(_, parsed)| {
+        let mut groups = parsed.subject().iter_organization();
+        groups.any(|group| group.as_str().is_ok_and(|group| group == SERVERS))
+    })
+}
+
+/// Returns the router for the health and log endpoints.
+pub(crate) fn router(home: Arc<AgentDataDir>) -> Router {
+    let descriptors = host::abilities().open_files_max.unwrap_or(u64::MAX);
+    let most = usize::try_from(descriptors / 8).unwrap_or(LOGS_MAX);
+    with_logs(home, most.min(LOGS_MAX))
+}
+
+/// Like [`router`], with a limit of `limit` concurrent log streams.
+fn with_logs(home: Arc<AgentDataDir>, limit: usize) -> Router {
+    let state = LogApiState {
+        home,
+        limit,
+        slots: Arc::new(Semaphore::new(limit)),
+    };
+    Router::new()
+        .route("/healthz", get(async || "ok"))
+        .route("/v1/tasks/{uid}/{attempt}/log", get(log))
+        .with_state(state)
+}
+
+/// State shared by the log handlers.
+#[derive(Clone, Debug)]
+struct LogApiState {
+    home: Arc<AgentDataDir>,
+    /// The limit on concurrent log streams, and the semaphore that enforces it.
+    limit: usize,
+    slots: Arc<Semaphore>,
+}
+
+/// The query parameters of a log request, as in Kubernetes.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct LogQuery {
+    follow: Option<String>,
+    tail_lines: Option<u64>,
+    limit_bytes: Option<u64>,
+    stream: Option<LogStreamSelector>,
+    since_seconds: Option<i64>,
+    since_time: Option<String>,
+    container: Option<String>,
+    timestamps: Option<String>,
+}
+
+/// As in Kubernetes, a flag without a value means `true`.
+fn is_on(flag: Option<&String>) -> bool {
+    flag.is_some_and(|text| !matches!(text.as_str(), "false" | "0"))
+}
+
+impl LogQuery {
+    /// Returns the requested start time, in Unix seconds.
+    fn since_s(&self) -> Result<Option<i64>, String> {
+        match (self.since_seconds, &self.since_time) {
+            (None, None) => Ok(None),
+            (Some(ago_s), None) => Ok(Some((clock::now_us() / 1_000_000).saturating_sub(ago_s))),
+            (None, Some(text)) => match text.parse::<Timestamp>() {
+                Ok(time) => Ok(Some(time.as_second())),
+                Err(_not_rfc_3339) => Err(format!(
+                    "sinceTime: {text:?} is not an RFC 3339 time such as \"2027-01-15T08:00:00Z\""
+                )),
+            },
+            (Some(_), Some(_)) => {
+                Err("at most one of `sinceTime` or `sinceSeconds` may be specified".to_owned())
+            }
+        }
+    }
+}
+
+async fn log(
+    State(state): State<LogApiState>,
+    Path((uid, attempt)): Path<(String, u32)>,
+    Query(query): Query<LogQuery>,
+) -> Response {
+    let Some(id) = RunId::new(&uid, attempt) else {
+        return (StatusCode::BAD_REQUEST, "invalid task uid\n").into_response();
+    };
+    let since_s = match query.since_s() {
+        Ok(since_s) => since_s,
+        Err(problem) => return (StatusCode::BAD_REQUEST, problem).into_response(),
+    };
+    let Ok(permit) = state.slots.clone().try_acquire_owned() else {
+        let most = state.limit;
+        let message = format!(
+            "the agent has reached its limit of {most} concurrent log streams; close some of them\n"
+        );
+        return (StatusCode::TOO_MANY_REQUESTS, message).into_response();
+    };
+    let (dir, sandbox) = (state.home.run(&id), state.home.sandbox(&id));
+    if !dir.path().exists() {
+        let message = format!("this agent has no run {id}; its files may have been collected\n");
+        return (StatusCode::NOT_FOUND, message).into_response();
+    }
+    let process = match container::resolve_name(&dir, query.container.as_deref()) {
+        Ok(process) => process,
+        Err(problem) => return (StatusCode::BAD_REQUEST, format!("{problem}\n")).into_response(),
+    };
+    let wanted = LogReadOptions {
+        which: query.stream.unwrap_or_default(),
+        follow: is_on(query.follow.as_ref()),
+        timestamps: is_on(query.timestamps.as_ref()),
+        tail_lines: query.tail_lines,
+        since_s,
+        limit_bytes: query.limit_bytes,
+    };
+    // Finding the last lines may require scanning 50 MB.
+    let opened =
+        spawn_blocking(move || LogStream::open(&sandbox, dir.path(), &process, wanted)).await;
+    match opened.map_err(io::Error::other).flatten() {
+        Ok(log) => {
+            let kind = [(header::CONTENT_TYPE, "text/plain; charset=utf-8")];
+            (
+                kind,
+                Body::from_stream(log.with_permit(permit).into_stream()),
+            )
+                .into_response()
+        }
+        Err(error) => (
+            StatusCode::INTERNAL_SERVER_ERROR,
+            format!("cannot read the log: {error}\n"),
+        )
+            .into_response(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::http::Request;
+    use http_body_util::BodyExt;
+    use tower::ServiceExt;
+
+    use super::*;
+    use crate::task::RunSpec;
+
+    async fn request(router: &Router, query: &str) -> (StatusCode, String) {
+        let request = Request::get(format!("/v1/tasks/u/0/log?{query}"));
+        let response = router.clone().oneshot(request.body(Body::empty()).unwrap());
+        let response = response.await.unwrap();
+        let status = response.status();
+        let text = response.into_body().collect().await.unwrap().to_bytes();
+        (status, String::from_utf8(text.to_vec()).unwrap())
+    }
+
+    #[tokio::test]
+    async fn logs_beyond_the_bound_are_refused_by_its_name() {
+        let root = tempfile::tempdir().unwrap();
+        let home = Arc::new(AgentDataDir::open(root.path()).unwrap());
+        let id = RunId::new("u", 0).unwrap();
+        home.run(&id).create(&RunSpec::default()).unwrap();
+        std::fs::create_dir_all(home.sandbox(&id)).unwrap();
+        std::fs::write(home.sandbox(&id).join("stdout"), "hello\n").unwrap();
+        let router = with_logs(home, 1);
+        // Each stream releases its permit when it ends.
+        for _ in 0..3 {
+            assert_eq!(
+                request(&router, "").await,
+                (StatusCode::OK, "hello\n".to_owned())
+            );
+        }
+        let follow = Request::get("/v1/tasks/u/0/log?follow=true");
+        let follow = router.clone().oneshot(follow.body(Body::empty()).unwrap());
+        let follower = follow.await.unwrap();
+        let (status, words) = request(&router, "").await;
+        assert_eq!(status, StatusCode::TOO_MANY_REQUESTS);
+        assert!(
+            words.contains("limit of 1 concurrent log streams"),
+            "{words}"
+        );
+        drop(follower);
+        assert_eq!(request(&router, "").await.0, StatusCode::OK);
+    }
+
+    #[tokio::test]
+    async fn a_time_that_is_none_is_the_clients_fault() {
+        let root = tempfile::tempdir().unwrap();
+        let router = router(Arc::new(AgentDataDir::open(root.path()).unwrap()));
+        for (query, words) in [
+            ("sinceTime=yesterday", "sinceTime: "),
+            (
+                "sinceTime=2027-01-15T08:00:00Z&sinceSeconds=5",
+                "at most one of",
+            ),
+            ("sinceSeconds=soon", "digit"),
+        ] {
+            let (status, text) = request(&router, query).await;
+            assert_eq!(status, StatusCode::BAD_REQUEST, "{query}");
+            assert!(text.contains(words), "{text}");
+        }
+    }
+}

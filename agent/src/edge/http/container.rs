@@ -1,0 +1,83 @@
+//! Resolves the container that a request refers to.
+
+use std::io;
+
+use crate::edge::files::run::RunDir;
+use crate::edge::files::segments::MAIN;
+use crate::task::container_spec::{ContainerRole, RunContainer};
+
+/// Returns the named container, or the first main one if none is named. Also works before the run
+/// has started.
+///
+/// # Errors
+/// The run has no such container, or its records cannot be read.
+pub(crate) fn resolve_name(dir: &RunDir, named: Option<&str>) -> io::Result<String> {
+    let pod = dir.spec()?.and_then(|spec| spec.container_spec);
+    choose(&pod.unwrap_or_default().containers, named).map_err(io::Error::other)
+}
+
+fn choose(containers: &[RunContainer], named: Option<&str>) -> Result<String, String> {
+    let Some(named) = named.filter(|name| !name.is_empty()) else {
+        let first = containers
+            .iter()
+            .find(|container| container.role == ContainerRole::Main);
+        return Ok(first
+            .map_or(MAIN, |container| container.spec.name.as_str())
+            .to_owned());
+    };
+    let names: Vec<&str> = match containers {
+        [] => vec![MAIN],
+        all => all.iter().map(|one| &*one.spec.name).collect(),
+    };
+    if names.contains(&named) {
+        return Ok(named.to_owned());
+    }
+    Err(format!(
+        "the task has no process {named:?}; choose one of: {}",
+        names.join(", ")
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::api::core::v1::Container;
+
+    use super::*;
+
+    #[test]
+    fn choices() {
+        let container = |name: &str, role| RunContainer {
+            role,
+            spec: Container {
+                name: name.to_owned(),
+                ..Container::default()
+            },
+            ..RunContainer::default()
+        };
+        let several = [
+            container("setup", ContainerRole::Init),
+            container("proxy", ContainerRole::Sidecar),
+            container("web", ContainerRole::Main),
+            container("log", ContainerRole::Main),
+        ];
+        for (containers, named, expected) in [
+            (&[][..], None, Ok("main")),
+            (&[], Some(""), Ok("main")),
+            (&[], Some("main"), Ok("main")),
+            (&[], Some("web"), Err("choose one of: main")),
+            (&several, None, Ok("web")),
+            (&several, Some("setup"), Ok("setup")),
+            (
+                &several,
+                Some("main"),
+                Err("choose one of: setup, proxy, web, log"),
+            ),
+        ] {
+            match (choose(containers, named), expected) {
+                (Ok(name), Ok(expected)) => assert_eq!(name, expected, "{named:?}"),
+                (Err(error), Err(words)) => assert!(error.ends_with(words), "{error}"),
+                (found, _) => panic!("{named:?}: {found:?}"),
+            }
+        }
+    }
+}

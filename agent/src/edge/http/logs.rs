@@ -1,0 +1,193 @@
+//! Streams a run's log, with tail, since and follow.
+
+mod reader;
+mod timestamps;
+
+use std::collections::VecDeque;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use futures::Stream;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::task::spawn_blocking;
+
+use crate::edge::files::segments::LogSegments;
+use crate::edge::kernel::inotify::FileWatcher;
+use reader::SegmentReader;
+
+/// Selects the output streams of a log request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize)]
+pub(crate) enum LogStreamSelector {
+    /// Only standard output.
+    Stdout,
+    /// Only standard error.
+    Stderr,
+    /// Both: sequentially, or interleaved when following.
+    #[default]
+    All,
+}
+
+/// The options of a log request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LogReadOptions {
+    pub(crate) which: LogStreamSelector,
+    /// Keep streaming until the run has exited and all output is sent.
+    pub(crate) follow: bool,
+    /// Only the last N lines of each output stream.
+    pub(crate) tail_lines: Option<u64>,
+    /// Only output written at or after this Unix time, in seconds.
+    pub(crate) since_s: Option<i64>,
+    /// Maximum number of bytes.
+    pub(crate) limit_bytes: Option<u64>,
+    /// Prefix each line with its timestamp.
+    pub(crate) timestamps: bool,
+}
+
+/// Read size in bytes. It is small, so that a slow client holds little memory.
+const CHUNK: usize = 16 * 1024;
+
+/// An open log stream.
+#[derive(Debug)]
+pub(crate) struct LogStream {
+    outputs: VecDeque<SegmentReader>,
+    left: u64,
+    timestamps: bool,
+    /// When following: the file watcher, and the run's record directory, which shows when it has
+    /// exited.
+    changes: Option<(FileWatcher, PathBuf)>,
+    /// This stream's permit under the agent's concurrency limit.
+    _permit: Option<OwnedSemaphorePermit>,
+}
+
+impl LogStream {
+    /// Opens the log of one of a run's processes.
+    pub(crate) fn open(
+        sandbox: &Path,
+        run_dir: &Path,
+        process: &str,
+        wanted: LogReadOptions,
+    ) -> io::Result<Self> {
+        let [stdout, stderr] = LogSegments::of_process(sandbox, run_dir, process);
+        let outputs = match wanted.which {
+            LogStreamSelector::Stdout => vec![stdout],
+            LogStreamSelector::Stderr => vec![stderr],
+            LogStreamSelector::All => vec![stdout, stderr],
+        };
+        let outputs = outputs
+            .into_iter()
+            .map(|segments| SegmentReader::open(segments, wanted));
+        let outputs: VecDeque<SegmentReader> = outputs.collect::<io::Result<_>>()?;
+        let changes = if wanted.follow {
+            let changes = FileWatcher::new();
+            changes.add_dir(run_dir)?;
+            Some((changes, run_dir.to_path_buf()))
+        } else {
+            None
+        };
+        Ok(Self {
+            outputs,
+            left: wanted.limit_bytes.unwrap_or(u64::MAX),
+            timestamps: wanted.timestamps,
+            changes,
+            _permit: None,
+        })
+    }
+
+    /// Keeps `permit` until the stream is dropped.
+    pub(crate) fn with_permit(self, permit: OwnedSemaphorePermit) -> Self {
+        Self {
+            _permit: Some(permit),
+            ..self
+        }
+    }
+
+    /// Converts the log into a stream of chunks.
+    pub(crate) fn into_stream(self) -> impl Stream<Item = io::Result<Bytes>> {
+        futures::stream::try_unfold(self, |mut log| async move {
+            Ok(log.next().await?.map(|chunk| (chunk, log)))
+        })
+    }
+
+    async fn next(&mut self) -> io::Result<Option<Bytes>> {
+        loop {
+            // Checked before reading, so that the last read comes after the run's last write.
+            let is_over = self.changes.as_ref().is_none_or(|(_, run)| has_ended(run));
+            if let Some(chunk) = self.read().await? {
+                return Ok(Some(chunk));
+            }
+            // A newly watched segment may have grown since it was last read.
+            let has_new_watch = self.watch()?;
+            match &self.changes {
+                Some(_) if has_new_watch => {}
+                Some((changes, _)) if !is_over && self.left > 0 => changes.wait().await,
+                Some(_) | None => return Ok(None),
+            }
+        }
+    }
+
+    /// Watches the active segments. Returns true if any watch is new.
+    fn watch(&mut self) -> io::Result<bool> {
+        let Some((changes, _)) = &self.changes else {
+            return Ok(false);
+        };
+        let mut is_new = false;
+        for output in &mut self.outputs {
+            if output.is_watched {
+                continue;
+            }
+            match changes.add_file(&output.segments.active()) {
+                // The command deleted its own log file.
+                Err(e) if e.kind() == ErrorKind::NotFound => {}
+                added => added?,
+            }
+            output.is_watched = true;
+            is_new = true;
+        }
+        Ok(is_new)
+    }
+
+    /// Reads the next available chunk. When following, alternates between the output streams.
+    async fn read(&mut self) -> io::Result<Option<Bytes>> {
+        for _ in 0..self.outputs.len() {
+            let Some(mut output) = self.outputs.pop_front() else {
+                break;
+            };
+            let most = usize::try_from(self.left).unwrap_or(CHUNK).min(CHUNK);
+            let timestamps = self.timestamps;
+            let (output, read) = spawn_blocking(move || {
+                let read = output.read(most).and_then(|chunk| {
+                    let length = chunk.len() as u64;
+                    let timed = match timestamps {
+                        true => output.with_timestamps(&chunk)?,
+                        false => chunk,
+                    };
+                    Ok((timed, length))
+                });
+                (output, read)
+            })
+            .await
+            .map_err(io::Error::other)?;
+            let (chunk, length) = read?;
+            if chunk.is_empty() || self.changes.is_some() {
+                self.outputs.push_back(output);
+            } else {
+                self.outputs.push_front(output);
+            }
+            if !chunk.is_empty() {
+                self.left -= length;
+                return Ok(Some(chunk));
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Returns true if the run has exited. Its records may be deleted before a slow client has read the
+/// whole log.
+fn has_ended(run_dir: &Path) -> bool {
+    run_dir.join("exit").exists() || !run_dir.exists()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,199 @@
+//! The agent's `/metrics` endpoint: runs, disk space, certificate expiry, and the server in use.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::header;
+use axum::response::IntoResponse;
+use axum::routing::get;
+use client::SharedServerList;
+use client::clock::Validity;
+use manifests::wire::KnownRun;
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject;
+use tokio::sync::{mpsc, oneshot};
+
+use crate::edge::files::data_dir::AgentDataDir;
+use crate::edge::files::disk_space;
+use crate::edge::sync::inventory::RunListQuery;
+
+/// Content type of the text format that all Prometheus versions support.
+const MEDIA: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+/// Timeout for the main loop to list the runs.
+const LIST_RUNS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The sources of the agent's metrics.
+#[derive(Clone, Debug)]
+pub(crate) struct AgentMetricsState {
+    pub(crate) home: Arc<AgentDataDir>,
+    pub(crate) servers: SharedServerList,
+    /// Channel for requesting the list of runs from the main loop.
+    pub(crate) run_queries: mpsc::Sender<RunListQuery>,
+}
+
+/// Returns the router for `/metrics`.
+pub(crate) fn router(state: AgentMetricsState) -> Router {
+    Router::new()
+        .route("/metrics", get(metrics))
+        .with_state(state)
+}
+
+async fn metrics(State(state): State<AgentMetricsState>) -> impl IntoResponse {
+    let mut page = AgentMetricsText::default();
+    let version = format!("version=\"{}\"", env!("CARGO_PKG_VERSION"));
+    page.add(
+        "build_info",
+        "gauge",
+        "The version of this agent",
+        &[(version.as_str(), 1)],
+    );
+    if let Some(runs) = runs(&state.run_queries).await {
+        let of = "Runs known to this agent, including finished ones";
+        page.add("runs", "gauge", of, &by_state(&runs));
+    }
+    if let Ok(disk) = disk_space::measure(state.home.root()) {
+        let of = "Size of the file system that holds the sandboxes";
+        page.add("disk_size_bytes", "gauge", of, &[("", disk.bytes)]);
+        let of = "Free space available to the agent on the file system that holds the sandboxes";
+        page.add("disk_free_bytes", "gauge", of, &[("", disk.free_bytes)]);
+    }
+    if let Some(ends_s) = certificate_ends_s(&state.home.pki().join("agent.crt")) {
+        let name = "certificate_expiry_timestamp_seconds";
+        let of = "Expiry time of the agent's certificate, in seconds since the Unix epoch";
+        page.add(name, "gauge", of, &[("", ends_s)]);
+    }
+    let used = state.servers.in_use();
+    let server = format!("server=\"{}\"", escaped(&used.url));
+    page.add(
+        "server_info",
+        "gauge",
+        "The server that the agent is connected to",
+        &[(server.as_str(), 1)],
+    );
+    let of = "Number of times the agent switched to another server";
+    page.add(
+        "server_changes_total",
+        "counter",
+        of,
+        &[("", used.generation)],
+    );
+    ([(header::CONTENT_TYPE, MEDIA)], page.0)
+}
+
+/// Returns all runs, or `None` if the agent is shutting down.
+async fn runs(run_queries: &mpsc::Sender<RunListQuery>) -> Option<Vec<KnownRun>> {
+    let (reply, runs) = oneshot::channel();
+    let query = async {
+        let is_move = false;
+        run_queries
+            .send(RunListQuery { is_move, reply })
+            .await
+            .ok()?;
+        runs.await.ok()
+    };
+    tokio::time::timeout(LIST_RUNS_TIMEOUT, query)
+        .await
+        .ok()
+        .flatten()
+}
+
+fn by_state(runs: &[KnownRun]) -> [(&'static str, u64); 3] {
+    let count =
+        |wanted: fn(&KnownRun) -> bool| runs.iter().filter(|run| wanted(run)).count() as u64;
+    [
+        (
+            "state=\"starting\"",
+            count(|run| !run.is_over && run.started_us.is_none()),
+        ),
+        (
+            "state=\"running\"",
+            count(|run| !run.is_over && run.started_us.is_some()),
+        ),
+        ("state=\"ended\"", count(|run| run.is_over)),
+    ]
+}
+
+fn certificate_ends_s(path: &Path) -> Option<u64> {
+    let certificate = CertificateDer::from_pem_file(path).ok()?;
+    u64::try_from(Validity::of(&certificate)?.not_after_s).ok()
+}
+
+/// Escapes a label value.
+fn escaped(text: &str) -> String {
+    text.replace('\\', "\\\\")
+        .replace('"', "\\\"")
+        .replace('\n', "\\n")
+}
+
+/// A response in the Prometheus text format.
+#[derive(Debug, Default)]
+struct AgentMetricsText(String);
+
+impl AgentMetricsText {
+    /// Appends a metric with its type, help text and labelled values.
+    fn add(&mut self, name: &str, kind: &str, help: &str, values: &[(&str, u64)]) {
+        self.0 += &format!("# HELP stoa_agent_{name} {help}\n# TYPE stoa_agent_{name} {kind}\n");
+        for (labels, value) in values {
+            self.0 += &match *labels {
+                "" => format!("stoa_agent_{name} {value}\n"),
+                labels => format!("stoa_agent_{name}{{{labels}}} {value}\n"),
+            };
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::body::Body;
+    use axum::http::{Request, StatusCode};
+    use http_body_util::BodyExt;
+    use tower::ServiceExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn metrics_cover_runs_disk_and_server() {
+        let root = tempfile::tempdir().unwrap();
+        let (run_queries, mut requested) = mpsc::channel::<RunListQuery>(1);
+        let router = router(AgentMetricsState {
+            home: Arc::new(AgentDataDir::open(root.path()).unwrap()),
+            servers: SharedServerList::new("a1", &["https://s1:7443".to_owned()]),
+            run_queries,
+        });
+        let known = |is_over, started_us| KnownRun {
+            is_over,
+            started_us,
+            ..KnownRun::default()
+        };
+        let runs = vec![
+            known(false, Some(1)),
+            known(true, Some(1)),
+            known(true, None),
+        ];
+        tokio::spawn(async move {
+            let requested = requested.recv().await.unwrap();
+            assert!(!requested.is_move, "the agent goes on as before");
+            requested.reply.send(runs).unwrap();
+        });
+        let request = Request::get("/metrics").body(Body::empty()).unwrap();
+        let response = router.oneshot(request).await.unwrap();
+        assert_eq!(response.status(), StatusCode::OK);
+        let text = response.into_body().collect().await.unwrap().to_bytes();
+        let text = String::from_utf8(text.to_vec()).unwrap();
+        for line in [
+            "# TYPE stoa_agent_runs gauge",
+            "stoa_agent_runs{state=\"starting\"} 0",
+            "stoa_agent_runs{state=\"running\"} 1",
+            "stoa_agent_runs{state=\"ended\"} 2",
+            "stoa_agent_server_info{server=\"https://s1:7443\"} 1",
+            "stoa_agent_server_changes_total 0",
+        ] {
+            assert!(text.lines().any(|it| it == line), "{line}\n{text}");
+        }
+        assert!(text.contains("\nstoa_agent_disk_free_bytes "), "{text}");
+    }
+}

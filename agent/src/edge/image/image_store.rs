@@ -1,0 +1,348 @@
+//! The on-disk image store. It stays consistent if the agent crashes at any step.
+//!
+//! Layout of the agent's `images` directory:
+//!
+//! - `configs/DIGITS`: each image's config, by digest. The mtime is the time of last use.
+//! - `layers/DIGITS/`: each unpacked layer, by chain ID. It is renamed into place once it is
+//!   durable.
+//! - `names/KEY`: the image that a reference resolved to.
+//! - `runs/RUN/DIGITS`: an empty file for each image that a run uses.
+//! - `drafts/`: entries that are being created or deleted. Emptied when the agent starts.
+
+use std::collections::BTreeSet;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use rustix::fs::syncfs;
+use tracing::{info, warn};
+
+use super::layer_dir::inherit;
+use crate::edge::files::data_dir::{AgentDataDir, remove_tree};
+use crate::edge::kernel::clock;
+use crate::image::digest::{Digest, chains};
+use crate::image::image_store::{ImageGcPressure, ImageNameRecord, ImageUsage, removable};
+use crate::image::manifest::{ParsedImageConfig, Platform};
+use crate::task::RunId;
+use crate::task::container_spec::UnpackedImage;
+
+/// The store's subdirectories. Only the agent may access them, because images can contain setuid
+/// root programs.
+const SUBDIRS: [&str; 5] = ["configs", "layers", "names", "runs", "drafts"];
+
+/// The on-disk store of this host's images.
+#[derive(Debug)]
+pub(super) struct ImageStore {
+    dir: PathBuf,
+    /// Used to check which runs have finished. Its lock also excludes other agents.
+    home: Arc<AgentDataDir>,
+    platform: Platform,
+    /// Serializes updates of image references with garbage collection.
+    refs_lock: Mutex<()>,
+    drafts: AtomicU64,
+}
+
+/// A temporary file or directory, deleted on drop unless it was renamed into place.
+#[derive(Debug)]
+pub(super) struct StagingPath(PathBuf);
+
+impl StagingPath {
+    pub(super) fn path(&self) -> &Path {
+        &self.0
+    }
+}
+
+impl Drop for StagingPath {
+    fn drop(&mut self) {
+        let removed = match fs::remove_file(&self.0) {
+            Err(e) if e.kind() == ErrorKind::NotFound => Ok(()),
+            Err(e) if e.kind() == ErrorKind::IsADirectory => remove_tree(&self.0),
+            removed => removed,
+        };
+        if let Err(error) = removed {
+            warn!(%error, "cannot remove {}; will retry when the agent restarts", self.0.display());
+        }
+    }
+}
+
+impl ImageStore {
+    /// Opens the store. Removes incomplete entries and the references of finished runs.
+    pub(super) fn open(home: Arc<AgentDataDir>, platform: Platform) -> io::Result<Self> {
+        let dir = home.images();
+        remove_tree(&dir.join("drafts"))?;
+        for name in SUBDIRS {
+            let mut builder = DirBuilder::new();
+            let private = builder.recursive(true).mode(0o700);
+            private.create(dir.join(name))?;
+        }
+        forget_runs(&home, &dir)?;
+        Ok(Self {
+            dir,
+            home,
+            platform,
+            refs_lock: Mutex::new(()),
+            drafts: AtomicU64::new(0),
+        })
+    }
+
+    /// Returns this host's platform.
+    pub(super) const fn platform(&self) -> &Platform {
+        &self.platform
+    }
+
+    /// Returns the store's root directory.
+    pub(super) fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// Returns a new temporary path.
+    pub(super) fn staging_path(&self) -> StagingPath {
+        let number = self.drafts.fetch_add(1, Ordering::Relaxed);
+        StagingPath(self.dir.join("drafts").join(number.to_string()))
+    }
+
+    /// Returns the record of an image reference.
+    pub(super) fn record(&self, key: &str) -> Option<ImageNameRecord> {
+        let bytes = fs::read(self.dir.join("names").join(key)).ok()?;
+        serde_json::from_slice(&bytes).ok()
+    }
+
+    /// Records the image that a reference resolves to.
+    pub(super) fn write_record(&self, key: &str, record: &ImageNameRecord) -> io::Result<()> {
+        let bytes = serde_json::to_vec(record)?;
+        self.write(&self.dir.join("names").join(key), &bytes)
+    }
+
+    /// Returns an image if it is complete, and marks it as used by the run.
+    pub(super) fn acquire(
+        &self,
+        name: &str,
+        id: &Digest,
+        run: &RunId,
+    ) -> io::Result<Option<UnpackedImage>> {
+        let _notes = self.lock_refs();
+        let Some(config) = self.config(id) else {
+            return Ok(None);
+        };
+        let mut layers: Vec<PathBuf> = chains(&config.contents)
+            .iter()
+            .map(|chain| self.layer(chain))
+            .collect();
+        if !layers.iter().all(|layer| layer.is_dir()) {
+            return Ok(None);
+        }
+        layers.reverse();
+        self.mark(id, run)?;
+        Ok(Some(UnpackedImage {
+            name: name.to_owned(),
+            id: id.to_string(),
+            layers,
+            config: config.process,
+        }))
+    }
+
+    /// Stores an image's config and marks it as used by the run, before its layers are fetched.
+    pub(super) fn reserve(&self, id: &Digest, config: &[u8], run: &RunId) -> io::Result<()> {
+        let _notes = self.lock_refs();
+        self.write(&self.configs().join(id.digits()), config)?;
+        self.mark(id, run)
+    }
+
+    /// Removes a run's references to its images.
+    pub(super) fn release(&self, run: &RunId) -> io::Result<()> {
+        let place = format!("runs/{run}");
+        let _notes = self.lock_refs();
+        for id in self.names(&place)? {
+            self.touch(&id);
+        }
+        remove_tree(&self.dir.join(place))
+    }
+
+    /// Returns a layer's path, whether or not it exists.
+    pub(super) fn layer(&self, chain: &Digest) -> PathBuf {
+        self.dir.join("layers").join(chain.digits())
+    }
+
+    /// Syncs an unpacked layer and renames it into place. `below` lists the already committed lower
+    /// layers, topmost first.
+    pub(super) fn commit_layer(
+        &self,
+        draft: &StagingPath,
+        implied: &BTreeSet<PathBuf>,
+        chain: &Digest,
+        below: &[PathBuf],
+    ) -> io::Result<()> {
+        inherit(draft.path(), implied, below)?;
+        // Without the sync, a layer with empty files would look complete after a power loss.
+        syncfs(File::open(draft.path())?)?;
+        fs::rename(draft.path(), self.layer(chain))
+    }
+
+    /// Garbage-collects unused images.
+    pub(super) fn sweep(&self, pressure: ImageGcPressure) -> io::Result<()> {
+        let gone = self.detach_unused(pressure)?;
+        for draft in &gone {
+            info!("removing unused image layer {}", draft.path().display());
+        }
+        // Dropping deletes the layers. That is slow, so it happens without the lock.
+        drop(gone);
+        Ok(())
+    }
+
+    /// Removes unused images and moves their unreferenced layers to staging paths.
+    fn detach_unused(&self, pressure: ImageGcPressure) -> io::Result<Vec<StagingPath>> {
+        let _notes = self.lock_refs();
+        // A run that was cancelled during a pull may have added a reference after its release.
+        forget_runs(&self.home, &self.dir)?;
+        let mut used = BTreeSet::new();
+        for run in self.names("runs")? {
+            let ids = self.names(&format!("runs/{run}"))?;
+            used.extend(ids.iter().filter_map(|id| Digest::of_digits(id)));
+        }
+        let mut kept = Vec::new();
+        for id in self.names("configs")? {
+            let used_ms = self.used_ms(&id);
+            kept.extend(Digest::of_digits(&id).map(|id| ImageUsage { id, used_ms }));
+        }
+        let now_ms = u64::try_from(clock::now_us() / 1_000).unwrap_or(0);
+        let gone: BTreeSet<Digest> = removable(&kept, &used, pressure, now_ms)
+            .into_iter()
+            .collect();
+        for id in &gone {
+            fs::remove_file(self.configs().join(id.digits()))?;
+        }
+        kept.retain(|image| !gone.contains(&image.id));
+        let mut needed = BTreeSet::new();
+        for image in &kept {
+            match self.config(&image.id) {
+                Some(config) => needed.extend(chains(&config.contents)),
+                // Its layers are unknown and a run may be using them, so delete no layer.
+                None if used.contains(&image.id) => {
+                    let id = &image.id;
+                    return Err(io::Error::other(format!(
+                        "the configuration of {id} is corrupt"
+                    )));
+                }
+                None => fs::remove_file(self.configs().join(image.id.digits()))?,
+            }
+        }
+        let mut gone = Vec::new();
+        for name in self.names("layers")? {
+            if Digest::of_digits(&name).is_some_and(|chain| !needed.contains(&chain)) {
+                let draft = self.staging_path();
+                fs::rename(self.dir.join("layers").join(name), draft.path())?;
+                gone.push(draft);
+            }
+        }
+        self.forget_names()?;
+        Ok(gone)
+    }
+
+    /// Removes the records of references whose image was deleted.
+    fn forget_names(&self) -> io::Result<()> {
+        for key in self.names("names")? {
+            let record = self.record(&key);
+            let is_there =
+                |record: ImageNameRecord| self.configs().join(record.id.digits()).exists();
+            if !record.is_some_and(is_there) {
+                fs::remove_file(self.dir.join("names").join(key))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn configs(&self) -> PathBuf {
+        self.dir.join("configs")
+    }
+
+    /// Returns an image's config, or `None` if it is missing or does not match its digest.
+    fn config(&self, id: &Digest) -> Option<ParsedImageConfig> {
+        let bytes = fs::read(self.configs().join(id.digits())).ok()?;
+        let config = ParsedImageConfig::parse(&bytes, &self.platform).ok();
+        config.filter(|_| Digest::of(&bytes) == *id)
+    }
+
+    fn mark(&self, id: &Digest, run: &RunId) -> io::Result<()> {
+        let dir = self.dir.join("runs").join(run.to_string());
+        DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+        File::create(dir.join(id.digits()))?;
+        self.touch(id.digits());
+        Ok(())
+    }
+
+    /// Updates an image's time of last use. If that fails, the image is only collected a little
+    /// earlier.
+    fn touch(&self, id: &str) {
+        let config = File::options().append(true).open(self.configs().join(id));
+        let _unknown = config.and_then(|config| config.set_modified(SystemTime::now()));
+    }
+
+    fn used_ms(&self, id: &str) -> u64 {
+        let used = fs::metadata(self.configs().join(id)).and_then(|config| config.modified());
+        let used = used.ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+        used.map_or(0, |at| u64::try_from(at.as_millis()).unwrap_or(u64::MAX))
+    }
+
+    /// Replaces a file atomically but without fsync. After a power loss, corruption shows as a
+    /// digest mismatch or a parse error.
+    fn write(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        let draft = self.staging_path();
+        fs::write(draft.path(), bytes)?;
+        fs::rename(draft.path(), path)
+    }
+
+    fn names(&self, dir: &str) -> io::Result<Vec<String>> {
+        names(&self.dir.join(dir))
+    }
+
+    fn lock_refs(&self) -> MutexGuard<'_, ()> {
+        self.refs_lock
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Removes the image references of finished runs.
+fn forget_runs(home: &AgentDataDir, dir: &Path) -> io::Result<()> {
+    let runs = dir.join("runs");
+    for run in names(&runs)? {
+        if is_over(home, &run) {
+            remove_tree(&runs.join(run))?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns true if a run has finished or is unknown.
+fn is_over(home: &AgentDataDir, run: &str) -> bool {
+    let Ok(id) = run.parse::<RunId>() else {
+        return true;
+    };
+    let records = home.run(&id);
+    matches!(records.spec(), Ok(None)) || matches!(records.end(), Ok(Some(_)))
+}
+
+/// Lists the names in a directory. A missing directory is treated as empty.
+fn names(dir: &Path) -> io::Result<Vec<String>> {
+    let entries = match fs::read_dir(dir) {
+        Err(e) if e.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+    names.collect()
+}
+
+/// Runs an image store operation on a blocking thread.
+pub(super) async fn with_store<T, F>(store: &Arc<ImageStore>, job: F) -> io::Result<T>
+where
+    T: Send + 'static,
+    F: FnOnce(&ImageStore) -> io::Result<T> + Send + 'static,
+{
+    let store = Arc::clone(store);
+    let done = tokio::task::spawn_blocking(move || job(&store)).await;
+    done.map_err(io::Error::other).flatten()
+}

@@ -1,0 +1,356 @@
+//! Writes the entries of an image layer into its directory, in the form that overlayfs expects.
+//!
+//! Whiteouts use overlayfs's encoding: a 0/0 character device for a deleted file and an xattr for
+//! an opaque directory (see the kernel's `filesystems/overlayfs.rst`). The kernel resolves every
+//! path with the layer as its root, so symlinks cannot cause writes outside it.
+
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{
+    AtFlags, FileType, Gid, Mode, OFlags, Timestamps, Uid, XattrFlags, chmodat, chownat, fchmod,
+    fchown, fsetxattr, futimens, linkat, makedev, mkdirat, mknodat, openat, statat, symlinkat,
+    unlinkat, utimensat,
+};
+use rustix::io::Errno;
+use rustix::time::Timespec;
+
+use crate::edge::fetch::sandbox::{DIR_FLAGS, Sandbox};
+use crate::edge::files::tree;
+
+/// Flags for opening a directory to change its metadata.
+const OPEN: OFlags = OFlags::RDONLY
+    .union(OFlags::DIRECTORY)
+    .union(OFlags::CLOEXEC);
+
+/// Mode of a directory that has no entry in the archive.
+const DEFAULT_DIR_MODE: Mode = Mode::from_raw_mode(0o755);
+
+/// Memory limit for tracked directory paths. Enough for a million typical paths, though a single
+/// path may be 4,096 bytes long.
+const NAMES_MAX: usize = 128 << 20;
+
+/// Memory overhead per tracked directory, in bytes.
+const NAME_SIZE: usize = 64;
+
+/// A file's metadata.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct FileAttributes {
+    /// UID and GID.
+    pub(super) owner: (u32, u32),
+    /// Permission bits.
+    pub(super) mode: u32,
+    /// The mtime, as Unix seconds and nanoseconds.
+    pub(super) modified: (i64, i64),
+    /// Extended attributes.
+    pub(super) attributes: Vec<(String, Vec<u8>)>,
+}
+
+impl FileAttributes {
+    /// Applies the metadata to a file. The order matters, because chown clears setuid bits and file
+    /// capabilities.
+    pub(super) fn apply(&self, file: BorrowedFd<'_>) -> io::Result<()> {
+        let (user, group) = self.owner();
+        fchown(file, user, group)?;
+        fchmod(file, Mode::from_raw_mode(self.mode))?;
+        for (name, value) in &self.attributes {
+            match fsetxattr(file, name.as_str(), value, XattrFlags::empty()) {
+                // Ignore `user.*` xattrs on a file system that lacks them. Others, such as file
+                // capabilities, must not be dropped silently.
+                Err(Errno::OPNOTSUPP) if name.starts_with("user.") => {}
+                given => given?,
+            }
+        }
+        Ok(futimens(file, &times(self.modified))?)
+    }
+
+    fn owner(&self) -> (Option<Uid>, Option<Gid>) {
+        let (user, group) = self.owner;
+        (Some(Uid::from_raw(user)), Some(Gid::from_raw(group)))
+    }
+}
+
+fn times((tv_sec, tv_nsec): (i64, i64)) -> Timestamps {
+    let at = Timespec { tv_sec, tv_nsec };
+    Timestamps {
+        last_access: at,
+        last_modification: at,
+    }
+}
+
+/// An open layer directory.
+#[derive(Debug)]
+pub(super) struct LayerDir {
+    top: Sandbox,
+    /// Parent directories that were created without an archive entry of their own.
+    implied: BTreeSet<PathBuf>,
+    /// Directory mtimes. They are applied last, because creating files changes them.
+    times: Vec<(PathBuf, (i64, i64))>,
+    /// Remaining memory budget for `implied` and `times`.
+    memory_left: usize,
+}
+
+impl LayerDir {
+    pub(super) fn open(path: &Path) -> io::Result<Self> {
+        Ok(Self {
+            top: Sandbox::open_root(path)?,
+            implied: BTreeSet::from([PathBuf::new()]),
+            times: Vec::new(),
+            memory_left: NAMES_MAX,
+        })
+    }
+
+    /// Creates an empty file, replacing any existing entry.
+    pub(super) fn create(&mut self, path: &Path) -> io::Result<File> {
+        let (dir, name) = self.open_parent(path)?;
+        clear(&dir, name)?;
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+        Ok(openat(&dir, name, flags, Mode::RUSR | Mode::WUSR)?.into())
+    }
+
+    /// Creates a directory if needed and applies its metadata.
+    pub(super) fn create_dir(
+        &mut self,
+        path: &Path,
+        attributes: &FileAttributes,
+    ) -> io::Result<()> {
+        if !path.as_os_str().is_empty() {
+            self.make(path)?;
+        }
+        let dir = self.top.open_beneath(path, OPEN)?;
+        attributes.apply(dir.as_fd())?;
+        self.implied.remove(path);
+        // Losing a directory's mtime is harmless.
+        if self.charge_path(path) {
+            self.times.push((path.to_path_buf(), attributes.modified));
+        }
+        Ok(())
+    }
+
+    fn make(&mut self, path: &Path) -> io::Result<()> {
+        let (above, name) = self.open_parent(path)?;
+        match mkdirat(&above, name, DEFAULT_DIR_MODE) {
+            Err(Errno::EXIST) => {}
+            made => return Ok(made?),
+        }
+        let found = statat(&above, name, AtFlags::SYMLINK_NOFOLLOW)?;
+        let kind = FileType::from_raw_mode(found.st_mode);
+        if kind == FileType::Directory {
+            return Ok(());
+        }
+        clear(&above, name)?;
+        mkdirat(&above, name, DEFAULT_DIR_MODE)?;
+        if kind == FileType::CharacterDevice && found.st_rdev == 0 {
+            // This directory replaces a whiteout, so it must hide the lower directory's contents.
+            self.make_opaque(path)?;
+        }
+        Ok(())
+    }
+
+    /// Creates a symlink. Any target is allowed, because writes never follow it out of the layer.
+    pub(super) fn symlink(
+        &mut self,
+        path: &Path,
+        to: &Path,
+        traits: &FileAttributes,
+    ) -> io::Result<()> {
+        let (dir, name) = self.open_parent(path)?;
+        clear(&dir, name)?;
+        symlinkat(to, &dir, name)?;
+        apply_at(&dir, name, traits)
+    }
+
+    /// Creates a hard link to a file in the layer.
+    pub(super) fn hard_link(&mut self, path: &Path, to: &Path) -> io::Result<()> {
+        if path == to {
+            return Ok(());
+        }
+        let old = to.file_name().ok_or(ErrorKind::IsADirectory)?;
+        let from = self
+            .top
+            .open_beneath(to.parent().unwrap_or(to), DIR_FLAGS)?;
+        let (dir, name) = self.open_parent(path)?;
+        clear(&dir, name)?;
+        Ok(linkat(&from, old, &dir, name, AtFlags::empty())?)
+    }
+
+    /// Creates a device node or FIFO.
+    pub(super) fn node(
+        &mut self,
+        path: &Path,
+        kind: FileType,
+        (major, minor): (u32, u32),
+        traits: &FileAttributes,
+    ) -> io::Result<()> {
+        let (dir, name) = self.open_parent(path)?;
+        clear(&dir, name)?;
+        let mode = Mode::from_raw_mode(traits.mode);
+        mknodat(&dir, name, kind, mode, makedev(major, minor))?;
+        apply_at(&dir, name, traits)?;
+        // Set the mode again, because chown and the agent's umask may have cleared bits.
+        Ok(chmodat(&dir, name, mode, AtFlags::empty())?)
+    }
+
+    /// Creates a whiteout, which hides this path in lower layers.
+    pub(super) fn whiteout(&mut self, path: &Path) -> io::Result<()> {
+        let (dir, name) = self.open_parent(path)?;
+        let kind = FileType::CharacterDevice;
+        match mknodat(&dir, name, kind, Mode::empty(), makedev(0, 0)) {
+            Err(Errno::EXIST) => {}
+            made => return Ok(made?),
+        }
+        // This layer has its own entry at the path, which already hides a lower file.
+        let found = statat(&dir, name, AtFlags::SYMLINK_NOFOLLOW)?;
+        if FileType::from_raw_mode(found.st_mode) == FileType::Directory {
+            self.make_opaque(path)?;
+        }
+        Ok(())
+    }
+
+    /// Marks a directory as opaque, which hides its contents in lower layers.
+    pub(super) fn make_opaque(&mut self, path: &Path) -> io::Result<()> {
+        self.open_or_create_dir(path)?;
+        let dir = self.top.open_beneath(path, OPEN)?;
+        let flags = XattrFlags::empty();
+        Ok(fsetxattr(&dir, "trusted.overlay.opaque", b"y", flags)?)
+    }
+
+    /// Applies the directory mtimes. Returns the directories that had no archive entry.
+    pub(super) fn finish(self) -> io::Result<BTreeSet<PathBuf>> {
+        for (path, modified) in &self.times {
+            match self.top.open_beneath(path, OPEN) {
+                Ok(dir) => futimens(&dir, &times(*modified))?,
+                // A later entry replaced the directory.
+                Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {}
+                Err(e) => return Err(e),
+            }
+        }
+        Ok(self.implied)
+    }
+
+    /// Returns a file's parent directory, created if missing, and its file name.
+    fn open_parent<'a>(&mut self, path: &'a Path) -> io::Result<(OwnedFd, &'a OsStr)> {
+        let name = path.file_name().ok_or(ErrorKind::IsADirectory)?;
+        Ok((
+            self.open_or_create_dir(path.parent().unwrap_or(path))?,
+            name,
+        ))
+    }
+
+    fn open_or_create_dir(&mut self, dir: &Path) -> io::Result<OwnedFd> {
+        match self.top.open_beneath(dir, DIR_FLAGS) {
+            Err(e) if e.kind() == ErrorKind::NotFound => {}
+            found => return found,
+        }
+        let (mut path, mut here) = (
+            PathBuf::new(),
+            self.top.open_beneath(Path::new(""), DIR_FLAGS)?,
+        );
+        for part in dir {
+            path.push(part);
+            here = match self.top.open_beneath(&path, DIR_FLAGS) {
+                Err(e) if e.kind() == ErrorKind::NotFound => {
+                    if !self.charge_path(&path) {
+                        let why =
+                            "it has too many parent directories without an entry of their own";
+                        return Err(io::Error::new(ErrorKind::InvalidData, why));
+                    }
+                    mkdirat(&here, part, DEFAULT_DIR_MODE)?;
+                    // The agent's umask may have cleared bits.
+                    chmodat(&here, part, DEFAULT_DIR_MODE, AtFlags::empty())?;
+                    self.implied.insert(path.clone());
+                    self.top.open_beneath(&path, DIR_FLAGS)?
+                }
+                found => found?,
+            };
+        }
+        Ok(here)
+    }
+
+    /// Charges a directory path to the memory budget. Returns false if the budget is exhausted.
+    fn charge_path(&mut self, path: &Path) -> bool {
+        let left = self
+            .memory_left
+            .checked_sub(path.as_os_str().len() + NAME_SIZE);
+        self.memory_left = left.unwrap_or(self.memory_left);
+        left.is_some()
+    }
+}
+
+/// Copies owner, mode and mtime from the lower layers (`below`, topmost first) to directories
+/// without an archive entry. Otherwise a layer that only contains `tmp/file` would change the mode
+/// of `/tmp`.
+pub(super) fn inherit(
+    layer: &Path,
+    implied: &BTreeSet<PathBuf>,
+    below: &[PathBuf],
+) -> io::Result<()> {
+    let own = Sandbox::open_root(layer)?;
+    for path in implied {
+        let dir = match own.open_beneath(path, OPEN) {
+            // A later entry replaced the directory.
+            Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+                continue;
+            }
+            dir => dir?,
+        };
+        let found = below.iter().find_map(|layer| {
+            let found =
+                Sandbox::open_root(layer).and_then(|layer| layer.open_beneath(path, DIR_FLAGS));
+            File::from(found.ok()?).metadata().ok()
+        });
+        match found {
+            Some(found) => FileAttributes {
+                owner: (found.uid(), found.gid()),
+                mode: found.permissions().mode() & 0o7777,
+                modified: (found.mtime(), found.mtime_nsec()),
+                attributes: Vec::new(),
+            }
+            .apply(dir.as_fd())?,
+            None => fchmod(&dir, DEFAULT_DIR_MODE)?,
+        }
+    }
+    Ok(())
+}
+
+/// Sets owner and mtime by path, for files that cannot be opened (symlinks, devices).
+fn apply_at(dir: &OwnedFd, name: &OsStr, traits: &FileAttributes) -> io::Result<()> {
+    let (user, group) = traits.owner();
+    chownat(dir, name, user, group, AtFlags::SYMLINK_NOFOLLOW)?;
+    let times = times(traits.modified);
+    Ok(utimensat(dir, name, &times, AtFlags::SYMLINK_NOFOLLOW)?)
+}
+
+/// Removes any existing entry, even a directory, because the later of two archive entries wins.
+fn clear(dir: &OwnedFd, name: &OsStr) -> io::Result<()> {
+    match unlinkat(dir, name, AtFlags::empty()) {
+        Ok(()) | Err(Errno::NOENT) => Ok(()),
+        Err(Errno::ISDIR) => {
+            let dir = PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd()));
+            tree::remove(&dir.join(name))
+        }
+        Err(e) => Err(e.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn directory_paths_cannot_exhaust_memory() {
+        let top = tempfile::tempdir().unwrap();
+        let mut root = LayerDir::open(top.path()).unwrap();
+        root.memory_left = 2 * (NAME_SIZE + 1);
+        root.create(Path::new("a/file")).unwrap();
+        root.create(Path::new("a/other")).unwrap();
+        let refused = root.create(Path::new("b/c/file")).unwrap_err();
+        assert_eq!(refused.kind(), ErrorKind::InvalidData);
+        assert!(!top.path().join("b/c").exists());
+    }
+}

@@ -1,0 +1,356 @@
+//! Streaming tar reader for image layers, with support for PAX headers and sparse files.
+//!
+//! It accepts archives without final padding or an end marker, which some tools omit. The layer's
+//! digest detects truncation.
+
+use std::borrow::Cow;
+use std::ffi::OsString;
+use std::io::{self, ErrorKind, Read};
+use std::os::unix::ffi::OsStringExt;
+use std::path::PathBuf;
+
+use tar::{EntryType, GnuExtSparseHeader, GnuSparseHeader, Header};
+
+use super::layer_dir::FileAttributes;
+use crate::fetch::error::FetchError;
+use crate::image::pax::{PaxRecords, SparseFile};
+
+/// The tar block size.
+const BLOCK: usize = 512;
+
+/// Maximum size of one entry's names and attributes, which are held in memory.
+const NAMES_MAX: u64 = 1 << 20;
+
+/// Maximum number of data extents in a sparse file.
+const EXTENTS_MAX: usize = 100_000;
+
+/// Read buffer size, in bytes.
+const CHUNK_BYTES: usize = 128 << 10;
+
+/// A streaming reader of a tar archive.
+pub(super) struct TarReader<R> {
+    from: R,
+    /// Unread bytes of the current entry.
+    rest: u64,
+    /// Padding after the current entry, up to the block boundary.
+    padding: u64,
+}
+
+/// An entry of a tar archive.
+#[derive(Debug)]
+pub(super) struct TarEntry {
+    pub(super) path: PathBuf,
+    /// The link target.
+    pub(super) link: PathBuf,
+    pub(super) kind: EntryType,
+    pub(super) attributes: FileAttributes,
+    /// Major and minor number of a device.
+    pub(super) device: (u32, u32),
+    /// File size in bytes, including holes.
+    pub(super) size: u64,
+    /// Offset and length of each data extent.
+    extents: Vec<(u64, u64)>,
+}
+
+impl<R: Read> TarReader<R> {
+    pub(super) const fn new(from: R) -> Self {
+        Self {
+            from,
+            rest: 0,
+            padding: 0,
+        }
+    }
+
+    /// Returns the next entry, skipping any unread content of the previous one.
+    pub(super) fn next(&mut self) -> io::Result<Option<TarEntry>> {
+        // The limit covers all extension headers of an entry together, since all are held in
+        // memory.
+        let (mut extra, mut budget) = (PaxRecords::default(), NAMES_MAX);
+        loop {
+            self.skip_rest()?;
+            let mut header = Header::new_old();
+            let is_there = self.header(header.as_mut_bytes())?;
+            if !is_there || header.as_bytes().iter().all(|b| *b == 0) {
+                return Ok(None);
+            }
+            verify_checksum(&header)?;
+            let kind = header.entry_type();
+            self.begin(number(&header.as_old().size, header.entry_size())?);
+            if kind.is_pax_global_extensions() {
+                // Metadata about the whole archive, such as the commit it was created from.
+            } else if kind.is_pax_local_extensions() {
+                let text = self.text(&mut budget)?;
+                extra.read(&text).ok_or_else(|| invalid("PAX records"))?;
+            } else if kind.is_gnu_longname() {
+                extra.path = Some(self.name(&mut budget)?);
+            } else if kind.is_gnu_longlink() {
+                extra.link = Some(self.name(&mut budget)?);
+            } else {
+                return self.entry(&header, extra).map(Some);
+            }
+        }
+    }
+
+    /// Passes the current entry's content to `to` in chunks, each with its file offset.
+    pub(super) fn content(
+        &mut self,
+        entry: &TarEntry,
+        mut to: impl FnMut(u64, &[u8]) -> Result<(), FetchError>,
+    ) -> Result<(), FetchError> {
+        // No extent is longer than the file, and most files are small.
+        let longest = usize::try_from(entry.size)
+            .unwrap_or(CHUNK_BYTES)
+            .min(CHUNK_BYTES);
+        let mut piece = vec![0; longest];
+        for &(at, length) in &entry.extents {
+            let mut done = 0;
+            while done < length {
+                let most = usize::try_from(length - done)
+                    .unwrap_or(longest)
+                    .min(longest);
+                self.fill(&mut piece[..most]).map_err(corrupt)?;
+                to(at + done, &piece[..most])?;
+                done += most as u64;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads to EOF, because data after the last entry is part of the digest.
+    pub(super) fn finish(mut self) -> io::Result<R> {
+        io::copy(&mut self.from, &mut io::sink())?;
+        Ok(self.from)
+    }
+
+    fn entry(&mut self, header: &Header, mut extra: PaxRecords) -> io::Result<TarEntry> {
+        let holes = extra.sparse.take();
+        let own_name = holes.as_ref().and_then(|holes| holes.name.clone());
+        let path = own_name.or_else(|| extra.path.take());
+        let path = path.unwrap_or_else(|| header.path_bytes().into_owned());
+        let link = extra.link.take();
+        let link = link.or_else(|| header.link_name_bytes().map(Cow::into_owned));
+        let mut kind = header.entry_type();
+        // Old archives mark a directory only by a trailing slash.
+        if path.ends_with(b"/") && kind.is_file() {
+            kind = EntryType::dir();
+        }
+        // These entry types never have content, even if the header has a size.
+        let is_bare = kind.is_dir() || kind.is_symlink() || kind.is_hard_link() || is_node(kind);
+        let size = match extra.size {
+            _ if is_bare => 0,
+            Some(size) => size,
+            None => number(&header.as_old().size, header.entry_size())?,
+        };
+        self.begin(size);
+        let (size, extents) = match holes {
+            _ if kind.is_gnu_sparse() => self.old_map(header)?,
+            Some(holes) => self.map(holes)?,
+            None => (size, vec![(0, size)]),
+        };
+        let is_within =
+            |(at, length): &(u64, u64)| at.checked_add(*length).is_some_and(|end| end <= size);
+        if !extents.iter().all(is_within) {
+            return Err(invalid("sparse file map"));
+        }
+        let device = if is_node(kind) && !kind.is_fifo() {
+            let (major, minor) = (header.device_major()?, header.device_minor()?);
+            (major.unwrap_or_default(), minor.unwrap_or_default())
+        } else {
+            (0, 0)
+        };
+        Ok(TarEntry {
+            path: OsString::from_vec(path).into(),
+            link: OsString::from_vec(link.unwrap_or_default()).into(),
+            kind,
+            attributes: file_attributes(header, extra)?,
+            device,
+            size,
+            extents,
+        })
+    }
+
+    fn begin(&mut self, size: u64) {
+        self.rest = size;
+        self.padding = size.wrapping_neg() % BLOCK as u64;
+    }
+
+    /// Skips the rest of the current entry.
+    fn skip_rest(&mut self) -> io::Result<()> {
+        let mut rest = self
+            .from
+            .by_ref()
+            .take(self.rest.saturating_add(self.padding));
+        io::copy(&mut rest, &mut io::sink())?;
+        self.begin(0);
+        Ok(())
+    }
+
+    /// Reads the next header block. Returns false at EOF.
+    fn header(&mut self, block: &mut [u8; BLOCK]) -> io::Result<bool> {
+        let mut got = 0;
+        while got < BLOCK {
+            match self.from.read(&mut block[got..]) {
+                Ok(0) if got == 0 => return Ok(false),
+                Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
+                Ok(count) => got += count,
+                Err(e) if e.kind() == ErrorKind::Interrupted => {}
+                Err(e) => return Err(e),
+            }
+        }
+        Ok(true)
+    }
+
+    /// Reads the next bytes of the current entry.
+    fn fill(&mut self, to: &mut [u8]) -> io::Result<()> {
+        let rest = self.rest.checked_sub(to.len() as u64);
+        self.rest = rest.ok_or_else(|| invalid("sparse file map"))?;
+        self.from.read_exact(to)
+    }
+
+    /// Reads the content of an extension header and subtracts its size from `budget`.
+    fn text(&mut self, budget: &mut u64) -> io::Result<Vec<u8>> {
+        let Some(left) = budget.checked_sub(self.rest) else {
+            let why = "the name and attributes of one entry exceed 1 MiB";
+            return Err(io::Error::other(why));
+        };
+        *budget = left;
+        let mut text = vec![0; usize::try_from(self.rest).unwrap_or_default()];
+        self.fill(&mut text)?;
+        Ok(text)
+    }
+
+    fn name(&mut self, budget: &mut u64) -> io::Result<Vec<u8>> {
+        let mut name = self.text(budget)?;
+        let end = name.iter().position(|b| *b == 0);
+        name.truncate(end.unwrap_or(name.len()));
+        Ok(name)
+    }
+
+    /// Returns the size and data extents of a PAX sparse file.
+    fn map(&mut self, holes: SparseFile) -> io::Result<(u64, Vec<(u64, u64)>)> {
+        let numbers = match holes.map {
+            Some(numbers) => numbers,
+            None => self.numbers()?,
+        };
+        let (pairs, _odd) = numbers.as_chunks::<2>();
+        let extents = pairs.iter().map(|[at, length]| (*at, *length));
+        Ok((holes.size, extents.collect()))
+    }
+
+    /// Reads the sparse map at the start of an entry's content: the extent count, then each
+    /// extent's offset and length, one number per line, padded to whole blocks.
+    fn numbers(&mut self) -> io::Result<Vec<u64>> {
+        let wrong = || invalid("sparse file map");
+        let (mut numbers, mut next, mut block) = (Vec::new(), 0_u64, [0; BLOCK]);
+        let mut wanted = 1;
+        while numbers.len() < wanted {
+            self.fill(&mut block)?;
+            for byte in block.iter().take_while(|byte| **byte != 0) {
+                if byte.is_ascii_digit() {
+                    let more = next.checked_mul(10);
+                    let more = more.and_then(|more| more.checked_add(u64::from(byte - b'0')));
+                    next = more.ok_or_else(wrong)?;
+                } else {
+                    numbers.push(std::mem::take(&mut next));
+                }
+            }
+            let count = numbers.first().copied().unwrap_or_default();
+            let count = usize::try_from(count).unwrap_or(usize::MAX);
+            if count > EXTENTS_MAX {
+                return Err(wrong());
+            }
+            wanted = 1 + 2 * count;
+        }
+        numbers.truncate(wanted);
+        numbers.remove(0);
+        Ok(numbers)
+    }
+
+    /// Reads an old GNU sparse map from the header and its extension blocks.
+    fn old_map(&mut self, header: &Header) -> io::Result<(u64, Vec<(u64, u64)>)> {
+        let header = header
+            .as_gnu()
+            .ok_or_else(|| invalid("sparse file header"))?;
+        let mut found = extents(&header.sparse)?;
+        let mut has_more = header.is_extended();
+        while has_more {
+            let mut block = GnuExtSparseHeader::new();
+            if !self.header(block.as_mut_bytes())? || found.len() > EXTENTS_MAX {
+                return Err(invalid("sparse file map"));
+            }
+            has_more = block.is_extended();
+            found.extend(extents(block.sparse())?);
+        }
+        Ok((header.real_size()?, found))
+    }
+}
+
+/// Returns true for a device node or FIFO.
+pub(super) fn is_node(kind: EntryType) -> bool {
+    kind.is_character_special() || kind.is_block_special() || kind.is_fifo()
+}
+
+fn file_attributes(header: &Header, extra: PaxRecords) -> io::Result<FileAttributes> {
+    let old = header.as_old();
+    let user = match extra.user {
+        Some(user) => user,
+        None => number(&old.uid, header.uid())?,
+    };
+    let group = match extra.group {
+        Some(group) => group,
+        None => number(&old.gid, header.gid())?,
+    };
+    let seconds = i64::try_from(header.mtime().unwrap_or(0)).unwrap_or(0);
+    Ok(FileAttributes {
+        owner: (id(user)?, id(group)?),
+        mode: number(&old.mode, header.mode())? & 0o7777,
+        modified: extra.modified.unwrap_or((seconds, 0)),
+        attributes: extra.attributes,
+    })
+}
+
+fn extents(list: &[GnuSparseHeader]) -> io::Result<Vec<(u64, u64)>> {
+    let there = list.iter().filter(|one| !one.is_empty());
+    there
+        .map(|one| Ok((one.offset()?, one.length()?)))
+        .collect()
+}
+
+/// Builds the error for a corrupt archive.
+#[expect(clippy::needless_pass_by_value, reason = "for map_err")]
+pub(super) fn corrupt(error: io::Error) -> FetchError {
+    FetchError::Unpackable(error.to_string())
+}
+
+fn id(id: u64) -> io::Result<u32> {
+    let id = u32::try_from(id).ok().filter(|id| *id != u32::MAX);
+    id.ok_or_else(|| invalid("file owner"))
+}
+
+/// Parses a numeric header field. Some tools leave a field blank if it is zero.
+fn number<T: Default>(field: &[u8], read: io::Result<T>) -> io::Result<T> {
+    let is_blank = field.iter().all(|b| matches!(b, 0 | b' '));
+    if is_blank { Ok(T::default()) } else { read }
+}
+
+/// Verifies a header's checksum. The checksum field itself counts as spaces. Old tools summed
+/// signed bytes.
+fn verify_checksum(header: &Header) -> io::Result<()> {
+    let sum = |value: fn(u8) -> i64| -> i64 {
+        let bytes = header.as_bytes().iter().enumerate();
+        let own = |at: usize| (148..156).contains(&at);
+        bytes
+            .map(|(at, byte)| value(if own(at) { b' ' } else { *byte }))
+            .sum()
+    };
+    let stored = i64::from(header.cksum()?);
+    if stored == sum(i64::from) || stored == sum(|byte| i64::from(byte.cast_signed())) {
+        Ok(())
+    } else {
+        Err(invalid("tar header"))
+    }
+}
+
+fn invalid(what: &str) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, format!("invalid {what}"))
+}

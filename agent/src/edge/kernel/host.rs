@@ -1,0 +1,114 @@
+//! Host information: CPUs, memory, disk, hostname, resource limits and kernel features.
+
+use std::fs;
+use std::io;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::OnceLock;
+use std::thread;
+
+use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
+use rustix::process::{Resource, Rlimit, geteuid, getrlimit, setrlimit};
+use tracing::warn;
+
+use super::raw::{self, MountChange};
+use crate::detect::{DetectedResources, parse_meminfo};
+use crate::task::HostFeatures;
+
+/// Measures this host's resources. Anything that cannot be measured counts as absent.
+pub(crate) fn measure(data_dir: &Path) -> DetectedResources {
+    let disk =
+        rustix::fs::statvfs(data_dir).map_or(0, |fs| fs.f_blocks.saturating_mul(fs.f_frsize));
+    DetectedResources {
+        cores: thread::available_parallelism().map_or(1, |cores| cores.get() as u64),
+        memory_bytes: parse_meminfo(&fs::read_to_string("/proc/meminfo").unwrap_or_default()),
+        disk_bytes: disk,
+    }
+}
+
+/// Raises this process's soft file descriptor limit to the hard limit, since every run uses a
+/// descriptor. Returns the previous limit, which applies to commands.
+pub(crate) fn raise_nofile_limit() -> Option<u64> {
+    static BEFORE: OnceLock<Option<u64>> = OnceLock::new();
+    *BEFORE.get_or_init(|| {
+        let before = getrlimit(Resource::Nofile);
+        let widest = Rlimit {
+            current: before.maximum.or(Some(DESCRIPTORS_MAX)),
+            maximum: before.maximum,
+        };
+        if let Err(error) = setrlimit(Resource::Nofile, widest) {
+            warn!(%error, "cannot raise the agent's file descriptor limit");
+        }
+        before.current
+    })
+}
+
+/// Returns the isolation features that this host supports. They are detected once and cached.
+pub(crate) fn abilities() -> HostFeatures {
+    static TRIED: OnceLock<HostFeatures> = OnceLock::new();
+    let tried = TRIED.get_or_init(|| HostFeatures {
+        open_files_max: None,
+        users: geteuid().is_root(),
+        mounts: try_to_mount().is_ok(),
+        overlay: fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC).is_ok(),
+        filters: Path::new("/proc/sys/kernel/seccomp/actions_avail").exists(),
+        user_namespaces: has_user_namespaces(),
+        namespace_user_ids: ["uid_map", "gid_map"].into_iter().all(maps_namespace_users),
+    });
+    HostFeatures {
+        open_files_max: getrlimit(Resource::Nofile).maximum,
+        ..*tried
+    }
+}
+
+/// The UID range for per-namespace users: the last block below 2^31, which systemd leaves unused.
+/// `useradd`, SSSD and `hostUsers: false` allocate lower IDs.
+pub(crate) const NAMESPACE_USER_IDS: Range<u32> = 0x7fff_0000..0x7fff_ffff;
+
+/// Returns true if this user namespace maps all of `NAMESPACE_USER_IDS`. A rootless container maps
+/// only a few IDs.
+fn maps_namespace_users(file: &str) -> bool {
+    // A kernel without user namespaces has no such file, and all IDs are usable.
+    let Ok(map) = fs::read_to_string(Path::new("/proc/self").join(file)) else {
+        return true;
+    };
+    map.lines().any(|line| {
+        let numbers: Vec<u64> = line.split_whitespace().filter_map(|word| word.parse().ok()).collect();
+        let Range { start, end } = NAMESPACE_USER_IDS;
+        matches!(numbers[..], [first, _, count] if first <= u64::from(start) && first + count >= u64::from(end))
+    })
+}
+
+fn has_user_namespaces() -> bool {
+    let most = std::fs::read_to_string("/proc/sys/user/max_user_namespaces");
+    let system = rustix::system::uname();
+    let release = system.release().to_string_lossy();
+    let numbers = release.split(|c: char| !c.is_ascii_digit());
+    let version = numbers.take(2).map(|part| part.parse().unwrap_or(0_u32));
+    most.is_ok_and(|most| most.trim() != "0") && version.ge([5, 19])
+}
+
+/// Tests the new mount API by creating and modifying a detached tmpfs mount, which is gone on
+/// return.
+fn try_to_mount() -> io::Result<()> {
+    let memory = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
+    fsconfig_create(&memory)?;
+    let flags = FsMountFlags::FSMOUNT_CLOEXEC;
+    let mount = fsmount(&memory, flags, MountAttrFlags::empty())?;
+    let change = MountChange {
+        set: MountAttrFlags::MOUNT_ATTR_RDONLY.bits().into(),
+        ..MountChange::default()
+    };
+    raw::change_mount(&mount, change)
+}
+
+/// The kernel's default for `fs.nr_open`, the per-process maximum.
+const DESCRIPTORS_MAX: u64 = 1 << 20;
+
+/// Returns the hostname, used for the agent's advertised address.
+pub(crate) fn hostname() -> String {
+    rustix::system::uname()
+        .nodename()
+        .to_string_lossy()
+        .into_owned()
+}

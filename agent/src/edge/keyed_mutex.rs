@@ -1,0 +1,45 @@
+//! An async mutex per key, so that concurrent requests for the same resource are serialized.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tokio::sync::{Mutex as Turn, OwnedMutexGuard};
+
+/// A map of async mutexes by key. Each guards a value that one holder can leave for the next.
+#[derive(Debug, Default)]
+pub(super) struct KeyedMutex<T>(Mutex<BTreeMap<String, Arc<Turn<T>>>>);
+
+impl<T: Default> KeyedMutex<T> {
+    /// Locks `key` until the returned guard is dropped.
+    pub(super) async fn lock(&self, key: &str) -> OwnedMutexGuard<T> {
+        let turn = self.entry(key);
+        turn.lock_owned().await
+    }
+
+    fn entry(&self, key: &str) -> Arc<Turn<T>> {
+        let mut locks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        // Drop the mutexes that are neither held nor awaited.
+        locks.retain(|_, turn| Arc::strong_count(turn) > 1);
+        Arc::clone(locks.entry(key.to_owned()).or_default())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn one_at_a_time_wants_the_same() {
+        let turns = KeyedMutex::<u32>::default();
+        let mut first = turns.lock("a").await;
+        *first = 7;
+        assert!(turns.lock("b").now_or_never().is_some());
+        let second = turns.lock("a");
+        let mut second = std::pin::pin!(second);
+        assert!(second.as_mut().now_or_never().is_none());
+        drop(first);
+        assert_eq!(*second.await, 7);
+    }
+}

@@ -1,0 +1,84 @@
+//! The files of a run's network: its teardown record, its namespace mount, and the `/etc` files
+//! mounted into the run.
+
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::path::PathBuf;
+
+use tracing::warn;
+
+use super::namespace;
+use crate::edge::files::data_dir::remove_tree;
+use crate::edge::files::write_atomic;
+use crate::network::NetworkRecord;
+
+/// The network directory of one run.
+#[derive(Clone, Debug)]
+pub(super) struct NetworkDir(pub(super) PathBuf);
+
+impl NetworkDir {
+    pub(super) fn namespace(&self) -> PathBuf {
+        self.0.join("namespace")
+    }
+
+    fn record(&self) -> PathBuf {
+        self.0.join("record.json")
+    }
+
+    /// Records what is about to be created. CNI records are fsynced, because the plugins' own files
+    /// survive a power loss. All other network state is lost on reboot anyway.
+    pub(super) fn write(&self, record: &NetworkRecord) -> io::Result<()> {
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&self.0)?;
+        let bytes = serde_json::to_vec(record)?;
+        match record {
+            NetworkRecord::Cni { .. } => write_atomic(&self.record(), &bytes),
+            NetworkRecord::LoopbackOnly | NetworkRecord::Bridged { .. } => {
+                let draft = self.0.join("record.draft");
+                fs::write(&draft, bytes)?;
+                fs::rename(draft, self.record())
+            }
+        }
+    }
+
+    /// Reads the record. Returns `None` if it is missing or corrupt, for example after a power
+    /// loss.
+    pub(super) fn read(&self) -> io::Result<Option<NetworkRecord>> {
+        let bytes = match fs::read(self.record()) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            read => read?,
+        };
+        let record = serde_json::from_slice(&bytes);
+        if let Err(error) = &record {
+            warn!(%error, "ignoring corrupt network record {}", self.record().display());
+        }
+        Ok(record.ok())
+    }
+
+    /// Writes files to mount into the run. Each is named by its path in the container, such as
+    /// `/etc/hosts`.
+    pub(super) fn write_files(
+        &self,
+        files: &[(&str, String)],
+    ) -> io::Result<BTreeMap<String, PathBuf>> {
+        let mut written = BTreeMap::new();
+        for (seen, text) in files {
+            let path = self.0.join(seen.rsplit('/').next().unwrap_or(seen));
+            fs::write(&path, text)?;
+            // Must be readable by any user that the run may have.
+            fs::set_permissions(&path, Permissions::from_mode(0o644))?;
+            written.insert((*seen).to_owned(), path);
+        }
+        Ok(written)
+    }
+
+    /// Removes the namespace and the directory, if they exist.
+    pub(super) fn remove(&self) -> io::Result<()> {
+        namespace::release(&self.namespace())?;
+        remove_tree(&self.0)
+    }
+}

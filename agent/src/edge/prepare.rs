@@ -1,0 +1,427 @@
+//! Prepares everything that a run needs before it starts (fetched files, volumes, environment,
+//! images, network, devices) and builds its launch plans.
+//!
+//! Each step does its own waiting and retrying. `release` frees a run's resources.
+
+mod images;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::fs;
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use super::fetch::download::DownloadTimeouts;
+use super::fetch::sandbox::Sandbox;
+use super::fetch::{FetchOutcome, Fetcher};
+use super::files::data_dir::{AgentDataDir, remove_tree};
+use super::files::disk_space::measure;
+use super::files::run::RunDir;
+use super::gpu::{GpuAllocator, GpuSearchPaths};
+use super::image::ImageManager;
+use super::kernel::host;
+use super::keyed_mutex::KeyedMutex;
+use super::network::NetworkManager;
+use super::volume::{LazyClient, PreparedVolumes, VolumeManager};
+use crate::disk_space::{DiskThreshold, shortage};
+use crate::image::image_store::ImageGcPressure;
+use crate::network::{NetworkOptions, readdress};
+use crate::task::container_spec::{NetworkMode, PreparedResources, RunContainers};
+use crate::task::isolate::plans;
+use crate::task::{Event, ExitCause, RunId, RunNote, RunSpec, StartBlocker};
+use crate::volume::{fill_addresses, references};
+
+/// Interval between disk pressure checks for image garbage collection.
+const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Number of disk checks between two collections of long-unused images.
+const CHECKS_PER_IMAGE_GC: u64 = 360;
+
+/// The result of preparing a run.
+#[derive(Debug)]
+pub(crate) enum PrepareOutcome {
+    /// The run is ready to start.
+    Ready,
+    /// Preparation was cancelled. The caller that cancelled it reports the reason.
+    Stopped,
+    /// A step failed.
+    Failed(ExitCause),
+}
+
+/// Prepares and releases the resources of runs.
+pub(crate) struct RunPreparer {
+    home: Arc<AgentDataDir>,
+    pub(crate) fetcher: Fetcher,
+    images: Arc<ImageManager>,
+    volumes: Arc<VolumeManager>,
+    networks: NetworkManager,
+    gpus: Arc<GpuAllocator>,
+    /// The host's IP address.
+    address: Option<IpAddr>,
+    min_free: DiskThreshold,
+    events: mpsc::Sender<Event>,
+    /// Serializes preparation and release per run ID.
+    locks: KeyedMutex<()>,
+}
+
+/// Configuration of the [`RunPreparer`].
+#[derive(Clone)]
+pub(crate) struct PreparerConfig {
+    /// Disk space to keep free.
+    pub(crate) min_free: DiskThreshold,
+    /// Registries that may be accessed over plain HTTP.
+    pub(crate) plain_registries: Vec<String>,
+    /// Settings for runs that have their own network namespace.
+    pub(crate) networks: NetworkOptions,
+    /// The host's IP address, if it was given as an IP rather than a name.
+    pub(crate) address: Option<IpAddr>,
+    /// The API server client.
+    pub(crate) client: LazyClient,
+}
+
+impl fmt::Debug for RunPreparer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RunPreparer").finish_non_exhaustive()
+    }
+}
+
+impl Default for PreparerConfig {
+    fn default() -> Self {
+        Self {
+            min_free: DiskThreshold::of(0),
+            plain_registries: Vec::new(),
+            networks: NetworkOptions::default(),
+            address: None,
+            client: LazyClient::default(),
+        }
+    }
+}
+
+impl RunPreparer {
+    /// Recovers the resources that were prepared before the agent restarted.
+    ///
+    /// # Errors
+    /// The data directory cannot be read or written.
+    pub(crate) fn open(
+        home: Arc<AgentDataDir>,
+        events: mpsc::Sender<Event>,
+        config: PreparerConfig,
+    ) -> io::Result<Self> {
+        let images = ImageManager::open(home.clone())?;
+        let volumes = VolumeManager::new(home.clone(), config.client).with_events(events.clone());
+        Ok(Self {
+            fetcher: Fetcher::new(home.clone(), config.min_free, DownloadTimeouts::default()),
+            images: Arc::new(
+                images
+                    .with_min_free(config.min_free)
+                    .with_insecure_registries(config.plain_registries),
+            ),
+            volumes: Arc::new(volumes),
+            networks: NetworkManager::open(home.clone(), config.networks)?,
+            gpus: Arc::new(GpuAllocator::open(
+                home.clone(),
+                &GpuSearchPaths::default(),
+            )?),
+            address: config.address,
+            min_free: config.min_free,
+            home,
+            events,
+            locks: KeyedMutex::default(),
+        })
+    }
+
+    /// Prepares a run and writes its launch plans. On cancellation the current step still
+    /// completes, so that [`Self::release`] finds everything that was created.
+    pub(crate) async fn prepare(&self, id: &RunId, stop: &CancellationToken) -> PrepareOutcome {
+        let _guard = self.locks.lock(&id.to_string()).await;
+        let outcome = self.prepare_all(id, stop).await;
+        self.fetcher.unregister(id);
+        if stop.is_cancelled() {
+            PrepareOutcome::Stopped
+        } else {
+            outcome
+        }
+    }
+
+    async fn prepare_all(&self, id: &RunId, stop: &CancellationToken) -> PrepareOutcome {
+        let failed = |message: String| PrepareOutcome::Failed(ExitCause::NotPrepared { message });
+        let spec = match self.home.run(id).spec() {
+            Ok(spec) => spec.unwrap_or_default(),
+            Err(error) => return failed(format!("the agent cannot read the run's spec: {error}")),
+        };
+        if !spec.files.is_empty() {
+            match self.fetcher.fetch(id, stop.clone(), &self.events).await {
+                FetchOutcome::Fetched => {
+                    if let Err(error) = self.chown_fetched(id, &spec).await {
+                        return failed(format!(
+                            "cannot chown the fetched files to the namespace's user: {error}"
+                        ));
+                    }
+                }
+                FetchOutcome::Stopped => return PrepareOutcome::Stopped,
+                FetchOutcome::Failed(message) => {
+                    return PrepareOutcome::Failed(ExitCause::NotFetched { message });
+                }
+            }
+        }
+        let Some(pod) = &spec.container_spec else {
+            return PrepareOutcome::Ready;
+        };
+        if matches!(self.home.run(id).claimed(), Ok(Some(_))) {
+            // A supervisor spawned before the agent restarted already claimed the run. Do not
+            // recreate resources that its processes are using.
+            return PrepareOutcome::Ready;
+        }
+        let outcome = Box::pin(self.prepare_containers(id, &spec, pod, stop)).await;
+        outcome.map_or_else(PrepareOutcome::Failed, |()| PrepareOutcome::Ready)
+    }
+
+    /// Chowns the fetched files to the namespace's user, unless the command has already started.
+    async fn chown_fetched(&self, id: &RunId, spec: &RunSpec) -> io::Result<()> {
+        let Some(user) = spec.namespace_user.as_ref().and_then(|user| user.id) else {
+            return Ok(());
+        };
+        if self.home.run(id).claimed()?.is_some() {
+            return Ok(());
+        }
+        let sandbox = self.home.sandbox(id);
+        let done = spawn_blocking(move || Sandbox::open(&sandbox)?.chown_all(user));
+        done.await.map_err(io::Error::other).flatten()
+    }
+
+    async fn prepare_containers(
+        &self,
+        id: &RunId,
+        spec: &RunSpec,
+        pod: &RunContainers,
+        stop: &CancellationToken,
+    ) -> Result<(), ExitCause> {
+        // Volumes come first, because this step also loads the image pull secrets.
+        let prepared = self.prepare_volumes(id, spec, pod, stop).await?;
+        let images = self.images(id, pod, &prepared.pull_secrets, stop).await?;
+        let mut resources = PreparedResources {
+            images,
+            volumes: prepared.volumes,
+            env: prepared.env,
+            ports: pod.ports.clone(),
+            changes: self.home.run(id).changes(),
+            profiles: self.profiles(pod)?,
+            ..PreparedResources::default()
+        };
+        self.assign_gpus(id, spec, &mut resources)?;
+        if pod.network != NetworkMode::Host {
+            let attached = self.networks.attach(id, pod, &pod.ports).await;
+            let attached =
+                attached.map_err(|words| prepare_failure(StartBlocker::HostSetup, words))?;
+            if let Some(gateway) = attached.gateway {
+                let all = resources.env.values_mut();
+                all.for_each(|env| readdress(env, gateway));
+            }
+            resources.network = Some(attached);
+        }
+        let own = resources.network.as_ref().and_then(|own| own.address);
+        fill_addresses(&mut resources.env, self.address, own);
+        let wrong = |words| prepare_failure(StartBlocker::HostSetup, words);
+        let plans = plans(spec, &resources, &host::abilities()).map_err(wrong)?;
+        let dir = self.home.run(id);
+        let written = dir
+            .write_prepared(&resources)
+            .and_then(|()| dir.write_plans(&plans));
+        written.map_err(|e| {
+            wrong(format!(
+                "the agent cannot write the run's launch plans: {e}"
+            ))
+        })
+    }
+
+    /// Allocates the run's GPUs.
+    fn assign_gpus(
+        &self,
+        id: &RunId,
+        spec: &RunSpec,
+        resources: &mut PreparedResources,
+    ) -> Result<(), ExitCause> {
+        let count = spec.requests.map_or(0, |requested| requested.gpus);
+        let count = usize::try_from(count).unwrap_or(usize::MAX);
+        let given = self.gpus.allocate(id, count);
+        let given = given.map_err(|words| prepare_failure(StartBlocker::HostSetup, words))?;
+        for env in resources.env.values_mut() {
+            env.extend(given.env.clone());
+        }
+        (resources.devices, resources.mounts) = (given.devices, given.mounts);
+        Ok(())
+    }
+
+    async fn prepare_volumes(
+        &self,
+        id: &RunId,
+        spec: &RunSpec,
+        pod: &RunContainers,
+        stop: &CancellationToken,
+    ) -> Result<PreparedVolumes, ExitCause> {
+        let report = self.reporter(id, |words| RunNote::Blocked(StartBlocker::Config, words));
+        let prepared = self.volumes.prepare(id, spec, pod, &report, stop).await;
+        prepared.map_err(|words| prepare_failure(StartBlocker::Config, words))
+    }
+
+    /// Reads the run's seccomp profiles from the agent's `seccomp` directory.
+    fn profiles(&self, pod: &RunContainers) -> Result<BTreeMap<String, String>, ExitCause> {
+        let dir = self.home.root().join("seccomp");
+        let texts = pod.profiles().into_iter().map(|name| {
+            let file = dir.join(name);
+            let text = fs::read_to_string(&file).map_err(|error| {
+                let message = format!(
+                    "cannot read the seccomp profile {}: {error}",
+                    file.display()
+                );
+                prepare_failure(StartBlocker::HostSetup, message)
+            })?;
+            Ok((name.to_owned(), text))
+        });
+        texts.collect()
+    }
+
+    /// Returns a non-blocking callback that reports a status message for the run. If the channel is
+    /// full the message is dropped, since the next one supersedes it.
+    fn reporter(&self, id: &RunId, note: fn(String) -> RunNote) -> impl Fn(String) + Send + Sync {
+        let (id, events) = (id.clone(), self.events.clone());
+        move |words| {
+            let _busy = events.try_send(Event::Noted(id.clone(), note(words)));
+        }
+    }
+
+    async fn note(&self, id: &RunId, note: RunNote) {
+        // The send only fails while the agent is shutting down.
+        let _stopping = self.events.send(Event::Noted(id.clone(), note)).await;
+    }
+
+    /// Releases the host resources of a finished run. Idempotent.
+    pub(crate) async fn release(&self, id: &RunId) {
+        if !self.has_container_resources(id) {
+            return;
+        }
+        let _guard = self.locks.lock(&id.to_string()).await;
+        if let Err(error) = self.networks.release(id).await {
+            warn!(run = %id, %error, "cannot tear down the run's network; will retry when the agent restarts");
+        }
+        let (run, volumes, images) = (id.clone(), self.volumes.clone(), self.images.clone());
+        let (gpus, dir) = (self.gpus.clone(), self.home.run(id));
+        let released = spawn_blocking(move || {
+            gpus.release(&run);
+            images.release(&run);
+            let forgotten = scrub_secrets(&dir);
+            let released = volumes.release(&run);
+            // The writable layers are no longer accessible and may be large.
+            remove_tree(&dir.changes()).and(released).and(forgotten)
+        });
+        if let Err(error) = released.await.map_err(io::Error::other).flatten() {
+            warn!(run = %id, %error, "cannot remove the run's volumes; will retry");
+        }
+    }
+
+    /// Runs forever: refreshes volumes and garbage-collects unused networks and images.
+    pub(crate) async fn run_maintenance(self: Arc<Self>) {
+        let volumes = self.volumes.clone().run_maintenance();
+        tokio::join!(
+            self.networks.collect_garbage(),
+            volumes,
+            self.collect_images()
+        );
+    }
+
+    /// Image garbage collection: removes long-unused images, or all unused images under disk
+    /// pressure.
+    async fn collect_images(&self) {
+        for tick in 0_u64.. {
+            tokio::time::sleep(DISK_CHECK_INTERVAL).await;
+            let (images, home, floor) = (self.images.clone(), self.home.clone(), self.min_free);
+            let swept = spawn_blocking(move || {
+                let is_short =
+                    measure(home.root()).is_ok_and(|now| shortage(now, floor, true).is_some());
+                if is_short {
+                    images.sweep(ImageGcPressure::Disk);
+                } else if tick.is_multiple_of(CHECKS_PER_IMAGE_GC) {
+                    images.sweep(ImageGcPressure::None);
+                }
+            });
+            if let Err(error) = swept.await {
+                warn!(%error, "image garbage collection failed");
+            }
+        }
+    }
+
+    /// Returns false for a plain command, which has no resources besides its files.
+    fn has_container_resources(&self, id: &RunId) -> bool {
+        let spec = self.home.run(id).spec();
+        spec.map_or(true, |spec| {
+            spec.is_some_and(|spec| spec.container_spec.is_some())
+        })
+    }
+}
+
+/// Scrubs Secret values from the records of a finished run, which are kept for days.
+fn scrub_secrets(dir: &RunDir) -> io::Result<()> {
+    let pod = dir.spec()?.and_then(|spec| spec.container_spec);
+    if pod.is_none_or(|pod| references(&pod).secrets.is_empty()) {
+        return Ok(());
+    }
+    if let Some(mut prepared) = dir.prepared()? {
+        prepared.env.clear();
+        dir.write_prepared(&prepared)?;
+    }
+    if let Some(mut plans) = dir.plans()? {
+        for plan in &mut plans {
+            plan.env.clear();
+            // Arguments may contain expanded variables.
+            plan.command.clear();
+        }
+        dir.write_plans(&plans)?;
+    }
+    Ok(())
+}
+
+/// Builds the failure cause for a resource that could not be prepared.
+fn prepare_failure(obstacle: StartBlocker, message: String) -> ExitCause {
+    ExitCause::NotProvisioned { obstacle, message }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use serde_json::json;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn preparation_finishes_before_release() {
+        let root = tempfile::tempdir().unwrap();
+        let home = Arc::new(AgentDataDir::open(root.path()).unwrap());
+        let (events, _inbox) = mpsc::channel(64);
+        let gatherer = RunPreparer::open(home.clone(), events, PreparerConfig::default()).unwrap();
+        let id = RunId::new("u", 0).unwrap();
+        // Without a server, its content cannot be loaded.
+        let volume = json!({"name": "v", "configMap": {"name": "c"}});
+        let pod = serde_json::from_value(json!({"members": [], "volumes": [volume]}));
+        let spec = RunSpec {
+            container_spec: Some(pod.unwrap()),
+            ..RunSpec::default()
+        };
+        home.run(&id).create(&spec).unwrap();
+        let stop = CancellationToken::new();
+        let mut preparing = std::pin::pin!(gatherer.prepare(&id, &stop));
+        assert!(preparing.as_mut().now_or_never().is_none());
+        let turn = || gatherer.locks.lock("u.0").now_or_never();
+        assert!(turn().is_none());
+        stop.cancel();
+        assert!(matches!(preparing.await, PrepareOutcome::Stopped));
+        assert!(turn().is_some());
+        gatherer.release(&id).await;
+    }
+}

@@ -1,0 +1,172 @@
+//! Pulls a run's images concurrently, with backoff on transient errors.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use futures::{StreamExt, stream};
+use k8s_openapi::api::core::v1::Container;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use super::{RunPreparer, prepare_failure};
+use crate::edge::image::{ImageRequest, PullProgressFn};
+use crate::image::login::DockerConfig;
+use crate::image::name::PullPolicy;
+use crate::task::container_spec::{RunContainers, UnpackedImage};
+use crate::task::{ExitCause, RunId, RunNote, StartBlocker};
+
+/// Initial backoff after a transient pull failure. It doubles each time, as in the kubelet.
+const BACKOFF_INITIAL: Duration = Duration::from_secs(10);
+
+/// Maximum backoff.
+const BACKOFF_MAX: Duration = Duration::from_secs(300);
+
+/// Maximum concurrent image pulls per run.
+const CONCURRENCY: usize = 4;
+
+impl RunPreparer {
+    /// Pulls the image of each container that has one and returns the images by container name.
+    /// Pulls are concurrent, subject to the agent-wide download limit.
+    pub(super) async fn images(
+        &self,
+        id: &RunId,
+        pod: &RunContainers,
+        secrets: &[Vec<u8>],
+        stop: &CancellationToken,
+    ) -> Result<BTreeMap<String, UnpackedImage>, ExitCause> {
+        let wrong =
+            |words| prepare_failure(StartBlocker::Config, format!("imagePullSecrets: {words}"));
+        let credentials = secrets.iter().map(|secret| DockerConfig::parse(secret));
+        let credentials: Vec<DockerConfig> =
+            credentials.collect::<Result<_, _>>().map_err(wrong)?;
+        let containers = pod.containers.iter().map(|member| &member.spec);
+        let named = containers.filter_map(|container| {
+            Some((
+                container.name.clone(),
+                pull_request(container, &credentials)?,
+            ))
+        });
+        self.pull(id, named.collect(), stop).await
+    }
+
+    /// Pulls the images of these containers. If one pull fails, cancels the others and waits for
+    /// them, so that none is still running during [`Self::release`].
+    async fn pull(
+        &self,
+        id: &RunId,
+        named: Vec<(String, ImageRequest)>,
+        stop: &CancellationToken,
+    ) -> Result<BTreeMap<String, UnpackedImage>, ExitCause> {
+        let stop = &stop.child_token();
+        let progress = &Mutex::new(BTreeMap::new());
+        let report = &self.reporter(id, |words| RunNote::Message(Some(words)));
+        let pulls = named.into_iter().map(|(name, wanted)| async move {
+            let on_progress = |words: String| {
+                let mut progress = progress.lock().unwrap_or_else(PoisonError::into_inner);
+                progress.insert(wanted.name.clone(), words);
+                let all: Vec<&str> = progress.values().map(String::as_str).collect();
+                report(all.join("; "));
+            };
+            let image = self.image(id, &wanted, &on_progress, stop).await;
+            let mut progress = progress.lock().unwrap_or_else(PoisonError::into_inner);
+            progress.remove(&wanted.name);
+            (name, image)
+        });
+        let pulls: Vec<_> = pulls.collect();
+        let mut pulls = stream::iter(pulls).buffer_unordered(CONCURRENCY);
+        let (mut images, mut failed) = (BTreeMap::new(), None);
+        while let Some((name, pulled)) = pulls.next().await {
+            match pulled {
+                Ok(image) => {
+                    images.insert(name, image);
+                }
+                Err(cause) => {
+                    stop.cancel();
+                    // Keep the first error. The later ones result from the cancellation.
+                    failed.get_or_insert(cause);
+                }
+            }
+        }
+        failed.map_or(Ok(images), Err)
+    }
+
+    /// Pulls one image. Retries transient errors until the run is cancelled.
+    async fn image(
+        &self,
+        id: &RunId,
+        wanted: &ImageRequest,
+        on_progress: PullProgressFn<'_>,
+        stop: &CancellationToken,
+    ) -> Result<UnpackedImage, ExitCause> {
+        let mut backoff = BACKOFF_INITIAL;
+        loop {
+            let error = match self.images.pull(wanted, id, on_progress, stop).await {
+                Ok(image) => return Ok(image),
+                Err(error) => error,
+            };
+            let message = error.to_string();
+            if error.is_disk_full() {
+                return Err(ExitCause::DiskFull { message });
+            }
+            if stop.is_cancelled() || !error.is_transient() {
+                return Err(prepare_failure(error.obstacle(), message));
+            }
+            let words = format!("{error}; retrying in {} s", backoff.as_secs());
+            self.note(id, RunNote::Blocked(StartBlocker::ImageBackOff, words))
+                .await;
+            // After a cancellation, the next pull returns immediately.
+            let _stopped = timeout(backoff, stop.cancelled()).await;
+            backoff = (backoff * 2).min(BACKOFF_MAX);
+        }
+    }
+}
+
+fn pull_request(container: &Container, credentials: &[DockerConfig]) -> Option<ImageRequest> {
+    let name = container.image.clone()?;
+    Some(ImageRequest {
+        policy: PullPolicy::of(container.image_pull_policy.as_deref(), &name),
+        credentials: credentials.to_vec(),
+        name,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use rustix::process::geteuid;
+    use tokio::net::TcpListener;
+    use tokio::sync::mpsc;
+
+    use super::super::PreparerConfig;
+    use super::*;
+    use crate::edge::files::data_dir::AgentDataDir;
+
+    #[tokio::test]
+    async fn an_image_that_cannot_be_had_ends_the_wait_for_the_others() {
+        let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let root = tempfile::tempdir().unwrap();
+        let home = Arc::new(AgentDataDir::open(root.path()).unwrap());
+        let (events, _inbox) = mpsc::channel(64);
+        let gatherer = RunPreparer::open(home, events, PreparerConfig::default()).unwrap();
+        let slow = format!("{}/app:1", silent.local_addr().unwrap());
+        let nowhere = format!("oci:{}/nowhere", root.path().display());
+        let named = [slow, nowhere].map(|name| {
+            let wanted = ImageRequest {
+                name: name.clone(),
+                ..ImageRequest::default()
+            };
+            (name, wanted)
+        });
+        let (id, stop) = (RunId::new("u", 0).unwrap(), CancellationToken::new());
+        let pulled = gatherer.pull(&id, named.into(), &stop);
+        let pulled = timeout(Duration::from_secs(30), pulled).await.unwrap();
+        let Err(ExitCause::NotProvisioned { message, .. }) = pulled else {
+            panic!("{pulled:?}");
+        };
+        let is_first = message.contains("nowhere has no such image");
+        assert!(is_first || !geteuid().is_root(), "{message}");
+        assert!(!stop.is_cancelled(), "the run itself goes on to say so");
+    }
+}

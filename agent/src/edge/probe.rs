@@ -1,0 +1,644 @@
+//! Runs the liveness, readiness and startup probes of runs that are more than a plain command, and
+//! reports container status to the task manager.
+//!
+//! The decisions are made in `crate::probe`. Each run has one [`ProbeWorker`], which sleeps until a
+//! process starts or exits or a probe is due.
+
+mod handler;
+pub(crate) mod namespace;
+mod tls;
+
+use std::fs::{self, File};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustix::process::Signal;
+use tokio::sync::{Semaphore, mpsc};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tracing::{debug, warn};
+
+use super::files::data_dir::AgentDataDir;
+use super::files::run::RunDir;
+use super::kernel::clock;
+use super::kernel::inotify::FileWatcher;
+use super::kernel::readonly_exe::ReadOnlyExe;
+use super::process::kill;
+use crate::probe::run_prober::{DueProbe, ProbeTime, ProbeVerdict, RunProber, SavedProbeState};
+use crate::probe::spec::{ProbeAction, ProbeKind, ProbeSpec};
+use crate::task::{ContainersReport, Event, RunId, RunNote};
+use handler::{ProbeEndpoint, ProbeTarget};
+
+/// Maximum concurrent exec probes. Each spawns a process.
+const EXEC_PROBES_MAX: usize = 16;
+
+/// Maximum concurrent network probes (HTTP, TCP, gRPC).
+const NETWORK_PROBES_MAX: usize = 256;
+
+/// A probe releases its concurrency permit after this long, when it costs little any more.
+/// Otherwise a few hanging tasks with long timeouts would block all other probes.
+const PERMIT_HOLD_MAX: Duration = Duration::from_secs(2);
+
+/// Default grace period between the stop signal and SIGKILL, as in Mesos.
+const GRACE_MS: u64 = 3_000;
+
+/// Minimum time between the stop signal and SIGKILL, however long the preStop hook took. Same as
+/// the kubelet.
+const AFTER_HOOK: Duration = Duration::from_secs(2);
+
+/// Delay before retrying after a host error such as EMFILE.
+const RETRY: Duration = Duration::from_secs(5);
+
+/// State shared by the probe workers of all runs.
+#[derive(Debug)]
+pub(crate) struct Prober {
+    home: Arc<AgentDataDir>,
+    supervisor: Arc<[String]>,
+    /// Keeps the read-only mount of `supervisor[0]` alive.
+    _program: Option<ReadOnlyExe>,
+    events: mpsc::Sender<Event>,
+    exec_slots: Semaphore,
+    network_slots: Semaphore,
+}
+
+impl Prober {
+    /// `supervisor` is the executable that enters a container, with its leading arguments.
+    pub(crate) fn new(
+        home: Arc<AgentDataDir>,
+        supervisor: &[String],
+        events: mpsc::Sender<Event>,
+    ) -> Self {
+        let program = supervisor.first();
+        let program = program.map(|program| ReadOnlyExe::new(Path::new(program)));
+        // Use the read-only path directly, or the supervisor would re-execute itself for every
+        // probe.
+        let path = program.as_ref().map(|program| program.path().display());
+        let words = supervisor.iter().skip(1).cloned();
+        Self {
+            home,
+            supervisor: path
+                .map(|path| path.to_string())
+                .into_iter()
+                .chain(words)
+                .collect(),
+            _program: program,
+            events,
+            exec_slots: Semaphore::new(EXEC_PROBES_MAX),
+            network_slots: Semaphore::new(NETWORK_PROBES_MAX),
+        }
+    }
+
+    /// Reports the container status of a started or recovered run and spawns its probe worker. Call
+    /// it just before notifying the task manager that the run has started, so that one status
+    /// update carries both. Does nothing for a plain command.
+    pub(crate) async fn start(self: &Arc<Self>, id: &RunId) {
+        if self.home.run(id).has_plans() {
+            self.report_status(id).await;
+            let shared = Arc::clone(self);
+            let watch = ProbeWorker {
+                shared,
+                id: id.clone(),
+            };
+            tokio::spawn(watch.run());
+        }
+    }
+
+    /// Reports a run's container status to the task manager. Call it just before notifying the task
+    /// manager that the run has finished, because later reports are ignored.
+    pub(crate) async fn report_status(&self, id: &RunId) {
+        match notes(&self.home.run(id)) {
+            Ok(notes) => {
+                for note in notes {
+                    self.send(Event::Noted(id.clone(), note)).await;
+                }
+            }
+            Err(error) => warn!(run = %id, %error, "cannot read the run's container status"),
+        }
+    }
+
+    async fn send(&self, event: Event) {
+        // The send only fails while the agent is shutting down. The next agent process reads the
+        // state from disk.
+        let _stopping = self.events.send(event).await;
+    }
+
+    /// Runs a probe once a permit is available. The wait does not count towards the probe's
+    /// timeout.
+    async fn run_probe(&self, target: &ProbeTarget, check: &ProbeSpec) -> Result<(), String> {
+        let slots = match check.action {
+            ProbeAction::Command(_) => &self.exec_slots,
+            ProbeAction::Http { .. }
+            | ProbeAction::Tcp(_)
+            | ProbeAction::Grpc { .. }
+            | ProbeAction::Invalid(_) => &self.network_slots,
+        };
+        // The semaphores are never closed.
+        let permit = slots.acquire().await;
+        let result = target.probe(check);
+        tokio::pin!(result);
+        match timeout(PERMIT_HOLD_MAX, &mut result).await {
+            Ok(result) => result,
+            Err(_slow) => {
+                drop(permit);
+                result.await
+            }
+        }
+    }
+}
+
+/// Reads a run's container status from its records. Also used after an agent restart, for runs that
+/// finished in the meantime. Empty for a plain command.
+///
+/// # Errors
+/// The records cannot be read.
+pub(crate) fn notes(dir: &RunDir) -> io::Result<Vec<RunNote>> {
+    let Some(ProbedRun { mut state, .. }) = open(dir, 0)? else {
+        return Ok(vec![]);
+    };
+    refresh(&mut state, dir)?;
+    let fault = state.saved_state().fault.map(RunNote::Fault);
+    let standing = state.status(dir.end()?.is_some(), now());
+    let standing = RunNote::Containers(Arc::new(standing));
+    Ok(fault.into_iter().chain([standing]).collect())
+}
+
+/// Probes one run until it finishes.
+#[derive(Debug)]
+pub(crate) struct ProbeWorker {
+    shared: Arc<Prober>,
+    id: RunId,
+}
+
+/// The status last reported to the task manager and the probe results last written to disk.
+#[derive(Debug)]
+struct LastProbeReport {
+    standing: Arc<ContainersReport>,
+    health: SavedProbeState,
+}
+
+impl ProbeWorker {
+    /// Returns when the run has finished, or immediately for a plain command.
+    pub(crate) async fn run(self) {
+        let dir = self.shared.home.run(&self.id);
+        while let Err(error) = self.follow(&dir).await {
+            if !dir.path().exists() {
+                return;
+            }
+            warn!(run = %self.id, %error, "cannot monitor the run's processes; retrying");
+            sleep(RETRY).await;
+        }
+    }
+
+    async fn follow(&self, dir: &RunDir) -> io::Result<()> {
+        let mut hasher = DefaultHasher::new();
+        self.id.to_string().hash(&mut hasher);
+        let Some(opened) = open(dir, hasher.finish())? else {
+            return Ok(());
+        };
+        let ProbedRun {
+            mut state,
+            endpoint,
+            grace_ms,
+        } = opened;
+        dir.ensure_process_dir()?;
+        let changes = FileWatcher::new();
+        changes.add_dir(dir.path())?;
+        changes.add_dir(&dir.path().join("members"))?;
+        let (mut probes, mut stops) = (JoinSet::new(), JoinSet::new());
+        let mut last_report = None;
+        refresh(&mut state, dir)?;
+        while !is_over(dir)? {
+            let overtime = state.check_deadline(now());
+            for question in state.due_probes(now()) {
+                probes.spawn(self.probe(&endpoint, dir, question));
+            }
+            self.report_changes(&mut state, dir, &mut last_report).await;
+            if let Some(fault) = overtime {
+                self.shared
+                    .send(Event::Failing(self.id.clone(), fault))
+                    .await;
+            }
+            let finished = tokio::select! {
+                () = changes.wait() => {
+                    refresh(&mut state, dir)?;
+                    continue;
+                }
+                () = clock::until(state.wake_ms()) => continue,
+                Some(finished) = probes.join_next() => finished,
+                Some(_stopped) = stops.join_next() => continue,
+            };
+            let (question, result) = finished.map_err(io::Error::other)?;
+            debug!(run = %self.id, process = question.name, ?result, "probe finished");
+            match state.on_result(&question, result, now()) {
+                None => {}
+                Some(ProbeVerdict::Run(fault)) => {
+                    // Persist the reason first, in case the agent restarts.
+                    self.report_changes(&mut state, dir, &mut last_report).await;
+                    self.shared
+                        .send(Event::Failing(self.id.clone(), fault))
+                        .await;
+                }
+                Some(ProbeVerdict::Process {
+                    running,
+                    grace_ms: own_ms,
+                }) => {
+                    let grace = Duration::from_millis(own_ms.unwrap_or(grace_ms));
+                    let target = self.probe_target(&endpoint, dir, &question.name);
+                    stops.spawn(stop(target, running, grace));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn probe_target(&self, place: &ProbeEndpoint, dir: &RunDir, name: &str) -> ProbeTarget {
+        ProbeTarget {
+            endpoint: place.clone(),
+            dir: dir.clone(),
+            name: name.to_owned(),
+            supervisor: Arc::clone(&self.shared.supervisor),
+        }
+    }
+
+    /// Returns a future that runs one probe.
+    fn probe(
+        &self,
+        place: &ProbeEndpoint,
+        dir: &RunDir,
+        question: DueProbe,
+    ) -> impl Future<Output = (DueProbe, Result<(), String>)> + Send + use<> {
+        let shared = Arc::clone(&self.shared);
+        let target = self.probe_target(place, dir, &question.name);
+        let was_paused = dir.is_paused();
+        async move {
+            // An exec probe in a frozen cgroup would be frozen too and never finish.
+            let response = if was_paused {
+                Err("the agent has paused the task".to_owned())
+            } else {
+                shared.run_probe(&target, &question.probe).await
+            };
+            // A paused process cannot respond. It becomes unready, but does not fail its other
+            // probes.
+            let is_paused = was_paused || target.dir.is_paused();
+            if is_paused && question.probe.kind != ProbeKind::Readiness {
+                return (question, Ok(()));
+            }
+            (question, response)
+        }
+    }
+
+    /// Persists the probe results and reports any status change to the task manager.
+    async fn report_changes(
+        &self,
+        state: &mut RunProber,
+        dir: &RunDir,
+        last_report: &mut Option<LastProbeReport>,
+    ) {
+        if !state.has_started() {
+            return;
+        }
+        let (standing, health) = (state.status(false, now()), state.saved_state());
+        let before = last_report.as_ref();
+        if before.is_none_or(|before| before.health != health)
+            && let Err(error) = dir.write_health(&health)
+        {
+            debug!(run = %self.id, %error, "cannot persist probe results");
+        }
+        let has_changed = before.is_none_or(|before| *before.standing != standing);
+        let standing = Arc::new(standing);
+        if has_changed {
+            let note = RunNote::Containers(Arc::clone(&standing));
+            self.shared.send(Event::Noted(self.id.clone(), note)).await;
+        }
+        *last_report = Some(LastProbeReport { standing, health });
+    }
+}
+
+/// The probe state and settings of a run, loaded from its records.
+struct ProbedRun {
+    state: RunProber,
+    endpoint: ProbeEndpoint,
+    /// Grace period between the stop signal and SIGKILL.
+    grace_ms: u64,
+}
+
+/// Loads a run for probing. Returns `None` for a plain command.
+fn open(dir: &RunDir, spread: u64) -> io::Result<Option<ProbedRun>> {
+    // There may be thousands of plain commands, and this test is cheaper than reading their specs.
+    if !dir.has_plans() {
+        return Ok(None);
+    }
+    let spec = dir.spec()?.unwrap_or_default();
+    let Some(pod) = spec.container_spec else {
+        return Ok(None);
+    };
+    let prepared = dir.prepared()?.unwrap_or_default();
+    let endpoint = ProbeEndpoint::of(prepared.network.as_ref());
+    let earlier = dir.health()?.unwrap_or_default();
+    Ok(Some(ProbedRun {
+        state: RunProber::new(pod, prepared, earlier, spread),
+        endpoint,
+        grace_ms: spec.grace_ms.unwrap_or(GRACE_MS),
+    }))
+}
+
+/// Feeds the supervisor's records into the probe state.
+fn refresh(state: &mut RunProber, dir: &RunDir) -> io::Result<()> {
+    if let Some(started) = dir.started()? {
+        state.on_started(started.at_us, now());
+    }
+    if dir.killing()?.is_some() {
+        state.on_stopping();
+    }
+    for name in state.names() {
+        let progress = dir.progress(&name)?.unwrap_or_default();
+        state.observe(&name, progress, now());
+    }
+    Ok(())
+}
+
+/// Also returns true if the run's directory is gone, which happens when its exit was reported from
+/// memory on a full disk.
+fn is_over(dir: &RunDir) -> io::Result<bool> {
+    Ok(dir.end()?.is_some() || !dir.path().exists())
+}
+
+/// Stops a process that failed a probe: runs its preStop hook, sends the stop signal, and sends
+/// SIGKILL after the grace period. A marker file makes the supervisor treat the exit as a failure,
+/// even with code 0.
+async fn stop(target: ProbeTarget, running: (i32, u64), grace: Duration) {
+    let deadline = Instant::now() + grace;
+    let fault = target.dir.fault_marker(&target.name);
+    if let Err(error) = File::create(&fault) {
+        warn!(file = %fault.display(), %error, "cannot record the probe failure");
+    }
+    let plans = target.dir.plans().ok().flatten().unwrap_or_default();
+    let plan = plans.into_iter().find(|plan| plan.name == target.name);
+    let plan = plan.unwrap_or_default();
+    let mut last = deadline;
+    if let Some(hook) = &plan.hooks.stopping {
+        if let Err(why) = run_pre_stop_hook(&target, hook, deadline).await {
+            let process = &target.name;
+            warn!(run = %target.dir.path().display(), process, why, "preStop hook failed");
+        }
+        last = deadline.max(Instant::now() + AFTER_HOOK);
+    }
+    let signal = Signal::from_named_raw(plan.stop_signal).unwrap_or(Signal::TERM);
+    if kill::signal_process(running, signal) {
+        sleep_until(last).await;
+        let _has_ended = kill::signal_process(running, Signal::KILL);
+    } else {
+        // The process had already exited. Remove the marker, so that it does not apply to the next
+        // instance.
+        let _read_by_now = fs::remove_file(&fault);
+    }
+}
+
+/// Runs the preStop hook.
+async fn run_pre_stop_hook(
+    target: &ProbeTarget,
+    hook: &[String],
+    deadline: Instant,
+) -> Result<(), String> {
+    match timeout_at(deadline, target.run(hook)).await {
+        Ok(Ok(done)) => done,
+        Ok(Err(error)) => Err(format!("cannot run its command: {error}")),
+        Err(_elapsed) => Err("it did not finish within the grace period".to_owned()),
+    }
+}
+
+fn now() -> ProbeTime {
+    ProbeTime {
+        ms: clock::now_ms(),
+        us: clock::now_us(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::process::ExitStatusExt;
+    use std::process::{Child, Command};
+
+    use rustix::process::getpid;
+    use serde_json::json;
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::edge::kernel::procs;
+    use crate::probe::spec::probe_specs;
+    use crate::task::container_spec::{LifecycleHooks, ProcessPlan, ProcessRecord, RunContainers};
+    use crate::task::{ExitCause, RunExit, RunSpec, StopReason};
+
+    /// A timeout that even a slow host does not reach.
+    const BOUND: Duration = Duration::from_secs(60);
+
+    struct ProbeFixture {
+        home: Arc<AgentDataDir>,
+        id: RunId,
+        inbox: mpsc::Receiver<Event>,
+        _root: tempfile::TempDir,
+    }
+
+    impl ProbeFixture {
+        /// Creates a run whose processes have not started yet, and its probe worker.
+        fn new(members: &serde_json::Value) -> (Self, ProbeWorker) {
+            let root = tempfile::tempdir().unwrap();
+            let home = Arc::new(AgentDataDir::open(root.path()).unwrap());
+            let id = RunId::new("u", 0).unwrap();
+            let pod: RunContainers = serde_json::from_value(json!({"members": members})).unwrap();
+            let spec = RunSpec {
+                container_spec: Some(pod),
+                ..RunSpec::default()
+            };
+            home.run(&id).create(&spec).unwrap();
+            home.run(&id).write_plans(&[]).unwrap();
+            home.run(&id).ensure_process_dir().unwrap();
+            let (events, inbox) = mpsc::channel(64);
+            let shared = Arc::new(Prober::new(Arc::clone(&home), &[], events));
+            let watch = ProbeWorker {
+                shared,
+                id: id.clone(),
+            };
+            let stage = Self {
+                home,
+                id,
+                inbox,
+                _root: root,
+            };
+            (stage, watch)
+        }
+
+        fn started(&self, name: &str, pid: i32) {
+            let progress = ProcessRecord {
+                running: Some((pid, procs::stat(pid).unwrap().ticks)),
+                started_us: Some(clock::now_us()),
+                ..ProcessRecord::default()
+            };
+            self.home
+                .run(&self.id)
+                .write_progress(name, &progress)
+                .unwrap();
+        }
+
+        /// Returns the first event that matches `is_it`.
+        async fn until(&mut self, is_it: impl Fn(&Event) -> bool) -> Event {
+            let found = timeout(BOUND, async {
+                loop {
+                    let event = self.inbox.recv().await.unwrap();
+                    if is_it(&event) {
+                        return event;
+                    }
+                }
+            });
+            found.await.unwrap()
+        }
+    }
+
+    fn is_ready(event: &Event, wanted: bool) -> bool {
+        let Event::Noted(_, RunNote::Containers(standing)) = event else {
+            return false;
+        };
+        standing
+            .ready
+            .as_ref()
+            .is_some_and(|ready| ready.is_ready == wanted)
+    }
+
+    #[tokio::test]
+    async fn server_is_ready_while_it_responds_and_its_run_fails_when_it_stops() {
+        let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = server.local_addr().unwrap().port();
+        let check = json!({"tcpSocket": {"port": port}, "periodSeconds": 1, "failureThreshold": 1});
+        let container = json!({"name": "main", "readinessProbe": check, "livenessProbe": check});
+        let (mut stage, watch) =
+            ProbeFixture::new(&json!([{"role": "main", "container": container}]));
+        let watch = tokio::spawn(watch.run());
+        stage.started("main", getpid().as_raw_nonzero().get());
+        stage.until(|event| is_ready(event, true)).await;
+        drop(server);
+        let fault = stage
+            .until(|event| matches!(event, Event::Failing(..)))
+            .await;
+        let Event::Failing(_, fault) = fault else {
+            unreachable!()
+        };
+        assert_eq!(fault.stop, StopReason::Unhealthy);
+        assert!(
+            fault.message.contains("cannot connect to 127.0.0.1"),
+            "{fault:?}"
+        );
+        let dir = stage.home.run(&stage.id);
+        let notes = notes(&dir).unwrap();
+        assert_eq!(
+            notes[0],
+            RunNote::Fault(fault.message),
+            "the next agent knows, too"
+        );
+        let end = RunExit::without_start(ExitCause::SupervisorLost, 0);
+        dir.write_end(&end).unwrap();
+        timeout(BOUND, watch).await.unwrap().unwrap();
+    }
+
+    #[tokio::test]
+    async fn checks_that_hang_hold_up_no_other() {
+        // The listener accepts connections but never responds.
+        let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = server.local_addr().unwrap().port();
+        let taking = async move {
+            let mut taken = Vec::new();
+            while let Ok((stream, _)) = server.accept().await {
+                taken.push(stream);
+            }
+        };
+        tokio::spawn(taking);
+        let hangs = json!({"httpGet": {"port": port}, "timeoutSeconds": 3_600});
+        let responses = json!({"tcpSocket": {"port": port}, "timeoutSeconds": 60});
+        let (_stage, watch) = ProbeFixture::new(&json!([]));
+        let request = |probe: &serde_json::Value| {
+            let container = json!({"name": "main", "livenessProbe": probe});
+            let container = serde_json::from_value(container).unwrap();
+            let check = probe_specs(&container, &[], true).remove(0);
+            let shared = Arc::clone(&watch.shared);
+            let target = ProbeTarget {
+                endpoint: ProbeEndpoint::of(None),
+                dir: shared.home.run(&watch.id),
+                name: "main".to_owned(),
+                supervisor: Arc::new([]),
+            };
+            async move { shared.run_probe(&target, &check).await }
+        };
+        let mut hanging = JoinSet::new();
+        for _ in 0..NETWORK_PROBES_MAX {
+            hanging.spawn(request(&hangs));
+        }
+        // These probes take their permits before any other.
+        while watch.shared.network_slots.available_permits() > 0 {
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(timeout(BOUND, request(&responses)).await.unwrap(), Ok(()));
+    }
+
+    #[tokio::test]
+    async fn a_sidecar_is_stopped_alone_and_its_supervisor_knows_why() {
+        let check = json!({"exec": {}, "periodSeconds": 1, "failureThreshold": 1});
+        let container = json!({"name": "beside", "livenessProbe": check});
+        let (stage, watch) =
+            ProbeFixture::new(&json!([{"role": "sidecar", "container": container}]));
+        let mut sidecar = KillOnDrop(Command::new("sleep").arg("1000").spawn().unwrap());
+        stage.started("beside", i32::try_from(sidecar.0.id()).unwrap());
+        let watch = tokio::spawn(watch.run());
+        let ended = tokio::task::spawn_blocking(move || sidecar.0.wait().unwrap());
+        let ended = timeout(BOUND, ended).await.unwrap().unwrap();
+        assert!(!ended.success());
+        assert!(stage.home.run(&stage.id).fault_marker("beside").exists());
+        watch.abort();
+    }
+
+    #[tokio::test]
+    async fn a_hook_runs_before_a_process_is_stopped_for_a_check() {
+        let (stage, watch) = ProbeFixture::new(&json!([]));
+        let dir = stage.home.run(&stage.id);
+        let mark = dir.path().join("mark");
+        let plan = ProcessPlan {
+            name: "main".to_owned(),
+            // SIGUSR1, because `sleep` would inherit an ignored SIGINT if the tests run as a
+            // background job.
+            stop_signal: 10,
+            hooks: LifecycleHooks {
+                stopping: Some(vec![mark.display().to_string()]),
+                ..LifecycleHooks::default()
+            },
+            ..ProcessPlan::default()
+        };
+        dir.write_plans(&[plan]).unwrap();
+        let mut target = watch.probe_target(&ProbeEndpoint::of(None), &dir, "main");
+        // A stand-in for the supervisor that creates the file named by its last argument.
+        let script = r#"for word; do :; done; echo > "$word""#;
+        target.supervisor = Arc::new(["/bin/sh", "-c", script].map(str::to_owned));
+        let mut process = KillOnDrop(Command::new("sleep").arg("1000").spawn().unwrap());
+        let pid = i32::try_from(process.0.id()).unwrap();
+        let running = (pid, procs::stat(pid).unwrap().ticks);
+        let stopping = tokio::spawn(stop(target, running, BOUND));
+        let ended = tokio::task::spawn_blocking(move || process.0.wait().unwrap());
+        let ended = timeout(BOUND, ended).await.unwrap().unwrap();
+        assert_eq!(
+            ended.signal(),
+            Some(10),
+            "the signal that the process wants"
+        );
+        assert!(mark.exists(), "the hook came first");
+        stopping.abort();
+    }
+
+    /// A child process that is killed on drop.
+    struct KillOnDrop(Child);
+
+    impl Drop for KillOnDrop {
+        fn drop(&mut self) {
+            let _has_ended = self.0.kill();
+        }
+    }
+}

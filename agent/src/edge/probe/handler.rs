@@ -1,0 +1,430 @@
+//! Probe handlers: exec, HTTP, TCP and gRPC.
+
+use std::io::{self, PipeWriter};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::os::fd::OwnedFd;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::chain;
+use http::header::{CONTENT_TYPE, HOST, TE, USER_AGENT};
+use http::{Method, Request};
+use http_body_util::{BodyExt, Empty, Full, Limited};
+use hyper::client::conn::{http1, http2};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::net::unix::pipe;
+use tokio::process::{Child, Command};
+use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{namespace, tls};
+use crate::edge::files::run::RunDir;
+use crate::edge::kernel::dial;
+use crate::probe::grpc;
+use crate::probe::spec::{ProbeAction, ProbeSpec};
+use crate::task::container_spec::RunNetwork;
+
+/// The address and network namespace at which a run's network probes connect.
+#[derive(Clone, Debug)]
+pub(super) struct ProbeEndpoint {
+    address: IpAddr,
+    /// Set for a network namespace that is only reachable from inside.
+    namespace: Option<PathBuf>,
+}
+
+impl ProbeEndpoint {
+    /// Returns the endpoint for a run's own network, or for the host network if `network` is
+    /// `None`.
+    pub(super) fn of(network: Option<&RunNetwork>) -> Self {
+        let own = network.and_then(|network| network.address);
+        let inside = network.filter(|network| network.address.is_none());
+        Self {
+            address: own.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)),
+            namespace: inside.map(|network| network.namespace.clone()),
+        }
+    }
+
+    async fn connect(&self, port: u16, within: Duration) -> Result<TcpStream, String> {
+        let address = SocketAddr::new(self.address, port);
+        let connected = match &self.namespace {
+            None => dial::for_task(address).await,
+            Some(namespace) => namespace::connect(namespace.clone(), address, within).await,
+        };
+        connected.map_err(|error| format!("cannot connect to {address}: {error}"))
+    }
+}
+
+/// The process to probe.
+#[derive(Clone, Debug)]
+pub(super) struct ProbeTarget {
+    pub(super) endpoint: ProbeEndpoint,
+    pub(super) dir: RunDir,
+    pub(super) name: String,
+    /// The executable that enters a container, with its leading arguments.
+    pub(super) supervisor: Arc<[String]>,
+}
+
+/// Maximum bytes of an exec probe's output that are captured.
+const OUTPUT_BYTES_MAX: usize = 1_024;
+
+/// How long to wait for remaining output after the command exits.
+const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// Maximum characters of that output included in a message.
+const SHOWN_MAX: usize = 200;
+
+/// Maximum size of a gRPC health response. A normal one has two bytes.
+const GRPC_RESPONSE_MAX: usize = 64 * 1_024;
+
+/// The User-Agent. It starts with `kube-probe`, which servers use to keep probes out of their logs.
+const PROBE_USER_AGENT: &str = concat!("kube-probe/stoa-", env!("CARGO_PKG_VERSION"));
+
+impl ProbeTarget {
+    /// Runs a probe.
+    ///
+    /// # Errors
+    /// Returns a message if the probe fails or times out.
+    pub(super) async fn probe(&self, check: &ProbeSpec) -> Result<(), String> {
+        let within = Duration::from_millis(check.timeout_ms);
+        let response = timeout(within, Box::pin(self.dispatch(&check.action, within))).await;
+        response
+            .unwrap_or_else(|_elapsed| Err(format!("no response within {} s", within.as_secs())))
+    }
+
+    async fn dispatch(&self, handler: &ProbeAction, within: Duration) -> Result<(), String> {
+        match handler {
+            ProbeAction::Command(command) => {
+                let done = self.run(command).await;
+                done.unwrap_or_else(|error| Err(format!("cannot run its command: {error}")))
+            }
+            ProbeAction::Tcp(port) => self.endpoint.connect(*port, within).await.map(|_stream| ()),
+            ProbeAction::Http {
+                is_secure,
+                port,
+                path,
+                headers,
+            } => {
+                let stream = self.endpoint.connect(*port, within).await?;
+                let host_port = SocketAddr::new(self.endpoint.address, *port).to_string();
+                if *is_secure {
+                    let stream = tls::connect(stream, self.endpoint.address).await;
+                    let stream = stream
+                        .map_err(|error| format!("TLS handshake failed: {}", chain(&error)))?;
+                    get(stream, "https", &host_port, path, headers).await
+                } else {
+                    get(stream, "http", &host_port, path, headers).await
+                }
+            }
+            ProbeAction::Grpc { port, service } => {
+                let stream = self.endpoint.connect(*port, within).await?;
+                let host_port = SocketAddr::new(self.endpoint.address, *port).to_string();
+                let response = health(stream, &host_port, service).await;
+                response.map_err(|why| format!("{why} (gRPC at {host_port})"))
+            }
+            ProbeAction::Invalid(why) => Err(why.clone()),
+        }
+    }
+
+    /// Runs a command in the process's container. Dropping the future terminates it.
+    pub(super) async fn run(&self, command: &[String]) -> io::Result<Result<(), String>> {
+        let (out, writer) = io::pipe()?;
+        let mut child = ExecProbeChild(self.command(command, writer)?.spawn()?);
+        let mut out = pipe::Receiver::from_owned_fd(OwnedFd::from(out))?;
+        let (mut output, mut part, mut is_open) = (Vec::new(), [0_u8; OUTPUT_BYTES_MAX], true);
+        let status = loop {
+            tokio::select! {
+                status = child.0.wait() => break status?,
+                read = out.read(&mut part), if is_open => match read {
+                    Ok(count) if count > 0 => append_capped(&mut output, &part[..count]),
+                    Ok(_) | Err(_) => is_open = false,
+                },
+            }
+        };
+        if status.success() {
+            return Ok(Ok(()));
+        }
+        // Output may still arrive after the exit, and background processes may hold the pipe open
+        // forever.
+        while is_open
+            && output.len() < OUTPUT_BYTES_MAX
+            && let Ok(Ok(count @ 1..)) = timeout(OUTPUT_DRAIN_TIMEOUT, out.read(&mut part)).await
+        {
+            append_capped(&mut output, &part[..count]);
+        }
+        let how = status.code().map_or_else(
+            || "was killed by a signal".to_owned(),
+            |code| format!("exited with code {code}"),
+        );
+        Ok(Err(format!("its command {how}{}", output_suffix(&output))))
+    }
+
+    fn command(&self, words: &[String], output: PipeWriter) -> io::Result<Command> {
+        let parts = self.supervisor.split_first();
+        let (program, leading) =
+            parts.ok_or_else(|| io::Error::other("no supervisor executable is configured"))?;
+        let mut command = Command::new(program);
+        command
+            .args(leading)
+            .args(["--enter", "--dir"])
+            .arg(self.dir.path())
+            .args(["--member", &self.name, "--"])
+            .args(words)
+            .env_clear()
+            .current_dir("/")
+            .stdin(Stdio::null())
+            .stdout(output.try_clone()?)
+            .stderr(output);
+        Ok(command)
+    }
+}
+
+/// A running exec probe, terminated on drop.
+struct ExecProbeChild(Child);
+
+impl Drop for ExecProbeChild {
+    /// Sends SIGTERM, which makes the `--enter` helper kill the command and its descendants.
+    /// SIGKILL would only kill the command, and its children would accumulate with every probe.
+    fn drop(&mut self) {
+        let running = self.0.id().and_then(|id| i32::try_from(id).ok());
+        if let Some(entered) = running.and_then(Pid::from_raw) {
+            let _has_ended = kill_process(entered, Signal::TERM);
+        }
+    }
+}
+
+fn append_capped(output: &mut Vec<u8>, part: &[u8]) {
+    let remaining = OUTPUT_BYTES_MAX
+        .saturating_sub(output.len())
+        .min(part.len());
+    output.extend_from_slice(&part[..remaining]);
+}
+
+/// Formats the first non-empty line of a command's output as a message suffix.
+fn output_suffix(output: &[u8]) -> String {
+    let output = String::from_utf8_lossy(output);
+    let line = output.lines().map(str::trim).find(|line| !line.is_empty());
+    line.map_or_else(String::new, |line| {
+        let line: String = line.chars().take(SHOWN_MAX).collect();
+        format!(": {line}")
+    })
+}
+
+/// Sends an HTTP GET. A redirect counts as success and is not followed.
+async fn get<S>(
+    stream: S,
+    scheme: &str,
+    host_port: &str,
+    path: &str,
+    headers: &[(String, String)],
+) -> Result<(), String>
+where
+    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+{
+    let address = format!("{scheme}://{host_port}{path}");
+    let broken = |error: &dyn std::fmt::Display| format!("no response from {address}: {error}");
+    let connected = http1::handshake(TokioIo::new(stream)).await;
+    let (mut sender, connection) = connected.map_err(|error| broken(&chain(&error)))?;
+    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+    let mut request = Request::get(path);
+    for (name, value) in [(HOST, host_port), (USER_AGENT, PROBE_USER_AGENT)] {
+        if !headers.iter().any(|(own, _)| name == own.as_str()) {
+            request = request.header(name, value);
+        }
+    }
+    for (name, value) in headers {
+        request = request.header(name.as_str(), value.as_str());
+    }
+    let request = request.body(Empty::<Bytes>::new());
+    let request = request.map_err(|error| format!("invalid request to {address}: {error}"))?;
+    let response = sender.send_request(request).await;
+    let status = response.map_err(|error| broken(&chain(&error)))?.status();
+    if status.is_success() || status.is_redirection() {
+        Ok(())
+    } else {
+        Err(format!("HTTP {} from {address}", status.as_u16()))
+    }
+}
+
+/// Calls the gRPC health service.
+async fn health(stream: TcpStream, host_port: &str, service: &str) -> Result<(), String> {
+    let connected = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
+    let (mut sender, connection) = connected.map_err(|error| chain(&error))?;
+    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+    let request = Request::builder()
+        .method(Method::POST)
+        .uri(format!("http://{host_port}{}", grpc::PATH))
+        .header(CONTENT_TYPE, "application/grpc")
+        .header(TE, "trailers")
+        .header(USER_AGENT, PROBE_USER_AGENT)
+        .body(Full::new(Bytes::from(grpc::request(service))));
+    let request = request.map_err(|error| error.to_string())?;
+    let response = sender.send_request(request).await;
+    let (head, body) = response.map_err(|error| chain(&error))?.into_parts();
+    let body = Limited::new(body, GRPC_RESPONSE_MAX).collect().await;
+    let body = body.map_err(|error| error.to_string())?;
+    // A response without a body has its status in the headers instead of the trailers.
+    let status = body
+        .trailers()
+        .and_then(|trailers| trailers.get("grpc-status"));
+    let status = status.or_else(|| head.headers.get("grpc-status"));
+    let status = status
+        .and_then(|status| status.to_str().ok())
+        .map(str::to_owned);
+    grpc::judge(status.as_deref(), &body.to_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use http::{Response, StatusCode};
+    use hyper::body::{Frame, Incoming};
+    use hyper::server::conn::{http1 as served, http2 as served2};
+    use hyper::service::service_fn;
+    use serde_json::{Value, json};
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::probe::spec::probe_specs;
+
+    /// A fake supervisor that runs the command without entering a container.
+    const HERE: [&str; 4] = [
+        "/bin/sh",
+        "-c",
+        r#"while [ "$1" != -- ]; do shift; done; shift; exec "$@""#,
+        "enter",
+    ];
+
+    async fn reply(mut probe: Value) -> Result<(), String> {
+        if probe.get("timeoutSeconds").is_none() {
+            // A timeout that even a slow host does not reach.
+            probe["timeoutSeconds"] = json!(60);
+        }
+        let container = json!({"name": "main", "livenessProbe": probe});
+        let check = probe_specs(&serde_json::from_value(container).unwrap(), &[], true).remove(0);
+        let requested = ProbeTarget {
+            endpoint: ProbeEndpoint::of(None),
+            dir: RunDir::new("/run".into()),
+            name: "main".to_owned(),
+            supervisor: HERE.map(str::to_owned).into(),
+        };
+        requested.probe(&check).await
+    }
+
+    async fn listener() -> (TcpListener, u16) {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        (listener, port)
+    }
+
+    #[tokio::test]
+    async fn by_a_command() {
+        let run = |script: &str| reply(json!({"exec": {"command": ["/bin/sh", "-c", script]}}));
+        assert_eq!(run("echo fine").await, Ok(()));
+        let why = "its command exited with code 3: no disk";
+        assert_eq!(
+            run("echo no disk >&2; echo more; exit 3").await,
+            Err(why.to_owned())
+        );
+        assert_eq!(
+            run("seq 100000; exit 1").await.unwrap_err(),
+            "its command exited with code 1: 1"
+        );
+        let slow =
+            json!({"exec": {"command": ["/bin/sh", "-c", "exec sleep 100"]}, "timeoutSeconds": 1});
+        let late = "no response within 1 s".to_owned();
+        assert_eq!(reply(slow).await, Err(late));
+    }
+
+    #[tokio::test]
+    async fn by_a_connection() {
+        let (listener, port) = listener().await;
+        let tcp = || reply(json!({"tcpSocket": {"port": port}}));
+        assert_eq!(tcp().await, Ok(()));
+        drop(listener);
+        let why = tcp().await.unwrap_err();
+        assert!(
+            why.starts_with(&format!("cannot connect to 127.0.0.1:{port}: ")),
+            "{why}"
+        );
+    }
+
+    #[tokio::test]
+    async fn by_a_page() {
+        let (listener, port) = listener().await;
+        let server = tokio::spawn(async move {
+            loop {
+                let (stream, _) = listener.accept().await.unwrap();
+                let service = service_fn(|request: Request<Incoming>| async move {
+                    // The path selects the response status, unless the Host header is unexpected.
+                    let host = request
+                        .headers()
+                        .get(HOST)
+                        .and_then(|host| host.to_str().ok());
+                    let status = request
+                        .uri()
+                        .path()
+                        .trim_start_matches('/')
+                        .parse()
+                        .unwrap();
+                    let status = if host == Some("other") { 418 } else { status };
+                    let mut response = Response::new(Empty::<Bytes>::new());
+                    *response.status_mut() = StatusCode::from_u16(status).unwrap();
+                    Ok::<_, Infallible>(response)
+                });
+                let served = served::Builder::new().serve_connection(TokioIo::new(stream), service);
+                served.await.ok();
+            }
+        });
+        let server = AbortOnDropHandle::new(server);
+        let get = |path: &str| reply(json!({"httpGet": {"port": port, "path": path}}));
+        assert_eq!(get("/200").await, Ok(()));
+        assert_eq!(get("/302").await, Ok(()));
+        let why = format!("HTTP 503 from http://127.0.0.1:{port}/503");
+        assert_eq!(get("/503").await, Err(why));
+        let named = json!([{"name": "Host", "value": "other"}]);
+        let other = json!({"httpGet": {"port": port, "path": "/200", "httpHeaders": named}});
+        assert!(reply(other).await.unwrap_err().starts_with("HTTP 418"));
+        drop(server);
+    }
+
+    #[tokio::test]
+    async fn by_the_health_service_of_grpc() {
+        let (listener, port) = listener().await;
+        let server = tokio::spawn(async move {
+            loop {
+                let (stream, _) = listener.accept().await.unwrap();
+                let service = service_fn(|request: Request<Incoming>| async move {
+                    assert_eq!(request.uri().path(), grpc::PATH);
+                    let question = request.into_body().collect().await.unwrap().to_bytes();
+                    // Every service is healthy except the named one.
+                    let status = if question.len() > 5 { 2 } else { 1 };
+                    let message = Bytes::from(vec![0, 0, 0, 0, 2, 8, status]);
+                    let mut trailers = http::HeaderMap::new();
+                    trailers.insert("grpc-status", http::HeaderValue::from_static("0"));
+                    let frames = [Frame::data(message), Frame::trailers(trailers)];
+                    let frames = frames.map(Ok::<_, Infallible>);
+                    let body = http_body_util::StreamBody::new(futures::stream::iter(frames));
+                    Ok::<_, Infallible>(Response::new(body))
+                });
+                let builder = served2::Builder::new(TokioExecutor::new());
+                builder
+                    .serve_connection(TokioIo::new(stream), service)
+                    .await
+                    .ok();
+            }
+        });
+        let server = AbortOnDropHandle::new(server);
+        let grpc = |service: &str| reply(json!({"grpc": {"port": port, "service": service}}));
+        assert_eq!(grpc("").await, Ok(()));
+        let why = format!("it is not serving (gRPC at 127.0.0.1:{port})");
+        assert_eq!(grpc("web").await, Err(why));
+        drop(server);
+    }
+}

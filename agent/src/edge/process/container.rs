@@ -1,0 +1,219 @@
+//! The supervisor's state for one container (process) of a run.
+
+use std::io::{self, ErrorKind, PipeReader, Read};
+use std::path::PathBuf;
+
+use rustix::process::{Pid, Signal, kill_process_group};
+
+use super::exit_status::ProcessExit;
+use super::{cgroup, kill, program};
+use crate::task::container_spec::{ProcessPlan, ProcessRecord};
+use crate::task::program::{NOT_EXECUTABLE, NOT_FOUND};
+use crate::task::{ExitCause, IsolationStep, OomScope};
+
+/// One container of a run, across restarts.
+#[derive(Debug)]
+pub(super) struct SupervisedContainer {
+    pub(super) plan: ProcessPlan,
+    pub(super) progress: ProcessRecord,
+    /// The current process, while it is alive.
+    pub(super) process: Option<ContainerProcess>,
+    /// How the last process terminated.
+    pub(super) end: Option<ContainerTermination>,
+}
+
+/// A live process of a container.
+#[derive(Debug)]
+pub(super) struct ContainerProcess {
+    /// The supervisor's child: the command itself, or the init process of its PID namespace.
+    pub(super) pid: Pid,
+    /// Time of the fork, in Unix microseconds.
+    pub(super) started_us: i64,
+    /// Open until the process has executed the command or reported a launch error.
+    pub(super) failure: Option<PipeReader>,
+    /// The error message read from that pipe.
+    pub(super) message: Vec<u8>,
+    /// The pipe on which the init process reports the command's exit status.
+    pub(super) status_pipe: Option<PipeReader>,
+    /// The lifecycle hook that is currently running, if any.
+    pub(super) hook: Option<(Pid, HookKind)>,
+    /// The reason why the start counts as failed, although the process exists.
+    pub(super) start_error: Option<String>,
+}
+
+/// The kind of a lifecycle hook.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum HookKind {
+    /// The postStart hook.
+    PostStart,
+    /// The preStop hook.
+    PreStop,
+}
+
+/// How a container's process terminated.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum ContainerTermination {
+    /// The process could not be created.
+    SpawnFailed(String),
+    /// The process failed to start the command, with this exit code and message.
+    StartFailed(i32, String),
+    /// The command ran and terminated.
+    Terminated(ProcessExit),
+}
+
+impl SupervisedContainer {
+    pub(super) fn new(plan: ProcessPlan) -> Self {
+        Self {
+            plan,
+            progress: ProcessRecord::default(),
+            process: None,
+            end: None,
+        }
+    }
+
+    /// Returns the cgroups that the container joins.
+    pub(super) fn groups(&self) -> impl Iterator<Item = &PathBuf> {
+        self.plan.steps.iter().filter_map(|step| {
+            if let IsolationStep::Cgroup { path } = step {
+                Some(path)
+            } else {
+                None
+            }
+        })
+    }
+
+    /// Returns true if a process was OOM-killed because one of the container's cgroups reached its
+    /// limit.
+    pub(super) fn is_out_of_memory(&self) -> bool {
+        let mut groups = self.groups();
+        groups.any(|group| cgroup::out_of_memory(group) == Some(OomScope::Limit))
+    }
+
+    /// Returns the number of OOM kills in the container's cgroups so far.
+    pub(super) fn oom_kills(&self) -> u64 {
+        self.groups().map(|group| cgroup::oom_kills(group)).sum()
+    }
+
+    /// Sends the container's stop signal.
+    pub(super) fn request_stop(&self) {
+        let signal = Signal::from_named_raw(self.plan.stop_signal).unwrap_or(Signal::TERM);
+        let Some(command) = self.progress.running else {
+            return self.kill();
+        };
+        // In its own PID namespace, the command is responsible for its children, as in other
+        // container runtimes. Otherwise the whole process group is signalled.
+        let group = Pid::from_raw(command.0).filter(|_| !self.plan.own_pids);
+        if group.is_none_or(|group| kill_process_group(group, signal).is_err()) {
+            let _has_ended = kill::signal_process(command, signal);
+        }
+    }
+
+    /// Sends SIGKILL, which also kills everything in the container's PID namespace.
+    pub(super) fn kill(&self) {
+        if let Some(process) = &self.process {
+            kill::kill_all(&[process.pid.as_raw_nonzero().get()]);
+        }
+    }
+}
+
+impl ContainerProcess {
+    /// Reads the launch error pipe. Returns true at EOF, when the process has either executed the
+    /// command or reported an error.
+    pub(super) fn poll_launch(&mut self) -> bool {
+        let Some(failure) = &mut self.failure else {
+            return false;
+        };
+        let mut buffer = [0; 512];
+        loop {
+            match failure.read(&mut buffer) {
+                Ok(0) => break,
+                Ok(count) => self.message.extend_from_slice(&buffer[..count]),
+                Err(e) if e.kind() == ErrorKind::Interrupted => {}
+                Err(e) if e.kind() == ErrorKind::WouldBlock => return false,
+                Err(_broken) => break,
+            }
+        }
+        self.failure = None;
+        true
+    }
+
+    /// Returns how the container terminated, given the wait status of the supervisor's child.
+    pub(super) fn termination(&mut self, status: ProcessExit) -> ContainerTermination {
+        let reported = self
+            .status_pipe
+            .as_mut()
+            .and_then(|status_pipe| read_exit_status(status_pipe).ok());
+        let status = reported.unwrap_or(status);
+        match (self.start_error.take(), status) {
+            (None, status) => ContainerTermination::Terminated(status),
+            (Some(why), ProcessExit::Exited(code)) if code != 0 => {
+                ContainerTermination::StartFailed(code, why)
+            }
+            (Some(why), ProcessExit::Exited(_) | ProcessExit::Signaled(_)) => {
+                ContainerTermination::StartFailed(NOT_EXECUTABLE.into(), why)
+            }
+        }
+    }
+}
+
+fn read_exit_status(status_pipe: &mut PipeReader) -> io::Result<ProcessExit> {
+    let mut bytes = [0; 2];
+    status_pipe.read_exact(&mut bytes)?;
+    Ok(ProcessExit::from_bytes(bytes))
+}
+
+impl ContainerTermination {
+    /// Returns true if the command exited with code 0.
+    pub(super) fn is_success(&self) -> bool {
+        *self == Self::Terminated(ProcessExit::Exited(0))
+    }
+
+    /// Returns the exit code that a shell would report.
+    pub(super) fn code(&self) -> i32 {
+        match self {
+            Self::SpawnFailed(_) => NOT_EXECUTABLE.into(),
+            Self::StartFailed(code, _) => *code,
+            Self::Terminated(status) => status.code(),
+        }
+    }
+
+    /// Returns the error message if the process failed to start.
+    pub(super) fn start_error(&self) -> Option<&str> {
+        match self {
+            Self::SpawnFailed(why) | Self::StartFailed(_, why) => Some(why),
+            Self::Terminated(_) => None,
+        }
+    }
+
+    /// Returns the cause for a run that finished with this container.
+    pub(super) fn cause(&self, out_of_memory: bool) -> ExitCause {
+        match self {
+            Self::SpawnFailed(message) => ExitCause::NotPrepared {
+                message: message.clone(),
+            },
+            Self::StartFailed(code, message) => ExitCause::NotLaunched {
+                code: *code,
+                message: message.clone(),
+            },
+            &Self::Terminated(ProcessExit::Signaled(signal)) => ExitCause::Signaled {
+                signal,
+                out_of_memory,
+            },
+            &Self::Terminated(ProcessExit::Exited(code)) => ExitCause::Exited {
+                code,
+                out_of_memory: out_of_memory && code != 0,
+            },
+        }
+    }
+
+    /// Turns exit code 127 into a start error if the script file shows the actual cause.
+    pub(super) fn explained(self, plan: &ProcessPlan) -> Self {
+        if self != Self::Terminated(ProcessExit::Exited(NOT_FOUND.into())) {
+            return self;
+        }
+        match program::diagnose_not_found(plan) {
+            Some(message) => Self::StartFailed(NOT_FOUND.into(), message),
+            None => self,
+        }
+    }
+}

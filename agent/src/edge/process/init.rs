@@ -1,0 +1,50 @@
+//! A minimal init (PID 1) for a container's PID namespace: forwards signals to the command, reaps
+//! orphans, and exits with the command.
+//!
+//! Otherwise the command would be PID 1, for which the kernel ignores signals that have no handler.
+//! SIGTERM would then not stop a shell.
+
+use std::io::{self, PipeWriter, Write};
+use std::process::ExitCode;
+
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
+
+use super::exit_status::ProcessExit;
+use crate::edge::kernel::signals::SignalRelay;
+
+/// Waits for the command and writes its exit status to `status_pipe`. When this process exits, the
+/// kernel kills the rest of the namespace.
+pub(super) fn run_init(command: Pid, status_pipe: Option<PipeWriter>) -> ExitCode {
+    let Ok(status) = until_end(command) else {
+        return ExitCode::FAILURE;
+    };
+    if let Some(mut status_pipe) = status_pipe {
+        let _nobody_listens = status_pipe.write_all(&status.to_bytes());
+    }
+    ExitCode::from(status.exit_code())
+}
+
+fn until_end(command: Pid) -> io::Result<ProcessExit> {
+    let signals = SignalRelay::take()?;
+    loop {
+        if let Some(status) = reap(command)? {
+            return Ok(status);
+        }
+        if let Some(signal) = signals.next()?.and_then(Signal::from_named_raw) {
+            let _has_ended = kill_process(command, signal);
+        }
+    }
+}
+
+/// Reaps all exited children. Returns the command's exit status if it is one of them.
+pub(super) fn reap(command: Pid) -> io::Result<Option<ProcessExit>> {
+    loop {
+        match wait(WaitOptions::NOHANG) {
+            Ok(Some((ended, status))) if ended == command => return Ok(Some(status.into())),
+            Ok(Some(_)) | Err(Errno::INTR) => {}
+            Ok(None) => return Ok(None),
+            Err(e) => return Err(e.into()),
+        }
+    }
+}

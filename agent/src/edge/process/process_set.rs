@@ -1,0 +1,447 @@
+//! Runs the containers of one run inside the supervisor, from the first start to the last exit. The
+//! decisions come from a state machine in `crate::task`.
+
+mod hooks;
+
+use std::fs::{self, File};
+use std::io;
+use std::mem;
+use std::os::fd::AsFd;
+use std::process::ExitCode;
+use std::rc::Rc;
+use std::time::Duration;
+
+use rustix::io::{Errno, ioctl_fionbio};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process_group, wait};
+
+use self::hooks::HookProcess;
+use super::container::{ContainerProcess, ContainerTermination, HookKind, SupervisedContainer};
+use super::exit_status::ProcessExit;
+use super::launch::LaunchStage;
+use super::steps::UserNamespace;
+use super::supervise::log_error;
+use super::{kill, plain, steps};
+use crate::edge::files::output::pump::LogPump;
+use crate::edge::files::run::{RunClaim, RunDir};
+use crate::edge::files::segments::LogSegments;
+use crate::edge::kernel::clock;
+use crate::edge::kernel::fork::{ParentProcess, SingleThreaded};
+use crate::edge::kernel::procs::{self, ProcStat};
+use crate::edge::kernel::signals::{SupervisorSignal, SupervisorSignals};
+use crate::task::{IsolationStep, ProcessAction, ProcessSet, RunSpec, Started};
+
+/// On a host or service shutdown, every process gets SIGTERM, normally including the command. After
+/// this delay the supervisor signals the command itself.
+const SHUTDOWN_SIGNAL_DELAY_MS: u64 = 1_000;
+
+/// The processes of one run, as managed by its supervisor.
+#[derive(Debug)]
+pub(super) struct SupervisedRun<'a> {
+    dir: &'a RunDir,
+    spec: &'a RunSpec,
+    single_threaded: SingleThreaded,
+    me: Rc<ParentProcess>,
+    users: Option<Rc<UserNamespace>>,
+    signals: SupervisorSignals,
+    pub(super) pump: LogPump,
+    pub(super) lifecycle: ProcessSet,
+    pub(super) containers: Vec<SupervisedContainer>,
+    /// False for a plain command, which has no per-process records and is signalled directly by the
+    /// agent.
+    pub(super) is_planned: bool,
+    /// The content of the run's `pid` file, once written.
+    pub(super) started: Option<Started>,
+    /// Whether the host or the agent's service is shutting down.
+    pub(super) is_stopped: bool,
+    /// When to send the stop signal to the processes after a shutdown began.
+    stop_at_ms: Option<u64>,
+    /// Hooks that are due to run.
+    hooks: Vec<(usize, HookKind)>,
+    /// The run's OOM kill count at the previous process exit.
+    oom_kills: u64,
+}
+
+/// The role of a forked child of the supervisor.
+#[derive(Debug)]
+pub(super) enum ForkedChild {
+    /// A container's process.
+    Command(Box<LaunchStage>),
+    /// A lifecycle hook.
+    Hook(Box<HookProcess>),
+}
+
+impl ForkedChild {
+    /// Runs the child. Returns when it has finished or failed to exec.
+    pub(super) fn run(self) -> ExitCode {
+        let done = match self {
+            Self::Command(stage) => return stage.run(),
+            Self::Hook(hook) => hook.run(),
+        };
+        done.unwrap_or_else(|error| {
+            log_error(&format!("lifecycle hook failed: {error}"));
+            ExitCode::FAILURE
+        })
+    }
+}
+
+impl<'a> SupervisedRun<'a> {
+    /// Opens the logs of all processes of a run, without starting any.
+    pub(super) fn new(
+        dir: &'a RunDir,
+        spec: &'a RunSpec,
+        single_threaded: SingleThreaded,
+        signals: SupervisorSignals,
+    ) -> io::Result<Self> {
+        let planned = dir.plans()?;
+        let is_planned = planned.is_some();
+        let mut plans = match planned {
+            Some(plans) => plans,
+            None => vec![plain::plan(spec)?],
+        };
+        if is_planned {
+            dir.ensure_process_dir()?;
+        }
+        let mut pump = LogPump::default();
+        for plan in &plans {
+            let outputs = LogSegments::of_process(&spec.sandbox, dir.path(), &plan.name);
+            pump.open(outputs, spec.log_rotation)?;
+        }
+        // Do this before leaving the host's network namespace, where runs reserve their ID ranges
+        // with abstract sockets.
+        let has_users = plans
+            .iter()
+            .any(|plan| plan.steps.contains(&IsolationStep::Users));
+        let users = has_users
+            .then(|| UserNamespace::new(single_threaded))
+            .transpose();
+        let users = users.map_err(|e| {
+            io::Error::new(e.kind(), format!("cannot create a user namespace: {e}"))
+        })?;
+        steps::share(&mut plans)?;
+        let lifecycle = ProcessSet::new(&plans, spec.grace_ms);
+        Ok(Self {
+            dir,
+            spec,
+            single_threaded,
+            me: Rc::new(ParentProcess::current()?),
+            users: users.map(Rc::new),
+            signals,
+            pump,
+            lifecycle,
+            containers: plans.into_iter().map(SupervisedContainer::new).collect(),
+            is_planned,
+            started: None,
+            is_stopped: false,
+            stop_at_ms: None,
+            hooks: Vec::new(),
+            oom_kills: 0,
+        })
+    }
+
+    /// Runs until the run has finished. In a forked child it returns the child's role immediately,
+    /// so that unwinding closes the supervisor's file descriptors there.
+    pub(super) fn run(&mut self) -> io::Result<Option<ForkedChild>> {
+        loop {
+            let orders = self.lifecycle.actions(clock::now_ms());
+            if self.lifecycle.is_over() {
+                return Ok(None);
+            }
+            for order in &orders {
+                if let Some(child) = self.execute(*order) {
+                    return Ok(Some(child));
+                }
+            }
+            while let Some((index, hook)) = self.hooks.pop() {
+                if let Some(child) = self.start_hook(index, hook) {
+                    return Ok(Some(child));
+                }
+            }
+            if orders.is_empty() {
+                self.wait()?;
+            }
+        }
+    }
+
+    fn execute(&mut self, order: ProcessAction) -> Option<ForkedChild> {
+        match order {
+            ProcessAction::Start(index) => match self.start(index) {
+                Ok(stage) => return stage.map(|stage| ForkedChild::Command(Box::new(stage))),
+                Err(e) => {
+                    let message = format!("the supervisor cannot start a process: {e}");
+                    self.record_termination(index, ContainerTermination::SpawnFailed(message));
+                }
+            },
+            ProcessAction::Terminate(index) => self.request_stop(index),
+            ProcessAction::Kill(index) => self.containers[index].kill(),
+        }
+        None
+    }
+
+    /// Forks a container's process. In the child, nothing may fail before this function returns.
+    fn start(&mut self, index: usize) -> io::Result<Option<LaunchStage>> {
+        let container = &mut self.containers[index];
+        let (failure, failure_writer) = io::pipe()?;
+        ioctl_fionbio(&failure, true)?;
+        let has_pid_namespace = container.plan.own_pids;
+        let (status_reader, status_pipe) = if has_pid_namespace {
+            let (status_reader, status_pipe) = io::pipe()?;
+            (Some(status_reader), Some(status_pipe))
+        } else {
+            (None, None)
+        };
+        let outputs = self.pump.write_ends(index)?;
+        let started_us = clock::now_us();
+        let forked = if has_pid_namespace {
+            self.single_threaded.fork_in_pid_namespace()?
+        } else {
+            self.single_threaded.fork()?
+        };
+        let Some(pid) = forked else {
+            return Ok(Some(LaunchStage {
+                input: self.dir.stdin_fifo(&container.plan.name),
+                plan: container.plan.clone(),
+                single_threaded: self.single_threaded,
+                parent: Rc::clone(&self.me),
+                users: self.users.clone(),
+                outputs,
+                failure: failure_writer,
+                status_pipe,
+            }));
+        };
+        container.process = Some(ContainerProcess {
+            pid,
+            started_us,
+            failure: Some(failure),
+            message: Vec::new(),
+            status_pipe: status_reader,
+            hook: None,
+            start_error: None,
+        });
+        Ok(None)
+    }
+
+    /// Waits for the next event and handles it.
+    fn wait(&mut self) -> io::Result<()> {
+        let now_ms = clock::now_ms();
+        let wake_ms = [self.lifecycle.wake_ms(), self.stop_at_ms];
+        let wake_ms = wake_ms.into_iter().flatten().min();
+        let within = wake_ms.map(|at_ms| Duration::from_millis(at_ms.saturating_sub(now_ms)));
+        let processes = self
+            .containers
+            .iter()
+            .filter_map(|one| one.process.as_ref());
+        let failures = processes.filter_map(|process| process.failure.as_ref());
+        let others = failures.map(AsFd::as_fd).chain([self.signals.as_fd()]);
+        self.pump.wait(&others.collect::<Vec<_>>(), within);
+        for index in 0..self.containers.len() {
+            self.check_launch(index);
+        }
+        if self.handle_signals()? {
+            self.reap()?;
+        }
+        if self
+            .stop_at_ms
+            .is_some_and(|at_ms| at_ms <= clock::now_ms())
+        {
+            self.stop_at_ms = None;
+            self.stop_all();
+        }
+        Ok(())
+    }
+
+    /// Checks whether a process has executed its command or reported a launch error.
+    fn check_launch(&mut self, index: usize) {
+        let Some(process) = &mut self.containers[index].process else {
+            return;
+        };
+        if !process.poll_launch() {
+            return;
+        }
+        if process.message.is_empty() {
+            if let Err(e) = self.on_started(index) {
+                // Without a record, the agent could not find the command to stop it.
+                let container = &mut self.containers[index];
+                container.kill();
+                if let Some(process) = &mut container.process {
+                    let message = format!("cannot record the command's start: {e}");
+                    process.start_error = Some(message);
+                }
+            }
+        } else {
+            process.start_error = Some(String::from_utf8_lossy(&process.message).into_owned());
+        }
+    }
+
+    fn on_started(&mut self, index: usize) -> io::Result<()> {
+        let container = &mut self.containers[index];
+        let Some(process) = &container.process else {
+            return Ok(());
+        };
+        let (mine, at_us) = (process.pid.as_raw_nonzero().get(), process.started_us);
+        let child = if container.plan.own_pids {
+            procs::first_child(mine)
+        } else {
+            None
+        };
+        // A command that has already exited may be gone. Its init process is still visible, because
+        // it has not been reaped.
+        let command = child.and_then(|pid| procs::stat(pid).ok());
+        let command = command.map_or_else(|| procs::stat(mine), Ok)?;
+        container.progress.running = Some((command.pid, command.ticks));
+        container.progress.started_us = Some(at_us);
+        container.progress.refused = None;
+        if self.is_planned {
+            container.progress.restarts += u32::from(container.end.is_some());
+            self.dir
+                .write_progress(&container.plan.name, &container.progress)?;
+        }
+        if self.is_planned {
+            self.record_supervisor_pid(at_us)?;
+        } else {
+            let ProcStat { pid, ticks, .. } = command;
+            self.record_start(Started { pid, ticks, at_us })?;
+        }
+        self.lifecycle.on_started(index);
+        if self.containers[index].plan.hooks.started.is_some() {
+            self.hooks.push((index, HookKind::PostStart));
+        }
+        Ok(())
+    }
+
+    /// Records the supervisor as the process to signal in order to stop the run.
+    fn record_supervisor_pid(&mut self, at_us: i64) -> io::Result<()> {
+        if self.started.is_some() {
+            return Ok(());
+        }
+        let RunClaim { pid, ticks, .. } = RunClaim::for_current_process(false)?;
+        self.record_start(Started { pid, ticks, at_us })
+    }
+
+    /// Records the run's start, and notifies a waiting agent by closing stdout.
+    fn record_start(&mut self, started: Started) -> io::Result<()> {
+        self.dir.write_pid(&started)?;
+        rustix::stdio::dup2_stdout(File::options().write(true).open("/dev/null")?)?;
+        self.started = Some(started);
+        Ok(())
+    }
+
+    /// Handles all pending signals. Returns true if a child has exited.
+    pub(super) fn handle_signals(&mut self) -> io::Result<bool> {
+        let mut has_ended = false;
+        while let Some(call) = self.signals.read()? {
+            match call {
+                SupervisorSignal::Child => has_ended = true,
+                SupervisorSignal::Stop => self.on_stop_signal(),
+            }
+        }
+        Ok(has_ended)
+    }
+
+    /// Handles a stop signal. The agent writes a kill record before it signals, so a signal without
+    /// one means a shutdown.
+    fn on_stop_signal(&mut self) {
+        if self.is_planned
+            && let Ok(Some(kill)) = self.dir.killing()
+        {
+            self.lifecycle.stop(kill.deadline_ms);
+        } else if !self.is_stopped {
+            self.is_stopped = true;
+            self.stop_at_ms = Some(clock::now_ms() + SHUTDOWN_SIGNAL_DELAY_MS);
+        }
+    }
+
+    fn stop_all(&mut self) {
+        if self.is_planned {
+            self.lifecycle.stop_gracefully(clock::now_ms());
+        } else if let Some(started) = &self.started {
+            kill::terminate(started, self.spec);
+        }
+    }
+
+    /// Reaps all exited children.
+    fn reap(&mut self) -> io::Result<()> {
+        loop {
+            match wait(WaitOptions::NOHANG) {
+                Ok(Some((pid, status))) => self.on_child_exit(pid, status.into()),
+                Err(Errno::INTR) => {}
+                // There may be no child between two restarts.
+                Ok(None) | Err(Errno::CHILD) => return Ok(()),
+                Err(e) => return Err(e.into()),
+            }
+        }
+    }
+
+    fn on_child_exit(&mut self, pid: Pid, status: ProcessExit) {
+        for index in 0..self.containers.len() {
+            let Some(process) = &mut self.containers[index].process else {
+                continue;
+            };
+            if let Some((_, hook)) = process.hook.take_if(|hook| hook.0 == pid) {
+                return self.on_hook_exit(index, hook, Ok(status));
+            }
+            if process.pid == pid {
+                return self.on_container_exit(index, status);
+            }
+        }
+    }
+
+    fn on_container_exit(&mut self, index: usize, status: ProcessExit) {
+        // It may have reported a launch error just before exiting.
+        self.check_launch(index);
+        let container = &mut self.containers[index];
+        let Some(mut process) = container.process.take() else {
+            return;
+        };
+        if let Some((hook, _)) = process.hook {
+            kill::kill_all(&[hook.as_raw_nonzero().get()]);
+        }
+        if self.is_planned && !container.plan.own_pids {
+            // Leftover processes could hold a port that the next instance needs. A PID namespace is
+            // cleaned up by the kernel.
+            let _nothing_left = kill_process_group(process.pid, Signal::KILL);
+        }
+        let ending = process.termination(status);
+        let ending = if !self.is_planned {
+            ending.explained(&container.plan)
+        } else if fs::remove_file(self.dir.fault_marker(&container.plan.name)).is_ok()
+            && ending.is_success()
+        {
+            ContainerTermination::Terminated(ProcessExit::Signaled(container.plan.stop_signal))
+        } else {
+            ending
+        };
+        self.record_termination(index, ending);
+    }
+
+    /// Records a container's termination and passes it to the state machine.
+    fn record_termination(&mut self, index: usize, ending: ContainerTermination) {
+        let container = &mut self.containers[index];
+        container.progress.running = None;
+        container.progress.ended = Some((ending.code(), clock::now_us()));
+        container.progress.refused = ending.start_error().map(str::to_owned);
+        if self.is_planned {
+            // The cgroups are shared by the whole run, so only new OOM kills belong to this exit.
+            let oom_kills = container.oom_kills();
+            let has_new_kills = mem::replace(&mut self.oom_kills, oom_kills) < oom_kills;
+            let is_oom = has_new_kills && container.is_out_of_memory();
+            container.progress.out_of_memory = !ending.is_success() && is_oom;
+            let written = self
+                .dir
+                .write_progress(&container.plan.name, &container.progress);
+            if let Err(error) = written {
+                log_error(&format!("cannot record a process's exit: {error}"));
+            }
+        }
+        self.lifecycle
+            .on_exited(index, ending.is_success(), clock::now_ms());
+        container.end = Some(ending);
+        // A run whose process failed to launch and is waiting to retry must be stoppable in the
+        // meantime.
+        if self.is_planned
+            && self.lifecycle.wake_ms().is_some()
+            && let Err(error) = self.record_supervisor_pid(clock::now_us())
+        {
+            log_error(&format!("cannot record the supervisor's PID: {error}"));
+        }
+    }
+}

@@ -1,0 +1,437 @@
+//! The agent's top level: recovers runs, connects to the servers, and runs the main loop until
+//! shutdown.
+
+mod effects;
+mod enrol;
+mod main_loop;
+mod setup;
+mod slots;
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use client::{JoinError, SharedServerList};
+use futures::FutureExt;
+use manifests::resources::Resources;
+use tokio::net::TcpListener;
+use tokio::sync::mpsc;
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio_util::sync::CancellationToken;
+use tracing::info;
+
+use effects::EffectRunner;
+use enrol::Enrolment;
+use main_loop::run_main_loop;
+
+use super::executor::{self, ExecutorEndpoint, ExecutorServer, ExecutorStreams};
+use super::files::data_dir::AgentDataDir;
+use super::gpu;
+use super::http;
+use super::http::metrics::{self, AgentMetricsState};
+use super::kernel::{clock, host};
+use super::probe;
+use super::process::cgroup::Cgroups;
+use super::process::recover;
+use super::streaming;
+use super::sync::disk_space::DiskMonitor;
+use super::sync::inventory::{InventoryUploader, RunListQuery};
+use super::sync::register::AgentRegistration;
+use super::sync::tls::AgentTlsConfigs;
+use super::sync::tunnels::TunnelDialer;
+use super::sync::watch::TaskSubscribers;
+use super::sync::{heartbeat, report, shutdown_notice, watch};
+use super::volume::{self, LazyClient};
+use crate::detect;
+use crate::disk_space::DiskThreshold;
+use crate::options::{Options, advertised};
+use crate::task::{Event, RunState, StatusReport, TaskManager, TaskManagerSettings};
+
+/// An error that prevents an agent from starting.
+#[derive(Debug, thiserror::Error)]
+pub enum AgentStartError {
+    /// An option is invalid.
+    #[error("{0}")]
+    Option(String),
+    /// The data directory cannot be used.
+    #[error("cannot use the data directory {}", path.display())]
+    Home {
+        /// The data directory.
+        path: PathBuf,
+        /// The underlying I/O error.
+        source: io::Error,
+    },
+    /// Another agent has locked the data directory.
+    #[error("another agent is running with the data directory {}", path.display())]
+    Locked {
+        /// The data directory.
+        path: PathBuf,
+    },
+    /// A listening socket cannot be bound.
+    #[error("cannot listen on {address}")]
+    Listen {
+        /// The address to bind.
+        address: SocketAddr,
+        /// The underlying I/O error.
+        source: io::Error,
+    },
+}
+
+/// An error that stops a running agent.
+#[derive(Debug, thiserror::Error)]
+pub enum AgentRunError {
+    /// The agent has neither a certificate nor a join token.
+    #[error("this agent has not joined yet: start it with a join token")]
+    NoToken,
+    /// Joining the cluster failed.
+    #[error("cannot join the cluster")]
+    Join(#[source] JoinError),
+    /// The agent's key or certificate is unusable.
+    #[error("cannot use the key and certificates in {}", path.display())]
+    Identity {
+        /// The directory that contains them.
+        path: PathBuf,
+        /// The underlying error.
+        source: io::Error,
+    },
+    /// TLS cannot be set up.
+    #[error("cannot set up TLS")]
+    Tls(#[from] rustls::Error),
+    /// The runs on disk cannot be recovered.
+    #[error("cannot recover the runs on disk")]
+    Recover(#[source] io::Error),
+    /// A background task of the agent exited unexpectedly.
+    #[error("an agent component exited unexpectedly: {0}")]
+    Component(String),
+}
+
+/// An initialized agent that is ready to run.
+#[derive(Debug)]
+pub struct Service {
+    options: Options,
+    home: Arc<AgentDataDir>,
+    endpoint: ExecutorEndpoint,
+    listener: TcpListener,
+    address: String,
+    resources: Resources,
+}
+
+/// Information about a running agent, for the program that started it.
+#[derive(Clone, Debug)]
+pub struct Handle {
+    bound: SocketAddr,
+    address: String,
+    resources: Resources,
+}
+
+impl Handle {
+    /// Returns the address that the HTTPS endpoint is bound to.
+    #[must_use]
+    pub const fn bound(&self) -> SocketAddr {
+        self.bound
+    }
+
+    /// Returns the `host:port` that is advertised to the servers.
+    #[must_use]
+    pub fn address(&self) -> &str {
+        &self.address
+    }
+
+    /// Returns the resources that the agent offers.
+    #[must_use]
+    pub const fn resources(&self) -> &Resources {
+        &self.resources
+    }
+}
+
+/// Capacity of the event queue. A full queue applies backpressure to the watch and the runs; no
+/// event is dropped.
+const EVENTS_MAX: usize = 1_024;
+
+impl Service {
+    /// Locks the data directory and binds the listening address.
+    ///
+    /// # Errors
+    /// Either is unavailable, or an option is invalid.
+    pub async fn start(options: Options) -> Result<(Self, Handle), AgentStartError> {
+        check(&options)?;
+        host::raise_nofile_limit();
+        let path = options.data_dir.clone();
+        let home = AgentDataDir::open(&path).map_err(|source| {
+            if source.kind() == io::ErrorKind::WouldBlock {
+                AgentStartError::Locked { path: path.clone() }
+            } else {
+                AgentStartError::Home {
+                    path: path.clone(),
+                    source,
+                }
+            }
+        })?;
+        let bind = |source| AgentStartError::Listen {
+            address: options.listen,
+            source,
+        };
+        let home = home.with_log_limits(options.kept);
+        let endpoint = ExecutorEndpoint::open(&home).await;
+        let endpoint = endpoint.map_err(|source| AgentStartError::Listen {
+            address: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
+            source,
+        })?;
+        let listener = TcpListener::bind(options.listen).await.map_err(bind)?;
+        let bound = listener.local_addr().map_err(bind)?;
+        let address = advertised(
+            options.advertise.as_deref(),
+            bound,
+            &host::hostname(),
+            &options.servers,
+        );
+        let (found, gpus) = (host::measure(home.root()), gpu::count(options.find_gpus));
+        let resources = detect::offered(found, gpus, options.resources.as_ref());
+        let handle = Handle {
+            bound,
+            address: address.clone(),
+            resources: resources.clone(),
+        };
+        Ok((
+            Self {
+                options,
+                home: Arc::new(home),
+                endpoint,
+                listener,
+                address,
+                resources,
+            },
+            handle,
+        ))
+    }
+
+    /// Runs until `shutdown` is cancelled. Tasks keep running afterwards, unless
+    /// `kill_tasks_on_exit` is set.
+    ///
+    /// # Errors
+    /// The cluster rejects the agent, or the runs on disk cannot be read.
+    pub async fn run(self, shutdown: CancellationToken) -> Result<(), AgentRunError> {
+        let (events, inbox) = mpsc::channel(EVENTS_MAX);
+        // One batch is in flight at a time, while the next accumulates.
+        let (batches, outbox) = mpsc::channel(1);
+        let (run_queries, query_receiver) = mpsc::channel(1);
+        let cgroups = Arc::new(self.cgroups());
+        let streams = Arc::<ExecutorStreams>::default();
+        let client = LazyClient::default();
+        let preparer = Arc::new(self.preparer(&events, &client)?);
+        let runner = EffectRunner::new(
+            self.home.clone(),
+            cgroups.clone(),
+            &self.options.supervisor,
+            events.clone(),
+            streams.clone(),
+            preparer.clone(),
+        );
+        let core = self.recover(&runner, cgroups.clone()).await?;
+        // If the agent is PID 1, its exit stops its container and all tasks with it.
+        let kill = self.options.kill_tasks_on_exit || std::process::id() == 1;
+        let mut parts = JoinSet::new();
+        let mut not_enforced = cgroups.not_enforced.clone();
+        not_enforced.extend(volume::not_enforced());
+        not_enforced.extend(host::abilities().missing());
+        let name = self.options.name.clone();
+        parts.spawn(preparer.run_maintenance().map(Ok));
+        parts.spawn(self.connect(
+            not_enforced,
+            events,
+            run_queries,
+            outbox,
+            streams,
+            client.clone(),
+        ));
+        let main_loop = run_main_loop(core, inbox, query_receiver, batches, runner, shutdown, kill);
+        let outcome = tokio::select! {
+            all_ended = main_loop => Ok(all_ended),
+            Some(ended) = parts.join_next() => match ended {
+                Ok(Ok(())) => Err(AgentRunError::Component("the server connections".to_owned())),
+                Ok(Err(error)) => Err(error),
+                Err(panic) => Err(AgentRunError::Component(panic.to_string())),
+            },
+        };
+        cgroups.close();
+        if outcome? && let Some(client) = client.get() {
+            // Stop the heartbeats first, so that none follows the shutdown notice.
+            parts.shutdown().await;
+            shutdown_notice::send(client, &name).await;
+        }
+        Ok(())
+    }
+
+    /// Recovers the runs on disk.
+    async fn recover(
+        &self,
+        runner: &EffectRunner,
+        cgroups: Arc<Cgroups>,
+    ) -> Result<TaskManager, AgentRunError> {
+        let home = self.home.clone();
+        let found = spawn_blocking(move || {
+            let found = recover::runs(&home)?;
+            recover::sweep(&home, &cgroups).map(|()| found)
+        });
+        let found = found
+            .await
+            .map_err(io::Error::other)
+            .and_then(|found| found);
+        let found = found.map_err(AgentRunError::Recover)?;
+        let mut core = TaskManager::new(TaskManagerSettings {
+            agent: self.options.name.clone(),
+            sandboxes: self.home.sandboxes(),
+            pids_max: self.options.pids_max,
+            retention_ms: self.options.retention_ms,
+            mesos: self.endpoint.surroundings(),
+        });
+        info!(runs = found.len(), "recovered the runs on disk");
+        for run in found {
+            let effects = core.adopt(&run.id, run.spec, run.evidence, clock::now_ms());
+            for note in probe::notes(&self.home.run(&run.id)).unwrap_or_default() {
+                core.handle(Event::Noted(run.id.clone(), note), clock::now_ms());
+            }
+            effects
+                .into_iter()
+                .for_each(|effect| runner.perform(effect));
+            match core.run(&run.id) {
+                Some(
+                    RunState::Launching { .. }
+                    | RunState::Running { .. }
+                    | RunState::Killing { .. },
+                ) => {
+                    runner.monitor(run.id);
+                }
+                Some(
+                    RunState::Waiting { .. }
+                    | RunState::Accepted { .. }
+                    | RunState::Held
+                    | RunState::Fetching { .. }
+                    | RunState::Settling { .. }
+                    | RunState::Ended { .. }
+                    | RunState::Reported { .. },
+                )
+                | None => {}
+            }
+        }
+        Ok(core)
+    }
+
+    fn enrolment(&self, servers: &SharedServerList) -> Enrolment {
+        Enrolment {
+            home: self.home.clone(),
+            token: self.options.token.clone(),
+            name: self.options.name.clone(),
+            address: self.address.clone(),
+            servers: servers.clone(),
+        }
+    }
+
+    /// Joins the cluster, then runs all components that need the servers, forever.
+    async fn connect(
+        self,
+        not_enforced: Vec<String>,
+        events: mpsc::Sender<Event>,
+        run_queries: mpsc::Sender<RunListQuery>,
+        outbox: mpsc::Receiver<Vec<StatusReport>>,
+        streams: Arc<ExecutorStreams>,
+        connected: LazyClient,
+    ) -> Result<(), AgentRunError> {
+        let mut parts = JoinSet::new();
+        let servers = SharedServerList::new(&self.options.name, &self.options.servers);
+        let enrolment = self.enrolment(&servers);
+        let place = self.agent_info().map_err(AgentRunError::Recover)?;
+        let executors = ExecutorServer::recover(self.endpoint, self.home.clone(), place, streams);
+        let executors = executors.await.map_err(AgentRunError::Recover)?;
+        let executor_events = executors.events();
+        let (executor_batches, executor_outbox) = mpsc::channel(1);
+        // Executors can reconnect to the agent without any server.
+        parts.spawn(executors.serve(executor_batches, events.clone()));
+        let identity = enrolment.ensure_identity().await?;
+        let tls_configs = AgentTlsConfigs::new(&identity)?;
+        let client = client::connect_with(tls_configs.client_config(), servers.clone());
+        let client = connected.get_or_init(|| client).clone();
+        let facts = AgentRegistration {
+            name: self.options.name.clone(),
+            attributes: self.options.attributes,
+            reserved: self.options.reserved,
+            resources: self.resources,
+            address: self.address,
+            boot_id: clock::uuid().map_err(AgentRunError::Recover)?,
+            not_enforced,
+        };
+        let every_ms = self.options.heartbeat_ms;
+        let inventory = Arc::new(InventoryUploader::open(
+            self.home.root(),
+            facts.clone(),
+            run_queries.clone(),
+        ));
+        let disk_monitor = DiskMonitor {
+            home: self.home.clone(),
+            min_free: DiskThreshold::of(self.options.keep_free_bytes),
+            events: events.clone(),
+        };
+        let metrics_state = AgentMetricsState {
+            home: self.home.clone(),
+            servers: servers.clone(),
+            run_queries,
+        };
+        let streaming_router = streaming::router(self.home.clone(), &self.options.supervisor);
+        let router = http::router(self.home)
+            .merge(metrics::router(metrics_state))
+            .merge(streaming_router);
+        let most = http::CONNECTIONS_MAX;
+        let dialer = TunnelDialer::new(
+            facts.name.clone(),
+            tls_configs.client_config(),
+            router.clone(),
+            most,
+        );
+        parts.spawn(http::serve(
+            self.listener,
+            tls_configs.server_config(),
+            router,
+        ));
+        let (ca_sender, ca_receiver) = tokio::sync::watch::channel(String::new());
+        parts.spawn(enrolment.run_renewal(identity, client.clone(), tls_configs, ca_receiver));
+        parts.spawn(dialer.run(servers.clone()));
+        parts.spawn(disk_monitor.run(client.clone(), facts.name.clone()));
+        let (caller, uploader) = (client.clone(), inventory.clone());
+        let beats = heartbeat::beat(caller, facts, servers, uploader, ca_sender, every_ms);
+        parts.spawn(beats);
+        let subscribers = TaskSubscribers {
+            runs: events.clone(),
+            executors: executor_events.clone(),
+        };
+        let name = self.options.name;
+        parts.spawn(watch::follow(client.clone(), name, subscribers, inventory));
+        parts.spawn(executor::write(
+            client.clone(),
+            executor_outbox,
+            executor_events,
+        ));
+        parts.spawn(report::report(client, outbox, events));
+        match parts.join_next().await {
+            Some(Err(panic)) => Err(AgentRunError::Component(panic.to_string())),
+            Some(Ok(())) | None => Ok(()),
+        }
+    }
+}
+
+fn check(options: &Options) -> Result<(), AgentStartError> {
+    let wrong = |text: &str| Err(AgentStartError::Option(text.to_owned()));
+    let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-' || b == b'.';
+    if options.name.is_empty() || options.name.len() > 253 || !options.name.bytes().all(plain) {
+        return wrong(
+            "an agent's name must be a DNS name: lower-case letters, digits, '-' and '.'",
+        );
+    }
+    if options.supervisor.is_empty() {
+        return wrong("no supervisor executable is configured");
+    }
+    if options.servers.is_empty() {
+        return wrong("no server is configured; specify at least one as https://host:port");
+    }
+    Ok(())
+}

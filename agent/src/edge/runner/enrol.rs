@@ -1,0 +1,287 @@
+//! Obtains the agent's certificate by joining the cluster, and renews it before expiry and on CA
+//! rotation.
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use client::{Backoff, SharedServerList, chain, random_u64};
+use http::{Request, header};
+use log_throttle::LogThrottle;
+use manifests::token::{JoinRole, JoinToken};
+use manifests::wire::{JoinRequest, JoinResponse};
+use tokio::sync::watch;
+use tokio::time::sleep;
+use tower::BoxError;
+use tracing::{debug, info, warn};
+
+use super::AgentRunError;
+use crate::edge::files::data_dir::AgentDataDir;
+use crate::edge::kernel::clock;
+use crate::edge::sync::identity::{self, AgentIdentity};
+use crate::edge::sync::tls::AgentTlsConfigs;
+
+/// Maximum backoff between join attempts.
+const BACKOFF_MAX_MS: u64 = 5_000;
+
+/// Timeout of one join request.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Maximum jitter of renewals after a CA rotation, so that agents do not all renew at once.
+const RENEWAL_JITTER_MS: u64 = 55_000;
+
+/// Minimum delay of those renewals. The first stage of a rotation takes a few seconds and issues no
+/// new certificates.
+const RENEWAL_DELAY_MS: u64 = 5_000;
+
+/// The settings needed to obtain a certificate.
+#[derive(Debug)]
+pub(super) struct Enrolment {
+    pub(super) home: Arc<AgentDataDir>,
+    pub(super) token: Option<String>,
+    pub(super) name: String,
+    pub(super) address: String,
+    pub(super) servers: SharedServerList,
+}
+
+impl Enrolment {
+    /// Loads the identity from disk, or joins the cluster on the first start. A certificate that is
+    /// about to expire is renewed later, in the background.
+    pub(super) async fn ensure_identity(&self) -> Result<AgentIdentity, AgentRunError> {
+        let present = self.load()?;
+        let now_s = clock::now_us() / 1_000_000;
+        let problem = present
+            .as_ref()
+            .and_then(|present| present.clock_problem(now_s));
+        if let Some(problem) = &problem {
+            warn!("{problem}; with a join token the agent gets a new one");
+        }
+        match (present, &self.token) {
+            (Some(identity), _) if problem.is_none() => return Ok(identity),
+            (Some(identity), None) => return Ok(identity),
+            (None, None) => return Err(AgentRunError::NoToken),
+            // No server accepts a certificate that is not currently valid, so nothing is lost by
+            // blocking on a new one.
+            (Some(identity), Some(token)) => match self.join(token).await {
+                Ok(()) => {}
+                Err(error) if identity.expires_s > now_s => {
+                    warn!(error = %chain(&error), "cannot renew the certificate yet");
+                    return Ok(identity);
+                }
+                Err(error) => return Err(error),
+            },
+            (None, Some(token)) => self.join(token).await?,
+        }
+        self.load_stored()
+    }
+
+    /// Runs forever: renews the certificate in the last third of its lifetime and after a CA
+    /// rotation. A new certificate applies from the next connection. `ca_version` carries the
+    /// servers' current CA fingerprint.
+    pub(super) async fn run_renewal(
+        self,
+        mut identity: AgentIdentity,
+        client: kube::Client,
+        tls_configs: AgentTlsConfigs,
+        mut ca_version: watch::Receiver<String>,
+    ) {
+        match self.rejoin(&identity, &client, &tls_configs).await {
+            Ok(Some(renewed)) => identity = renewed,
+            Ok(None) => {}
+            Err(error) => warn!(
+                error = %chain(&error),
+                "the servers accept neither this agent's certificate nor its join token: restart the agent with a fresh join token (`stoa token create`); it rejoins under its name and keeps its running tasks"
+            ),
+        }
+        let mut trouble = LogThrottle::new();
+        loop {
+            let now_s = clock::now_us() / 1_000_000;
+            let is_outdated = identity.is_outdated(&ca_version.borrow_and_update());
+            if identity.needs_renewal(now_s) || is_outdated {
+                match self.renew(&client, &tls_configs).await {
+                    Ok(renewed) => {
+                        identity = renewed;
+                        // The servers count the agent as renewed from its first request with the
+                        // new certificate. A heartbeat would also do.
+                        is_accepted(&client).await;
+                        trouble.clear(Instant::now());
+                        let days = (identity.expires_s - now_s) / 86_400;
+                        info!(days, "renewed the agent's certificate");
+                    }
+                    Err(error) if trouble.observe((), Instant::now()).is_some() => {
+                        let days = (identity.expires_s - now_s) / 86_400;
+                        let error = chain(&*error);
+                        warn!(
+                            days,
+                            error, "the certificate is due for renewal but cannot be renewed yet"
+                        );
+                    }
+                    Err(error) => {
+                        debug!(error = %chain(&*error), "cannot renew the certificate yet")
+                    }
+                }
+            }
+            let spread = Duration::from_millis(RENEWAL_DELAY_MS + random_u64() % RENEWAL_JITTER_MS);
+            // A rotation waits for this agent, so a failed renewal is retried soon.
+            let interval = match identity.is_outdated(&ca_version.borrow()) {
+                true => spread,
+                false => identity.check_interval(),
+            };
+            tokio::select! {
+                () = sleep(interval) => {}
+                Ok(()) = ca_version.changed() => sleep(spread).await,
+            }
+        }
+    }
+
+    /// Rejoins with the same key and name if the servers reject the certificate and the token names
+    /// a different CA than its issuer. Returns `None` if that is unnecessary or there is no such
+    /// token. Waits for a server.
+    async fn rejoin(
+        &self,
+        identity: &AgentIdentity,
+        client: &kube::Client,
+        tls_configs: &AgentTlsConfigs,
+    ) -> Result<Option<AgentIdentity>, AgentRunError> {
+        let is_of_another_ca = |token: &&str| {
+            let token = JoinToken::parse(token);
+            !identity.issuer.is_empty() && token.is_ok_and(|token| token.ca_hash != identity.issuer)
+        };
+        let Some(token) = self.token.as_deref().filter(is_of_another_ca) else {
+            return Ok(None);
+        };
+        let mut backoff = Backoff::doubling(100, BACKOFF_MAX_MS);
+        // Try the certificate first, since it may be the token that is outdated, left over in a
+        // unit file.
+        while !is_accepted(client).await {
+            match self.join_once(token).await {
+                Ok(()) => {
+                    let renewed = self.load_stored()?;
+                    tls_configs.reload(&renewed)?;
+                    info!(
+                        "rejoined under the same name with a certificate of the new CA; running tasks are kept"
+                    );
+                    return Ok(Some(renewed));
+                }
+                Err(AgentRunError::Join(error)) if error.is_transient() => backoff.sleep().await,
+                // The server had only just started, and now accepts the certificate.
+                Err(_) if is_accepted(client).await => break,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Renews by authenticating with the current certificate. Falls back to the join token, which
+    /// servers of the previous release require.
+    async fn renew(
+        &self,
+        client: &kube::Client,
+        tls_configs: &AgentTlsConfigs,
+    ) -> Result<AgentIdentity, BoxError> {
+        match request_certificate(client, &self.request()?).await {
+            Ok(issued) => identity::store(&self.home.pki(), &issued)?,
+            Err(error) => {
+                let Some(token) = &self.token else {
+                    return Err(error.into());
+                };
+                debug!(error = %chain(&error), "renewal with the current certificate failed; trying the join token");
+                self.join_once(token).await?;
+            }
+        }
+        let renewed = self.load_stored()?;
+        tls_configs.reload(&renewed)?;
+        Ok(renewed)
+    }
+
+    /// Joins as soon as a server responds, since an agent may start before its cluster.
+    async fn join(&self, token: &str) -> Result<(), AgentRunError> {
+        let mut backoff = Backoff::doubling(100, BACKOFF_MAX_MS);
+        let mut trouble = LogThrottle::new();
+        loop {
+            match self.join_once(token).await {
+                Err(AgentRunError::Join(error)) if error.is_transient() => {
+                    if trouble.observe((), Instant::now()).is_some() {
+                        let servers = self.servers.failure_summary();
+                        info!(servers, error = %chain(&error), "cannot join yet; retrying");
+                    }
+                    backoff.sleep().await;
+                }
+                other => return other,
+            }
+        }
+    }
+
+    async fn join_once(&self, token: &str) -> Result<(), AgentRunError> {
+        let request = self.request()?;
+        let server = self.servers.in_use();
+        match client::join(&server.url, token, &request, JOIN_TIMEOUT).await {
+            Ok(issued) => {
+                self.servers.record_success(&server);
+                self.servers.learn(&issued.servers);
+                let stored = identity::store(&self.home.pki(), &issued);
+                stored.map_err(|source| self.identity_error(source))?;
+                info!(server = server.url, "joined the cluster");
+                Ok(())
+            }
+            Err(error) => {
+                self.servers.fail_over(&server, &chain(&error));
+                Err(AgentRunError::Join(error))
+            }
+        }
+    }
+
+    fn request(&self) -> Result<JoinRequest, AgentRunError> {
+        let key = identity::ensure_key(&self.home.pki());
+        let csr = key.and_then(|key| identity::request(&key));
+        Ok(JoinRequest {
+            role: JoinRole::Agent.as_str().to_owned(),
+            name: self.name.clone(),
+            csr: csr.map_err(|source| self.identity_error(source))?,
+            address: self.address.clone(),
+            peer_address: String::new(),
+        })
+    }
+
+    fn load(&self) -> Result<Option<AgentIdentity>, AgentRunError> {
+        identity::load(&self.home.pki()).map_err(|source| self.identity_error(source))
+    }
+
+    /// Loads the identity that was just stored.
+    fn load_stored(&self) -> Result<AgentIdentity, AgentRunError> {
+        let missing = || {
+            self.identity_error(io::Error::other(
+                "the certificate is missing after it was stored",
+            ))
+        };
+        self.load()?.ok_or_else(missing)
+    }
+
+    fn identity_error(&self, source: io::Error) -> AgentRunError {
+        AgentRunError::Identity {
+            path: self.home.pki(),
+            source,
+        }
+    }
+}
+
+/// Returns true if a server accepts a request made with the current certificate.
+async fn is_accepted(client: &kube::Client) -> bool {
+    let Ok(request) = Request::get("/version").body(Vec::new()) else {
+        return false;
+    };
+    client.request_text(request).await.is_ok()
+}
+
+/// Requests a new certificate, authenticated by the client's current one.
+async fn request_certificate(
+    client: &kube::Client,
+    request: &JoinRequest,
+) -> kube::Result<JoinResponse> {
+    let body = serde_json::to_vec(request).map_err(kube::Error::SerdeError)?;
+    let request = Request::post("/apis/stoa.dev/v1/join")
+        .header(header::CONTENT_TYPE, "application/json")
+        .body(body)
+        .map_err(kube::Error::HttpError)?;
+    client.request(request).await
+}

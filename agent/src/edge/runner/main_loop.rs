@@ -1,0 +1,69 @@
+//! The agent's main loop: feeds events to the task manager, executes its effects, and sends status
+//! reports in batches.
+
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+use super::effects::EffectRunner;
+use crate::edge::kernel::clock;
+use crate::edge::sync::inventory::RunListQuery;
+use crate::task::{Event, StatusReport, TaskManager};
+
+/// Maximum number of events handled before reports are collected, so that a burst shares one
+/// transaction.
+const BURST_MAX: usize = 256;
+
+/// How long a stopping agent waits for its tasks beyond their grace period.
+const STOP_MAX: Duration = Duration::from_secs(10);
+
+/// Runs until shutdown and, if `kill` is set, until the tasks have exited. Returns true if they all
+/// have and the servers were notified.
+pub(super) async fn run_main_loop(
+    mut core: TaskManager,
+    mut inbox: mpsc::Receiver<Event>,
+    mut query: mpsc::Receiver<RunListQuery>,
+    batches: mpsc::Sender<Vec<StatusReport>>,
+    runner: EffectRunner,
+    shutdown: CancellationToken,
+    kill: bool,
+) -> bool {
+    let mut stopping = None;
+    loop {
+        let mut burst = Vec::new();
+        tokio::select! {
+            count = inbox.recv_many(&mut burst, BURST_MAX) => if count == 0 { return false },
+            Some(query) = query.recv() => {
+                let known = if query.is_move { core.inventory() } else { core.known() };
+                let _gone = query.reply.send(known);
+            }
+            () = clock::until(core.wake_ms()) => burst.push(Event::Tick),
+            () = shutdown.cancelled(), if stopping.is_none() => {
+                runner.shut_down();
+                if !kill {
+                    return false;
+                }
+                stopping = Some(clock::now_ms().saturating_add(stop_max_ms()));
+                burst.push(Event::KillAll);
+            }
+            () = clock::until(stopping), if stopping.is_some() => return false,
+        }
+        for event in burst {
+            for effect in core.handle(event, clock::now_ms()) {
+                runner.perform(effect);
+            }
+        }
+        if let Some(batch) = core.take_reports(clock::now_ms()) {
+            // The channel has capacity, because only one batch is in flight at a time.
+            let _stopping = batches.send(batch).await;
+        }
+        if stopping.is_some() && !core.is_busy() {
+            return true;
+        }
+    }
+}
+
+fn stop_max_ms() -> u64 {
+    u64::try_from(STOP_MAX.as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,77 @@
+//! Host-dependent setup of the agent's components at startup.
+
+use std::io;
+
+use sha2::{Digest, Sha256};
+use tokio::sync::mpsc;
+use tracing::warn;
+
+use super::{AgentRunError, Service};
+use crate::disk_space::DiskThreshold;
+use crate::edge::kernel::clock;
+use crate::edge::prepare::{PreparerConfig, RunPreparer};
+use crate::edge::process::cgroup::{self, Cgroups};
+use crate::edge::volume::LazyClient;
+use crate::executor::LocalAgentInfo;
+use crate::network::NetworkOptions;
+use crate::task::Event;
+
+impl Service {
+    /// Creates the preparer, which provides runs with images, volumes and networks.
+    pub(super) fn preparer(
+        &self,
+        events: &mpsc::Sender<Event>,
+        client: &LazyClient,
+    ) -> Result<RunPreparer, AgentRunError> {
+        let host = self.address.rsplit_once(':').map_or("", |(host, _)| host);
+        let config = PreparerConfig {
+            min_free: DiskThreshold::of(self.options.keep_free_bytes),
+            plain_registries: self.options.plain_registries.clone(),
+            networks: NetworkOptions {
+                executors: Some(self.endpoint.port),
+                ..self.options.networks.clone()
+            },
+            address: host.trim_matches(['[', ']']).parse().ok(),
+            client: client.clone(),
+        };
+        RunPreparer::open(self.home.clone(), events.clone(), config).map_err(AgentRunError::Recover)
+    }
+
+    pub(super) fn cgroups(&self) -> Cgroups {
+        // Mount paths are not necessarily valid UTF-8.
+        let mounts = std::fs::read("/proc/self/mounts").unwrap_or_default();
+        let mounts = String::from_utf8_lossy(&mounts);
+        // Include a hash of the data directory, because agents of different clusters may share a
+        // host and a name.
+        let root = self.home.root().as_os_str().as_encoded_bytes();
+        let name = format!(
+            "{}.{}",
+            self.options.name,
+            &format!("{:x}", Sha256::digest(root))[..8]
+        );
+        let mut mounts = cgroup::mounts(&mounts);
+        for mount in &mut mounts {
+            mount.path.push(&self.options.cgroup_root);
+        }
+        let cgroups = Cgroups::open(&mounts, &name);
+        for line in &cgroups.not_enforced {
+            warn!("not enforced on this host: {line}");
+        }
+        cgroups
+    }
+
+    /// Returns the agent information that is sent to Mesos executors.
+    pub(super) fn agent_info(&self) -> io::Result<LocalAgentInfo> {
+        let host = self.address.rsplit_once(':').map_or("", |(host, _)| host);
+        Ok(LocalAgentInfo {
+            agent: self.options.name.clone(),
+            hostname: host.trim_matches(['[', ']']).to_owned(),
+            port: self.endpoint.port,
+            resources: self.resources.to_list(),
+            attributes: self.options.attributes.clone(),
+            start: clock::uuid()?,
+            started_s: clock::now_us() / 1_000_000,
+            sandboxes: self.home.sandboxes().display().to_string(),
+        })
+    }
+}

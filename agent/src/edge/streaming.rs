@@ -1,0 +1,458 @@
+//! Streaming endpoints of the agent: exec (`exec.rs`), attach (`attach.rs`) and port-forward
+//! (`forward.rs`, and `tunnel.rs` for kubectl), plus resource usage (`usage.rs`).
+//!
+//! The first three use Kubernetes' streaming protocols over a WebSocket, which the server only
+//! proxies. They therefore work with kubectl, and a slow client applies backpressure only to its
+//! own command.
+
+mod attach;
+mod exec;
+mod forward;
+mod query;
+mod spdy;
+mod terminal;
+mod tunnel;
+mod usage;
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{Path, Query, Request, State};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use bytes::Bytes;
+use client::channel::{ChannelFrame, ExecResult, PROTOCOLS};
+use client::edge::socket::{self, WebSocketReader, WebSocketWriter};
+use hyper::upgrade::OnUpgrade;
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tracing::debug;
+
+use super::files::data_dir::AgentDataDir;
+use super::files::run::RunDir;
+use super::http::container;
+use crate::task::RunId;
+use query::StreamRequest;
+
+/// Maximum concurrent streams. Each uses about 100 KB, up to seven file descriptors and one
+/// process.
+const STREAMS_MAX: usize = 1_024;
+
+/// Idle timeout of a stream, as in the kubelet.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(4 * 3_600);
+
+/// Interval between WebSocket pings, which keep proxies from closing the connection.
+const PING_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Timeout for the client's first pong. Nothing is started before it arrives.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// State shared by the streaming handlers.
+#[derive(Clone, Debug)]
+pub(crate) struct StreamingState {
+    home: Arc<AgentDataDir>,
+    /// The supervisor executable and its leading arguments.
+    supervisor: Arc<[String]>,
+    stream_slots: Arc<Semaphore>,
+    /// Serializes usage measurements, so that many clients cannot occupy the blocking threads
+    /// needed to stop tasks.
+    measuring: Arc<Mutex<()>>,
+}
+
+/// One exec, attach or port-forward session with a run.
+#[derive(Clone, Debug)]
+struct StreamingSession {
+    dir: RunDir,
+    sandbox: PathBuf,
+    supervisor: Arc<[String]>,
+    request: StreamRequest,
+    /// Whether the negotiated protocol can close a single channel.
+    supports_close: bool,
+}
+
+/// The sending half of the client's WebSocket, shared by all output streams.
+#[derive(Debug)]
+struct StreamingClient {
+    ws_writer: Mutex<WebSocketWriter>,
+    supports_close: bool,
+    /// Time of the last traffic in either direction.
+    last_activity: std::sync::Mutex<Instant>,
+}
+
+/// Returns the router for the streaming and usage endpoints.
+pub(crate) fn router(home: Arc<AgentDataDir>, supervisor: &[String]) -> Router {
+    let state = StreamingState {
+        home,
+        supervisor: supervisor.into(),
+        stream_slots: Arc::new(Semaphore::new(STREAMS_MAX)),
+        measuring: Arc::default(),
+    };
+    Router::new()
+        .route("/v1/tasks/{uid}/{attempt}/{what}", get(handle_stream))
+        .route("/v1/usage", get(usage::handle))
+        .with_state(state)
+}
+
+/// The HTTP status and message with which a streaming request is rejected.
+type StreamRejection = (StatusCode, String);
+
+async fn handle_stream(
+    State(state): State<StreamingState>,
+    Path((uid, attempt, what)): Path<(String, u32, String)>,
+    Query(pairs): Query<Vec<(String, String)>>,
+    request: Request,
+) -> Response {
+    match open(&state, (&uid, attempt, &what), &pairs, request) {
+        Ok(response) => response,
+        Err((status, message)) => (status, message + "\n").into_response(),
+    }
+}
+
+fn open(
+    state: &StreamingState,
+    (uid, attempt, what): (&str, u32, &str),
+    pairs: &[(String, String)],
+    mut request: Request,
+) -> Result<Response, StreamRejection> {
+    let wrong = |text: String| (StatusCode::BAD_REQUEST, text);
+    let id = RunId::new(uid, attempt).ok_or_else(|| wrong("invalid task uid".to_owned()))?;
+    let is_tunnel = what == "portforward" && offered(request.headers()).contains(&tunnel::PROTOCOL);
+    let stream_request = if is_tunnel {
+        StreamRequest::Tunnel
+    } else {
+        StreamRequest::read(what, pairs).map_err(wrong)?
+    };
+    let known: &[&'static str] = if is_tunnel {
+        &[tunnel::PROTOCOL]
+    } else {
+        &PROTOCOLS
+    };
+    let mut session = state.session(&id, stream_request)?;
+    let (key, protocol) = handshake(request.headers(), known).map_err(wrong)?;
+    session.supports_close = protocol == PROTOCOLS[0];
+    let upgrade = request.extensions_mut().remove::<OnUpgrade>();
+    let upgrade =
+        upgrade.ok_or_else(|| wrong("WebSocket over HTTP/2 is not supported".to_owned()))?;
+    let permit = state
+        .stream_slots
+        .clone()
+        .try_acquire_owned()
+        .map_err(|_none| {
+            let message =
+                format!("the agent has reached its limit of {STREAMS_MAX} concurrent streams");
+            (StatusCode::TOO_MANY_REQUESTS, message)
+        })?;
+    tokio::spawn(async move {
+        match upgrade.await {
+            Ok(upgraded) => {
+                let (ws_writer, ws_reader) = socket::serve(upgraded).await;
+                Box::pin(session.serve(ws_writer, ws_reader, permit)).await;
+            }
+            Err(error) => debug!(%error, "WebSocket upgrade of a streaming request failed"),
+        }
+    });
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    let accept = HeaderValue::from_str(&socket::accept(key.as_bytes()));
+    let accept = accept.map_err(|e| wrong(e.to_string()))?;
+    let headers = response.headers_mut();
+    headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
+    headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
+    headers.insert(header::SEC_WEBSOCKET_ACCEPT, accept);
+    headers.insert(
+        header::SEC_WEBSOCKET_PROTOCOL,
+        HeaderValue::from_static(protocol),
+    );
+    Ok(response)
+}
+
+/// Returns the WebSocket subprotocols that the client offers.
+fn offered(headers: &HeaderMap) -> Vec<&str> {
+    let lines = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).iter();
+    let lines = lines.filter_map(|line| line.to_str().ok());
+    lines
+        .flat_map(|line| line.split(','))
+        .map(str::trim)
+        .collect()
+}
+
+/// Returns the client's WebSocket key and the first `known` subprotocol that it offers. The server
+/// has validated the rest of the handshake.
+fn handshake(
+    headers: &HeaderMap,
+    known: &[&'static str],
+) -> Result<(HeaderValue, &'static str), String> {
+    let key = headers.get(header::SEC_WEBSOCKET_KEY);
+    let key =
+        key.ok_or("exec, attach and port-forward require a WebSocket (Upgrade: websocket)")?;
+    let offered = offered(headers);
+    let protocol = known.iter().copied().find(|own| offered.contains(own));
+    let protocol = protocol.ok_or_else(|| {
+        format!(
+            "none of the protocols {offered:?} is supported; use {}",
+            known.join(" or ")
+        )
+    })?;
+    Ok((key.clone(), protocol))
+}
+
+impl StreamingState {
+    /// Creates a session for a run. Fails unless the run is running on this agent.
+    fn session(
+        &self,
+        id: &RunId,
+        request: StreamRequest,
+    ) -> Result<StreamingSession, StreamRejection> {
+        let dir = self.home.run(id);
+        let failed = |e: io::Error| (StatusCode::INTERNAL_SERVER_ERROR, e.to_string());
+        if dir.spec().map_err(failed)?.is_none() {
+            let message = format!("this agent has no run {id}");
+            return Err((StatusCode::NOT_FOUND, message));
+        }
+        let over = dir.end().map_err(failed)?.is_some();
+        if over || dir.started().map_err(failed)?.is_none() {
+            let state = if over {
+                "has ended"
+            } else {
+                "has not started yet"
+            };
+            let message =
+                format!("the task {state}: exec, attach and port-forward need a running task");
+            return Err((StatusCode::BAD_REQUEST, message));
+        }
+        Ok(StreamingSession {
+            sandbox: self.home.sandbox(id),
+            dir,
+            supervisor: self.supervisor.clone(),
+            request,
+            supports_close: false,
+        })
+    }
+}
+
+impl StreamingSession {
+    /// Serves the session until it finishes or the client disconnects.
+    async fn serve(
+        self,
+        ws_writer: WebSocketWriter,
+        mut ws_reader: WebSocketReader,
+        permit: OwnedSemaphorePermit,
+    ) {
+        let conn = StreamingClient {
+            ws_writer: Mutex::new(ws_writer),
+            supports_close: self.supports_close,
+            last_activity: std::sync::Mutex::new(Instant::now()),
+        };
+        // A server that gets no response on one connection retries on another, but only one of them
+        // reaches the client. Waiting for the client's pong ensures that the command runs only
+        // once.
+        let hello = async {
+            conn.ws_writer.lock().await.ping().await?;
+            ws_reader.wait_for_activity().await
+        };
+        if !matches!(timeout(HANDSHAKE_TIMEOUT, hello).await, Ok(Some(()))) {
+            return;
+        }
+        let ending = {
+            let work = async {
+                match &self.request {
+                    StreamRequest::Exec(command, streams) => {
+                        exec::run(&self, command, streams, &conn, &mut ws_reader).await
+                    }
+                    StreamRequest::Attach(streams) => {
+                        attach::run(&self, streams, &conn, &mut ws_reader).await
+                    }
+                    StreamRequest::Forward(ports) => {
+                        forward::run(&self, ports, &conn, &mut ws_reader).await
+                    }
+                    StreamRequest::Tunnel => {
+                        if let Err(why) = tunnel::run(&self, &conn, &mut ws_reader).await {
+                            debug!(why, "invalid SPDY frame from a port-forward client");
+                        }
+                        None
+                    }
+                }
+            };
+            tokio::select! {
+                ending = work => ending,
+                () = conn.idle() => Some(idle()),
+                () = conn.keep_alive() => None,
+            }
+        };
+        // The SPDY tunnel has no channel for an exit status.
+        let is_tunnel = matches!(self.request, StreamRequest::Tunnel);
+        if let Some(ending) = ending.filter(|_| !is_tunnel) {
+            // The client may have disconnected or stopped reading.
+            let _said = timeout(HANDSHAKE_TIMEOUT, conn.send_frame(&ending.write())).await;
+        }
+        socket::close_gracefully(conn.ws_writer.into_inner(), ws_reader).await;
+        drop(permit);
+    }
+
+    /// Resolves the name of the target process.
+    fn process_name(&self, named: Option<&str>) -> io::Result<String> {
+        container::resolve_name(&self.dir, named)
+    }
+
+    /// Returns the host PID and the start time (in clock ticks) of one of the run's processes.
+    fn process(&self, name: &str) -> io::Result<Option<(i32, u64)>> {
+        if self.dir.has_plans() {
+            let progress = self.dir.progress(name)?;
+            return Ok(progress.and_then(|now| now.running));
+        }
+        let started = self.dir.started()?;
+        Ok(started.map(|started| (started.pid, started.ticks)))
+    }
+}
+
+fn idle() -> ExecResult {
+    let hours = IDLE_TIMEOUT.as_secs() / 3_600;
+    ExecResult::Failed(format!("the stream was idle for {hours} hours"))
+}
+
+impl StreamingClient {
+    /// Sends a frame, waiting while the client is not reading. Returns `None` if the client
+    /// disconnected.
+    async fn send_frame(&self, frame: &ChannelFrame) -> Option<()> {
+        if matches!(frame, ChannelFrame::End(_)) && !self.supports_close {
+            return Some(());
+        }
+        self.touch();
+        let sent = self.ws_writer.lock().await.send_frame(frame).await;
+        self.touch();
+        sent
+    }
+
+    /// Sends raw bytes, for a protocol without channels. Returns `None` if the client disconnected.
+    async fn send(&self, bytes: Bytes) -> Option<()> {
+        self.touch();
+        let sent = self.ws_writer.lock().await.send(bytes).await;
+        self.touch();
+        sent
+    }
+
+    /// Resets the idle timer.
+    fn touch(&self) {
+        *self
+            .last_activity
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = Instant::now();
+    }
+
+    /// Returns when the idle timeout expires.
+    async fn idle(&self) {
+        loop {
+            let moved = *self
+                .last_activity
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
+            if moved.elapsed() >= IDLE_TIMEOUT {
+                return;
+            }
+            sleep_until(moved + IDLE_TIMEOUT).await;
+        }
+    }
+
+    /// Sends pings until the connection closes.
+    async fn keep_alive(&self) {
+        loop {
+            sleep(PING_INTERVAL).await;
+            // `idle` handles a client that stops reading.
+            if self.ws_writer.lock().await.ping().await.is_none() {
+                return;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::http::Request;
+    use http_body_util::BodyExt;
+    use tower::ServiceExt;
+
+    use super::*;
+    use crate::task::{RunSpec, Started};
+
+    async fn request(
+        router: &Router,
+        path: &str,
+        headers: &[(&str, &str)],
+    ) -> (StatusCode, String) {
+        let mut request = Request::get(path);
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        let request = request.body(Body::empty()).unwrap();
+        let response = router.clone().oneshot(request).await.unwrap();
+        let status = response.status();
+        let text = response.into_body().collect().await.unwrap().to_bytes();
+        (status, String::from_utf8(text.to_vec()).unwrap())
+    }
+
+    #[tokio::test]
+    async fn what_cannot_begin_is_refused_in_words() {
+        const EXEC: &str = "/v1/tasks/running/0/exec?command=sh&stdout=true";
+        let root = tempfile::tempdir().unwrap();
+        let home = Arc::new(AgentDataDir::open(root.path()).unwrap());
+        for (uid, is_started) in [("running", true), ("waiting", false)] {
+            let dir = home.run(&RunId::new(uid, 0).unwrap());
+            dir.create(&RunSpec::default()).unwrap();
+            if is_started {
+                let started = Started {
+                    pid: 1,
+                    ticks: 1,
+                    at_us: 1,
+                };
+                dir.write_pid(&started).unwrap();
+            }
+        }
+        let router = router(home, &["/bin/true".to_owned()]);
+        let key = ("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ==");
+        let protocol = |name| ("sec-websocket-protocol", name);
+        for (path, headers, code, words) in [
+            (EXEC, &[][..], 400, "require a WebSocket"),
+            (EXEC, &[key], 400, "none of the protocols"),
+            (EXEC, &[key, protocol("v1.x")], 400, "use v5.channel.k8s.io"),
+            (
+                EXEC,
+                &[key, protocol("v9.x, v4.channel.k8s.io")],
+                400,
+                "HTTP/2 is not supported",
+            ),
+            (
+                "/v1/tasks/running/0/exec?stdout=true",
+                &[key],
+                400,
+                "must not be empty",
+            ),
+            (
+                "/v1/tasks/waiting/0/exec?command=sh&stdout=true",
+                &[key],
+                400,
+                "has not started yet",
+            ),
+            (
+                "/v1/tasks/gone/0/exec?command=sh&stdout=true",
+                &[key],
+                404,
+                "no run gone.0",
+            ),
+            (
+                "/v1/tasks/../0/exec?command=sh&stdout=true",
+                &[key],
+                400,
+                "invalid task uid",
+            ),
+        ] {
+            let (status, text) = request(&router, path, headers).await;
+            assert_eq!(status.as_u16(), code, "{path} {headers:?}: {text}");
+            assert!(text.contains(words), "{path} {headers:?}: {text}");
+        }
+    }
+}

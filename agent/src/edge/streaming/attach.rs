@@ -1,0 +1,153 @@
+//! Attach: streams the new output of a run's process to the client, and the client's input to its
+//! stdin.
+//!
+//! The process keeps running when the client disconnects. Output is read from the log, so any
+//! number of clients can attach.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+
+use client::channel::{ChannelFrame, ExecResult, STDERR, STDOUT};
+use client::edge::socket::WebSocketReader;
+use futures::future::join_all;
+use futures::{Stream, StreamExt};
+use manifests::lifecycle::TaskState;
+use tokio::net::unix::pipe;
+use tokio::task::spawn_blocking;
+
+use super::exec::{StdinWriter, forward_input};
+use super::query::StdioOptions;
+use super::{StreamingClient, StreamingSession};
+use crate::edge::files::run::RunDir;
+use crate::edge::http::logs::{LogReadOptions, LogStream, LogStreamSelector};
+use crate::task::{RunExit, StopReason};
+
+/// Attaches the client until the run exits. Returns the exit status, or `None` if the client
+/// disconnected.
+pub(super) async fn run(
+    session: &StreamingSession,
+    streams: &StdioOptions,
+    conn: &StreamingClient,
+    ws_reader: &mut WebSocketReader,
+) -> Option<ExecResult> {
+    let (input, outputs) = match open(session, streams).await {
+        Ok(opened) => opened,
+        Err(error) => return Some(ExecResult::Failed(format!("cannot attach: {error}"))),
+    };
+    let outputs = outputs.into_iter();
+    let outputs = outputs.map(|(channel, log)| copy_output(channel, log.into_stream(), conn));
+    tokio::select! {
+        _all = join_all(outputs) => {}
+        () = forward_input(ws_reader, conn, input, None) => return None,
+    }
+    let killing = session.dir.killing().ok().flatten();
+    let stop = killing.map(|kill| kill.stop);
+    Some(match session.dir.end() {
+        Ok(end) => ending(end.as_ref(), stop),
+        Err(error) => ExecResult::Failed(format!("cannot read the task's exit status: {error}")),
+    })
+}
+
+/// Converts the run's exit record and stop reason into the final status. `end` is `None` if the
+/// run's records were already deleted.
+fn ending(end: Option<&RunExit>, stop: Option<StopReason>) -> ExecResult {
+    let verdict = end.map(|end| end.terminal_status(stop)).unwrap_or_default();
+    let unknown = || "the task's exit status is no longer available on this agent".to_owned();
+    match verdict.exit_code {
+        Some(code) if code != 0 || verdict.state != TaskState::Failed => ExecResult::Exit(code),
+        Some(_) | None => ExecResult::Failed(verdict.message.unwrap_or_else(unknown)),
+    }
+}
+
+async fn open(
+    session: &StreamingSession,
+    streams: &StdioOptions,
+) -> io::Result<(Option<StdinWriter>, Vec<(u8, LogStream)>)> {
+    let process = session.process_name(streams.container.as_deref())?;
+    let input = if streams.stdin {
+        Some(Box::new(input(&session.dir, &process)?) as StdinWriter)
+    } else {
+        None
+    };
+    // If neither output is requested, follow stdout anyway, because it ends when the run exits.
+    let wanted = [
+        (STDOUT, LogStreamSelector::Stdout),
+        (STDERR, LogStreamSelector::Stderr),
+    ];
+    let wanted = wanted.into_iter().filter(|(channel, _)| match *channel {
+        STDERR => streams.stderr && !streams.tty,
+        _ => streams.stdout || !streams.stderr,
+    });
+    let wanted: Vec<(u8, LogStreamSelector)> = wanted.collect();
+    let (sandbox, dir) = (session.sandbox.clone(), session.dir.clone());
+    let opened = spawn_blocking(move || {
+        let logs = wanted.into_iter().map(|(channel, which)| {
+            let wanted = LogReadOptions {
+                which,
+                follow: true,
+                tail_lines: Some(0),
+                ..LogReadOptions::default()
+            };
+            Ok((
+                channel,
+                LogStream::open(&sandbox, dir.path(), &process, wanted)?,
+            ))
+        });
+        logs.collect::<io::Result<Vec<_>>>()
+    });
+    Ok((input, opened.await.map_err(io::Error::other)??))
+}
+
+/// Opens the process's stdin FIFO. This never blocks, because the process holds it open.
+fn input(dir: &RunDir, process: &str) -> io::Result<pipe::Sender> {
+    let path = dir.stdin_fifo(process);
+    if !fs::exists(&path)? {
+        let message = format!("container {process:?} has no stdin; set `stdin: true` on it");
+        return Err(io::Error::new(ErrorKind::NotFound, message));
+    }
+    pipe::OpenOptions::new().open_sender(path)
+}
+
+/// Sends a log to the client until the run exits or the client disconnects.
+async fn copy_output(
+    channel: u8,
+    log: impl Stream<Item = io::Result<bytes::Bytes>>,
+    conn: &StreamingClient,
+) -> Option<()> {
+    let mut log = std::pin::pin!(log);
+    while let Some(Ok(chunk)) = log.next().await {
+        conn.send_frame(&ChannelFrame::Data(channel, chunk)).await?;
+    }
+    Some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::task::ExitCause;
+
+    #[test]
+    fn only_an_exit_code_is_one() {
+        let exited = |code| ExitCause::Exited {
+            code,
+            out_of_memory: false,
+        };
+        for (cause, stop, expected) in [
+            (Some(exited(0)), None, Ok(0)),
+            (Some(exited(3)), None, Ok(3)),
+            (Some(exited(0)), Some(StopReason::Requested), Ok(0)),
+            (Some(exited(0)), Some(StopReason::Evicted), Err("")),
+            (Some(ExitCause::SupervisorLost), None, Err("supervisor")),
+            (None, None, Err("no longer available")),
+        ] {
+            let end = cause.map(|cause| RunExit::without_start(cause, 0));
+            match (ending(end.as_ref(), stop), expected) {
+                (ExecResult::Exit(code), Ok(expected)) => assert_eq!(code, expected),
+                (ExecResult::Failed(reported), Err(words)) => {
+                    assert!(reported.contains(words), "{reported}")
+                }
+                (found, _) => panic!("{end:?}: {found:?}"),
+            }
+        }
+    }
+}

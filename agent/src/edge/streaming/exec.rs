@@ -1,0 +1,225 @@
+//! Exec: runs a command in a run's container, connected to the client's streams.
+//!
+//! The supervisor executable joins the container's namespaces and cgroups and then execs the
+//! command (`process/enter.rs`). The command is killed when the client disconnects.
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::process::Stdio;
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::channel::{self, ChannelFrame, ExecResult, RESIZE, STDERR, STDIN, STDOUT};
+use client::edge::socket::WebSocketReader;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::process::{Child, Command};
+use tokio_util::sync::CancellationToken;
+
+use super::query::StdioOptions;
+use super::terminal::Terminal;
+use super::{StreamingClient, StreamingSession};
+
+/// Read buffer size, in bytes.
+pub(super) const CHUNK: usize = 16 << 10;
+
+/// After the command exits, its output is read until it has been silent this long. Background
+/// processes may hold the pipes open forever.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// Added to the signal number to form an exit code, as in shells.
+const SIGNAL_BASE: i32 = 128;
+
+/// Ctrl-D.
+const END_OF_INPUT: &[u8] = b"\x04";
+
+pub(super) type StdinWriter = Box<dyn AsyncWrite + Send + Unpin>;
+type OutputReader = Box<dyn AsyncRead + Send + Unpin>;
+
+/// A running exec command and the agent's ends of its standard streams.
+struct ExecProcess {
+    child: Child,
+    input: Option<StdinWriter>,
+    outputs: Vec<(u8, OutputReader)>,
+    terminal: Option<Terminal>,
+}
+
+/// Runs the command. Returns its exit status, or `None` if the client disconnected.
+pub(super) async fn run(
+    session: &StreamingSession,
+    command: &[String],
+    streams: &StdioOptions,
+    conn: &StreamingClient,
+    ws_reader: &mut WebSocketReader,
+) -> Option<ExecResult> {
+    let started = match start(session, command, streams) {
+        Ok(started) => started,
+        Err(error) => {
+            return Some(ExecResult::Failed(format!(
+                "cannot run the command: {error}"
+            )));
+        }
+    };
+    let ExecProcess {
+        mut child,
+        input,
+        outputs,
+        terminal,
+    } = started;
+    let is_over = CancellationToken::new();
+    let outputs = outputs
+        .into_iter()
+        .map(|(channel, output)| copy_output(channel, output, conn, &is_over));
+    let wait = async {
+        let status = child.wait().await;
+        is_over.cancel();
+        status
+    };
+    let work = async { tokio::join!(wait, futures::future::join_all(outputs)).0 };
+    let status = tokio::select! {
+        status = work => status,
+        // Dropping `child` kills it, which also kills the command.
+        () = forward_input(ws_reader, conn, input, terminal.as_ref()) => return None,
+    };
+    Some(match status {
+        Ok(status) => ExecResult::Exit(code(status)),
+        Err(error) => ExecResult::Failed(format!("cannot wait for the command: {error}")),
+    })
+}
+
+fn code(status: std::process::ExitStatus) -> i32 {
+    use std::os::unix::process::ExitStatusExt;
+    let by_signal = status.signal().map(|signal| SIGNAL_BASE + signal);
+    status.code().or(by_signal).unwrap_or(SIGNAL_BASE)
+}
+
+fn start(
+    session: &StreamingSession,
+    command: &[String],
+    streams: &StdioOptions,
+) -> io::Result<ExecProcess> {
+    let container = session.process_name(streams.container.as_deref())?;
+    let mut enter = enter(session, &container, command)?;
+    if streams.tty {
+        let process = session.process(&container)?;
+        let (terminal, theirs) = Terminal::open(process.map(|(pid, _)| pid))?;
+        let copy = |end: &OwnedFd| end.try_clone().map(Stdio::from);
+        enter.stdin(copy(&theirs)?).stdout(copy(&theirs)?);
+        let child = enter.stderr(theirs).spawn()?;
+        let (output, input) = terminal.halves()?;
+        return Ok(ExecProcess {
+            child,
+            input: streams.stdin.then(|| Box::new(input) as StdinWriter),
+            outputs: vec![(STDOUT, Box::new(output) as OutputReader)],
+            terminal: Some(terminal),
+        });
+    }
+    let end = |is_wanted: bool| match is_wanted {
+        true => Stdio::piped(),
+        false => Stdio::null(),
+    };
+    enter
+        .stdin(end(streams.stdin))
+        .stdout(end(streams.stdout))
+        .stderr(end(streams.stderr));
+    let mut child = enter.spawn()?;
+    let stdout = child.stdout.take();
+    let stdout = stdout.map(|output| (STDOUT, Box::new(output) as OutputReader));
+    let stderr = child.stderr.take();
+    let stderr = stderr.map(|output| (STDERR, Box::new(output) as OutputReader));
+    Ok(ExecProcess {
+        input: child
+            .stdin
+            .take()
+            .map(|input| Box::new(input) as StdinWriter),
+        outputs: stdout.into_iter().chain(stderr).collect(),
+        child,
+        terminal: None,
+    })
+}
+
+/// Builds the supervisor invocation that enters a run's container and execs `command`.
+fn enter(session: &StreamingSession, process: &str, command: &[String]) -> io::Result<Command> {
+    let program = session.supervisor.split_first();
+    let (program, leading) =
+        program.ok_or_else(|| io::Error::other("no supervisor executable is configured"))?;
+    let mut enter = Command::new(program);
+    enter
+        .args(leading)
+        .arg("--enter")
+        .arg("--dir")
+        .arg(session.dir.path())
+        .args(["--member", process, "--"])
+        .args(command)
+        .env_clear()
+        .current_dir("/")
+        .kill_on_drop(true);
+    Ok(enter)
+}
+
+/// Sends an output stream to the client until EOF or until the client disconnects.
+async fn copy_output(
+    channel: u8,
+    mut output: OutputReader,
+    conn: &StreamingClient,
+    is_over: &CancellationToken,
+) -> Option<()> {
+    let mut buffer = vec![0; CHUNK];
+    loop {
+        let count = tokio::select! {
+            biased;
+            // A PTY reports EOF as an error.
+            read = output.read(&mut buffer) => read.unwrap_or(0),
+            () = drain_deadline(is_over) => 0,
+        };
+        let chunk = buffer.get(..count).filter(|chunk| !chunk.is_empty())?;
+        let frame = ChannelFrame::Data(channel, Bytes::copy_from_slice(chunk));
+        conn.send_frame(&frame).await?;
+    }
+}
+
+/// Returns `DRAIN_TIMEOUT` after the command has exited.
+async fn drain_deadline(is_over: &CancellationToken) {
+    is_over.cancelled().await;
+    tokio::time::sleep(DRAIN_TIMEOUT).await;
+}
+
+/// Forwards the client's stdin and terminal resizes until it disconnects.
+pub(super) async fn forward_input(
+    ws_reader: &mut WebSocketReader,
+    conn: &StreamingClient,
+    mut input: Option<StdinWriter>,
+    terminal: Option<&Terminal>,
+) {
+    while let Some(frame) = ws_reader.recv_frame().await {
+        conn.touch();
+        match frame {
+            ChannelFrame::Data(STDIN, data) => {
+                let Some(to) = &mut input else { continue };
+                let written = async {
+                    to.write_all(&data).await?;
+                    to.flush().await
+                };
+                if written.await.is_err() {
+                    // The command closed its stdin but may still be running.
+                    input = None;
+                }
+            }
+            ChannelFrame::End(STDIN) => {
+                if let (Some(to), Some(_)) = (&mut input, terminal) {
+                    // Ctrl-D is the only way to signal EOF on a terminal. The write fails
+                    // harmlessly if the command has exited.
+                    let _ended = to.write_all(END_OF_INPUT).await;
+                }
+                input = None;
+            }
+            ChannelFrame::Data(RESIZE, data) => {
+                if let (Some(terminal), Some(size)) = (terminal, channel::size(&data)) {
+                    // Fails harmlessly if the command has exited.
+                    let _ended = terminal.resize(size);
+                }
+            }
+            // Clients send no other frames.
+            ChannelFrame::Data(..) | ChannelFrame::End(_) => {}
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! Port-forward over WebSocket channels. Each port has a data channel and an error channel.
+//!
+//! The first message on both contains the port number, as in the kubelet's protocol.
+
+use std::fs::{self, File};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::AsRawFd;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::channel::{ChannelFrame, ExecResult};
+use client::edge::socket::WebSocketReader;
+use futures::future::join_all;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::time::timeout;
+
+use super::exec::CHUNK;
+use super::{StreamingClient, StreamingSession};
+use crate::edge::kernel::{dial, procs};
+use crate::edge::probe::namespace;
+
+/// Connect timeout. The connection is local to the host.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Forwards these ports until all connections close or the client disconnects.
+pub(super) async fn run(
+    session: &StreamingSession,
+    ports: &[u16],
+    conn: &StreamingClient,
+    ws_reader: &mut WebSocketReader,
+) -> Option<ExecResult> {
+    let mut inputs = Vec::new();
+    let mut outputs = Vec::new();
+    for (channel, port) in (0_u8..).step_by(2).zip(ports) {
+        for channel in [channel, channel + 1] {
+            let number = Bytes::copy_from_slice(&port.to_le_bytes());
+            conn.send_frame(&ChannelFrame::Data(channel, number))
+                .await?;
+        }
+        match connect(session, *port).await {
+            Ok(stream) => {
+                let (output, input) = stream.into_split();
+                inputs.push(Some(input));
+                outputs.push((channel, output));
+            }
+            Err(error) => {
+                let message = format!("cannot connect to port {port} of the task: {error}");
+                inputs.push(None);
+                conn.send_frame(&ChannelFrame::Data(channel + 1, message.into()))
+                    .await?;
+            }
+        }
+    }
+    let outputs = outputs.into_iter();
+    let outputs = outputs.map(|(channel, output)| copy_output(channel, output, conn));
+    tokio::select! {
+        _all = join_all(outputs) => {}
+        () = forward_input(ws_reader, conn, inputs) => {}
+    }
+    None
+}
+
+/// Copies data from a connection to the client.
+async fn copy_output(channel: u8, mut output: OwnedReadHalf, conn: &StreamingClient) -> Option<()> {
+    let mut buffer = vec![0; CHUNK];
+    loop {
+        // A read error is treated as EOF.
+        let count = output.read(&mut buffer).await.unwrap_or(0);
+        let Some(chunk) = buffer.get(..count).filter(|chunk| !chunk.is_empty()) else {
+            return conn.send_frame(&ChannelFrame::End(channel)).await;
+        };
+        let frame = ChannelFrame::Data(channel, Bytes::copy_from_slice(chunk));
+        conn.send_frame(&frame).await?;
+    }
+}
+
+/// Copies data from the client to the connections until the client disconnects.
+async fn forward_input(
+    ws_reader: &mut WebSocketReader,
+    conn: &StreamingClient,
+    mut inputs: Vec<Option<OwnedWriteHalf>>,
+) {
+    while let Some(frame) = ws_reader.recv_frame().await {
+        conn.touch();
+        let (ChannelFrame::Data(channel, _) | ChannelFrame::End(channel)) = &frame;
+        let input = inputs.get_mut(usize::from(channel / 2));
+        let Some(slot) = input.filter(|_| channel % 2 == 0) else {
+            continue;
+        };
+        let is_open = match (&frame, slot.as_mut()) {
+            (ChannelFrame::Data(_, data), Some(input)) => input.write_all(data).await.is_ok(),
+            (ChannelFrame::End(_), _) | (_, None) => false,
+        };
+        if !is_open {
+            // Half-close: the task sees EOF but can keep sending.
+            *slot = None;
+        }
+    }
+}
+
+/// Connects to a loopback port in the run's network namespace.
+pub(super) async fn connect(session: &StreamingSession, port: u16) -> io::Result<TcpStream> {
+    let process = session.process_name(None)?;
+    let gone = || io::Error::other("its process is not running");
+    let (pid, ticks) = session.process(&process)?.ok_or_else(gone)?;
+    let network = File::open(format!("/proc/{pid}/ns/net"))?;
+    // The PID may have been reused by another task's process.
+    if !procs::is_alive(pid, ticks)? {
+        return Err(gone());
+    }
+    let theirs = PathBuf::from(format!("/proc/self/fd/{}", network.as_raw_fd()));
+    // `setns` requires root, even for the current network namespace.
+    let is_own = fs::read_link(&theirs)? == fs::read_link("/proc/self/ns/net")?;
+    let dial = |host: IpAddr| {
+        let (at, theirs) = (SocketAddr::new(host, port), theirs.clone());
+        async move {
+            if is_own {
+                return timeout(CONNECT_TIMEOUT, dial::for_task(at)).await?;
+            }
+            namespace::connect(theirs, at, CONNECT_TIMEOUT).await
+        }
+    };
+    // The server may listen on IPv4 or IPv6. If both fail, the IPv4 error is the more useful one.
+    let stream = match dial(Ipv4Addr::LOCALHOST.into()).await {
+        Ok(stream) => stream,
+        Err(error) => dial(Ipv6Addr::LOCALHOST.into())
+            .await
+            .map_err(|_same| error)?,
+    };
+    stream.set_nodelay(true)?;
+    Ok(stream)
+}

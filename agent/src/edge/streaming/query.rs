@@ -1,0 +1,176 @@
+//! Parses the Kubernetes query parameters of `exec`, `attach` and `portforward` requests.
+
+/// A parsed streaming request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum StreamRequest {
+    /// Run a command in a container.
+    Exec(Vec<String>, StdioOptions),
+    /// Attach to a container's standard streams.
+    Attach(StdioOptions),
+    /// Forward these ports.
+    Forward(Vec<u16>),
+    /// Forward ports that the client requests later over SPDY.
+    Tunnel,
+}
+
+/// The standard streams that the client connects to.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct StdioOptions {
+    /// The target container. Defaults to the first main container.
+    pub(super) container: Option<String>,
+    pub(super) stdin: bool,
+    pub(super) stdout: bool,
+    pub(super) stderr: bool,
+    /// Whether to use a terminal for all streams.
+    pub(super) tty: bool,
+}
+
+/// Maximum ports per request. Each uses two of the 255 channels.
+const PORTS_MAX: usize = 64;
+
+impl StreamRequest {
+    /// Parses the query of the subresource `what`.
+    ///
+    /// # Errors
+    /// A parameter is missing or invalid.
+    pub(super) fn read(what: &str, pairs: &[(String, String)]) -> Result<Self, String> {
+        let all = |name: &str| -> Vec<String> {
+            let of_name = pairs.iter().filter(|(key, _)| key == name);
+            of_name.map(|(_, value)| value.clone()).collect()
+        };
+        match what {
+            "exec" => {
+                let command = all("command");
+                if command.first().is_none_or(String::is_empty) {
+                    return Err("command: must not be empty".to_owned());
+                }
+                if command.iter().any(|word| word.contains('\0')) {
+                    return Err("command: an argument must not contain a NUL byte".to_owned());
+                }
+                Ok(Self::Exec(command, StdioOptions::read(pairs)?))
+            }
+            "attach" => Ok(Self::Attach(StdioOptions::read(pairs)?)),
+            "portforward" => ports(&all("ports")).map(Self::Forward),
+            _ => Err(format!("unknown subresource {what:?}")),
+        }
+    }
+}
+
+impl StdioOptions {
+    fn read(pairs: &[(String, String)]) -> Result<Self, String> {
+        let find = |name: &str| pairs.iter().find(|(key, _)| key == name);
+        let flag = |name: &str| match find(name).map(|(_, value)| value.as_str()) {
+            None | Some("false" | "0") => Ok(false),
+            Some("" | "true" | "1") => Ok(true),
+            Some(word) => Err(format!("{name}: {word:?} is neither true nor false")),
+        };
+        let streams = Self {
+            container: find("container")
+                .map(|(_, value)| value.clone())
+                .filter(|name| !name.is_empty()),
+            stdin: flag("stdin")?,
+            stdout: flag("stdout")?,
+            stderr: flag("stderr")?,
+            tty: flag("tty")?,
+        };
+        if !(streams.stdin || streams.stdout || streams.stderr) {
+            return Err("at least one of stdin, stdout and stderr must be true".to_owned());
+        }
+        Ok(streams)
+    }
+}
+
+/// Parses the values of `ports=80,81&ports=82`.
+fn ports(words: &[String]) -> Result<Vec<u16>, String> {
+    let words = words.iter().flat_map(|word| word.split(','));
+    let ports = words.map(|word| match word.parse::<u16>() {
+        Ok(0) | Err(_) => Err(format!("ports: {word:?} is not a valid port")),
+        Ok(port) => Ok(port),
+    });
+    let ports: Vec<u16> = ports.collect::<Result<_, _>>()?;
+    match ports.len() {
+        1..=PORTS_MAX => Ok(ports),
+        0 => Err("ports: at least one port is required".to_owned()),
+        count => Err(format!(
+            "ports: {count} ports exceed the limit of {PORTS_MAX}"
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(what: &str, pairs: &[(&str, &str)]) -> Result<StreamRequest, String> {
+        let owned = |(key, value): &(&str, &str)| ((*key).to_owned(), (*value).to_owned());
+        let pairs: Vec<(String, String)> = pairs.iter().map(owned).collect();
+        StreamRequest::read(what, &pairs)
+    }
+
+    #[test]
+    fn parses_kubectl_queries() {
+        let pairs = [
+            ("command", "sh"),
+            ("command", "-c"),
+            ("command", "a b"),
+            ("container", "web"),
+            ("stdin", "true"),
+            ("stdout", "true"),
+            ("tty", "true"),
+        ];
+        let streams = StdioOptions {
+            container: Some("web".to_owned()),
+            stdin: true,
+            stdout: true,
+            stderr: false,
+            tty: true,
+        };
+        let command = ["sh", "-c", "a b"].map(str::to_owned).to_vec();
+        assert_eq!(
+            read("exec", &pairs),
+            Ok(StreamRequest::Exec(command, streams.clone()))
+        );
+        assert_eq!(read("attach", &pairs), Ok(StreamRequest::Attach(streams)));
+        assert_eq!(
+            read("portforward", &[("ports", "80,81"), ("ports", "8080")]),
+            Ok(StreamRequest::Forward(vec![80, 81, 8080]))
+        );
+    }
+
+    #[test]
+    fn what_is_not_understood() {
+        let many = vec!["1"; PORTS_MAX + 1].join(",");
+        for (what, pairs, words) in [
+            ("exec", &[("stdout", "true")][..], "must not be empty"),
+            (
+                "exec",
+                &[("command", ""), ("stdout", "true")],
+                "must not be empty",
+            ),
+            (
+                "exec",
+                &[("command", "a\0"), ("stdout", "true")],
+                "NUL byte",
+            ),
+            ("exec", &[("command", "a")], "at least one of"),
+            (
+                "exec",
+                &[("command", "a"), ("tty", "yes")],
+                "tty: \"yes\" is neither",
+            ),
+            ("attach", &[], "at least one of"),
+            ("portforward", &[], "at least one port"),
+            (
+                "portforward",
+                &[("ports", "0")],
+                "\"0\" is not a valid port",
+            ),
+            ("portforward", &[("ports", "80;")], "is not a valid port"),
+            ("portforward", &[("ports", many.as_str())], "limit of 64"),
+            ("top", &[], "unknown subresource \"top\""),
+        ] {
+            let error = read(what, pairs).unwrap_err();
+            assert!(error.contains(words), "{what} {pairs:?}: {error}");
+        }
+    }
+}

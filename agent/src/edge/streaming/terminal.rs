@@ -1,0 +1,88 @@
+//! Pseudoterminals (PTYs) for interactive exec sessions.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::unix::fs::MetadataExt;
+
+use rustix::fs::{
+    FileType, Mode, OFlags, ResolveFlags, fchown, fstat, major, minor, open, openat2,
+};
+use rustix::process::Uid;
+use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
+use rustix::termios::{Winsize, tcsetwinsize};
+use tokio::net::unix::pipe;
+
+/// Major and minor number of the `ptmx` device.
+const PTMX_DEVICE: (u32, u32) = (5, 2);
+
+/// The master side of a PTY.
+#[derive(Debug)]
+pub(super) struct Terminal(OwnedFd);
+
+impl Terminal {
+    /// Allocates a PTY and also returns its slave side. Prefers the devpts instance of `process`,
+    /// so that `tty` can resolve its name in the container.
+    pub(super) fn open(process: Option<i32>) -> io::Result<(Self, OwnedFd)> {
+        let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
+        let own = process.and_then(|pid| open_container_ptmx(pid).ok());
+        let ours = own.map_or_else(|| openpt(flags), Ok)?;
+        unlockpt(&ours)?;
+        // Use TIOCGPTPEER instead of the path, which differs if the container has its own devpts.
+        let command = ioctl_tiocgptpeer(&ours, flags)?;
+        if let Some(owner) = process.and_then(owner) {
+            // Programs reopen their terminal by name, and they run as a different user than the
+            // agent.
+            let _already_is = fchown(&command, Some(owner), None);
+        }
+        Ok((Self(ours), command))
+    }
+
+    /// Sets the terminal's window size.
+    pub(super) fn resize(&self, (columns, rows): (u16, u16)) -> io::Result<()> {
+        let size = Winsize {
+            ws_row: rows,
+            ws_col: columns,
+            ws_xpixel: 0,
+            ws_ypixel: 0,
+        };
+        Ok(tcsetwinsize(&self.0, size)?)
+    }
+
+    /// Returns async read and write halves. Tokio's pipe types accept any pollable file descriptor
+    /// (see `kernel/ready.rs`).
+    pub(super) fn halves(&self) -> io::Result<(pipe::Receiver, pipe::Sender)> {
+        let copy = || self.0.try_clone();
+        let (read, write) = (copy()?, copy()?);
+        rustix::io::ioctl_fionbio(&read, true)?;
+        Ok((
+            pipe::Receiver::from_owned_fd_unchecked(read)?,
+            pipe::Sender::from_owned_fd_unchecked(write)?,
+        ))
+    }
+}
+
+/// Returns the UID of a process.
+fn owner(pid: i32) -> Option<Uid> {
+    let process = std::fs::metadata(format!("/proc/{pid}")).ok()?;
+    Some(Uid::from_raw(process.uid()))
+}
+
+/// Opens `/dev/pts/ptmx` in a process's root. The process may have replaced it, so symlinks are not
+/// followed and the device number is verified before the real open, since opening another device
+/// can have side effects.
+fn open_container_ptmx(pid: i32) -> io::Result<OwnedFd> {
+    let root = File::open(format!("/proc/{pid}/root"))?;
+    let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS | ResolveFlags::NO_SYMLINKS;
+    let flags = OFlags::PATH | OFlags::CLOEXEC;
+    let found = openat2(root.as_fd(), "dev/pts/ptmx", flags, Mode::empty(), resolve)?;
+    let status = fstat(&found)?;
+    let device = (major(status.st_rdev), minor(status.st_rdev));
+    if FileType::from_raw_mode(status.st_mode) != FileType::CharacterDevice || device != PTMX_DEVICE
+    {
+        return Err(io::Error::other("dev/pts/ptmx is not the ptmx device"));
+    }
+    let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC | OFlags::NONBLOCK;
+    let path = format!("/proc/self/fd/{}", found.as_raw_fd());
+    Ok(open(path, flags, Mode::empty())?)
+}

@@ -1,0 +1,259 @@
+//! `kubectl port-forward`: SPDY tunnelled over a WebSocket. Each connection has a data stream and
+//! an error stream.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use client::edge::socket::WebSocketReader;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+use super::exec::CHUNK;
+use super::forward::connect;
+use super::spdy::{SpdyDecoder, SpdyFrame, data, refuse, reply};
+use super::{StreamingClient, StreamingSession};
+
+/// The WebSocket subprotocol name.
+pub(super) const PROTOCOL: &str = "SPDY/3.1+portforward.k8s.io";
+
+/// Maximum concurrent connections per client.
+const CONNECTIONS_MAX: usize = 128;
+
+/// Chunks buffered for a port that reads slowly. When the queue is full, all of the client's
+/// connections wait.
+const QUEUE: usize = 1;
+
+/// Forwards the client's connections to the run's ports until it disconnects.
+///
+/// # Errors
+/// The client sent an invalid frame.
+pub(super) async fn run(
+    session: &StreamingSession,
+    conn: &StreamingClient,
+    ws_reader: &mut WebSocketReader,
+) -> Result<(), String> {
+    let (new_connections, pending) = mpsc::channel(QUEUE);
+    let client = TunnelStreams {
+        new_connections,
+        conn,
+        connections: BTreeMap::new(),
+        errors: BTreeMap::new(),
+        has_replied: false,
+    };
+    tokio::select! {
+        result = client.listen(ws_reader) => result,
+        () = forward_all(session, conn, pending) => Ok(()),
+    }
+}
+
+/// The streams that the client has opened.
+struct TunnelStreams<'a> {
+    new_connections: mpsc::Sender<ForwardConnection>,
+    conn: &'a StreamingClient,
+    /// Open connections, keyed by data stream ID.
+    connections: BTreeMap<u32, ForwardHandle>,
+    /// Error streams that are waiting for their data stream, keyed by request ID.
+    errors: BTreeMap<String, u32>,
+    has_replied: bool,
+}
+
+/// The client-facing handle of a forwarded connection.
+struct ForwardHandle {
+    /// `None` after the client has sent FIN.
+    to: Option<mpsc::Sender<Bytes>>,
+    cancelled: CancellationToken,
+}
+
+/// A connection that the client has requested.
+struct ForwardConnection {
+    port: u16,
+    stream: u32,
+    error: Option<u32>,
+    incoming: mpsc::Receiver<Bytes>,
+    /// Cancelled when the client resets the stream.
+    cancelled: CancellationToken,
+}
+
+impl TunnelStreams<'_> {
+    async fn listen(mut self, ws_reader: &mut WebSocketReader) -> Result<(), String> {
+        let mut reader = SpdyDecoder::default();
+        while let Some(piece) = ws_reader.bytes().await {
+            self.conn.touch();
+            reader.push(&piece);
+            while let Some(frame) = reader.next()? {
+                if self.handle_frame(frame).await.is_none() {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles one frame. Returns `None` if the client disconnected.
+    async fn handle_frame(&mut self, received: SpdyFrame) -> Option<()> {
+        match received {
+            SpdyFrame::Opened(stream, headers) => self.open(stream, &headers).await,
+            SpdyFrame::Data(stream, bytes, is_last) => {
+                let handle = self.connections.get_mut(&stream);
+                if let Some(to) = handle.as_ref().and_then(|handle| handle.to.as_ref())
+                    && !bytes.is_empty()
+                {
+                    // The send fails if the task has closed the connection.
+                    let _hung_up = to.send(bytes).await;
+                }
+                if let Some(handle) = handle.filter(|_| is_last) {
+                    handle.to = None;
+                }
+                Some(())
+            }
+            SpdyFrame::Reset(stream) => {
+                if let Some(handle) = self.connections.remove(&stream) {
+                    handle.cancelled.cancel();
+                }
+                self.errors.retain(|_, error| *error != stream);
+                Some(())
+            }
+            SpdyFrame::Ping(frame) => self.conn.send(frame).await,
+            SpdyFrame::GoAway => Some(()),
+        }
+    }
+
+    async fn open(&mut self, stream: u32, headers: &[(String, String)]) -> Option<()> {
+        let find = |name: &str| {
+            let header = headers.iter().find(|(own, _)| own == name);
+            header.map_or("", |(_, value)| value.as_str())
+        };
+        // The client sends no frame for a connection that both sides have closed, so prune those
+        // here.
+        self.connections
+            .retain(|_, line| !line.cancelled.is_cancelled());
+        let request = find("requestid").to_owned();
+        let port = find("port").parse::<u16>().ok().filter(|port| *port > 0);
+        let has_capacity = self.connections.len().max(self.errors.len()) < CONNECTIONS_MAX;
+        let Some(port) = port.filter(|_| has_capacity) else {
+            // The matching error stream will never get its data stream.
+            self.errors.remove(&request);
+            return self.conn.send(refuse(stream)).await;
+        };
+        match find("streamtype") {
+            "error" => {
+                self.errors.insert(request, stream);
+            }
+            "data" => {
+                let (to, incoming) = mpsc::channel(QUEUE);
+                let cancelled = CancellationToken::new();
+                let call = ForwardConnection {
+                    port,
+                    stream,
+                    error: self.errors.remove(&request),
+                    incoming,
+                    cancelled: cancelled.clone(),
+                };
+                // A reused stream ID means that the client has finished with the old connection.
+                if let Some(old) = self.connections.insert(
+                    stream,
+                    ForwardHandle {
+                        to: Some(to),
+                        cancelled,
+                    },
+                ) {
+                    old.cancelled.cancel();
+                }
+                self.accept(stream).await?;
+                return self.new_connections.send(call).await.ok();
+            }
+            _ => return self.conn.send(refuse(stream)).await,
+        }
+        self.accept(stream).await
+    }
+
+    async fn accept(&mut self, stream: u32) -> Option<()> {
+        let is_first = !self.has_replied;
+        self.has_replied = true;
+        self.conn.send(reply(stream, is_first)).await
+    }
+}
+
+/// Opens the requested connections and forwards them concurrently.
+async fn forward_all(
+    session: &StreamingSession,
+    conn: &StreamingClient,
+    mut begun: mpsc::Receiver<ForwardConnection>,
+) {
+    let mut calls = FuturesUnordered::new();
+    loop {
+        tokio::select! {
+            // Connections that the client has reset still count until they finish.
+            Some(call) = begun.recv(), if calls.len() < CONNECTIONS_MAX => calls.push(call.forward(session, conn)),
+            Some(_over) = calls.next() => {}
+            else => return,
+        }
+    }
+}
+
+impl ForwardConnection {
+    /// Forwards one connection. Returns `None` if the client disconnected.
+    async fn forward(self, session: &StreamingSession, conn: &StreamingClient) -> Option<()> {
+        let Self {
+            port,
+            stream,
+            error,
+            incoming,
+            cancelled,
+        } = self;
+        // Lets `TunnelStreams` prune this connection when it finishes.
+        let _over = cancelled.clone().drop_guard();
+        let mut wrong = String::new();
+        let connected = tokio::select! {
+            connected = connect(session, port) => Some(connected),
+            () = cancelled.cancelled() => None,
+        };
+        match connected {
+            Some(Ok(connection)) => {
+                let (output, input) = connection.into_split();
+                tokio::select! {
+                    sent = copy_output(stream, output, conn) => sent?,
+                    () = forward_input(incoming, input) => {}
+                    () = cancelled.cancelled() => {}
+                }
+            }
+            Some(Err(error)) => {
+                wrong = format!("cannot connect to port {port} of the task: {error}");
+            }
+            None => {}
+        }
+        if let Some(error) = error {
+            conn.send(data(error, wrong.as_bytes(), true)).await?;
+        }
+        conn.send(data(stream, &[], true)).await
+    }
+}
+
+/// Copies data from a connection to the client until EOF.
+async fn copy_output(stream: u32, mut output: OwnedReadHalf, conn: &StreamingClient) -> Option<()> {
+    let mut buffer = vec![0; CHUNK];
+    loop {
+        // A read error is treated as EOF.
+        let count = output.read(&mut buffer).await.unwrap_or(0);
+        match buffer.get(..count) {
+            Some(chunk) if !chunk.is_empty() => conn.send(data(stream, chunk, false)).await?,
+            Some(_) | None => return Some(()),
+        }
+    }
+}
+
+/// Copies data from the client to a connection, then half-closes it. Never returns, because the
+/// task may keep sending.
+async fn forward_input(mut incoming: mpsc::Receiver<Bytes>, mut input: OwnedWriteHalf) {
+    while let Some(bytes) = incoming.recv().await {
+        if input.write_all(&bytes).await.is_err() {
+            break;
+        }
+    }
+    drop((incoming, input));
+    std::future::pending().await
+}

@@ -1,0 +1,62 @@
+//! Resource usage of the host and its tasks, for `stoa top`.
+
+use std::fs;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use manifests::wire::{AgentUsage, TaskUsage};
+use tokio::task::spawn_blocking;
+
+use super::StreamingState;
+use crate::edge::files::data_dir::AgentDataDir;
+use crate::edge::kernel::clock;
+use crate::edge::process::usage::{of_cgroups, of_host};
+use crate::task::RunId;
+
+/// Handles `GET /v1/usage`.
+pub(super) async fn handle(
+    State(state): State<StreamingState>,
+) -> Result<Json<AgentUsage>, (StatusCode, String)> {
+    let turn = Arc::clone(&state.measuring).lock_owned().await;
+    let measured = spawn_blocking(move || {
+        let _turn = turn;
+        measure(&state.home)
+    });
+    let measured = measured.await;
+    let failed = |error: String| (StatusCode::INTERNAL_SERVER_ERROR, error + "\n");
+    let usage = measured.map_err(|error| failed(error.to_string()))?;
+    usage.map(Json).map_err(|error| failed(error.to_string()))
+}
+
+fn measure(home: &AgentDataDir) -> std::io::Result<AgentUsage> {
+    let mut tasks = Vec::new();
+    for entry in fs::read_dir(home.root().join("tasks"))? {
+        let name = entry?.file_name();
+        let id = name.to_str().and_then(|name| name.parse::<RunId>().ok());
+        // Skip runs that exit during the measurement.
+        tasks.extend(id.and_then(|id| task(home, &id)));
+    }
+    Ok(AgentUsage {
+        at_us: clock::now_us(),
+        host: of_host(),
+        tasks,
+        ..AgentUsage::default()
+    })
+}
+
+/// Returns a run's usage, or `None` if it is not running.
+fn task(home: &AgentDataDir, id: &RunId) -> Option<TaskUsage> {
+    let dir = home.run(id);
+    if dir.path().join("exit").exists() || !dir.path().join("pid").exists() {
+        return None;
+    }
+    let spec = dir.spec().ok()??;
+    Some(TaskUsage {
+        usage: of_cgroups(&spec.cgroups),
+        namespace: spec.namespace,
+        name: spec.name,
+        attempt: id.attempt(),
+    })
+}

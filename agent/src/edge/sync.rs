@@ -1,0 +1,13 @@
+//! The agent as a client of the servers: joining, registration, heartbeats, the task watch, status
+//! reports, and reverse tunnels for the servers' requests.
+
+pub(crate) mod disk_space;
+pub(crate) mod heartbeat;
+pub(crate) mod identity;
+pub(crate) mod inventory;
+pub(crate) mod register;
+pub(crate) mod report;
+pub(crate) mod shutdown_notice;
+pub(crate) mod tls;
+pub(crate) mod tunnels;
+pub(crate) mod watch;

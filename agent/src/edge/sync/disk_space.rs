@@ -1,0 +1,178 @@
+//! Monitors the agent's free disk space. When it is low, deletes expendable files and sets the
+//! Agent's `DiskPressure` condition, so that no new tasks are placed here.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::{Backoff, chain};
+use jiff::Timestamp;
+use kube::api::{Api, Patch, PatchParams};
+use manifests::condition::{self, Condition};
+use manifests::kinds::Agent;
+use serde_json::json;
+use tokio::sync::{mpsc, watch};
+use tokio::task::spawn_blocking;
+use tracing::{debug, info, warn};
+
+use crate::disk_space::{
+    DiskShortage, DiskThreshold, FilesystemStats, condition as told, shortage,
+};
+use crate::edge::files::data_dir::AgentDataDir;
+use crate::edge::files::disk_space::{measure, reclaim};
+use crate::edge::pressure::PressureMonitor;
+use crate::task::Event;
+
+/// Interval between checks, which take about a microsecond each. A fast task can write a gigabyte
+/// in that time.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Interval at which the condition is written again under disk pressure, in case the Agent object
+/// was deleted and recreated without it.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Maximum backoff between attempts to write the condition.
+const BACKOFF_MAX_MS: u64 = 5_000;
+
+/// The loop that monitors the agent's free disk space.
+#[derive(Debug)]
+pub(crate) struct DiskMonitor {
+    pub(crate) home: Arc<AgentDataDir>,
+    pub(crate) min_free: DiskThreshold,
+    pub(crate) events: mpsc::Sender<Event>,
+}
+
+impl DiskMonitor {
+    /// Runs forever: reclaims disk space, updates the `DiskPressure` condition, and runs the
+    /// pressure monitor that pauses or evicts runs.
+    pub(crate) async fn run(self, client: kube::Client, agent: String) {
+        let (sender, receiver) = watch::channel(None);
+        let pressure = PressureMonitor {
+            home: Arc::clone(&self.home),
+            min_free: self.min_free,
+            events: self.events.clone(),
+        };
+        tokio::select! {
+            () = self.watch(&sender) => {}
+            () = report_conditions(&client, &agent, receiver) => {}
+            () = pressure.run() => {}
+        }
+    }
+
+    async fn watch(&self, sender: &watch::Sender<Option<Condition>>) {
+        let mut low_checks = 0_u32;
+        loop {
+            match measure(self.home.root()) {
+                Ok(usage) => {
+                    let lack = shortage(usage, self.min_free, low_checks > 0);
+                    self.update_condition(lack, usage, sender);
+                    low_checks = lack.map_or(0, |_| low_checks.saturating_add(1));
+                }
+                Err(error) => warn!(%error, "cannot measure the agent's free disk space"),
+            }
+            // The task manager first removes the files of deleted tasks. Other files are only
+            // deleted if that was not enough.
+            if low_checks > 0 && self.events.send(Event::SpaceShort).await.is_err() {
+                return;
+            }
+            if low_checks > 1 {
+                self.reclaim_space().await;
+            }
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Publishes the condition only when its reason changes, since the free space changes
+    /// constantly.
+    fn update_condition(
+        &self,
+        lack: Option<DiskShortage>,
+        usage: FilesystemStats,
+        sender: &watch::Sender<Option<Condition>>,
+    ) {
+        let place = self.home.root().display().to_string();
+        let now = told(lack, usage, self.min_free, &place, Timestamp::now());
+        sender.send_if_modified(|present| {
+            if present.as_ref().is_some_and(|old| old.reason == now.reason) {
+                return false;
+            }
+            let message = now.message.as_deref().unwrap_or_default();
+            match lack {
+                Some(_) => warn!("{message}"),
+                None => info!("{message}"),
+            }
+            *present = Some(now);
+            true
+        });
+    }
+
+    async fn reclaim_space(&self) {
+        let (home, min_free) = (Arc::clone(&self.home), self.min_free);
+        let made = spawn_blocking(move || {
+            let has_space = |now| shortage(now, min_free, true).is_none();
+            reclaim(&home, || measure(home.root()).map_or(true, has_space));
+        });
+        if let Err(error) = made.await {
+            warn!(%error, "reclaiming disk space failed");
+        }
+    }
+}
+
+/// Writes each new condition to the Agent object.
+async fn report_conditions(
+    client: &kube::Client,
+    agent: &str,
+    mut receiver: watch::Receiver<Option<Condition>>,
+) {
+    loop {
+        let current = receiver.borrow().clone();
+        let is_short = current.is_some_and(|word| word.status == "True");
+        let pause = if is_short {
+            RESYNC_INTERVAL
+        } else {
+            Duration::MAX
+        };
+        if let Ok(Err(_ended)) = tokio::time::timeout(pause, receiver.changed()).await {
+            return;
+        }
+        let mut backoff = Backoff::doubling(100, BACKOFF_MAX_MS);
+        loop {
+            let Some(word) = receiver.borrow_and_update().clone() else {
+                break;
+            };
+            match write_condition(client, agent, |_agent| word).await {
+                Ok(()) => break,
+                // The agent is still registering, or the write conflicted. Unreachable servers are
+                // logged by the heartbeat loop.
+                Err(error) => {
+                    debug!(error = %chain(&error), "cannot update the DiskPressure condition yet")
+                }
+            }
+            backoff.sleep().await;
+        }
+    }
+}
+
+/// Sets a condition on the Agent. The servers also write conditions and a merge patch replaces the
+/// whole list, so the patch is conditional on the resourceVersion.
+pub(super) async fn write_condition(
+    client: &kube::Client,
+    name: &str,
+    build: impl FnOnce(&Agent) -> Condition,
+) -> kube::Result<()> {
+    let agents: Api<Agent> = Api::all(client.clone());
+    let agent = agents.get(name).await?;
+    let build = build(&agent);
+    let mut conditions = agent.status.unwrap_or_default().conditions;
+    if !condition::set(&mut conditions, build) {
+        return Ok(());
+    }
+    let patch = Patch::Merge(json!({
+        "metadata": {"resourceVersion": agent.metadata.resource_version},
+        "status": {"conditions": conditions},
+    }));
+    let params = PatchParams::default();
+    agents
+        .patch_status(name, &params, &patch)
+        .await
+        .map(|_agent| ())
+}

@@ -1,0 +1,244 @@
+//! Heartbeats. Their results determine which server the agent uses and whether any is reachable.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use client::{Backoff, RequestRouting, SharedServerList, chain, random_u64};
+use http::Request;
+use log_throttle::LogThrottle;
+use manifests::wire::{Heartbeat, HeartbeatAck};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, interval};
+use tracing::{debug, info, warn};
+
+use super::inventory::InventoryUploader;
+use super::register::{AgentRegistration, ensure_registered};
+use crate::edge::kernel::clock;
+use crate::failback::FailbackTimer;
+
+/// Maximum backoff between registration attempts.
+const BACKOFF_MAX_MS: u64 = 5_000;
+
+/// Initial heartbeat timeout. A heartbeat needs the leader, and a server without quorum reports
+/// that within this time. One that takes longer is hung or unreachable.
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Maximum heartbeat timeout. The timeout doubles after each failed heartbeat, since all servers
+/// may be overloaded by thousands of agents connecting at once.
+pub(super) const HEARTBEAT_TIMEOUT_MAX: Duration = Duration::from_secs(15);
+
+/// TLS error texts which show that one side does not trust the other's CA. HTTP/2 preserves only
+/// the text of such errors. They only select a log message.
+const CA_MISMATCHES: [&str; 4] = [
+    "fatal alert: UnknownCA",
+    "fatal alert: DecryptError",
+    "peer certificate: UnknownIssuer",
+    "peer certificate: BadSignature",
+];
+
+/// State of the heartbeat loop.
+struct HeartbeatLoop {
+    client: kube::Client,
+    facts: AgentRegistration,
+    servers: SharedServerList,
+    inventory: Arc<InventoryUploader>,
+    /// The inventory upload in progress, if any.
+    inventory_upload: JoinSet<()>,
+    /// The servers' fingerprint of the cluster's current CAs.
+    ca_version: watch::Sender<String>,
+    /// Throttles the log about failing heartbeats. Keyed by whether the servers reject the agent
+    /// and whether it is locked out.
+    outage_log: LogThrottle<(bool, bool)>,
+    /// Whether a CA mismatch has occurred since the last successful heartbeat. Not every attempt
+    /// reports it.
+    is_locked_out: bool,
+    failback: FailbackTimer,
+    /// Timeout of the next heartbeat.
+    request_timeout: Duration,
+    /// The server that acknowledged the last heartbeat.
+    served_by: String,
+}
+
+/// Registers the agent, then sends heartbeats forever. Registers again if the Agent object is
+/// deleted.
+pub(crate) async fn beat(
+    client: kube::Client,
+    facts: AgentRegistration,
+    servers: SharedServerList,
+    inventory: Arc<InventoryUploader>,
+    ca_version: watch::Sender<String>,
+    every_ms: u64,
+) {
+    let mut heartbeats = HeartbeatLoop {
+        client,
+        facts,
+        servers,
+        inventory,
+        inventory_upload: JoinSet::new(),
+        ca_version,
+        outage_log: LogThrottle::new(),
+        is_locked_out: false,
+        failback: FailbackTimer::at_start(),
+        request_timeout: HEARTBEAT_TIMEOUT,
+        served_by: String::new(),
+    };
+    heartbeats.register().await;
+    let mut ticks = interval(Duration::from_millis(every_ms.max(1)));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        ticks.tick().await;
+        heartbeats.beat().await;
+    }
+}
+
+impl HeartbeatLoop {
+    async fn beat(&mut self) {
+        match send(&self.client, &self.facts, self.request_timeout).await {
+            Ok(ack) => {
+                self.on_success();
+                self.servers.learn(&ack.servers);
+                self.ca_version.send_if_modified(|known| {
+                    let is_new = *known != ack.ca_set_id;
+                    known.clone_from(&ack.ca_set_id);
+                    is_new
+                });
+                self.upload_inventory(ack.cluster);
+                self.fail_back().await;
+            }
+            Err(kube::Error::Api(status)) if status.code == 404 => {
+                let agent = &self.facts.name;
+                warn!(
+                    agent,
+                    "this agent's object was deleted; registering again and stopping the tasks \
+                     that the cluster has abandoned or moved"
+                );
+                self.register().await;
+            }
+            Err(error) => {
+                self.request_timeout = (self.request_timeout * 2).min(HEARTBEAT_TIMEOUT_MAX);
+                self.on_failure(&error);
+            }
+        }
+    }
+
+    /// Uploads the run inventory in the background, unless this cluster already has it. After a
+    /// restore thousands of agents do this at once, and heartbeats must not wait for it.
+    fn upload_inventory(&mut self, cluster: String) {
+        while self.inventory_upload.try_join_next().is_some() {}
+        if self.inventory_upload.is_empty() {
+            let (inventory, client) = (Arc::clone(&self.inventory), self.client.clone());
+            self.inventory_upload.spawn(async move {
+                // Failures are logged, and the next heartbeat retries.
+                inventory.upload(&client, &cluster).await.ok();
+            });
+        }
+    }
+
+    async fn register(&mut self) {
+        let mut backoff = Backoff::doubling(100, BACKOFF_MAX_MS);
+        let synced_cluster = loop {
+            match ensure_registered(&self.client, &self.facts).await {
+                Ok(synced_cluster) => break synced_cluster,
+                // Conflict: the servers updated the object concurrently.
+                Err(kube::Error::Api(status)) if status.code == 409 => {}
+                Err(error) => self.on_failure(&error),
+            }
+            backoff.sleep().await;
+        };
+        self.inventory.reconcile_synced(&synced_cluster);
+        let AgentRegistration { name, address, .. } = &self.facts;
+        info!(agent = name, address, "registered");
+    }
+
+    fn on_success(&mut self) {
+        self.request_timeout = HEARTBEAT_TIMEOUT;
+        self.is_locked_out = false;
+        let server = self.servers.in_use().url;
+        if let Some(lasted) = self.outage_log.clear(Instant::now()) {
+            let lasted_s = lasted.as_secs();
+            info!(server, lasted_s, "connection to the servers restored");
+        } else if server != self.served_by {
+            let troubles = self.servers.failure_summary();
+            info!(server, troubles, "connected to a server");
+        }
+        self.served_by = server;
+    }
+
+    /// Logs a failure, throttled. This is the only part of the agent that logs that no server is
+    /// reachable.
+    fn on_failure(&mut self, error: &kube::Error) {
+        let is_refused = matches!(error, kube::Error::Api(status) if status.code < 500);
+        let error = chain(error);
+        self.is_locked_out |= CA_MISMATCHES.iter().any(|text| error.contains(text));
+        let cause = (is_refused, self.is_locked_out);
+        let Some(lasts) = self.outage_log.observe(cause, Instant::now()) else {
+            return;
+        };
+        let lasts_s = lasts.as_secs();
+        if self.is_locked_out && !is_refused {
+            warn!(
+                lasts_s,
+                error,
+                "the servers refuse this agent: its certificate is not from the cluster's CA. \
+                 Restart the agent with a fresh join token (`stoa token create`); it rejoins under \
+                 its name and keeps its running tasks"
+            );
+        } else if is_refused {
+            warn!(
+                lasts_s,
+                error, "the servers refuse this agent; tasks keep running while it retries"
+            );
+        } else {
+            let servers = self.servers.failure_summary();
+            warn!(
+                lasts_s,
+                servers,
+                error,
+                "no server is available; tasks keep running while the agent retries"
+            );
+        }
+    }
+
+    /// Fails back to the agent's preferred server once that is ready.
+    async fn fail_back(&mut self) {
+        let preferred = self.servers.failback_target();
+        let is_due = self
+            .failback
+            .is_due(preferred.is_some(), clock::now_ms(), random_u64());
+        let Some(preferred) = preferred.filter(|_| is_due) else {
+            return;
+        };
+        match self.check_readiness(&preferred).await {
+            Ok(_checks) => self.servers.switch_to(&preferred),
+            Err(error) => {
+                debug!(server = preferred, error = %chain(&error), "the preferred server is not ready yet");
+            }
+        }
+    }
+
+    async fn check_readiness(&self, server: &str) -> kube::Result<String> {
+        let request = Request::get("/readyz")
+            .extension(RequestRouting::To(server.to_owned(), HEARTBEAT_TIMEOUT))
+            .body(Vec::new())
+            .map_err(kube::Error::HttpError)?;
+        self.client.request_text(request).await
+    }
+}
+
+/// Sends one heartbeat. Each server gets `request_timeout` to respond before the next one is tried.
+pub(super) async fn send(
+    client: &kube::Client,
+    facts: &AgentRegistration,
+    request_timeout: Duration,
+) -> kube::Result<HeartbeatAck> {
+    let body = serde_json::to_vec(&Heartbeat {
+        boot_id: facts.boot_id.clone(),
+    });
+    let request = Request::post(format!("/apis/stoa.dev/v1/agents/{}/heartbeat", facts.name))
+        .header(http::header::CONTENT_TYPE, "application/json")
+        .extension(RequestRouting::Quick(request_timeout))
+        .body(body.map_err(kube::Error::SerdeError)?)
+        .map_err(kube::Error::HttpError)?;
+    client.request(request).await
+}

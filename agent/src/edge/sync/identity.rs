@@ -1,0 +1,162 @@
+//! The agent's private key and certificates on disk.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+use std::time::Duration;
+
+use client::clock::Validity;
+use manifests::wire::JoinResponse;
+use rcgen::{CertificateParams, KeyPair};
+use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use sha2::{Digest, Sha256};
+
+use crate::edge::files::write_atomic;
+
+/// The agent's client certificate and key, and the CAs that it trusts.
+#[derive(Debug)]
+pub(crate) struct AgentIdentity {
+    pub(crate) certificate: CertificateDer<'static>,
+    pub(crate) key: PrivateKeyDer<'static>,
+    pub(crate) ca: Vec<CertificateDer<'static>>,
+    /// Hash of the issuing CA, in the form used by join tokens. Empty if unknown.
+    pub(crate) issuer: String,
+    /// The servers' fingerprint of the cluster's CAs when the certificate was issued. Empty if they
+    /// sent none.
+    pub(crate) ca_version: String,
+    /// Start of the certificate's validity, in Unix seconds.
+    pub(crate) begins_s: i64,
+    /// End of the certificate's validity, in Unix seconds.
+    pub(crate) expires_s: i64,
+}
+
+impl AgentIdentity {
+    /// Returns true if less than a third of the certificate's lifetime remains, which leaves an
+    /// operator time to act for any lifetime.
+    pub(crate) const fn needs_renewal(&self, now_s: i64) -> bool {
+        self.expires_s - now_s < (self.expires_s - self.begins_s) / 3
+    }
+
+    /// Returns true if the cluster's CAs have changed since the certificate was issued. `current`
+    /// is the servers' current CA fingerprint.
+    pub(crate) fn is_outdated(&self, current: &str) -> bool {
+        !current.is_empty() && self.ca_version != current
+    }
+
+    /// Returns the interval between renewal checks: 1% of the certificate's lifetime, at most an
+    /// hour.
+    pub(crate) fn check_interval(&self) -> Duration {
+        let hundredth_s = (self.expires_s - self.begins_s) / 100;
+        Duration::from_secs(hundredth_s.clamp(1, 3_600).unsigned_abs())
+    }
+
+    /// Returns a message if the certificate is not valid at `now_s`, which may also mean that the
+    /// clock is wrong.
+    pub(crate) fn clock_problem(&self, now_s: i64) -> Option<String> {
+        let validity = Validity {
+            not_before_s: self.begins_s,
+            not_after_s: self.expires_s,
+        };
+        validity.problem("the agent's", now_s)
+    }
+}
+
+/// Loads the identity. Returns `None` before the first join.
+pub(crate) fn load(pki: &Path) -> io::Result<Option<AgentIdentity>> {
+    // The certificate is written after the key and the CA, so if it exists they do too.
+    let Some(certificate) = read(&pki.join("agent.crt"))? else {
+        return Ok(None);
+    };
+    let [key, ca] = ["agent.key", "ca.crt"].map(|name| fs::read(pki.join(name)));
+    let issuer = CertificateDer::pem_slice_iter(&certificate).nth(1);
+    let issuer = issuer.and_then(Result::ok).map(Sha256::digest);
+    let certificate = CertificateDer::from_pem_slice(&certificate).map_err(|e| invalid_pem(&e))?;
+    let validity = Validity::of(&certificate);
+    let validity =
+        validity.ok_or_else(|| io::Error::other("agent.crt is not a valid certificate"))?;
+    let ca_version = read(&pki.join("authority"))?.unwrap_or_default();
+    Ok(Some(AgentIdentity {
+        certificate,
+        issuer: issuer.map(|hash| format!("{hash:x}")).unwrap_or_default(),
+        ca_version: String::from_utf8_lossy(&ca_version).into_owned(),
+        key: PrivateKeyDer::from_pem_slice(&key?).map_err(|e| invalid_pem(&e))?,
+        ca: trusted(&ca?)?,
+        begins_s: validity.not_before_s,
+        expires_s: validity.not_after_s,
+    }))
+}
+
+/// Parses all CA certificates in the file. There are two during a CA rotation.
+fn trusted(pem: &[u8]) -> io::Result<Vec<CertificateDer<'static>>> {
+    let all = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
+    let all = all.map_err(|e| invalid_pem(&e))?;
+    if all.is_empty() {
+        return Err(io::Error::other("ca.crt contains no certificate"));
+    }
+    Ok(all)
+}
+
+/// Returns the agent's private key. It is generated once and kept across renewals.
+pub(crate) fn ensure_key(pki: &Path) -> io::Result<KeyPair> {
+    let path = pki.join("agent.key");
+    if let Some(pem) = read(&path)? {
+        let text = String::from_utf8(pem).map_err(io::Error::other)?;
+        return KeyPair::from_pem(&text).map_err(io::Error::other);
+    }
+    let key = KeyPair::generate().map_err(io::Error::other)?;
+    write_atomic(&path, key.serialize_pem().as_bytes())?;
+    Ok(key)
+}
+
+/// Returns a PEM certificate signing request for this key.
+pub(crate) fn request(key: &KeyPair) -> io::Result<String> {
+    let params = CertificateParams::new(["stoa-agent".to_owned()]);
+    let request = params.and_then(|params| params.serialize_request(key)?.pem());
+    request.map_err(io::Error::other)
+}
+
+/// Stores the certificates that the servers issued.
+pub(crate) fn store(pki: &Path, issued: &JoinResponse) -> io::Result<()> {
+    write_atomic(&pki.join("ca.crt"), issued.ca.as_bytes())?;
+    write_atomic(&pki.join("agent.crt"), issued.certificate.as_bytes())?;
+    // Written last, because a current CA fingerprint suppresses renewal.
+    write_atomic(&pki.join("authority"), issued.ca_set_id.as_bytes())
+}
+
+fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
+    match fs::read(path) {
+        Ok(bytes) => Ok(Some(bytes)),
+        Err(e) if e.kind() == ErrorKind::NotFound => Ok(None),
+        Err(e) => Err(e),
+    }
+}
+
+fn invalid_pem(error: &rustls_pki_types::pem::Error) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, format!("invalid PEM: {error:?}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn certificate_needs_renewal_in_its_last_third_or_after_ca_rotation() {
+        let (certificate, key) = (vec![0].into(), vec![0]);
+        let identity = AgentIdentity {
+            certificate,
+            key: PrivateKeyDer::Pkcs8(key.into()),
+            ca: Vec::new(),
+            issuer: String::new(),
+            ca_version: "first".to_owned(),
+            begins_s: 1_000,
+            expires_s: 1_300,
+        };
+        for (now_s, due) in [(1_000, false), (1_200, false), (1_201, true), (1_400, true)] {
+            assert_eq!(identity.needs_renewal(now_s), due, "{now_s}");
+        }
+        for (now, outdated) in [("", false), ("first", false), ("second", true)] {
+            assert_eq!(identity.is_outdated(now), outdated, "{now}");
+        }
+    }
+}

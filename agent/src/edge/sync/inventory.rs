@@ -1,0 +1,236 @@
+//! Uploads the agent's runs when the cluster's identity changes. After a restore the servers have
+//! older state, and the agent would otherwise stop every run that they do not list.
+
+use std::collections::VecDeque;
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use client::{Backoff, chain};
+use http::Request;
+use log_throttle::LogThrottle;
+use manifests::wire::{self, INVENTORY_MAX, InventoryAck, KnownRun};
+use tokio::sync::{Mutex, mpsc, oneshot, watch};
+use tokio::task::spawn_blocking;
+use tracing::{debug, info, warn};
+
+use super::heartbeat::{self, HEARTBEAT_TIMEOUT_MAX};
+use super::register::AgentRegistration;
+use crate::edge::files::write_atomic;
+
+/// A request to the main loop for the list of runs.
+#[derive(Debug)]
+pub(crate) struct RunListQuery {
+    /// True if the list is for a new cluster. No status is reported to that cluster until it has
+    /// listed its tasks.
+    pub(crate) is_move: bool,
+    /// The reply channel.
+    pub(crate) reply: oneshot::Sender<Vec<KnownRun>>,
+}
+
+/// Maximum retry backoff.
+const BACKOFF_MAX_MS: u64 = 2_000;
+
+/// Uploads the agent's runs once per cluster identity.
+#[derive(Debug)]
+pub(crate) struct InventoryUploader {
+    facts: AgentRegistration,
+    run_queries: mpsc::Sender<RunListQuery>,
+    /// File with the identity of the last synced cluster, so that a restart does not repeat the
+    /// upload.
+    file: PathBuf,
+    /// The identity of the last synced cluster, or empty.
+    synced: watch::Sender<String>,
+    /// Serializes uploads and throttles the log of their failures.
+    upload_lock: Mutex<LogThrottle>,
+}
+
+impl InventoryUploader {
+    /// Creates the uploader. `home` is the agent's data directory.
+    pub(crate) fn open(
+        home: &Path,
+        facts: AgentRegistration,
+        run_queries: mpsc::Sender<RunListQuery>,
+    ) -> Self {
+        let file = home.join("cluster");
+        let synced = fs::read_to_string(&file).unwrap_or_else(|error| {
+            if error.kind() != ErrorKind::NotFound {
+                warn!(path = %file.display(), %error, "cannot read the last synced cluster identity; uploading the run inventory again");
+            }
+            String::new()
+        });
+        Self {
+            facts,
+            run_queries,
+            file,
+            synced: watch::Sender::new(synced.trim().to_owned()),
+            upload_lock: Mutex::new(LogThrottle::new()),
+        }
+    }
+
+    /// Subscribes to the identity of the last synced cluster. A change invalidates earlier task
+    /// lists.
+    pub(crate) fn subscribe_synced(&self) -> watch::Receiver<String> {
+        self.synced.subscribe()
+    }
+
+    /// Compares the synced cluster recorded in the Agent object with the local one. A mismatch
+    /// means that the object was recreated, so the inventory is uploaded again to update it.
+    pub(crate) fn reconcile_synced(&self, recorded: &str) {
+        self.synced.send_if_modified(|synced| {
+            let is_wrong = !synced.is_empty() && *synced != recorded;
+            if is_wrong {
+                synced.clear();
+            }
+            is_wrong
+        });
+    }
+
+    /// Uploads all runs to the cluster with this identity, unless that was already done. Does
+    /// nothing for servers of the previous release, which send no identity.
+    ///
+    /// # Errors
+    /// 404 if the cluster does not know the agent, or any request error. The next call starts over.
+    pub(crate) async fn upload(&self, client: &kube::Client, cluster: &str) -> kube::Result<()> {
+        let mut trouble = self.upload_lock.lock().await;
+        if cluster.is_empty() || self.synced.borrow().as_str() == cluster {
+            return Ok(());
+        }
+        let result = self.upload_all(client, cluster).await;
+        match &result {
+            Ok(()) => _ = trouble.clear(Instant::now()),
+            Err(error) => {
+                if let Some(lasts) = trouble.observe((), Instant::now()) {
+                    let (lasts_s, error) = (lasts.as_secs(), chain(error));
+                    warn!(
+                        lasts_s,
+                        error,
+                        "cannot upload the run inventory; retrying, and accepting no new tasks \
+                         until it succeeds"
+                    );
+                }
+            }
+        }
+        result
+    }
+
+    async fn upload_all(&self, client: &kube::Client, cluster: &str) -> kube::Result<()> {
+        let (reply, runs) = oneshot::channel();
+        // There is no reply if the agent is shutting down.
+        let query = RunListQuery {
+            is_move: true,
+            reply,
+        };
+        if self.run_queries.send(query).await.is_err() {
+            return Ok(());
+        }
+        let Ok(runs) = runs.await else {
+            return Ok(());
+        };
+        // An empty inventory is uploaded too.
+        let mut parts: VecDeque<&[KnownRun]> = match runs.is_empty() {
+            true => VecDeque::from([runs.as_slice()]),
+            false => runs.chunks(INVENTORY_MAX).collect(),
+        };
+        while let Some(part) = parts.pop_front() {
+            match self.send(client, cluster, part, parts.is_empty()).await {
+                // The tasks that the cluster readopts may be too large for one transaction, so
+                // split the batch.
+                Err(kube::Error::Api(status)) if status.code == 413 && part.len() > 1 => {
+                    let (first, second) = part.split_at(part.len() / 2);
+                    parts.push_front(second);
+                    parts.push_front(first);
+                }
+                sent => sent?,
+            }
+        }
+        info!(cluster, runs = runs.len(), "uploaded the run inventory");
+        self.persist(cluster).await;
+        self.synced.send_replace(cluster.to_owned());
+        Ok(())
+    }
+
+    /// Returns once the current cluster has the inventory. Runs that are missing from a task list
+    /// are stopped, so call this before acting on any list.
+    pub(crate) async fn ensure_uploaded(&self, client: &kube::Client) {
+        let mut backoff = Backoff::doubling(100, BACKOFF_MAX_MS);
+        loop {
+            let result = match heartbeat::send(client, &self.facts, HEARTBEAT_TIMEOUT_MAX).await {
+                Ok(ack) => self.upload(client, &ack.cluster).await,
+                Err(error) => Err(error),
+            };
+            let Err(error) = result else { return };
+            // Already logged by the heartbeat loop or by `upload`.
+            debug!(error = %chain(&error), "cannot upload the run inventory; retrying");
+            backoff.sleep().await;
+        }
+    }
+
+    async fn send(
+        &self,
+        client: &kube::Client,
+        cluster: &str,
+        runs: &[KnownRun],
+        is_last: bool,
+    ) -> kube::Result<()> {
+        let body = serde_json::to_vec(&wire::AgentInventory {
+            cluster: cluster.to_owned(),
+            runs: runs.to_vec(),
+            is_last,
+        });
+        let path = format!("/apis/stoa.dev/v1/agents/{}/inventory", self.facts.name);
+        let request = Request::post(path)
+            .header(http::header::CONTENT_TYPE, "application/json")
+            .body(body.map_err(kube::Error::SerdeError)?)
+            .map_err(kube::Error::HttpError)?;
+        client.request::<InventoryAck>(request).await.map(|_ack| ())
+    }
+
+    async fn persist(&self, cluster: &str) {
+        let (file, text) = (self.file.clone(), cluster.to_owned());
+        let kept = spawn_blocking(move || write_atomic(&file, text.as_bytes())).await;
+        // Harmless: after a restart the agent only repeats the upload.
+        if let Ok(Err(error)) = kept {
+            warn!(path = %self.file.display(), %error, "cannot record the last synced cluster identity");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use manifests::resources::Resources;
+
+    use super::*;
+
+    #[test]
+    fn what_an_agent_remembers_counts_only_if_its_object_says_it_too() {
+        for (remembered, said, reported) in [
+            ("", "", ""),
+            ("", "7", ""),
+            ("7\n", "7", "7"),
+            // An operator deleted the object while the agent was down.
+            ("7", "", ""),
+            ("7", "6", ""),
+        ] {
+            let home = tempfile::tempdir().unwrap();
+            fs::write(home.path().join("cluster"), remembered).unwrap();
+            let facts = AgentRegistration {
+                name: "a1".to_owned(),
+                attributes: BTreeMap::new(),
+                reserved: Vec::new(),
+                resources: Resources::default(),
+                address: String::new(),
+                boot_id: String::new(),
+                not_enforced: Vec::new(),
+            };
+            let (run_queries, _requested) = mpsc::channel(1);
+            let inventory = InventoryUploader::open(home.path(), facts, run_queries);
+            inventory.reconcile_synced(said);
+            let now = inventory.subscribe_synced().borrow().clone();
+            assert_eq!(now, reported, "{remembered:?} {said:?}");
+        }
+    }
+}

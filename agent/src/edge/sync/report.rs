@@ -1,0 +1,160 @@
+//! Reports task statuses to the servers, one transaction per batch.
+
+use client::transaction::{PATH, UnresolvedTransaction};
+use client::{Backoff, TransactionOutcome, chain, submit};
+use manifests::bundle::{
+    Transaction, TransactionOperation, TransactionResult, TransactionTarget, TransactionVerb,
+};
+use manifests::kinds::API_VERSION;
+use serde_json::{Value, json};
+use tokio::sync::mpsc;
+use tracing::{debug, info};
+
+use crate::task::{Event, ReportResponse, RunId, StatusReport};
+
+/// Maximum backoff while no server responds. Tasks that finish in the meantime join the next batch.
+const BACKOFF_MAX_MS: u64 = 2_000;
+
+/// Maximum attempts for a batch while the servers respond that they are busy. If that outlasts an
+/// election, a single status may be the cause, and it must not block the others.
+const BUSY_MAX: u32 = 5;
+
+/// Sends batches until the channel closes, and returns each report's result as an event. The task
+/// manager retries rejected reports with backoff.
+pub(crate) async fn report(
+    client: kube::Client,
+    mut batches: mpsc::Receiver<Vec<StatusReport>>,
+    events: mpsc::Sender<Event>,
+) {
+    while let Some(batch) = batches.recv().await {
+        debug!(statuses = batch.len(), "reporting");
+        let responses = submit_batch(&client, batch).await;
+        if events
+            .send(Event::ReportResponses(responses))
+            .await
+            .is_err()
+        {
+            return;
+        }
+    }
+}
+
+/// A status update that can be sent to the servers.
+pub(crate) trait StatusUpdate {
+    /// Returns the transaction operation that writes the status.
+    fn operation(&self) -> TransactionOperation;
+}
+
+/// Sends a batch as one transaction. If that is rejected, bisects the batch, which isolates one bad
+/// status among hundreds in a few steps.
+pub(crate) async fn submit_batch<S: StatusUpdate>(
+    client: &kube::Client,
+    batch: Vec<S>,
+) -> Vec<(S, ReportResponse)> {
+    let mut responses = Vec::with_capacity(batch.len());
+    let (mut parts, mut busy_max) = (vec![batch], BUSY_MAX);
+    while let Some(mut part) = parts.pop() {
+        match send(client, &part, busy_max).await {
+            Ok(versions) => {
+                let taken = versions
+                    .into_iter()
+                    .map(|version| ReportResponse::Stored { version });
+                responses.extend(part.into_iter().zip(taken));
+            }
+            Err(_spoiled) if part.len() > 1 => {
+                let rest = part.split_off(part.len() / 2);
+                parts.extend([rest, part]);
+                busy_max = 1;
+            }
+            Err(response) => {
+                responses.extend(part.into_iter().map(|report| (report, response.clone())))
+            }
+        }
+    }
+    responses
+}
+
+/// Retries one transaction until the servers apply or reject it, or have been busy `busy_max`
+/// times. Returns the new resourceVersion of each object.
+async fn send<S: StatusUpdate>(
+    client: &kube::Client,
+    batch: &[S],
+    busy_max: u32,
+) -> Result<Vec<u64>, ReportResponse> {
+    let operations = batch.iter().map(S::operation).collect();
+    let transaction = Transaction::new(Vec::new(), operations);
+    let backoff = Backoff::doubling(100, BACKOFF_MAX_MS);
+    let go_on = |doubt: &UnresolvedTransaction| {
+        // Unreachable servers are logged by the heartbeat loop.
+        debug!(error = %chain(&doubt.last), "cannot report task statuses; retrying");
+        doubt.responses < busy_max
+    };
+    let (code, message) = match submit(client, PATH, transaction, backoff, go_on).await {
+        TransactionOutcome::Applied(result) => return versions(&result, batch.len()),
+        TransactionOutcome::Refused(denial) => (denial.code, denial.message),
+        TransactionOutcome::Unknown(doubt) => {
+            (doubt.last.code().unwrap_or(0), doubt.last.to_string())
+        }
+    };
+    let statuses = batch.len();
+    info!(code, message, statuses, "a status report was rejected");
+    Err(match code {
+        404 => ReportResponse::Gone,
+        409 => ReportResponse::Stale,
+        _ => ReportResponse::Refused { message },
+    })
+}
+
+fn versions(result: &TransactionResult, wanted: usize) -> Result<Vec<u64>, ReportResponse> {
+    let version = |object: &Value| {
+        object
+            .get("metadata")?
+            .get("resourceVersion")?
+            .as_str()?
+            .parse::<u64>()
+            .ok()
+    };
+    let versions: Option<Vec<u64>> = result.results.iter().map(version).collect();
+    // A response without versions still means that the write succeeded. The watch delivers the new
+    // versions.
+    versions
+        .filter(|versions| versions.len() == wanted)
+        .ok_or(ReportResponse::Stale)
+}
+
+impl StatusUpdate for StatusReport {
+    fn operation(&self) -> TransactionOperation {
+        patch(
+            &self.namespace,
+            &self.name,
+            &self.id,
+            self.version,
+            &self.status,
+        )
+    }
+}
+
+/// Builds a merge patch of a task's status. The UID and resourceVersion are preconditions, so that
+/// one run's status is never written to another.
+pub(crate) fn patch(
+    namespace: &str,
+    name: &str,
+    run: &RunId,
+    version: u64,
+    status: &Value,
+) -> TransactionOperation {
+    TransactionOperation {
+        target: TransactionTarget {
+            api_version: API_VERSION.to_owned(),
+            resource: "tasks".to_owned(),
+            namespace: Some(namespace.to_owned()),
+            name: name.to_owned(),
+        },
+        subresource: Some("status".to_owned()),
+        verb: TransactionVerb::Patch,
+        body: json!({
+            "metadata": {"uid": run.uid(), "resourceVersion": version.to_string()},
+            "status": status,
+        }),
+    }
+}

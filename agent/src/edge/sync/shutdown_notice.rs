@@ -1,0 +1,68 @@
+//! Notifies the servers that an agent has stopped along with its tasks, so that they need not wait
+//! for a heartbeat timeout.
+
+use std::time::Duration;
+
+use client::{Backoff, chain};
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use manifests::condition::Condition;
+use manifests::kinds::{Agent, AgentPhase};
+use tokio::time::timeout;
+use tracing::{debug, info};
+
+use super::disk_space::write_condition;
+
+/// Timeout for the notice. It is short, because the servers may be shutting down too.
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The reason of the `Ready=False` condition that the notice sets.
+const STOPPED: &str = "Stopped";
+
+/// Reports that this agent and all its tasks have stopped.
+pub(crate) async fn send(client: &kube::Client, agent: &str) {
+    let stopped = |_agent: &Agent| {
+        let text = "the agent was stopped, along with its tasks";
+        ready("False", STOPPED, text)
+    };
+    let reported = async {
+        let mut backoff = Backoff::doubling(20, 200);
+        // Retry, because the servers may update the object concurrently.
+        while let Err(error) = write_condition(client, agent, stopped).await {
+            debug!(error = %chain(&error), "cannot report the agent's shutdown");
+            backoff.sleep().await;
+        }
+    };
+    if timeout(NOTICE_TIMEOUT, reported).await.is_err() {
+        info!("no server acknowledged the agent's shutdown");
+    }
+}
+
+/// Returns true if the Agent has a shutdown notice, which must be cleared after a restart.
+pub(crate) fn is_present(agent: &Agent) -> bool {
+    let status = agent.status.as_ref();
+    let mut conditions = status.into_iter().flat_map(|status| &status.conditions);
+    conditions.any(|one| one.kind == "Ready" && one.reason.as_deref() == Some(STOPPED))
+}
+
+/// Clears the shutdown notice. The servers only write the condition on a phase change, and an agent
+/// that restarted before they noticed is still in phase `Ready`.
+pub(crate) async fn clear(client: &kube::Client, agent: &str) -> kube::Result<()> {
+    let started = |agent: &Agent| {
+        let phase = agent.status.as_ref().map(|status| status.phase);
+        let is_ready = phase == Some(AgentPhase::Ready);
+        let status = if is_ready { "True" } else { "Unknown" };
+        ready(status, "Started", "the agent has restarted")
+    };
+    write_condition(client, agent, started).await
+}
+
+fn ready(status: &str, reason: &str, message: &str) -> Condition {
+    Condition {
+        kind: "Ready".to_owned(),
+        status: status.to_owned(),
+        reason: Some(reason.to_owned()),
+        message: Some(message.to_owned()),
+        last_transition_time: Some(Time(Timestamp::now())),
+    }
+}

@@ -1,0 +1,152 @@
+//! Watches the tasks bound to this agent.
+
+use std::sync::Arc;
+
+use client::{Backoff, ListWatchUpdate, ListWatcher, ObjectSource, chain};
+use kube::api::Api;
+use manifests::kinds::Task;
+use tokio::sync::mpsc;
+use tracing::{debug, info, warn};
+
+use super::inventory::InventoryUploader;
+use crate::executor::{self, MesosTaskVersion};
+use crate::task::{Event, ObservedTask};
+
+/// Maximum backoff between attempts. A new leader is elected within two seconds.
+const BACKOFF_MAX_MS: u64 = 2_000;
+
+/// The receivers of task events. Tasks with their own process go to the task manager, and tasks of
+/// Mesos frameworks also go to the executor API.
+#[derive(Debug)]
+pub(crate) struct TaskSubscribers {
+    pub(crate) runs: mpsc::Sender<Event>,
+    pub(crate) executors: mpsc::Sender<executor::Event>,
+}
+
+/// One version of a task, converted for each subscriber that needs it.
+struct WatchedTask {
+    run: Option<ObservedTask>,
+    object: Option<MesosTaskVersion>,
+}
+
+impl WatchedTask {
+    fn of(task: Task) -> Self {
+        if !MesosTaskVersion::is_relevant(&task) {
+            return Self {
+                run: ObservedTask::new(task),
+                object: None,
+            };
+        }
+        let run =
+            (!MesosTaskVersion::runs_in_executor(&task)).then(|| ObservedTask::new(task.clone()));
+        Self {
+            run: run.flatten(),
+            object: MesosTaskVersion::from_watch(task),
+        }
+    }
+}
+
+impl TaskSubscribers {
+    /// Sends the events. Returns false if a receiver has closed.
+    async fn notify(&self, run: Option<Event>, object: Option<executor::Event>) -> bool {
+        if let Some(event) = run
+            && self.runs.send(event).await.is_err()
+        {
+            return false;
+        }
+        match object {
+            Some(event) => self.executors.send(event).await.is_ok(),
+            None => true,
+        }
+    }
+
+    async fn seen(&self, task: WatchedTask) -> bool {
+        let run = task.run.map(|seen| Event::Seen(Box::new(seen)));
+        self.notify(run, task.object.map(executor::Event::Seen))
+            .await
+    }
+
+    async fn gone(&self, task: Task) -> bool {
+        let run = task.metadata.uid.clone().map(Event::Gone);
+        let object =
+            MesosTaskVersion::is_relevant(&task).then(|| MesosTaskVersion::from_watch(task));
+        let object = object.flatten().map(executor::Event::Gone);
+        self.notify(run, object).await
+    }
+
+    async fn synced(&self, all: Vec<WatchedTask>) -> bool {
+        let (mut runs, mut objects) = (Vec::new(), Vec::new());
+        for task in all {
+            runs.extend(task.run);
+            objects.extend(task.object);
+        }
+        let runs = Some(Event::Synced(runs));
+        let objects = Some(executor::Event::Synced(objects));
+        self.notify(runs, objects).await
+    }
+}
+
+/// Delivers every version of every task of this agent, forever. A list is only delivered once its
+/// cluster has the run inventory, because a restored cluster does not list all runs.
+pub(crate) async fn follow(
+    client: kube::Client,
+    agent: String,
+    subscribers: TaskSubscribers,
+    inventory: Arc<InventoryUploader>,
+) {
+    let begin = || {
+        let tasks = Api::all(client.clone());
+        let tasks = ObjectSource::<Task>::with_field_selector(tasks, format!("spec.agent={agent}"));
+        ListWatcher::new(tasks, Backoff::doubling(100, BACKOFF_MAX_MS))
+    };
+    let mut synced_cluster = inventory.subscribe_synced();
+    let mut follow = begin();
+    // The items of the list in progress. `None` once the list is complete.
+    let mut listed = Some(Vec::new());
+    loop {
+        let next = tokio::select! {
+            biased;
+            _another = synced_cluster.changed() => None,
+            next = follow.next() => Some(next),
+        };
+        let Some(next) = next else {
+            (follow, listed) = (begin(), Some(Vec::new()));
+            continue;
+        };
+        let is_delivered = match next {
+            Ok(ListWatchUpdate::Reset) => {
+                listed = Some(Vec::new());
+                true
+            }
+            Ok(ListWatchUpdate::Item(task)) => match &mut listed {
+                Some(listed) => {
+                    listed.push(WatchedTask::of(task));
+                    true
+                }
+                None => subscribers.seen(WatchedTask::of(task)).await,
+            },
+            Ok(ListWatchUpdate::Deleted(task)) => subscribers.gone(task).await,
+            Ok(ListWatchUpdate::Synced(version)) => {
+                inventory.ensure_uploaded(&client).await;
+                if synced_cluster.has_changed().unwrap_or(false) {
+                    continue;
+                }
+                let all = listed.take().unwrap_or_default();
+                info!(tasks = all.len(), version, "synchronised");
+                subscribers.synced(all).await
+            }
+            // Unreachable servers are logged by the heartbeat loop.
+            Err(error) if listed.is_some() && !error.is_transient() => {
+                warn!(error = %chain(&error), "cannot list tasks; retrying");
+                true
+            }
+            Err(error) => {
+                debug!(error = %chain(&error), "the task watch failed; retrying");
+                true
+            }
+        };
+        if !is_delivered {
+            return;
+        }
+    }
+}

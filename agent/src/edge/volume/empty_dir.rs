@@ -1,0 +1,301 @@
+//! `emptyDir` volumes, on disk or in memory, with an optional size limit.
+//!
+//! The kernel enforces the limit of a tmpfs or of a loop-mounted file system. Where neither is
+//! possible, the agent measures the directory periodically and evicts a run that exceeds the limit.
+
+use std::ffi::CString;
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use k8s_openapi::api::core::v1::EmptyDirVolumeSource;
+use manifests::resources::Milli;
+use rustix::fs::{Gid, Mode, OFlags, ResolveFlags, chown, open, openat, openat2};
+use rustix::io::Errno;
+use rustix::mount::{MountFlags, mount};
+use tracing::{info, warn};
+
+use super::volume_dirs::{create_dir, is_mounted};
+use crate::disk_space::FilesystemStats;
+use crate::edge::files::disk_space::measure;
+
+/// Minimum size of a loop-mounted file system. A smaller one would be mostly metadata.
+const LOOP_FS_BYTES_MIN: u64 = 4 << 20;
+
+/// Search path for `mkfs.ext4` and `mount`.
+const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// Memory limit for the paths of directories that are queued for measuring.
+const NAMES_MAX: usize = 64 << 20;
+
+/// Minimum number of bytes charged per file, even an empty one.
+const FILE_MIN: u64 = 512;
+
+/// World-writable, as in the kubelet, so that it works for any user in the task.
+const ALL_WRITE: u32 = 0o777;
+
+/// The setgid bit: new files inherit the directory's group.
+const SETGID: u32 = 0o2000;
+
+/// Flags for opening a directory.
+const DIR_FLAGS: OFlags = OFlags::RDONLY
+    .union(OFlags::DIRECTORY)
+    .union(OFlags::NOFOLLOW)
+    .union(OFlags::CLOEXEC);
+
+/// Creates emptyDir volumes.
+#[derive(Debug, Default)]
+pub(super) struct EmptyDirProvisioner {
+    /// Set once a loop mount has failed on this host.
+    has_no_loops: AtomicBool,
+}
+
+/// The settings of the run that owns an emptyDir.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct EmptyDirOwner {
+    /// The group that owns the directory.
+    pub(super) group: Option<u32>,
+    /// The memory limit of the run.
+    pub(super) memory_bytes: Option<u64>,
+}
+
+impl EmptyDirProvisioner {
+    /// Creates an emptyDir, or reuses one from before an agent restart. Returns its size limit if
+    /// the agent must enforce that by measuring.
+    ///
+    /// # Errors
+    /// Returns a message if the volume cannot be created.
+    pub(super) fn make(
+        &self,
+        path: &Path,
+        wanted: &EmptyDirVolumeSource,
+        owner: EmptyDirOwner,
+    ) -> Result<Option<u64>, String> {
+        let limit = limit(wanted)?;
+        let failed = |error: io::Error| format!("cannot create the emptyDir: {error}");
+        let is_new = create_dir(path, 0o700).map_err(failed)?;
+        let is_ready = !is_new && is_mounted(path).map_err(failed)?;
+        let watched = match wanted.medium.as_deref() {
+            Some("Memory") if is_ready => None,
+            Some("Memory") => {
+                let bytes = limit.into_iter().chain(owner.memory_bytes).min();
+                mount_tmpfs(path, bytes).map_err(|error| {
+                    format!("emptyDir.medium Memory: this agent cannot mount a tmpfs: {error}")
+                })?;
+                None
+            }
+            None | Some("") if is_ready || !is_new => limit.filter(|_| !is_ready),
+            None | Some("") => limit.filter(|bytes| !self.mount_loop_fs(path, *bytes)),
+            Some(other) => {
+                return Err(format!(
+                    "emptyDir.medium \"{other}\" is not known: use Memory, or leave it out for the disk"
+                ));
+            }
+        };
+        set_permissions(path, owner.group).map_err(failed)?;
+        Ok(watched)
+    }
+
+    /// Mounts a loop file system of this size. Returns false if that is not possible.
+    fn mount_loop_fs(&self, place: &Path, bytes: u64) -> bool {
+        if bytes < LOOP_FS_BYTES_MIN || self.has_no_loops.load(Ordering::Relaxed) {
+            return false;
+        }
+        // If the disk fills up, a sparse loop file silently loses writes, whereas a plain directory
+        // rejects them.
+        let fits = |metrics: FilesystemStats| bytes <= metrics.free_bytes;
+        if !measure(place).is_ok_and(fits) {
+            return false;
+        }
+        let image = place.with_extension("img");
+        let done = create_fs_image(&image, bytes).and_then(|()| {
+            let mounted = attach(&image, place);
+            if mounted.is_err() {
+                self.has_no_loops.store(true, Ordering::Relaxed);
+            }
+            mounted
+        });
+        let Err(why) = done else { return true };
+        info!("emptyDir size limits on disk are enforced by measuring, not by the kernel: {why}");
+        if let Err(error) = fs::remove_file(&image) {
+            warn!(%error, "cannot remove {}", image.display());
+        }
+        false
+    }
+}
+
+/// Returns the size limit of an existing emptyDir, if the agent must enforce it by measuring.
+pub(super) fn watched(place: &Path, wanted: &EmptyDirVolumeSource) -> Option<u64> {
+    let is_on_disk = wanted.medium.as_deref().unwrap_or_default().is_empty();
+    let is_free = is_on_disk && place.is_dir() && is_mounted(place).is_ok_and(|mounted| !mounted);
+    limit(wanted).ok().flatten().filter(|_| is_free)
+}
+
+fn limit(wanted: &EmptyDirVolumeSource) -> Result<Option<u64>, String> {
+    let Some(size) = &wanted.size_limit else {
+        return Ok(None);
+    };
+    let size: Result<Milli, _> = size.0.parse();
+    let size = size.map_err(|error| format!("emptyDir.sizeLimit: {error}"))?;
+    Ok(Some(size.floor()).filter(|bytes| *bytes > 0))
+}
+
+/// Returns a directory's disk usage in bytes, stopping once it exceeds `limit`. Returns `u64::MAX`
+/// for a tree that is too deep or too wide to measure.
+pub(super) fn size(top: &Path, limit: u64) -> u64 {
+    let Ok(top) = open(top, DIR_FLAGS, Mode::empty()) else {
+        return 0;
+    };
+    let (mut bytes, mut left, mut names) = (0_u64, vec![PathBuf::from(".")], 0_usize);
+    while let Some(path) = left.pop() {
+        names = names.saturating_sub(path.as_os_str().len());
+        let dir = match open_beneath(&top, &path) {
+            Ok(dir) => dir,
+            Err(Errno::NAMETOOLONG) => return u64::MAX,
+            // It was deleted or replaced by a symlink in the meantime.
+            Err(_) => continue,
+        };
+        let Ok(entries) = fs::read_dir(format!("/proc/self/fd/{}", dir.as_raw_fd())) else {
+            continue;
+        };
+        for entry in entries.filter_map(Result::ok) {
+            let Ok(found) = entry.metadata() else {
+                continue;
+            };
+            // Count a file with several hard links only once in total.
+            let links = if found.is_dir() {
+                1
+            } else {
+                found.nlink().max(1)
+            };
+            let own = found.blocks().saturating_mul(512) / links;
+            bytes = bytes.saturating_add(own.max(FILE_MIN));
+            if bytes > limit {
+                return bytes;
+            }
+            if found.is_dir() {
+                let inner = path.join(entry.file_name());
+                names += inner.as_os_str().len();
+                left.push(inner);
+            }
+            if names > NAMES_MAX {
+                return u64::MAX;
+            }
+        }
+    }
+    bytes
+}
+
+/// Opens a directory beneath `top` without following symlinks, which the task could point at any
+/// host path at any time.
+fn open_beneath(top: &OwnedFd, path: &Path) -> rustix::io::Result<OwnedFd> {
+    let stay = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
+    match openat2(top, path, DIR_FLAGS, Mode::empty(), stay) {
+        // Kernels before 5.6 lack `openat2`, and some container runtimes block it.
+        Err(Errno::NOSYS | Errno::PERM) => openat(top, path, DIR_FLAGS, Mode::empty()),
+        found => found,
+    }
+}
+
+fn mount_tmpfs(place: &Path, bytes: Option<u64>) -> io::Result<()> {
+    let size = bytes.map_or_else(String::new, |bytes| format!(",size={bytes}"));
+    let data = CString::new(format!("mode=0777{size}"))?;
+    let flags = MountFlags::NOSUID | MountFlags::NODEV;
+    Ok(mount("stoa", place, "tmpfs", flags, data.as_c_str())?)
+}
+
+fn set_permissions(place: &Path, group: Option<u32>) -> io::Result<()> {
+    let Some(group) = group else {
+        return fs::set_permissions(place, Permissions::from_mode(ALL_WRITE));
+    };
+    chown(place, None, Some(Gid::from_raw(group)))?;
+    fs::set_permissions(place, Permissions::from_mode(ALL_WRITE | SETGID))
+}
+
+/// Creates an ext4 file system in a sparse file.
+fn create_fs_image(image: &Path, bytes: u64) -> Result<(), String> {
+    let made = File::create(image).and_then(|file| file.set_len(bytes));
+    made.map_err(|error| error.to_string())?;
+    let options = "nodiscard,lazy_itable_init=1,root_owner=0:0";
+    let words = ["-q", "-F", "-m", "0", "-O", "^has_journal", "-E", options];
+    run(Command::new("mkfs.ext4").args(words).arg(image))
+}
+
+fn attach(image: &Path, place: &Path) -> Result<(), String> {
+    let words = ["-t", "ext4", "-o", "loop,nosuid,nodev"];
+    run(Command::new("mount").args(words).arg(image).arg(place))?;
+    // The volume must be empty, and only fsck uses this directory.
+    let _not_there = fs::remove_dir(place.join("lost+found"));
+    Ok(())
+}
+
+fn run(command: &mut Command) -> Result<(), String> {
+    let name = command.get_program().to_string_lossy().into_owned();
+    let command = command.env_clear().env("PATH", PATH).stdin(Stdio::null());
+    let done = command
+        .output()
+        .map_err(|error| format!("{name}: {error}"))?;
+    if done.status.success() {
+        return Ok(());
+    }
+    let text = String::from_utf8_lossy(&done.stderr);
+    Err(format!("{name}: {}", text.trim()))
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+
+    use super::*;
+
+    #[test]
+    fn dirs_on_disk() {
+        let root = tempfile::tempdir().unwrap();
+        let place = root.path().join("v");
+        let scratch = EmptyDirProvisioner::default();
+        let wanted = |medium: Option<&str>, size: Option<&str>| EmptyDirVolumeSource {
+            medium: medium.map(str::to_owned),
+            size_limit: size.map(|size| Quantity(size.to_owned())),
+        };
+        let make = |wanted| scratch.make(&place, &wanted, EmptyDirOwner::default());
+        assert_eq!(make(wanted(None, None)), Ok(None));
+        fs::write(place.join("file"), "kept").unwrap();
+        // Too small for a loop file system, and it already exists.
+        assert_eq!(make(wanted(Some(""), Some("1Mi"))), Ok(Some(1 << 20)));
+        assert_eq!(fs::read_to_string(place.join("file")).unwrap(), "kept");
+        let found = fs::metadata(&place).unwrap().permissions();
+        assert_eq!(found.mode() & 0o7777, 0o777);
+        for (wanted, expected) in [
+            (wanted(Some("HugePages"), None), "medium"),
+            (wanted(None, Some("much")), "sizeLimit"),
+        ] {
+            assert!(make(wanted).unwrap_err().contains(expected), "{expected}");
+        }
+    }
+
+    #[test]
+    fn sizes_follow_no_link() {
+        let root = tempfile::tempdir().unwrap();
+        let place = root.path().join("v");
+        fs::create_dir_all(place.join("a/b")).unwrap();
+        let all = |place: &Path| size(place, u64::MAX);
+        let empty = all(&place);
+        fs::write(root.path().join("beside"), vec![1; 1 << 20]).unwrap();
+        std::os::unix::fs::symlink(root.path(), place.join("link")).unwrap();
+        fs::write(place.join("a/b/file"), vec![1; 100_000]).unwrap();
+        let file = File::open(place.join("a/b/file")).unwrap();
+        // Some file systems only count blocks after writeback.
+        file.sync_all().unwrap();
+        fs::hard_link(place.join("a/b/file"), place.join("twin")).unwrap();
+        let grown = all(&place) - empty;
+        assert!((100_000..200_000).contains(&grown), "{grown}");
+        assert_eq!(all(&root.path().join("missing")), 0);
+        // Measuring stops before it reaches the large nested file.
+        let found = size(&place, 1);
+        assert!((2..100_000).contains(&found), "{found}");
+    }
+}

@@ -1,0 +1,124 @@
+//! `hostPath` volumes: validates or creates a host path according to its Kubernetes type.
+
+use std::fs::{self, FileType, Metadata};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::FileTypeExt;
+use std::path::{Component, Path, PathBuf};
+
+use k8s_openapi::api::core::v1::HostPathVolumeSource;
+
+/// A predicate for the expected file type.
+type FileTypePredicate = fn(&FileType) -> bool;
+
+/// Returns the host path, creating it for the `OrCreate` types.
+///
+/// # Errors
+/// Returns a message if the path is invalid, missing or of another type.
+pub(super) fn find(source: &HostPathVolumeSource) -> Result<PathBuf, String> {
+    let path = Path::new(&source.path);
+    let is_upward = path.components().any(|part| part == Component::ParentDir);
+    if !path.is_absolute() || is_upward {
+        let text = format!("hostPath.path {path:?} must be an absolute path without \"..\"");
+        return Err(text);
+    }
+    let (what, is_it, is_made): (&str, FileTypePredicate, bool) = match source.type_.as_deref() {
+        None | Some("") => return stat(path).map(|_found| path.to_owned()),
+        Some("Directory") => ("directory", FileType::is_dir, false),
+        Some("DirectoryOrCreate") => ("directory", FileType::is_dir, true),
+        Some("File") => ("file", FileType::is_file, false),
+        Some("FileOrCreate") => ("file", FileType::is_file, true),
+        Some("Socket") => ("socket", FileType::is_socket, false),
+        Some("CharDevice") => ("character device", FileType::is_char_device, false),
+        Some("BlockDevice") => ("block device", FileType::is_block_device, false),
+        Some(other) => {
+            return Err(format!(
+                "hostPath.type \"{other}\" is not known: use Directory, DirectoryOrCreate, File, FileOrCreate, \
+                 Socket, CharDevice or BlockDevice"
+            ));
+        }
+    };
+    if is_made {
+        make(path, what).map_err(|error| {
+            let place = path.display();
+            format!("hostPath: cannot create the {what} {place} on the host: {error}")
+        })?;
+    }
+    if is_it(&stat(path)?.file_type()) {
+        return Ok(path.to_owned());
+    }
+    let place = path.display();
+    Err(format!("hostPath: {place} is not a {what} on this host"))
+}
+
+fn stat(path: &Path) -> Result<Metadata, String> {
+    fs::metadata(path).map_err(|error| {
+        let place = path.display();
+        format!("hostPath: cannot access {place} on this host: {error}")
+    })
+}
+
+fn make(path: &Path, what: &str) -> io::Result<()> {
+    if what == "directory" {
+        return fs::create_dir_all(path);
+    }
+    match fs::File::create_new(path) {
+        Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn types() {
+        let root = tempfile::tempdir().unwrap();
+        let root = root.path();
+        fs::create_dir(root.join("dir")).unwrap();
+        fs::write(root.join("file"), "kept").unwrap();
+        let _listener = std::os::unix::net::UnixListener::bind(root.join("socket")).unwrap();
+        for (path, type_, expected) in [
+            ("dir", "", ""),
+            ("file", "", ""),
+            ("missing", "", "cannot access"),
+            ("dir", "Directory", ""),
+            ("file", "Directory", "is not a directory"),
+            ("missing", "Directory", "cannot access"),
+            ("a/b", "DirectoryOrCreate", ""),
+            ("a/b", "Directory", ""),
+            ("file", "DirectoryOrCreate", "cannot create"),
+            ("file", "FileOrCreate", ""),
+            ("c", "FileOrCreate", ""),
+            ("c", "File", ""),
+            ("dir", "File", "is not a file"),
+            ("missing/c", "FileOrCreate", "cannot create"),
+            ("socket", "Socket", ""),
+            ("file", "Socket", "is not a socket"),
+            ("file", "CharDevice", "is not a character device"),
+            ("file", "BlockDevice", "is not a block device"),
+            ("file", "Pipe", "is not known"),
+            ("dir/../file", "", "without"),
+        ] {
+            let source = HostPathVolumeSource {
+                path: root.join(path).to_str().unwrap().to_owned(),
+                type_: Some(type_.to_owned()),
+            };
+            match find(&source) {
+                Ok(found) => assert!(expected.is_empty() && found.exists(), "{path} {type_}"),
+                Err(text) => {
+                    let fits = !expected.is_empty() && text.contains(expected);
+                    assert!(fits, "{path} {type_}: {text}");
+                }
+            }
+        }
+        assert_eq!(fs::read_to_string(root.join("file")).unwrap(), "kept");
+        let device = HostPathVolumeSource {
+            path: "/dev/null".into(),
+            type_: Some("CharDevice".into()),
+        };
+        assert_eq!(find(&device).unwrap(), Path::new("/dev/null"));
+        let relative = HostPathVolumeSource::default();
+        assert!(find(&relative).unwrap_err().contains("absolute path"));
+    }
+}

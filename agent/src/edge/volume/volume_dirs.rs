@@ -1,0 +1,173 @@
+//! The directories that hold the volumes of runs, and their removal without touching mounted host
+//! files.
+
+use std::fs::{self, DirBuilder, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use rustix::io::Errno;
+use rustix::mount::{FsOpenFlags, MountFlags, UnmountFlags, fsopen, mount, unmount};
+use tracing::warn;
+
+use crate::edge::files::data_dir::{AgentDataDir, remove_tree};
+use crate::task::RunId;
+use crate::volume::mounts_below;
+
+/// `TMPFS_MAGIC` of statfs(2).
+const TMPFS: u32 = 0x0102_1994;
+
+/// Maximum number of unmounts when removing a run's volumes. A task that may mount could otherwise
+/// keep this going forever.
+const MOUNTS_MAX: u32 = 1_024;
+
+/// The volume directories of all runs.
+#[derive(Debug)]
+pub(super) struct VolumeDirs {
+    home: Arc<AgentDataDir>,
+    /// Held while the shared tmpfs is mounted or unmounted.
+    memory: Mutex<()>,
+}
+
+impl VolumeDirs {
+    pub(super) const fn new(home: Arc<AgentDataDir>) -> Self {
+        Self {
+            home,
+            memory: Mutex::new(()),
+        }
+    }
+
+    /// Returns the directory of a run's disk-backed volumes, which may not exist.
+    pub(super) fn disk(&self, id: &RunId) -> PathBuf {
+        self.home.volumes().join(id.to_string())
+    }
+
+    /// Like [`Self::disk`], but creates the directory if it is missing.
+    pub(super) fn on_disk(&self, id: &RunId) -> io::Result<PathBuf> {
+        create_dir(&self.home.volumes(), 0o700)?;
+        let own = self.disk(id);
+        create_dir(&own, 0o700).map(|_new| own)
+    }
+
+    /// Creates the directory of a run's tmpfs volumes. If mounting is not permitted, it is on disk
+    /// and only accessible to the agent.
+    pub(super) fn in_memory(&self, id: &RunId) -> io::Result<PathBuf> {
+        let _one_at_a_time = self.memory.lock().unwrap_or_else(PoisonError::into_inner);
+        let top = self.home.memory();
+        create_dir(&top, 0o700)?;
+        if !is_memory(&top)? {
+            let flags = MountFlags::NOSUID | MountFlags::NODEV;
+            if let Err(error) = mount("stoa", &top, "tmpfs", flags, c"mode=0700") {
+                let place = top.display();
+                warn!(%error, "cannot mount a tmpfs at {place}; Secrets are stored on disk");
+            }
+        }
+        let own = top.join(id.to_string());
+        create_dir(&own, 0o700).map(|_new| own)
+    }
+
+    /// Removes a run's volumes after unmounting everything in them. Idempotent.
+    pub(super) fn remove(&self, id: &RunId) -> io::Result<()> {
+        remove(&self.disk(id))?;
+        let _one_at_a_time = self.memory.lock().unwrap_or_else(PoisonError::into_inner);
+        let top = self.home.memory();
+        remove(&top.join(id.to_string()))?;
+        let is_empty = fs::read_dir(&top).is_ok_and(|mut all| all.next().is_none());
+        if is_empty {
+            // Fails harmlessly if it is not mounted. The next run mounts it again.
+            let _not_mounted = unmount(&top, UnmountFlags::NOFOLLOW);
+        }
+        Ok(())
+    }
+
+    /// Lists the runs that have volumes.
+    pub(super) fn runs(&self) -> Vec<RunId> {
+        let tops = [self.home.volumes(), self.home.memory()];
+        let entries = tops.iter().filter_map(|top| fs::read_dir(top).ok());
+        let names = entries.flatten().filter_map(Result::ok);
+        let runs = names.filter_map(|entry| entry.file_name().to_str()?.parse::<RunId>().ok());
+        let mut runs: Vec<RunId> = runs.collect();
+        runs.sort();
+        runs.dedup();
+        runs
+    }
+}
+
+/// Describes the guarantee that is lost if the agent may not mount.
+pub(crate) fn not_enforced() -> Option<String> {
+    let refused = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC);
+    matches!(refused, Err(Errno::PERM | Errno::ACCESS)).then(|| {
+        "Secrets in memory: the agent may not mount a tmpfs, so Secret files are stored on its \
+         disk while their task runs"
+            .to_owned()
+    })
+}
+
+/// Creates a directory with exactly this mode. Returns false if it already exists.
+pub(super) fn create_dir(path: &Path, mode: u32) -> io::Result<bool> {
+    match DirBuilder::new().mode(mode).create(path) {
+        Ok(()) => {}
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => return Ok(false),
+        Err(error) => return Err(error),
+    }
+    fs::set_permissions(path, Permissions::from_mode(mode)).map(|()| true)
+}
+
+/// Returns true if this path is a mount point.
+pub(super) fn is_mounted(path: &Path) -> io::Result<bool> {
+    let table = fs::read("/proc/self/mountinfo")?;
+    Ok(mounts_below(&table, path).iter().any(|point| point == path))
+}
+
+fn is_memory(path: &Path) -> io::Result<bool> {
+    let found = rustix::fs::statfs(path)?;
+    Ok(u32::try_from(found.f_type).is_ok_and(|kind| kind == TMPFS))
+}
+
+/// Removes a directory tree. Unmounts everything in it first, so that mounted host files are not
+/// deleted.
+fn remove(dir: &Path) -> io::Result<()> {
+    match fs::symlink_metadata(dir) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        found => _ = found?,
+    }
+    for _ in 0..MOUNTS_MAX {
+        let table = fs::read("/proc/self/mountinfo")?;
+        let Some(point) = mounts_below(&table, dir).into_iter().next() else {
+            return remove_tree(dir);
+        };
+        unmount(&point, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)?;
+    }
+    let text = format!("{} still has mounts in it", dir.display());
+    Err(io::Error::other(text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn runs_are_found_and_go_without_a_trace() {
+        let root = tempfile::tempdir().unwrap();
+        let home = Arc::new(AgentDataDir::open(root.path()).unwrap());
+        let places = VolumeDirs::new(Arc::clone(&home));
+        assert!(places.runs().is_empty());
+        let id = RunId::new("u", 1).unwrap();
+        let disk = places.on_disk(&id).unwrap();
+        let beside = root.path().join("beside");
+        fs::create_dir(&beside).unwrap();
+        fs::write(beside.join("file"), "kept").unwrap();
+        std::os::unix::fs::symlink(&beside, disk.join("link")).unwrap();
+        let memory = places.in_memory(&id).unwrap();
+        fs::write(memory.join("secret"), "text").unwrap();
+        assert_eq!(places.runs(), std::slice::from_ref(&id));
+        for _ in 0..2 {
+            places.remove(&id).unwrap();
+            assert!(places.runs().is_empty());
+        }
+        assert!(!memory.exists() && !disk.exists());
+        assert!(!is_mounted(&home.memory()).unwrap());
+        assert_eq!(fs::read_to_string(beside.join("file")).unwrap(), "kept");
+    }
+}

@@ -1,0 +1,494 @@
+//! `ExecutorTask`: a task that an executor runs, from launch to the last acknowledgement.
+//!
+//! A status update moves through three queues: received from the executor (`pending`), stored by
+//! the servers (`stored`), and acknowledged by the framework (`acknowledged`), which the executor
+//! is then notified of. The next update is written only when the watch shows the previous one, so
+//! none is skipped.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use manifests::lifecycle::{KILL_REQUESTED, TaskEvent};
+use serde_json::Value;
+
+use super::call::string_at;
+use super::context::{EventTime, ExecutorContext, ExecutorRecord, ExecutorTarget};
+use super::event;
+use super::object::MesosTaskVersion;
+use super::status::{self, InferredTransition, exited};
+use super::write_backoff::WriteBackoff;
+
+/// The state of a task's executor.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum ExecutorLiveness {
+    /// The executor is running or starting.
+    Alive,
+    /// The servers do not know, because the agent has not reported yet.
+    Unknown,
+    /// The executor did not subscribe in time.
+    TimedOut,
+    /// The executor has terminated, for this reason.
+    Terminated(String),
+    /// The executor does not exist.
+    Missing,
+}
+
+/// Whether and when an object needs a write.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum WriteDue<T> {
+    Nothing,
+    /// At this time, in milliseconds.
+    Later(u64),
+    Now(T),
+}
+
+/// Why the executor does not know a task that was launched on it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum LaunchLoss {
+    /// The LAUNCH event was lost.
+    NotDelivered,
+    /// The executor run that knew the task has ended.
+    ExecutorRestarted,
+}
+
+/// A status update that the servers have not stored yet.
+#[derive(Clone, Debug)]
+struct PendingUpdate {
+    status: Value,
+    bytes: usize,
+}
+
+/// A task that an executor runs.
+#[derive(Debug)]
+pub(super) struct ExecutorTask {
+    pub(super) object: MesosTaskVersion,
+    pub(super) backoff: WriteBackoff,
+    /// The resourceVersion at which this agent first saw the task. Tasks are launched in this
+    /// order.
+    pub(super) order: u64,
+    since_ms: u64,
+    /// The space available for status updates in the task object, in bytes.
+    budget_bytes: usize,
+    is_launched: bool,
+    loss: Option<LaunchLoss>,
+    pending: VecDeque<PendingUpdate>,
+    stored: VecDeque<String>,
+    acknowledged: VecDeque<String>,
+    /// The stream on which KILL was sent, and the grace period.
+    killed: Option<(u64, Option<u64>)>,
+}
+
+/// A task and its executor are bound in one write, but may arrive this far apart.
+const EXECUTOR_ARRIVAL_MS: u64 = 10_000;
+
+/// How many acknowledgements are remembered, for an executor that resends updates after a
+/// disconnect.
+const ACKNOWLEDGED_MAX: usize = 32;
+
+impl ExecutorTask {
+    pub(super) fn new(object: MesosTaskVersion, now_ms: u64) -> Self {
+        Self {
+            order: object.version,
+            since_ms: now_ms,
+            budget_bytes: status::budget_bytes(object.task_info()),
+            backoff: WriteBackoff::default(),
+            is_launched: false,
+            loss: None,
+            pending: VecDeque::new(),
+            stored: VecDeque::new(),
+            acknowledged: VecDeque::new(),
+            killed: None,
+            object,
+        }
+    }
+
+    /// Restores a task from the journal. Its executor already knows it.
+    pub(super) fn recovered(object: MesosTaskVersion, now_ms: u64) -> Self {
+        let mut executor_task = Self::new(object, now_ms);
+        executor_task.is_launched = true;
+        executor_task
+    }
+
+    /// Handles a new version of the task, and forwards acknowledgements to the executor.
+    pub(super) fn observe(
+        &mut self,
+        object: MesosTaskVersion,
+        stream: Option<u64>,
+        context: &mut ExecutorContext<'_>,
+    ) {
+        let before = std::mem::replace(&mut self.object, object);
+        if before.state().is_terminal() {
+            self.resend_terminal_update(&before, context);
+        }
+        let id = self.object.task_id().to_owned();
+        if self.object.has_started() {
+            // Terminal tasks are retained for a long time. Do not journal them all again on every
+            // agent start.
+            self.is_launched |= self.object.state().is_terminal();
+            self.record_launch(context);
+            // Trust the servers over the journal, which a full disk may have truncated.
+            self.loss = self.loss.filter(|loss| *loss != LaunchLoss::NotDelivered);
+        }
+        let status = self.object.status();
+        let report = status.report.as_ref().and_then(uuid);
+        let open: BTreeSet<&str> = status.updates.iter().filter_map(uuid).collect();
+        let is_over = status.state.is_terminal();
+        let mut known = Vec::new();
+        // Once the task is terminal, further updates have no effect.
+        while let Some(next) = self.pending.front()
+            && (is_over || uuid(&next.status) == report)
+        {
+            known.extend(uuid(&next.status).map(str::to_owned));
+            self.pending.pop_front();
+        }
+        let of = context.target(Some(&id));
+        for uuid in known {
+            let of = of.clone();
+            context.persist(ExecutorRecord::Stored {
+                of,
+                uuid: uuid.clone(),
+            });
+            self.stored.push_back(uuid);
+        }
+        let (open, done): (VecDeque<String>, VecDeque<String>) = self
+            .stored
+            .drain(..)
+            .partition(|uuid| open.contains(uuid.as_str()));
+        self.stored = open;
+        for uuid in done {
+            if let Some(stream) = stream {
+                context.send(stream, event::acknowledged(&id, &uuid));
+            }
+            self.remember(uuid);
+        }
+    }
+
+    /// Resends the terminal update if the servers have lost it in a restore from a snapshot.
+    fn resend_terminal_update(
+        &mut self,
+        before: &MesosTaskVersion,
+        context: &mut ExecutorContext<'_>,
+    ) {
+        let last = before.status().report.clone().filter(is_terminal_status);
+        let Some(status) = last.filter(|_| !self.object.state().is_terminal()) else {
+            return;
+        };
+        let bytes = status.to_string().len();
+        context.persist(ExecutorRecord::Launched(self.object.task.clone()));
+        context.persist(ExecutorRecord::UpdateReceived {
+            of: context.target(Some(self.object.task_id())),
+            status: status.clone(),
+            bytes,
+        });
+        self.pending.push_back(PendingUpdate { status, bytes });
+    }
+
+    fn remember(&mut self, uuid: String) {
+        self.acknowledged.push_back(uuid);
+        if self.acknowledged.len() > ACKNOWLEDGED_MAX {
+            self.acknowledged.pop_front();
+        }
+    }
+
+    /// Sends LAUNCH or KILL if needed.
+    pub(super) fn reconcile(&mut self, stream: Option<u64>, context: &mut ExecutorContext<'_>) {
+        let id = self.object.task_id().to_owned();
+        context.mark(Some(&id));
+        let Some(stream) = stream else { return };
+        let is_terminal = self.object.state().is_terminal();
+        if self.loss.is_some() || is_terminal && !self.is_given_up() {
+            return;
+        }
+        if is_terminal || self.object.should_stop() {
+            let grace_ms = self.grace_ms();
+            let reported = Some((stream, grace_ms));
+            if self.is_launched && self.killed != reported {
+                self.killed = reported;
+                context.send(stream, event::kill(&id, grace_ms));
+            }
+        } else if !self.is_launched {
+            self.record_launch(context);
+            context.send(stream, event::launch(&self.object, context.agent_info));
+        }
+    }
+
+    /// Whether the servers, not this agent, made the task terminal, for example because an operator
+    /// removed the agent. The executor may still be running it on resources that have been
+    /// reallocated.
+    fn is_given_up(&self) -> bool {
+        let status = self.object.status();
+        self.is_launched && status.started_at.is_some() && status.source.as_deref() != Some("Agent")
+    }
+
+    fn grace_ms(&self) -> Option<u64> {
+        let policy = self.object.task.spec.kill_policy.as_ref()?;
+        policy.grace_period.map(|grace| grace.ms())
+    }
+
+    /// Handles deletion of the task object. If it was deleted while the agent was disconnected, the
+    /// task may still be running, so KILL is sent.
+    pub(super) fn on_deleted(&self, stream: Option<u64>, context: &mut ExecutorContext<'_>) {
+        let has_ended = self.object.state().is_terminal()
+            || self
+                .pending
+                .back()
+                .is_some_and(|last| is_terminal_status(&last.status));
+        let runs = self.is_launched && self.loss.is_none() && !has_ended;
+        if let Some(stream) = stream.filter(|_| runs) {
+            let kill = event::kill(self.object.task_id(), self.grace_ms());
+            context.send(stream, kill);
+        }
+    }
+
+    fn record_launch(&mut self, context: &mut ExecutorContext<'_>) {
+        if !self.is_launched {
+            self.is_launched = true;
+            context.persist(ExecutorRecord::Launched(self.object.task.clone()));
+        }
+    }
+
+    /// Handles a resubscription of the executor. `is_claimed` means that it listed the task as
+    /// unacknowledged.
+    pub(super) fn on_subscribed(
+        &mut self,
+        is_claimed: bool,
+        stream: u64,
+        context: &mut ExecutorContext<'_>,
+    ) {
+        if is_claimed {
+            self.record_launch(context);
+            self.loss = None;
+            if let Some(uuid) = self.acknowledged.back() {
+                let event = event::acknowledged(self.object.task_id(), uuid);
+                context.send(stream, event);
+            }
+        } else if self.is_launched && !self.has_updates() {
+            self.loss = self.loss.or(Some(LaunchLoss::NotDelivered));
+        }
+        self.reconcile(Some(stream), context);
+    }
+
+    /// Whether the executor has sent any update for the task.
+    fn has_updates(&self) -> bool {
+        let is_silent =
+            self.pending.is_empty() && self.stored.is_empty() && self.acknowledged.is_empty();
+        !is_silent || self.object.has_started()
+    }
+
+    /// Handles the end of the executor's run. The next run will not know the task.
+    pub(super) fn on_executor_restart(&mut self) {
+        self.loss = self.is_launched.then_some(LaunchLoss::ExecutorRestarted);
+        self.killed = None;
+    }
+
+    /// Handles a status update from the executor.
+    pub(super) fn on_update(
+        &mut self,
+        status: Value,
+        bytes: usize,
+        stream: Option<u64>,
+        context: &mut ExecutorContext<'_>,
+    ) {
+        let Some(update_uuid) = uuid(&status).map(str::to_owned) else {
+            return;
+        };
+        let is_acknowledged =
+            self.acknowledged.contains(&update_uuid) || self.object.state().is_terminal();
+        let waits = self
+            .pending
+            .iter()
+            .any(|own| uuid(&own.status) == Some(update_uuid.as_str()));
+        if waits || self.stored.contains(&update_uuid) {
+            return;
+        }
+        let id = self.object.task_id().to_owned();
+        if is_acknowledged {
+            // A duplicate after a lost acknowledgement, or an update after the terminal one.
+            if let Some(stream) = stream {
+                context.send(stream, event::acknowledged(&id, &update_uuid));
+            }
+            return;
+        }
+        self.record_launch(context);
+        self.loss = None;
+        context.persist(ExecutorRecord::UpdateReceived {
+            of: context.target(Some(&id)),
+            status: status.clone(),
+            bytes,
+        });
+        self.pending.push_back(PendingUpdate { status, bytes });
+        context.mark(Some(&id));
+    }
+
+    /// The largest status that is stored untruncated. It appears twice in the object: as the latest
+    /// report and among the unacknowledged updates.
+    pub(super) const fn status_bytes_max(&self) -> usize {
+        self.budget_bytes / 2
+    }
+
+    /// Total size of the updates that the servers have not stored yet.
+    pub(super) fn waiting_bytes(&self) -> usize {
+        self.pending.iter().map(|said| said.bytes).sum()
+    }
+
+    /// Returns the status patch to write, if any.
+    pub(super) fn due(
+        &self,
+        liveness: &ExecutorLiveness,
+        agent: &str,
+        now: EventTime,
+    ) -> WriteDue<Value> {
+        let shown = self.object.status();
+        if shown.state.is_terminal() {
+            return WriteDue::Nothing;
+        }
+        if let Some(at_ms) = self.backoff.blocked_until(self.object.version, now.ms) {
+            return WriteDue::Later(at_ms);
+        }
+        if let Some(next) = self.pending.front() {
+            // If there is no space, wait for acknowledgements, which arrive as a new version.
+            let is_ending = !matches!(
+                liveness,
+                ExecutorLiveness::Alive | ExecutorLiveness::Unknown
+            ) || self
+                .pending
+                .back()
+                .is_some_and(|last| is_terminal_status(&last.status));
+            return if status::has_space(&shown.updates, next.bytes, is_ending, self.budget_bytes) {
+                WriteDue::Now(status::patch_from_update(shown, agent, &next.status, now))
+            } else {
+                WriteDue::Nothing
+            };
+        }
+        match self.ending(liveness, now.ms) {
+            WriteDue::Now(ending) => {
+                WriteDue::Now(status::patch_from_transition(shown, agent, &ending, now))
+            }
+            WriteDue::Later(at_ms) => WriteDue::Later(at_ms),
+            WriteDue::Nothing => WriteDue::Nothing,
+        }
+    }
+
+    /// Derives the task's state change from the state of its executor.
+    fn ending(&self, liveness: &ExecutorLiveness, now_ms: u64) -> WriteDue<InferredTransition> {
+        let is_stopped = self.object.should_stop();
+        if let Some(ending) = self.unknown(is_stopped) {
+            return WriteDue::Now(ending);
+        }
+        let how = match liveness {
+            ExecutorLiveness::Alive => {
+                let back = self.reconnect_event();
+                let ending = |event| {
+                    InferredTransition::new(event, "AgentReregistered", "the agent has reconnected")
+                };
+                return back.map_or(WriteDue::Nothing, |event| WriteDue::Now(ending(event)));
+            }
+            ExecutorLiveness::Unknown => return WriteDue::Nothing,
+            ExecutorLiveness::TimedOut => {
+                let message = "its executor did not subscribe within a minute of its start";
+                let event = exited(Some(1), is_stopped);
+                return WriteDue::Now(InferredTransition::new(
+                    event,
+                    "ExecutorRegistrationTimeout",
+                    message,
+                ));
+            }
+            ExecutorLiveness::Terminated(how) => how.as_str(),
+            ExecutorLiveness::Missing => "there is no such executor on this agent",
+        };
+        let message = format!("its executor has ended: {how}");
+        let at_ms = self.since_ms + EXECUTOR_ARRIVAL_MS;
+        let event = if self.is_launched {
+            exited(Some(1), is_stopped)
+        } else if now_ms < at_ms {
+            return WriteDue::Later(at_ms);
+        } else {
+            TaskEvent::Refused
+        };
+        WriteDue::Now(InferredTransition::new(
+            event,
+            "ExecutorTerminated",
+            message,
+        ))
+    }
+
+    /// Returns the terminal state of a task that its executor does not know and will not be sent.
+    fn unknown(&self, is_stopped: bool) -> Option<InferredTransition> {
+        let killed = exited(None, true);
+        if is_stopped && !self.is_launched {
+            let message = "stopped on request before it was sent to its executor";
+            return Some(InferredTransition::new(killed, KILL_REQUESTED, message));
+        }
+        Some(match self.loss? {
+            LaunchLoss::NotDelivered => {
+                let message =
+                    "its executor never received it: the connection broke during the launch";
+                let event = if is_stopped {
+                    killed
+                } else {
+                    TaskEvent::Refused
+                };
+                InferredTransition::new(event, "AgentRestarted", message)
+            }
+            LaunchLoss::ExecutorRestarted => {
+                let message =
+                    "its executor has ended, and the executor's next run does not know the task";
+                let event = exited(Some(1), is_stopped);
+                InferredTransition::new(event, "ExecutorTerminated", message)
+            }
+        })
+    }
+
+    /// Returns the event that restores an unreachable task to the state that its executor last
+    /// reported.
+    fn reconnect_event(&self) -> Option<TaskEvent> {
+        let report = self.object.status().report.as_ref();
+        let last = report.filter(|_| self.object.is_unreachable() && self.has_updates())?;
+        Some(if string_at(last, "/state") == Some("TASK_STARTING") {
+            TaskEvent::AgentStarting
+        } else {
+            TaskEvent::AgentRunning
+        })
+    }
+
+    /// Returns the journal records that describe this task.
+    pub(super) fn records(&self, of: &ExecutorTarget) -> Vec<ExecutorRecord> {
+        if !self.is_launched || self.object.state().is_terminal() && self.stored.is_empty() {
+            return Vec::new();
+        }
+        let known = self.acknowledged.iter().chain(&self.stored);
+        let known = known.map(|uuid| ExecutorRecord::Stored {
+            of: of.clone(),
+            uuid: uuid.clone(),
+        });
+        let said = self
+            .pending
+            .iter()
+            .map(|said| ExecutorRecord::UpdateReceived {
+                of: of.clone(),
+                status: said.status.clone(),
+                bytes: said.bytes,
+            });
+        let launched = ExecutorRecord::Launched(self.object.task.clone());
+        [launched].into_iter().chain(known).chain(said).collect()
+    }
+
+    /// Replays a journal record of a received update.
+    pub(super) fn replay_received(&mut self, status: Value, bytes: usize) {
+        self.pending.push_back(PendingUpdate { status, bytes });
+    }
+
+    /// Replays a journal record of a stored update.
+    pub(super) fn replay_stored(&mut self, stored: String) {
+        self.pending
+            .retain(|said| uuid(&said.status) != Some(stored.as_str()));
+        self.stored.push_back(stored);
+    }
+}
+
+fn uuid(status: &Value) -> Option<&str> {
+    string_at(status, "/uuid")
+}
+
+fn is_terminal_status(status: &Value) -> bool {
+    string_at(status, "/state").is_some_and(mesos::status::is_final)
+}

@@ -1,0 +1,454 @@
+//! `ExecutorManager`: all executors of this agent. Events in; effects and batched status writes
+//! out.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+
+use super::call::{CallRejection, ExecutorCallKind};
+use super::context::{
+    DirtyTargets, Effect, EventTime, ExecutorContext, ExecutorRecord, ExecutorReply, ExecutorTarget,
+};
+use super::event::LocalAgentInfo;
+use super::executor_task::{ExecutorTask, WriteDue};
+use super::instance::ExecutorInstance;
+use super::object::{MesosTaskKey, MesosTaskVersion};
+use crate::task::{ReportResponse, RunId};
+
+/// An input: a watch event, an executor call, or a timer.
+#[derive(Debug)]
+pub(crate) enum Event {
+    /// The full list of this agent's tasks that match [`MesosTaskVersion::is_relevant`].
+    Synced(Vec<MesosTaskVersion>),
+    /// A task was added or modified.
+    Seen(MesosTaskVersion),
+    /// A task was deleted or is no longer bound to this agent.
+    Gone(MesosTaskVersion),
+    /// A call from an executor that [`ExecutorManager::find`] returned.
+    Called {
+        /// Unique number of the call. It is also the stream ID if the call opens a stream.
+        call: u64,
+        /// The executor.
+        host: MesosTaskKey,
+        /// The call's type and payload.
+        kind: ExecutorCallKind,
+    },
+    /// The stream with this ID has closed.
+    Closed(u64),
+    /// The servers' responses to the last batch of writes.
+    WriteResponses(Vec<(ExecutorStatusWrite, ReportResponse)>),
+    /// The time returned by [`ExecutorManager::wake_ms`] has been reached.
+    Tick,
+}
+
+/// A status patch to write.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct ExecutorStatusWrite {
+    /// The executor or task that it belongs to.
+    target: ExecutorTarget,
+    /// The ID of the last framework message in the patch, if any.
+    last_message: Option<String>,
+    /// Namespace and name of the object.
+    pub(crate) key: MesosTaskKey,
+    /// The run that it refers to. Its uid is a precondition.
+    pub(crate) run: RunId,
+    /// The resourceVersion that the patch is based on, also a precondition.
+    pub(crate) version: u64,
+    /// The merge patch of `status`.
+    pub(crate) status: Value,
+}
+
+/// All executors of this agent.
+#[derive(Debug)]
+pub(crate) struct ExecutorManager {
+    agent_info: LocalAgentInfo,
+    executors: BTreeMap<MesosTaskKey, ExecutorInstance>,
+    /// Mesos tasks that have their own process. They are only tracked for the agent's operator API.
+    others: BTreeMap<MesosTaskKey, MesosTaskVersion>,
+    timers: BTreeSet<(u64, ExecutorTarget)>,
+    marked: DirtyTargets,
+    in_flight: bool,
+    /// Whether the initial list has arrived. Until then only the journal is known.
+    is_synced: bool,
+}
+
+/// Maximum number of status writes in one transaction.
+const BATCH_MAX: usize = 256;
+
+/// A transaction takes no more writes once it reaches this size. A single status may carry 700 KiB
+/// of data.
+const BATCH_BYTES_MAX: usize = 1 << 20;
+
+impl ExecutorManager {
+    pub(crate) fn new(agent_info: LocalAgentInfo) -> Self {
+        Self {
+            agent_info,
+            executors: BTreeMap::new(),
+            others: BTreeMap::new(),
+            timers: BTreeSet::new(),
+            marked: DirtyTargets::default(),
+            in_flight: false,
+            is_synced: false,
+        }
+    }
+
+    /// Handles one event and returns its effects.
+    pub(crate) fn handle(&mut self, event: Event, now: EventTime) -> Vec<Effect> {
+        let mut effects = Vec::new();
+        match event {
+            Event::Synced(all) => self.synced(all, now, &mut effects),
+            Event::Seen(object) => self.seen(object, now, &mut effects),
+            Event::Gone(object) => self.gone(&object, now, &mut effects),
+            Event::Called { call, host, kind } => {
+                match self.context_for(&host, now, &mut effects) {
+                    Some((host, mut context)) => handle_call(host, call, kind, &mut context),
+                    None => {
+                        effects.push(Effect::Respond(call, ExecutorReply::Refused(no_executor())))
+                    }
+                }
+            }
+            Event::Closed(stream) => {
+                let _whose = self.executors.values_mut().any(|host| host.closed(stream));
+            }
+            Event::WriteResponses(responses) => self.on_write_responses(responses, now),
+            Event::Tick => self.tick(now, &mut effects),
+        }
+        effects
+    }
+
+    /// Returns a known executor together with the context for handling an event for it.
+    fn context_for<'a>(
+        &'a mut self,
+        key: &'a MesosTaskKey,
+        now: EventTime,
+        effects: &'a mut Vec<Effect>,
+    ) -> Option<(&'a mut ExecutorInstance, ExecutorContext<'a>)> {
+        let context = ExecutorContext {
+            agent_info: &self.agent_info,
+            is_synced: self.is_synced,
+            now,
+            executor: key,
+            effects,
+            marked: &mut self.marked,
+        };
+        Some((self.executors.get_mut(key)?, context))
+    }
+
+    fn synced(&mut self, all: Vec<MesosTaskVersion>, now: EventTime, effects: &mut Vec<Effect>) {
+        self.is_synced = true;
+        let present: BTreeSet<RunId> = all.iter().map(|object| object.run.clone()).collect();
+        let known = self.objects();
+        for object in known.iter().filter(|known| !present.contains(&known.run)) {
+            self.gone(object, now, effects);
+        }
+        for object in all {
+            self.seen(object, now, effects);
+        }
+        // Also re-evaluate everything recovered from the journal, now that the servers' state is
+        // known.
+        for (key, host) in &self.executors {
+            let executor_tasks = host.executor_tasks.keys().map(|id| Some(id.clone()));
+            for task_id in executor_tasks.chain([None]) {
+                self.marked.push(ExecutorTarget {
+                    executor: key.clone(),
+                    task_id,
+                });
+            }
+        }
+    }
+
+    fn seen(&mut self, object: MesosTaskVersion, now: EventTime, effects: &mut Vec<Effect>) {
+        if object.task.spec.agent.as_deref() != Some(self.agent_info.agent.as_str()) {
+            self.gone(&object, now, effects);
+            return;
+        }
+        let is_executor = object.executor_info().is_some();
+        let key = if is_executor {
+            object.key()
+        } else if let Some(host) = object.executor_key() {
+            host
+        } else {
+            self.others.insert(object.key(), object);
+            return;
+        };
+        self.executors.entry(key.clone()).or_default();
+        let Some((host, mut context)) = self.context_for(&key, now, effects) else {
+            return;
+        };
+        if is_executor {
+            host.observe(object, &mut context);
+            if let Some(at_ms) = host.subscribe_deadline_ms() {
+                let target = context.target(None);
+                self.timers.insert((at_ms, target));
+            }
+        } else {
+            host.observe_task(object, &mut context);
+        }
+    }
+
+    /// Removes a task, unless a new task has taken its name.
+    fn gone(&mut self, object: &MesosTaskVersion, now: EventTime, effects: &mut Vec<Effect>) {
+        let is_same = |own: &MesosTaskVersion| own.run.uid() == object.run.uid();
+        let own = object.key();
+        if self.others.get(&own).is_some_and(is_same) {
+            self.others.remove(&own);
+        }
+        let key = object.executor_key().unwrap_or(own);
+        let Some((host, mut context)) = self.context_for(&key, now, effects) else {
+            return;
+        };
+        if object.executor_key().is_some() {
+            let id = object.task_id();
+            if host
+                .executor_tasks
+                .get(id)
+                .is_some_and(|own| is_same(&own.object))
+            {
+                host.remove_task(id, &mut context);
+            }
+        } else if host.object().is_some_and(is_same) {
+            host.on_deleted(&mut context);
+        }
+        if host.is_empty() {
+            self.executors.remove(&key);
+        }
+    }
+
+    fn tick(&mut self, now: EventTime, effects: &mut Vec<Effect>) {
+        while self
+            .timers
+            .first()
+            .is_some_and(|(at_ms, _)| *at_ms <= now.ms)
+        {
+            let Some((_, target)) = self.timers.pop_first() else {
+                return;
+            };
+            if target.task_id.is_none()
+                && let Some((host, mut context)) = self.context_for(&target.executor, now, effects)
+            {
+                host.enforce_subscribe_deadline(&mut context);
+            }
+            self.marked.push(target);
+        }
+    }
+
+    /// Returns when the next [`Event::Tick`] is due, in milliseconds.
+    pub(crate) fn wake_ms(&self) -> Option<u64> {
+        self.timers.first().map(|(at_ms, _)| *at_ms)
+    }
+
+    /// Returns the next batch of status writes, unless there is none or one is in flight. The batch
+    /// is in flight until [`Event::WriteResponses`].
+    pub(crate) fn take_writes(&mut self, now: EventTime) -> Option<Vec<ExecutorStatusWrite>> {
+        if self.in_flight || !self.is_synced {
+            return None;
+        }
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while batch.len() < BATCH_MAX
+            && bytes < BATCH_BYTES_MAX
+            && let Some(target) = self.marked.pop()
+        {
+            match self.due(&target, now) {
+                WriteDue::Now(write) => {
+                    bytes += write.status.to_string().len();
+                    batch.push(write);
+                }
+                WriteDue::Later(at_ms) => _ = self.timers.insert((at_ms, target)),
+                WriteDue::Nothing => {}
+            }
+        }
+        self.in_flight = !batch.is_empty();
+        self.in_flight.then_some(batch)
+    }
+
+    fn due(&self, target: &ExecutorTarget, now: EventTime) -> WriteDue<ExecutorStatusWrite> {
+        let Some(host) = self.executors.get(&target.executor) else {
+            return WriteDue::Nothing;
+        };
+        let write = |object: &MesosTaskVersion, status: Value, last_message: Option<String>| {
+            WriteDue::Now(ExecutorStatusWrite {
+                target: target.clone(),
+                last_message,
+                key: object.key(),
+                run: object.run.clone(),
+                version: object.version,
+                status,
+            })
+        };
+        let Some(id) = &target.task_id else {
+            return match (host.due(now), host.object()) {
+                (WriteDue::Now((status, last_message)), Some(object)) => {
+                    write(object, status, last_message)
+                }
+                (WriteDue::Later(at_ms), _) => WriteDue::Later(at_ms),
+                (WriteDue::Now(_) | WriteDue::Nothing, _) => WriteDue::Nothing,
+            };
+        };
+        let Some(executor_task) = host.executor_tasks.get(id) else {
+            return WriteDue::Nothing;
+        };
+        match executor_task.due(&host.liveness(), &self.agent_info.agent, now) {
+            WriteDue::Now(status) => write(&executor_task.object, status, None),
+            WriteDue::Later(at_ms) => WriteDue::Later(at_ms),
+            WriteDue::Nothing => WriteDue::Nothing,
+        }
+    }
+
+    fn on_write_responses(
+        &mut self,
+        responses: Vec<(ExecutorStatusWrite, ReportResponse)>,
+        now: EventTime,
+    ) {
+        self.in_flight = false;
+        for (write, response) in responses {
+            if let Some(host) = self.executors.get_mut(&write.target.executor) {
+                match &write.target.task_id {
+                    None => host.on_response(
+                        write.version,
+                        write.last_message.as_deref(),
+                        &response,
+                        now,
+                    ),
+                    Some(id) => {
+                        if let Some(executor_task) = host.executor_tasks.get_mut(id) {
+                            executor_task
+                                .backoff
+                                .on_response(write.version, &response, now.ms);
+                        }
+                    }
+                }
+            }
+            self.marked.push(write.target);
+        }
+    }
+
+    /// Returns the executors that a call may come from, each with its run. Frameworks choose their
+    /// own IDs, so two namespaces may use the same ones and the caller must disambiguate.
+    ///
+    /// # Errors
+    /// 400 if there is none, or 503 if there is none yet and the initial list has not arrived.
+    pub(crate) fn find(
+        &self,
+        framework: &str,
+        executor: &str,
+    ) -> Result<Vec<(MesosTaskKey, RunId)>, CallRejection> {
+        let all = || {
+            self.executors
+                .iter()
+                .filter_map(|(key, host)| Some((key, host.object()?)))
+        };
+        let own = all().filter(|(_, object)| {
+            object.framework() == framework && object.executor_id() == executor
+        });
+        let named =
+            |(key, object): (&MesosTaskKey, &MesosTaskVersion)| (key.clone(), object.run.clone());
+        let (over, living): (Vec<_>, Vec<_>) =
+            own.partition(|(_, object)| object.state().is_terminal());
+        let found = if living.is_empty() { over } else { living };
+        if !found.is_empty() {
+            return Ok(found.into_iter().map(named).collect());
+        }
+        if !self.is_synced {
+            return Err(CallRejection::new(503, "Agent has not finished recovery"));
+        }
+        let mut others = self.others.values().chain(all().map(|(_, object)| object));
+        if others.any(|object| object.framework() == framework) {
+            Err(no_executor())
+        } else {
+            Err(CallRejection::new(400, "Framework cannot be found"))
+        }
+    }
+
+    /// Returns every Mesos task on this agent.
+    pub(crate) fn objects(&self) -> Vec<MesosTaskVersion> {
+        let inner = self.executors.values().flat_map(|host| {
+            let executor_tasks = host
+                .executor_tasks
+                .values()
+                .map(|executor_task| &executor_task.object);
+            host.object().into_iter().chain(executor_tasks)
+        });
+        self.others.values().chain(inner).cloned().collect()
+    }
+
+    pub(crate) const fn agent_info(&self) -> &LocalAgentInfo {
+        &self.agent_info
+    }
+
+    /// Replays a journal record written by an earlier agent process.
+    pub(crate) fn replay(&mut self, record: ExecutorRecord, now: EventTime) {
+        match record {
+            ExecutorRecord::Subscribed(task) => {
+                if let Some(object) = MesosTaskVersion::new(task) {
+                    self.executors
+                        .entry(object.key())
+                        .or_default()
+                        .replay_subscribed(object);
+                }
+            }
+            ExecutorRecord::Launched(task) => {
+                if let Some(object) = MesosTaskVersion::new(task)
+                    && let Some(key) = object.executor_key()
+                {
+                    let id = object.task_id().to_owned();
+                    let executor_task = ExecutorTask::recovered(object, now.ms);
+                    self.executors
+                        .entry(key)
+                        .or_default()
+                        .executor_tasks
+                        .insert(id, executor_task);
+                }
+            }
+            ExecutorRecord::UpdateReceived { of, status, bytes } => {
+                if let Some(executor_task) = self.executor_task(&of) {
+                    executor_task.replay_received(status, bytes);
+                }
+            }
+            ExecutorRecord::Stored { of, uuid } => {
+                if let Some(executor_task) = self.executor_task(&of) {
+                    executor_task.replay_stored(uuid);
+                }
+            }
+            ExecutorRecord::MessageDelivered { to, message_id } => {
+                if let Some(host) = self.executors.get_mut(&to.executor) {
+                    host.replay_delivered(&message_id);
+                }
+            }
+        }
+    }
+
+    fn executor_task(&mut self, of: &ExecutorTarget) -> Option<&mut ExecutorTask> {
+        let host = self.executors.get_mut(&of.executor)?;
+        host.executor_tasks.get_mut(of.task_id.as_ref()?)
+    }
+
+    /// Returns a compacted journal that describes the current state.
+    pub(crate) fn records(&self) -> Vec<ExecutorRecord> {
+        let hosts = self.executors.iter();
+        hosts.flat_map(|(key, host)| host.records(key)).collect()
+    }
+}
+
+fn no_executor() -> CallRejection {
+    CallRejection::new(400, "Executor cannot be found")
+}
+
+fn handle_call(
+    host: &mut ExecutorInstance,
+    call: u64,
+    kind: ExecutorCallKind,
+    context: &mut ExecutorContext<'_>,
+) {
+    match kind {
+        ExecutorCallKind::Subscribe { tasks, updates } => {
+            host.subscribe(call, &tasks, updates, context)
+        }
+        ExecutorCallKind::Update(status) => host.update(call, status, context),
+        ExecutorCallKind::Message(data) => host.message(call, data, context),
+        ExecutorCallKind::Heartbeat => context.respond(call, ExecutorReply::Accepted),
+        ExecutorCallKind::Unknown => {
+            let refusal = CallRejection::new(501, "This agent does not know this type of call");
+            context.respond(call, ExecutorReply::Refused(refusal));
+        }
+    }
+}

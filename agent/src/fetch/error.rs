@@ -1,0 +1,132 @@
+//! Fetch errors, with messages that say how to fix them.
+
+use std::io;
+
+use http::StatusCode;
+
+/// Why a file could not be fetched.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FetchError {
+    /// The request is invalid, so retrying cannot help.
+    #[error("{0}")]
+    Invalid(String),
+    /// The server responded with an unexpected status.
+    #[error("the server returned {code}{hint}", code = .0, hint = hint(.0))]
+    HttpStatus(StatusCode),
+    /// The connection failed or the server did not respond.
+    #[error("the server is unreachable: {0}")]
+    Unreachable(String),
+    /// No data arrived for this many seconds.
+    #[error("no data received for {0} seconds")]
+    Stalled(u64),
+    /// The transfer ended prematurely.
+    #[error("the transfer was interrupted after {got} bytes: {why}")]
+    Broken {
+        /// Bytes received.
+        got: u64,
+        /// The cause.
+        why: String,
+    },
+    /// The file's digest does not match the task's.
+    #[error("its digest is sha256:{found}, but the task expects sha256:{wanted}")]
+    DigestMismatch {
+        /// The digest of the downloaded file.
+        found: String,
+        /// The digest that the task expects.
+        wanted: String,
+    },
+    /// The files exceed the task's disk request.
+    #[error(
+        "the task's files take more than the {0} bytes of disk that it requests; increase \
+         spec.resources.disk"
+    )]
+    OverQuota(u64),
+    /// The agent's disk is too full.
+    #[error(
+        "not enough disk space on the agent: {free} bytes are free, and the agent keeps a reserve"
+    )]
+    NoSpace {
+        /// How many are free.
+        free: u64,
+    },
+    /// A local file cannot be read or written.
+    #[error("the agent cannot {what}")]
+    Disk {
+        /// The operation that failed.
+        what: String,
+        /// The I/O error.
+        source: io::Error,
+    },
+    /// The archive cannot be extracted.
+    #[error("it cannot be unpacked: {0}. To keep it packed, write extract: false")]
+    Unpackable(String),
+    /// The fetch was cancelled.
+    #[error("the fetch was cancelled")]
+    Cancelled,
+}
+
+impl FetchError {
+    /// Returns a function that wraps the I/O error of this local operation.
+    pub(crate) fn disk(what: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
+        let what = what.into();
+        move |source| Self::Disk { what, source }
+    }
+
+    /// Whether a retry may succeed.
+    pub(crate) fn is_transient(&self) -> bool {
+        match self {
+            Self::HttpStatus(status) => {
+                matches!(status.as_u16(), 408 | 425 | 429 | 500 | 502..=504)
+            }
+            Self::Unreachable(_) | Self::Stalled(_) | Self::Broken { .. } => true,
+            Self::Invalid(_)
+            | Self::DigestMismatch { .. }
+            | Self::OverQuota(_)
+            | Self::NoSpace { .. }
+            | Self::Disk { .. }
+            | Self::Unpackable(_)
+            | Self::Cancelled => false,
+        }
+    }
+}
+
+/// Returns advice for the user about an HTTP status.
+fn hint(status: &StatusCode) -> &'static str {
+    match status.as_u16() {
+        401 | 403 => {
+            "; it requires valid credentials, which can be given in the URL: \
+             https://USER:PASSWORD@HOST/PATH"
+        }
+        404 | 410 => "; there is no such file",
+        407 => {
+            "; the proxy requires credentials, which can be given in the agent's HTTP_PROXY and \
+             HTTPS_PROXY"
+        }
+        _ => "",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_may_pass_is_tried_again() {
+        let responded = |code| FetchError::HttpStatus(StatusCode::from_u16(code).unwrap());
+        for (code, expected) in [
+            (404, false),
+            (403, false),
+            (501, false),
+            (503, true),
+            (429, true),
+        ] {
+            assert_eq!(responded(code).is_transient(), expected, "{code}");
+        }
+        assert!(FetchError::Stalled(60).is_transient());
+        assert!(!FetchError::OverQuota(1).is_transient());
+        assert_eq!(
+            responded(404).to_string(),
+            "the server returned 404 Not Found; there is no such file"
+        );
+    }
+}

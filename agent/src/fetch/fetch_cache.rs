@@ -1,0 +1,86 @@
+//! The fetch cache: keys and LRU eviction.
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use super::response::HttpValidators;
+
+/// The metadata stored next to a cached file.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct FetchCacheRecord {
+    /// Its size in bytes.
+    pub(crate) size: u64,
+    /// The validators that identify its version.
+    #[serde(default)]
+    pub(crate) stamp: HttpValidators,
+}
+
+/// Returns a file's cache key. It is a hash, because a URL may be too long for a file name and may
+/// contain a password.
+pub(crate) fn key(address: &str, digest: Option<&str>) -> String {
+    let digest = digest.unwrap_or_default();
+    format!("{:x}", Sha256::digest(format!("{address}\n{digest}")))
+}
+
+/// A cached file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct CachedFile {
+    /// Its cache key.
+    pub(crate) key: String,
+    /// Its size in bytes.
+    pub(crate) size: u64,
+    /// When it was last used, in Unix milliseconds.
+    pub(crate) used_ms: u64,
+}
+
+/// Returns the keys to evict so that at most `most` bytes remain. Files are kept in order of most
+/// recent use, skipping any that do not fit.
+pub(crate) fn to_evict(mut kept: Vec<CachedFile>, most: u64) -> Vec<String> {
+    kept.sort_by_key(|file| std::cmp::Reverse(file.used_ms));
+    let mut left = most;
+    kept.retain(|file| match left.checked_sub(file.size) {
+        Some(rest) => {
+            left = rest;
+            false
+        }
+        None => true,
+    });
+    kept.into_iter().map(|file| file.key).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_was_used_last_stays() {
+        let kept = |sizes: &[(u64, u64)]| {
+            let file = |(used_ms, size): &(u64, u64)| CachedFile {
+                key: used_ms.to_string(),
+                size: *size,
+                used_ms: *used_ms,
+            };
+            sizes.iter().map(file).collect::<Vec<CachedFile>>()
+        };
+        type Row = (&'static [(u64, u64)], u64, &'static [&'static str]);
+        let table: &[Row] = &[
+            (&[(1, 5), (3, 5), (2, 5)], 15, &[]),
+            (&[(1, 5), (3, 5), (2, 5)], 14, &["1"]),
+            (&[(1, 5), (3, 5), (2, 5)], 5, &["2", "1"]),
+            (&[(1, 5), (2, 50)], 20, &["2"]),
+            (&[], 0, &[]),
+        ];
+        for (sizes, most, expected) in table {
+            assert_eq!(to_evict(kept(sizes), *most), *expected, "{sizes:?} {most}");
+        }
+    }
+
+    #[test]
+    fn another_digest_is_another_file() {
+        let plain = key("http://h/a", None);
+        assert_eq!(plain.len(), 64);
+        assert_ne!(plain, key("http://h/a", Some("00")));
+        assert_ne!(plain, key("http://h/b", None));
+    }
+}

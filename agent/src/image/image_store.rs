@@ -1,0 +1,96 @@
+//! Image store records and garbage collection: unused images are removed after a week, or at once
+//! under disk pressure.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::digest::Digest;
+
+/// How long an unused image is kept.
+const KEPT_MS: u64 = 7 * 24 * 3_600_000;
+
+/// Whether the disk is short of space.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ImageGcPressure {
+    /// No pressure: unused images are removed by age.
+    None,
+    /// Disk pressure: all unused images are removed.
+    Disk,
+}
+
+/// The cached resolution of an image name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct ImageNameRecord {
+    /// The name as the task gives it.
+    pub(crate) name: String,
+    /// The image ID: the digest of its configuration.
+    pub(crate) id: Digest,
+    /// The digest that the name resolved to in the registry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) version: Option<Digest>,
+}
+
+/// Returns a record's key. It includes the credentials, so an image pulled with credentials is only
+/// found by tasks that have them.
+pub(crate) fn key(name: &str, credentials: Option<&str>) -> String {
+    let whole = format!("{}\n{name}", credentials.unwrap_or_default());
+    Digest::of(whole.as_bytes()).digits().to_owned()
+}
+
+/// An image on disk.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ImageUsage {
+    /// The digest of its configuration.
+    pub(crate) id: Digest,
+    /// When a task last acquired or released it, in Unix milliseconds.
+    pub(crate) used_ms: u64,
+}
+
+/// Returns the images that may be removed. An image in use by a run is never among them.
+pub(crate) fn removable(
+    kept: &[ImageUsage],
+    used: &BTreeSet<Digest>,
+    pressure: ImageGcPressure,
+    now_ms: u64,
+) -> Vec<Digest> {
+    let is_old = |image: &&ImageUsage| match pressure {
+        ImageGcPressure::None => image.used_ms.saturating_add(KEPT_MS) < now_ms,
+        ImageGcPressure::Disk => true,
+    };
+    let free = kept.iter().filter(|image| !used.contains(&image.id));
+    free.filter(is_old).map(|image| image.id.clone()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_used_stays() {
+        let id = |name: &str| Digest::of(name.as_bytes());
+        let now_ms = 10 * KEPT_MS;
+        let kept = [("used", 0), ("old", 1), ("young", now_ms - KEPT_MS)].map(|(name, used_ms)| {
+            ImageUsage {
+                id: id(name),
+                used_ms,
+            }
+        });
+        let used = BTreeSet::from([id("used")]);
+        assert_eq!(
+            removable(&kept, &used, ImageGcPressure::None, now_ms),
+            [id("old")]
+        );
+        let all = [id("old"), id("young")];
+        assert_eq!(removable(&kept, &used, ImageGcPressure::Disk, now_ms), all);
+        // Setting the clock back removes nothing.
+        assert!(removable(&kept, &used, ImageGcPressure::None, 0).is_empty());
+    }
+
+    #[test]
+    fn what_needs_credentials_is_for_those_who_have_them() {
+        assert_ne!(key("a", None), key("a", Some("u:p")));
+        assert_eq!(key("a", None).len(), 64);
+    }
+}

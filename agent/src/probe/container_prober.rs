@@ -1,0 +1,378 @@
+//! Probe state of one container from start to exit: takes probe results and the time, returns the
+//! probes that are due and the verdict.
+
+use serde::{Deserialize, Serialize};
+
+use super::spec::{ProbeKind, ProbeSpec};
+
+/// Minimum interval between changes of the reported not-ready reason. Some probes fail with
+/// different output every time.
+const WHY_AGAIN_MS: u64 = 60_000;
+
+/// The probe state of one container since its last start.
+#[derive(Clone, Debug)]
+pub(crate) struct ContainerProber {
+    probes: Vec<ProbeTracker>,
+    results: ProbeResults,
+    /// Why it is not ready, and when that reason was recorded.
+    why: Option<(String, u64)>,
+    /// Whether it is being stopped for a failed probe. No more probes run.
+    has_failed: bool,
+}
+
+/// A container's probe results, which persist across agent restarts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct ProbeResults {
+    /// Whether its startup probe has succeeded, or it has none.
+    pub(crate) is_started: bool,
+    /// Whether its readiness probe passes, or it has none.
+    pub(crate) is_ready: bool,
+}
+
+/// One probe and its recent results.
+#[derive(Clone, Debug)]
+struct ProbeTracker {
+    probe: ProbeSpec,
+    /// When it is due.
+    next_ms: u64,
+    /// Whether an attempt is in flight.
+    is_busy: bool,
+    /// The last result, and how many times in a row it occurred.
+    last: (bool, u32),
+}
+
+/// A probe failure that requires stopping the container.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ProbeFailure {
+    /// Which probe failed, and its last error.
+    pub(crate) why: String,
+    /// The grace period. `None` means the task's own.
+    pub(crate) grace_ms: Option<u64>,
+}
+
+impl ContainerProber {
+    /// Creates the probe state of a container that started at `since_ms`.
+    pub(crate) fn new(probes: Vec<ProbeSpec>, since_ms: u64) -> Self {
+        let has = |purpose| probes.iter().any(|probe| probe.kind == purpose);
+        let known = ProbeResults {
+            is_started: !has(ProbeKind::Startup),
+            is_ready: !has(ProbeKind::Readiness),
+        };
+        Self::with(probes, known, |probe| {
+            since_ms.saturating_add(probe.delay_ms)
+        })
+    }
+
+    /// Resumes probing after an agent restart, with no failures counted for the downtime. `spread`
+    /// is any number that differs between runs, so that they are not all probed at once.
+    pub(crate) fn resumed(
+        probes: Vec<ProbeSpec>,
+        known: ProbeResults,
+        now_ms: u64,
+        spread: u64,
+    ) -> Self {
+        Self::with(probes, known, |probe| {
+            now_ms.saturating_add(spread % probe.period_ms.max(1))
+        })
+    }
+
+    fn with(
+        probes: Vec<ProbeSpec>,
+        results: ProbeResults,
+        first_ms: impl Fn(&ProbeSpec) -> u64,
+    ) -> Self {
+        let tracker = |probe: ProbeSpec| ProbeTracker {
+            next_ms: first_ms(&probe),
+            probe,
+            is_busy: false,
+            last: (true, 0),
+        };
+        Self {
+            probes: probes.into_iter().map(tracker).collect(),
+            results,
+            why: None,
+            has_failed: false,
+        }
+    }
+
+    /// Returns the current probe results.
+    pub(crate) const fn results(&self) -> ProbeResults {
+        self.results
+    }
+
+    /// Whether the container is ready. Returns `None` if it has no readiness probe.
+    pub(crate) fn ready(&self) -> Option<bool> {
+        let is_requested = |tracker: &ProbeTracker| tracker.probe.kind == ProbeKind::Readiness;
+        let ProbeResults {
+            is_started,
+            is_ready,
+        } = self.results;
+        let has_probe = self.probes.iter().any(is_requested);
+        has_probe.then_some(is_started && is_ready && !self.has_failed)
+    }
+
+    /// Returns why it is not ready, from the last recorded failure.
+    pub(crate) fn why(&self) -> Option<&str> {
+        self.why.as_ref().map(|(why, _since)| why.as_str())
+    }
+
+    /// Returns when the next probe is due, in milliseconds.
+    pub(crate) fn wake_ms(&self) -> Option<u64> {
+        let waiting = self
+            .probes
+            .iter()
+            .filter(|tracker| self.is_enabled(tracker));
+        waiting.map(|tracker| tracker.next_ms).min()
+    }
+
+    /// Returns the probes that are due, with their indexes. Each is in flight until
+    /// [`Self::on_result`].
+    pub(crate) fn due(&mut self, now_ms: u64) -> Vec<(usize, ProbeSpec)> {
+        let open: Vec<bool> = self
+            .probes
+            .iter()
+            .map(|tracker| self.is_enabled(tracker))
+            .collect();
+        let mut due = Vec::new();
+        for (number, (tracker, is_open)) in self.probes.iter_mut().zip(open).enumerate() {
+            if is_open && tracker.next_ms <= now_ms {
+                tracker.is_busy = true;
+                tracker.next_ms = now_ms.saturating_add(tracker.probe.period_ms);
+                due.push((number, tracker.probe.clone()));
+            }
+        }
+        due
+    }
+
+    /// Records a probe result. Returns a failure if a startup or liveness probe has reached its
+    /// failure threshold.
+    pub(crate) fn on_result(
+        &mut self,
+        number: usize,
+        result: Result<(), String>,
+        now_ms: u64,
+    ) -> Option<ProbeFailure> {
+        let tracker = self.probes.get_mut(number)?;
+        tracker.is_busy = false;
+        tracker.count(result.is_ok());
+        let (count, probe) = (tracker.last.1, &tracker.probe);
+        match (probe.kind, result) {
+            (ProbeKind::Startup, Ok(())) => {
+                if count >= probe.successes {
+                    (self.results.is_started, self.why) = (true, None);
+                }
+            }
+            (ProbeKind::Readiness, Ok(())) => {
+                if count >= probe.successes {
+                    (self.results.is_ready, self.why) = (true, None);
+                }
+            }
+            (ProbeKind::Liveness, Ok(())) => {}
+            (ProbeKind::Readiness, Err(why)) => {
+                self.results.is_ready &= count < probe.failures;
+                self.explain(why, now_ms);
+            }
+            (ProbeKind::Startup | ProbeKind::Liveness, Err(why)) if count >= probe.failures => {
+                self.has_failed = true;
+                let why = probe.failed(count, &why);
+                let grace_ms = probe.grace_ms;
+                return Some(ProbeFailure { why, grace_ms });
+            }
+            (ProbeKind::Startup, Err(why)) => self.explain(why, now_ms),
+            (ProbeKind::Liveness, Err(_once)) => {}
+        }
+        None
+    }
+
+    fn explain(&mut self, why: String, now_ms: u64) {
+        let is_fresh = |since_ms: u64| now_ms.saturating_sub(since_ms) < WHY_AGAIN_MS;
+        if self.results.is_ready && self.results.is_started {
+            return;
+        }
+        if !self
+            .why
+            .as_ref()
+            .is_some_and(|(_, since_ms)| is_fresh(*since_ms))
+        {
+            self.why = Some((why, now_ms));
+        }
+    }
+
+    /// Whether a probe may run once it is due.
+    const fn is_enabled(&self, tracker: &ProbeTracker) -> bool {
+        let has_turn = match tracker.probe.kind {
+            ProbeKind::Startup => !self.results.is_started,
+            ProbeKind::Readiness | ProbeKind::Liveness => self.results.is_started,
+        };
+        has_turn && !tracker.is_busy && !self.has_failed
+    }
+}
+
+impl ProbeTracker {
+    const fn count(&mut self, is_success: bool) {
+        let (before, count) = self.last;
+        self.last = if before == is_success {
+            (is_success, count.saturating_add(1))
+        } else {
+            (is_success, 1)
+        };
+    }
+}
+
+impl ProbeSpec {
+    fn failed(&self, count: u32, why: &str) -> String {
+        let what = match self.kind {
+            ProbeKind::Startup => "startup probe",
+            ProbeKind::Readiness => "readiness probe",
+            ProbeKind::Liveness => "liveness probe",
+        };
+        let times = if count == 1 {
+            String::new()
+        } else {
+            format!(" {count} times")
+        };
+        format!("its {what} failed{times}: {why}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fmt::Write;
+
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::probe::spec::probe_specs;
+
+    fn all(probes: &Value) -> Vec<ProbeSpec> {
+        let mut container = json!({"name": "main"});
+        for (name, more) in probes.as_object().unwrap() {
+            container[name] = json!({"tcpSocket": {"port": 1}});
+            for (key, value) in more.as_object().unwrap() {
+                container[name][key] = value.clone();
+            }
+        }
+        probe_specs(&serde_json::from_value(container).unwrap(), &[], true)
+    }
+
+    /// Feeds one result to each probe that comes due: `+` for success, `-` for failure. Returns one
+    /// line per result: second, probe, result and container state.
+    fn play(prober: &mut ContainerProber, results: &str) -> String {
+        let mut reported = String::new();
+        let (mut results, mut now_ms) = (results.chars(), 0);
+        'all: while let Some(at_ms) = prober.wake_ms() {
+            now_ms = at_ms.max(now_ms);
+            for (number, probe) in prober.due(now_ms) {
+                let Some(response) = results.next() else {
+                    break 'all;
+                };
+                let result = if response == '+' {
+                    Ok(())
+                } else {
+                    Err("no".to_owned())
+                };
+                let failed = prober.on_result(number, result, now_ms);
+                let name = format!("{:?}", probe.kind);
+                let is = match (failed, prober.results().is_started, prober.ready()) {
+                    (Some(failed), ..) => failed.why,
+                    (None, false, _) => "starting".to_owned(),
+                    (None, true, None) => "started".to_owned(),
+                    (None, true, Some(true)) => "ready".to_owned(),
+                    (None, true, Some(false)) => "not ready".to_owned(),
+                };
+                writeln!(reported, "{} {name} {response} {is}", now_ms / 1_000).unwrap();
+            }
+        }
+        reported
+    }
+
+    #[test]
+    fn the_startup_probe_holds_back_the_others() {
+        let probes = json!({
+            "startupProbe": {"periodSeconds": 2}, "readinessProbe": {"periodSeconds": 5},
+            "livenessProbe": {"initialDelaySeconds": 6},
+        });
+        let mut prober = ContainerProber::new(all(&probes), 0);
+        let expected = "\
+0 Startup - starting
+2 Startup - starting
+4 Startup + not ready
+4 Readiness + ready
+6 Liveness + ready
+9 Readiness + ready
+";
+        assert_eq!(play(&mut prober, "--++++"), expected);
+        assert_eq!(prober.why(), None);
+    }
+
+    #[test]
+    fn a_process_that_does_not_start_in_time_is_stopped() {
+        let probes = json!({"startupProbe": {"failureThreshold": 2}, "livenessProbe": {}});
+        let mut prober = ContainerProber::new(all(&probes), 0);
+        let expected = "0 Startup - starting
+10 Startup - its startup probe failed 2 times: no
+";
+        assert_eq!(play(&mut prober, "----"), expected);
+        assert_eq!(prober.wake_ms(), None, "no more probes run");
+    }
+
+    #[test]
+    fn thresholds_count_consecutive_results() {
+        let ready = json!({"readinessProbe": {"successThreshold": 2, "failureThreshold": 2}});
+        let mut prober = ContainerProber::new(all(&ready), 0);
+        let expected = "\
+0 Readiness + not ready
+10 Readiness - not ready
+20 Readiness + not ready
+30 Readiness + ready
+40 Readiness - ready
+50 Readiness + ready
+60 Readiness - ready
+70 Readiness - not ready
+";
+        assert_eq!(play(&mut prober, "+-++-+--"), expected);
+        assert_eq!(prober.why(), Some("no"));
+        let live = json!({"livenessProbe": {"terminationGracePeriodSeconds": 7}});
+        let mut prober = ContainerProber::new(all(&live), 0);
+        let reported = play(&mut prober, "--+---");
+        assert!(reported.ends_with("50 Liveness - its liveness probe failed 3 times: no\n"));
+        assert_eq!(reported.lines().count(), 6);
+    }
+
+    #[test]
+    fn a_new_agent_goes_on_with_what_is_known_and_holds_nothing_against_it() {
+        let probes = json!({"startupProbe": {}, "readinessProbe": {}, "livenessProbe": {}});
+        let known = ProbeResults {
+            is_started: true,
+            is_ready: true,
+        };
+        let mut prober = ContainerProber::resumed(all(&probes), known, 100_000, 13_000);
+        assert_eq!(
+            (prober.ready(), prober.wake_ms()),
+            (Some(true), Some(103_000))
+        );
+        let expected = "103 Readiness - ready
+103 Liveness - ready
+113 Readiness - ready
+113 Liveness - ready
+123 Readiness - not ready
+123 Liveness - its liveness probe failed 3 times: no
+";
+        assert_eq!(play(&mut prober, "------"), expected);
+    }
+
+    #[test]
+    fn a_process_that_says_something_else_each_time_is_quoted_once_a_minute() {
+        let mut prober = ContainerProber::new(all(&json!({"readinessProbe": {}})), 0);
+        let mut reported = Vec::new();
+        for turn in 0..13 {
+            let now_ms = turn * 10_000;
+            let number = prober.due(now_ms)[0].0;
+            prober.on_result(number, Err(turn.to_string()), now_ms);
+            reported.push(prober.why().unwrap().to_owned());
+        }
+        reported.dedup();
+        assert_eq!(reported, ["0", "6", "12"]);
+    }
+}

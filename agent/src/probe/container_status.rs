@@ -1,0 +1,288 @@
+//! Builds the Kubernetes `ContainerStatus` of each container of a run.
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{
+    ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStateWaiting,
+    ContainerStatus,
+};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+
+use super::container_prober::ProbeResults;
+use crate::task::container_spec::{
+    ContainerRole, ProcessRecord, RunContainer, RunContainers, UnpackedImage,
+};
+
+/// What the agent knows about one container.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ContainerObservation {
+    /// The supervisor's record. It is the default value before the first start.
+    pub(crate) progress: ProcessRecord,
+    /// Its probe results, or `None` while it is not running.
+    pub(crate) known: Option<ProbeResults>,
+}
+
+/// Returns the status of each container. `is_over` means that the run and all its containers have
+/// ended.
+pub(crate) fn statuses(
+    pod: &RunContainers,
+    images: &BTreeMap<String, UnpackedImage>,
+    facts: &BTreeMap<String, ContainerObservation>,
+    is_over: bool,
+) -> Vec<ContainerStatus> {
+    let has_init = pod
+        .containers
+        .iter()
+        .any(|container| container.role == ContainerRole::Init);
+    let unknown = ContainerObservation::default();
+    let status = |container: &RunContainer| {
+        let name = &container.spec.name;
+        let ContainerObservation { progress, known } = facts.get(name).unwrap_or(&unknown);
+        let known = known.filter(|_| progress.running.is_some() && !is_over);
+        let waits_for_others = has_init && container.role == ContainerRole::Main;
+        let (state, last_state) = states(container, progress, waits_for_others, is_over);
+        // An init container counts as ready once it has succeeded.
+        let is_done = container.role == ContainerRole::Init && has_succeeded(&state);
+        ContainerStatus {
+            name: name.clone(),
+            image: container.spec.image.clone().unwrap_or_default(),
+            image_id: images
+                .get(name)
+                .map(|image| image.id.clone())
+                .unwrap_or_default(),
+            ready: is_done || known.is_some_and(|known| known.is_started && known.is_ready),
+            started: Some(known.is_some_and(|known| known.is_started)),
+            restart_count: i32::try_from(progress.restarts).unwrap_or(i32::MAX),
+            state: Some(state),
+            last_state,
+            ..ContainerStatus::default()
+        }
+    };
+    pod.containers.iter().map(status).collect()
+}
+
+/// Returns the current state and the last termination state.
+fn states(
+    container: &RunContainer,
+    progress: &ProcessRecord,
+    waits_for_others: bool,
+    is_over: bool,
+) -> (ContainerState, Option<ContainerState>) {
+    let end = ended(progress);
+    if progress.running.is_some() {
+        return if is_over {
+            (unknown_end(progress), end)
+        } else {
+            (running(progress), end)
+        };
+    }
+    match end {
+        None if waits_for_others => (waiting("PodInitializing", None), None),
+        None => (waiting("ContainerCreating", None), None),
+        Some(end) if !is_over && starts_again(container, progress) => {
+            let message = "it has exited, and will restart after a backoff".to_owned();
+            (waiting("CrashLoopBackOff", Some(message)), Some(end))
+        }
+        Some(end) => (end, None),
+    }
+}
+
+/// Whether the supervisor restarts this container within the run.
+pub(crate) fn is_restarted(container: &RunContainer, has_failed: bool) -> bool {
+    match (container.role, container.spec.restart_policy.as_deref()) {
+        (ContainerRole::Sidecar, _) | (ContainerRole::Main, Some("Always")) => true,
+        (ContainerRole::Init | ContainerRole::Main, Some("OnFailure")) => has_failed,
+        (ContainerRole::Init | ContainerRole::Main, Some(_) | None) => false,
+    }
+}
+
+fn starts_again(container: &RunContainer, progress: &ProcessRecord) -> bool {
+    is_restarted(
+        container,
+        progress.ended.is_none_or(|(code, _at)| code != 0),
+    )
+}
+
+fn waiting(reason: &str, message: Option<String>) -> ContainerState {
+    let waiting = ContainerStateWaiting {
+        reason: Some(reason.to_owned()),
+        message,
+    };
+    ContainerState {
+        waiting: Some(waiting),
+        ..ContainerState::default()
+    }
+}
+
+fn running(progress: &ProcessRecord) -> ContainerState {
+    let running = ContainerStateRunning {
+        started_at: progress.started_us.and_then(time),
+    };
+    ContainerState {
+        running: Some(running),
+        ..ContainerState::default()
+    }
+}
+
+/// Returns the last termination, if any. A failed start counts as one.
+fn ended(progress: &ProcessRecord) -> Option<ContainerState> {
+    /// Exit code of a container that could not be started.
+    const NOT_STARTED: i32 = 128;
+    let refused = progress.refused.clone();
+    let (code, at_us) = match progress.ended {
+        Some((code, at_us)) => (code, Some(at_us)),
+        None if refused.is_some() => (NOT_STARTED, None),
+        None => return None,
+    };
+    let reason = match code {
+        _ if refused.is_some() => "StartError",
+        _ if progress.out_of_memory => "OOMKilled",
+        0 => "Completed",
+        _ => "Error",
+    };
+    let started_us = progress.started_us.filter(|started_us| {
+        // The recorded start may belong to the next restart.
+        at_us.is_some_and(|at_us| *started_us <= at_us)
+    });
+    Some(terminated(ContainerStateTerminated {
+        exit_code: code,
+        signal: (code > NOT_STARTED).then(|| code - NOT_STARTED),
+        reason: Some(reason.to_owned()),
+        message: refused,
+        started_at: started_us.and_then(time),
+        finished_at: at_us.and_then(time),
+        container_id: None,
+    }))
+}
+
+/// The termination state of a container whose exit was not observed, because its supervisor or the
+/// host died.
+fn unknown_end(progress: &ProcessRecord) -> ContainerState {
+    /// The exit code for SIGKILL, as in Kubernetes.
+    const CODE: i32 = 137;
+    terminated(ContainerStateTerminated {
+        exit_code: CODE,
+        reason: Some("ContainerStatusUnknown".to_owned()),
+        message: Some("its exit status was not recorded".to_owned()),
+        started_at: progress.started_us.and_then(time),
+        ..ContainerStateTerminated::default()
+    })
+}
+
+fn terminated(end: ContainerStateTerminated) -> ContainerState {
+    ContainerState {
+        terminated: Some(end),
+        ..ContainerState::default()
+    }
+}
+
+fn has_succeeded(state: &ContainerState) -> bool {
+    let end = state.terminated.as_ref();
+    end.is_some_and(|end| end.exit_code == 0)
+}
+
+/// Truncates to whole seconds, as Kubernetes does.
+fn time(at_us: i64) -> Option<Time> {
+    let at = Timestamp::from_second(at_us.div_euclid(1_000_000));
+    at.ok().map(Time)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn container(role: ContainerRole, policy: Option<&str>) -> RunContainer {
+        let mut container = RunContainer {
+            role,
+            ..RunContainer::default()
+        };
+        container.spec.name = "web".to_owned();
+        container.spec.restart_policy = policy.map(str::to_owned);
+        container
+    }
+
+    /// Summarises a status.
+    fn brief(container: &RunContainer, progress: ProcessRecord, is_over: bool) -> String {
+        let pod = RunContainers {
+            containers: vec![container.clone()],
+            ..RunContainers::default()
+        };
+        let known = Some(ProbeResults {
+            is_started: true,
+            is_ready: true,
+        });
+        let facts = BTreeMap::from([("web".to_owned(), ContainerObservation { progress, known })]);
+        let all = statuses(&pod, &BTreeMap::new(), &facts, is_over);
+        let state = |state: Option<ContainerState>| {
+            let state = state.unwrap_or_default();
+            let waiting = state.waiting.and_then(|waiting| waiting.reason);
+            let end = state.terminated.map(|end| {
+                let reason = end.reason.unwrap_or_default();
+                format!("{reason} {}", end.exit_code)
+            });
+            let running = state.running.map(|_| "running".to_owned());
+            waiting
+                .or(end)
+                .or(running)
+                .unwrap_or_else(|| "-".to_owned())
+        };
+        let status = all[0].clone();
+        let ready = if status.ready { ", ready" } else { "" };
+        format!(
+            "{}, {}{ready}",
+            state(status.state),
+            state(status.last_state)
+        )
+    }
+
+    #[test]
+    fn what_is_said_of_a_process() {
+        let fresh = ProcessRecord::default();
+        let running = ProcessRecord {
+            running: Some((7, 70)),
+            started_us: Some(9_000_000),
+            ..ProcessRecord::default()
+        };
+        let ended = |code| ProcessRecord {
+            ended: Some((code, 5_000_000)),
+            started_us: Some(1_000_000),
+            ..ProcessRecord::default()
+        };
+        let again = ProcessRecord {
+            ended: Some((1, 5_000_000)),
+            restarts: 1,
+            ..running.clone()
+        };
+        let hungry = ProcessRecord {
+            out_of_memory: true,
+            ..ended(137)
+        };
+        let refused = ProcessRecord {
+            refused: Some("no such program".to_owned()),
+            ..ProcessRecord::default()
+        };
+        let main = container(ContainerRole::Main, None);
+        let init = container(ContainerRole::Init, None);
+        let sidecar = container(ContainerRole::Sidecar, Some("Always"));
+        let stubborn = container(ContainerRole::Main, Some("OnFailure"));
+        for (container, progress, is_over, expected) in [
+            (&main, fresh, false, "ContainerCreating, -"),
+            (&main, running.clone(), false, "running, -, ready"),
+            (&main, again, false, "running, Error 1, ready"),
+            (&main, running, true, "ContainerStatusUnknown 137, -"),
+            (&main, ended(0), false, "Completed 0, -"),
+            (&main, ended(143), true, "Error 143, -"),
+            (&main, hungry, true, "OOMKilled 137, -"),
+            (&main, refused, false, "StartError 128, -"),
+            (&init, ended(0), false, "Completed 0, -, ready"),
+            (&sidecar, ended(0), false, "CrashLoopBackOff, Completed 0"),
+            (&sidecar, ended(0), true, "Completed 0, -"),
+            (&stubborn, ended(1), false, "CrashLoopBackOff, Error 1"),
+            (&stubborn, ended(0), false, "Completed 0, -"),
+        ] {
+            let found = brief(container, progress.clone(), is_over);
+            assert_eq!(found, expected, "{progress:?}");
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! Encodes and decodes the messages of the gRPC health check, `grpc.health.v1.Health/Check`.
+//!
+//! A gRPC message is a compression flag byte, a four-byte length, and the protobuf payload.
+
+/// The request path.
+pub(crate) const PATH: &str = "/grpc.health.v1.Health/Check";
+
+/// Length of the gRPC message prefix.
+const HEAD: usize = 5;
+
+/// `HealthCheckRequest { service: 1 }`.
+pub(crate) fn request(service: &str) -> Vec<u8> {
+    let mut message = Vec::new();
+    if !service.is_empty() {
+        message.push(0x0a);
+        varint(service.len() as u64, &mut message);
+        message.extend_from_slice(service.as_bytes());
+    }
+    let length = u32::try_from(message.len()).unwrap_or(u32::MAX);
+    let mut framed = vec![0];
+    framed.extend_from_slice(&length.to_be_bytes());
+    framed.extend(message);
+    framed
+}
+
+/// Interprets the response. `status` is the `grpc-status` header or trailer.
+///
+/// # Errors
+/// A message, unless the service is SERVING.
+pub(crate) fn judge(status: Option<&str>, body: &[u8]) -> Result<(), String> {
+    match status {
+        Some("0") => {}
+        Some("5") => return Err("the service is unknown".to_owned()),
+        Some("12") => return Err("it does not offer grpc.health.v1.Health".to_owned()),
+        Some(code) => return Err(format!("gRPC status {code}")),
+        None => return Err("it does not speak gRPC".to_owned()),
+    }
+    match serving(body.get(HEAD..).unwrap_or_default()) {
+        Some(1) => Ok(()),
+        Some(2) => Err("it is not serving".to_owned()),
+        Some(3) => Err("the service is unknown".to_owned()),
+        Some(_) | None => Err("its serving status is unknown".to_owned()),
+    }
+}
+
+/// Decodes `HealthCheckResponse { status: 1 }`. A zero status is omitted, and other fields may
+/// follow.
+fn serving(message: &[u8]) -> Option<u8> {
+    match message {
+        [0x08, status, ..] => Some(*status),
+        _ => None,
+    }
+}
+
+fn varint(mut number: u64, into: &mut Vec<u8>) {
+    while number >= 0x80 {
+        into.push((number & 0x7f) as u8 | 0x80);
+        number >>= 7;
+    }
+    into.push(number as u8);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_request_is_a_message_with_its_length() {
+        assert_eq!(request(""), [0, 0, 0, 0, 0]);
+        assert_eq!(request("ab"), [0, 0, 0, 0, 4, 0x0a, 2, b'a', b'b']);
+        let long = request(&"x".repeat(200));
+        assert_eq!(long[..8], [0, 0, 0, 0, 203, 0x0a, 0xc8, 1]);
+    }
+
+    #[test]
+    fn only_serving_is_a_success() {
+        let message = |status| vec![0, 0, 0, 0, 2, 8, status];
+        for (status, body, expected) in [
+            (Some("0"), message(1), None),
+            (Some("0"), message(2), Some("it is not serving")),
+            (Some("0"), vec![0; 5], Some("its serving status is unknown")),
+            (Some("0"), vec![], Some("its serving status is unknown")),
+            (Some("5"), vec![], Some("the service is unknown")),
+            (Some("14"), message(1), Some("gRPC status 14")),
+            (None, message(1), Some("it does not speak gRPC")),
+        ] {
+            let found = judge(status, &body).err();
+            assert_eq!(found.as_deref(), expected, "{status:?} {body:?}");
+        }
+    }
+}

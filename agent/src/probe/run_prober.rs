@@ -1,0 +1,541 @@
+//! Probe state of one run: takes supervisor records and probe results, returns the probes that are
+//! due, failures, and each container's status.
+
+use std::collections::BTreeMap;
+
+use manifests::duration::Span;
+use serde::{Deserialize, Serialize};
+
+use super::container_prober::{ContainerProber, ProbeFailure, ProbeResults};
+use super::container_status::{ContainerObservation, is_restarted, statuses};
+use super::spec::{ProbeSpec, probe_specs};
+use crate::task::container_spec::{
+    ContainerRole, PreparedResources, ProcessRecord, RunContainer, RunContainers,
+};
+use crate::task::{ContainersReport, Readiness, RunFailure, StopReason};
+
+/// The current time on the monotonic and wall clocks.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ProbeTime {
+    /// The agent's monotonic clock, in milliseconds.
+    pub(crate) ms: u64,
+    /// Unix time in microseconds.
+    pub(crate) us: i64,
+}
+
+impl ProbeTime {
+    /// Converts a wall-clock time to the monotonic clock.
+    fn to_monotonic_ms(self, at_us: i64) -> u64 {
+        let since_ms = self.us.saturating_sub(at_us) / 1_000;
+        self.ms.saturating_sub(u64::try_from(since_ms).unwrap_or(0))
+    }
+}
+
+/// The probe state of all containers of one run.
+#[derive(Clone, Debug)]
+pub(crate) struct RunProber {
+    pod: RunContainers,
+    prepared: PreparedResources,
+    /// The state saved by the previous agent process.
+    earlier: SavedProbeState,
+    /// A per-run value that staggers resumed probes.
+    spread: u64,
+    containers: BTreeMap<String, ProbedContainer>,
+    /// The run's deadline, from `maxRunTime`.
+    deadline_ms: Option<u64>,
+    is_stopping: bool,
+    readiness: Option<Readiness>,
+    fault: Option<String>,
+}
+
+/// The probe state of one container.
+#[derive(Clone, Debug, Default)]
+struct ProbedContainer {
+    progress: ProcessRecord,
+    /// Its prober, or `None` while it is not running.
+    prober: Option<ContainerProber>,
+    /// Whether it is being stopped for a failed probe.
+    has_failed: bool,
+}
+
+impl ProbedContainer {
+    /// Returns its probe results. A container that is being stopped for a failed probe is not
+    /// ready.
+    fn results(&self) -> Option<ProbeResults> {
+        let known = self.prober.as_ref()?.results();
+        let is_ready = known.is_ready && !self.has_failed;
+        Some(ProbeResults { is_ready, ..known })
+    }
+}
+
+/// The probe state that survives an agent restart: the content of a run's `health.json`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct SavedProbeState {
+    /// The running containers, by name.
+    processes: BTreeMap<String, SavedContainerProbes>,
+    /// Why the agent is stopping the run.
+    pub(crate) fault: Option<String>,
+}
+
+/// The saved probe results of one container.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct SavedContainerProbes {
+    /// The PID and process start time, as in the supervisor's record.
+    running: (i32, u64),
+    known: ProbeResults,
+}
+
+/// A probe that is due.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct DueProbe {
+    /// The container's name.
+    pub(crate) name: String,
+    /// Its PID and start time, so that a result from before a restart can be ignored.
+    pub(crate) running: (i32, u64),
+    number: usize,
+    pub(crate) probe: ProbeSpec,
+}
+
+/// The action that a failed probe requires.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum ProbeVerdict {
+    /// Stop the run.
+    Run(RunFailure),
+    /// Stop this container. Its supervisor restarts it.
+    Process {
+        /// The PID and process start time.
+        running: (i32, u64),
+        /// The grace period. `None` means the task's own.
+        grace_ms: Option<u64>,
+    },
+}
+
+impl RunProber {
+    /// Creates the probe state of a run. `earlier` is the state saved by the previous agent
+    /// process.
+    pub(crate) fn new(
+        pod: RunContainers,
+        prepared: PreparedResources,
+        earlier: SavedProbeState,
+        spread: u64,
+    ) -> Self {
+        Self {
+            pod,
+            prepared,
+            spread,
+            containers: BTreeMap::new(),
+            deadline_ms: None,
+            is_stopping: false,
+            readiness: None,
+            fault: earlier.fault.clone(),
+            earlier,
+        }
+    }
+
+    /// Returns the container names.
+    pub(crate) fn names(&self) -> Vec<String> {
+        let containers = self.pod.containers.iter();
+        containers
+            .map(|container| container.spec.name.clone())
+            .collect()
+    }
+
+    /// Records the run's start time, in Unix microseconds.
+    pub(crate) fn on_started(&mut self, at_us: i64, now: ProbeTime) {
+        if self.deadline_ms.is_none() {
+            let most_ms = self.pod.run_max_ms;
+            self.deadline_ms =
+                most_ms.map(|most_ms| now.to_monotonic_ms(at_us).saturating_add(most_ms));
+        }
+    }
+
+    /// Whether any container has started or failed to start.
+    pub(crate) fn has_started(&self) -> bool {
+        let mut probed_containers = self.containers.values();
+        probed_containers
+            .any(|probed_container| probed_container.progress != ProcessRecord::default())
+    }
+
+    /// Records that the run is being stopped. From now on no probe stops anything.
+    pub(crate) const fn on_stopping(&mut self) {
+        self.is_stopping = true;
+    }
+
+    /// Handles the supervisor's record of a container.
+    pub(crate) fn observe(&mut self, name: &str, progress: ProcessRecord, now: ProbeTime) {
+        let Some(container) = self.pod.containers.iter().find(|one| one.spec.name == name) else {
+            return;
+        };
+        let is_new = self
+            .containers
+            .get(name)
+            .is_none_or(|probed_container| probed_container.progress.running != progress.running);
+        let probed_container = self.containers.entry(name.to_owned()).or_default();
+        if is_new {
+            probed_container.has_failed = false;
+            probed_container.prober = progress.running.map(|running| {
+                let is_on_host = self.prepared.network.is_none();
+                let probes = probe_specs(&container.spec, &self.pod.ports, is_on_host);
+                let shown = self.earlier.processes.remove(name);
+                match shown.filter(|shown| shown.running == running) {
+                    Some(shown) => {
+                        ContainerProber::resumed(probes, shown.known, now.ms, self.spread)
+                    }
+                    None => ContainerProber::new(
+                        probes,
+                        progress
+                            .started_us
+                            .map_or(now.ms, |at| now.to_monotonic_ms(at)),
+                    ),
+                }
+            });
+        }
+        probed_container.progress = progress;
+    }
+
+    /// Returns when the next probe or the deadline is due, in milliseconds.
+    pub(crate) fn wake_ms(&self) -> Option<u64> {
+        if self.is_stopping {
+            return None;
+        }
+        let probers = self
+            .containers
+            .values()
+            .filter_map(|probed_container| probed_container.prober.as_ref());
+        probers
+            .filter_map(ContainerProber::wake_ms)
+            .chain(self.deadline_ms)
+            .min()
+    }
+
+    /// Returns the probes that are due.
+    pub(crate) fn due_probes(&mut self, now: ProbeTime) -> Vec<DueProbe> {
+        if self.is_stopping {
+            return vec![];
+        }
+        let mut due_probes = Vec::new();
+        for (name, probed_container) in &mut self.containers {
+            let (Some(prober), Some(running)) = (
+                &mut probed_container.prober,
+                probed_container.progress.running,
+            ) else {
+                continue;
+            };
+            let due = prober.due(now.ms).into_iter();
+            due_probes.extend(due.map(|(number, probe)| DueProbe {
+                name: name.clone(),
+                running,
+                number,
+                probe,
+            }));
+        }
+        due_probes
+    }
+
+    /// Returns a failure, once, if the run has exceeded its deadline.
+    pub(crate) fn check_deadline(&mut self, now: ProbeTime) -> Option<RunFailure> {
+        self.deadline_ms
+            .filter(|at_ms| *at_ms <= now.ms && !self.is_stopping)?;
+        let most = Span::from_ms(self.pod.run_max_ms?);
+        let message = format!("ran longer than its maxRunTime of {most}");
+        self.is_stopping = true;
+        self.fault = Some(message.clone());
+        Some(RunFailure {
+            stop: StopReason::DeadlineExceeded,
+            message,
+            grace_ms: None,
+        })
+    }
+
+    /// Handles a probe result.
+    pub(crate) fn on_result(
+        &mut self,
+        due_probe: &DueProbe,
+        result: Result<(), String>,
+        now: ProbeTime,
+    ) -> Option<ProbeVerdict> {
+        let probed_container = self.containers.get_mut(&due_probe.name)?;
+        let running = probed_container
+            .progress
+            .running
+            .filter(|running| *running == due_probe.running)?;
+        let prober = probed_container.prober.as_mut()?;
+        let ProbeFailure { why, grace_ms } = prober.on_result(due_probe.number, result, now.ms)?;
+        if self.is_stopping {
+            return None;
+        }
+        probed_container.has_failed = true;
+        let mut containers = self.pod.containers.iter();
+        let container = containers.find(|container| container.spec.name == due_probe.name)?;
+        if is_restarted(container, true) {
+            return Some(ProbeVerdict::Process { running, grace_ms });
+        }
+        let message = if self.pod.containers.len() == 1 {
+            why
+        } else {
+            format!("{}: {why}", due_probe.name)
+        };
+        self.is_stopping = true;
+        self.fault = Some(message.clone());
+        Some(ProbeVerdict::Run(RunFailure {
+            stop: StopReason::Unhealthy,
+            message,
+            grace_ms,
+        }))
+    }
+
+    /// Returns the state to save for the next agent process.
+    pub(crate) fn saved_state(&self) -> SavedProbeState {
+        let shown = self
+            .containers
+            .iter()
+            .filter_map(|(name, probed_container)| {
+                let shown = SavedContainerProbes {
+                    running: probed_container.progress.running?,
+                    known: probed_container.prober.as_ref()?.results(),
+                };
+                Some((name.clone(), shown))
+            });
+        SavedProbeState {
+            processes: shown.collect(),
+            fault: self.fault.clone(),
+        }
+    }
+
+    /// Returns the status to report to the servers. `is_over` means that the run has ended.
+    pub(crate) fn status(&mut self, is_over: bool, now: ProbeTime) -> ContainersReport {
+        let facts = self.containers.iter().map(|(name, probed_container)| {
+            let facts = ContainerObservation {
+                progress: probed_container.progress.clone(),
+                known: probed_container.results(),
+            };
+            (name.clone(), facts)
+        });
+        let facts: BTreeMap<String, ContainerObservation> = facts.collect();
+        let containers = statuses(&self.pod, &self.prepared.images, &facts, is_over);
+        self.readiness = self.compute_readiness(now);
+        ContainersReport {
+            ready: self.readiness.clone(),
+            address: self
+                .prepared
+                .network
+                .as_ref()
+                .and_then(|network| network.address),
+            containers,
+        }
+    }
+
+    /// Returns whether every container with a readiness probe is ready, and since when.
+    fn compute_readiness(&self, now: ProbeTime) -> Option<Readiness> {
+        let has_probe = |container: &&RunContainer| {
+            container.spec.readiness_probe.is_some() && container.role != ContainerRole::Init
+        };
+        let mut probed = self.pod.containers.iter().filter(has_probe).peekable();
+        probed.peek()?;
+        let why = if self.is_stopping {
+            Some("the task is being stopped".to_owned())
+        } else {
+            probed.find_map(|container| self.not_ready_reason(&container.spec.name))
+        };
+        let is_ready = why.is_none();
+        let before = self.readiness.as_ref();
+        let before = before.filter(|before| before.is_ready == is_ready);
+        // It has been unready since it started. Use that time, so that every agent process reports
+        // the same one.
+        let starts = self
+            .containers
+            .values()
+            .filter_map(|probed_container| probed_container.progress.started_us);
+        let start_us = starts
+            .min()
+            .filter(|_| !is_ready && self.readiness.is_none());
+        Some(Readiness {
+            is_ready,
+            why,
+            since_us: before.map_or(start_us.unwrap_or(now.us), |before| before.since_us),
+        })
+    }
+
+    /// Returns why this container is not ready, if it is not.
+    fn not_ready_reason(&self, name: &str) -> Option<String> {
+        let prober = self
+            .containers
+            .get(name)
+            .and_then(|probed_container| probed_container.prober.as_ref());
+        let Some(prober) = prober else {
+            return Some(format!("{name} is not running"));
+        };
+        if prober.ready() != Some(false) {
+            return None;
+        }
+        let why = prober.why().unwrap_or("it has not been probed yet");
+        Some(format!("{name}: {why}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn at(second: u64) -> ProbeTime {
+        ProbeTime {
+            ms: second * 1_000,
+            us: i64::try_from(second).unwrap() * 1_000_000,
+        }
+    }
+
+    /// Builds a run from containers given as name, role, and a readiness or liveness probe with a
+    /// ten-second period.
+    fn run_prober(containers: &Value, earlier: SavedProbeState) -> RunProber {
+        let pod = json!({"members": containers, "runMaxMs": 60_000});
+        RunProber::new(
+            serde_json::from_value(pod).unwrap(),
+            PreparedResources::default(),
+            earlier,
+            0,
+        )
+    }
+
+    fn container(name: &str, role: &str, probe: &str) -> Value {
+        let check = json!({"tcpSocket": {"port": 1}, "failureThreshold": 1});
+        json!({"role": role, "container": {"name": name, probe: check}})
+    }
+
+    fn running(pid: i32, second: u64) -> ProcessRecord {
+        ProcessRecord {
+            running: Some((pid, 1)),
+            started_us: Some(at(second).us),
+            ..ProcessRecord::default()
+        }
+    }
+
+    /// Gives this result to every probe that is due.
+    fn complete_probes(
+        prober: &mut RunProber,
+        second: u64,
+        response: &Result<(), String>,
+    ) -> Vec<ProbeVerdict> {
+        let due_probes = prober.due_probes(at(second)).into_iter();
+        let verdicts =
+            due_probes.filter_map(|one| prober.on_result(&one, response.clone(), at(second)));
+        verdicts.collect()
+    }
+
+    #[test]
+    fn a_run_is_ready_when_all_readiness_probes_pass() {
+        let containers = json!([
+            container("a", "main", "readinessProbe"),
+            container("b", "main", "readinessProbe"),
+            container("c", "main", "livenessProbe"),
+        ]);
+        let mut prober = run_prober(&containers, SavedProbeState::default());
+        let reported = |prober: &mut RunProber, second| {
+            let ready = prober.status(false, at(second)).ready.unwrap();
+            (
+                ready.is_ready,
+                ready.why.unwrap_or_default(),
+                ready.since_us / 1_000_000,
+            )
+        };
+        assert_eq!(
+            reported(&mut prober, 1),
+            (false, "a is not running".to_owned(), 1)
+        );
+        for (pid, name) in [(1, "a"), (2, "b"), (3, "c")] {
+            prober.observe(name, running(pid, 2), at(2));
+        }
+        let unasked = "a: it has not been probed yet".to_owned();
+        assert_eq!(reported(&mut prober, 2), (false, unasked, 1));
+        assert_eq!(complete_probes(&mut prober, 2, &Ok(())), []);
+        assert_eq!(reported(&mut prober, 3), (true, String::new(), 3));
+        prober.observe("b", ProcessRecord::default(), at(4));
+        assert_eq!(
+            reported(&mut prober, 4),
+            (false, "b is not running".to_owned(), 4)
+        );
+        prober.on_stopping();
+        assert_eq!(prober.wake_ms(), None);
+        assert_eq!(
+            reported(&mut prober, 5),
+            (false, "the task is being stopped".to_owned(), 4)
+        );
+    }
+
+    #[test]
+    fn a_failed_probe_ends_the_run_unless_the_process_starts_again_in_it() {
+        let bad = Err("HTTP 503".to_owned());
+        let main = container("main", "main", "livenessProbe");
+        let beside = container("beside", "sidecar", "livenessProbe");
+        let mut alone = run_prober(&json!([main]), SavedProbeState::default());
+        alone.observe("main", running(7, 0), at(0));
+        let why = "its liveness probe failed: HTTP 503";
+        let fault = |message: &str| {
+            ProbeVerdict::Run(RunFailure {
+                stop: StopReason::Unhealthy,
+                message: message.to_owned(),
+                grace_ms: None,
+            })
+        };
+        assert_eq!(complete_probes(&mut alone, 0, &bad), [fault(why)]);
+        assert_eq!(alone.saved_state().fault.as_deref(), Some(why));
+        let mut both = run_prober(&json!([beside, main]), SavedProbeState::default());
+        both.observe("beside", running(6, 0), at(0));
+        let process = ProbeVerdict::Process {
+            running: (6, 1),
+            grace_ms: None,
+        };
+        assert_eq!(complete_probes(&mut both, 0, &bad), [process]);
+        both.observe("beside", running(8, 9), at(9));
+        both.observe("main", running(7, 9), at(9));
+        let named = format!("main: {why}");
+        let ended = complete_probes(&mut both, 9, &bad);
+        assert_eq!(ended.last(), Some(&fault(&named)));
+    }
+
+    #[test]
+    fn a_result_from_before_a_restart_is_ignored() {
+        let mut prober = run_prober(
+            &json!([container("main", "main", "livenessProbe")]),
+            SavedProbeState::default(),
+        );
+        prober.observe("main", running(7, 0), at(0));
+        let due_probe = prober.due_probes(at(0)).remove(0);
+        prober.observe("main", running(8, 1), at(1));
+        let late = prober.on_result(&due_probe, Err("no".to_owned()), at(1));
+        assert_eq!(late, None);
+    }
+
+    #[test]
+    fn what_one_agent_knew_the_next_one_goes_on_with() {
+        let containers = json!([container("main", "main", "readinessProbe")]);
+        let mut first = run_prober(&containers, SavedProbeState::default());
+        first.observe("main", running(7, 0), at(0));
+        complete_probes(&mut first, 0, &Ok(()));
+        let written = serde_json::to_string(&first.saved_state()).unwrap();
+        let mut next = run_prober(&containers, serde_json::from_str(&written).unwrap());
+        next.observe("main", running(7, 0), at(500));
+        assert!(next.status(false, at(500)).ready.unwrap().is_ready);
+        let mut another = run_prober(&containers, first.saved_state());
+        another.observe("main", running(8, 400), at(500));
+        assert!(!another.status(false, at(500)).ready.unwrap().is_ready);
+    }
+
+    #[test]
+    fn an_exceeded_deadline_is_reported_once() {
+        let mut prober = run_prober(
+            &json!([{"container": {"name": "main"}, "role": "main"}]),
+            SavedProbeState::default(),
+        );
+        // The run started 30 seconds before this agent process.
+        prober.on_started(at(70).us, at(100));
+        assert_eq!(prober.wake_ms(), Some(130_000));
+        assert_eq!(prober.check_deadline(at(129)), None);
+        let fault = prober.check_deadline(at(130)).unwrap();
+        assert_eq!(fault.message, "ran longer than its maxRunTime of 1m");
+        assert_eq!(prober.check_deadline(at(131)), None);
+    }
+}

@@ -1,0 +1,153 @@
+//! A process's root file system: its base and the mounts on top of it.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+/// A process's root file system.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct MountTree {
+    /// The base file system.
+    pub base: RootfsBase,
+    /// The mounts on top of it, in order.
+    #[serde(default)]
+    pub mounts: Vec<RootfsMount>,
+    /// Directories to create if they are missing.
+    #[serde(default)]
+    #[serde(rename = "folders")]
+    pub dirs: Vec<PathBuf>,
+    /// Whether the base is read-only. Each mount has its own flag.
+    #[serde(default)]
+    pub read_only: bool,
+}
+
+/// The base of a root file system.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum RootfsBase {
+    /// The host's root file system. Mount points must already exist.
+    #[default]
+    #[serde(rename = "machine")]
+    Host,
+    /// An overlay of image layers.
+    #[serde(rename_all = "camelCase")]
+    Layers {
+        /// The layer directories, the topmost first.
+        layers: Vec<PathBuf>,
+        /// The directory for the writable layer. It is emptied at every start.
+        changes: PathBuf,
+    },
+}
+
+/// One mount.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RootfsMount {
+    /// The mount point. Symlinks in it are resolved inside the root.
+    pub at: PathBuf,
+    /// What is mounted.
+    pub source: MountSource,
+}
+
+/// The source of a mount.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum MountSource {
+    /// A bind mount of a host file or directory.
+    Bind(BindMount),
+    /// `/proc`.
+    #[serde(rename = "processes")]
+    Proc,
+    /// `/proc` without other users' processes, whose command lines may contain secrets.
+    #[serde(rename = "ownProcesses")]
+    ProcHidePid,
+    /// `/sys`.
+    #[serde(rename_all = "camelCase")]
+    #[serde(rename = "kernel")]
+    Sysfs {
+        /// False for privileged processes.
+        read_only: bool,
+    },
+    /// `/dev`, with the standard devices and `extra`.
+    Devices {
+        /// Additional host device files.
+        extra: Vec<PathBuf>,
+        /// The run's cgroups, one of which may restrict devices.
+        groups: Vec<PathBuf>,
+    },
+    /// `/sys/fs/cgroup`: the run's own cgroups, read-only.
+    #[serde(rename = "groups")]
+    Cgroups {
+        /// Their directories.
+        groups: Vec<PathBuf>,
+    },
+    /// An empty tmpfs.
+    #[serde(rename = "memory")]
+    Tmpfs {
+        /// Its size limit in bytes.
+        bytes: u64,
+    },
+    /// Masks the path, if it exists.
+    #[serde(rename = "hidden")]
+    Masked,
+    /// Makes the path read-only, if it exists.
+    #[serde(rename = "frozen")]
+    ReadOnly,
+}
+
+/// A bind mount of a host file or directory.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct BindMount {
+    /// The host path.
+    pub path: PathBuf,
+    /// A subpath within it. Symlinks cannot lead outside `path`.
+    pub inner: PathBuf,
+    /// Whether the mount is read-only.
+    pub read_only: bool,
+    /// Whether later host mounts propagate into it (`HostToContainer`).
+    pub follows: bool,
+    /// Whether to skip the mount if the host path does not exist.
+    pub optional: bool,
+    /// Whether device files in it are usable.
+    pub devices: bool,
+}
+
+impl BindMount {
+    /// Creates a writable bind mount of a whole file or directory.
+    #[must_use]
+    pub fn of(path: &Path) -> Self {
+        Self {
+            path: path.to_path_buf(),
+            ..Self::default()
+        }
+    }
+}
+
+impl MountTree {
+    /// Creates the root of an image, without mounts.
+    #[must_use]
+    pub fn of_layers(layers: Vec<PathBuf>, changes: PathBuf) -> Self {
+        Self {
+            base: RootfsBase::Layers { layers, changes },
+            ..Self::default()
+        }
+    }
+
+    /// Whether the base is an image.
+    #[must_use]
+    pub const fn has_layers(&self) -> bool {
+        matches!(self.base, RootfsBase::Layers { .. })
+    }
+}
+
+impl fmt::Display for MountTree {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.base {
+            RootfsBase::Host => write!(f, "a private view of the host's files"),
+            RootfsBase::Layers { .. } => write!(f, "the files of its image"),
+        }
+    }
+}

@@ -1,0 +1,488 @@
+//! Seccomp filters, and their compilation to the BPF program that the kernel runs on every syscall.
+//!
+//! The program does a binary search on the syscall number, so any of about 350 syscalls costs at
+//! most nine comparisons. It is classic BPF: see seccomp(2) and the kernel's
+//! `Documentation/networking/filter.rst`.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::{capability, syscalls};
+
+/// A seccomp profile: which syscalls a process may make.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum SeccompPolicy {
+    /// Stoa's default profile for a process with these capabilities.
+    Default {
+        /// The capability bit mask.
+        capabilities: u64,
+    },
+    /// A `Localhost` profile, written by the host's administrator.
+    Local(SeccompFilter),
+}
+
+/// A seccomp filter: an action for each syscall.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SeccompFilter {
+    /// The action for a syscall that is not listed or matches no case.
+    pub otherwise: SeccompAction,
+    /// The listed syscalls, each at most once.
+    pub calls: Vec<SyscallRule>,
+}
+
+/// The rules for one syscall.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SyscallRule {
+    /// Its number on this architecture.
+    pub number: u32,
+    /// The first matching case wins.
+    pub cases: Vec<SyscallCase>,
+}
+
+/// An action with its argument conditions.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SyscallCase {
+    /// All conditions must hold.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub checks: Vec<SyscallArgCondition>,
+    /// The action if they do.
+    pub verdict: SeccompAction,
+}
+
+/// A condition on a syscall argument: `argument & mask == value`, or its negation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SyscallArgCondition {
+    /// The argument index, from 0 to 5.
+    pub argument: u8,
+    /// The bits to compare.
+    pub mask: u64,
+    /// The value to compare with.
+    pub value: u64,
+    /// False negates the condition.
+    pub is_equal: bool,
+}
+
+/// A seccomp action.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum SeccompAction {
+    /// Allow the syscall.
+    Allow,
+    /// Allow the syscall and log it.
+    Log,
+    /// Fail the syscall with this errno.
+    Refuse(u16),
+    /// Send SIGSYS to the process.
+    Trap,
+    /// Kill the process.
+    Kill,
+}
+
+/// Returns a syscall's number on this architecture, or `None` if this release does not know it.
+pub(crate) fn number(name: &str) -> Option<u32> {
+    syscalls::number(name)
+}
+
+/// Maximum conditions per case, limited by the range of BPF's conditional jumps.
+pub(crate) const CHECKS_MAX: usize = 32;
+
+impl SyscallCase {
+    /// Creates an unconditional case.
+    #[must_use]
+    pub const fn always(verdict: SeccompAction) -> Self {
+        Self {
+            checks: vec![],
+            verdict,
+        }
+    }
+}
+
+impl SyscallArgCondition {
+    /// Creates the condition that an argument equals this value.
+    #[must_use]
+    pub const fn equal(argument: u8, value: u64) -> Self {
+        Self {
+            argument,
+            mask: u64::MAX,
+            value,
+            is_equal: true,
+        }
+    }
+}
+
+impl fmt::Display for SeccompPolicy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Default { capabilities } => {
+                let words = capability::format_names(*capabilities);
+                write!(f, "the default seccomp filter for {words}")
+            }
+            Self::Local(_) => write!(f, "a localhost seccomp filter"),
+        }
+    }
+}
+
+/// A classic BPF instruction (`struct sock_filter`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(C)]
+pub struct BpfInstruction {
+    /// The opcode.
+    pub code: u16,
+    /// `jt`: how many instructions to skip if the comparison is true.
+    pub yes: u8,
+    /// `jf`: how many to skip if it is false.
+    pub no: u8,
+    /// `k`: the operand.
+    pub value: u32,
+}
+
+/// BPF opcodes. `LOAD` reads 32 bits of `seccomp_data`.
+const LOAD: u16 = 0x20;
+const AND: u16 = 0x54;
+const JUMP: u16 = 0x05;
+const IF_EQUAL: u16 = 0x15;
+const IF_AT_LEAST: u16 = 0x35;
+const RETURN: u16 = 0x06;
+
+/// Offsets in `seccomp_data`: the syscall number, the architecture, and the 8-byte arguments.
+const NUMBER: u32 = 0;
+const ARCH: u32 = 4;
+const ARGUMENTS: u32 = 16;
+
+/// The `AUDIT_ARCH_*` value whose syscall numbers this release knows. A program for another
+/// architecture, such as a 32-bit one, is killed at its first syscall.
+const NATIVE_ARCH: u32 = if cfg!(target_arch = "x86_64") {
+    0xc000_003e
+} else if cfg!(target_arch = "aarch64") {
+    0xc000_00b7
+} else {
+    0xc000_00f3
+};
+
+/// On x86-64, numbers with this bit set are the same syscalls in the x32 ABI.
+const X32_SYSCALL_BIT: u32 = 0x4000_0000;
+
+/// The errno for an unimplemented syscall.
+const ENOSYS: u16 = 38;
+
+/// Placeholder for the jump to the next case, patched once the distance is known.
+const NEXT_CASE: u8 = u8::MAX;
+
+impl SeccompPolicy {
+    /// Compiles the profile to a BPF program.
+    #[must_use]
+    pub fn program(&self) -> Vec<BpfInstruction> {
+        match self {
+            Self::Default { capabilities } => program(&syscalls::default(*capabilities)),
+            Self::Local(filter) => program(filter),
+        }
+    }
+}
+
+/// The code for a range of syscall numbers that starts at `from`.
+struct SyscallRange {
+    from: u32,
+    body: Vec<BpfInstruction>,
+}
+
+fn program(filter: &SeccompFilter) -> Vec<BpfInstruction> {
+    let otherwise = vec![return_action(filter.otherwise)];
+    let mut calls: Vec<&SyscallRule> = filter.calls.iter().collect();
+    calls.sort_by_key(|call| call.number);
+    let mut parts = vec![SyscallRange {
+        from: 0,
+        body: otherwise.clone(),
+    }];
+    for call in calls {
+        put(&mut parts, call.number, body(call, filter.otherwise));
+        put(&mut parts, call.number.saturating_add(1), otherwise.clone());
+    }
+    // Block x32, or a denylist profile could be bypassed with a syscall's x32 number.
+    if cfg!(target_arch = "x86_64") {
+        put(
+            &mut parts,
+            X32_SYSCALL_BIT,
+            vec![return_action(SeccompAction::Refuse(ENOSYS))],
+        );
+    }
+    let mut program = vec![
+        plain(LOAD, ARCH),
+        branch(IF_EQUAL, NATIVE_ARCH, 1, 0),
+        return_action(SeccompAction::Kill),
+        plain(LOAD, NUMBER),
+    ];
+    program.extend(search(&parts));
+    program
+}
+
+/// Appends a range, merging it into the previous one if their code is the same.
+fn put(parts: &mut Vec<SyscallRange>, from: u32, body: Vec<BpfInstruction>) {
+    while parts.last().is_some_and(|part| part.from >= from) {
+        parts.pop();
+    }
+    if parts.last().is_none_or(|part| part.body != body) {
+        parts.push(SyscallRange { from, body });
+    }
+}
+
+/// Emits a binary search for the range of the loaded syscall number. Every body returns.
+fn search(parts: &[SyscallRange]) -> Vec<BpfInstruction> {
+    let (low, high) = parts.split_at(parts.len() / 2);
+    let Some(middle) = high.first() else {
+        return vec![];
+    };
+    if low.is_empty() {
+        return middle.body.clone();
+    }
+    let low = search(low);
+    let distance = u32::try_from(low.len()).unwrap_or(u32::MAX);
+    let mut code = vec![
+        branch(IF_AT_LEAST, middle.from, 0, 1),
+        plain(JUMP, distance),
+    ];
+    code.extend(low);
+    code.extend(search(high));
+    code
+}
+
+fn body(call: &SyscallRule, otherwise: SeccompAction) -> Vec<BpfInstruction> {
+    let mut code = Vec::new();
+    for case in &call.cases {
+        code.extend(case.code());
+        if case.checks.is_empty() {
+            return code;
+        }
+    }
+    code.push(return_action(otherwise));
+    code
+}
+
+impl SyscallCase {
+    fn code(&self) -> Vec<BpfInstruction> {
+        let checks = self.checks.iter().take(CHECKS_MAX);
+        let mut code: Vec<BpfInstruction> = checks.flat_map(|check| check.code()).collect();
+        code.push(return_action(self.verdict));
+        let length = code.len();
+        for (place, instruction) in code.iter_mut().enumerate() {
+            let rest = u8::try_from(length - place - 1).unwrap_or(NEXT_CASE);
+            for distance in [&mut instruction.yes, &mut instruction.no] {
+                if *distance == NEXT_CASE {
+                    *distance = rest;
+                }
+            }
+        }
+        code
+    }
+}
+
+impl SyscallArgCondition {
+    /// Emits code that falls through if the condition holds. BPF compares 32 bits at a time.
+    fn code(&self) -> [BpfInstruction; 6] {
+        let at = ARGUMENTS + 8 * u32::from(self.argument);
+        let [high, low] = halves(self.value);
+        let [high_mask, low_mask] = halves(self.mask);
+        // If the high words differ, a negated condition already holds, so skip the three
+        // instructions for the low words.
+        let (differs, same, other) = if self.is_equal {
+            (NEXT_CASE, 0, NEXT_CASE)
+        } else {
+            (3, NEXT_CASE, 0)
+        };
+        [
+            plain(LOAD, at + 4),
+            plain(AND, high_mask),
+            branch(IF_EQUAL, high, 0, differs),
+            plain(LOAD, at),
+            plain(AND, low_mask),
+            branch(IF_EQUAL, low, same, other),
+        ]
+    }
+}
+
+/// The upper and the lower 32 bits.
+fn halves(value: u64) -> [u32; 2] {
+    let [a, b, c, d, e, f, g, h] = value.to_be_bytes();
+    [
+        u32::from_be_bytes([a, b, c, d]),
+        u32::from_be_bytes([e, f, g, h]),
+    ]
+}
+
+const fn plain(code: u16, value: u32) -> BpfInstruction {
+    branch(code, value, 0, 0)
+}
+
+const fn branch(code: u16, value: u32, yes: u8, no: u8) -> BpfInstruction {
+    BpfInstruction {
+        code,
+        yes,
+        no,
+        value,
+    }
+}
+
+fn return_action(verdict: SeccompAction) -> BpfInstruction {
+    let value = match verdict {
+        SeccompAction::Allow => 0x7fff_0000,
+        SeccompAction::Log => 0x7ffc_0000,
+        SeccompAction::Refuse(error) => 0x0005_0000 | u32::from(error),
+        SeccompAction::Trap => 0x0003_0000,
+        SeccompAction::Kill => 0x8000_0000,
+    };
+    plain(RETURN, value)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Interprets a program as the kernel does.
+    fn run(program: &[BpfInstruction], arch: u32, number: u32, arguments: [u64; 6]) -> u32 {
+        let (mut at, mut held) = (0, 0);
+        for _ in 0..program.len() {
+            let BpfInstruction {
+                code,
+                yes,
+                no,
+                value,
+            } = program[at];
+            let skip = |holds: bool| usize::from(if holds { yes } else { no });
+            at += 1;
+            match code {
+                LOAD if value == NUMBER => held = number,
+                LOAD if value == ARCH => held = arch,
+                LOAD => {
+                    let place = value - ARGUMENTS;
+                    let [high, low] = halves(arguments[place as usize / 8]);
+                    held = if place.is_multiple_of(8) { low } else { high };
+                }
+                AND => held &= value,
+                JUMP => at += value as usize,
+                IF_EQUAL => at += skip(held == value),
+                IF_AT_LEAST => at += skip(held >= value),
+                RETURN => return value,
+                other => panic!("no such instruction: {other}"),
+            }
+        }
+        panic!("the program does not end");
+    }
+
+    fn verdict(program: &[BpfInstruction], number: u32, arguments: [u64; 6]) -> u32 {
+        run(program, NATIVE_ARCH, number, arguments)
+    }
+
+    #[test]
+    fn a_program_decides_as_its_filter_says() {
+        let case = |checks: &[SyscallArgCondition], verdict| SyscallCase {
+            checks: checks.to_vec(),
+            verdict,
+        };
+        let wide = 0x1_0000_0002;
+        let not = SyscallArgCondition {
+            is_equal: false,
+            ..SyscallArgCondition::equal(1, wide)
+        };
+        let masked = SyscallArgCondition {
+            mask: 0xf0,
+            ..SyscallArgCondition::equal(0, 0x30)
+        };
+        let call = |number, cases: &[SyscallCase]| SyscallRule {
+            number,
+            cases: cases.to_vec(),
+        };
+        let filter = SeccompFilter {
+            otherwise: SeccompAction::Refuse(38),
+            calls: vec![
+                call(
+                    9,
+                    &[case(
+                        &[SyscallArgCondition::equal(0, wide), not],
+                        SeccompAction::Allow,
+                    )],
+                ),
+                call(3, &[case(&[], SeccompAction::Allow)]),
+                call(4, &[case(&[], SeccompAction::Allow)]),
+                call(
+                    7,
+                    &[
+                        case(&[masked], SeccompAction::Trap),
+                        case(&[], SeccompAction::Log),
+                    ],
+                ),
+            ],
+        };
+        let program = program(&filter);
+        let result = |verdict| return_action(verdict).value;
+        let missing = SeccompAction::Refuse(38);
+        for (number, first, second, wanted) in [
+            (0, 0, 0, missing),
+            (3, 0, 0, SeccompAction::Allow),
+            (4, 0, 0, SeccompAction::Allow),
+            (5, 0, 0, missing),
+            (7, 0x35, 0, SeccompAction::Trap),
+            (7, 0x45, 0, SeccompAction::Log),
+            (9, wide, 2, SeccompAction::Allow),
+            (9, wide, 0x1_0000_0003, SeccompAction::Allow),
+            (9, wide, wide, missing),
+            (9, 2, 2, missing),
+            (10, 0, 0, missing),
+            (u32::MAX, 0, 0, missing),
+        ] {
+            let found = verdict(&program, number, [first, second, 0, 0, 0, 0]);
+            assert_eq!(found, result(wanted), "{number} {first:#x} {second:#x}");
+        }
+        assert_eq!(run(&program, 1, 3, [0; 6]), result(SeccompAction::Kill));
+    }
+
+    #[test]
+    fn what_a_profile_forbids_has_no_other_number() {
+        let refused = SyscallRule {
+            number: 165,
+            cases: vec![SyscallCase::always(SeccompAction::Refuse(1))],
+        };
+        let program = program(&SeccompFilter {
+            otherwise: SeccompAction::Allow,
+            calls: vec![refused],
+        });
+        let found = |number| verdict(&program, number, [0; 6]);
+        assert_eq!(found(165), return_action(SeccompAction::Refuse(1)).value);
+        assert_eq!(found(166), return_action(SeccompAction::Allow).value);
+        if cfg!(target_arch = "x86_64") {
+            assert_eq!(
+                found(X32_SYSCALL_BIT | 165),
+                return_action(SeccompAction::Refuse(ENOSYS)).value
+            );
+        }
+    }
+
+    #[test]
+    fn the_default_filter_agrees_with_its_table_for_every_call() {
+        let filter = syscalls::default(capability::DEFAULT);
+        let program = program(&filter);
+        // The kernel's limit is 4,096 instructions.
+        assert!(program.len() < 1_000, "{}", program.len());
+        for call in &filter.calls {
+            let found = verdict(&program, call.number, [u64::MAX; 6]);
+            let last = call.cases.last().unwrap();
+            let holds = call.number == syscalls::number("socket").unwrap();
+            let wanted = if holds {
+                SeccompAction::Allow
+            } else {
+                last.verdict
+            };
+            assert_eq!(found, return_action(wanted).value, "{call:?}");
+        }
+        let clone = syscalls::number("clone").unwrap();
+        let thread = 0x003d_0f00;
+        let found = verdict(&program, clone, [thread, 0, 0, 0, 0, 0]);
+        assert_eq!(found, return_action(SeccompAction::Allow).value);
+        let namespace = verdict(&program, clone, [0x1000_0000, 0, 0, 0, 0, 0]);
+        assert_eq!(namespace, return_action(SeccompAction::Refuse(1)).value);
+    }
+}

@@ -1,0 +1,294 @@
+//! The container settings of a task that is more than a plain command, the resources prepared for
+//! it, and the plan of each process.
+//!
+//! `RunContainers` is built from the task (`container_spec/from_task.rs`) and is part of the
+//! checkpoint. The agent prepares images, volumes, environment and network (`edge/prepare.rs`) and
+//! records them as `PreparedResources`. From both, `isolate::plans` builds a list of
+//! `ProcessPlan`s, which the supervisor executes.
+
+mod from_task;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::path::{Component, Path, PathBuf};
+
+use k8s_openapi::api::core::v1::{Container, ContainerPort};
+use manifests::kinds::{Security, Volume};
+use serde::{Deserialize, Serialize};
+
+use super::confine::IsolationStep;
+use super::confine::rootfs::RootfsMount;
+
+/// The container settings of a task that has an image, volumes, its own network or several
+/// containers.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RunContainers {
+    /// The containers, in start order. A task with `command` has one, named `main`.
+    #[serde(rename = "members")]
+    pub containers: Vec<RunContainer>,
+    /// The task's volumes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<Volume>,
+    /// Its ports, as allocated when the task was bound.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ports: Vec<ContainerPort>,
+    /// The network that the containers share.
+    #[serde(default)]
+    pub network: NetworkMode,
+    /// Their hostname. By default there is none on the host network.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hostname: Option<String>,
+    /// The task-level security context, which containers may override.
+    #[serde(default)]
+    pub security: Security,
+    /// Whether the containers run in their own, shared user namespace.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub own_users: bool,
+    /// The group that owns volume files if there is no `fsGroup`: that of the namespace's user,
+    /// which must be able to read them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume_group: Option<u32>,
+    /// The names of the image pull Secrets.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pull_secrets: Vec<String>,
+    /// The run's `maxRunTime`, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run_max_ms: Option<u64>,
+}
+
+impl RunContainers {
+    /// Returns the `localhostProfile` names, for [`PreparedResources::profiles`]. They are paths in
+    /// the agent's seccomp directory. Names that would escape it are skipped.
+    #[must_use]
+    pub fn profiles(&self) -> BTreeSet<&str> {
+        let own = self.containers.iter().filter_map(|container| {
+            let security = container.spec.security_context.as_ref()?;
+            security.seccomp_profile.as_ref()
+        });
+        let all = own.chain(&self.security.seccomp_profile);
+        let names = all.filter_map(|profile| profile.localhost_profile.as_deref());
+        let stays = |name: &&str| {
+            let mut parts = Path::new(name).components();
+            parts.all(|part| matches!(part, Component::Normal(_)))
+        };
+        names.filter(stays).collect()
+    }
+
+    /// Whether its containers need only the standard devices.
+    #[must_use]
+    pub fn has_few_devices(&self) -> bool {
+        let whole = self.security.privileged;
+        self.containers.iter().all(|container| {
+            let own = container.spec.security_context.as_ref();
+            let privileged = own.and_then(|own| own.privileged).or(whole);
+            container.spec.image.is_some() && privileged != Some(true)
+        })
+    }
+}
+
+/// One container of a task.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RunContainer {
+    /// Its role in the task.
+    pub role: ContainerRole,
+    /// Its spec. For a task with `command`, it is built from the task's own fields.
+    #[serde(rename = "container")]
+    pub spec: Container,
+    /// The task's `user`: a name or uid, with an optional group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+}
+
+/// The role of a container in its task.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum ContainerRole {
+    /// Must exit with 0 before the next container starts.
+    Init,
+    /// Starts in order with the init containers, keeps running, and is stopped last.
+    Sidecar,
+    /// The run ends when all main containers have exited, or one has failed.
+    #[default]
+    Main,
+}
+
+/// The network of a run's containers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum NetworkMode {
+    /// The host network.
+    #[default]
+    Host,
+    /// Only loopback.
+    None,
+    /// The agent's own bridge.
+    Bridge,
+    /// The CNI network with this name.
+    Cni(String),
+}
+
+/// The resources prepared for a run before it starts: the content of `gathered.json`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PreparedResources {
+    /// Images by container name. A container without an image uses the host's file system.
+    #[serde(default)]
+    pub images: BTreeMap<String, UnpackedImage>,
+    /// The host path of each volume.
+    #[serde(default)]
+    pub volumes: BTreeMap<String, PathBuf>,
+    /// Each container's resolved environment, from `env`, ConfigMaps, Secrets and the downward API.
+    #[serde(default)]
+    pub env: BTreeMap<String, BTreeMap<String, String>>,
+    /// The run's network, unless it uses the host's.
+    #[serde(default)]
+    pub network: Option<RunNetwork>,
+    /// The task's ports, as allocated.
+    #[serde(default)]
+    pub ports: Vec<ContainerPort>,
+    /// Device files that the run may use, such as those of its GPUs.
+    #[serde(default)]
+    pub devices: Vec<PathBuf>,
+    /// Host files that those devices need, such as driver libraries. They are mounted into images.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub mounts: Vec<RootfsMount>,
+    /// The run's directory for the writable layers of its containers. It is removed with the run.
+    #[serde(default)]
+    pub changes: PathBuf,
+    /// The contents of the run's `localhostProfile` seccomp profiles, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub profiles: BTreeMap<String, String>,
+}
+
+/// An image that is unpacked on this host.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct UnpackedImage {
+    /// The name as the task gives it.
+    pub name: String,
+    /// Digest of its configuration, `sha256:...`.
+    pub id: String,
+    /// The layer directories, the topmost first.
+    pub layers: Vec<PathBuf>,
+    /// Its configuration.
+    pub config: ImageConfig,
+}
+
+/// An image's defaults for its process.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ImageConfig {
+    /// `ENTRYPOINT`.
+    pub entrypoint: Vec<String>,
+    /// `CMD`.
+    pub cmd: Vec<String>,
+    /// `ENV`, in order.
+    pub env: Vec<(String, String)>,
+    /// `USER`: a name or uid, with an optional group.
+    pub user: String,
+    /// `WORKDIR`.
+    pub working_dir: String,
+    /// `STOPSIGNAL`, such as `SIGQUIT`.
+    pub stop_signal: String,
+    /// `VOLUME`: directories that each get an empty volume.
+    pub volumes: Vec<String>,
+}
+
+/// A run's own network.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RunNetwork {
+    /// The network namespace's file.
+    pub namespace: PathBuf,
+    /// The run's address. `None` if it has only loopback.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<IpAddr>,
+    /// The host's address on this network, where the agent serves the executor API.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gateway: Option<IpAddr>,
+    /// Files to mount over `/etc/hosts`, `/etc/hostname` and `/etc/resolv.conf`.
+    #[serde(default)]
+    pub files: BTreeMap<String, PathBuf>,
+}
+
+/// How the supervisor starts one process: an entry of `plans.json`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ProcessPlan {
+    /// The container's name.
+    pub name: String,
+    /// Its role in the run.
+    pub role: ContainerRole,
+    /// Program and arguments.
+    pub command: Vec<String>,
+    /// Its whole environment.
+    pub env: BTreeMap<String, String>,
+    /// The working directory, inside its root file system.
+    pub working_dir: PathBuf,
+    /// The isolation steps to apply before exec, in order.
+    pub steps: Vec<IsolationStep>,
+    /// Whether it gets its own PID namespace, under a small init that reaps children and forwards
+    /// signals.
+    pub own_pids: bool,
+    /// The stop signal: 15 unless the image or the task sets another.
+    pub stop_signal: i32,
+    /// Its restart policy within the run.
+    #[serde(rename = "again")]
+    pub restart: ProcessRestartPolicy,
+    /// Its lifecycle hooks.
+    #[serde(default)]
+    pub hooks: LifecycleHooks,
+}
+
+impl ProcessPlan {
+    /// True if the process runs as the user of its namespace.
+    #[must_use]
+    pub fn runs_as_namespace_user(&self) -> bool {
+        self.steps
+            .iter()
+            .any(|step| matches!(step, IsolationStep::NamespaceUser { .. }))
+    }
+}
+
+/// When a process is restarted within its run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum ProcessRestartPolicy {
+    /// Never. Its exit counts towards the run's result.
+    #[default]
+    Never,
+    /// After a failure.
+    OnFailure,
+    /// After every exit, like a sidecar.
+    Always,
+}
+
+/// Lifecycle hooks: commands that run inside a container.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct LifecycleHooks {
+    /// `postStart`. If it fails, the process is stopped.
+    pub started: Option<Vec<String>>,
+    /// `preStop`. It counts against the grace period.
+    pub stopping: Option<Vec<String>>,
+}
+
+/// The supervisor's record of one process: `members/NAME.json`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ProcessRecord {
+    /// The running command's host PID, and its start time in clock ticks.
+    pub running: Option<(i32, u64)>,
+    /// The time of the last start, in Unix microseconds.
+    pub started_us: Option<i64>,
+    /// The last exit code (128 + n for signal n), and its time in Unix microseconds.
+    pub ended: Option<(i32, i64)>,
+    /// Whether the last exit was an OOM kill.
+    pub out_of_memory: bool,
+    /// Why the command could not be started.
+    pub refused: Option<String>,
+    /// The number of restarts.
+    pub restarts: u32,
+}

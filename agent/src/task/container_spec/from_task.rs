@@ -1,0 +1,256 @@
+//! Builds a task's `RunContainers`.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{Container, EnvVar, ResourceRequirements};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use manifests::kinds::{Task, TaskSpec};
+use manifests::resources::{CPUS, DISK, GPUS, MEM, PORTS, ResourceList, canonical};
+
+use super::{ContainerRole, NetworkMode, RunContainer, RunContainers};
+
+/// The container name of a task with `command`.
+const MAIN: &str = "main";
+
+/// The kernel's maximum hostname length.
+const HOSTNAME_MAX: usize = 63;
+
+impl RunContainers {
+    /// Returns the task's container settings, or `None` for a plain command.
+    #[must_use]
+    pub fn of(task: &Task) -> Option<Self> {
+        let spec = &task.spec;
+        if is_plain(spec) {
+            return None;
+        }
+        let wanted = spec.network.clone().unwrap_or_default();
+        let network = NetworkMode::of(&wanted.mode);
+        let hostname = wanted.hostname.or_else(|| {
+            let name = task.metadata.name.as_deref()?;
+            (network != NetworkMode::Host).then(|| hostname(name))
+        });
+        let secrets = spec.image_pull_secrets.iter();
+        let given = task.status.as_ref().map(|status| status.ports.clone());
+        Some(Self {
+            containers: containers(spec),
+            volumes: spec.volumes.clone(),
+            ports: given.unwrap_or_default(),
+            network,
+            hostname,
+            security: spec
+                .security_context
+                .as_deref()
+                .cloned()
+                .unwrap_or_default(),
+            own_users: spec.host_users == Some(false),
+            volume_group: None,
+            pull_secrets: secrets.map(|secret| secret.name.clone()).collect(),
+            run_max_ms: spec.max_run_time.map(|span| span.ms()),
+        })
+    }
+}
+
+impl NetworkMode {
+    fn of(mode: &str) -> Self {
+        match mode {
+            "" | "Host" => Self::Host,
+            "None" => Self::None,
+            "Bridge" => Self::Bridge,
+            other => Self::Cni(other.to_owned()),
+        }
+    }
+}
+
+/// Whether the task is just a command on the host, without any container settings.
+fn is_plain(spec: &TaskSpec) -> bool {
+    let has_processes = !spec.containers.is_empty() || !spec.init_containers.is_empty();
+    let has_files = !spec.volumes.is_empty() || !spec.volume_mounts.is_empty();
+    let has_checks = spec.startup_probe.is_some()
+        || spec.readiness_probe.is_some()
+        || spec.liveness_probe.is_some();
+    let is_changed = spec.image.is_some()
+        || !spec.args.is_empty()
+        || !spec.env_from.is_empty()
+        || spec.working_dir.is_some()
+        || spec.user.is_some()
+        || spec.security_context.is_some()
+        || spec.lifecycle.is_some();
+    let is_reached = spec.network.is_some() || !spec.ports.is_empty();
+    let is_bounded = spec.max_run_time.is_some();
+    // Mesos executors manage their devices themselves.
+    let mesos = spec.mesos.as_ref();
+    let is_executor = mesos.is_some_and(|mesos| mesos.executor.is_some());
+    let has_gpus = spec.resources.get(GPUS).is_some() && !is_executor;
+    let has_more = has_processes || has_files || has_checks || has_gpus;
+    !(has_more || is_changed || is_reached || is_bounded)
+}
+
+fn containers(spec: &TaskSpec) -> Vec<RunContainer> {
+    let with_role = |role: ContainerRole, container: Container| RunContainer {
+        role,
+        spec: container,
+        user: spec.user.clone(),
+    };
+    let first = spec.init_containers.iter().map(|container| {
+        let stays = container.restart_policy.as_deref() == Some("Always");
+        let role = if stays {
+            ContainerRole::Sidecar
+        } else {
+            ContainerRole::Init
+        };
+        with_role(role, container.clone())
+    });
+    let mut containers: Vec<RunContainer> = first.collect();
+    if spec.containers.is_empty() {
+        containers.push(with_role(ContainerRole::Main, command(spec)));
+    } else {
+        let all = spec.containers.iter().cloned();
+        containers.extend(all.map(|container| with_role(ContainerRole::Main, container)));
+    }
+    containers
+}
+
+/// Builds the single container of a task that has `command` or only an image.
+fn command(spec: &TaskSpec) -> Container {
+    let variable = |(name, value): (&String, &String)| EnvVar {
+        name: name.clone(),
+        value: Some(value.clone()),
+        value_from: None,
+    };
+    let env: Vec<EnvVar> = spec.env.iter().map(variable).collect();
+    Container {
+        name: MAIN.to_owned(),
+        image: spec.image.clone(),
+        image_pull_policy: spec.image_pull_policy.clone(),
+        command: filled(&spec.command),
+        args: filled(&spec.args),
+        working_dir: spec.working_dir.clone(),
+        env: filled(&env),
+        env_from: filled(&spec.env_from),
+        ports: filled(&spec.ports),
+        volume_mounts: filled(&spec.volume_mounts),
+        startup_probe: spec.startup_probe.as_deref().cloned(),
+        readiness_probe: spec.readiness_probe.as_deref().cloned(),
+        liveness_probe: spec.liveness_probe.as_deref().cloned(),
+        lifecycle: spec.lifecycle.as_deref().cloned(),
+        resources: Some(ResourceRequirements {
+            requests: quantities(&spec.resources),
+            limits: quantities(&spec.limits),
+            claims: None,
+        }),
+        ..Container::default()
+    }
+}
+
+fn filled<T: Clone>(list: &[T]) -> Option<Vec<T>> {
+    (!list.is_empty()).then(|| list.to_vec())
+}
+
+/// Converts resources to Kubernetes' names, for the downward API.
+fn quantities(list: &ResourceList) -> Option<BTreeMap<String, Quantity>> {
+    let named = list.iter().filter_map(|(name, amount)| {
+        let name = match canonical(name) {
+            CPUS => "cpu",
+            MEM => "memory",
+            DISK => "ephemeral-storage",
+            PORTS => return None,
+            other => other,
+        };
+        Some((name.to_owned(), Quantity(amount.to_string())))
+    });
+    let named: BTreeMap<String, Quantity> = named.collect();
+    (!named.is_empty()).then_some(named)
+}
+
+/// Truncates a task name to a valid hostname.
+fn hostname(name: &str) -> String {
+    let cut: String = name.chars().take(HOSTNAME_MAX).collect();
+    cut.trim_end_matches(['-', '.']).to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn pod(spec: &Value) -> Option<RunContainers> {
+        let mut task = json!({
+            "apiVersion": "stoa.dev/v1", "kind": "Task", "metadata": {"name": "t"},
+            "spec": {"framework": "f", "command": ["true"], "env": {"A": "1"}, "resources": {"cpus": "1"}},
+        });
+        for (key, value) in spec.as_object().unwrap() {
+            task["spec"][key] = value.clone();
+        }
+        RunContainers::of(&serde_json::from_value(task).unwrap())
+    }
+
+    #[test]
+    fn only_a_plain_command_has_no_container_settings() {
+        assert_eq!(pod(&json!({})), None);
+        let plain = json!({"uris": [{"value": "/f"}], "limits": {"mem": "1Gi"}});
+        assert_eq!(pod(&plain), None);
+        let probe = json!({"tcpSocket": {"port": 80}});
+        for (field, value) in [
+            ("image", json!("busybox")),
+            ("args", json!(["x"])),
+            ("workingDir", json!("/")),
+            ("user", json!("nobody")),
+            ("securityContext", json!({"privileged": true})),
+            ("network", json!({"mode": "None"})),
+            ("ports", json!([{"containerPort": 80}])),
+            ("volumes", json!([{"name": "v"}])),
+            ("volumeMounts", json!([{"name": "v", "mountPath": "/v"}])),
+            ("envFrom", json!([{"secretRef": {"name": "s"}}])),
+            ("startupProbe", probe.clone()),
+            ("readinessProbe", probe.clone()),
+            ("livenessProbe", probe),
+            ("lifecycle", json!({"stopSignal": "SIGINT"})),
+            ("maxRunTime", json!("1h")),
+            ("initContainers", json!([{"name": "i"}])),
+            ("containers", json!([{"name": "c"}])),
+        ] {
+            let found = pod(&json!({field: value}));
+            assert!(found.is_some(), "{field}");
+        }
+    }
+
+    #[test]
+    fn a_command_is_a_process_like_those_of_a_list() {
+        let spec = json!({
+            "image": "app", "user": "7:8", "maxRunTime": "2s", "network": {"mode": "Bridge"},
+            "imagePullSecrets": [{"name": "s"}],
+            "initContainers": [{"name": "first"}, {"name": "beside", "restartPolicy": "Always"}],
+        });
+        let pod = pod(&spec).unwrap();
+        let names = pod.containers.iter();
+        let names: Vec<_> = names
+            .map(|container| (container.role, container.spec.name.as_str()))
+            .collect();
+        let expected = [
+            (ContainerRole::Init, "first"),
+            (ContainerRole::Sidecar, "beside"),
+            (ContainerRole::Main, MAIN),
+        ];
+        assert_eq!(names, expected);
+        let main = &pod.containers[2];
+        assert_eq!(main.spec.command, Some(vec!["true".to_owned()]));
+        assert_eq!(main.user.as_deref(), Some("7:8"));
+        let resources = main.spec.resources.clone().unwrap_or_default();
+        let cpu = Quantity("1".to_owned());
+        assert_eq!(resources.requests.unwrap()["cpu"], cpu);
+        assert_eq!(
+            (pod.run_max_ms, pod.network),
+            (Some(2_000), NetworkMode::Bridge)
+        );
+        assert_eq!(pod.hostname.as_deref(), Some("t"));
+        assert_eq!(pod.pull_secrets, ["s"]);
+    }
+
+    #[test]
+    fn a_host_is_named_after_its_task_as_far_as_the_kernel_allows() {
+        assert_eq!(hostname("web.0"), "web.0");
+        let long = format!("{}.rest", "x".repeat(62));
+        assert_eq!(hostname(&long), "x".repeat(62));
+    }
+}

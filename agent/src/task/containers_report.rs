@@ -1,0 +1,71 @@
+//! The container-level part of a task's status: readiness, the run's address, and each container's
+//! status. Ports are not included, since the servers allocate them.
+
+use std::net::IpAddr;
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::ContainerStatus;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use manifests::condition::Condition;
+use serde_json::{Map, Value, json};
+
+/// The container-level status of a run that is more than a plain command.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ContainersReport {
+    /// Whether all its readiness probes pass. `None` if it has none.
+    pub ready: Option<Readiness>,
+    /// Its IP address, if it has its own network.
+    pub address: Option<IpAddr>,
+    /// The status of each container.
+    pub containers: Vec<ContainerStatus>,
+}
+
+/// Whether a run is ready to serve requests.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Readiness {
+    /// Whether it is ready.
+    pub is_ready: bool,
+    /// Why it is not ready.
+    pub why: Option<String>,
+    /// When readiness last changed, in Unix microseconds.
+    pub since_us: i64,
+}
+
+impl ContainersReport {
+    /// Returns the corresponding fields of `status`. `finished_us` is when the run ended, if it
+    /// has.
+    pub(super) fn fields(&self, finished_us: Option<i64>) -> Map<String, Value> {
+        let ready = self.ready.as_ref();
+        let ready = ready.map(|ready| ready.is_ready && finished_us.is_none());
+        let address = self.address.map(|address| address.to_string());
+        // A stored status omits an empty list.
+        let containers = Some(&self.containers).filter(|all| !all.is_empty());
+        let fields = [
+            ("ready", json!(ready)),
+            ("address", json!(address)),
+            ("containers", json!(containers)),
+        ];
+        let named = fields.map(|(name, value)| (name.to_owned(), value));
+        named.into_iter().collect()
+    }
+
+    /// Returns the `PollableFd` condition, if the run has readiness probes.
+    pub(super) fn condition(&self, finished_us: Option<i64>) -> Option<Condition> {
+        let ready = self.ready.as_ref()?;
+        let (status, reason, message) = if finished_us.is_some() {
+            ("False", Some("TaskEnded"), None)
+        } else if ready.is_ready {
+            ("True", None, None)
+        } else {
+            ("False", Some("ContainersNotReady"), ready.why.clone())
+        };
+        let since = Timestamp::from_microsecond(finished_us.unwrap_or(ready.since_us));
+        Some(Condition {
+            kind: "Ready".to_owned(),
+            status: status.to_owned(),
+            reason: reason.map(str::to_owned),
+            message,
+            last_transition_time: since.ok().map(Time),
+        })
+    }
+}

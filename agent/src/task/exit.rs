@@ -1,0 +1,299 @@
+//! How a run can end, and the terminal task state that follows.
+
+use manifests::lifecycle::{self, TaskState};
+use serde::{Deserialize, Serialize};
+
+use super::limits::OomScope;
+use super::start_blocker::StartBlocker;
+use super::stop::StopReason;
+
+/// How a run ended: the content of its `exit` file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RunExit {
+    /// What ended it.
+    pub cause: ExitCause,
+    /// Set if the command was stopped by something other than this agent, as part of a host-wide
+    /// shutdown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stopped: Option<StopReason>,
+    /// Whether the OOM killer killed one of its processes because the host ran out of memory,
+    /// although the run was within its limit.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(rename = "machineOutOfMemory")]
+    pub host_out_of_memory: bool,
+    /// When the command started, if it did, in Unix microseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started_us: Option<i64>,
+    /// When it ended, in Unix microseconds.
+    pub finished_us: i64,
+}
+
+/// What ended a run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(
+    tag = "type",
+    rename_all = "camelCase",
+    rename_all_fields = "camelCase"
+)]
+pub enum ExitCause {
+    /// The command exited.
+    Exited {
+        /// The exit code.
+        code: i32,
+        /// Whether one of its processes was OOM-killed at the run's memory limit.
+        out_of_memory: bool,
+    },
+    /// The command was killed by a signal.
+    Signaled {
+        /// The signal number.
+        signal: i32,
+        /// Whether it was an OOM kill at the run's memory limit.
+        out_of_memory: bool,
+    },
+    /// The command could not be started.
+    NotLaunched {
+        /// 127 if the program does not exist, otherwise 126, as in shells.
+        code: i32,
+        /// The program and the OS error.
+        message: String,
+    },
+    /// The run was stopped before the command started.
+    KilledBeforeStart {
+        /// Why it was stopped.
+        #[serde(default)]
+        stop: StopReason,
+    },
+    /// The supervisor died, so the command's exit status is unknown.
+    SupervisorLost,
+    /// The host rebooted during the run.
+    AgentRebooted,
+    /// The servers refer to a run of which the agent has no record.
+    Forgotten,
+    /// The task's spec cannot be run.
+    Invalid {
+        /// What is wrong.
+        message: String,
+    },
+    /// The agent could not prepare the run.
+    NotPrepared {
+        /// What went wrong.
+        message: String,
+    },
+    /// A file that the command needs could not be fetched.
+    NotFetched {
+        /// The file, the cause and the remedy.
+        message: String,
+    },
+    /// Another prerequisite, such as an image, could not be provided.
+    #[serde(rename = "notGathered")]
+    NotProvisioned {
+        /// The kind of failure.
+        obstacle: StartBlocker,
+        /// The resource, the cause and the remedy.
+        message: String,
+    },
+    /// The agent's disk has no space for the run.
+    #[serde(rename = "noRoom")]
+    DiskFull {
+        /// The OS error.
+        message: String,
+    },
+}
+
+/// The task's terminal state, and its explanation.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TerminalStatus {
+    /// The terminal state.
+    pub state: TaskState,
+    /// The reason, as one CamelCase word.
+    pub reason: Option<&'static str>,
+    /// A human-readable message.
+    pub message: Option<String>,
+    /// Exit code, 128 + n for signal n.
+    pub exit_code: Option<i32>,
+    /// Signal that ended the command.
+    pub signal: Option<i32>,
+}
+
+/// Added to a signal's number in an exit code, as shells do.
+const SIGNAL_BASE: i32 = 128;
+
+impl RunExit {
+    /// Creates an exit with this cause and no external interference.
+    #[must_use]
+    pub const fn new(cause: ExitCause, started_us: Option<i64>, now_us: i64) -> Self {
+        Self {
+            cause,
+            stopped: None,
+            host_out_of_memory: false,
+            started_us,
+            finished_us: now_us,
+        }
+    }
+
+    /// Creates the exit of a command that never started.
+    #[must_use]
+    pub const fn without_start(cause: ExitCause, now_us: i64) -> Self {
+        Self::new(cause, None, now_us)
+    }
+
+    /// Whether the command exited with 0.
+    #[must_use]
+    pub fn is_success(&self) -> bool {
+        matches!(self.cause, ExitCause::Exited { code: 0, .. })
+    }
+
+    /// Returns the terminal status. `killed` is the reason if this agent stopped the run.
+    ///
+    /// A command that exits with 0 has finished even if a user requested the stop
+    /// ([`lifecycle::state_after_exit`]). If it only exited because its agent stopped, its work is
+    /// incomplete whatever its exit code.
+    #[must_use]
+    pub fn terminal_status(&self, killed: Option<StopReason>) -> TerminalStatus {
+        let verdict = self.cause.terminal_status(self.host_out_of_memory);
+        let Some(stop) = killed.or_else(|| self.interruption()) else {
+            return verdict;
+        };
+        let state = match stop {
+            StopReason::Requested => lifecycle::state_after_exit(verdict.exit_code, true),
+            StopReason::SpecChanged | StopReason::AgentStopped | StopReason::AgentRebooted => {
+                TaskState::Killed
+            }
+            StopReason::Unhealthy | StopReason::DeadlineExceeded | StopReason::Evicted => {
+                TaskState::Failed
+            }
+        };
+        let message = if matches!(self.cause, ExitCause::KilledBeforeStart { .. }) {
+            stop.message_before_start()
+        } else {
+            stop.message()
+        };
+        TerminalStatus {
+            state,
+            reason: Some(stop.reason()),
+            message: Some(message.to_owned()),
+            ..verdict
+        }
+    }
+
+    /// Returns why the run was stopped, as far as the exit record shows.
+    const fn interruption(&self) -> Option<StopReason> {
+        match self.cause {
+            ExitCause::KilledBeforeStart { stop } => Some(stop),
+            ExitCause::AgentRebooted => Some(StopReason::AgentRebooted),
+            ExitCause::Exited { .. }
+            | ExitCause::Signaled { .. }
+            | ExitCause::NotLaunched { .. }
+            | ExitCause::SupervisorLost
+            | ExitCause::Forgotten
+            | ExitCause::Invalid { .. }
+            | ExitCause::NotPrepared { .. }
+            | ExitCause::NotFetched { .. }
+            | ExitCause::NotProvisioned { .. }
+            | ExitCause::DiskFull { .. } => self.stopped,
+        }
+    }
+
+    /// Whether the command never started for a reason unrelated to the task or a user's request, so
+    /// that another agent or a later attempt may start it.
+    pub(super) const fn is_refusal(&self) -> bool {
+        matches!(
+            self.cause,
+            ExitCause::DiskFull { .. }
+                | ExitCause::KilledBeforeStart {
+                    stop: StopReason::AgentStopped
+                }
+        )
+    }
+}
+
+impl ExitCause {
+    fn terminal_status(&self, host_out_of_memory: bool) -> TerminalStatus {
+        let of_host = host_out_of_memory.then_some(OomScope::Host);
+        let short = |limit: bool| limit.then_some(OomScope::Limit).or(of_host);
+        match self {
+            Self::Exited { code: 0, .. } => TerminalStatus {
+                state: TaskState::Finished,
+                exit_code: Some(0),
+                ..TerminalStatus::default()
+            },
+            Self::Exited {
+                code,
+                out_of_memory,
+            } => exited(*code, short(*out_of_memory)),
+            Self::Signaled {
+                signal,
+                out_of_memory,
+            } => signaled(*signal, short(*out_of_memory)),
+            Self::NotLaunched { code, message } => TerminalStatus {
+                exit_code: Some(*code),
+                ..failed("LaunchFailed", message)
+            },
+            Self::KilledBeforeStart { stop } => failed(stop.reason(), stop.message_before_start()),
+            Self::SupervisorLost => failed(
+                "SupervisorLost",
+                "the supervisor of the run died; how the command ended is not known",
+            ),
+            Self::AgentRebooted => failed(
+                StopReason::AgentRebooted.reason(),
+                StopReason::AgentRebooted.message(),
+            ),
+            Self::Forgotten => TerminalStatus {
+                state: TaskState::Lost,
+                ..failed("TaskUnknown", "the agent has no record of this run")
+            },
+            Self::Invalid { message } => TerminalStatus {
+                state: TaskState::Error,
+                ..failed("TaskInvalid", message)
+            },
+            Self::NotPrepared { message } => failed("LaunchFailed", message),
+            Self::NotFetched { message } => failed("FetchFailed", message),
+            Self::NotProvisioned { obstacle, message } => failed(obstacle.reason(), message),
+            Self::DiskFull { message } => failed("DiskFull", message),
+        }
+    }
+}
+
+/// Builds the status of a failed command. `how` completes the sentence "the command ...".
+fn ended(how: &str, shortage: Option<OomScope>, otherwise: &'static str) -> TerminalStatus {
+    match shortage {
+        None => failed(otherwise, &format!("the command {how}")),
+        Some(OomScope::Limit) => failed(
+            "MemoryLimit",
+            &format!("used more memory than its limit; the command {how}"),
+        ),
+        Some(OomScope::Host) => failed(
+            "MachineOutOfMemory",
+            &format!(
+                "the host ran out of memory, though the task was within its limit; the command {how}"
+            ),
+        ),
+    }
+}
+
+fn failed(reason: &'static str, message: &str) -> TerminalStatus {
+    TerminalStatus {
+        state: TaskState::Failed,
+        reason: Some(reason),
+        message: Some(message.to_owned()),
+        ..TerminalStatus::default()
+    }
+}
+
+fn exited(code: i32, shortage: Option<OomScope>) -> TerminalStatus {
+    let how = format!("exited with code {code}");
+    TerminalStatus {
+        exit_code: Some(code),
+        ..ended(&how, shortage, "CommandFailed")
+    }
+}
+
+fn signaled(signal: i32, shortage: Option<OomScope>) -> TerminalStatus {
+    let how = format!("was ended by signal {signal}");
+    TerminalStatus {
+        exit_code: Some(SIGNAL_BASE + signal),
+        signal: Some(signal),
+        ..ended(&how, shortage, "CommandSignaled")
+    }
+}

@@ -1,0 +1,187 @@
+//! A container's user and privileges: the task's security context, overridden by the container's
+//! own.
+
+use k8s_openapi::api::core::v1::{Capabilities, SeccompProfile, SecurityContext};
+
+use super::{PlanContext, namespace_user, profile};
+use crate::task::confine::seccomp::SeccompPolicy;
+use crate::task::confine::{IsolationStep, ProcessIdentity, capability};
+
+/// The effective privileges of one container.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct ContainerPrivileges {
+    pub(super) privileged: bool,
+    pub(super) read_only: bool,
+    /// `None` keeps the agent's user and all its capabilities.
+    pub(super) identity: Option<ProcessIdentity>,
+    /// Replaces `identity` for a command that runs as the user of its namespace.
+    namespace_user: Option<IsolationStep>,
+    filter: Option<SeccompPolicy>,
+    /// Whether exec may grant more privileges (`allowPrivilegeEscalation`).
+    allows_escalation: bool,
+}
+
+impl ContainerPrivileges {
+    /// Returns the steps in a valid order. Installing a seccomp filter needs either `CAP_SYS_ADMIN`
+    /// or `no_new_privs`, so if escalation is allowed, the filter is installed before privileges
+    /// are dropped.
+    pub(super) fn steps(&self) -> Vec<IsolationStep> {
+        let identity = self.identity.clone().map(IsolationStep::Identity);
+        let identity = self.namespace_user.clone().or(identity);
+        let filter = self.filter.clone();
+        let filter = filter.map(|profile| IsolationStep::SystemCalls { profile });
+        if self.allows_escalation {
+            return filter.into_iter().chain(identity).collect();
+        }
+        let steps = identity.into_iter().chain([IsolationStep::NoNewPrivileges]);
+        steps.chain(filter).collect()
+    }
+}
+
+impl PlanContext<'_> {
+    pub(super) fn privileges(&self) -> Result<ContainerPrivileges, String> {
+        let whole = &self.pod.security;
+        let none = SecurityContext::default();
+        let own = self.container.spec.security_context.as_ref();
+        let own = own.unwrap_or(&none);
+        let privileged = own.privileged.or(whole.privileged).unwrap_or(false);
+        let changes = own.capabilities.as_ref().or(whole.capabilities.as_ref());
+        let capabilities = self.capabilities(privileged, changes)?;
+        let read_only = own.read_only_root_filesystem;
+        let read_only = read_only.or(whole.read_only_root_filesystem);
+        let gains = own.allow_privilege_escalation;
+        let gains = gains.or(whole.allow_privilege_escalation);
+        let wanted = own.seccomp_profile.as_ref();
+        let wanted = wanted.or(whole.seccomp_profile.as_ref());
+        let identity = self.identity(own, capabilities)?;
+        if let Some(user) = self.namespace_user() {
+            let names_ids = identity.is_some_and(|who| {
+                who.user.is_some() || who.group.is_some() || !who.groups.is_empty()
+            });
+            let adds = changes.is_some_and(|changes| changes.add.iter().flatten().next().is_some());
+            if privileged || names_ids || adds || gains == Some(true) {
+                return Err("namespaceUser: a command without an image cannot choose its user, groups or privileges".to_owned());
+            }
+            return Ok(ContainerPrivileges {
+                privileged: false,
+                read_only: read_only.unwrap_or(false),
+                identity: None,
+                namespace_user: Some(namespace_user::step(user)?),
+                filter: self.filter(false, Some(0), wanted)?,
+                allows_escalation: false,
+            });
+        }
+        Ok(ContainerPrivileges {
+            privileged,
+            read_only: read_only.unwrap_or(false),
+            identity,
+            namespace_user: None,
+            filter: self.filter(privileged, capabilities, wanted)?,
+            allows_escalation: gains.unwrap_or(true),
+        })
+    }
+
+    /// Returns the capabilities to keep. `None` keeps all of the agent's.
+    fn capabilities(
+        &self,
+        privileged: bool,
+        changes: Option<&Capabilities>,
+    ) -> Result<Option<u64>, String> {
+        if privileged || (self.image.is_none() && changes.is_none()) {
+            return Ok(None);
+        }
+        let usual = if self.image.is_some() {
+            capability::DEFAULT
+        } else {
+            capability::ALL
+        };
+        let add = changes.and_then(|changes| changes.add.as_deref());
+        let drop = changes.and_then(|changes| changes.drop.as_deref());
+        let set = capability::change(usual, add.unwrap_or_default(), drop.unwrap_or_default());
+        set.map(Some)
+            .map_err(|problem| format!("securityContext.capabilities: {problem}"))
+    }
+
+    fn identity(
+        &self,
+        own: &SecurityContext,
+        capabilities: Option<u64>,
+    ) -> Result<Option<ProcessIdentity>, String> {
+        let whole = &self.pod.security;
+        let number = own.run_as_user.or(whole.run_as_user);
+        let of_image = self.image.map(|image| match image.config.user.as_str() {
+            "" => "0".to_owned(),
+            user => user.to_owned(),
+        });
+        let user = match number {
+            Some(number) => Some(id("runAsUser", number)?.to_string()),
+            None => self.container.user.clone().or(of_image),
+        };
+        let group = own.run_as_group.or(whole.run_as_group);
+        let group = group.map(|group| id("runAsGroup", group)).transpose()?;
+        let groups = whole.supplemental_groups.iter().chain(&whole.fs_group);
+        let groups: Result<Vec<u32>, String> = groups
+            .map(|group| id("supplementalGroups", *group))
+            .collect();
+        let not_root = own.run_as_non_root.or(whole.run_as_non_root);
+        let identity = ProcessIdentity {
+            user,
+            group,
+            groups: groups?,
+            not_root: not_root.unwrap_or(false),
+            capabilities,
+            sandbox: None,
+        };
+        // A plain command keeps its identity and needs no step.
+        if identity == ProcessIdentity::default() {
+            return Ok(None);
+        }
+        // Skip the sandbox if a volume covers it, at `/mnt` for example: the volume has its own
+        // owner, and may have a symlink at the sandbox's path.
+        let sandbox = (!self.is_sandbox_covered()).then(|| self.sandbox().to_path_buf());
+        Ok(Some(ProcessIdentity {
+            sandbox,
+            ..identity
+        }))
+    }
+
+    fn filter(
+        &self,
+        privileged: bool,
+        capabilities: Option<u64>,
+        wanted: Option<&SeccompProfile>,
+    ) -> Result<Option<SeccompPolicy>, String> {
+        // As in Kubernetes, privileged implies unconfined, whatever profile is set.
+        if privileged {
+            return Ok(None);
+        }
+        let capabilities = capabilities.unwrap_or(capability::ALL);
+        let usual = SeccompPolicy::Default { capabilities };
+        let Some(wanted) = wanted else {
+            return Ok(self.image.map(|_| usual));
+        };
+        let name = wanted.localhost_profile.as_deref().unwrap_or_default();
+        match wanted.type_.as_str() {
+            "Unconfined" => Ok(None),
+            "RuntimeDefault" => Ok(Some(usual)),
+            "Localhost" => {
+                let text = self.prepared.profiles.get(name);
+                let text =
+                    text.ok_or_else(|| format!("there is no seccomp profile {name:?} here"))?;
+                let filter = profile::read(text, capabilities);
+                filter
+                    .map(|filter| Some(SeccompPolicy::Local(filter)))
+                    .map_err(|problem| format!("the seccomp profile {name:?}: {problem}"))
+            }
+            other => Err(format!(
+                "seccompProfile.type: {other:?} is none of RuntimeDefault, Localhost, Unconfined"
+            )),
+        }
+    }
+}
+
+/// Validates a uid or gid. The highest value is reserved.
+fn id(field: &str, number: i64) -> Result<u32, String> {
+    let fits = u32::try_from(number).ok().filter(|id| *id != u32::MAX);
+    fits.ok_or_else(|| format!("securityContext.{field}: {number} is not a valid uid or gid"))
+}

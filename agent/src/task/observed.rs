@@ -1,0 +1,74 @@
+//! `ObservedTask`: a Task object, with the fields that the agent's decisions use.
+
+use manifests::kinds::Task;
+use manifests::lifecycle::{TaskState, is_outdated};
+
+use super::id::RunId;
+use super::stop::StopReason;
+
+/// One version of a task, from the watch.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ObservedTask {
+    /// The task's current run.
+    pub id: RunId,
+    /// The resourceVersion.
+    pub version: u64,
+    /// The agent it is bound to.
+    pub agent: Option<String>,
+    /// Its stored state.
+    pub state: TaskState,
+    /// Whether the stored status says that the current run's command has started.
+    pub has_started: bool,
+    /// Why the run must be stopped, if it must: the task was killed or deleted, or its spec changed
+    /// in a way that needs a restart.
+    pub stop: Option<StopReason>,
+    /// The grace period, in milliseconds.
+    pub grace_ms: u64,
+    /// The task itself.
+    pub task: Box<Task>,
+}
+
+/// The default grace period, as in Mesos.
+pub(super) const GRACE_MS: u64 = 3_000;
+
+/// The default grace period of a Mesos executor, which must stop its tasks first.
+const EXECUTOR_GRACE_MS: u64 = 5_000;
+
+impl ObservedTask {
+    /// Returns `None` if the object lacks a uid or resourceVersion. Stored objects have both.
+    #[must_use]
+    pub fn new(task: Task) -> Option<Self> {
+        let status = task.status.clone().unwrap_or_default();
+        let id = RunId::new(task.metadata.uid.as_deref()?, status.attempt)?;
+        let grace = task
+            .spec
+            .kill_policy
+            .as_ref()
+            .and_then(|policy| policy.grace_period);
+        let mesos = task.spec.mesos.as_ref();
+        let is_executor = mesos.is_some_and(|mesos| mesos.executor.is_some());
+        let otherwise_ms = if is_executor {
+            EXECUTOR_GRACE_MS
+        } else {
+            GRACE_MS
+        };
+        let is_killed = task.spec.killed || task.metadata.deletion_timestamp.is_some();
+        let stop = if is_killed {
+            Some(StopReason::Requested)
+        } else {
+            is_outdated(&task.spec, &status).then_some(StopReason::SpecChanged)
+        };
+        Some(Self {
+            id,
+            version: task.metadata.resource_version.as_deref()?.parse().ok()?,
+            agent: task.spec.agent.clone(),
+            state: status.state,
+            // A retry clears `startedAt`. It cannot be compared with `boundAt`, because the two
+            // come from different clocks.
+            has_started: status.started_at.is_some(),
+            stop,
+            grace_ms: grace.map_or(otherwise_ms, |grace| grace.ms()),
+            task: Box::new(task),
+        })
+    }
+}

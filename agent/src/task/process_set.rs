@@ -1,0 +1,446 @@
+//! The processes of one run: start order, restarts with backoff, shutdown order, and when the run
+//! is over.
+//!
+//! The supervisor reports events to a [`ProcessSet`] and performs the actions from
+//! [`ProcessSet::actions`].
+
+use super::container_spec::{ContainerRole, ProcessPlan, ProcessRestartPolicy};
+use super::observed::GRACE_MS;
+
+/// Backoff before the second restart. The first restart is immediate, and the backoff then doubles,
+/// as in the kubelet.
+const BACKOFF_MS: u64 = 10_000;
+
+/// The maximum backoff.
+const BACKOFF_MAX_MS: u64 = 300_000;
+
+/// Running this long resets the backoff, so that the next restart is immediate.
+const BACKOFF_RESET_MS: u64 = 600_000;
+
+/// Interval between SIGKILLs, since the first may be sent before the process exists.
+const KILL_RETRY_MS: u64 = 1_000;
+
+/// An action for the supervisor. The process is given by its index in the list of plans.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ProcessAction {
+    /// Start it.
+    Start(usize),
+    /// Send it its stop signal.
+    Terminate(usize),
+    /// Kill it.
+    Kill(usize),
+}
+
+/// The processes of one run.
+#[derive(Clone, Debug)]
+pub struct ProcessSet {
+    slots: Vec<ProcessSlot>,
+    grace_ms: u64,
+    /// The deadline for all processes to exit, once the run is being stopped.
+    stop_ms: Option<u64>,
+    /// The first process that failed and will not restart.
+    failed: Option<usize>,
+    /// The process that exited last, not counting sidecars.
+    last: Option<usize>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct ProcessSlot {
+    role: ContainerRole,
+    restart: ProcessRestartPolicy,
+    state: SlotState,
+    /// Whether it has exec'd its command at least once.
+    has_started: bool,
+    /// The backoff before its next restart.
+    backoff_ms: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum SlotState {
+    /// Not started yet.
+    New,
+    /// Running.
+    Alive {
+        since_ms: u64,
+        /// When to kill it, if it has been sent its stop signal.
+        kill_ms: Option<u64>,
+    },
+    /// Exited, and restarts at this time.
+    BackingOff { until_ms: u64 },
+    /// It will not be started again.
+    Done,
+}
+
+impl ProcessSet {
+    /// Creates the set for these plans, with nothing started. `grace_ms` is the grace period when
+    /// the run stops on its own.
+    #[must_use]
+    pub fn new(plans: &[ProcessPlan], grace_ms: Option<u64>) -> Self {
+        let slot = |plan: &ProcessPlan| ProcessSlot {
+            role: plan.role,
+            restart: plan.restart,
+            state: SlotState::New,
+            has_started: false,
+            backoff_ms: 0,
+        };
+        Self {
+            slots: plans.iter().map(slot).collect(),
+            grace_ms: grace_ms.unwrap_or(GRACE_MS),
+            stop_ms: None,
+            failed: None,
+            last: None,
+        }
+    }
+
+    /// Records that the process has exec'd its command.
+    pub fn on_started(&mut self, index: usize) {
+        if let Some(slot) = self.slots.get_mut(index) {
+            slot.has_started = true;
+        }
+    }
+
+    /// Records that the process has exited or failed to exec.
+    pub fn on_exited(&mut self, index: usize, is_success: bool, now_ms: u64) {
+        let is_stopping = self.stop_ms.is_some();
+        let Some(slot) = self.slots.get_mut(index) else {
+            return;
+        };
+        let is_final = is_stopping || !slot.should_restart(is_success);
+        if is_final {
+            slot.state = SlotState::Done;
+        } else {
+            slot.back_off(now_ms);
+        }
+        if slot.role != ContainerRole::Sidecar && self.failed.is_none() {
+            self.last = Some(index);
+            self.failed = (is_final && !is_success).then_some(index);
+        }
+    }
+
+    /// Records that the supervisor itself sent this process its stop signal. The process may be
+    /// restarted.
+    pub fn on_terminating(&mut self, index: usize, now_ms: u64) {
+        let at_ms = now_ms.saturating_add(self.grace_ms);
+        if let Some(slot) = self.slots.get_mut(index) {
+            slot.kill_at(at_ms);
+        }
+    }
+
+    /// Stops the run by this deadline. Later calls can only move the deadline earlier.
+    pub fn stop(&mut self, by_ms: u64) {
+        let by_ms = self.stop_ms.map_or(by_ms, |earlier| earlier.min(by_ms));
+        self.stop_ms = Some(by_ms);
+        for slot in &mut self.slots {
+            match &mut slot.state {
+                SlotState::Alive {
+                    kill_ms: Some(at_ms),
+                    ..
+                } => *at_ms = (*at_ms).min(by_ms),
+                SlotState::Alive { kill_ms: None, .. } => {}
+                state @ (SlotState::New | SlotState::BackingOff { .. } | SlotState::Done) => {
+                    *state = SlotState::Done
+                }
+            }
+        }
+    }
+
+    /// Stops the run within its own grace period.
+    pub fn stop_gracefully(&mut self, now_ms: u64) {
+        self.stop(now_ms.saturating_add(self.grace_ms));
+    }
+
+    /// Returns the actions that are due. Each is returned once.
+    pub fn actions(&mut self, now_ms: u64) -> Vec<ProcessAction> {
+        if self.stop_ms.is_none() && self.is_done() {
+            self.stop_gracefully(now_ms);
+        }
+        let mut actions = match self.stop_ms {
+            Some(by_ms) => self.stops(by_ms, now_ms),
+            None => self.starts(now_ms),
+        };
+        for (index, slot) in self.slots.iter_mut().enumerate() {
+            if let SlotState::Alive { kill_ms, .. } = &mut slot.state
+                && kill_ms.is_some_and(|at_ms| at_ms <= now_ms)
+            {
+                *kill_ms = Some(now_ms.saturating_add(KILL_RETRY_MS));
+                actions.push(ProcessAction::Kill(index));
+            }
+        }
+        actions
+    }
+
+    /// Returns when the next timed action may be due.
+    #[must_use]
+    pub fn wake_ms(&self) -> Option<u64> {
+        let times = self.slots.iter().filter_map(|slot| match slot.state {
+            SlotState::Alive { kill_ms, .. } => kill_ms.or(self.stop_ms),
+            SlotState::BackingOff { until_ms } => Some(until_ms),
+            SlotState::New | SlotState::Done => None,
+        });
+        times.min()
+    }
+
+    /// Whether no process is left and none will start.
+    #[must_use]
+    pub fn is_over(&self) -> bool {
+        self.stop_ms.is_some() && !self.slots.iter().any(ProcessSlot::is_alive)
+    }
+
+    /// Returns the process whose exit status is the run's: the first that failed, or else the last
+    /// to exit. Returns `None` if none started.
+    #[must_use]
+    pub fn deciding_process(&self) -> Option<usize> {
+        self.failed.or(self.last)
+    }
+
+    /// Whether all main processes have exited, or a process has failed permanently.
+    fn is_done(&self) -> bool {
+        let mut mains = self
+            .slots
+            .iter()
+            .filter(|slot| slot.role == ContainerRole::Main);
+        self.failed.is_some() || mains.all(|slot| matches!(slot.state, SlotState::Done))
+    }
+
+    fn starts(&mut self, now_ms: u64) -> Vec<ProcessAction> {
+        let mut actions = Vec::new();
+        let mut is_free = true;
+        for (index, slot) in self.slots.iter_mut().enumerate() {
+            let is_due = match slot.state {
+                SlotState::New => is_free,
+                SlotState::BackingOff { until_ms } => until_ms <= now_ms,
+                SlotState::Alive { .. } | SlotState::Done => false,
+            };
+            if is_due {
+                let (since_ms, kill_ms) = (now_ms, None);
+                slot.state = SlotState::Alive { since_ms, kill_ms };
+                actions.push(ProcessAction::Start(index));
+            }
+            is_free &= slot.unblocks_next();
+        }
+        actions
+    }
+
+    /// Stops init and main processes together, then the sidecars one at a time in reverse order.
+    fn stops(&mut self, by_ms: u64, now_ms: u64) -> Vec<ProcessAction> {
+        let is_late = by_ms <= now_ms;
+        let is_left = |slot: &ProcessSlot| slot.is_alive() && slot.role != ContainerRole::Sidecar;
+        let has_others = self.slots.iter().any(is_left);
+        let last = self.slots.iter().rposition(ProcessSlot::is_alive);
+        let mut actions = Vec::new();
+        for (index, slot) in self.slots.iter_mut().enumerate() {
+            let is_turn = match slot.role {
+                ContainerRole::Init | ContainerRole::Main => true,
+                ContainerRole::Sidecar => is_late || (!has_others && last == Some(index)),
+            };
+            if is_turn && matches!(slot.state, SlotState::Alive { kill_ms: None, .. }) {
+                slot.kill_at(by_ms);
+                if !is_late {
+                    actions.push(ProcessAction::Terminate(index));
+                }
+            }
+        }
+        actions
+    }
+}
+
+impl ProcessSlot {
+    const fn is_alive(&self) -> bool {
+        matches!(self.state, SlotState::Alive { .. })
+    }
+
+    /// Whether the process restarts after this exit.
+    fn should_restart(&self, is_success: bool) -> bool {
+        match self.restart {
+            ProcessRestartPolicy::Never => false,
+            ProcessRestartPolicy::OnFailure => !is_success,
+            // An init process that has succeeded is not run again.
+            ProcessRestartPolicy::Always => !is_success || self.role != ContainerRole::Init,
+        }
+    }
+
+    /// Whether the following processes may start.
+    const fn unblocks_next(&self) -> bool {
+        let is_done = matches!(self.state, SlotState::Done);
+        match self.role {
+            ContainerRole::Init => is_done,
+            ContainerRole::Sidecar => is_done || self.has_started,
+            ContainerRole::Main => true,
+        }
+    }
+
+    fn back_off(&mut self, now_ms: u64) {
+        if let SlotState::Alive { since_ms, .. } = self.state
+            && now_ms.saturating_sub(since_ms) >= BACKOFF_RESET_MS
+        {
+            self.backoff_ms = 0;
+        }
+        let until_ms = now_ms.saturating_add(self.backoff_ms);
+        self.state = SlotState::BackingOff { until_ms };
+        self.backoff_ms = (2 * self.backoff_ms).clamp(BACKOFF_MS, BACKOFF_MAX_MS);
+    }
+
+    fn kill_at(&mut self, at_ms: u64) {
+        if let SlotState::Alive { kill_ms, .. } = &mut self.state {
+            *kill_ms = Some(kill_ms.map_or(at_ms, |earlier| earlier.min(at_ms)));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GRACE: Option<u64> = Some(5_000);
+
+    fn process_set(slots: &[(ContainerRole, ProcessRestartPolicy)]) -> ProcessSet {
+        let plan = |&(role, restart): &(ContainerRole, ProcessRestartPolicy)| ProcessPlan {
+            role,
+            restart,
+            ..ProcessPlan::default()
+        };
+        ProcessSet::new(&slots.iter().map(plan).collect::<Vec<_>>(), GRACE)
+    }
+
+    /// Runs a scenario with one step per line: `TIME EVENT [PROCESS] > ACTIONS`. Events: `begins`,
+    /// `ends`, `fails`, `stop` (with its deadline) and `-`. Actions: `+` starts a process, `?`
+    /// sends its stop signal, `!` kills it.
+    fn play(processes: &mut ProcessSet, scenario: &str) {
+        for line in scenario.lines().map(str::trim) {
+            let (happens, wanted) = line.split_once('>').unwrap();
+            let words: Vec<&str> = happens.split_whitespace().collect();
+            let now_ms = words[0].parse().unwrap();
+            let number = || words[2].parse::<usize>().unwrap();
+            match words[1] {
+                "begins" => processes.on_started(number()),
+                "ends" => processes.on_exited(number(), true, now_ms),
+                "fails" => processes.on_exited(number(), false, now_ms),
+                "stop" => processes.stop(words[2].parse().unwrap()),
+                word => assert_eq!(word, "-"),
+            }
+            let actions = processes
+                .actions(now_ms)
+                .into_iter()
+                .map(|order| match order {
+                    ProcessAction::Start(index) => format!("+{index}"),
+                    ProcessAction::Terminate(index) => format!("?{index}"),
+                    ProcessAction::Kill(index) => format!("!{index}"),
+                });
+            let actions: Vec<String> = actions.collect();
+            assert_eq!(actions.join(" "), wanted.trim(), "{line}");
+        }
+    }
+
+    #[test]
+    fn processes_start_in_order_and_sidecars_stop_last() {
+        use ContainerRole::{Init, Main, Sidecar};
+        let always = ProcessRestartPolicy::Always;
+        let mut processes = process_set(&[
+            (Init, ProcessRestartPolicy::Never),
+            (Sidecar, always),
+            (Init, always),
+            (Sidecar, always),
+            (Main, ProcessRestartPolicy::Never),
+            (Main, ProcessRestartPolicy::Never),
+        ]);
+        play(
+            &mut processes,
+            "0 - > +0
+             1 begins 0 >
+             2 ends 0 > +1
+             3 begins 1 > +2
+             4 ends 2 > +3
+             5 begins 3 > +4 +5
+             6 ends 4 >
+             7 ends 5 > ?3
+             8 ends 3 > ?1
+             5007 - > !1
+             5008 - >
+             6007 - > !1",
+        );
+        assert!(!processes.is_over());
+        play(&mut processes, "6008 ends 1 >");
+        assert!(processes.is_over());
+        assert_eq!(processes.deciding_process(), Some(5));
+    }
+
+    #[test]
+    fn the_first_failure_ends_the_run() {
+        let never = ProcessRestartPolicy::Never;
+        let mut mains = process_set(&[(ContainerRole::Main, never), (ContainerRole::Main, never)]);
+        play(
+            &mut mains,
+            "0 - > +0 +1
+             1 fails 1 > ?0
+             2 fails 0 >",
+        );
+        assert!(mains.is_over());
+        assert_eq!(mains.deciding_process(), Some(1));
+        let mut init = process_set(&[(ContainerRole::Init, never), (ContainerRole::Main, never)]);
+        play(
+            &mut init,
+            "0 - > +0
+             1 fails 0 >",
+        );
+        assert!(init.is_over());
+        assert_eq!(init.deciding_process(), Some(0));
+    }
+
+    #[test]
+    fn what_keeps_failing_starts_again_after_longer_and_longer_backoffs() {
+        let mut processes = process_set(&[(ContainerRole::Main, ProcessRestartPolicy::OnFailure)]);
+        let mut now_ms = 0;
+        for backoff_ms in [0, 10_000, 20_000, 40_000, 80_000, 160_000, 300_000, 300_000] {
+            assert_eq!(processes.actions(now_ms), [ProcessAction::Start(0)]);
+            processes.on_exited(0, false, now_ms);
+            assert_eq!(processes.wake_ms(), Some(now_ms + backoff_ms));
+            now_ms += backoff_ms;
+            let early_ms = now_ms.saturating_sub(1);
+            assert!(backoff_ms == 0 || processes.actions(early_ms).is_empty());
+        }
+        assert_eq!(processes.actions(now_ms), [ProcessAction::Start(0)]);
+        now_ms += BACKOFF_RESET_MS;
+        processes.on_exited(0, false, now_ms);
+        assert_eq!(processes.actions(now_ms), [ProcessAction::Start(0)]);
+        processes.on_exited(0, true, now_ms);
+        assert!(processes.actions(now_ms).is_empty());
+        assert!(processes.is_over());
+    }
+
+    #[test]
+    fn a_run_that_is_stopped_starts_nothing_and_keeps_to_the_shortest_grace() {
+        let always = ProcessRestartPolicy::Always;
+        let mut processes = process_set(&[
+            (ContainerRole::Sidecar, always),
+            (ContainerRole::Main, always),
+            (ContainerRole::Main, always),
+        ]);
+        play(
+            &mut processes,
+            "0 - > +0
+             0 begins 0 > +1 +2
+             1 fails 1 > +1
+             1 fails 1 >
+             2 stop 9000 > ?2
+             3 stop 100 >
+             100 - > !0 !2
+             101 fails 2 >
+             102 fails 0 >",
+        );
+        assert!(processes.is_over());
+        assert_eq!(processes.deciding_process(), Some(2));
+    }
+
+    #[test]
+    fn a_process_that_the_supervisor_itself_stops_may_start_again() {
+        let mut processes = process_set(&[(ContainerRole::Main, ProcessRestartPolicy::Always)]);
+        play(&mut processes, "0 - > +0");
+        processes.on_terminating(0, 0);
+        play(
+            &mut processes,
+            "4999 - >
+             5000 - > !0
+             5001 fails 0 > +0",
+        );
+    }
+}

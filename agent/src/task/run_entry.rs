@@ -1,0 +1,252 @@
+//! `RunEntry`: one run, its stored status, and when a status report is due.
+
+use manifests::kinds::TaskStatus;
+use manifests::lifecycle::TaskState;
+use serde_json::Value;
+
+use super::id::RunId;
+use super::observed::{self, ObservedTask};
+use super::run::RunState;
+use super::spec::RunSpec;
+use super::status::{ObservedStatus, RunNotes, StoredTaskState};
+use super::stop::StopReason;
+
+/// A status patch for the servers.
+#[derive(Clone, Debug, PartialEq)]
+pub struct StatusReport {
+    /// The run.
+    pub id: RunId,
+    /// Namespace of the task.
+    pub namespace: String,
+    /// Name of the task.
+    pub name: String,
+    /// The resourceVersion that the report is based on. It is a precondition, so that this run's
+    /// status cannot overwrite the next run's.
+    pub version: u64,
+    /// The merge patch of `status`.
+    pub status: Value,
+    /// The status that the patch encodes.
+    pub(super) observed: ObservedStatus,
+}
+
+impl StatusReport {
+    /// Returns the reported state.
+    #[must_use]
+    pub const fn state(&self) -> TaskState {
+        self.observed.state()
+    }
+}
+
+/// The servers' response to a report.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ReportResponse {
+    /// The report was stored.
+    Stored {
+        /// The new resourceVersion.
+        version: u64,
+    },
+    /// Conflict: the object has changed. The agent re-evaluates on the next version that it sees.
+    Stale,
+    /// The object no longer exists.
+    Gone,
+    /// The write failed for another reason, and is retried later.
+    Refused {
+        /// The servers' error message.
+        message: String,
+    },
+}
+
+/// Whether and when a run has something to report.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum ReportDue {
+    Nothing,
+    /// At this time, in milliseconds.
+    Later(u64),
+    Now(Box<StatusReport>),
+}
+
+/// The task's stored status, as last seen by the agent.
+#[derive(Clone, Debug)]
+struct StoredStatus {
+    version: u64,
+    status: TaskStatus,
+    /// Why the run must be stopped, if it must.
+    stop: Option<StopReason>,
+}
+
+/// One run, and its task's stored status.
+#[derive(Clone, Debug)]
+pub(super) struct RunEntry {
+    pub(super) run: RunState,
+    pub(super) spec: RunSpec,
+    pub(super) notes: RunNotes,
+    /// Whether the servers no longer need this run.
+    pub(super) gone: bool,
+    /// When its files may be garbage-collected, in milliseconds.
+    pub(super) collect_ms: Option<u64>,
+    /// Until when the files of the ended run are kept even under disk pressure, in milliseconds.
+    pub(super) keep_ms: u64,
+    /// The grace period, from the latest version of the task.
+    pub(super) grace_ms: u64,
+    /// Whether it is queued to be checked for a status report.
+    pub(super) is_marked: bool,
+    /// Whether it was reported to a different cluster, and the current one has not listed its task
+    /// yet.
+    pub(super) is_foreign: bool,
+    stored: Option<StoredStatus>,
+    /// The last report from this agent process that the servers stored.
+    reported: Option<ObservedStatus>,
+    /// When a pending change other than the state will be reported, in milliseconds.
+    detail_ms: Option<u64>,
+    backoff: Option<ReportBackoff>,
+    /// Consecutive failed reports.
+    failures: u32,
+}
+
+/// Backoff after a failed report: the same state is not retried against the same version before
+/// `until_ms`.
+#[derive(Clone, Copy, Debug)]
+struct ReportBackoff {
+    version: u64,
+    state: TaskState,
+    until_ms: u64,
+}
+
+/// Debounce for changes other than the state. A task whose progress changes constantly costs one
+/// write per second.
+const DETAIL_MS: u64 = 1_000;
+
+/// Backoff after the first failed report. It doubles with each further failure.
+const BACKOFF_MS: u64 = 1_000;
+
+/// The maximum backoff, so that a recovered cluster gets the status within a minute.
+const BACKOFF_MAX_MS: u64 = 60_000;
+
+impl RunEntry {
+    pub(super) fn new(run: RunState, spec: RunSpec) -> Self {
+        Self {
+            run,
+            notes: RunNotes::new(spec.not_enforced.clone()),
+            spec,
+            gone: false,
+            collect_ms: None,
+            keep_ms: 0,
+            grace_ms: observed::GRACE_MS,
+            is_marked: false,
+            is_foreign: false,
+            stored: None,
+            reported: None,
+            detail_ms: None,
+            backoff: None,
+            failures: 0,
+        }
+    }
+
+    /// Records a version of the task. Returns false if it is not newer than the last.
+    pub(super) fn observe(&mut self, seen: &ObservedTask) -> bool {
+        if self
+            .stored
+            .as_ref()
+            .is_some_and(|shown| seen.version <= shown.version)
+        {
+            return false;
+        }
+        if self.spec.name.is_empty() {
+            // The checkpoint was lost in a power failure. A report only needs the task's name.
+            self.spec = RunSpec::empty(&seen.task);
+        }
+        self.grace_ms = seen.grace_ms;
+        self.is_foreign = false;
+        self.stored = Some(StoredStatus {
+            version: seen.version,
+            status: seen.task.status.clone().unwrap_or_default(),
+            stop: seen.stop,
+        });
+        true
+    }
+
+    /// Forgets the stored status after a move to another cluster, whose resourceVersions may be
+    /// lower.
+    pub(super) fn reset_for_new_cluster(&mut self) {
+        self.is_foreign = true;
+        (self.stored, self.reported) = (None, None);
+        (self.backoff, self.failures) = (None, 0);
+    }
+
+    /// Records that the servers stored a report as this version.
+    pub(super) fn on_stored(&mut self, version: u64, truth: ObservedStatus) {
+        (self.backoff, self.failures) = (None, 0);
+        // The watch may already have shown a later version.
+        if let Some(shown) = &mut self.stored
+            && shown.version <= version
+        {
+            shown.version = version;
+            shown.status.state = truth.state();
+            shown.status.conditions = truth.conditions(&shown.status.conditions);
+        }
+        self.reported = Some(truth);
+    }
+
+    /// Records a failed report of `state`, and backs off exponentially.
+    pub(super) fn on_failed(&mut self, version: u64, state: TaskState, now_ms: u64) {
+        let backoff_ms = (BACKOFF_MS << self.failures.min(6)).min(BACKOFF_MAX_MS);
+        self.failures = self.failures.saturating_add(1);
+        self.backoff = Some(ReportBackoff {
+            version,
+            state,
+            until_ms: now_ms.saturating_add(backoff_ms),
+        });
+    }
+
+    /// Returns the stored state.
+    pub(super) fn stored_state(&self) -> Option<TaskState> {
+        self.stored.as_ref().map(|shown| shown.status.state)
+    }
+
+    /// Returns the report that is due, if any. A state change is reported at once. Other changes
+    /// are reported after [`DETAIL_MS`], with the values at that time.
+    pub(super) fn report(&mut self, id: &RunId, agent: &str, now_ms: u64) -> ReportDue {
+        let (Some(shown), false) = (&self.stored, self.gone) else {
+            return ReportDue::Nothing;
+        };
+        let account = StoredTaskState {
+            state: shown.status.state,
+            stop: shown.stop,
+        };
+        let Some(observed) = ObservedStatus::of(&self.run, &self.notes, account, now_ms) else {
+            return ReportDue::Nothing;
+        };
+        let state = observed.state();
+        if state == shown.status.state {
+            // The agent only reasserts the state, since other fields may have other writers.
+            let is_reported = match &self.reported {
+                Some(reported) => *reported == observed,
+                None => observed.is_shown_in(&shown.status, agent),
+            };
+            if is_reported {
+                self.detail_ms = None;
+                return ReportDue::Nothing;
+            }
+            let at_ms = *self.detail_ms.get_or_insert(now_ms + DETAIL_MS);
+            if now_ms < at_ms {
+                return ReportDue::Later(at_ms);
+            }
+        }
+        if let Some(silence) = self.backoff
+            && shown.version <= silence.version
+            && silence.state == state
+            && now_ms < silence.until_ms
+        {
+            return ReportDue::Later(silence.until_ms);
+        }
+        self.detail_ms = None;
+        ReportDue::Now(Box::new(StatusReport {
+            id: id.clone(),
+            namespace: self.spec.namespace.clone(),
+            name: self.spec.name.clone(),
+            version: shown.version,
+            status: observed.patch(agent, &shown.status.conditions),
+            observed,
+        }))
+    }
+}

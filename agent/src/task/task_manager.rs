@@ -1,0 +1,351 @@
+//! `TaskManager`: the state machine for all runs of this agent. Events in, effects out.
+
+mod collect;
+mod intake;
+mod inventory;
+mod launch_queue;
+mod reports;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::mem;
+use std::path::PathBuf;
+
+use super::exit::ExitCause;
+use super::id::RunId;
+use super::mesos::MesosEnvironment;
+use super::observed::ObservedTask;
+use super::recover::{RunDiskState, recover};
+use super::run::{RunAction, RunEvent, RunState};
+use super::run_entry::{ReportResponse, RunEntry, StatusReport};
+use super::spec::RunSpec;
+use super::status::{RunNote, RunNotes, STARTING_AFTER_MS};
+use super::stop::{Kill, StopReason};
+use launch_queue::LaunchQueue;
+
+pub use launch_queue::LAUNCHES_MAX;
+
+/// Settings that apply to every run of this agent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TaskManagerSettings {
+    /// Name of the agent.
+    pub agent: String,
+    /// The directory that holds the sandboxes.
+    pub sandboxes: PathBuf,
+    /// Maximum number of processes and threads per run.
+    pub pids_max: u64,
+    /// How long a run's files are kept after its task is deleted, in milliseconds.
+    pub retention_ms: u64,
+    /// The agent's part of the environment of Mesos tasks.
+    pub mesos: MesosEnvironment,
+}
+
+/// An input from the servers, a run, or a timer.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Event {
+    /// The complete list of tasks bound to this agent.
+    Synced(Vec<ObservedTask>),
+    /// A task was added or changed.
+    Seen(Box<ObservedTask>),
+    /// The task with this uid was deleted or is no longer bound to this agent.
+    Gone(String),
+    /// A lifecycle event of a run.
+    Run(RunId, RunEvent),
+    /// A status detail of a run that does not change its state.
+    Noted(RunId, RunNote),
+    /// A run must be stopped because of a failure, such as a failed probe.
+    Failing(RunId, RunFailure),
+    /// A run's checkpoint has been written. Lists the limits that are not enforced.
+    Prepared(RunId, Vec<String>),
+    /// The servers' responses to the last batch of reports.
+    ReportResponses(Vec<(StatusReport, ReportResponse)>),
+    /// The time returned by [`TaskManager::wake_ms`] has been reached.
+    Tick,
+    /// Stop all runs, because the agent is shutting down without leaving tasks behind.
+    KillAll,
+    /// The disk is nearly full: remove the files of unneeded runs now, above all those of deleted
+    /// tasks. Send it repeatedly while the pressure lasts, since more runs end meanwhile.
+    SpaceShort,
+}
+
+/// Why the agent stops a run on its own initiative.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RunFailure {
+    /// The stop reason. It is one of those that count as a failure.
+    pub stop: StopReason,
+    /// The text for `status.message`.
+    pub message: String,
+    /// The grace period in milliseconds, if it differs from the task's own.
+    pub grace_ms: Option<u64>,
+}
+
+/// An action for the I/O layer.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Effect {
+    /// Create the directories and cgroups, and write the checkpoint. Reply with `Prepared`, or with
+    /// `Ended` on failure.
+    Checkpoint(RunId, RunSpec),
+    /// Prepare the run's files, images, volumes and network. Reply with `Fetched`, or with `Ended`
+    /// on failure.
+    Fetch(RunId),
+    /// Start the supervisor. Reply with `Started` and later `Ended`.
+    Spawn(RunId),
+    /// Cancel any fetch, and record on disk that the run has ended without starting. Reply with
+    /// `Ended`.
+    Settle(RunId, RunSpec, ExitCause),
+    /// Record the kill on disk, then send every process its stop signal. Reply with `TooLate` if
+    /// the command has already exited.
+    Terminate(RunId, Kill),
+    /// Kill every process of the run, or its supervisor if there is none.
+    Destroy(RunId),
+    /// Record on disk that the servers have the terminal status.
+    MarkReported(RunId),
+    /// Remove the run's files.
+    Remove(RunId),
+}
+
+/// All runs of this agent.
+#[derive(Debug)]
+pub struct TaskManager {
+    settings: TaskManagerSettings,
+    runs: BTreeMap<RunId, RunEntry>,
+    timers: BTreeSet<(u64, RunId)>,
+    launch_queue: LaunchQueue,
+    /// Runs that may have something to report.
+    marked: VecDeque<RunId>,
+    in_flight: bool,
+    /// Whether the agent is shutting down, so that nothing new is started.
+    is_shutting_down: bool,
+}
+
+impl TaskManager {
+    /// Creates a manager without runs.
+    #[must_use]
+    pub fn new(settings: TaskManagerSettings) -> Self {
+        Self {
+            settings,
+            runs: BTreeMap::new(),
+            timers: BTreeSet::new(),
+            launch_queue: LaunchQueue::default(),
+            marked: VecDeque::new(),
+            in_flight: false,
+            is_shutting_down: false,
+        }
+    }
+
+    /// Adopts a run found on disk. A claimed run that has not ended has a live supervisor, which
+    /// the I/O layer watches from now on.
+    pub fn adopt(
+        &mut self,
+        id: &RunId,
+        spec: RunSpec,
+        evidence: RunDiskState,
+        now_ms: u64,
+    ) -> Vec<Effect> {
+        let ended_for_ms = evidence.ended_for_ms;
+        let (run, actions) = recover(evidence, now_ms);
+        let mut entry = RunEntry::new(run, spec);
+        let kept_ms = self.settings.retention_ms.saturating_sub(ended_for_ms);
+        entry.keep_ms = now_ms.saturating_add(kept_ms);
+        self.runs.insert(id.clone(), entry);
+        let mut effects = Vec::new();
+        self.translate(id, actions, &mut effects);
+        effects
+    }
+
+    /// Handles one event and returns its effects.
+    pub fn handle(&mut self, event: Event, now_ms: u64) -> Vec<Effect> {
+        let mut effects = Vec::new();
+        match event {
+            Event::Synced(all) => self.synced(&all, now_ms, &mut effects),
+            Event::Seen(seen) => self.seen(&seen, now_ms, &mut effects),
+            Event::Gone(uid) => self.gone(&uid, now_ms, &mut effects),
+            Event::Run(id, run_event) => self.apply(&id, run_event, now_ms, &mut effects),
+            Event::Noted(id, note) => {
+                if let Some(entry) = self.runs.get_mut(&id) {
+                    entry.notes.take(note);
+                    self.mark(&id);
+                }
+            }
+            Event::Failing(id, fault) => self.fail(&id, fault, now_ms, &mut effects),
+            Event::Prepared(id, not_enforced) => {
+                let mut lacks_files = false;
+                if let Some(entry) = self.runs.get_mut(&id) {
+                    entry.notes = RunNotes::new(not_enforced);
+                    lacks_files = entry.spec.lacks_files();
+                }
+                let checkpointed = RunEvent::Checkpointed { lacks_files };
+                self.apply(&id, checkpointed, now_ms, &mut effects);
+            }
+            Event::ReportResponses(responses) => self.on_responses(responses, now_ms, &mut effects),
+            Event::Tick => self.tick(now_ms, &mut effects),
+            Event::KillAll => self.kill_all(now_ms, &mut effects),
+            Event::SpaceShort => self.make_space(now_ms, &mut effects),
+        }
+        self.fill_launch_slots(now_ms, &mut effects);
+        effects
+    }
+
+    /// Returns when the next [`Event::Tick`] is due, in milliseconds.
+    #[must_use]
+    pub fn wake_ms(&self) -> Option<u64> {
+        self.timers.first().map(|(at_ms, _)| *at_ms)
+    }
+
+    /// Whether any command is running or about to, or any terminal status is unreported.
+    #[must_use]
+    pub fn is_busy(&self) -> bool {
+        self.runs.values().any(|entry| match entry.run {
+            RunState::Held | RunState::Reported { .. } => false,
+            RunState::Ended { .. } => !entry.gone && entry.stored_state().is_some(),
+            RunState::Waiting { .. }
+            | RunState::Accepted { .. }
+            | RunState::Fetching { .. }
+            | RunState::Launching { .. }
+            | RunState::Settling { .. }
+            | RunState::Running { .. }
+            | RunState::Killing { .. } => true,
+        })
+    }
+
+    /// Returns the state of a run.
+    #[must_use]
+    pub fn run(&self, id: &RunId) -> Option<&RunState> {
+        self.runs.get(id).map(|entry| &entry.run)
+    }
+
+    fn runs_of(&self, uid: &str) -> Vec<RunId> {
+        let bounds = (RunId::new(uid, 0), RunId::new(uid, u32::MAX));
+        let (Some(first), Some(last)) = bounds else {
+            return vec![];
+        };
+        self.runs
+            .range(first..=last)
+            .map(|(id, _)| id.clone())
+            .collect()
+    }
+
+    fn apply(&mut self, id: &RunId, what: RunEvent, now_ms: u64, effects: &mut Vec<Effect>) {
+        let Some(entry) = self.runs.get_mut(id) else {
+            return;
+        };
+        let before = mem::replace(&mut entry.run, RunState::Held);
+        let (kind, was_over) = (mem::discriminant(&before), before.is_over());
+        let (after, actions) = before.step(what, now_ms);
+        let has_moved = mem::discriminant(&after) != kind;
+        let is_given_up = entry.gone && after.is_over() && !was_over;
+        entry.run = after;
+        if has_moved {
+            entry.notes.take(RunNote::Message(None));
+            // Before the actions, because this cancels the launch timer and they may set one for
+            // the same time.
+            self.on_transition(id, was_over, now_ms);
+        }
+        self.translate(id, actions, effects);
+        self.mark(id);
+        if is_given_up {
+            self.apply(id, RunEvent::Acknowledged, now_ms, effects);
+            self.collect_later(id, now_ms);
+        }
+    }
+
+    /// Stops a run for a failure, unless it is already stopping or has ended.
+    fn fail(&mut self, id: &RunId, fault: RunFailure, now_ms: u64, effects: &mut Vec<Effect>) {
+        let Some(entry) = self.runs.get_mut(id) else {
+            return;
+        };
+        // A fast probe may fail before the manager learns that the command has started.
+        if !matches!(
+            entry.run,
+            RunState::Running { .. } | RunState::Launching { kill: None, .. }
+        ) {
+            return;
+        }
+        entry.notes.take(RunNote::Fault(fault.message));
+        let kill_request = RunEvent::Kill {
+            grace_ms: fault.grace_ms.unwrap_or(entry.grace_ms),
+            stop: fault.stop,
+        };
+        self.apply(id, kill_request, now_ms, effects);
+    }
+
+    /// Handles the side effects of a state change.
+    fn on_transition(&mut self, id: &RunId, was_over: bool, now_ms: u64) {
+        if matches!(
+            self.run(id),
+            Some(RunState::Launching { .. } | RunState::Fetching { .. })
+        ) {
+            self.timers.insert((now_ms + STARTING_AFTER_MS, id.clone()));
+        }
+        self.keep_after(id, was_over, now_ms);
+        self.update_launch_queue(id, was_over);
+    }
+
+    fn translate(&mut self, id: &RunId, actions: Vec<RunAction>, effects: &mut Vec<Effect>) {
+        for action in actions {
+            let id = id.clone();
+            let spec = || {
+                self.runs
+                    .get(&id)
+                    .map(|entry| entry.spec.clone())
+                    .unwrap_or_default()
+            };
+            match action {
+                RunAction::Checkpoint => effects.push(Effect::Checkpoint(id.clone(), spec())),
+                RunAction::Fetch => effects.push(Effect::Fetch(id)),
+                RunAction::Spawn => effects.push(Effect::Spawn(id)),
+                RunAction::Settle(cause) => effects.push(Effect::Settle(id.clone(), spec(), cause)),
+                RunAction::Terminate(kill) => effects.push(Effect::Terminate(id, kill)),
+                RunAction::Destroy => effects.push(Effect::Destroy(id)),
+                RunAction::WakeAt(at_ms) => _ = self.timers.insert((at_ms, id)),
+                RunAction::MarkReported => effects.push(Effect::MarkReported(id)),
+            }
+        }
+    }
+
+    fn tick(&mut self, now_ms: u64, effects: &mut Vec<Effect>) {
+        let mut due = BTreeSet::new();
+        while self
+            .timers
+            .first()
+            .is_some_and(|(at_ms, _)| *at_ms <= now_ms)
+        {
+            due.extend(self.timers.pop_first().map(|(_, id)| id));
+        }
+        for id in due {
+            let Some(entry) = self.runs.get(&id) else {
+                continue;
+            };
+            if entry.collect_ms.is_some_and(|at_ms| at_ms <= now_ms) {
+                self.runs.remove(&id);
+                effects.push(Effect::Remove(id));
+            } else {
+                self.apply(&id, RunEvent::Tick, now_ms, effects);
+            }
+        }
+    }
+
+    fn kill_all(&mut self, now_ms: u64, effects: &mut Vec<Effect>) {
+        self.is_shutting_down = true;
+        let all: Vec<RunId> = self.runs.keys().cloned().collect();
+        for id in all {
+            let Some(entry) = self
+                .runs
+                .get(&id)
+                .filter(|entry| entry.run != RunState::Held)
+            else {
+                continue;
+            };
+            let kill_request = RunEvent::Kill {
+                grace_ms: entry.grace_ms.min(SHUTDOWN_GRACE_MAX_MS),
+                stop: StopReason::AgentStopped,
+            };
+            self.apply(&id, kill_request, now_ms, effects);
+        }
+    }
+}
+
+/// The grace period for a run that the servers no longer want: the Mesos default.
+const ABANDON_GRACE_MS: u64 = 3_000;
+
+/// The longest grace period during agent shutdown, so that shutdown takes bounded time.
+const SHUTDOWN_GRACE_MAX_MS: u64 = 8_000;

@@ -1,0 +1,71 @@
+//! The run inventory sent to a restored cluster, whose state is older than this agent's.
+
+use manifests::wire::KnownRun;
+
+use super::TaskManager;
+use crate::task::id::RunId;
+use crate::task::run::RunState;
+use crate::task::run_entry::RunEntry;
+
+impl TaskManager {
+    /// Returns the latest run of each task, for a cluster that this agent has not reported to yet.
+    /// Also forgets all stored statuses, so that nothing is reported until the new cluster has
+    /// listed its tasks.
+    pub fn inventory(&mut self) -> Vec<KnownRun> {
+        self.runs
+            .values_mut()
+            .for_each(RunEntry::reset_for_new_cluster);
+        self.known()
+    }
+
+    /// Returns the latest run of each task.
+    #[must_use]
+    pub fn known(&self) -> Vec<KnownRun> {
+        let mut known: Vec<KnownRun> = Vec::new();
+        for (id, entry) in &self.runs {
+            // The checkpoint, and with it the task's name, was lost in a power failure.
+            if entry.spec.name.is_empty() {
+                continue;
+            }
+            // The runs of a task are adjacent and sorted by attempt.
+            if known.last().is_some_and(|last| last.uid == id.uid()) {
+                known.pop();
+            }
+            known.push(known_run(id, entry));
+        }
+        known
+    }
+
+    /// Whether the run was reported to a different cluster, and the current one has not listed its
+    /// task yet.
+    pub(super) fn is_foreign(&self, id: &RunId) -> bool {
+        self.runs.get(id).is_some_and(|entry| entry.is_foreign)
+    }
+}
+
+fn known_run(id: &RunId, entry: &RunEntry) -> KnownRun {
+    KnownRun {
+        namespace: entry.spec.namespace.clone(),
+        name: entry.spec.name.clone(),
+        uid: id.uid().to_owned(),
+        attempt: id.attempt(),
+        is_over: entry.run.is_over(),
+        started_us: started_us(&entry.run),
+        reservation: entry.spec.reservation.clone(),
+        pool: entry.spec.pool.clone(),
+    }
+}
+
+fn started_us(run: &RunState) -> Option<i64> {
+    match run {
+        RunState::Running { started } | RunState::Killing { started, .. } => Some(started.at_us),
+        RunState::Ended { end, .. } => end.started_us,
+        RunState::Reported { end, .. } => end.as_ref()?.started_us,
+        RunState::Waiting { .. }
+        | RunState::Accepted { .. }
+        | RunState::Held
+        | RunState::Fetching { .. }
+        | RunState::Launching { .. }
+        | RunState::Settling { .. } => None,
+    }
+}

@@ -1,0 +1,83 @@
+//! The launch queue: FIFO, with at most [`LAUNCHES_MAX`] launches at a time.
+//!
+//! A waiting run has not started anything, so a kill ends it at once. A later attempt of a task
+//! joins the queue when the earlier ones have ended.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::{Effect, TaskManager};
+use crate::task::id::RunId;
+use crate::task::run::{HANGS_MS, RunEvent, RunState};
+
+/// Maximum concurrent launches, counted from the checkpoint to the command's start. Launches are
+/// CPU-bound, so more would only make each one slower.
+pub const LAUNCHES_MAX: usize = 16;
+
+/// The waiting runs, and the launching ones with their start times. A launch that hangs loses its
+/// slot, so that it does not block the others.
+#[derive(Debug, Default)]
+pub(super) struct LaunchQueue {
+    waiting: VecDeque<RunId>,
+    launching: BTreeMap<RunId, u64>,
+}
+
+impl TaskManager {
+    /// Queues a run, unless an earlier attempt is still active. That one may be in its grace period
+    /// and still using the task's resources and ports.
+    pub(super) fn enqueue(&mut self, id: &RunId) {
+        let is_left = |other: &RunId| {
+            other.attempt() < id.attempt() && self.run(other).is_some_and(|run| !run.is_over())
+        };
+        if !self.runs_of(id.uid()).iter().any(is_left) {
+            self.launch_queue.waiting.push_back(id.clone());
+        }
+    }
+
+    /// Updates the queue after a state change: queues this run, frees its slot, or queues later
+    /// attempts.
+    pub(super) fn update_launch_queue(&mut self, id: &RunId, was_over: bool) {
+        let Some(run) = self.run(id) else { return };
+        let is_over = run.is_over();
+        match run {
+            RunState::Accepted { .. } | RunState::Launching { .. } => {}
+            RunState::Waiting { .. } => self.enqueue(id),
+            RunState::Held
+            | RunState::Fetching { .. }
+            | RunState::Settling { .. }
+            | RunState::Running { .. }
+            | RunState::Killing { .. }
+            | RunState::Ended { .. }
+            | RunState::Reported { .. } => {
+                if let Some(since_ms) = self.launch_queue.launching.remove(id) {
+                    self.timers.remove(&(since_ms + HANGS_MS, id.clone()));
+                }
+            }
+        }
+        if is_over && !was_over {
+            for later in self.runs_of(id.uid()) {
+                if later.attempt() > id.attempt() && self.waits(&later) {
+                    self.enqueue(&later);
+                }
+            }
+        }
+    }
+
+    fn waits(&self, id: &RunId) -> bool {
+        matches!(self.run(id), Some(RunState::Waiting { .. }))
+    }
+
+    /// Gives each free slot to the next waiting run.
+    pub(super) fn fill_launch_slots(&mut self, now_ms: u64, effects: &mut Vec<Effect>) {
+        let launching = &mut self.launch_queue.launching;
+        launching.retain(|_, since_ms| now_ms < *since_ms + HANGS_MS);
+        while self.launch_queue.launching.len() < LAUNCHES_MAX
+            && let Some(id) = self.launch_queue.waiting.pop_front()
+        {
+            if self.waits(&id) {
+                self.launch_queue.launching.insert(id.clone(), now_ms);
+                self.timers.insert((now_ms + HANGS_MS, id.clone()));
+                self.apply(&id, RunEvent::SlotGranted, now_ms, effects);
+            }
+        }
+    }
+}

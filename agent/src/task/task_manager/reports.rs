@@ -1,0 +1,75 @@
+//! Batches status reports to the servers and handles their responses.
+
+use super::{Effect, TaskManager};
+use crate::task::id::RunId;
+use crate::task::run::RunEvent;
+use crate::task::run_entry::{ReportDue, ReportResponse, StatusReport};
+
+/// Maximum reports per transaction: well below the server's limit, and enough for thousands of
+/// reports per second.
+const BATCH_MAX: usize = 256;
+
+impl TaskManager {
+    /// Returns the next batch of reports, unless there is none or one is in flight. The batch is in
+    /// flight until [`super::Event::ReportResponses`].
+    pub fn take_reports(&mut self, now_ms: u64) -> Option<Vec<StatusReport>> {
+        if self.in_flight {
+            return None;
+        }
+        let mut batch = Vec::new();
+        while batch.len() < BATCH_MAX
+            && let Some(id) = self.marked.pop_front()
+        {
+            let Some(entry) = self.runs.get_mut(&id) else {
+                continue;
+            };
+            entry.is_marked = false;
+            match entry.report(&id, &self.settings.agent, now_ms) {
+                ReportDue::Now(report) => batch.push(*report),
+                ReportDue::Later(at_ms) => _ = self.timers.insert((at_ms, id)),
+                ReportDue::Nothing => {}
+            }
+        }
+        self.in_flight = !batch.is_empty();
+        self.in_flight.then_some(batch)
+    }
+
+    /// Queues the run for the next batch. The queue is FIFO, so a run whose status changes
+    /// constantly cannot starve others.
+    pub(super) fn mark(&mut self, id: &RunId) {
+        if let Some(entry) = self.runs.get_mut(id)
+            && !entry.is_marked
+        {
+            entry.is_marked = true;
+            self.marked.push_back(id.clone());
+        }
+    }
+
+    pub(super) fn on_responses(
+        &mut self,
+        responses: Vec<(StatusReport, ReportResponse)>,
+        now_ms: u64,
+        effects: &mut Vec<Effect>,
+    ) {
+        self.in_flight = false;
+        for (report, response) in responses {
+            let (id, state) = (report.id.clone(), report.state());
+            self.mark(&id);
+            let Some(entry) = self.runs.get_mut(&id) else {
+                continue;
+            };
+            match response {
+                ReportResponse::Stored { version } => {
+                    entry.on_stored(version, report.observed);
+                    if state.is_terminal() {
+                        self.apply(&id, RunEvent::Acknowledged, now_ms, effects);
+                    }
+                }
+                ReportResponse::Stale | ReportResponse::Refused { .. } => {
+                    entry.on_failed(report.version, state, now_ms);
+                }
+                ReportResponse::Gone => self.abandon(&id, now_ms, effects),
+            }
+        }
+    }
+}

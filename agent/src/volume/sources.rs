@@ -1,0 +1,233 @@
+//! The inputs for a run's environment and volumes: task metadata, host resources, and the
+//! referenced ConfigMaps and Secrets.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Container, ResourceFieldSelector};
+use manifests::resources::Milli;
+use manifests::wire::{ConfigData, config_key};
+
+use super::VolumeConfigError;
+use super::env::{HOST_ADDRESS, OWN_ADDRESS};
+use crate::detect::DetectedResources;
+
+/// The identity of a run's task and agent.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct DownwardIdentity {
+    /// Namespace of the task.
+    pub(crate) namespace: String,
+    /// Name of the task.
+    pub(crate) name: String,
+    /// Uid of the task.
+    pub(crate) uid: String,
+    /// Name of the agent.
+    pub(crate) agent: String,
+}
+
+/// The inputs from which environments and volume files are built.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ConfigSources {
+    /// The task's and agent's identity.
+    pub(crate) identity: DownwardIdentity,
+    /// The task's labels.
+    pub(crate) labels: BTreeMap<String, String>,
+    /// The task's annotations.
+    pub(crate) annotations: BTreeMap<String, String>,
+    /// The ConfigMaps and Secrets that exist, keyed as in the servers' response.
+    pub(crate) objects: Arc<BTreeMap<String, ConfigData>>,
+    /// The host's resources: the default limits of a container that sets none.
+    pub(crate) host: DetectedResources,
+}
+
+/// A ConfigMap or a Secret.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ConfigObjectKind {
+    ConfigMap,
+    Secret,
+}
+
+impl ConfigObjectKind {
+    const fn plural(self) -> &'static str {
+        match self {
+            Self::ConfigMap => "configmaps",
+            Self::Secret => "secrets",
+        }
+    }
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::ConfigMap => "ConfigMap",
+            Self::Secret => "Secret",
+        }
+    }
+}
+
+impl ConfigSources {
+    /// Returns the named object, or `None` if it is optional and missing.
+    pub(super) fn object(
+        &self,
+        kind: ConfigObjectKind,
+        name: &str,
+        optional: Option<bool>,
+    ) -> Result<Option<&ConfigData>, VolumeConfigError> {
+        let key = config_key(kind.plural(), &self.identity.namespace, name);
+        match self.objects.get(&key) {
+            None if optional != Some(true) => {
+                let word = kind.name();
+                Err(VolumeConfigError::Missing(format!("the {word} \"{name}\"")))
+            }
+            found => Ok(found),
+        }
+    }
+
+    /// Returns a key's value, or `None` if it is optional and missing.
+    pub(super) fn value(
+        &self,
+        kind: ConfigObjectKind,
+        (name, key): (&str, &str),
+        optional: Option<bool>,
+    ) -> Result<Option<&[u8]>, VolumeConfigError> {
+        let Some(object) = self.object(kind, name, optional)? else {
+            return Ok(None);
+        };
+        match value(object, key) {
+            None if optional != Some(true) => {
+                let word = kind.name();
+                let text = format!("the key \"{key}\" of the {word} \"{name}\"");
+                Err(VolumeConfigError::Missing(text))
+            }
+            found => Ok(found),
+        }
+    }
+
+    /// Returns registry credentials from a `dockerconfigjson` or legacy `dockercfg` Secret.
+    pub(super) fn credentials(&self, name: &str) -> Result<Vec<u8>, VolumeConfigError> {
+        const KEY: &str = ".dockerconfigjson";
+        let found = self.object(ConfigObjectKind::Secret, name, None)?;
+        if let Some(old) = found.and_then(|object| value(object, ".dockercfg")) {
+            return Ok([br#"{"auths":"#.as_slice(), old, b"}"].concat());
+        }
+        let value = self.value(ConfigObjectKind::Secret, (name, KEY), None)?;
+        Ok(value.unwrap_or_default().to_vec())
+    }
+
+    /// Resolves a downward API `fieldPath`. Addresses are returned as placeholders.
+    pub(super) fn field_value(&self, path: &str) -> Result<String, VolumeConfigError> {
+        let unknown = || {
+            VolumeConfigError::Invalid(format!(
+                "fieldPath \"{path}\" is not known: use metadata.name, metadata.namespace, metadata.uid, \
+                 metadata.labels['KEY'], metadata.annotations['KEY'], spec.nodeName, status.hostIP or status.podIP"
+            ))
+        };
+        Ok(match path {
+            "metadata.name" => self.identity.name.clone(),
+            "metadata.namespace" => self.identity.namespace.clone(),
+            "metadata.uid" => self.identity.uid.clone(),
+            "metadata.labels" => lines(&self.labels),
+            "metadata.annotations" => lines(&self.annotations),
+            "spec.nodeName" => self.identity.agent.clone(),
+            "spec.serviceAccountName" => "default".to_owned(),
+            "status.hostIP" | "status.hostIPs" => HOST_ADDRESS.to_owned(),
+            "status.podIP" | "status.podIPs" => OWN_ADDRESS.to_owned(),
+            _ => {
+                let (map, key) = subscript(path).ok_or_else(unknown)?;
+                let map = match map {
+                    "metadata.labels" => &self.labels,
+                    "metadata.annotations" => &self.annotations,
+                    _ => return Err(unknown()),
+                };
+                map.get(key).cloned().unwrap_or_default()
+            }
+        })
+    }
+
+    /// Resolves a `resourceFieldRef`: a container's request or limit in units of the divisor,
+    /// rounded up. A missing limit defaults to the host's capacity.
+    pub(super) fn amount(
+        &self,
+        container: &Container,
+        selector: &ResourceFieldSelector,
+    ) -> Result<String, VolumeConfigError> {
+        let wrong = |why: &str| {
+            VolumeConfigError::Invalid(format!("resource \"{}\": {why}", selector.resource))
+        };
+        let (list, name) = selector
+            .resource
+            .split_once('.')
+            .ok_or_else(|| wrong("begins with neither limits. nor requests."))?;
+        let resources = container.resources.as_ref();
+        let limits = resources.and_then(|all| all.limits.as_ref());
+        let limit = limits.and_then(|all| all.get(name));
+        let requests = resources.and_then(|all| all.requests.as_ref());
+        let request = requests.and_then(|all| all.get(name));
+        let (found, otherwise) = match list {
+            "limits" => (limit, host_capacity(self.host, name)),
+            "requests" => (request.or(limit), 0),
+            _ => return Err(wrong("begins with neither limits. nor requests.")),
+        };
+        let exact = |text: &str| {
+            text.parse::<Milli>()
+                .map_err(|error| wrong(&error.to_string()))
+        };
+        let amount = match found {
+            Some(quantity) => exact(&quantity.0)?.wide(),
+            None => u128::from(otherwise) * 1_000,
+        };
+        let divisor = selector.divisor.as_ref().map(|divisor| exact(&divisor.0));
+        let divisor = divisor.transpose()?.map_or(0, Milli::wide);
+        let divisor = if divisor == 0 { 1_000 } else { divisor };
+        Ok(amount.div_ceil(divisor).to_string())
+    }
+}
+
+/// Returns the host's capacity of a resource.
+fn host_capacity(host: DetectedResources, resource: &str) -> u64 {
+    match resource {
+        "cpu" => host.cores,
+        "memory" => host.memory_bytes,
+        "ephemeral-storage" => host.disk_bytes,
+        _ => 0,
+    }
+}
+
+fn value<'a>(object: &'a ConfigData, key: &str) -> Option<&'a [u8]> {
+    let text = object.text.get(key).map(String::as_bytes);
+    text.or_else(|| object.bytes.get(key).map(|bytes| bytes.0.as_slice()))
+}
+
+/// Splits `metadata.labels['app']` into map and key.
+fn subscript(path: &str) -> Option<(&str, &str)> {
+    let (map, rest) = path.split_once("['")?;
+    Some((map, rest.strip_suffix("']")?))
+}
+
+/// Formats one `key="value"` per line, as the kubelet does.
+fn lines(map: &BTreeMap<String, String>) -> String {
+    let lines = map
+        .iter()
+        .map(|(key, value)| format!("{key}={}", quoted(value)));
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+/// Quotes a string with Go's escapes.
+fn quoted(text: &str) -> String {
+    let mut out = String::from("\"");
+    for c in text.chars() {
+        match c {
+            '"' | '\\' => out.extend(['\\', c]),
+            '\n' => out.push_str("\\n"),
+            '\r' => out.push_str("\\r"),
+            '\t' => out.push_str("\\t"),
+            '\u{7}' => out.push_str("\\a"),
+            '\u{8}' => out.push_str("\\b"),
+            '\u{b}' => out.push_str("\\v"),
+            '\u{c}' => out.push_str("\\f"),
+            c if c.is_ascii_control() => out.push_str(&format!("\\x{:02x}", u32::from(c))),
+            c if c.is_control() => out.push_str(&format!("\\u{:04x}", u32::from(c))),
+            c => out.push(c),
+        }
+    }
+    out.push('"');
+    out
+}

@@ -1,0 +1,107 @@
+//! Supervisors are forked from one small fork server, which may die at any moment.
+
+use std::fs;
+use std::process::Command;
+
+use serde_json::json;
+
+use super::test_host::TestHost;
+use super::wait::until;
+
+/// Returns a process's arguments and its parent's PID.
+fn look(pid: u32) -> Option<(String, u32)> {
+    let words = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    let parent = stat.rsplit_once(')')?.1.split_whitespace().nth(1)?;
+    let words = String::from_utf8_lossy(&words).replace('\0', " ");
+    Some((words, parent.parse().ok()?))
+}
+
+/// Returns a process's private memory, in KiB.
+fn own_kib(pid: u32) -> u64 {
+    let smaps = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap();
+    let own = |line: &&str| line.starts_with("Private_Dirty:") || line.starts_with("Swap:");
+    let sizes = smaps.lines().filter(own).map(|line| {
+        let size = line.split_whitespace().nth(1).unwrap();
+        size.parse::<u64>().unwrap()
+    });
+    sizes.sum()
+}
+
+/// Returns the PID of the fork server of this test's agent.
+fn fork_server(host: &TestHost) -> Result<u32, String> {
+    let root = host.data.path().display().to_string();
+    let all = fs::read_dir("/proc").unwrap().flatten();
+    let mut pids = all.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
+    let is_it = |pid: &u32| {
+        look(*pid).is_some_and(|(words, parent)| {
+            parent == std::process::id() && words.contains("--nursery") && words.contains(&root)
+        })
+    };
+    pids.find(is_it).ok_or_else(|| "no fork server".to_owned())
+}
+
+fn kill(pid: u32) {
+    let mut kill = Command::new("kill");
+    kill.args(["-KILL", &pid.to_string()]);
+    assert!(kill.status().unwrap().success());
+}
+
+/// The supervisor of a task's first run.
+fn supervisor(host: &TestHost, name: &str) -> u32 {
+    let claim = fs::read(host.run_dir(name, 0).join("claim")).unwrap();
+    let claim: serde_json::Value = serde_json::from_slice(&claim).unwrap();
+    u32::try_from(claim["pid"].as_u64().unwrap()).unwrap()
+}
+
+pub(crate) fn runs_outlive_the_fork_server_and_the_next_one_makes_supervisors_too() {
+    let host = TestHost::started();
+    let sleep = json!({"spec": {"command": ["sleep", "1000"]}});
+    let mut supervisors = Vec::new();
+    let mut nurseries = Vec::new();
+    for name in ["first", "second", "third"] {
+        host.cluster.put(name, &sleep);
+        host.until_state(name, "Running");
+        let (server_pid, supervisor) = (fork_server(&host).unwrap(), supervisor(&host, name));
+        assert_eq!(look(supervisor).unwrap().1, server_pid, "{name}");
+        assert!(!nurseries.contains(&server_pid), "it was killed");
+        let own_kib = own_kib(supervisor);
+        assert!(own_kib < 1_024, "{own_kib} KiB are its own");
+        nurseries.push(server_pid);
+        supervisors.push(supervisor);
+        kill(server_pid);
+        until(|| look(server_pid).map_or(Ok(()), |(words, _)| gone(&words)));
+    }
+    for supervisor in supervisors {
+        let (words, _) = look(supervisor).unwrap();
+        assert!(words.contains("--nursery"), "{words}");
+    }
+    for name in ["first", "second", "third"] {
+        assert_eq!(host.cluster.task(name)["status"]["state"], "Running");
+    }
+}
+
+/// A zombie has no arguments.
+fn gone(words: &str) -> Result<(), String> {
+    if words.trim().is_empty() {
+        Ok(())
+    } else {
+        Err(format!("{words} lives"))
+    }
+}
+
+pub(crate) fn a_fork_server_that_dies_in_the_midst_of_launches_costs_no_run() {
+    const COUNT: usize = 40;
+    let host = TestHost::started();
+    let task = json!({"spec": {"command": ["sh", "-c", "echo ran"]}});
+    let names: Vec<String> = (0..COUNT).map(|n| format!("t{n}")).collect();
+    for name in &names {
+        host.cluster.put(name, &task);
+    }
+    kill(until(|| fork_server(&host)));
+    for name in &names {
+        host.until_state(name, "Finished");
+        let output = fs::read_to_string(host.sandbox(name, 0).join("stdout")).unwrap();
+        assert_eq!(output, "ran\n", "{name}");
+    }
+}

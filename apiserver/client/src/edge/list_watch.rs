@@ -1,0 +1,186 @@
+//! The list-watch loop. The caller drives it by polling for the next change.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use futures::stream::BoxStream;
+use futures::{FutureExt, StreamExt};
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use super::ambient::random_u64;
+use crate::backoff::Backoff;
+use crate::error::{ApiRequestError, chain};
+use crate::list_watch::{Event, ListWatchCursor, ListWatchUpdate, ListedPage};
+
+/// Client-side watch timeout, slightly longer than the server-side one. It detects a dead server
+/// even where pings do not get through.
+const WATCH_MAX: Duration = Duration::from_secs(290);
+
+/// A watch that ends sooner than this is reopened only after a backoff.
+const SHORT_WATCH: Duration = Duration::from_secs(1);
+
+/// The events of one watch.
+pub type WatchEventStream<T> = BoxStream<'static, Result<Event<T>, ApiRequestError>>;
+
+/// A collection of objects that can be listed and watched.
+pub trait ListWatchSource: Send + Sync {
+    /// The type that each object is decoded to.
+    type Item: Send;
+
+    /// Returns a name for log messages.
+    fn name(&self) -> &str;
+
+    /// Returns the page for this continue token, or the first page if there is none.
+    fn list(
+        &self,
+        token: Option<&str>,
+    ) -> impl Future<Output = Result<ListedPage<Self::Item>, ApiRequestError>> + Send;
+
+    /// Starts a watch from this resourceVersion. The watch should end within 290 seconds.
+    fn watch(
+        &self,
+        version: &str,
+    ) -> impl Future<Output = Result<WatchEventStream<Self::Item>, ApiRequestError>> + Send;
+}
+
+/// Lists and then watches a source. At most one page is buffered: a slow reader applies
+/// backpressure, and one that is too slow is disconnected and relists.
+pub struct ListWatcher<S: ListWatchSource> {
+    source: S,
+    cursor: ListWatchCursor,
+    /// Changes received but not yet returned.
+    ready: VecDeque<ListWatchUpdate<S::Item>>,
+    watch: Option<ActiveWatch<S::Item>>,
+    backoff: Backoff,
+    /// Number of consecutive failed requests.
+    failures: u32,
+    /// No request is sent before this time.
+    not_before: Option<Instant>,
+    watch_max: Duration,
+}
+
+/// An open watch.
+struct ActiveWatch<T> {
+    events: WatchEventStream<T>,
+    started: Instant,
+}
+
+impl<S: ListWatchSource> std::fmt::Debug for ListWatcher<S> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ListWatcher")
+            .field("cursor", &self.cursor)
+            .finish_non_exhaustive()
+    }
+}
+
+impl<S: ListWatchSource> ListWatcher<S> {
+    /// Creates a watcher that starts with a list. `backoff` applies after failures.
+    pub fn new(source: S, backoff: Backoff) -> Self {
+        Self {
+            source,
+            cursor: ListWatchCursor::default(),
+            ready: VecDeque::new(),
+            watch: None,
+            backoff,
+            failures: 0,
+            not_before: None,
+            watch_max: WATCH_MAX,
+        }
+    }
+
+    /// Returns the next change. Cancel safe.
+    ///
+    /// # Errors
+    /// The list or watch failed. The next call retries after a backoff.
+    pub async fn next(&mut self) -> Result<ListWatchUpdate<S::Item>, ApiRequestError> {
+        loop {
+            if let Some(change) = self.ready.pop_front() {
+                return Ok(change);
+            }
+            if let Some(at) = self.not_before {
+                sleep_until(at).await;
+                self.not_before = None;
+            }
+            if let Err(refused) = self.step().await {
+                self.watch = None;
+                self.failures += 1;
+                self.cursor.failed(&refused);
+                self.back_off();
+                let (name, error) = (self.source.name(), chain(&refused));
+                tracing::debug!(name, error, "list or watch failed; will retry");
+                // An expired resourceVersion is not reported: the relist recovers from it.
+                if !refused.is_expired() {
+                    return Err(refused);
+                }
+            }
+        }
+    }
+
+    /// Returns the number of consecutive failures to open a watch or read a page.
+    #[must_use]
+    pub const fn failures(&self) -> u32 {
+        self.failures
+    }
+
+    /// Returns a change that has already arrived, without waiting.
+    pub fn ready(&mut self) -> Option<ListWatchUpdate<S::Item>> {
+        while self.ready.is_empty() {
+            let watch = self.watch.as_mut()?;
+            match watch.events.next().now_or_never()? {
+                Some(Ok(event)) => self.take(event),
+                // A persistent error recurs when the watch is reopened.
+                Some(Err(_)) | None => self.ended(),
+            }
+        }
+        self.ready.pop_front()
+    }
+
+    /// Reads one page, opens the watch, or reads one event.
+    async fn step(&mut self) -> Result<(), ApiRequestError> {
+        if let Some(watch) = &mut self.watch {
+            let event = timeout_at(watch.started + self.watch_max, watch.events.next()).await;
+            match event {
+                Ok(Some(event)) => self.take(event?),
+                Ok(None) | Err(_) => self.ended(),
+            }
+            return Ok(());
+        }
+        let token = match &self.cursor {
+            ListWatchCursor::Watching(version) => {
+                let events = self.source.watch(version).await?;
+                let started = Instant::now();
+                self.watch = Some(ActiveWatch { events, started });
+                self.failures = 0;
+                return Ok(());
+            }
+            ListWatchCursor::Listing(token) => Some(token.as_str()),
+            ListWatchCursor::Unlisted => None,
+        };
+        let page = self.source.list(token).await?;
+        self.failures = 0;
+        self.backoff.reset();
+        self.ready.extend(self.cursor.paged(page));
+        Ok(())
+    }
+
+    fn take(&mut self, event: Event<S::Item>) {
+        self.backoff.reset();
+        self.cursor.advance(event.version);
+        self.ready.extend(event.change);
+    }
+
+    /// Backs off if the server closed the watch immediately, to avoid a hot loop.
+    fn ended(&mut self) {
+        let watch = self.watch.take();
+        if watch.is_some_and(|watch| watch.started.elapsed() < SHORT_WATCH) {
+            self.back_off();
+        }
+    }
+
+    fn back_off(&mut self) {
+        self.not_before = Some(Instant::now() + self.backoff.next(random_u64()));
+    }
+}
+
+#[cfg(test)]
+mod tests;

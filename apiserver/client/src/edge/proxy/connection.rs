@@ -1,0 +1,78 @@
+//! A proxied connection, adapted to hyper's I/O traits.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use hyper::rt::{Read, ReadBufCursor, Write};
+use hyper_util::client::legacy::connect::{Connected, Connection};
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+/// A bidirectional byte stream: TCP or TLS.
+pub(super) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
+
+/// A connection to the proxy.
+pub(super) type ProxyStream = Box<dyn Duplex>;
+
+/// A connection through the proxy.
+pub(super) struct ProxiedConnection {
+    wire: TokioIo<ProxyStream>,
+    forwards: bool,
+}
+
+impl ProxiedConnection {
+    /// Wraps a tunnel that ends at the server.
+    pub(super) fn through(wire: ProxyStream) -> Self {
+        let wire = TokioIo::new(wire);
+        Self {
+            wire,
+            forwards: false,
+        }
+    }
+
+    /// Wraps a connection to a forward proxy, which relays each request to its absolute URI.
+    pub(super) fn forwarding(wire: ProxyStream) -> Self {
+        let wire = TokioIo::new(wire);
+        Self {
+            wire,
+            forwards: true,
+        }
+    }
+}
+
+impl Connection for ProxiedConnection {
+    fn connected(&self) -> Connected {
+        Connected::new().proxy(self.forwards)
+    }
+}
+
+impl Read for ProxiedConnection {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: ReadBufCursor<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.wire).poll_read(context, buffer)
+    }
+}
+
+impl Write for ProxiedConnection {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.wire).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.wire).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.wire).poll_shutdown(context)
+    }
+}

@@ -1,0 +1,148 @@
+//! List-watch state: a paginated list, then a watch from its resourceVersion, and a relist when
+//! that version has expired.
+//!
+//! [`ListWatchCursor`] determines the next request; `edge/list_watch.rs` sends it.
+
+use crate::error::ApiRequestError;
+
+/// An update from a list-watch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ListWatchUpdate<T> {
+    /// A list starts. Objects that it does not contain have been deleted.
+    Reset,
+    /// The object was listed, added or modified.
+    Item(T),
+    /// The object was deleted. Holds its last state.
+    Deleted(T),
+    /// The list is complete as of this resourceVersion.
+    Synced(String),
+}
+
+/// One page of a list.
+#[derive(Clone, Debug)]
+pub struct ListedPage<T> {
+    /// The objects on this page.
+    pub items: Vec<T>,
+    /// The resourceVersion of the whole list.
+    pub version: String,
+    /// The continue token, or `None` on the last page.
+    pub next: Option<String>,
+}
+
+/// One event of a watch.
+#[derive(Clone, Debug)]
+pub struct Event<T> {
+    /// The change, or `None` for a bookmark.
+    pub change: Option<ListWatchUpdate<T>>,
+    /// The resourceVersion from which the watch can resume.
+    pub version: String,
+}
+
+/// The progress of a list-watch.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum ListWatchCursor {
+    /// The next request is the first page of a list.
+    #[default]
+    Unlisted,
+    /// The next request is the page with this continue token.
+    Listing(String),
+    /// The next request is a watch from this resourceVersion.
+    Watching(String),
+}
+
+impl ListWatchCursor {
+    /// Advances past a page and returns its updates.
+    #[must_use]
+    pub fn paged<T>(&mut self, page: ListedPage<T>) -> Vec<ListWatchUpdate<T>> {
+        let mut changes = Vec::with_capacity(page.items.len() + 2);
+        if *self == Self::Unlisted {
+            changes.push(ListWatchUpdate::Reset);
+        }
+        changes.extend(page.items.into_iter().map(ListWatchUpdate::Item));
+        *self = match page.next {
+            Some(token) => Self::Listing(token),
+            None => {
+                changes.push(ListWatchUpdate::Synced(page.version.clone()));
+                Self::Watching(page.version)
+            }
+        };
+        changes
+    }
+
+    /// Advances to the resourceVersion of an event.
+    pub fn advance(&mut self, version: String) {
+        if !version.is_empty() {
+            *self = Self::Watching(version);
+        }
+    }
+
+    /// Handles a failure. Restarts the list if the resourceVersion has expired or the server
+    /// rejects the continue token. Otherwise the same request is retried.
+    pub fn failed(&mut self, refused: &ApiRequestError) {
+        let listing = matches!(self, Self::Listing(_));
+        if refused.is_expired() || listing && !refused.is_transient() {
+            *self = Self::Unlisted;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::error::FailureStatus;
+
+    fn page(items: &[u8], next: Option<&str>) -> ListedPage<u8> {
+        ListedPage {
+            items: items.to_vec(),
+            version: "7".into(),
+            next: next.map(str::to_owned),
+        }
+    }
+
+    fn refused(code: u16) -> ApiRequestError {
+        FailureStatus {
+            code,
+            ..FailureStatus::default()
+        }
+        .into()
+    }
+
+    #[test]
+    fn pages_then_a_watch_and_a_new_list_when_history_is_gone() {
+        let mut cursor = ListWatchCursor::default();
+        let changes = cursor.paged(page(&[1, 2], Some("more")));
+        assert_eq!(
+            changes,
+            [
+                ListWatchUpdate::Reset,
+                ListWatchUpdate::Item(1),
+                ListWatchUpdate::Item(2)
+            ]
+        );
+        cursor.failed(&refused(503));
+        assert_eq!(
+            cursor,
+            ListWatchCursor::Listing("more".into()),
+            "the same page again"
+        );
+        let changes = cursor.paged(page(&[3], None));
+        assert_eq!(
+            changes,
+            [
+                ListWatchUpdate::Item(3),
+                ListWatchUpdate::Synced("7".into())
+            ]
+        );
+        cursor.advance("9".into());
+        cursor.advance(String::new());
+        cursor.failed(&refused(500));
+        assert_eq!(cursor, ListWatchCursor::Watching("9".into()));
+        cursor.failed(&refused(410));
+        assert_eq!(cursor, ListWatchCursor::Unlisted);
+        for code in [400, 410] {
+            let mut listing = ListWatchCursor::Listing("old".into());
+            listing.failed(&refused(code));
+            assert_eq!(listing.paged(page(&[], None))[0], ListWatchUpdate::Reset);
+        }
+    }
+}

@@ -1,0 +1,277 @@
+//! Authentication for the Mesos APIs. A Mesos principal maps to a ServiceAccount and has its
+//! permissions. Local programs need no credentials.
+//!
+//! `credentials.rs` parses a request's credentials, `verifier.rs` checks them against
+//! `principals.rs` and `revocations.rs`, `local.rs` recognizes local programs, and `caller.rs`
+//! checks permissions.
+
+mod caller;
+mod credentials;
+mod local;
+mod principals;
+mod revocations;
+mod verifier;
+
+use std::collections::HashMap;
+use std::hash::Hash;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use http::{HeaderValue, StatusCode, header};
+use jiff::Timestamp;
+use kube::Client;
+use mesos_listener::{MesosRequest, MesosResponse, text};
+
+pub use self::caller::MesosCaller;
+use self::credentials::Credentials;
+use self::local::LocalTrustPolicy;
+use self::principals::PrincipalAccount;
+use self::verifier::{Unavailable, Verifier};
+use crate::context::MasterContext;
+
+/// The user name of local programs that send no credentials.
+const LOCAL_USER: &str = "mesos:local";
+
+/// Delay before a 503 is sent, because some clients retry immediately.
+const UNAVAILABLE_DELAY: Duration = Duration::from_secs(2);
+
+/// Maximum number of cached credentials or clients. A full cache is cleared.
+const CACHE_ENTRIES_MAX: usize = 1024;
+
+/// Authenticates requests.
+pub struct MesosAuthenticator {
+    local: LocalTrustPolicy,
+    verifier: Arc<Verifier>,
+    clients: ClearOnFullCache<(String, Vec<String>), Client>,
+}
+
+impl std::fmt::Debug for MesosAuthenticator {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("MesosAuthenticator").finish_non_exhaustive()
+    }
+}
+
+/// An authenticated identity, without an API client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct CallerIdentity {
+    principal: Option<String>,
+    namespace: String,
+    user: String,
+    groups: Vec<String>,
+    /// When the password was issued. A later login with the same password is a different
+    /// credential.
+    issued_at: Option<Timestamp>,
+}
+
+impl MesosAuthenticator {
+    /// Creates the authenticator. It watches the principals until it is dropped.
+    #[must_use]
+    pub fn new(context: &MasterContext) -> Self {
+        Self {
+            local: LocalTrustPolicy::for_this_host(),
+            verifier: Arc::new(Verifier::new(&context.client)),
+            clients: ClearOnFullCache::default(),
+        }
+    }
+
+    /// Authenticates a request. `realm` is the Mesos authentication realm of the endpoint.
+    ///
+    /// # Errors
+    /// Returns the response to send: 401, or 503 while credentials cannot be verified.
+    pub async fn authenticate(
+        &self,
+        context: &MasterContext,
+        request: &MesosRequest,
+        realm: &str,
+    ) -> Result<MesosCaller, MesosResponse> {
+        let presented = Credentials::of(request.header("authorization"));
+        let (mut why, mut wrong) = ("it has no credentials", None);
+        if let Some(presented) = presented {
+            match self.verifier.identify(&presented).await {
+                Ok(Some(identity)) => {
+                    let caller = self.caller(context, identity);
+                    return Ok(caller.verified_by(Arc::clone(&self.verifier), presented));
+                }
+                Ok(None) => {
+                    why = "its credentials are wrong, expired or revoked";
+                    wrong = Some(presented);
+                }
+                Err(Unavailable(error)) => {
+                    tracing::debug!(error, "cannot verify credentials right now");
+                    tokio::time::sleep(UNAVAILABLE_DELAY).await;
+                    let words = "Stoa cannot verify credentials right now: try again";
+                    return Err(text(StatusCode::SERVICE_UNAVAILABLE, words));
+                }
+            }
+        }
+        // Some clients send placeholder credentials even when none are needed.
+        match self.local.problem(request) {
+            None if self.verifier.may_be_real_credentials(wrong.as_ref()).await => {
+                let also = "they may be meant for a principal or an account of this cluster (a local program can send none instead)";
+                Err(unauthorized(why, also, realm))
+            }
+            None => Ok(self.caller(context, CallerIdentity::local())),
+            Some(also) => Err(unauthorized(why, also, realm)),
+        }
+    }
+
+    fn caller(&self, context: &MasterContext, identity: CallerIdentity) -> MesosCaller {
+        let acting = (identity.user.clone(), identity.groups.clone());
+        let client = self.clients.get(&acting).unwrap_or_else(|| {
+            let client = (context.impersonate)(&acting.0, &acting.1);
+            self.clients.put(acting, client.clone());
+            client
+        });
+        MesosCaller::new(context, identity, client)
+    }
+}
+
+impl CallerIdentity {
+    /// The identity of local programs without credentials. Its group is bound to a role that allows
+    /// running frameworks.
+    fn local() -> Self {
+        Self {
+            principal: None,
+            namespace: "default".to_owned(),
+            user: LOCAL_USER.to_owned(),
+            issued_at: None,
+            groups: vec!["stoa:mesos-frameworks".to_owned()],
+        }
+    }
+
+    /// The identity of a ServiceAccount, with the same groups as its tokens.
+    fn account(principal: &str, account: PrincipalAccount, issued_at: Timestamp) -> Self {
+        let PrincipalAccount { namespace, name } = account;
+        Self {
+            principal: Some(principal.to_owned()),
+            issued_at: Some(issued_at),
+            user: format!("{PREFIX}{namespace}:{name}"),
+            groups: vec![
+                "system:serviceaccounts".to_owned(),
+                format!("system:serviceaccounts:{namespace}"),
+                "system:authenticated".to_owned(),
+            ],
+            namespace,
+        }
+    }
+
+    /// The identity of a user with a valid token. Users other than ServiceAccounts run their
+    /// frameworks in `default`.
+    fn user(user: String, groups: Vec<String>) -> Self {
+        let account = user.strip_prefix(PREFIX);
+        let account = account.and_then(|account| account.split_once(':'));
+        let (namespace, name) = account.unwrap_or(("default", user.as_str()));
+        Self {
+            principal: Some(name.to_owned()),
+            namespace: namespace.to_owned(),
+            user,
+            groups,
+            issued_at: None,
+        }
+    }
+
+    /// Returns the identity only if `name`, as sent by the client, is its own. Frameworks are
+    /// distinguished by this name.
+    fn named(self, name: &str) -> Option<Self> {
+        let is_own = self.user == name || self.principal.as_deref() == Some(name);
+        is_own.then_some(self)
+    }
+}
+
+/// Prefix of ServiceAccount user names.
+const PREFIX: &str = "system:serviceaccount:";
+
+fn unauthorized(why: &str, also: &str, realm: &str) -> MesosResponse {
+    let words = format!(
+        "Stoa cannot authenticate this request: {why}, and {also}.\nSend a principal and its \
+         secret with HTTP Basic. To create a principal for the ServiceAccount NAME:\nkubectl \
+         create secret generic NAME-login --type=kubernetes.io/basic-auth \
+         --from-literal=username=NAME --from-literal=password=SECRET\nkubectl annotate secret \
+         NAME-login {}=NAME\n",
+        principals::ACCOUNT
+    );
+    let mut response = text(StatusCode::UNAUTHORIZED, words);
+    let challenge = HeaderValue::from_str(&format!("Basic realm=\"{realm}\""));
+    let challenge = challenge.unwrap_or(HeaderValue::from_static("Basic"));
+    response
+        .headers_mut()
+        .insert(header::WWW_AUTHENTICATE, challenge);
+    response
+}
+
+/// A small cache that is cleared when it is full.
+#[derive(Debug)]
+struct ClearOnFullCache<K, V>(Mutex<HashMap<K, V>>);
+
+impl<K, V> Default for ClearOnFullCache<K, V> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<K: Eq + Hash, V: Clone> ClearOnFullCache<K, V> {
+    fn get(&self, key: &K) -> Option<V> {
+        let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        kept.get(key).cloned()
+    }
+
+    fn put(&self, key: K, value: V) {
+        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if kept.len() >= CACHE_ENTRIES_MAX {
+            kept.clear();
+        }
+        kept.insert(key, value);
+    }
+
+    fn remove(&self, key: &K) {
+        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        kept.remove(key);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tokens_name_their_accounts() {
+        let identity = |user: &str| CallerIdentity::user(user.to_owned(), Vec::new());
+        let account = identity("system:serviceaccount:eng:spark");
+        assert_eq!(account.namespace, "eng");
+        assert_eq!(account.principal.as_deref(), Some("spark"));
+        for (name, is_own) in [
+            ("spark", true),
+            ("system:serviceaccount:eng:spark", true),
+            ("other", false),
+        ] {
+            assert_eq!(account.clone().named(name).is_some(), is_own, "{name}");
+        }
+        let person = identity("jane");
+        assert_eq!(
+            (person.namespace.as_str(), person.principal.as_deref()),
+            ("default", Some("jane"))
+        );
+    }
+
+    #[test]
+    fn a_full_memory_forgets() {
+        let kept = ClearOnFullCache::default();
+        for number in 0..=CACHE_ENTRIES_MAX {
+            kept.put(number, ());
+        }
+        assert_eq!(
+            (kept.get(&0), kept.get(&CACHE_ENTRIES_MAX)),
+            (None, Some(()))
+        );
+    }
+
+    #[test]
+    fn a_refusal_says_what_to_do() {
+        let response = unauthorized("a", "b", "mesos-master-scheduler");
+        assert_eq!(response.status(), StatusCode::UNAUTHORIZED);
+        assert_eq!(
+            response.headers()[header::WWW_AUTHENTICATE],
+            "Basic realm=\"mesos-master-scheduler\""
+        );
+    }
+}

@@ -1,0 +1,62 @@
+//! A cache of user Revocations, which invalidate passwords as well as tokens.
+
+use std::collections::BTreeMap;
+
+use client::ListWatchUpdate;
+use jiff::Timestamp;
+use kube::ResourceExt;
+use manifests::kinds::Revocation;
+
+/// Maps a Revocation's name to its user and the Unix second up to which that user's credentials are
+/// revoked.
+type RevokedUsers = BTreeMap<String, (String, i64)>;
+
+/// All Revocations that name a user.
+#[derive(Default)]
+pub(super) struct Revocations {
+    /// `None` until the initial list is complete.
+    known: Option<RevokedUsers>,
+    /// The list in progress.
+    listing: Option<RevokedUsers>,
+}
+
+impl Revocations {
+    /// Returns true once the initial list is complete.
+    pub(super) fn is_listed(&self) -> bool {
+        self.known.is_some()
+    }
+
+    /// Applies a change.
+    pub(super) fn apply(&mut self, change: ListWatchUpdate<Revocation>) {
+        let entries = self.listing.as_mut().or(self.known.as_mut());
+        match change {
+            ListWatchUpdate::Reset => self.listing = Some(RevokedUsers::new()),
+            ListWatchUpdate::Item(revocation) => {
+                let name = revocation.name_any();
+                let until = revocation
+                    .spec
+                    .issued_before
+                    .or(revocation.metadata.creation_timestamp);
+                if let (Some(entries), Some(user)) = (entries, revocation.spec.user) {
+                    entries.insert(
+                        name,
+                        (user, until.map_or(i64::MAX, |time| time.0.as_second())),
+                    );
+                }
+            }
+            ListWatchUpdate::Deleted(revocation) => {
+                if let Some(entries) = entries {
+                    entries.remove(&revocation.name_any());
+                }
+            }
+            ListWatchUpdate::Synced(_) => self.known = self.listing.take().or(self.known.take()),
+        }
+    }
+
+    /// Returns true if a credential is revoked. As with tokens, this includes one issued in the
+    /// same second as the Revocation.
+    pub(super) fn covers(&self, user: &str, issued_at: Timestamp) -> bool {
+        let mut entries = self.known.iter().flat_map(RevokedUsers::values);
+        entries.any(|(revoked, until_s)| revoked == user && issued_at.as_second() <= *until_s)
+    }
+}

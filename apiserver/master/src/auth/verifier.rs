@@ -1,0 +1,223 @@
+//! `Verifier`: verifies a password or token and returns its identity.
+
+use std::fmt::Debug;
+use std::time::Duration;
+
+use client::{Backoff, ListWatchUpdate, ListWatcher, ObjectSource, chain};
+use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec};
+use k8s_openapi::api::core::v1::{Namespace, Secret, ServiceAccount};
+use kube::api::{GetParams, ListParams, PostParams};
+use kube::{Api, Client, Resource};
+use manifests::kinds::Revocation;
+use serde::de::DeserializeOwned;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::credentials::Credentials;
+use super::principals::{self, PrincipalLogin, Principals};
+use super::revocations::Revocations;
+use super::{CallerIdentity, ClearOnFullCache};
+
+/// How long a successful verification is cached.
+const CACHE_TTL: Duration = Duration::from_secs(1);
+
+/// How long a request waits for the initial lists of Secrets and Revocations.
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Maximum backoff between attempts to watch them.
+const BACKOFF_MAX_MS: u64 = 1_000;
+
+/// Credentials cannot be verified because the API is unavailable.
+#[derive(Debug)]
+pub(super) struct Unavailable(pub(super) String);
+
+impl From<kube::Error> for Unavailable {
+    fn from(error: kube::Error) -> Self {
+        Self(chain(&error))
+    }
+}
+
+/// Verifies credentials.
+pub(super) struct Verifier {
+    client: Client,
+    principals: watch::Receiver<Principals>,
+    revocations: watch::Receiver<Revocations>,
+    known: ClearOnFullCache<Credentials, (Instant, CallerIdentity)>,
+}
+
+impl Verifier {
+    /// Creates a verifier that watches logins and Revocations until it is dropped.
+    pub(super) fn new(client: &Client) -> Self {
+        let logins = format!("type={}", principals::TYPE);
+        let logins = ObjectSource::with_field_selector(Api::<Secret>::all(client.clone()), logins);
+        let revocations = ObjectSource::all(Api::<Revocation>::all(client.clone()));
+        Self {
+            client: client.clone(),
+            principals: spawn_cache(logins, Principals::apply),
+            revocations: spawn_cache(revocations, Revocations::apply),
+            known: ClearOnFullCache::default(),
+        }
+    }
+
+    /// Returns true if invalid credentials are a token, name a principal, or may be meant for a
+    /// tenant namespace. These must not fall back to the local identity: a framework whose login
+    /// was revoked would end up in another namespace, find none of its tasks there and launch them
+    /// again.
+    pub(super) async fn may_be_real_credentials(&self, shown: Option<&Credentials>) -> bool {
+        let Some(shown) = shown else {
+            return false;
+        };
+        let is_principal = match shown {
+            Credentials::Basic { name, secret } => {
+                let principals = self.principals.borrow();
+                principals.has(name) || principals.had(name, secret)
+            }
+            Credentials::Bearer(_) => false,
+        };
+        is_principal || shown.token().is_some() || self.has_tenants().await
+    }
+
+    /// Returns true if a namespace other than `default` and `kube-*` exists, and false if that is
+    /// unknown.
+    async fn has_tenants(&self) -> bool {
+        let namespaces: Api<Namespace> = Api::all(self.client.clone());
+        let listed = namespaces
+            .list_metadata(&ListParams::default().match_any())
+            .await;
+        let mut names = listed
+            .into_iter()
+            .flatten()
+            .filter_map(|one| one.metadata.name);
+        names.any(|name| name != "default" && !name.starts_with("kube-"))
+    }
+
+    /// Returns the identity for the credentials, or `None` if they are invalid.
+    pub(super) async fn identify(
+        &self,
+        shown: &Credentials,
+    ) -> Result<Option<CallerIdentity>, Unavailable> {
+        let before = self.known.get(shown);
+        if let Some((since, identity)) = &before
+            && since.elapsed() < CACHE_TTL
+        {
+            return Ok(Some(identity.clone()));
+        }
+        let now = Instant::now();
+        match (self.verify(shown).await, before) {
+            (Ok(Some(identity)), _) => {
+                self.known.put(shown.clone(), (now, identity.clone()));
+                Ok(Some(identity))
+            }
+            (Ok(None), _) => {
+                self.known.remove(shown);
+                Ok(None)
+            }
+            // Use the cached identity, so that a leader election does not disconnect frameworks.
+            (Err(_), Some((_, identity))) => Ok(Some(identity)),
+            (Err(unavailable), None) => Err(unavailable),
+        }
+    }
+
+    async fn verify(&self, shown: &Credentials) -> Result<Option<CallerIdentity>, Unavailable> {
+        let (name, secret) = match shown {
+            Credentials::Bearer(token) => return review(&self.client, token).await,
+            Credentials::Basic { name, secret } => (name, secret),
+        };
+        listed(&self.principals, Principals::is_listed).await?;
+        listed(&self.revocations, Revocations::is_listed).await?;
+        let logins = self.principals.borrow().find(name, secret);
+        for login in logins {
+            let identity = CallerIdentity::account(name, login.account.clone(), login.issued_at);
+            let is_revoked = self
+                .revocations
+                .borrow()
+                .covers(&identity.user, login.issued_at);
+            if !is_revoked && account_exists(&self.client, &login).await? {
+                return Ok(Some(identity));
+            }
+        }
+        let Some(token) = shown.token() else {
+            return Ok(None);
+        };
+        let reviewed = review(&self.client, token).await?;
+        Ok(reviewed.and_then(|identity| identity.named(name)))
+    }
+}
+
+/// Returns true if the login's account exists and has not been recreated under the same name.
+async fn account_exists(client: &Client, login: &PrincipalLogin) -> Result<bool, Unavailable> {
+    let accounts: Api<ServiceAccount> = Api::namespaced(client.clone(), &login.account.namespace);
+    // A local read is recent enough, and also works without a leader.
+    let params = GetParams::any();
+    match accounts
+        .get_metadata_with(&login.account.name, &params)
+        .await
+    {
+        Ok(account) => {
+            let is_same = login.account_uid.is_none() || login.account_uid == account.metadata.uid;
+            Ok(is_same && account.metadata.deletion_timestamp.is_none())
+        }
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(false),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Runs a TokenReview. Returns `None` if the token is invalid.
+async fn review(client: &Client, token: &str) -> Result<Option<CallerIdentity>, Unavailable> {
+    let review = TokenReview {
+        spec: TokenReviewSpec {
+            token: token.to_owned(),
+            ..TokenReviewSpec::default()
+        },
+        ..TokenReview::default()
+    };
+    let reviews: Api<TokenReview> = Api::all(client.clone());
+    let reviewed = reviews.create(&PostParams::default(), &review).await?;
+    let status = reviewed
+        .status
+        .filter(|status| status.authenticated == Some(true));
+    let user = status.and_then(|status| status.user);
+    Ok(user.and_then(|user| {
+        let name = user.username.filter(|name| !name.is_empty())?;
+        Some(CallerIdentity::user(name, user.groups.unwrap_or_default()))
+    }))
+}
+
+/// Waits for a cache's initial list.
+async fn listed<T>(
+    cache: &watch::Receiver<T>,
+    is_listed: fn(&T) -> bool,
+) -> Result<(), Unavailable> {
+    let mut cache = cache.clone();
+    match tokio::time::timeout(LIST_TIMEOUT, cache.wait_for(is_listed)).await {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(_)) | Err(_) => Err(Unavailable(
+            "the logins have not been loaded yet".to_owned(),
+        )),
+    }
+}
+
+/// Returns a cache of these objects, which is updated until it is dropped.
+fn spawn_cache<K, T>(
+    objects: ObjectSource<K>,
+    take: fn(&mut T, ListWatchUpdate<K>),
+) -> watch::Receiver<T>
+where
+    K: Resource + Clone + Debug + DeserializeOwned + Send + Sync + 'static,
+    T: Default + Send + Sync + 'static,
+{
+    let (cache, receiver) = watch::channel(T::default());
+    let mut changes = ListWatcher::new(objects, Backoff::doubling(20, BACKOFF_MAX_MS));
+    tokio::spawn(async move {
+        loop {
+            tokio::select! {
+                () = cache.closed() => return,
+                change = changes.next() => match change {
+                    Ok(change) => cache.send_modify(|known| take(known, change)),
+                    Err(error) => tracing::debug!(error = %chain(&error), "cannot watch logins or revocations"),
+                }
+            }
+        }
+    });
+    receiver
+}

@@ -1,0 +1,71 @@
+//! `MasterContext`: server state shared by all requests.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use kube::Client;
+use serde_json::Value;
+
+use crate::operator::OperatorCache;
+
+/// Creates a client that impersonates a user with these groups.
+pub type ImpersonateFn = Arc<dyn Fn(&str, &[String]) -> Client + Send + Sync>;
+
+/// Returns whether a user with these groups may use a verb on a `stoa.dev` resource, given by
+/// plural, namespace and name. An empty namespace or name means all. Works without a leader.
+pub type Authorize = Arc<dyn Fn(&str, &[String], &str, &str, (&str, &str)) -> bool + Send + Sync>;
+
+/// Server state shared by all requests.
+#[derive(Clone)]
+pub struct MasterContext {
+    /// A client with system permissions, for statuses that users may not write.
+    pub client: Client,
+    /// Creates clients that impersonate users.
+    pub impersonate: ImpersonateFn,
+    /// The API's authorizer.
+    pub authorize: Authorize,
+    /// Name of this server.
+    pub server: String,
+    /// The advertised address of this endpoint.
+    pub address: SocketAddr,
+    /// The cluster id, reported as the Mesos master id.
+    pub cluster: String,
+    /// When this server started serving.
+    pub started: Timestamp,
+    /// The operator API's object cache.
+    pub cache: OperatorCache,
+}
+
+impl std::fmt::Debug for MasterContext {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("MasterContext")
+            .field("server", &self.server)
+            .field("address", &self.address)
+            .finish_non_exhaustive()
+    }
+}
+
+impl MasterContext {
+    /// Returns the context for a client that connected to the local address `at`. A wildcard listen
+    /// address is replaced with that address.
+    #[must_use]
+    pub fn for_local_address(&self, at: SocketAddr) -> Self {
+        let mut context = self.clone();
+        if context.address.ip().is_unspecified() {
+            context.address.set_ip(at.ip().to_canonical());
+        }
+        context
+    }
+
+    /// Returns this server's `MasterInfo`.
+    #[must_use]
+    pub fn master_info(&self) -> Value {
+        let ip = match self.address.ip() {
+            IpAddr::V4(ip) => ip,
+            IpAddr::V6(ip) => ip.to_ipv4_mapped().unwrap_or(Ipv4Addr::LOCALHOST),
+        };
+        let host = self.address.ip().to_string();
+        crate::scheduler::events::master_info(&self.cluster, &host, ip, self.address.port())
+    }
+}

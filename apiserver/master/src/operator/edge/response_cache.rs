@@ -1,0 +1,185 @@
+//! `RenderedResponseCache`: shares large responses between concurrent requests.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
+use tokio::task::spawn_blocking;
+use tokio::time::Instant;
+
+use crate::operator::error::OperatorError;
+use crate::operator::snapshot::OperatorSnapshot;
+
+/// A response is cached for this multiple of its render time. Polling then uses at most a tenth of
+/// a core, and a small cluster's responses are always fresh.
+const TTL_FACTOR: u32 = 10;
+
+/// Maximum time that a response is cached.
+const AGE_MAX: Duration = Duration::from_secs(1);
+
+/// Memory budget in MiB for all responses that are still being sent. Slow readers keep theirs
+/// allocated.
+const BUDGET_MIB: u32 = 1_024;
+
+/// Maximum number of responses rendered concurrently.
+const WRITERS: usize = 2;
+
+/// Rendered responses, by cache key.
+#[derive(Debug)]
+pub(super) struct RenderedResponseCache {
+    all: Mutex<BTreeMap<String, Arc<ResponseSlot>>>,
+    budget: Arc<Semaphore>,
+    writers: Arc<Semaphore>,
+}
+
+/// A cache slot. One of the concurrent requests renders it.
+type ResponseSlot = OnceCell<RenderedResponse>;
+
+#[derive(Debug)]
+struct RenderedResponse {
+    body: Bytes,
+    until: Instant,
+}
+
+/// A body that counts against the budget until it is no longer being sent.
+struct BudgetedBody {
+    body: Vec<u8>,
+    _budget: OwnedSemaphorePermit,
+}
+
+impl AsRef<[u8]> for BudgetedBody {
+    fn as_ref(&self) -> &[u8] {
+        &self.body
+    }
+}
+
+impl Default for RenderedResponseCache {
+    fn default() -> Self {
+        Self {
+            all: Mutex::default(),
+            budget: Arc::new(Semaphore::new(BUDGET_MIB as usize)),
+            writers: Arc::new(Semaphore::new(WRITERS)),
+        }
+    }
+}
+
+impl RenderedResponseCache {
+    /// Returns the cached response for `name`, rendering it from the snapshot if there is none.
+    pub(super) async fn get(
+        &self,
+        name: String,
+        snapshot: impl FnOnce() -> OperatorSnapshot,
+        write: impl FnOnce(&OperatorSnapshot) -> Vec<u8> + Send + 'static,
+    ) -> Result<Bytes, OperatorError> {
+        let page = {
+            let mut all = self.lock();
+            discard(&mut all);
+            Arc::clone(all.entry(name).or_default())
+        };
+        let written = page.get_or_try_init(|| self.write(snapshot, write)).await?;
+        Ok(written.body.clone())
+    }
+
+    /// Renders an uncached response. The concurrency limit and memory budget still apply.
+    pub(super) async fn once(
+        &self,
+        snapshot: OperatorSnapshot,
+        write: impl FnOnce(&OperatorSnapshot) -> Vec<u8> + Send + 'static,
+    ) -> Result<Bytes, OperatorError> {
+        let written = self.write(|| snapshot, write).await?;
+        Ok(written.body)
+    }
+
+    /// Evicts expired responses.
+    pub(super) fn evict_expired(&self) {
+        discard(&mut self.lock());
+    }
+
+    /// Evicts all responses. Called after a write.
+    pub(super) fn clear(&self) {
+        self.lock().clear();
+    }
+
+    async fn write(
+        &self,
+        snapshot: impl FnOnce() -> OperatorSnapshot,
+        write: impl FnOnce(&OperatorSnapshot) -> Vec<u8> + Send + 'static,
+    ) -> Result<RenderedResponse, OperatorError> {
+        // The semaphore is never closed.
+        let permit = Arc::clone(&self.writers).acquire_owned().await.ok();
+        let began = Instant::now();
+        let snapshot = snapshot();
+        let body = spawn_blocking(move || {
+            // Hold the permit until rendering ends, even if the request is cancelled: clients that
+            // time out retry immediately.
+            let _permit = permit;
+            write(&snapshot)
+        });
+        let body = body.await;
+        let body = body.map_err(|error| {
+            tracing::error!(%error, "cannot render an operator API response");
+            OperatorError::new(
+                http::StatusCode::INTERNAL_SERVER_ERROR,
+                "The response could not be rendered",
+            )
+        })?;
+        let mib = u32::try_from(body.len() >> 20).unwrap_or(BUDGET_MIB);
+        let budget = Arc::clone(&self.budget).try_acquire_many_owned(mib);
+        let Ok(budget) = budget else {
+            return Err(OperatorError::unavailable(
+                "Too many large responses are being sent; try again later",
+            ));
+        };
+        let now = Instant::now();
+        let serves = ((now - began) * TTL_FACTOR).min(AGE_MAX);
+        Ok(RenderedResponse {
+            body: Bytes::from_owner(BudgetedBody {
+                body,
+                _budget: budget,
+            }),
+            until: now + serves,
+        })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<ResponseSlot>>> {
+        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn discard(all: &mut BTreeMap<String, Arc<ResponseSlot>>) {
+    let now = Instant::now();
+    // A response that is still being rendered has no expiry yet.
+    all.retain(|_, page| page.get().is_none_or(|written| now < written.until));
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_page_keeps_its_permit_until_it_is_written() {
+        let pages = RenderedResponseCache::default();
+        let (begun, begins) = oneshot::channel();
+        let (end, ends) = mpsc::channel::<()>();
+        let write = move |_: &OperatorSnapshot| {
+            _ = begun.send(());
+            _ = ends.recv();
+            Vec::new()
+        };
+        tokio::select! {
+            _ = pages.get("a".to_owned(), OperatorSnapshot::default, write) => panic!("nothing is written yet"),
+            begun = begins => begun.unwrap(),
+        }
+        // The client has disconnected.
+        assert_eq!(pages.writers.available_permits(), WRITERS - 1);
+        drop(end);
+        let all = u32::try_from(WRITERS).unwrap();
+        drop(pages.writers.acquire_many(all).await.unwrap());
+    }
+}

@@ -1,0 +1,86 @@
+//! This server's identity, version and flags, as the operator API reports them.
+
+use jiff::Timestamp;
+use serde_json::{Map, Value, json};
+
+use super::message::seconds;
+
+/// This server's identity and uptime at one point in time.
+#[derive(Clone, Debug)]
+pub(crate) struct MasterDetails {
+    /// `MasterInfo`.
+    pub(crate) info: Value,
+    /// Name of the server.
+    pub(crate) server: String,
+    /// When it started serving.
+    pub(crate) started: Timestamp,
+    /// The current time.
+    pub(crate) now: Timestamp,
+    /// Number of event stream subscribers.
+    pub(crate) listeners: usize,
+}
+
+impl MasterDetails {
+    /// Returns the cluster name that user interfaces show.
+    pub(crate) const fn name(&self) -> &'static str {
+        "stoa"
+    }
+
+    /// Returns the host name of this endpoint.
+    pub(crate) fn host(&self) -> &str {
+        self.info["hostname"].as_str().unwrap_or_default()
+    }
+
+    /// Returns the seconds since the server started serving.
+    pub(crate) fn uptime_s(&self) -> f64 {
+        seconds(self.now) - seconds(self.started)
+    }
+
+    /// Returns `VersionInfo` with the emulated Mesos version, not Stoa's own.
+    pub(crate) fn version() -> Value {
+        json!({"version": crate::VERSION})
+    }
+
+    /// Returns the top-level fields of `/state`. Every server can serve the whole cluster, so each
+    /// reports itself as the leader.
+    pub(crate) fn master(&self) -> Value {
+        let (info, started) = (&self.info, seconds(self.started));
+        let types = info["capabilities"].as_array().into_iter().flatten();
+        let types: Vec<&Value> = types.map(|capability| &capability["type"]).collect();
+        let leader = json!({
+            "id": info["id"], "pid": info["pid"], "port": info["port"], "hostname": info["hostname"],
+        });
+        json!({
+            "version": crate::VERSION, "start_time": started, "elected_time": started, "id": info["id"], "pid": info["pid"],
+            "hostname": info["hostname"], "capabilities": types, "leader": info["pid"],
+            "leader_info": leader, "cluster": self.name(),
+        })
+    }
+
+    /// Returns the master flags that tools look for.
+    pub(crate) fn flags(&self) -> Map<String, Value> {
+        let address = &self.info["address"];
+        let text = |value: &Value| {
+            value
+                .as_str()
+                .map_or_else(|| value.to_string(), str::to_owned)
+        };
+        let flags = [
+            ("cluster", self.name().to_owned()),
+            ("hostname", self.host().to_owned()),
+            ("ip", text(&address["ip"])),
+            ("port", text(&address["port"])),
+            ("server", self.server.clone()),
+        ];
+        flags
+            .map(|(name, value)| (name.to_owned(), Value::from(value)))
+            .into_iter()
+            .collect()
+    }
+
+    /// `GetMaster`.
+    pub(crate) fn get_master(&self) -> Value {
+        let started = seconds(self.started);
+        json!({"master_info": self.info, "start_time": started, "elected_time": started})
+    }
+}

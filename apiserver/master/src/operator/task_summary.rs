@@ -1,0 +1,194 @@
+//! `MesosTaskSummary`: the parts of a task that lists and totals need. The full object is many
+//! times larger.
+
+use manifests::kinds::Task;
+use manifests::lifecycle::TaskState;
+use manifests::resources::Resources;
+use serde_json::{Map, Value, json};
+
+/// Fields that Mesos's `Task` copies from `TaskInfo`.
+const SHARED: [&str; 6] = [
+    "labels",
+    "discovery",
+    "container",
+    "health_check",
+    "kill_policy",
+    "limits",
+];
+
+/// What a Task object represents in Mesos.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MesosTaskRole {
+    /// A task.
+    Task,
+    /// An executor, which runs tasks.
+    Executor,
+}
+
+/// The list in which Mesos would show a task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MesosTaskList {
+    /// Running, or terminal but not yet acknowledged by its framework.
+    Live,
+    /// Its agent is unreachable.
+    Unreachable,
+    /// Terminal and acknowledged.
+    Completed,
+}
+
+/// A task that is or was bound to an agent.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct MesosTaskSummary {
+    /// Task or executor.
+    pub(crate) role: MesosTaskRole,
+    /// The id that its framework gave it.
+    pub(crate) id: String,
+    /// The name that its framework gave it.
+    pub(crate) name: String,
+    /// Name of the Framework, in the same namespace.
+    pub(crate) framework: String,
+    /// The framework's id, as returned by [`framework_id`].
+    pub(crate) framework_id: String,
+    /// The agent of the current or last run.
+    pub(crate) agent: String,
+    /// The pool that is charged, if it is not the framework's default pool.
+    pub(crate) pool: Option<String>,
+    /// The id of its custom executor, if any.
+    pub(crate) executor: Option<String>,
+    /// Its state.
+    pub(crate) state: TaskState,
+    /// The resources that it is charged for.
+    pub(crate) resources: Resources,
+    /// Unix time of its last status. Lists are sorted by this.
+    pub(crate) at_s: f64,
+    /// True once its framework has acknowledged all status updates.
+    pub(crate) acknowledged: bool,
+    /// Its `TaskStatus` as JSON text, which takes a fraction of the memory of a `Value`.
+    pub(crate) status: Box<str>,
+    /// JSON: further fields of Mesos's `Task`, or the `ExecutorInfo` of an executor.
+    pub(crate) details: Box<str>,
+}
+
+impl MesosTaskSummary {
+    /// Summarizes a task. Returns `None` for an unbound task, because Mesos has no pending tasks.
+    pub(crate) fn of(task: &Task) -> Option<Self> {
+        let status = task.status.as_ref()?;
+        if status.state == TaskState::Pending {
+            return None;
+        }
+        let agent = task.spec.agent.as_ref().or(status.agent.as_ref())?;
+        let own = task.metadata.name.as_deref()?;
+        let namespace = task.metadata.namespace.as_deref().unwrap_or_default();
+        let mesos = task.spec.mesos.as_ref();
+        let info = mesos.and_then(|mesos| mesos.task.as_ref());
+        let executor = mesos.and_then(|mesos| mesos.executor.as_ref());
+        let (role, id, name) = match (info, executor) {
+            (Some(info), _) => (
+                MesosTaskRole::Task,
+                text(info, "/task_id/value"),
+                text(info, "/name"),
+            ),
+            (None, Some(info)) => {
+                let id = text(info, "/executor_id/value");
+                (MesosTaskRole::Executor, id, text(info, "/name"))
+            }
+            (None, None) => (MesosTaskRole::Task, None, None),
+        };
+        let id = id.unwrap_or(own);
+        let mesos_status = mesos::status::of(task, id);
+        let details = match (role, executor) {
+            (MesosTaskRole::Executor, Some(info)) => executor_info(info),
+            (MesosTaskRole::Executor | MesosTaskRole::Task, _) => details(task, info),
+        };
+        let runs_it = info.and_then(|info| text(info, "/executor/executor_id/value"));
+        Some(Self {
+            role,
+            id: id.to_owned(),
+            name: name.unwrap_or(own).to_owned(),
+            framework: task.spec.framework.clone(),
+            framework_id: framework_id(namespace, &task.spec.framework, mesos.is_some()),
+            agent: agent.clone(),
+            pool: task.spec.pool.clone(),
+            executor: runs_it.map(str::to_owned),
+            state: status.state,
+            resources: task.spec.resources.exact().unwrap_or_default(),
+            at_s: mesos_status["timestamp"].as_f64().unwrap_or_default(),
+            acknowledged: status.updates.is_empty(),
+            status: mesos_status.to_string().into(),
+            details: details.to_string().into(),
+        })
+    }
+
+    /// Returns false for an executor.
+    pub(crate) fn is_task(&self) -> bool {
+        self.role == MesosTaskRole::Task
+    }
+
+    /// Returns the list in which Mesos would show it. `framework_ended` means that no
+    /// acknowledgement will come.
+    pub(crate) fn stage(&self, framework_ended: bool) -> MesosTaskList {
+        if self.state == TaskState::Unreachable {
+            MesosTaskList::Unreachable
+        } else if self.state.is_terminal() && (self.acknowledged || framework_ended) {
+            MesosTaskList::Completed
+        } else {
+            MesosTaskList::Live
+        }
+    }
+}
+
+/// Returns the Mesos id of a framework. Mesos frameworks have unique names. Other frameworks are
+/// prefixed with their namespace, unless it is `default`.
+pub(crate) fn framework_id(namespace: &str, name: &str, speaks_mesos: bool) -> String {
+    if speaks_mesos || namespace == "default" {
+        name.to_owned()
+    } else {
+        format!("{namespace}:{name}")
+    }
+}
+
+fn text<'a>(info: &'a Value, path: &str) -> Option<&'a str> {
+    let text = info.pointer(path)?.as_str();
+    text.filter(|text| !text.is_empty())
+}
+
+/// Returns `ExecutorInfo` without `data`, which may be large and is read only by the executor.
+fn executor_info(info: &Value) -> Value {
+    let mut info = info.clone();
+    if let Some(fields) = info.as_object_mut() {
+        fields.remove("data");
+    }
+    info
+}
+
+fn details(task: &Task, info: Option<&Value>) -> Value {
+    let mut details = Map::new();
+    match info {
+        Some(info) => {
+            for field in SHARED {
+                if let Some(value) = info.get(field) {
+                    details.insert(field.to_owned(), value.clone());
+                }
+            }
+            if let Some(user) = text(info, "/command/user") {
+                details.insert("user".to_owned(), user.into());
+            }
+        }
+        None => {
+            let labels = task.metadata.labels.iter().flatten();
+            let labels = labels.map(|(key, value)| json!({"key": key, "value": value}));
+            let labels: Vec<Value> = labels.collect();
+            if !labels.is_empty() {
+                details.insert("labels".to_owned(), json!({"labels": labels}));
+            }
+        }
+    }
+    let status = task.status.as_ref();
+    if let Some(last) = status.and_then(|status| status.updates.last())
+        && let (Some(state), Some(uuid)) = (last.get("state"), last.get("uuid"))
+    {
+        details.insert("status_update_state".to_owned(), state.clone());
+        details.insert("status_update_uuid".to_owned(), uuid.clone());
+    }
+    Value::Object(details)
+}

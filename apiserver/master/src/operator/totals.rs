@@ -1,0 +1,183 @@
+//! Totals of tasks, offers and reservations by framework, agent and pool.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use manifests::kinds::{Offer, OfferPhase};
+use manifests::lifecycle::TaskState;
+use manifests::resources::{Milli, Resources};
+
+use super::message::has_ended;
+use super::snapshot::{OperatorSnapshot, SnapshotKey, id_of};
+use super::task_summary::MesosTaskSummary;
+
+/// The totals of one framework, agent or pool.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct UsageTotals<'a> {
+    /// Resources used by active tasks and executors.
+    pub(crate) used: Resources,
+    /// Resources in outstanding offers.
+    pub(crate) offered: Resources,
+    /// Reserved resources, by pool.
+    pub(crate) reserved: BTreeMap<&'a str, Resources>,
+    /// Number of tasks in each state.
+    pub(crate) states: BTreeMap<TaskState, u64>,
+    /// For a framework, its agents. For an agent, the ids of its frameworks.
+    pub(crate) peers: BTreeSet<&'a str>,
+    /// For a pool, the ids of the frameworks that use it.
+    pub(crate) framework_ids: Vec<String>,
+    /// The outstanding offers.
+    pub(crate) offers: Vec<(&'a str, &'a Offer)>,
+    /// True for an agent that runs tasks which a filtered snapshot may omit.
+    is_known_busy: bool,
+}
+
+impl UsageTotals<'_> {
+    /// Returns the number of tasks in this state.
+    pub(crate) fn in_state(&self, state: TaskState) -> u64 {
+        self.states.get(&state).copied().unwrap_or_default()
+    }
+
+    /// Returns true if any task is active.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.is_known_busy || self.states.keys().any(|state| state.is_active())
+    }
+
+    fn count(&mut self, summary: &MesosTaskSummary) {
+        if summary.state.is_active() {
+            add(&mut self.used, &summary.resources);
+        }
+        if summary.is_task() {
+            *self.states.entry(summary.state).or_default() += 1;
+        }
+    }
+}
+
+/// All totals of a snapshot.
+#[derive(Debug, Default)]
+pub(crate) struct SnapshotTotals<'a> {
+    /// By namespace and name.
+    pub(crate) frameworks: BTreeMap<(&'a str, &'a str), UsageTotals<'a>>,
+    /// By name.
+    pub(crate) agents: BTreeMap<&'a str, UsageTotals<'a>>,
+    /// By name. A pool's totals include those of its descendants.
+    pub(crate) pools: BTreeMap<&'a str, UsageTotals<'a>>,
+    /// For the whole cluster.
+    pub(crate) all: UsageTotals<'a>,
+    /// The default pool of each framework.
+    default_pools: BTreeMap<(&'a str, &'a str), &'a str>,
+    /// Frameworks that have ended.
+    ended: BTreeSet<(&'a str, &'a str)>,
+}
+
+impl<'a> SnapshotTotals<'a> {
+    /// Computes the totals.
+    pub(crate) fn of(snapshot: &'a OperatorSnapshot) -> Self {
+        let mut totals = Self::default();
+        for (key, framework) in snapshot.frameworks.iter() {
+            let short = (key.0.as_str(), key.1.as_str());
+            totals.default_pools.insert(short, &framework.spec.pool);
+            if has_ended(framework) {
+                totals.ended.insert(short);
+                continue;
+            }
+            for pool in std::iter::once(&framework.spec.pool).chain(&framework.spec.pools) {
+                let id = id_of(key, framework);
+                totals.pools.entry(pool).or_default().framework_ids.push(id);
+            }
+        }
+        for (key, summary) in snapshot.tasks.iter() {
+            totals.task(key, summary);
+        }
+        for agent in snapshot.busy_agents.iter() {
+            totals.agents.entry(agent).or_default().is_known_busy = true;
+        }
+        for (key, offer) in snapshot.offers.iter() {
+            totals.offer(key, offer);
+        }
+        for reservation in snapshot.reservations.values() {
+            let held = reservation.spec.resources.exact().unwrap_or_default();
+            let pool = reservation.spec.pool.as_str();
+            for agent in reservation.status.iter().flat_map(|status| &status.agents) {
+                let on_agent = totals.agents.entry(agent).or_default();
+                add(on_agent.reserved.entry(pool).or_default(), &held);
+                let of_pool = totals.pools.entry(pool).or_default();
+                add(of_pool.reserved.entry(pool).or_default(), &held);
+            }
+        }
+        totals
+    }
+
+    /// Returns the pool that a task is charged to.
+    pub(crate) fn pool(&self, namespace: &str, summary: &'a MesosTaskSummary) -> &'a str {
+        let own = summary.pool.as_deref();
+        let first = || {
+            self.default_pools
+                .get(&(namespace, summary.framework.as_str()))
+                .copied()
+        };
+        own.or_else(first).unwrap_or(mesos::names::DEFAULT_POOL)
+    }
+
+    /// Returns true if the task's framework has ended.
+    pub(crate) fn framework_has_ended(&self, namespace: &str, summary: &MesosTaskSummary) -> bool {
+        self.ended
+            .contains(&(namespace, summary.framework.as_str()))
+    }
+
+    fn task(&mut self, (namespace, _): &'a SnapshotKey, summary: &'a MesosTaskSummary) {
+        let pool = self.pool(namespace, summary);
+        self.all.count(summary);
+        let framework = self
+            .frameworks
+            .entry((namespace.as_str(), summary.framework.as_str()));
+        let framework = framework.or_default();
+        framework.count(summary);
+        framework.peers.insert(&summary.agent);
+        let agent = self.agents.entry(&summary.agent).or_default();
+        agent.count(summary);
+        agent.peers.insert(&summary.framework_id);
+        for pool in with_ancestors(pool) {
+            self.pools.entry(pool).or_default().count(summary);
+        }
+    }
+
+    fn offer(&mut self, (namespace, name): &'a SnapshotKey, offer: &'a Offer) {
+        let phase = offer.status.as_ref().map(|status| status.phase);
+        if phase.unwrap_or_default() != OfferPhase::Open {
+            return;
+        }
+        let resources = offer.spec.resources.exact().unwrap_or_default();
+        let framework = self
+            .frameworks
+            .entry((namespace.as_str(), offer.spec.framework.as_str()));
+        let framework = framework.or_default();
+        framework.offers.push((name.as_str(), offer));
+        add(&mut framework.offered, &resources);
+        self.all.offers.push((name.as_str(), offer));
+        add(&mut self.all.offered, &resources);
+        let agent = self.agents.entry(&offer.spec.agent).or_default();
+        add(&mut agent.offered, &resources);
+        for pool in with_ancestors(&offer.spec.pool) {
+            add(&mut self.pools.entry(pool).or_default().offered, &resources);
+        }
+    }
+}
+
+/// Returns a pool and its ancestors.
+fn with_ancestors(pool: &str) -> impl Iterator<Item = &str> {
+    std::iter::successors(Some(pool), |pool| {
+        pool.rsplit_once('.').map(|(above, _)| above)
+    })
+}
+
+/// Adds resources to a total. Scalars saturate, and ports are merged as a set.
+pub(crate) fn add(total: &mut Resources, more: &Resources) {
+    for (name, amount) in more.scalars() {
+        let sum = total.get(name).checked_add(amount);
+        total.set(name, sum.unwrap_or(Milli::MAX));
+    }
+    if !more.ports().is_empty() {
+        let ports = total.ports().union(more.ports());
+        total.set_ports(ports);
+    }
+}

@@ -1,0 +1,168 @@
+//! `ResponseWriter`: serializes a large response incrementally, so that it is never fully in memory
+//! as `Value`s.
+
+use mesos::wire::{self, MesosMessageType, MesosWireFormat};
+use serde_json::{Map, Value};
+
+/// List items encoded per protobuf fragment. Larger batches use more memory; smaller ones repeat
+/// the enclosing fields more often.
+const BATCH: usize = 100;
+
+/// A v1 message or legacy JSON response that is being written.
+#[derive(Debug)]
+pub(crate) struct ResponseWriter {
+    message: MesosMessageType,
+    format: MesosWireFormat,
+    out: Vec<u8>,
+    /// The currently open fields.
+    path: Vec<&'static str>,
+    /// JSON: whether the next value needs a comma before it.
+    comma: bool,
+}
+
+impl ResponseWriter {
+    /// Starts a message in this format.
+    pub(crate) fn new(message: MesosMessageType, format: MesosWireFormat) -> Self {
+        let out = match format {
+            MesosWireFormat::Json => vec![b'{'],
+            MesosWireFormat::Protobuf => Vec::new(),
+        };
+        Self {
+            message,
+            format,
+            out,
+            path: Vec::new(),
+            comma: false,
+        }
+    }
+
+    /// Starts a plain JSON object for a legacy endpoint.
+    pub(crate) fn page() -> Self {
+        Self::new(MesosMessageType::MasterResponse, MesosWireFormat::Json)
+    }
+
+    /// Writes a field.
+    pub(crate) fn field(&mut self, name: &'static str, value: &Value) {
+        match self.format {
+            MesosWireFormat::Json => {
+                self.name(name);
+                self.value(value);
+            }
+            MesosWireFormat::Protobuf => self.piece(name, value.clone()),
+        }
+    }
+
+    /// Opens a nested message field.
+    pub(crate) fn enter(&mut self, name: &'static str) {
+        match self.format {
+            MesosWireFormat::Json => {
+                self.name(name);
+                self.open(b'{');
+            }
+            // Emit the field even if it stays empty.
+            MesosWireFormat::Protobuf => self.piece(name, Map::new().into()),
+        }
+        self.path.push(name);
+    }
+
+    /// Closes the field that was opened last.
+    pub(crate) fn leave(&mut self) {
+        self.path.pop();
+        if self.format == MesosWireFormat::Json {
+            self.close(b'}');
+        }
+    }
+
+    /// Writes a list field.
+    pub(crate) fn list(&mut self, name: &'static str, items: impl Iterator<Item = Value>) {
+        match self.format {
+            MesosWireFormat::Json => {
+                self.name(name);
+                self.open(b'[');
+                items.for_each(|item| self.value(&item));
+                self.close(b']');
+            }
+            MesosWireFormat::Protobuf => {
+                let mut items = items.peekable();
+                while items.peek().is_some() {
+                    let batch: Vec<Value> = items.by_ref().take(BATCH).collect();
+                    self.piece(name, batch.into());
+                }
+            }
+        }
+    }
+
+    /// Writes a list of objects, each field by field. For legacy endpoints only.
+    pub(crate) fn rows<T>(
+        &mut self,
+        name: &'static str,
+        items: impl Iterator<Item = T>,
+        mut write: impl FnMut(&mut Self, T),
+    ) {
+        self.name(name);
+        self.open(b'[');
+        for item in items {
+            self.open(b'{');
+            write(self, item);
+            self.close(b'}');
+        }
+        self.close(b']');
+    }
+
+    /// Writes all fields of an object. For legacy endpoints only.
+    pub(crate) fn fields(&mut self, object: &Value) {
+        for (name, value) in object.as_object().into_iter().flatten() {
+            self.name(name);
+            self.value(value);
+        }
+    }
+
+    /// Finishes the response and returns its bytes.
+    pub(crate) fn finish(mut self) -> Vec<u8> {
+        if self.format == MesosWireFormat::Json {
+            self.out.push(b'}');
+        }
+        self.out
+    }
+
+    /// Appends a protobuf fragment. Concatenated messages are merged on decoding, and their
+    /// repeated fields are appended.
+    fn piece(&mut self, name: &'static str, value: Value) {
+        let outer = std::iter::once(&name).chain(self.path.iter().rev());
+        let whole = outer.fold(value, |value, name| {
+            Map::from_iter([((*name).to_owned(), value)]).into()
+        });
+        self.out
+            .extend(wire::encode(self.message, self.format, &whole));
+    }
+
+    fn name(&mut self, name: &str) {
+        self.value(&name.into());
+        self.out.push(b':');
+        self.comma = false;
+    }
+
+    fn value(&mut self, value: &Value) {
+        self.separate();
+        // Serializing a `Value` to a `Vec` cannot fail.
+        _ = serde_json::to_writer(&mut self.out, value);
+        self.comma = true;
+    }
+
+    fn open(&mut self, bracket: u8) {
+        self.separate();
+        self.out.push(bracket);
+        self.comma = false;
+    }
+
+    fn close(&mut self, bracket: u8) {
+        self.out.push(bracket);
+        self.comma = true;
+    }
+
+    fn separate(&mut self) {
+        if self.comma {
+            self.out.push(b',');
+        }
+    }
+}

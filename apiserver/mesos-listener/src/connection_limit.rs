@@ -1,0 +1,110 @@
+//! Connection limits, in total and per address. At the limit, new connections are refused and
+//! existing ones are kept.
+
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv6Addr};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// Counts open connections. Clones share the counts.
+#[derive(Clone, Debug)]
+pub(crate) struct MesosConnectionLimiter {
+    total_max: usize,
+    per_address_max: usize,
+    counts: Arc<Mutex<OpenConnectionCounts>>,
+}
+
+#[derive(Debug, Default)]
+struct OpenConnectionCounts {
+    all: usize,
+    each: HashMap<IpAddr, usize>,
+}
+
+/// Counts as one connection until it is dropped.
+#[derive(Debug)]
+pub(crate) struct MesosConnectionPermit {
+    limiter: MesosConnectionLimiter,
+    address: IpAddr,
+}
+
+impl MesosConnectionLimiter {
+    /// Creates a limiter with a total and a per-address limit.
+    pub(crate) fn new(total_max: usize, per_address_max: usize) -> Self {
+        Self {
+            total_max,
+            per_address_max,
+            counts: Arc::default(),
+        }
+    }
+
+    /// Returns a permit for a new connection from this address, or `None` if a limit is reached.
+    pub(crate) fn try_acquire(&self, address: IpAddr) -> Option<MesosConnectionPermit> {
+        let address = network(address);
+        let mut counts = self.lock();
+        let each = counts.each.get(&address).copied().unwrap_or_default();
+        if counts.all >= self.total_max || each >= self.per_address_max {
+            return None;
+        }
+        counts.all += 1;
+        counts.each.insert(address, each + 1);
+        Some(MesosConnectionPermit {
+            limiter: self.clone(),
+            address,
+        })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, OpenConnectionCounts> {
+        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for MesosConnectionPermit {
+    fn drop(&mut self) {
+        let mut counts = self.limiter.lock();
+        counts.all -= 1;
+        if let Some(each) = counts.each.get_mut(&self.address) {
+            *each -= 1;
+            if *each == 0 {
+                counts.each.remove(&self.address);
+            }
+        }
+    }
+}
+
+/// Returns the key under which connections are counted. For IPv6 it is the /64 prefix, because one
+/// client can have 2^64 addresses.
+fn network(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(six) if !six.is_loopback() => {
+            let [a, b, c, d, ..] = six.segments();
+            Ipv6Addr::new(a, b, c, d, 0, 0, 0, 0).into()
+        }
+        plain @ (IpAddr::V4(_) | IpAddr::V6(_)) => plain,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_are_counted_by_address_and_in_all() {
+        let limiter = MesosConnectionLimiter::new(4, 2);
+        let from = |text: &str| limiter.try_acquire(text.parse().unwrap());
+        let first = from("10.0.0.1").unwrap();
+        let _second = from("::ffff:10.0.0.1").unwrap();
+        assert!(from("10.0.0.1").is_none(), "two from this address");
+        let _others = [from("fe80::1").unwrap(), from("fe80::2").unwrap()];
+        assert!(from("10.0.0.2").is_none(), "four in all");
+        drop(first);
+        assert!(from("fe80::3").is_none(), "two from this network");
+        assert!(from("10.0.0.1").is_some());
+    }
+
+    #[test]
+    fn nothing_is_left_behind() {
+        let limiter = MesosConnectionLimiter::new(1, 1);
+        drop(limiter.try_acquire("::1".parse().unwrap()));
+        assert!(limiter.lock().each.is_empty());
+        assert_eq!(limiter.lock().all, 0);
+    }
+}

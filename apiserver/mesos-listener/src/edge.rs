@@ -1,0 +1,7 @@
+//! All code that uses sockets, clocks or `/proc`.
+
+pub mod owner;
+mod read_body;
+pub(crate) mod record_stream;
+pub(crate) mod serve;
+mod socket;

@@ -1,0 +1,148 @@
+//! Identifies the peer of a loopback connection: the kernel reports the uid and socket inode, and
+//! `/proc` the process.
+//!
+//! One `sock_diag` netlink request finds the socket. Where netlink is unavailable, as in some
+//! sandboxes, `/proc/net/tcp` is read instead. `origin.rs` decides whether the socket belongs to a
+//! task.
+
+mod cgroup;
+mod diag;
+mod origin;
+mod process;
+mod table;
+
+use std::fs;
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+pub(crate) use origin::is_from_agent;
+pub use origin::{AGENT_VIA, ConnectionOrigin, mark_for_task};
+pub use process::{ProcessId, SocketHolder};
+
+/// The owner of a socket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SocketOwner {
+    /// The user who created the socket.
+    pub uid: u32,
+    /// The socket's inode number. See [`holds`].
+    pub inode: u64,
+    /// The id of the cgroup v2 in which the socket was created, if the kernel reports it.
+    pub cgroup_id: Option<u64>,
+    /// Whether the socket belongs to a task. [`of`] leaves it `Unknown`.
+    pub origin: ConnectionOrigin,
+}
+
+impl SocketOwner {
+    /// Creates an owner with unknown cgroup and origin.
+    #[must_use]
+    pub const fn new(uid: u32, inode: u64) -> Self {
+        Self {
+            uid,
+            inode,
+            cgroup_id: None,
+            origin: ConnectionOrigin::Unknown,
+        }
+    }
+
+    /// Determines the origin of the connection between `peer` and `local`. Reads `/proc`, so it blocks.
+    #[must_use]
+    pub fn find_origin(&self, peer: SocketAddr, local: SocketAddr) -> ConnectionOrigin {
+        let origin = origin::of(self);
+        // A task that has exited in the meantime looks like the host, but its socket is then
+        // closed.
+        let is_open = || matches!(of(peer, local), Ok(Some(now)) if now.inode == self.inode);
+        if origin == ConnectionOrigin::Host && !is_open() {
+            return ConnectionOrigin::Unknown;
+        }
+        origin
+    }
+}
+
+/// Returns the owner of the `peer` end of a connection to `local`, or `None` if the connection is
+/// not on loopback or the peer has closed it. For a request that was already received, use
+/// [`MesosRequest::owner`](crate::MesosRequest::owner).
+///
+/// # Errors
+/// Both netlink and `/proc/net/tcp` fail.
+pub fn of(peer: SocketAddr, local: SocketAddr) -> io::Result<Option<SocketOwner>> {
+    let Some((peer, local)) = loopback(peer, local) else {
+        return Ok(None);
+    };
+    let known = match diag::find(peer, local) {
+        Ok(Some(owner)) => Some(owner),
+        // `sock_diag` may be a stub that knows no sockets. Trust it if it finds the local end.
+        Ok(None) if matches!(diag::find(local, peer), Ok(Some(_))) => None,
+        Ok(None) | Err(_) => table::find(peer, local)?,
+    };
+    // An orphaned socket has inode 0 and uid 0.
+    Ok(known.filter(|owner| owner.inode != 0))
+}
+
+/// Returns true if the process has this socket open, and false if it has exited.
+///
+/// # Errors
+/// The process belongs to another user and the caller is not root.
+pub fn holds(pid: i32, inode: u64) -> io::Result<bool> {
+    Ok(descriptor(pid, inode)?.is_some())
+}
+
+/// Returns the `/proc/PID/fd` link through which a process has this socket open.
+fn descriptor(pid: i32, inode: u64) -> io::Result<Option<PathBuf>> {
+    let wanted = format!("socket:[{inode}]");
+    let files = match fs::read_dir(format!("/proc/{pid}/fd")) {
+        Ok(files) => files,
+        Err(error) if is_process_gone(&error) => return Ok(None),
+        Err(error) => return Err(error),
+    };
+    for file in files {
+        let file = match file {
+            Ok(file) => file,
+            Err(error) if is_process_gone(&error) => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        // A descriptor that was closed in the meantime does not match.
+        if fs::read_link(file.path()).is_ok_and(|name| name.as_os_str() == wanted.as_str()) {
+            return Ok(Some(file.path()));
+        }
+    }
+    Ok(None)
+}
+
+/// Returns true for the errors that `/proc` gives after a process has exited.
+fn is_process_gone(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::NotFound
+        || error.raw_os_error() == Some(rustix::io::Errno::SRCH.raw_os_error())
+}
+
+/// Runs [`of`] for a new connection on a blocking thread, and also determines the origin if
+/// `with_origin` is set.
+pub(crate) async fn lookup(
+    peer: SocketAddr,
+    local: SocketAddr,
+    with_origin: bool,
+) -> Option<SocketOwner> {
+    loopback(peer, local)?;
+    let found = tokio::task::spawn_blocking(move || {
+        let mut found = of(peer, local);
+        if with_origin && let Ok(Some(owner)) = &mut found {
+            owner.origin = owner.find_origin(peer, local);
+        }
+        found
+    });
+    match found.await {
+        Ok(Ok(owner)) => owner,
+        Ok(Err(error)) => {
+            tracing::warn!(%peer, %error, "cannot determine the owner of a connection");
+            None
+        }
+        Err(_shutdown) => None,
+    }
+}
+
+/// Returns both addresses in canonical form if both are loopback addresses.
+fn loopback(peer: SocketAddr, local: SocketAddr) -> Option<(SocketAddr, SocketAddr)> {
+    let plain = |end: SocketAddr| SocketAddr::new(end.ip().to_canonical(), end.port());
+    let ends = (plain(peer), plain(local));
+    (ends.0.ip().is_loopback() && ends.1.ip().is_loopback()).then_some(ends)
+}

@@ -1,0 +1,110 @@
+//! Looks up the cgroups of processes and sockets, and the runs that they belong to.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fs;
+use std::os::unix::fs::{DirEntryExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+/// The cgroup v2 mount points on a hybrid host and on a unified host.
+const MOUNTS: [&str; 2] = ["/sys/fs/cgroup/unified", "/sys/fs/cgroup"];
+
+/// Cache of paths by cgroup id. The kernel never reuses an id or renames a v2 cgroup.
+static PATHS: Mutex<BTreeMap<u64, String>> = Mutex::new(BTreeMap::new());
+const PATHS_MAX: usize = 1_024;
+
+/// The hierarchy number of cgroup v2 in `/proc/PID/cgroup`.
+const V2: u32 = 0;
+
+/// Returns the run that a cgroup belongs to. Agents name cgroups `stoa/AGENT/UID.ATTEMPT`.
+pub(super) fn run(path: &str) -> Option<&str> {
+    let parts: Vec<&str> = path.split('/').collect();
+    parts.windows(3).rev().find_map(|parts| {
+        let [top, _agent, run] = parts else {
+            return None;
+        };
+        let (_uid, attempt) = run.rsplit_once('.')?;
+        (*top == "stoa" && attempt.parse::<u32>().is_ok()).then_some(*run)
+    })
+}
+
+/// Returns a process's cgroup in each hierarchy, by hierarchy number, or `None` if they cannot be
+/// read.
+pub(super) fn paths(pid: i32) -> Option<Vec<(u32, String)>> {
+    let text = match fs::read(format!("/proc/{pid}/cgroup")) {
+        Ok(text) => text,
+        // A kernel without cgroups.
+        Err(_) if !Path::new("/proc/self/cgroup").exists() => Vec::new(),
+        Err(_) => return None,
+    };
+    let entry = |line: &str| {
+        let mut fields = line.splitn(3, ':');
+        Some((fields.next()?.parse().ok()?, fields.nth(1)?.to_owned()))
+    };
+    let text = String::from_utf8_lossy(&text);
+    Some(text.lines().filter_map(entry).collect())
+}
+
+/// Returns the v2 cgroup of a process.
+pub(super) fn of_process(pid: i32) -> Option<String> {
+    let mut paths = paths(pid)?.into_iter();
+    paths.find_map(|(hierarchy, path)| (hierarchy == V2).then_some(path))
+}
+
+/// Returns the path of the v2 cgroup with this id. Returns `None` for the root cgroup, which proves
+/// nothing: before Linux 5.15 all sockets appear there once `net_cls` is in use.
+pub(super) fn of_id(id: u64) -> Option<String> {
+    let known = || PATHS.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(path) = known().get(&id) {
+        return Some(path.clone());
+    }
+    let mut mounts = MOUNTS.into_iter().map(Path::new);
+    let mount = mounts.find(|mount| mount.join("cgroup.controllers").exists())?;
+    let path = search(mount, id)?;
+    let mut known = known();
+    if known.len() >= PATHS_MAX {
+        known.clear();
+    }
+    known.insert(id, path.clone());
+    Some(path)
+}
+
+/// The id of a cgroup is the inode number of its directory.
+fn search(mount: &Path, id: u64) -> Option<String> {
+    if fs::metadata(mount).ok()?.ino() == id {
+        return None;
+    }
+    let mut queue = VecDeque::from([PathBuf::new()]);
+    while let Some(parent) = queue.pop_front() {
+        let entries = fs::read_dir(mount.join(&parent)).into_iter().flatten();
+        for entry in entries.flatten() {
+            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                let path = parent.join(entry.file_name());
+                if entry.ino() == id {
+                    return Some(format!("/{}", path.display()));
+                }
+                queue.push_back(path);
+            }
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_run_is_known_by_the_path_of_its_cgroup() {
+        for (path, wanted) in [
+            ("/stoa/a1/u-1.0", Some("u-1.0")),
+            ("/docker/7f/stoa/a1/u-1.12/main", Some("u-1.12")),
+            ("/stoa/a1", None),
+            ("/stoa/user.slice/session-1.scope", None),
+            ("/system.slice/stoa.service", None),
+            ("/", None),
+        ] {
+            assert_eq!(run(path), wanted, "{path}");
+        }
+    }
+}

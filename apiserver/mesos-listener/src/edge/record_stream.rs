@@ -1,0 +1,339 @@
+//! Streaming response bodies. The sender never blocks: a reader that falls too far behind is
+//! disconnected.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::body::MesosBody;
+
+/// Per-record overhead counted against the limit. Without it, many tiny records would use more
+/// memory than the limit allows.
+const RECORD_COST: usize = 64;
+
+/// The backlog may reach `BURST` times the byte limit for `1 / BURST` of the timeout. A
+/// resubscribing framework is sent the status of all its tasks at once, before it can read any.
+const BURST: u32 = 8;
+
+/// Backlog limits beyond which a reader is disconnected.
+#[derive(Clone, Copy, Debug)]
+pub struct RecordStreamLimits {
+    /// Maximum bytes queued behind the record being sent. A burst may be eight times as large if
+    /// the reader catches up within an eighth of `timeout`.
+    pub bytes: usize,
+    /// How long the reader may make no progress while records are queued.
+    pub timeout: Duration,
+}
+
+impl Default for RecordStreamLimits {
+    /// 8 MiB and 30 s.
+    fn default() -> Self {
+        Self {
+            bytes: 8 << 20,
+            timeout: Duration::from_secs(30),
+        }
+    }
+}
+
+/// The stream has no reader any more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the stream is closed")]
+pub struct RecordStreamClosed;
+
+/// The sending end of a stream. Clones share it, and the stream ends when the last one is dropped.
+#[derive(Clone, Debug)]
+pub struct RecordSender(Arc<RecordSenderGuard>);
+
+#[derive(Debug)]
+struct RecordSenderGuard(Arc<RecordPipe>);
+
+/// The receiving end, owned by a response body.
+#[derive(Debug)]
+pub(crate) struct RecordReceiver(Arc<RecordPipe>);
+
+/// State shared by both ends.
+#[derive(Debug)]
+pub(crate) struct RecordPipe {
+    limits: RecordStreamLimits,
+    queue: Mutex<RecordQueue>,
+    /// Notified whenever the reader has emptied the queue.
+    drained: Notify,
+    /// Cancelled when the reader is gone.
+    gone: CancellationToken,
+    /// Aborts the connection that carries the stream.
+    abort: OnceLock<CancellationToken>,
+}
+
+#[derive(Debug, Default)]
+struct RecordQueue {
+    records: VecDeque<Bytes>,
+    /// Total size of the queued records, including overhead.
+    cost: usize,
+    /// When the reader fell behind.
+    behind: Option<Instant>,
+    state: RecordStreamState,
+    reader: Option<Waker>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum RecordStreamState {
+    #[default]
+    Open,
+    /// No more records are accepted. Queued ones are still sent.
+    Ended,
+    /// The reader is gone.
+    Closed,
+}
+
+/// Creates a record stream. Returns the sender and the response body.
+#[must_use]
+pub fn record_stream(limits: RecordStreamLimits) -> (RecordSender, MesosBody) {
+    let pipe = Arc::new(RecordPipe {
+        limits,
+        queue: Mutex::default(),
+        drained: Notify::new(),
+        gone: CancellationToken::new(),
+        abort: OnceLock::new(),
+    });
+    let flow = RecordReceiver(Arc::clone(&pipe));
+    (
+        RecordSender(Arc::new(RecordSenderGuard(pipe))),
+        MesosBody::stream(flow),
+    )
+}
+
+impl RecordSender {
+    /// Queues a record to be sent as exactly one HTTP chunk. Never blocks. Empty records are
+    /// skipped, because an empty chunk would end the response.
+    ///
+    /// # Errors
+    /// [`RecordStreamClosed`] if the reader is gone or has just been disconnected for being too
+    /// slow, or after [`RecordSender::close`].
+    pub fn send(&self, record: Bytes) -> Result<(), RecordStreamClosed> {
+        let pipe = &self.0.0;
+        if record.is_empty() {
+            return Ok(());
+        }
+        let mut queue = pipe.lock();
+        if queue.state != RecordStreamState::Open {
+            return Err(RecordStreamClosed);
+        }
+        if queue.is_reader_too_slow(&pipe.limits, Instant::now()) {
+            drop(queue);
+            pipe.abort();
+            return Err(RecordStreamClosed);
+        }
+        queue.cost += cost(&record);
+        queue.records.push_back(record);
+        let reader = queue.reader.take();
+        drop(queue);
+        wake(reader);
+        Ok(())
+    }
+
+    /// Ends the stream after the queued records, even if other clones exist.
+    pub fn close(&self) {
+        self.0.0.end();
+    }
+
+    /// Waits until the connection has consumed all records or is closed. Call this between large
+    /// batches so that a reader that keeps up is not disconnected.
+    pub async fn drained(&self) {
+        let pipe = &self.0.0;
+        loop {
+            let mut notified = std::pin::pin!(pipe.drained.notified());
+            // Register before checking the queue, so that no notification is missed.
+            notified.as_mut().enable();
+            if pipe.lock().records.is_empty() {
+                return;
+            }
+            notified.await;
+        }
+    }
+
+    /// Waits until the client has disconnected, was dropped for being slow, or has read the whole
+    /// stream.
+    pub async fn closed(&self) {
+        self.0.0.gone.cancelled().await;
+    }
+}
+
+impl Drop for RecordSenderGuard {
+    fn drop(&mut self) {
+        self.0.end();
+    }
+}
+
+impl RecordPipe {
+    /// Returns how long the reader may make no progress.
+    pub(crate) fn timeout(&self) -> Duration {
+        self.limits.timeout
+    }
+
+    /// Sets the token that aborts the stream's connection.
+    pub(crate) fn set_connection(&self, connection: CancellationToken) {
+        // A body is sent only once, so the token is still unset.
+        let _first = self.abort.set(connection);
+    }
+
+    /// Ends the stream after the queued records.
+    pub(crate) fn end(&self) {
+        let mut queue = self.lock();
+        if queue.state == RecordStreamState::Open {
+            queue.state = RecordStreamState::Ended;
+        }
+        let reader = queue.reader.take();
+        drop(queue);
+        wake(reader);
+    }
+
+    /// Disconnects a reader that is too slow.
+    fn abort(&self) {
+        tracing::debug!("aborting a stream: the reader is too far behind");
+        self.close();
+        if let Some(connection) = self.abort.get() {
+            connection.cancel();
+        }
+    }
+
+    /// Frees the queued records and notifies the sender that the reader is gone.
+    fn close(&self) {
+        let mut queue = self.lock();
+        queue.state = RecordStreamState::Closed;
+        queue.cost = 0;
+        let records = std::mem::take(&mut queue.records);
+        let reader = queue.reader.take();
+        drop(queue);
+        drop(records);
+        wake(reader);
+        self.drained.notify_waiters();
+        self.gone.cancel();
+    }
+
+    fn lock(&self) -> MutexGuard<'_, RecordQueue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl RecordQueue {
+    /// Returns true if the reader is too far behind, or has been behind for too long.
+    fn is_reader_too_slow(&mut self, limits: &RecordStreamLimits, now: Instant) -> bool {
+        // Exclude the first record and the new one: a single large record does not mean that the
+        // reader is slow.
+        let first = self.records.front().map_or(0, cost);
+        let left = self.cost - first;
+        if left <= limits.bytes {
+            self.behind = None;
+            return false;
+        }
+        let since = *self.behind.get_or_insert(now);
+        let grace = limits.timeout / BURST;
+        left > limits.bytes.saturating_mul(BURST as usize) || now - since > grace
+    }
+}
+
+impl RecordReceiver {
+    pub(crate) fn pipe(&self) -> &Arc<RecordPipe> {
+        &self.0
+    }
+
+    /// Polls for the next record. Yields `None` at the end of the stream.
+    pub(crate) fn poll_next(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Bytes, RecordStreamClosed>>> {
+        let mut queue = self.0.lock();
+        let Some(record) = queue.records.pop_front() else {
+            return match queue.state {
+                RecordStreamState::Open => {
+                    queue.reader = Some(cx.waker().clone());
+                    Poll::Pending
+                }
+                RecordStreamState::Ended => Poll::Ready(None),
+                // Abort the connection, or the client would see a normal end of stream.
+                RecordStreamState::Closed => Poll::Ready(Some(Err(RecordStreamClosed))),
+            };
+        };
+        queue.cost -= cost(&record);
+        let is_last = queue.records.is_empty();
+        drop(queue);
+        if is_last {
+            self.0.drained.notify_waiters();
+        }
+        Poll::Ready(Some(Ok(record)))
+    }
+}
+
+impl Drop for RecordReceiver {
+    fn drop(&mut self) {
+        self.0.close();
+    }
+}
+
+/// Wakes the connection task if it is waiting for a record.
+fn wake(reader: Option<Waker>) {
+    if let Some(reader) = reader {
+        reader.wake();
+    }
+}
+
+fn cost(record: &Bytes) -> usize {
+    record.len() + RECORD_COST
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMITS: RecordStreamLimits = RecordStreamLimits {
+        bytes: 1000,
+        timeout: Duration::from_secs(8),
+    };
+
+    /// Returns a queue with this many 100-byte records.
+    fn queue(records: usize) -> RecordQueue {
+        let record = Bytes::from(vec![b'x'; 100 - RECORD_COST]);
+        RecordQueue {
+            records: VecDeque::from(vec![record; records]),
+            cost: 100 * records,
+            ..RecordQueue::default()
+        }
+    }
+
+    #[test]
+    fn a_burst_is_forgiven_if_the_reader_catches_up() {
+        let start = Instant::now();
+        let at = |ms| start + Duration::from_millis(ms);
+        // Columns: queued records, time, whether the reader is disconnected.
+        for steps in [
+            &[(11, 0, false), (11, 60_000, false)][..],
+            &[(12, 0, false), (81, 1000, false), (12, 1001, true)],
+            &[(12, 0, false), (11, 900, false), (12, 1800, false)],
+            &[(82, 0, true)],
+        ] {
+            let mut behind = None;
+            for (records, ms, is_cut) in steps {
+                let mut queue = queue(*records);
+                queue.behind = behind;
+                let found = queue.is_reader_too_slow(&LIMITS, at(*ms));
+                assert_eq!(found, *is_cut, "{records} records after {ms} ms");
+                behind = queue.behind;
+            }
+        }
+    }
+
+    #[test]
+    fn one_record_may_be_of_any_size() {
+        let mut queue = RecordQueue::default();
+        let record = Bytes::from(vec![b'x'; 1 << 20]);
+        queue.cost = cost(&record);
+        queue.records.push_back(record);
+        assert!(!queue.is_reader_too_slow(&LIMITS, Instant::now()));
+    }
+}

@@ -1,0 +1,268 @@
+//! All entries of `metadata.managedFields`, and how writes change them (`managedfields/internal`,
+//! structured-merge-diff `merge/update.go`).
+
+use serde_json::Value;
+
+use super::compare::FieldChanges;
+use super::entry::{EntryError, ManagedFieldsOperation, ManagerEntry};
+use super::prune::{expand, reconcile};
+use super::set::FieldSet;
+use super::types::MergeType;
+
+/// Maximum number of Update entries. Older ones are merged, as in Kubernetes.
+const UPDATERS_MAX: usize = 10;
+
+/// The manager name of merged entries.
+const ANCIENT: &str = "ancient-changes";
+
+/// All managers and their fields.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ManagedFields {
+    entries: Vec<ManagerEntry>,
+}
+
+/// The manager of a write, with the details that its entry records.
+#[derive(Clone, Copy, Debug)]
+pub struct ManagerWrite<'a> {
+    /// The manager's name.
+    pub manager: &'a str,
+    /// The API version of the write.
+    pub api_version: &'a str,
+    /// The subresource; empty for the object itself.
+    pub subresource: &'a str,
+    /// The time of the write, in RFC 3339.
+    pub now: &'a str,
+}
+
+impl ManagerWrite<'_> {
+    fn entry(&self, operation: ManagedFieldsOperation, fields: FieldSet) -> ManagerEntry {
+        ManagerEntry {
+            manager: self.manager.to_owned(),
+            operation,
+            api_version: self.api_version.to_owned(),
+            subresource: self.subresource.to_owned(),
+            time: Some(self.now.to_owned()),
+            fields,
+        }
+    }
+}
+
+impl ManagedFields {
+    /// Decodes managedFields. If they are absent, no field has an owner.
+    ///
+    /// # Errors
+    /// An entry is malformed.
+    pub fn decode(value: Option<&Value>) -> Result<Self, EntryError> {
+        let mut ledger = Self::default();
+        let list = match value {
+            None | Some(Value::Null) => return Ok(ledger),
+            Some(value) => value.as_array().ok_or(EntryError::Shape)?,
+        };
+        for value in list {
+            ledger.put(ManagerEntry::decode(value)?);
+        }
+        Ok(ledger)
+    }
+
+    /// Encodes the entries in Kubernetes' order. Returns `None` if there are none.
+    #[must_use]
+    pub fn encode(&self) -> Option<Value> {
+        let mut sorted: Vec<&ManagerEntry> = self.entries.iter().collect();
+        sorted.sort_by_cached_key(|entry| {
+            let who = (&entry.manager, &entry.api_version, &entry.subresource);
+            (entry.operation, entry.seconds(), who)
+        });
+        let list: Vec<Value> = sorted.into_iter().map(ManagerEntry::encode).collect();
+        (!list.is_empty()).then_some(Value::Array(list))
+    }
+
+    /// Whether no field has an owner.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// The entries.
+    #[must_use]
+    pub fn entries(&self) -> &[ManagerEntry] {
+        &self.entries
+    }
+
+    /// Replaces the entry with the same identity, and returns the old one.
+    fn put(&mut self, entry: ManagerEntry) -> Option<ManagerEntry> {
+        match self.position(&entry) {
+            Some(at) => Some(std::mem::replace(&mut self.entries[at], entry)),
+            None => {
+                self.entries.push(entry);
+                None
+            }
+        }
+    }
+
+    /// Adds an entry, merged with the one of the same identity.
+    fn join(&mut self, mut entry: ManagerEntry) {
+        if let Some(at) = self.position(&entry) {
+            let before = std::mem::take(&mut self.entries[at].fields);
+            entry.fields = before.union(entry.fields);
+        }
+        self.put(entry);
+    }
+
+    fn position(&self, entry: &ManagerEntry) -> Option<usize> {
+        self.entries
+            .iter()
+            .position(|own| own.identity() == entry.identity())
+    }
+
+    /// Drops the entries of versions that are no longer served, and adapts the others to the
+    /// current schema.
+    pub fn refresh(&mut self, type_: &MergeType, is_served: impl Fn(&str) -> bool) {
+        self.entries.retain(|entry| is_served(&entry.api_version));
+        for entry in &mut self.entries {
+            entry.fields = reconcile(type_, &entry.fields);
+        }
+    }
+
+    /// If a list that was applied as atomic has since become associative, gives its applier
+    /// ownership of all its entries.
+    pub fn expand(&mut self, type_: &MergeType, live: &Value) {
+        for entry in &mut self.entries {
+            if entry.operation == ManagedFieldsOperation::Apply {
+                entry.fields = expand(type_, &entry.fields, live);
+            }
+        }
+    }
+
+    /// Removes changed paths from all entries for which `from` holds.
+    fn take(
+        &mut self,
+        changes: &FieldChanges,
+        set: &FieldSet,
+        from: impl Fn(&ManagerEntry) -> bool,
+    ) {
+        for entry in self.entries.iter_mut().filter(|entry| from(entry)) {
+            entry.fields = entry.fields.difference(set).difference(&changes.removed);
+        }
+        self.entries.retain(|entry| !entry.fields.is_empty());
+    }
+
+    /// Records an untracked write. The fields that it changed lose their owners.
+    pub fn disown(&mut self, changes: &FieldChanges) {
+        self.take(changes, &changes.set(), |_| true);
+    }
+
+    /// Records a write other than apply. The writer becomes the sole owner of the fields that it
+    /// set.
+    pub fn update(&mut self, changes: &FieldChanges, claim: &ManagerWrite<'_>) {
+        let set = changes.set();
+        self.take(changes, &set, |_| true);
+        if !set.is_empty() {
+            self.join(claim.entry(ManagedFieldsOperation::Update, set));
+        }
+        self.cap();
+    }
+
+    /// Merges the oldest Update entries of each version until they are within the limit.
+    fn cap(&mut self) {
+        let is_update = |entry: &&ManagerEntry| entry.operation == ManagedFieldsOperation::Update;
+        let mut count = self.entries.iter().filter(is_update).count();
+        if count <= UPDATERS_MAX {
+            return;
+        }
+        let mut old: Vec<ManagerEntry> = self.entries.iter().filter(is_update).cloned().collect();
+        self.entries
+            .retain(|entry| entry.operation == ManagedFieldsOperation::Apply);
+        old.sort_by_cached_key(|entry| {
+            let who = (
+                entry.manager.clone(),
+                entry.api_version.clone(),
+                entry.subresource.clone(),
+            );
+            (entry.seconds(), who)
+        });
+        // An entry is unchanged until another of the same version is merged into it.
+        let mut kept: Vec<ManagerEntry> = Vec::new();
+        for entry in old {
+            let earlier = kept
+                .iter_mut()
+                .find(|own| own.api_version == entry.api_version);
+            match earlier {
+                Some(earlier) if count > UPDATERS_MAX => {
+                    ANCIENT.clone_into(&mut earlier.manager);
+                    earlier.subresource.clear();
+                    earlier.time = entry.time;
+                    earlier.fields = std::mem::take(&mut earlier.fields).union(entry.fields);
+                    count -= 1;
+                }
+                Some(_) | None => kept.push(entry),
+            }
+        }
+        kept.into_iter().for_each(|entry| self.join(entry));
+    }
+
+    /// Replaces the applier's entry, and returns the fields that it owned before.
+    pub fn claim(&mut self, claim: &ManagerWrite<'_>, fields: FieldSet) -> FieldSet {
+        let before = self.put(claim.entry(ManagedFieldsOperation::Apply, fields));
+        self.entries.retain(|entry| !entry.fields.is_empty());
+        before.map_or_else(FieldSet::default, |entry| entry.fields)
+    }
+
+    /// Returns all paths that have an owner.
+    #[must_use]
+    pub fn owned(&self) -> FieldSet {
+        let all = self.entries.iter().map(|entry| entry.fields.clone());
+        all.fold(FieldSet::default(), FieldSet::union)
+    }
+
+    /// Returns the paths that the applier changes and other managers own, grouped by owner.
+    #[must_use]
+    pub fn conflicts(
+        &self,
+        claim: &ManagerWrite<'_>,
+        changes: &FieldChanges,
+    ) -> Vec<(&ManagerEntry, FieldSet)> {
+        let own = claim.entry(ManagedFieldsOperation::Apply, FieldSet::default());
+        let set = changes.set();
+        let others = self
+            .entries
+            .iter()
+            .filter(|entry| entry.identity() != own.identity());
+        let mut found: Vec<_> = others
+            .map(|entry| (entry, entry.fields.intersection(&set)))
+            .filter(|(_, conflict)| !conflict.is_empty())
+            .collect();
+        found.sort_by_key(|(entry, _)| entry.identity());
+        found
+    }
+
+    /// Removes the applier's changes from all other entries.
+    pub fn applied(&mut self, claim: &ManagerWrite<'_>, changes: &FieldChanges) {
+        let own = claim.entry(ManagedFieldsOperation::Apply, FieldSet::default());
+        let set = changes.set();
+        self.take(changes, &set, |entry| entry.identity() != own.identity());
+    }
+
+    /// True if all managers own the same fields in both; times are ignored.
+    #[must_use]
+    pub fn agrees(&self, other: &Self) -> bool {
+        let twin = |entry: &ManagerEntry| other.position(entry).map(|at| &other.entries[at]);
+        let same = |entry: &ManagerEntry| {
+            let twin = twin(entry);
+            twin.is_some_and(|t| t.fields == entry.fields && t.api_version == entry.api_version)
+        };
+        self.entries.len() == other.entries.len() && self.entries.iter().all(same)
+    }
+}
+
+/// Whether the value is `[]` or `[{}]`, with which a client resets managedFields.
+#[must_use]
+pub fn is_reset(managed: &Value) -> bool {
+    let Some(list) = managed.as_array() else {
+        return false;
+    };
+    match list.as_slice() {
+        [] => true,
+        [only] => only.as_object().is_some_and(serde_json::Map::is_empty),
+        [_, _, ..] => false,
+    }
+}

@@ -1,0 +1,147 @@
+//! Errors of admission: denials by webhooks and policies, and the internal errors that make the
+//! engine recompute a write.
+
+use serde_json::Value;
+
+use super::{GroupResource, StatusCause, StatusError};
+
+/// Reasons that clients know.
+const REASONS: [&str; 13] = [
+    "AlreadyExists",
+    "BadRequest",
+    "Conflict",
+    "Forbidden",
+    "Gone",
+    "InternalError",
+    "Invalid",
+    "NotFound",
+    "RequestEntityTooLarge",
+    "ServiceUnavailable",
+    "Timeout",
+    "TooManyRequests",
+    "Unauthorized",
+];
+
+/// The reason of an internal error that means a webhook's response is needed. Clients never see it.
+const UNDECIDED: &str = "Undecided";
+
+const REDEFINED: &str = "the CustomResourceDefinition changed during the request; try again";
+
+impl StatusError {
+    /// A webhook denied the request. As in Kubernetes, a code that is not an HTTP error
+    /// becomes 400.
+    #[must_use]
+    pub fn denied(webhook: &str, status: &Value) -> Self {
+        let code = status["code"]
+            .as_u64()
+            .and_then(|code| u16::try_from(code).ok());
+        let code = code.filter(|code| (400..600).contains(code)).unwrap_or(400);
+        let word = |field: &str| status[field].as_str().unwrap_or_default();
+        let intro = format!("admission webhook {webhook:?} denied the request");
+        let text = match (word("message"), word("reason")) {
+            ("", "") => format!("{intro} without explanation"),
+            ("", reason) => format!("{intro}: {reason}"),
+            (message, _) => format!("{intro}: {message}"),
+        };
+        Self::new(code, known(word("reason")), text)
+    }
+
+    /// A policy denied the request. `reason` defaults to `Invalid` unless it is one that policies
+    /// may set.
+    #[must_use]
+    pub fn policy(gr: &GroupResource, name: &str, reason: &str, message: String) -> Self {
+        let (code, reason) = match reason {
+            "Unauthorized" => (401, "Unauthorized"),
+            "Forbidden" => (403, "Forbidden"),
+            "RequestEntityTooLarge" => (413, "RequestEntityTooLarge"),
+            _ => (422, "Invalid"),
+        };
+        let text = format!("{gr} \"{name}\" is forbidden: {message}");
+        let cause = StatusCause {
+            reason: "",
+            message,
+            field: String::new(),
+        };
+        Self::new(code, reason, text)
+            .about(gr, name)
+            .with_causes(vec![cause])
+    }
+
+    /// The write needs a webhook response that has not been received yet.
+    #[must_use]
+    pub fn undecided() -> Self {
+        Self::new(500, UNDECIDED, "a webhook has not responded yet")
+    }
+
+    /// The CRD changed while the write was being computed.
+    #[must_use]
+    pub fn redefined() -> Self {
+        Self::new(409, "Conflict", REDEFINED).retry_after(1)
+    }
+
+    /// Returns true if the write must be recomputed with the new CRD. Matches the end of the
+    /// message, because a transaction prefixes it with the operation's path.
+    #[must_use]
+    pub fn is_redefined(&self) -> bool {
+        self.message().ends_with(REDEFINED)
+    }
+
+    /// Returns true if the write must be recomputed once the webhooks have responded.
+    #[must_use]
+    pub fn is_undecided(&self) -> bool {
+        self.reason() == UNDECIDED
+    }
+}
+
+fn known(reason: &str) -> &'static str {
+    REASONS
+        .into_iter()
+        .find(|known| *known == reason)
+        .unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn denials() {
+        for (status, code, reason, message) in [
+            (
+                Value::Null,
+                400,
+                "",
+                "admission webhook \"w\" denied the request without explanation",
+            ),
+            (
+                json!({"code": 200, "reason": "Nope"}),
+                400,
+                "",
+                "admission webhook \"w\" denied the request: Nope",
+            ),
+            (
+                json!({"code": 403, "reason": "Forbidden", "message": "no"}),
+                403,
+                "Forbidden",
+                "admission webhook \"w\" denied the request: no",
+            ),
+        ] {
+            let failure = StatusError::denied("w", &status);
+            assert_eq!(
+                (failure.code(), failure.reason(), failure.message()),
+                (code, reason, message)
+            );
+        }
+        assert!(
+            StatusError::undecided()
+                .within("operations[0]")
+                .is_undecided()
+        );
+        assert!(
+            StatusError::redefined()
+                .within("operations[0]")
+                .is_redefined()
+        );
+    }
+}

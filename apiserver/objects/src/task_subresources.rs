@@ -1,0 +1,43 @@
+//! The task subresources that the task's agent serves: `log`, `exec`, `attach` and `portforward`.
+//!
+//! A new one needs an entry here and a route with the same name in the agent's HTTP server. The
+//! default roles that grant it are in `apiserver/src/bootstrap/roles.rs`.
+
+/// A subresource for which the agent streams a response, such as `GET …/tasks/NAME/log`.
+#[derive(Debug)]
+pub struct StreamSubresource {
+    /// The name in the URL, on both the server and the agent.
+    pub name: &'static str,
+    /// The verb that a role must allow.
+    pub verb: &'static str,
+    /// Query parameters that are passed on to the agent.
+    pub parameters: &'static [&'static str],
+}
+
+/// All subresources with a streamed response.
+pub const STREAM_SUBRESOURCES: &[StreamSubresource] = &[StreamSubresource {
+    name: "log",
+    verb: "get",
+    parameters: &[
+        "follow",
+        "tailLines",
+        "sinceSeconds",
+        "sinceTime",
+        "limitBytes",
+        "stream",
+        "container",
+        "timestamps",
+    ],
+}];
+
+/// Subresources that open a WebSocket session with a running task. Each requires the verb `create`,
+/// whatever the request's method.
+pub const SESSION_SUBRESOURCES: &[&str] = &["attach", "exec", "portforward"];
+
+/// Returns the streamed subresource with this name.
+#[must_use]
+pub fn stream_subresource(name: &str) -> Option<&'static StreamSubresource> {
+    STREAM_SUBRESOURCES
+        .iter()
+        .find(|question| question.name == name)
+}

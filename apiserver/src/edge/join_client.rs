@@ -1,0 +1,75 @@
+//! Joins a running cluster as a server: the client's side of `POST .../join`.
+//!
+//! The new server knows no certificate yet. The token contains the SHA-256 of the cluster's CA
+//! certificate, and is only sent over a connection whose certificate chain ends in that one.
+
+use std::time::Duration;
+
+use client::JoinError;
+use http::Uri;
+use manifests::wire::{JoinRequest, JoinResponse};
+
+/// How long to wait for the leader to add the member. An election may delay it.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Why a server cannot join.
+#[derive(Debug, thiserror::Error)]
+pub enum ServerJoinError {
+    /// The token is malformed.
+    #[error("--token: {0}")]
+    Token(#[from] manifests::token::TokenError),
+    /// Nothing was sent, because the token is for agents or TLS cannot be set up.
+    #[error(transparent)]
+    Unsent(JoinError),
+    /// The URL is malformed.
+    #[error("--join {0:?} is not a server URL such as https://host:7443")]
+    Url(String),
+    /// The server is unreachable, or belongs to a different cluster than the token.
+    #[error("{url} is unreachable or does not belong to the token's cluster: {detail}")]
+    Unreachable {
+        /// Its URL.
+        url: String,
+        /// What happened.
+        detail: String,
+    },
+    /// The server rejected the request.
+    #[error("{url} rejected the join request ({code}): {message}")]
+    Refused {
+        /// Its URL.
+        url: String,
+        /// HTTP status.
+        code: u16,
+        /// Its message.
+        message: String,
+    },
+}
+
+/// Sends a join request for this server to the server at `url`.
+///
+/// # Errors
+/// The token or URL is malformed, or the server is untrusted, is unreachable, or rejects the
+/// request.
+pub(crate) async fn join_cluster(
+    url: &str,
+    token: &str,
+    request: &JoinRequest,
+) -> Result<JoinResponse, ServerJoinError> {
+    let parsed = url.parse::<Uri>();
+    if !parsed.is_ok_and(|uri| uri.scheme_str() == Some("https") && uri.host().is_some()) {
+        return Err(ServerJoinError::Url(url.to_owned()));
+    }
+    let joined = client::join(url, token, request, TIMEOUT).await;
+    joined.map_err(|error| match error {
+        JoinError::Token(error) => ServerJoinError::Token(error),
+        JoinError::Role(_) | JoinError::Tls(_) => ServerJoinError::Unsent(error),
+        JoinError::Refused { server, failure } => ServerJoinError::Refused {
+            url: server,
+            code: failure.code,
+            message: failure.message,
+        },
+        JoinError::Unreached { server, message } => ServerJoinError::Unreachable {
+            url: server,
+            detail: message,
+        },
+    })
+}

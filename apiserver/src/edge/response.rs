@@ -1,0 +1,233 @@
+//! Encodes replies and failures as HTTP responses.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::response::Response;
+use bytes::Bytes;
+use http::{HeaderValue, StatusCode, header};
+use objects::order;
+use objects::params::Params;
+use objects::registry::ResourceDescriptor;
+use objects::status::StatusError;
+use serde_json::Value;
+
+use super::negotiate::{NegotiatedEncoding, Representation};
+use super::{compress, deadline_body};
+use crate::call::{EngineReply, ListPage};
+use crate::table::{self, IncludeObject};
+use crate::{ambient, render};
+
+pub(crate) const JSON: &str = "application/json";
+
+/// Lists with more bytes are encoded while they are sent.
+const STREAMED: usize = 64 << 10;
+
+/// Builds a response from bytes of the given media type.
+pub(crate) fn bytes(code: u16, media: &'static str, body: impl Into<Body>) -> Response {
+    let mut response = Response::new(body.into());
+    *response.status_mut() =
+        StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static(media));
+    response
+}
+
+/// Builds a JSON response from a value that is not a stored object.
+pub(crate) fn value(code: u16, value: &Value) -> Response {
+    bytes(code, JSON, order::line(value))
+}
+
+/// Plain text.
+pub(crate) fn text(code: u16, text: impl Into<Body>) -> Response {
+    bytes(code, "text/plain; charset=utf-8", text)
+}
+
+/// The response for an unknown path. As in Kubernetes, it is plain text, not a Status.
+pub(crate) fn unknown_path() -> Response {
+    text(404, "404 page not found\n")
+}
+
+/// A failure as a Status.
+pub(crate) fn failure(failure: &StatusError) -> Response {
+    let mut response = value(failure.code(), &failure.to_status());
+    if failure.retry_after_seconds() > 0 {
+        let seconds = HeaderValue::from(failure.retry_after_seconds());
+        response.headers_mut().insert(header::RETRY_AFTER, seconds);
+    }
+    response
+}
+
+/// The negotiated format of a response.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ResponseFormat<'a> {
+    pub(crate) resource: &'a ResourceDescriptor,
+    pub(crate) params: &'a Params,
+    pub(crate) encoding: NegotiatedEncoding,
+    pub(crate) shape: Representation,
+}
+
+/// Encodes the engine's reply in the format that the client requested.
+pub(crate) fn reply(
+    reply: EngineReply,
+    format: ResponseFormat<'_>,
+) -> Result<Response, StatusError> {
+    let ResponseFormat {
+        resource,
+        params,
+        shape,
+        ..
+    } = format;
+    let include = IncludeObject::of(&params.include_object);
+    let (code, json, warnings) = match (reply, shape) {
+        (
+            EngineReply::Object {
+                code,
+                object,
+                warnings,
+            },
+            Representation::Table,
+        ) => {
+            let table = table::single(resource, object.to_value(), include, true, ambient::now());
+            (code, order::line(&table), warnings)
+        }
+        (
+            EngineReply::Object {
+                code,
+                object,
+                warnings,
+            },
+            Representation::Partial,
+        ) => (code, render::partial(&object), warnings),
+        (
+            EngineReply::Object {
+                code,
+                object,
+                warnings,
+            },
+            Representation::Full | Representation::Discovery,
+        ) => (code, render::object(resource, &object), warnings),
+        (EngineReply::List(list), Representation::Table) => {
+            let table = table::list(resource, &list, include, ambient::now());
+            (200, order::line(&table), Vec::new())
+        }
+        (EngineReply::List(list), Representation::Partial) => {
+            (200, render::partial_list(&list), Vec::new())
+        }
+        (EngineReply::List(list), Representation::Full | Representation::Discovery) => {
+            (200, render::list(resource, &list), Vec::new())
+        }
+        (EngineReply::Status { code, status }, _) => (code, order::line(&status), Vec::new()),
+        (
+            EngineReply::Encoded {
+                code,
+                json,
+                warnings,
+            },
+            _,
+        ) => (code, json, warnings),
+    };
+    let mut response = encoded(code, json, format)?;
+    warn(&mut response, warnings.iter().chain(&resource.deprecation));
+    Ok(response)
+}
+
+/// Returns true for a large list that is sent as stored, and can therefore be streamed.
+pub(crate) fn is_streamed(list: &ListPage, format: ResponseFormat<'_>) -> bool {
+    let plain = format.encoding == NegotiatedEncoding::Json && !format.params.pretty;
+    plain
+        && matches!(
+            format.shape,
+            Representation::Full | Representation::Discovery
+        )
+        && render::size(list) > STREAMED
+}
+
+/// Streams a large list, encoding it on the fly within the time limit. Compresses it if the client
+/// accepts gzip.
+pub(crate) fn streamed(
+    list: ListPage,
+    resource: &Arc<ResourceDescriptor>,
+    gzip: bool,
+    limit: Duration,
+) -> Response {
+    let packed = gzip && render::size(&list) >= compress::BYTES_MIN;
+    let pieces = render::ListChunks::new(resource, list);
+    let body = if packed {
+        deadline_body::body(compress::gzip(pieces), limit)
+    } else {
+        deadline_body::body(pieces, limit)
+    };
+    let mut response = bytes(200, JSON, body);
+    let headers = response.headers_mut();
+    if packed {
+        headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    }
+    let by_encoding = HeaderValue::from_static("Accept-Encoding");
+    headers.insert(header::VARY, by_encoding);
+    warn(&mut response, resource.deprecation.iter());
+    response
+}
+
+fn encoded(code: u16, json: Bytes, format: ResponseFormat<'_>) -> Result<Response, StatusError> {
+    match format.encoding {
+        NegotiatedEncoding::Json if format.params.pretty => {
+            Ok(bytes(code, JSON, order::indented(&json)))
+        }
+        NegotiatedEncoding::Json => Ok(bytes(code, JSON, json)),
+        NegotiatedEncoding::Yaml => {
+            let value: Value = serde_json::from_slice(&json).map_err(StatusError::internal)?;
+            let text = serde_saphyr::to_string(&value).map_err(StatusError::internal)?;
+            Ok(bytes(code, "application/yaml", text))
+        }
+    }
+}
+
+/// Adds `Warning` headers. Their number is limited, because clients limit the size of headers.
+pub(crate) fn warn<'a>(response: &mut Response, warnings: impl Iterator<Item = &'a String>) {
+    const MOST: usize = 32;
+    for warning in warnings.take(MOST) {
+        if let Ok(value) = HeaderValue::from_str(&warning_text(warning)) {
+            response.headers_mut().append(header::WARNING, value);
+        }
+    }
+}
+
+/// RFC 7234 §5.5: code, agent, quoted text. Characters that a header cannot contain become question
+/// marks.
+fn warning_text(warning: &str) -> String {
+    let quoted = warning.chars().flat_map(|c| match c {
+        '"' | '\\' => ['\\', c].into_iter().take(2),
+        ' '..='~' => [c, ' '].into_iter().take(1),
+        _ => ['?', ' '].into_iter().take(1),
+    });
+    let quoted: String = quoted.take(1024).collect();
+    format!("299 - \"{quoted}\"")
+}
+
+/// Builds a response from an object that is not a resource. It is always JSON.
+pub(crate) fn object(code: u16, object: &impl serde::Serialize) -> Result<Response, StatusError> {
+    let text = serde_json::to_string(object).map_err(StatusError::internal)?;
+    Ok(bytes(code, JSON, text + "\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn warnings_are_header_safe() {
+        for (warning, header) in [
+            (
+                "unknown field \"spec.x\"",
+                "299 - \"unknown field \\\"spec.x\\\"\"",
+            ),
+            ("é\nb", "299 - \"??b\""),
+        ] {
+            assert_eq!(warning_text(warning), header);
+            assert!(HeaderValue::from_str(header).is_ok());
+        }
+    }
+}

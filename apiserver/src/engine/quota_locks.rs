@@ -1,0 +1,110 @@
+//! Per-namespace locks that serialize writes to the same quota on this replica. Without them, all
+//! but one of the writes would conflict and be planned again. The guards alone keep quotas correct,
+//! even across replicas; the locks only save work.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use store::StoreView;
+use tokio::sync::OwnedMutexGuard;
+
+use super::ApiEngine;
+use crate::admission::quota;
+use crate::write::{ObjectWrite, WriteAction};
+
+type NamespaceLock = Arc<tokio::sync::Mutex<()>>;
+
+/// One lock for each namespace in which a write holds or waits for it.
+#[derive(Debug, Default)]
+pub struct QuotaLocks(Mutex<BTreeMap<String, NamespaceLock>>);
+
+/// Releases the locks when dropped.
+#[derive(Debug)]
+pub struct QuotaLockGuard {
+    _held: Vec<OwnedMutexGuard<()>>,
+}
+
+impl ApiEngine {
+    /// Locks each namespace whose quotas these writes may change. Most namespaces have no quotas,
+    /// and then nothing is locked.
+    pub(super) async fn lock_quotas(&self, writes: &[ObjectWrite]) -> Option<QuotaLockGuard> {
+        let growing = writes.iter().filter(|write| may_grow(write));
+        let namespaces: BTreeSet<&String> = growing
+            .filter_map(|write| write.namespace.as_ref())
+            .collect();
+        if namespaces.is_empty() {
+            return None;
+        }
+        let limited = limited(&self.store.view(), &namespaces);
+        if limited.is_empty() {
+            return None;
+        }
+        Some(self.quota_locks.take(&limited).await)
+    }
+
+    /// Locks the quotas of one namespace.
+    pub(crate) async fn lock_quotas_in(&self, namespace: &str) -> QuotaLockGuard {
+        self.quota_locks
+            .take(&BTreeSet::from([namespace.to_owned()]))
+            .await
+    }
+}
+
+fn limited(view: &StoreView, namespaces: &BTreeSet<&String>) -> BTreeSet<String> {
+    let found = namespaces
+        .iter()
+        .filter(|name| quota::is_limited(view, name));
+    found.map(|name| (*name).clone()).collect()
+}
+
+/// False if the write cannot add anything that a quota counts.
+fn may_grow(write: &ObjectWrite) -> bool {
+    match write.action {
+        WriteAction::Delete(_) => false,
+        WriteAction::Create | WriteAction::Apply => true,
+        WriteAction::Update | WriteAction::Patch(_) => {
+            write.subresource.is_empty()
+                && (write.resource.create_on_update || write.resource.plural == "tasks")
+        }
+    }
+}
+
+impl QuotaLocks {
+    /// Locks all of these namespaces. Every write locks them in the same order, so there is no
+    /// deadlock.
+    pub async fn take(&self, namespaces: &BTreeSet<String>) -> QuotaLockGuard {
+        let mut held = Vec::with_capacity(namespaces.len());
+        for namespace in namespaces {
+            held.push(self.queue(namespace).lock_owned().await);
+        }
+        QuotaLockGuard { _held: held }
+    }
+
+    fn queue(&self, namespace: &str) -> NamespaceLock {
+        let mut queues = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        // Drop the locks that no write holds or waits for.
+        queues.retain(|_, queue| Arc::strong_count(queue) > 1);
+        Arc::clone(queues.entry(namespace.to_owned()).or_default())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn one_at_a_time_and_nothing_left_behind() {
+        let locks = QuotaLocks::default();
+        let both: BTreeSet<String> = ["a", "b"].map(String::from).into();
+        let first = locks.take(&both).await;
+        let one: BTreeSet<String> = ["b".to_owned()].into();
+        let mut second = std::pin::pin!(locks.take(&one));
+        assert!(futures::poll!(second.as_mut()).is_pending());
+        let other: BTreeSet<String> = ["c".to_owned()].into();
+        drop(locks.take(&other).await);
+        drop(first);
+        drop(second.await);
+        drop(locks.take(&BTreeSet::from(["d".to_owned()])).await);
+        assert_eq!(locks.0.lock().unwrap().len(), 1);
+    }
+}

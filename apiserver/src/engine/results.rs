@@ -1,0 +1,232 @@
+//! The final results of a write, once the commit has determined each object's revision.
+
+use std::sync::Arc;
+
+use manifests::kinds::API_VERSION;
+use objects::metadata;
+use objects::object::ResponseObject;
+use objects::order;
+use objects::registry::ResourceDescriptor;
+use serde_json::{Value, json};
+use store::{StoreView, TxnOp};
+
+use crate::call::{EngineReply, ListPage};
+use crate::render;
+use crate::staged_txn::{PreparedCommit, StagedTxn};
+use crate::vault::Vault;
+use crate::verbs::{PlannedResult, ResultBody};
+
+/// Maximum number of warnings in one response. Each becomes a header.
+const WARNINGS_MAX: usize = 32;
+
+/// The results of one request.
+#[derive(Debug)]
+pub struct CommittedResults {
+    /// Store revision after the commit.
+    pub revision: u64,
+    /// In the order of the writes.
+    pub results: Vec<CommittedResult>,
+}
+
+/// The final result of one write.
+#[derive(Clone, Debug)]
+pub struct CommittedResult {
+    code: u16,
+    form: ResponseObject,
+    resource: Arc<ResourceDescriptor>,
+    warnings: Vec<String>,
+}
+
+/// Builds the results of a dry run.
+#[must_use]
+pub fn preview(staged: &StagedTxn, results: Vec<PlannedResult>) -> CommittedResults {
+    let finals = results.into_iter().map(|result| {
+        let form = match result.body {
+            ResultBody::Stored(key) => staged.preview(&key),
+            ResultBody::Removed(_, value) | ResultBody::Value(value) => {
+                ResponseObject::Value(value)
+            }
+        };
+        CommittedResult {
+            code: result.code,
+            form,
+            resource: result.resource,
+            warnings: result.warnings,
+        }
+    });
+    CommittedResults {
+        revision: staged.view().revision(),
+        results: finals.collect(),
+    }
+}
+
+/// Builds the results after a commit.
+#[must_use]
+pub fn settle(
+    commit: &PreparedCommit,
+    ops: &[TxnOp],
+    results: &[PlannedResult],
+    revisions: &[u64],
+    revision: u64,
+) -> CommittedResults {
+    let finals = results.iter().map(|result| {
+        let form = match &result.body {
+            ResultBody::Stored(key) => match commit.committed(ops, key, revisions) {
+                Some(item) => ResponseObject::Stored(item),
+                None => ResponseObject::Value(Value::Null),
+            },
+            ResultBody::Removed(key, value) => {
+                let at = commit.revision(key, revisions);
+                ResponseObject::Value(versioned(value.clone(), at))
+            }
+            ResultBody::Value(value) => ResponseObject::Value(value.clone()),
+        };
+        finish(result, form)
+    });
+    CommittedResults {
+        revision,
+        results: finals.collect(),
+    }
+}
+
+/// Builds the results of an earlier attempt from a view right after it.
+#[must_use]
+pub fn recall(
+    (view, vault): (&StoreView, &Vault),
+    results: &[PlannedResult],
+    revision: u64,
+) -> CommittedResults {
+    let finals = results.iter().map(|result| {
+        let form = match &result.body {
+            ResultBody::Stored(key) => match view.get(key) {
+                // The view is a later one if that attempt's revision has been compacted.
+                Some(item) if item.create_revision <= revision => {
+                    ResponseObject::Stored(vault.open(item))
+                }
+                Some(_) | None => ResponseObject::Value(Value::Null),
+            },
+            ResultBody::Removed(_, value) | ResultBody::Value(value) => {
+                ResponseObject::Value(value.clone())
+            }
+        };
+        finish(result, form)
+    });
+    CommittedResults {
+        revision,
+        results: finals.collect(),
+    }
+}
+
+fn finish(result: &PlannedResult, form: ResponseObject) -> CommittedResult {
+    let (resource, warnings) = (Arc::clone(&result.resource), result.warnings.clone());
+    CommittedResult {
+        code: result.code,
+        form,
+        resource,
+        warnings,
+    }
+}
+
+fn versioned(mut object: Value, revision: Option<u64>) -> Value {
+    if let Some(revision) = revision {
+        metadata::map(&mut object).insert("resourceVersion".into(), revision.to_string().into());
+    }
+    object
+}
+
+impl CommittedResult {
+    /// The resource that was written.
+    #[must_use]
+    pub fn resource(&self) -> &ResourceDescriptor {
+        &self.resource
+    }
+
+    /// The resource that was written, shared.
+    #[must_use]
+    pub fn shared_resource(&self) -> Arc<ResourceDescriptor> {
+        Arc::clone(&self.resource)
+    }
+
+    /// The object, stored or computed.
+    #[must_use]
+    pub fn form(&self) -> &ResponseObject {
+        &self.form
+    }
+
+    /// Replaces the object.
+    pub fn set_form(&mut self, form: ResponseObject) {
+        self.form = form;
+    }
+
+    /// The object.
+    #[must_use]
+    pub fn object(&self) -> Value {
+        self.form.to_value()
+    }
+
+    /// The reply to a single write.
+    #[must_use]
+    pub fn reply(self) -> EngineReply {
+        match self.form {
+            ResponseObject::Value(status) if status["kind"] == "Status" => EngineReply::Status {
+                code: self.code,
+                status,
+            },
+            ResponseObject::Value(_) | ResponseObject::Stored(_) => EngineReply::Object {
+                code: self.code,
+                object: self.form,
+                warnings: self.warnings,
+            },
+        }
+    }
+}
+
+impl CommittedResults {
+    /// The reply to a deletecollection.
+    #[must_use]
+    pub fn list(self, resource: &ResourceDescriptor) -> EngineReply {
+        let mut items = Vec::new();
+        for result in &self.results {
+            let mut item = result.form.to_value();
+            resource.to_view(&mut item);
+            items.push(item);
+        }
+        let head = ListPage {
+            revision: self.revision,
+            ..ListPage::default()
+        };
+        let list = json!({
+            "kind": resource.list_kind, "apiVersion": resource.api_version(),
+            "metadata": render::list_metadata(&head), "items": items,
+        });
+        EngineReply::Encoded {
+            code: 200,
+            json: order::line(&list),
+            warnings: Vec::new(),
+        }
+    }
+
+    /// The reply to a transaction.
+    #[must_use]
+    pub fn transaction_result(self) -> EngineReply {
+        let mut out = format!(
+            "{{\"apiVersion\":\"{API_VERSION}\",\"kind\":\"TransactionResult\",\"revision\":\"{}\",\"results\":[",
+            self.revision
+        )
+        .into_bytes();
+        for (n, result) in self.results.iter().enumerate() {
+            if n > 0 {
+                out.push(b',');
+            }
+            render::append(&mut out, &result.resource, &result.form);
+        }
+        out.extend_from_slice(b"]}\n");
+        let warnings = self.results.into_iter().flat_map(|result| result.warnings);
+        let warnings = warnings.take(WARNINGS_MAX).collect();
+        EngineReply::Encoded {
+            code: 200,
+            json: out.into(),
+            warnings,
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! Converts stored objects to the requested version of their definition: adds defaults that are
+//! newer than the object, prunes fields that are no longer in the schema, and converts between
+//! versions. Objects written after the last such change are not parsed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use objects::conversion::{ConversionKey, PendingConversion};
+use objects::object::ResponseObject;
+use objects::registry::ResourceDescriptor;
+use objects::status::StatusError;
+use serde_json::Value;
+use store::KvItem;
+
+use super::ApiEngine;
+use super::results::{CommittedResult, CommittedResults};
+
+/// Maximum number of objects in one ConversionReview.
+const OBJECTS: usize = 500;
+
+/// Approximate size of one ConversionReview. The webhook's response must stay below the response
+/// size limit.
+const BYTES: usize = 2 << 20;
+
+/// Concurrent reviews for one list.
+const REVIEWS: usize = 4;
+
+impl ApiEngine {
+    /// Returns stored items in this resource's version.
+    ///
+    /// # Errors
+    /// 500 if the conversion webhook fails.
+    pub(crate) async fn convert_items(
+        &self,
+        resource: &Arc<ResourceDescriptor>,
+        mut items: Vec<KvItem>,
+    ) -> Result<Vec<KvItem>, StatusError> {
+        if resource.crd_versions.is_none() {
+            return Ok(items);
+        }
+        let own = resource.api_version();
+        let (mut places, mut waiting) = (Vec::new(), Vec::new());
+        for (n, item) in items.iter_mut().enumerate() {
+            if resource.can_serve_unchanged(item, item.mod_revision) {
+                continue;
+            }
+            let value = resource.completed(item);
+            if value["apiVersion"] == *own {
+                *item = resource.item(item, &value);
+            } else {
+                places.push(n);
+                waiting.push(value);
+            }
+        }
+        let converted = self.convert(resource, &own, waiting).await?;
+        for (n, value) in places.into_iter().zip(&converted) {
+            items[n] = resource.item(&items[n], value);
+        }
+        Ok(items)
+    }
+
+    /// Converts objects of any version into this one. A long list takes several reviews.
+    async fn convert(
+        &self,
+        resource: &ResourceDescriptor,
+        to: &str,
+        objects: Vec<Value>,
+    ) -> Result<Vec<Value>, StatusError> {
+        let (Some(webhook), Some(family)) = (resource.webhook(), &resource.crd_versions) else {
+            return Ok(objects);
+        };
+        let reviews = stream::iter(pieces(objects));
+        let reviews = reviews.map(|piece| async move {
+            let mut converted = self.webhooks.convert(webhook, &piece, to).await?;
+            converted.iter_mut().for_each(|object| family.prune(object));
+            Ok::<_, StatusError>(converted)
+        });
+        let all: Vec<Vec<Value>> = reviews.buffered(REVIEWS).try_collect().await?;
+        Ok(all.into_iter().flatten().collect())
+    }
+
+    /// Performs the conversions that a plan has queued.
+    pub(super) async fn convert_pending(
+        &self,
+        wanted: Vec<PendingConversion>,
+    ) -> Vec<(ConversionKey, Result<Value, StatusError>)> {
+        let mut groups: BTreeMap<(String, String), Vec<PendingConversion>> = BTreeMap::new();
+        for one in wanted {
+            let key = (one.resource.plural.clone(), one.to.clone());
+            groups.entry(key).or_default().push(one);
+        }
+        let mut outcomes = Vec::new();
+        for ((_, to), group) in groups {
+            let resource = Arc::clone(&group[0].resource);
+            let objects = group.iter().map(|one| one.object.clone()).collect();
+            let keys = group.iter().map(|one| one.key);
+            match self.convert(&resource, &to, objects).await {
+                Ok(converted) => outcomes.extend(keys.zip(converted.into_iter().map(Ok))),
+                Err(failure) => outcomes.extend(keys.map(|key| (key, Err(failure.clone())))),
+            }
+        }
+        outcomes
+    }
+
+    /// Converts the results to the versions that the client wrote in. Objects of one resource are
+    /// converted together.
+    pub(super) async fn convert_results(
+        &self,
+        mut settled: CommittedResults,
+    ) -> Result<CommittedResults, StatusError> {
+        let mut waiting: BTreeMap<(String, String), Vec<(usize, Value)>> = BTreeMap::new();
+        for (n, result) in settled.results.iter_mut().enumerate() {
+            let Some(value) = unfinished(result.resource(), result.form()) else {
+                continue;
+            };
+            let (plural, own) = (&result.resource().plural, result.resource().api_version());
+            if value["apiVersion"] == *own {
+                result.set_form(finished(result, value));
+            } else {
+                waiting
+                    .entry((plural.clone(), own))
+                    .or_default()
+                    .push((n, value));
+            }
+        }
+        for ((_, to), group) in waiting {
+            let (places, values): (Vec<usize>, Vec<Value>) = group.into_iter().unzip();
+            let resource = settled.results[places[0]].shared_resource();
+            let converted = self.convert(&resource, &to, values).await?;
+            for (n, value) in places.into_iter().zip(converted) {
+                let form = finished(&settled.results[n], value);
+                settled.results[n].set_form(form);
+            }
+        }
+        Ok(settled)
+    }
+}
+
+/// Returns a result's object if it needs defaulting or conversion.
+fn unfinished(resource: &ResourceDescriptor, form: &ResponseObject) -> Option<Value> {
+    let _several = resource.crd_versions.as_ref()?;
+    match form {
+        ResponseObject::Stored(item) => (!resource.can_serve_unchanged(item, item.mod_revision))
+            .then(|| resource.completed(item)),
+        ResponseObject::Value(value) if value["kind"] == *resource.kind => {
+            let mut value = value.clone();
+            resource.complete(&mut value);
+            Some(value)
+        }
+        ResponseObject::Value(_) => None,
+    }
+}
+
+/// Returns the result's form with its object replaced.
+fn finished(result: &CommittedResult, object: Value) -> ResponseObject {
+    match result.form() {
+        ResponseObject::Stored(item) => {
+            ResponseObject::Stored(result.resource().item(item, &object))
+        }
+        ResponseObject::Value(_) => ResponseObject::Value(object),
+    }
+}
+
+/// Splits objects into reviews.
+fn pieces(objects: Vec<Value>) -> Vec<Vec<Value>> {
+    let mut pieces: Vec<Vec<Value>> = Vec::new();
+    let mut bytes = 0;
+    for object in objects {
+        let size = object.to_string().len();
+        match pieces.last_mut() {
+            Some(piece) if piece.len() < OBJECTS && bytes + size <= BYTES => {
+                piece.push(object);
+                bytes += size;
+            }
+            Some(_) | None => {
+                pieces.push(vec![object]);
+                bytes = size;
+            }
+        }
+    }
+    pieces
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pieces_keep_everything_in_order() {
+        let objects: Vec<Value> = (0..1_200).map(|n| n.into()).collect();
+        let found = pieces(objects.clone());
+        assert_eq!(
+            found.iter().map(Vec::len).collect::<Vec<_>>(),
+            [500, 500, 200]
+        );
+        assert_eq!(found.concat(), objects);
+        let large: Vec<Value> = (0..3).map(|_| "x".repeat(BYTES / 2).into()).collect();
+        assert_eq!(pieces(large).len(), 3);
+        assert_eq!(pieces(Vec::new()), [[Value::Null; 0]; 0]);
+    }
+}

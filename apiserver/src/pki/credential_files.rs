@@ -1,0 +1,186 @@
+//! A server's credential files: the certificates, kubeconfig and join tokens that it hands out, and
+//! the state it needs to restart with the right CA.
+
+use std::io::ErrorKind;
+use std::path::PathBuf;
+
+use manifests::token::JoinRole;
+
+use super::files::{read, write_secret};
+use super::{
+    CaRotation, CaRotationStage, CertAndKey, CertSubject, ClusterCa, PkiError, SERVERS, TrustState,
+    kubeconfig, with_servers,
+};
+use crate::vault::roots::with_lines;
+
+/// The file that holds the CA rotation in progress. It is removed when the rotation is done.
+const ROTATION: &str = "succession.json";
+
+/// Where a server keeps its credentials, and the names that they are issued for.
+#[derive(Clone, Debug)]
+pub struct CredentialFiles {
+    /// The server's name.
+    pub name: String,
+    /// Its data directory.
+    pub data_dir: PathBuf,
+    /// The directory of `ca.crt`, `ca.key` and `encryption.keys`. Servers on one host may share it.
+    pub keys: PathBuf,
+    /// Every name under which others reach the server.
+    pub sans: Vec<String>,
+    /// Where clients reach it.
+    pub url: String,
+}
+
+/// Returns the lifetime, in seconds, of the join token that a server writes to its data directory.
+/// A server token gives its holder the CA key.
+#[must_use]
+pub const fn token_lifetime_s(role: JoinRole) -> u64 {
+    match role {
+        JoinRole::Agent => 365 * 24 * 60 * 60,
+        JoinRole::Server => 60 * 60,
+    }
+}
+
+impl CredentialFiles {
+    /// Issues certificates for the server and an administrator, and writes them and the kubeconfig.
+    /// Returns the server's.
+    ///
+    /// # Errors
+    /// The cryptography library fails, or a file cannot be written.
+    pub fn renew(&self, trust: &TrustState, now_s: u64) -> Result<CertAndKey, PkiError> {
+        let server = trust.server(&self.name, &self.sans, now_s)?;
+        let admin = trust.issuing.issue(&CertSubject::Admin, &[], now_s)?;
+        let dir = self.data_dir.join("pki");
+        server.save(&dir, "server")?;
+        admin.save(&dir, "admin")?;
+        // Clients look for the CA next to the certificates, wherever its key is kept. If the key is
+        // here too, the file must start with the CA of `ca.key`, which is the older one until the
+        // rotation is done.
+        let trusted = trust.trusted.iter().map(ClusterCa::certificate_pem);
+        let trusted: String = trusted.collect();
+        write_secret(&dir.join("ca.crt"), &trusted)?;
+        let config = kubeconfig(&trust.serving.with_bundle(trusted), &admin, &self.url);
+        let path = self.data_dir.join("kubeconfig");
+        // Keep the other servers that the file lists.
+        let servers = servers_of(&read(&path)?.unwrap_or_default());
+        let named = with_servers(&config, &servers).filter(|_| !servers.is_empty());
+        write_secret(&path, &named.unwrap_or(config))?;
+        Ok(server)
+    }
+
+    /// Lists these servers (`https://host:port`) in the administrator's kubeconfig, so that
+    /// commands can fail over when this one is unreachable.
+    ///
+    /// # Errors
+    /// The file cannot be read or written.
+    pub fn set_kubeconfig_servers(&self, servers: &[String]) -> Result<(), PkiError> {
+        let path = self.data_dir.join("kubeconfig");
+        // The administrator may have removed the file.
+        let text = read(&path)?.unwrap_or_default();
+        match with_servers(&text, servers) {
+            Some(named) => write_secret(&path, &named),
+            None => Ok(()),
+        }
+    }
+
+    /// Writes a join token for this role.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn write_join_token(&self, role: JoinRole, token: &str) -> Result<(), PkiError> {
+        let path = self.data_dir.join("tokens").join(role.as_str());
+        write_secret(&path, &format!("{token}\n"))
+    }
+
+    /// Returns the CA rotation in progress on this server, if any.
+    ///
+    /// # Errors
+    /// The file cannot be read or is corrupt.
+    pub fn rotation(&self) -> Result<Option<CaRotation>, PkiError> {
+        let path = self.data_dir.join("pki").join(ROTATION);
+        let Some(text) = read(&path)? else {
+            return Ok(None);
+        };
+        let damaged = |error: serde_json::Error| PkiError::Io {
+            path,
+            source: error.into(),
+        };
+        serde_json::from_str(&text).map(Some).map_err(damaged)
+    }
+
+    /// Persists a stage of the rotation, so that the server restarts at it. Call this before
+    /// reporting that the server has reached the stage. `own` is the CA that signs the server's
+    /// certificates at that stage. `roots` are the root keys for Secrets, one per line: one of them
+    /// is derived from the old CA's key and must outlive it.
+    ///
+    /// # Errors
+    /// A file cannot be written. The next call starts over.
+    pub fn save_rotation(
+        &self,
+        change: &CaRotation,
+        own: &ClusterCa,
+        roots: &str,
+    ) -> Result<(), PkiError> {
+        let keys = self.keys.join("encryption.keys");
+        let present = read(&keys)?.unwrap_or_default();
+        let all = with_lines(&present, roots);
+        if all != present {
+            write_secret(&keys, &all)?;
+        }
+        let path = self.data_dir.join("pki").join(ROTATION);
+        let text = serde_json::to_string(change).map_err(|error| PkiError::Io {
+            path: path.clone(),
+            source: error.into(),
+        })?;
+        write_secret(&path, &text)?;
+        if change.stage != CaRotationStage::Done {
+            return Ok(());
+        }
+        // A server that stops between these steps finds the file and repeats them.
+        own.save(&self.keys)?;
+        match std::fs::remove_file(&path) {
+            Err(source) if source.kind() != ErrorKind::NotFound => {
+                Err(PkiError::Io { path, source })
+            }
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Returns the trust state for a server that starts with this CA from its key directory.
+    ///
+    /// # Errors
+    /// A file cannot be read or written, or is corrupt.
+    pub fn trust(&self, ca: ClusterCa) -> Result<TrustState, PkiError> {
+        let Some(change) = self.rotation()? else {
+            return Ok(TrustState::of(ca));
+        };
+        if !change.involves(&ca) {
+            let keys = self.keys.display();
+            tracing::warn!(
+                "{keys} contains a different CA from the one that was being rotated; using that CA"
+            );
+            return Ok(TrustState::of(ca));
+        }
+        // A server that shares the directory of keys may have finished the rotation.
+        let change = change.not_behind(&TrustState::of(ca.clone()));
+        let trust = change.trust(&ca)?;
+        if change.stage == CaRotationStage::Done {
+            self.save_rotation(&change, &trust.serving, "")?;
+        }
+        Ok(trust)
+    }
+}
+
+/// Returns the servers listed in a kubeconfig's extension.
+fn servers_of(text: &str) -> Vec<String> {
+    let config = manifests::decode::value(text.as_bytes()).unwrap_or_default();
+    let extensions = config["clusters"][0]["cluster"]["extensions"].as_array();
+    let extensions = extensions.into_iter().flatten();
+    let ours = extensions.filter(|one| one["name"] == SERVERS);
+    let servers = ours.filter_map(|one| one["extension"]["servers"].as_array());
+    let urls = servers.flatten().filter_map(serde_json::Value::as_str);
+    urls.map(str::to_owned).collect()
+}
+
+#[cfg(test)]
+mod tests;

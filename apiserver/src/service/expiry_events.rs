@@ -1,0 +1,202 @@
+//! Emits Events for certificates that expire soon: those of servers, agents and CAs.
+//!
+//! Each server reports the certificates that it knows. An event is named after its certificate, so
+//! several servers write the same event, and it stays for as long as its cause does.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use jiff::{SignedDuration, Timestamp};
+use manifests::kinds::{API_VERSION, GROUP};
+use objects::{keys, metadata, object};
+use serde_json::{Value, json};
+
+use crate::ambient;
+use crate::bootstrap::KUBERNETES;
+use crate::call::RequestVerb;
+use crate::engine::ApiEngine;
+use crate::pki::CaSet;
+use crate::reconcilers::put;
+
+/// Delay before each check. By the first one, agents have presented their certificates.
+const CHECK_INTERVAL: Duration = Duration::from_secs(300);
+
+/// How often an event is refreshed. Events are kept for an hour.
+const REFRESH_INTERVAL: SignedDuration = SignedDuration::from_mins(30);
+
+/// The prefix of a server certificate's owner name in `CaSet`.
+const SERVER: &str = "server ";
+
+/// The same for an agent's.
+const AGENT: &str = "stoa:agent:";
+
+/// Runs the periodic check forever.
+pub(super) async fn run(engine: ApiEngine, cas: CaSet) {
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let now = ambient::now();
+        emit(&engine, &cas.expiring(ambient::now_s()), now).await;
+    }
+}
+
+/// Writes an event for each of these certificates, unless it was written recently.
+async fn emit(engine: &ApiEngine, ending: &[(String, u64)], now: Timestamp) {
+    for (whose, days) in ending {
+        let Some(about) = CertExpiryEvent::of(whose) else {
+            continue;
+        };
+        let view = engine.store().view();
+        let read = |key: Bytes| view.get(&key).map(|item| object::decode(&item));
+        let old = read(keys::object("", "events", Some("default"), &about.event));
+        let (verb, event) = if let Some(old) = old {
+            if !is_due(&old, now) {
+                continue;
+            }
+            (RequestVerb::Update, about.again(old, *days, now))
+        } else {
+            let involved = match about.kind {
+                "Agent" => read(keys::object(GROUP, "agents", None, &about.name)),
+                _ => read(keys::object("", "services", Some("default"), &about.name)),
+            };
+            let uid = involved.map(|object| metadata::text(&object, "uid").to_owned());
+            (RequestVerb::Create, about.first(uid, *days, now))
+        };
+        let events = ("", "events", None);
+        match put(engine, verb, events, Some("default"), &event).await {
+            Ok(()) => {}
+            // Another server has written it, or it has just expired.
+            Err(failure) if [404, 409].contains(&failure.code()) => {}
+            Err(failure) => {
+                tracing::warn!(%failure, whose, days, "cannot write the certificate expiry event");
+            }
+        }
+    }
+}
+
+fn is_due(event: &Value, now: Timestamp) -> bool {
+    let last = event["lastTimestamp"].as_str();
+    let last = last.and_then(|text| text.parse::<Timestamp>().ok());
+    last.is_none_or(|last| now.duration_since(last) >= REFRESH_INTERVAL)
+}
+
+/// The contents of a certificate expiry event.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct CertExpiryEvent {
+    event: String,
+    /// The kind of the event's involved object. Servers have no object of their own, so the Service
+    /// `kubernetes` represents all of them.
+    kind: &'static str,
+    name: String,
+    whose: String,
+    advice: &'static str,
+}
+
+impl CertExpiryEvent {
+    /// Returns `None` for a user's certificate, which is the user's responsibility.
+    fn of(whose: &str) -> Option<Self> {
+        let of_servers = |event: String, advice| Self {
+            event,
+            kind: "Service",
+            name: KUBERNETES.to_owned(),
+            whose: whose.to_owned(),
+            advice,
+        };
+        if let Some(agent) = whose.strip_prefix(AGENT) {
+            return Some(Self {
+                event: format!("certificate-of-agent-{agent}"),
+                kind: "Agent",
+                name: agent.to_owned(),
+                whose: format!("agent {agent}"),
+                advice: "the agent should have renewed it; see its log for the reason",
+            });
+        }
+        if let Some(server) = whose.strip_prefix(SERVER) {
+            let advice = "the server should have renewed it; see its log for the reason";
+            let event = format!("certificate-of-server-{}", server.to_ascii_lowercase());
+            return Some(of_servers(event, advice));
+        }
+        match whose {
+            "CA" => Some(of_servers(
+                "certificate-of-ca".to_owned(),
+                "stoa auth rotate-ca replaces it without downtime",
+            )),
+            "other CA" => Some(of_servers(
+                "certificate-of-other-ca".to_owned(),
+                "stoa auth rotate-ca --status says who still uses it",
+            )),
+            _ => None,
+        }
+    }
+
+    fn message(&self, days: u64) -> String {
+        let Self { whose, advice, .. } = self;
+        format!("the certificate of {whose} expires in {days} days; {advice}")
+    }
+
+    fn first(&self, uid: Option<String>, days: u64, now: Timestamp) -> Value {
+        let now = metadata::stamp(now);
+        let mut involved = match self.kind {
+            "Agent" => json!({"apiVersion": API_VERSION}),
+            _ => json!({"apiVersion": "v1", "namespace": "default"}),
+        };
+        involved["kind"] = self.kind.into();
+        involved["name"] = self.name.as_str().into();
+        if let Some(uid) = uid {
+            involved["uid"] = uid.into();
+        }
+        json!({
+            "apiVersion": "v1", "kind": "Event",
+            "metadata": {"name": self.event, "namespace": "default"},
+            "involvedObject": involved,
+            "reason": "CertificateExpiring", "message": self.message(days), "type": "Warning",
+            "source": {"component": "stoa-server"},
+            "count": 1, "firstTimestamp": now, "lastTimestamp": now,
+        })
+    }
+
+    fn again(&self, mut event: Value, days: u64, now: Timestamp) -> Value {
+        event["count"] = event["count"]
+            .as_u64()
+            .unwrap_or(0)
+            .saturating_add(1)
+            .into();
+        event["message"] = self.message(days).into();
+        event["lastTimestamp"] = metadata::stamp(now).into();
+        event
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::tests::rig::EngineFixture;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn each_certificate_has_one_event_that_is_refreshed() {
+        let rig = EngineFixture::start().await;
+        let names = ["CA", "server S1", "stoa:agent:a1", "jane", "kubeconfig"];
+        let ending = names.map(|whose| (whose.to_owned(), 12));
+        let first: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
+        for (minutes, count) in [(0, 1), (29, 1), (30, 2), (45, 2), (61, 3)] {
+            let now = first + SignedDuration::from_mins(minutes);
+            emit(&rig.engine, &ending, now).await;
+            let view = rig.engine.store().view();
+            let prefix = keys::resource("", "events");
+            let events = view.keys(&prefix).filter_map(|(key, _)| view.get(&key));
+            let events: Vec<Value> = events.map(|item| object::decode(&item)).collect();
+            let reported = events.iter().map(|event| {
+                let about = &event["involvedObject"];
+                assert_eq!(event["reason"], "CertificateExpiring");
+                assert_eq!(event["count"], count, "after {minutes} minutes");
+                let words = [&event["metadata"]["name"], &about["kind"], &about["name"]];
+                words.map(|word| word.as_str().unwrap()).join(" ")
+            });
+            let expected = [
+                "certificate-of-agent-a1 Agent a1",
+                "certificate-of-ca Service kubernetes",
+                "certificate-of-server-s1 Service kubernetes",
+            ];
+            assert_eq!(reported.collect::<Vec<_>>(), expected);
+        }
+    }
+}

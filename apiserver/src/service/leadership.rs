@@ -1,0 +1,139 @@
+//! Publishes the current leadership. A new leader first creates the system objects; its controllers
+//! and reconcilers start after that.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use log_throttle::LogThrottle;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::ambient;
+use crate::bootstrap::ensure_system_objects;
+use crate::engine::ApiEngine;
+use crate::pki::TrustState;
+use crate::reconcilers::StoreReconcilers;
+
+/// Backoff after a failed attempt; usually the leadership ends first.
+const BACKOFF: Duration = Duration::from_millis(200);
+
+/// The current leader.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ServerLeadership {
+    /// The Raft term. It only grows, and has at most one leader.
+    pub epoch: u64,
+    /// True if this replica is the leader and the system objects exist.
+    pub local: bool,
+    /// The leader's name, when known.
+    pub leader: Option<String>,
+}
+
+/// Runs the reconcilers whenever this replica leads.
+pub(super) async fn reconcile(
+    reconcilers: StoreReconcilers,
+    mut leadership: watch::Receiver<ServerLeadership>,
+    mut cas: watch::Receiver<Arc<TrustState>>,
+) {
+    while leadership.wait_for(|now| now.local).await.is_ok() {
+        tokio::select! {
+            () = reconcilers.run() => {}
+            _ended = leadership.wait_for(|now| !now.local) => {}
+            // The reconcilers write the CA bundle into objects, so they resync when it changes.
+            _changed = cas.changed() => {}
+        }
+    }
+}
+
+/// Watches the store's leadership and publishes the server's.
+#[derive(Debug)]
+pub(super) struct LeadershipPublisher {
+    engine: ApiEngine,
+    name: String,
+    published: watch::Sender<ServerLeadership>,
+}
+
+impl LeadershipPublisher {
+    pub(super) fn new(
+        engine: ApiEngine,
+        name: String,
+    ) -> (Self, watch::Receiver<ServerLeadership>) {
+        let (published, receiver) = watch::channel(ServerLeadership::default());
+        (
+            Self {
+                engine,
+                name,
+                published,
+            },
+            receiver,
+        )
+    }
+
+    /// Runs forever.
+    pub(super) async fn run(self) {
+        let mut store = self.engine.store().leadership();
+        loop {
+            let now = *store.borrow_and_update();
+            if !now.is_local {
+                // Publish first that this replica is not the leader; finding the leader's name may
+                // take a round trip.
+                self.publish(now.epoch, false, None);
+            }
+            tokio::select! {
+                biased;
+                changed = store.changed() => if changed.is_err() { return },
+                () = self.settle(now) => if store.changed().await.is_err() { return },
+            }
+        }
+    }
+
+    async fn settle(&self, now: store::RaftLeadership) {
+        if now.is_local {
+            self.prepare().await;
+            self.publish(now.epoch, true, Some(self.name.clone()));
+            return;
+        }
+        let Some(id) = now.leader else { return };
+        // A replica that has just joined does not know the members yet.
+        loop {
+            let members = self.engine.store().members().await.unwrap_or_default();
+            if let Some(leader) = members.into_iter().find(|member| member.id == id) {
+                return self.publish(now.epoch, false, Some(leader.name));
+            }
+            tokio::time::sleep(BACKOFF).await;
+        }
+    }
+
+    async fn prepare(&self) {
+        let mut fails = LogThrottle::new();
+        loop {
+            let done = ensure_system_objects(&self.engine, ambient::now(), ambient::seed()).await;
+            match done {
+                Ok(()) => break,
+                Err(failure) => {
+                    if fails.observe((), Instant::now().into_std()).is_some() {
+                        tracing::warn!(%failure, "the system objects are not in place yet");
+                    }
+                }
+            }
+            tokio::time::sleep(BACKOFF).await;
+        }
+        // Finish an interrupted data key rotation, or encrypt for the first time after an upgrade.
+        let resealed = self.engine.reseal(ambient::now(), ambient::seed()).await;
+        if let Err(failure) = resealed {
+            tracing::warn!(%failure, "not all Secrets are encrypted with the newest key");
+        }
+    }
+
+    fn publish(&self, epoch: u64, local: bool, leader: Option<String>) {
+        let next = ServerLeadership {
+            epoch,
+            local,
+            leader,
+        };
+        self.published.send_if_modified(|present| {
+            let changed = *present != next;
+            *present = next;
+            changed
+        });
+    }
+}

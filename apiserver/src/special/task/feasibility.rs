@@ -1,0 +1,167 @@
+//! Checks whether any agent could run a task with its updated spec.
+//!
+//! Agents, pools and the framework are read without guarding the write: a concurrent change to one
+//! of them is no reason to plan again.
+
+use std::collections::BTreeMap;
+
+use manifests::kinds::{Agent, Constraint, Framework, GROUP, ResourcePool, TaskSpec};
+use manifests::resources::{PORTS, ResourceList, ResourceShortfall, Resources, canonical};
+use objects::status::StatusCause;
+use objects::{keys, object};
+use serde::de::DeserializeOwned;
+use serde_json::json;
+use store::StoreView;
+
+/// The alternative that an error offers to a user who requests too much.
+const INSTEAD: &str = "or delete and recreate it to let it wait as Pending";
+
+/// The updated resource request of a running task or group member.
+#[derive(Debug)]
+pub(super) struct UpdatedRequest {
+    path: String,
+    spec: TaskSpec,
+    resources: Resources,
+}
+
+impl UpdatedRequest {
+    /// Returns `None` if it requests no more than before. `path` is the path of its spec in the
+    /// object.
+    pub(super) fn new(path: &str, before: &TaskSpec, spec: TaskSpec) -> Option<Self> {
+        let resources = spec.resources.exact().ok()?;
+        let had = before.resources.exact().unwrap_or_default();
+        if had.contains(&resources) && before.constraints == spec.constraints {
+            return None;
+        }
+        Some(Self {
+            path: path.to_owned(),
+            spec,
+            resources,
+        })
+    }
+
+    /// Builds the error for one resource, under the name that the user wrote.
+    fn cause(&self, resource: &str, detail: &str) -> StatusCause {
+        let mut written = self.spec.resources.iter();
+        let written = written.find(|(name, _)| canonical(name) == resource);
+        let (name, amount) = written.unzip();
+        let place = format!("{}.resources.{}", self.path, name.unwrap_or(resource));
+        StatusCause::invalid(place, &json!(amount), detail)
+    }
+}
+
+/// Returns true if the agent exists and meets the constraints.
+pub(super) fn is_met_by(view: &StoreView, agent: Option<&str>, constraints: &[Constraint]) -> bool {
+    let agent = agent.and_then(|name| read::<Agent>(view, "agents", None, name));
+    agent.is_some_and(|agent| meets(&agent, constraints))
+}
+
+/// Returns the reasons why no agent could ever run them; empty if one could.
+pub(super) fn misfits(
+    view: &StoreView,
+    namespace: &str,
+    wants: &[UpdatedRequest],
+) -> Vec<StatusCause> {
+    if wants.is_empty() {
+        return Vec::new();
+    }
+    // A group may have as many members as there are agents, so these are read once.
+    let prefix = keys::resource(GROUP, "agents");
+    let items = view.prefix(&prefix);
+    let agents = items.filter_map(|item| serde_json::from_value(object::decode(&item)).ok());
+    let agents: Vec<Agent> = agents.collect();
+    let mut causes = Vec::new();
+    for want in wants {
+        let found = too_large(&agents, want);
+        if found.is_empty() {
+            causes.extend(over_limits(view, namespace, want));
+        }
+        causes.extend(found);
+    }
+    causes
+}
+
+fn too_large(agents: &[Agent], want: &UpdatedRequest) -> Vec<StatusCause> {
+    let able = agents.iter().filter(|a| meets(a, &want.spec.constraints));
+    let capacities: Vec<Resources> = able.map(capacity).collect();
+    if agents.is_empty()
+        || capacities
+            .iter()
+            .any(|capacity| capacity.contains(&want.resources))
+    {
+        return Vec::new();
+    }
+    let Some(largest) = capacities.into_iter().reduce(|a, b| a.max(&b)) else {
+        let text = format!("no agent meets these constraints: change them, {INSTEAD}");
+        let constraints = json!(want.spec.constraints);
+        let place = format!("{}.constraints", want.path);
+        return vec![StatusCause::invalid(place, &constraints, &text)];
+    };
+    let shorts = want.resources.fits_in(&largest).err().unwrap_or_default();
+    if shorts.is_empty() {
+        let text = format!("no single agent has all of these resources: request less, {INSTEAD}");
+        let resources = json!(want.spec.resources);
+        let place = format!("{}.resources", want.path);
+        return vec![StatusCause::invalid(place, &resources, &text)];
+    }
+    let one = |short: &ResourceShortfall| {
+        let (have, what) = (&short.have, &short.resource);
+        let text = format!("the largest agent has {have} {what}: request less, {INSTEAD}");
+        want.cause(what, &text)
+    };
+    shorts.iter().map(one).collect()
+}
+
+/// Returns an error for each resource whose request alone exceeds the limit of its pool or of an
+/// ancestor.
+fn over_limits(view: &StoreView, namespace: &str, want: &UpdatedRequest) -> Vec<StatusCause> {
+    let framework = &want.spec.framework;
+    let framework = read::<Framework>(view, "frameworks", Some(namespace), framework);
+    let first = || framework.map(|framework| framework.spec.pool);
+    let home = want.spec.pool.clone().or_else(first).unwrap_or_default();
+    let lineage = std::iter::successors(Some(&*home), |pool| {
+        pool.rsplit_once('.').map(|(parent, _)| parent)
+    });
+    let mut causes = Vec::new();
+    for name in lineage {
+        let pool = read::<ResourcePool>(view, "resourcepools", None, name);
+        let limits = pool.and_then(|pool| pool.spec.quota);
+        let limits = limits.map_or_else(ResourceList::default, |quota| quota.limits);
+        let Ok(most) = limits.exact() else { continue };
+        let named = limits.iter().map(|(name, _)| canonical(name));
+        for resource in named.filter(|name| *name != PORTS) {
+            if want.resources.get(resource) > most.get(resource) {
+                let limit = manifests::resources::amount_text(resource, most.get(resource));
+                let text =
+                    format!("pool {name} may have {limit} {resource}: request less, {INSTEAD}");
+                causes.push(want.cause(resource, &text));
+            }
+        }
+    }
+    causes
+}
+
+fn read<T: DeserializeOwned>(
+    view: &StoreView,
+    plural: &str,
+    namespace: Option<&str>,
+    name: &str,
+) -> Option<T> {
+    let item = view.get(&keys::object(GROUP, plural, namespace, name))?;
+    serde_json::from_value(object::decode(&item)).ok()
+}
+
+fn meets(agent: &Agent, constraints: &[Constraint]) -> bool {
+    let name = agent.metadata.name.as_deref().unwrap_or_default();
+    let attributes: &BTreeMap<String, String> = &agent.spec.attributes;
+    constraints.iter().all(|c| c.holds(name, attributes))
+}
+
+/// Returns an agent's allocatable resources.
+fn capacity(agent: &Agent) -> Resources {
+    let status = agent.status.as_ref();
+    let lists = status.map(|status| [&status.allocatable, &status.capacity]);
+    let mut lists = lists.into_iter().flatten();
+    let list = lists.find(|list| !list.is_empty());
+    list.and_then(|list| list.exact().ok()).unwrap_or_default()
+}

@@ -1,0 +1,158 @@
+//! Mesos status updates. Every state change of a Mesos task, whoever made it, is queued in the task
+//! itself until its framework acknowledges it.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use manifests::kinds::TaskStatus;
+use manifests::lifecycle::TaskState;
+use mesos::{launch, status};
+use objects::metadata;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+
+/// Maximum number of updates kept per task. A framework that acknowledges none receives only the
+/// newest.
+const KEPT: usize = 64;
+
+/// Appends the state changes of a write to `status.updates`.
+pub fn queue_updates(object: &mut Value, old: &Value) {
+    let Some(info) = object
+        .pointer("/spec/mesos/task")
+        .filter(|info| info.is_object())
+    else {
+        return;
+    };
+    let Ok(now) = TaskStatus::deserialize(&object["status"]) else {
+        return;
+    };
+    let before = TaskStatus::deserialize(&old["status"]).unwrap_or_default();
+    let id = launch::id(info).to_owned();
+    let uid = metadata::text(object, "uid").to_owned();
+    let mut new_updates = Vec::new();
+    let uuid = |status: &Value| status["uuid"].as_str().map(str::to_owned);
+    let said = now.report.as_ref().and_then(uuid);
+    if said.is_some() && said != before.report.as_ref().and_then(uuid) {
+        // Use the executor's own status update.
+        new_updates.extend(now.report.clone());
+    } else if is_reportable(before.state, now.state) {
+        let seed = format!("{uid} {}", metadata::text(old, "resourceVersion"));
+        let mut add = |state: TaskState| {
+            let mut shown = now.clone();
+            if state != now.state {
+                // It ran, although the Running state was never reported.
+                shown = TaskStatus {
+                    state,
+                    reason: None,
+                    message: None,
+                    finished_at: None,
+                    ..shown
+                };
+            }
+            let mut update = status::from_status(&shown, &id, &uid, Some(info));
+            update["uuid"] = draw(&seed, state).into();
+            new_updates.push(update);
+        };
+        let unseen = matches!(before.state, TaskState::Staging | TaskState::Starting);
+        if unseen && now.state.is_terminal() && now.started_at.is_some() {
+            add(TaskState::Running);
+        }
+        add(now.state);
+    }
+    if new_updates.is_empty() {
+        return;
+    }
+    let mut updates = now.updates;
+    updates.extend(new_updates);
+    let surplus = updates.len().saturating_sub(KEPT);
+    updates.drain(..surplus);
+    object["status"]["updates"] = json!(updates);
+}
+
+/// Returns true if a framework is notified of this change. It already knows that a task is Staging.
+fn is_reportable(before: TaskState, now: TaskState) -> bool {
+    before != now && !matches!(now, TaskState::Pending | TaskState::Staging)
+}
+
+/// Derives the update's uuid, which stays the same if the write is planned again.
+fn draw(seed: &str, state: TaskState) -> String {
+    let digest = Sha256::digest(format!("{seed} {state}").as_bytes());
+    let bytes: [u8; 16] = std::array::from_fn(|n| digest[n]);
+    STANDARD.encode(
+        uuid::Builder::from_random_bytes(bytes)
+            .into_uuid()
+            .as_bytes(),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn task(status: &Value) -> Value {
+        json!({
+            "metadata": {"name": "f.t", "uid": "u", "resourceVersion": "7"},
+            "spec": {"mesos": {"task": {"task_id": {"value": "T"}}}}, "status": status,
+        })
+    }
+
+    fn states(object: &Value) -> Vec<&str> {
+        let updates = object["status"]["updates"].as_array().into_iter().flatten();
+        updates
+            .filter_map(|update| update["state"].as_str())
+            .collect()
+    }
+
+    #[test]
+    fn each_change_of_state_is_kept_once() {
+        let staged = task(&json!({"state": "Staging"}));
+        let mut running = task(&json!({"state": "Running", "agent": "a1"}));
+        queue_updates(&mut running, &staged);
+        assert_eq!(states(&running), ["TASK_RUNNING"]);
+        let update = &running["status"]["updates"][0];
+        assert_eq!(
+            STANDARD
+                .decode(update["uuid"].as_str().unwrap())
+                .unwrap()
+                .len(),
+            16
+        );
+        let mut same = running.clone();
+        queue_updates(&mut same, &running);
+        assert_eq!(same, running);
+        let mut ended = running.clone();
+        ended["status"]["state"] = "Finished".into();
+        queue_updates(&mut ended, &running);
+        assert_eq!(states(&ended), ["TASK_RUNNING", "TASK_FINISHED"]);
+    }
+
+    #[test]
+    fn a_task_that_was_quick_has_run_all_the_same() {
+        let staged = task(&json!({"state": "Staging"}));
+        let started = "2026-01-01T00:00:00.000000Z";
+        let mut quick = task(&json!({"state": "Finished", "startedAt": started, "exitCode": 0}));
+        queue_updates(&mut quick, &staged);
+        assert_eq!(states(&quick), ["TASK_RUNNING", "TASK_FINISHED"]);
+        let mut never = task(&json!({"state": "Failed"}));
+        queue_updates(&mut never, &staged);
+        assert_eq!(states(&never), ["TASK_FAILED"]);
+    }
+
+    #[test]
+    fn what_an_executor_says_is_passed_on_as_it_is() {
+        let running =
+            task(&json!({"state": "Running", "report": {"uuid": "QQ==", "state": "TASK_RUNNING"}}));
+        let mut again = running.clone();
+        again["status"]["report"] =
+            json!({"uuid": "Qg==", "state": "TASK_RUNNING", "data": "aGk="});
+        queue_updates(&mut again, &running);
+        assert_eq!(again["status"]["updates"][0]["data"], "aGk=");
+    }
+
+    #[test]
+    fn other_tasks_have_no_updates() {
+        let mut own = json!({"metadata": {}, "spec": {}, "status": {"state": "Running"}});
+        queue_updates(&mut own, &json!({"status": {"state": "Staging"}}));
+        assert!(own["status"].get("updates").is_none());
+    }
+}

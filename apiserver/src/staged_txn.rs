@@ -1,0 +1,351 @@
+//! A staged transaction (optimistic concurrency): a view of the store plus planned changes. Every
+//! read becomes a guard, so a plan that was made on a stale view cannot be committed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use objects::keys;
+use objects::object::{self, ResponseObject};
+use objects::status::StatusError;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use store::{KvItem, StoreView, Txn, TxnGuard, TxnOp};
+
+use crate::vault::Vault;
+use crate::vault::seal::DataKey;
+
+/// Largest stored object: etcd's limit.
+pub const OBJECT_BYTES_MAX: usize = 1_572_864;
+
+/// A view, and the changes staged on top of it.
+#[derive(Debug)]
+pub struct StagedTxn {
+    view: StoreView,
+    touched: BTreeMap<Bytes, TouchedKey>,
+    /// Keys in the order in which they were first written.
+    written: Vec<Bytes>,
+    epochs: Vec<u64>,
+    vault: Arc<Vault>,
+}
+
+#[derive(Debug)]
+struct TouchedKey {
+    before: Option<KvItem>,
+    after: StagedValue,
+    written: bool,
+}
+
+#[derive(Debug)]
+enum StagedValue {
+    /// Unchanged, and not parsed yet.
+    Unread,
+    /// Unchanged, and parsed.
+    Same(Option<Arc<Value>>),
+    Put(Arc<Value>),
+    Gone,
+}
+
+impl StagedTxn {
+    /// Starts with no staged changes.
+    #[must_use]
+    pub fn new(view: StoreView) -> Self {
+        Self {
+            view,
+            touched: BTreeMap::new(),
+            written: Vec::new(),
+            epochs: Vec::new(),
+            vault: Arc::default(),
+        }
+    }
+
+    /// Sets the vault that encrypts objects.
+    #[must_use]
+    pub fn with_vault(mut self, vault: &Arc<Vault>) -> Self {
+        self.vault = Arc::clone(vault);
+        self
+    }
+
+    /// The vault that encrypts and decrypts objects.
+    #[must_use]
+    pub fn vault(&self) -> &Vault {
+        &self.vault
+    }
+
+    /// Returns true if an object must be encrypted and no data key exists yet.
+    pub fn lacks_key(&mut self) -> bool {
+        let seals = self.seals();
+        seals && self.touch(&keys::data_keys()).before.is_none()
+    }
+
+    fn seals(&self) -> bool {
+        self.written.iter().any(|key| {
+            let put = self.touched.get(key).map(|touched| &touched.after);
+            self.vault.covers(key) && matches!(put, Some(StagedValue::Put(_)))
+        })
+    }
+
+    /// Returns the data key for staged objects, or `None` if none must be encrypted. Guards the
+    /// commit on the key ring.
+    fn sealer(&mut self) -> Result<Option<Arc<DataKey>>, StatusError> {
+        if !self.seals() {
+            return Ok(None);
+        }
+        let vault = Arc::clone(&self.vault);
+        let ring = self.touch(&keys::data_keys()).before.as_ref();
+        let ring =
+            ring.ok_or_else(|| StatusError::unavailable("there is no data key yet: try again"))?;
+        vault.primary(ring).map(Some)
+    }
+
+    /// The underlying view.
+    #[must_use]
+    pub fn view(&self) -> &StoreView {
+        &self.view
+    }
+
+    /// Reads the object with this key, and guards the commit on its revision.
+    pub fn read(&mut self, key: &Bytes) -> Option<Arc<Value>> {
+        let touched = self.touch(key);
+        match &touched.after {
+            StagedValue::Unread => {
+                let parsed = touched.before.as_ref().map(object::decode).map(Arc::new);
+                touched.after = StagedValue::Same(parsed.clone());
+                parsed
+            }
+            StagedValue::Same(object) => object.clone(),
+            StagedValue::Put(object) => Some(Arc::clone(object)),
+            StagedValue::Gone => None,
+        }
+    }
+
+    /// Reads some fields of the object with this key, including staged changes, without adding a
+    /// guard. For checks over many objects that change all the time.
+    #[must_use]
+    pub fn peek<T: DeserializeOwned>(&self, key: &Bytes) -> Option<T> {
+        match self.touched.get(key).map(|touched| &touched.after) {
+            Some(StagedValue::Put(object)) => T::deserialize(&**object).ok(),
+            Some(StagedValue::Gone) => None,
+            Some(StagedValue::Unread | StagedValue::Same(_)) | None => {
+                let item = self.vault.open(self.view.get(key)?);
+                object::read(&item.value)
+            }
+        }
+    }
+
+    /// True if the key was last changed at this revision; none means that it does not exist. Guards
+    /// the commit like a read, but parses nothing.
+    pub fn is_at(&mut self, key: &Bytes, revision: Option<u64>) -> bool {
+        let touched = self.touch(key);
+        let present = touched.before.as_ref().map(|item| item.mod_revision);
+        !touched.written && present == revision
+    }
+
+    /// Plans to store the object. Its resourceVersion, if it has one, is that of the version read.
+    pub fn put(&mut self, key: &Bytes, object: Value) {
+        self.write(key, StagedValue::Put(Arc::new(object)));
+    }
+
+    /// Plans to remove the object.
+    pub fn remove(&mut self, key: &Bytes) {
+        self.write(key, StagedValue::Gone);
+    }
+
+    /// Guards the commit by the leader's epoch.
+    pub fn require_epoch(&mut self, epoch: u64) {
+        self.epochs.push(epoch);
+    }
+
+    /// Keys with this prefix, including planned changes.
+    #[must_use]
+    pub fn keys(&self, prefix: &[u8]) -> Vec<Bytes> {
+        let mut keys: BTreeSet<Bytes> = self.view.keys(prefix).map(|(key, _)| key).collect();
+        for (key, touched) in &self.touched {
+            if key.starts_with(prefix) {
+                match touched.after {
+                    StagedValue::Put(_) => _ = keys.insert(key.clone()),
+                    StagedValue::Gone => _ = keys.remove(key),
+                    StagedValue::Unread | StagedValue::Same(_) => {}
+                }
+            }
+        }
+        keys.into_iter().collect()
+    }
+
+    fn touch(&mut self, key: &Bytes) -> &mut TouchedKey {
+        let (view, vault) = (&self.view, &self.vault);
+        self.touched
+            .entry(key.clone())
+            .or_insert_with(|| TouchedKey {
+                before: view.get(key).map(|item| vault.open(item)),
+                after: StagedValue::Unread,
+                written: false,
+            })
+    }
+
+    fn write(&mut self, key: &Bytes, after: StagedValue) {
+        let touched = self.touch(key);
+        touched.after = after;
+        if !std::mem::replace(&mut touched.written, true) {
+            self.written.push(key.clone());
+        }
+    }
+
+    /// Returns the object for the response to a dry run.
+    #[must_use]
+    pub fn preview(&self, key: &Bytes) -> ResponseObject {
+        match self
+            .touched
+            .get(key)
+            .map(|touched| (&touched.after, &touched.before))
+        {
+            Some((StagedValue::Put(object), _)) => ResponseObject::Value((**object).clone()),
+            Some((StagedValue::Unread | StagedValue::Same(_), Some(item))) => {
+                ResponseObject::Stored(item.clone())
+            }
+            Some((StagedValue::Unread | StagedValue::Same(_) | StagedValue::Gone, _)) | None => {
+                ResponseObject::Value(Value::Null)
+            }
+        }
+    }
+
+    /// Builds the store transaction for the plan.
+    ///
+    /// # Errors
+    /// 413 if an object is too large to be stored.
+    pub fn commit(
+        mut self,
+        request_id: u128,
+        stamp_ms: u64,
+    ) -> Result<PreparedCommit, StatusError> {
+        let sealer = self.sealer()?;
+        let epochs = self.epochs.iter().map(|epoch| TxnGuard::Epoch(*epoch));
+        let reads = self
+            .touched
+            .iter()
+            .map(|(key, touched)| guard(key, touched.before.as_ref()));
+        let guards: Vec<TxnGuard> = epochs.chain(reads).collect();
+        let mut ops = Vec::with_capacity(self.written.len());
+        let mut places = BTreeMap::new();
+        for key in self.written {
+            let Some(touched) = self.touched.get_mut(&key) else {
+                continue;
+            };
+            let sealer = sealer.as_deref().filter(|_| self.vault.covers(&key));
+            if let Some(op) = operation(&key, touched, sealer)? {
+                places.insert(key, ops.len());
+                ops.push(op);
+            }
+        }
+        let untouched = self
+            .touched
+            .into_iter()
+            .filter_map(|(key, t)| Some((key, t.before?)));
+        Ok(PreparedCommit {
+            epochs: self.epochs.len(),
+            view_revision: self.view.revision(),
+            before: untouched.collect(),
+            vault: self.vault,
+            places,
+            txn: Txn {
+                request_id,
+                stamp_ms,
+                guards,
+                ops,
+            },
+        })
+    }
+}
+
+fn guard(key: &Bytes, before: Option<&KvItem>) -> TxnGuard {
+    let key = key.clone();
+    match before {
+        Some(item) => TxnGuard::Revision {
+            key,
+            revision: item.mod_revision,
+        },
+        None => TxnGuard::Absent(key),
+    }
+}
+
+fn operation(
+    key: &Bytes,
+    touched: &TouchedKey,
+    sealer: Option<&DataKey>,
+) -> Result<Option<TxnOp>, StatusError> {
+    match &touched.after {
+        StagedValue::Put(object) => {
+            let value = object::encode(object);
+            if value.len() > OBJECT_BYTES_MAX {
+                let text = "Request entity too large: a stored object may have at most";
+                return Err(StatusError::too_large(format!(
+                    "{text} {OBJECT_BYTES_MAX} bytes"
+                )));
+            }
+            Ok(Some(TxnOp::Put {
+                key: key.clone(),
+                value: match sealer {
+                    Some(sealer) => sealer.seal(key, &value),
+                    None => value,
+                },
+            }))
+        }
+        StagedValue::Gone if touched.before.is_some() => {
+            Ok(Some(TxnOp::Delete { key: key.clone() }))
+        }
+        StagedValue::Gone | StagedValue::Unread | StagedValue::Same(_) => Ok(None),
+    }
+}
+
+/// A store transaction, and the data needed to build its response.
+#[derive(Debug)]
+pub struct PreparedCommit {
+    /// The transaction for the store.
+    pub txn: Txn,
+    /// Revision of the view on which the plan was made.
+    pub view_revision: u64,
+    epochs: usize,
+    before: BTreeMap<Bytes, KvItem>,
+    vault: Arc<Vault>,
+    places: BTreeMap<Bytes, usize>,
+}
+
+impl PreparedCommit {
+    /// True if the guard that failed was the one on the leader's epoch.
+    #[must_use]
+    pub fn is_epoch(&self, guard: usize) -> bool {
+        guard < self.epochs
+    }
+
+    /// True if it writes nothing.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.txn.ops.is_empty()
+    }
+
+    /// The object with this key after the commit, given the revisions of the operations.
+    #[must_use]
+    pub fn committed(&self, ops: &[TxnOp], key: &Bytes, revisions: &[u64]) -> Option<KvItem> {
+        let before = self.before.get(key);
+        let Some(&place) = self.places.get(key) else {
+            return before.cloned();
+        };
+        let mod_revision = revisions.get(place).copied()?;
+        match ops.get(place)? {
+            TxnOp::Put { value, .. } => Some(self.vault.open(KvItem {
+                key: key.clone(),
+                value: value.clone(),
+                create_revision: before.map_or(mod_revision, |item| item.create_revision),
+                mod_revision,
+                version: before.map_or(1, |item| item.version + 1),
+            })),
+            TxnOp::Delete { .. } => None,
+        }
+    }
+
+    /// The revision of the operation on a key.
+    #[must_use]
+    pub fn revision(&self, key: &Bytes, revisions: &[u64]) -> Option<u64> {
+        revisions.get(*self.places.get(key)?).copied()
+    }
+}

@@ -1,0 +1,289 @@
+//! Checks that tasks fit into the offered resources, and that their executors exist.
+//!
+//! A task that does not fit takes nothing from the others and gets its own cause. The same request
+//! succeeds without the tasks that the causes name.
+
+use std::collections::BTreeSet;
+
+use manifests::kinds::TaskSpec;
+use manifests::lifecycle::TaskState;
+use manifests::ports::{self, TaskAllocation};
+use manifests::resources::{Ranges, ResourceList, ResourceShortfall, Resources};
+use objects::metadata;
+use objects::status::StatusCause;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::bind::{AcceptedOffers, TaskToBind};
+
+/// The fields on which all offers of one accept call must agree.
+const MUST_MATCH: [&str; 3] = ["agent", "pool", "reservation"];
+
+/// Returns the sum of the accepted offers' resources.
+pub(super) fn of(accepted: &AcceptedOffers<'_>, causes: &mut Vec<StatusCause>) -> Resources {
+    let first = accepted.offer;
+    let mut names = BTreeSet::from([metadata::text(first, "name")]);
+    let mut available = offered(first);
+    for (n, offer) in accepted.further.iter().enumerate() {
+        let (name, place) = (metadata::text(offer, "name"), format!("offers[{n}]"));
+        let differs = |field: &&&str| offer["spec"][**field] != first["spec"][**field];
+        if !names.insert(name) {
+            causes.push(StatusCause::of(place, format!("Duplicate value: {name:?}")));
+        } else if let Some(field) = MUST_MATCH.iter().find(differs) {
+            let text = format!("Invalid value: {name:?}: it has a different {field}");
+            causes.push(StatusCause::of(place, text));
+        } else {
+            match available.checked_add(&offered(offer)) {
+                Ok(sum) => available = sum,
+                Err(error) => {
+                    causes.push(StatusCause::of(place, format!("Invalid value: {error}")))
+                }
+            }
+        }
+    }
+    available
+}
+
+/// Returns an offer's resources; empty if they cannot be parsed.
+fn offered(offer: &Value) -> Resources {
+    let list = Option::<ResourceList>::deserialize(&offer["spec"]["resources"]);
+    let list = list.unwrap_or_default().unwrap_or_default();
+    list.exact().unwrap_or_default()
+}
+
+/// Allocates resources to each task, and returns what each takes, in the same order. Executors go
+/// first, because other tasks depend on them.
+pub(super) fn check(
+    available: &Resources,
+    tasks: &[TaskToBind],
+    running: &BTreeSet<String>,
+    causes: &mut Vec<StatusCause>,
+) -> Vec<TaskAllocation> {
+    let mut left = available.clone();
+    let kept = ports::named(tasks.iter().map(|task| &task.spec));
+    let mut taken = vec![TaskAllocation::default(); tasks.len()];
+    let mut executors: BTreeSet<&str> = running.iter().map(String::as_str).collect();
+    let needs_none = |(_, task): &(usize, &TaskToBind)| task.spec.executor.is_none();
+    let (first, others): (Vec<_>, Vec<_>) = tasks.iter().enumerate().partition(needs_none);
+    for (n, task) in first.into_iter().chain(others) {
+        match fit(&task.spec, &left, &kept, &executors) {
+            Ok(own) => {
+                left = left.saturating_sub(&own.resources);
+                if let Some(place) = taken.get_mut(n) {
+                    *place = own;
+                }
+                let mesos = task.spec.mesos.as_ref();
+                let is_executor = mesos.is_some_and(|mesos| mesos.executor.is_some());
+                executors.extend(is_executor.then(|| task.name()));
+            }
+            Err(cause) => causes.push(StatusCause {
+                field: format!("tasks[{n}].{}", cause.field),
+                ..cause
+            }),
+        }
+    }
+    taken
+}
+
+/// Returns what the task takes from the remaining resources.
+fn fit(
+    task: &TaskSpec,
+    left: &Resources,
+    kept: &Ranges,
+    executors: &BTreeSet<&str>,
+) -> Result<TaskAllocation, StatusCause> {
+    if let Some(executor) = &task.executor
+        && !executors.contains(executor.as_str())
+    {
+        let text = format!(
+            "Not found: executor {executor:?} does not run on the agent, and is not launched with the task"
+        );
+        return Err(StatusCause::of("spec.executor", text));
+    }
+    let requested = task.resources.exact().map_err(|problems| {
+        let (keys, texts): (Vec<_>, Vec<_>) =
+            problems.into_iter().map(|p| (p.key, p.message)).unzip();
+        let place = format!("spec.resources.{}", keys.join(","));
+        StatusCause::of(place, format!("Invalid value: {}", texts.join("; ")))
+    })?;
+    ports::take(task, requested, left, kept).map_err(|shorts| {
+        let shorts: Vec<String> = shorts.iter().map(ResourceShortfall::to_string).collect();
+        let text = format!("Invalid value: {} of what was offered", shorts.join("; "));
+        StatusCause::of("spec.resources", text)
+    })
+}
+
+/// Returns true if the task is an executor of this framework that is running on the offer's agent.
+pub(super) fn is_executor(task: &Value, offer: &Value, framework: &str) -> bool {
+    let (spec, state) = (&task["spec"], &task["status"]["state"]);
+    let state = TaskState::deserialize(state).unwrap_or_default();
+    !spec["mesos"]["executor"].is_null()
+        && spec["framework"] == framework
+        && spec["agent"] == offer["spec"]["agent"]
+        && state.is_active()
+        && state != TaskState::Killing
+        && spec["killed"] != true
+        && !metadata::is_deleting(task)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use manifests::kinds::Acceptance;
+    use serde_json::json;
+
+    use super::super::bind::{BindError, bind};
+    use super::*;
+
+    fn offer(name: &str, agent: &str, ports: &str) -> Value {
+        json!({"metadata": {"name": name}, "spec": {
+            "framework": "f", "pool": "b", "agent": agent,
+            "resources": {"cpus": "2", "ports": ports},
+        }})
+    }
+
+    fn task(name: &str, cpus: &str, executor: Option<&str>) -> Value {
+        json!({"metadata": {"name": name, "uid": name}, "spec": {
+            "framework": "f", "executor": executor, "resources": {"cpus": cpus},
+            "mesos": {"executor": name.starts_with('e').then(|| json!({}))},
+        }})
+    }
+
+    /// Accepts offer `o` with these offers and tasks. Returns the updated offers, or the causes.
+    fn accept(further: &[Arc<Value>], tasks: Vec<Value>) -> Result<Vec<Value>, Vec<String>> {
+        let accepted = AcceptedOffers {
+            offer: &offer("o", "a1", "1-2"),
+            further,
+            executors: BTreeSet::from(["e9".to_owned()]),
+        };
+        let now = "2026-01-01T00:00:00Z".parse().unwrap();
+        match bind(&accepted, tasks, &Acceptance::default(), now) {
+            Ok(bound) => {
+                assert!(bound.tasks.iter().all(|task| task["spec"]["pool"] == "b"));
+                Ok(bound.offers)
+            }
+            Err(BindError::Invalid(causes)) => Err(causes
+                .iter()
+                .map(|c| format!("{}: {}", c.field, c.message))
+                .collect()),
+            Err(BindError::Stale(text)) => Err(vec![text]),
+        }
+    }
+
+    #[test]
+    fn tasks_may_use_all_offers_together() {
+        let further = [offer("p", "a1", "3"), offer("q", "a1", "4")].map(Arc::new);
+        let offers = accept(&further, vec![task("x", "5", None), task("y", "1", None)]).unwrap();
+        let took: Vec<&Value> = offers
+            .iter()
+            .map(|o| &o["status"]["acceptedWith"])
+            .collect();
+        assert_eq!(took, [&json!("o"), &json!("o"), &Value::Null]);
+        let all = &offers[2]["status"];
+        assert_eq!(all["accepted"], json!({"cpus": "6", "ports": "1-4"}));
+        assert_eq!(all["launched"].as_array().unwrap().len(), 2);
+        let mut taken = offer("r", "a1", "5");
+        taken["status"] = json!({"phase": "Declined"});
+        for (other, expected) in [
+            (
+                offer("p", "a2", "3"),
+                "offers[0]: Invalid value: \"p\": it has a different agent",
+            ),
+            (offer("o", "a1", "3"), "offers[0]: Duplicate value: \"o\""),
+            (taken, "offers[0]: the offer is Declined, no longer Open"),
+        ] {
+            let refused = accept(&[Arc::new(other)], Vec::new()).unwrap_err();
+            assert_eq!(refused, [expected]);
+        }
+    }
+
+    #[test]
+    fn each_task_that_does_not_fit_is_named_and_takes_nothing_from_the_others() {
+        let gone = |executor: &str| {
+            format!(
+                "Not found: executor {executor:?} does not run on the agent, and is not launched with the task"
+            )
+        };
+        let table = [
+            (vec![task("x", "3", None), task("y", "2", None)],
+             vec!["tasks[0].spec.resources: Invalid value: needs 3 cpus, 2 free of what was offered".to_owned()]),
+            (vec![task("x", "1", Some("e1")), task("e1", "1", None)], vec![]),
+            (vec![task("x", "1", Some("e9"))], vec![]),
+            (vec![task("x", "1", Some("y")), task("y", "1", None)],
+             vec![format!("tasks[0].spec.executor: {}", gone("y"))]),
+            (vec![task("x", "1", Some("e1")), task("y", "1", None), task("e1", "3", None)],
+             vec!["tasks[2].spec.resources: Invalid value: needs 3 cpus, 1 free of what was offered".to_owned(),
+                  format!("tasks[0].spec.executor: {}", gone("e1"))]),
+        ];
+        for (tasks, expected) in table {
+            let text = json!(tasks).to_string();
+            let causes = accept(&[], tasks).err().unwrap_or_default();
+            assert_eq!(causes, expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn ports_are_given_out_when_a_task_is_bound() {
+        let with = |name: &str, ports: Value| {
+            let mut task = task(name, "1", None);
+            task["spec"]["network"] = json!({"mode": "Bridge"});
+            task["spec"]["ports"] = ports;
+            task
+        };
+        let accept = |tasks: Vec<Value>| {
+            let accepted = AcceptedOffers {
+                offer: &offer("o", "a1", "100-110"),
+                further: &[],
+                executors: BTreeSet::new(),
+            };
+            let now = "2026-01-01T00:00:00Z".parse().unwrap();
+            bind(&accepted, tasks, &Acceptance::default(), now)
+        };
+        let any = json!({"name": "http", "containerPort": 80, "hostPort": 0});
+        let fixed = json!({"containerPort": 81, "hostPort": 100});
+        let bound = accept(vec![
+            with("x", json!([any])),
+            with("y", json!([any, fixed])),
+        ])
+        .unwrap();
+        let found = bound.tasks.iter().map(|task| {
+            let ports = task["status"]["ports"].as_array().unwrap().iter();
+            let ports: Vec<_> = ports.map(|port| port["hostPort"].to_string()).collect();
+            let charged = &task["status"]["process"]["resources"]["ports"];
+            format!("{} of {charged}", ports.join(" "))
+        });
+        // The second task requests port 100 explicitly.
+        let expected = ["101 of \"101\"", "102 100 of \"100,102\""];
+        assert_eq!(found.collect::<Vec<_>>(), expected);
+        let Err(BindError::Invalid(causes)) = accept(vec![with("z", json!(vec![any; 12]))]) else {
+            panic!("there are eleven ports");
+        };
+        assert!(causes[0].message.contains("needs 12 ports, 11 free"));
+    }
+
+    #[test]
+    fn an_executor_runs_on_the_same_agent_for_the_same_framework() {
+        let offer = offer("o", "a1", "1");
+        let executor = |field: &str, value: Value| {
+            let mut task = task("e1", "1", None);
+            task["spec"]["agent"] = "a1".into();
+            task["status"] = json!({"state": "Running"});
+            *task.pointer_mut(field).unwrap() = value;
+            is_executor(&task, &offer, "f")
+        };
+        for (field, value, expected) in [
+            ("/status/state", "Staging", true),
+            ("/status/state", "Killing", false),
+            ("/status/state", "Failed", false),
+            ("/spec/agent", "a2", false),
+            ("/spec/framework", "g", false),
+        ] {
+            assert_eq!(executor(field, value.into()), expected, "{field} {value}");
+        }
+        assert!(
+            !executor("/spec/mesos", Value::Null),
+            "a task like any other"
+        );
+    }
+}

@@ -1,0 +1,73 @@
+//! `TaskPlacement`: the agent that a task is bound to, and the pool that it is charged to.
+
+use jiff::Timestamp;
+use manifests::kinds::{TaskSpec, TaskStatus};
+use manifests::lifecycle;
+use manifests::ports::TaskAllocation;
+use objects::metadata;
+use serde_json::{Value, json};
+
+/// Finalizer that keeps a bound task until its agent has stopped it.
+pub const AGENT_FINALIZER: &str = "stoa.dev/agent";
+
+/// Where a task is bound.
+#[derive(Clone, Copy, Debug)]
+pub struct TaskPlacement<'a> {
+    /// The agent's name.
+    pub agent: &'a Value,
+    /// The reservation whose resources it uses, if any.
+    pub reservation: Option<&'a Value>,
+    /// The pool that is charged. The task names it, so that the charge outlasts its framework.
+    pub pool: Option<&'a Value>,
+    /// The reason for the `Scheduled` condition.
+    pub reason: &'static str,
+    /// The resources that it takes from the agent, with concrete port numbers.
+    pub taken: &'a TaskAllocation,
+}
+
+impl TaskPlacement<'_> {
+    /// Binds the task and sets it to Staging. `before` is the status left by earlier runs; the new
+    /// run uses its attempt number.
+    #[must_use]
+    pub fn bind(
+        &self,
+        mut task: Value,
+        spec: &TaskSpec,
+        before: &TaskStatus,
+        now: Timestamp,
+    ) -> Value {
+        task["spec"]["agent"] = self.agent.clone();
+        for (field, value) in [("reservation", self.reservation), ("pool", self.pool)] {
+            match value {
+                Some(value) => task["spec"][field] = value.clone(),
+                None => {
+                    _ = task["spec"]
+                        .as_object_mut()
+                        .and_then(|spec| spec.remove(field));
+                }
+            }
+        }
+        let condition = json!({
+            "type": "Scheduled", "status": "True", "reason": self.reason,
+            "lastTransitionTime": metadata::stamp(now),
+        });
+        let mut process = lifecycle::bound(spec, before);
+        self.taken.record_ports(&mut process);
+        task["status"] = json!({
+            "state": "Staging", "source": "Scheduler", "agent": self.agent, "attempt": before.attempt,
+            "boundAt": now.strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string(),
+            "process": process,
+            "conditions": [condition],
+        });
+        if !self.taken.ports.is_empty() {
+            task["status"]["ports"] = json!(self.taken.ports);
+        }
+        let mut finalizers = metadata::finalizers(&task);
+        if !finalizers.iter().any(|own| own == AGENT_FINALIZER) {
+            finalizers.push(AGENT_FINALIZER.to_owned());
+        }
+        metadata::set_finalizers(&mut task, &finalizers);
+        metadata::next_generation(&mut task);
+        task
+    }
+}

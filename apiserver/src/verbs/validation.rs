@@ -1,0 +1,257 @@
+//! Turns a body into an object that can be stored: decodes it, prunes unknown fields, applies
+//! defaults, and validates it. The result depends only on the body and the resource. `hooks.rs`
+//! adds admission.
+
+use manifests::{schema, validate};
+use objects::body::ParsedBody;
+use objects::byte_fields;
+use objects::metadata;
+use objects::params::FieldValidation;
+use objects::registry::{ResourceDescriptor, ResourceOrigin};
+use objects::status::{StatusCause, StatusError};
+use serde_json::{Map, Value};
+
+use crate::special;
+
+/// Decodes a whole object: checks its type and metadata, prunes unknown fields and applies
+/// defaults. Returns the object and warnings.
+///
+/// # Errors
+/// 400 if the object has another kind, cannot be decoded, or (with Strict) has unknown fields.
+pub fn decode(
+    resource: &ResourceDescriptor,
+    input: ParsedBody,
+    validation: FieldValidation,
+) -> Result<(Value, Vec<String>), StatusError> {
+    let mut object = input.value;
+    if !object.is_object() {
+        return Err(StatusError::bad_request(
+            "the body must be an object with apiVersion, kind and metadata",
+        ));
+    }
+    check_type(resource, &mut object)?;
+    let mut unknown = Vec::new();
+    metadata::decode(&mut object, &mut unknown)?;
+    unknown.extend(clean(resource, &mut object));
+    resource.to_stored(&mut object);
+    let problems = problems(&unknown, &input.duplicates);
+    match validation {
+        FieldValidation::Strict if !problems.is_empty() => {
+            let text = format!("strict decoding error: {}", problems.join(", "));
+            let (kind, version) = (&resource.kind, &resource.version);
+            let intro = format!("{kind} in version {version:?} cannot be handled as a {kind}");
+            Err(StatusError::bad_request(format!("{intro}: {text}")))
+        }
+        FieldValidation::Warn => Ok((object, problems)),
+        FieldValidation::Strict | FieldValidation::Ignore => Ok((object, Vec::new())),
+    }
+}
+
+fn problems(unknown: &[String], duplicates: &[String]) -> Vec<String> {
+    let unknown = unknown.iter().map(|path| format!("unknown field {path:?}"));
+    unknown
+        .chain(
+            duplicates
+                .iter()
+                .map(|path| format!("duplicate field {path:?}")),
+        )
+        .collect()
+}
+
+/// Checks that apiVersion and kind are those of the URL, and fills in missing ones.
+fn check_type(resource: &ResourceDescriptor, object: &mut Value) -> Result<(), StatusError> {
+    let own = [
+        ("apiVersion", resource.api_version(), "API version"),
+        ("kind", resource.kind.clone(), "kind"),
+    ];
+    for (field, expected, what) in own {
+        let found = match object.get(field) {
+            None | Some(Value::Null) => "",
+            Some(Value::String(text)) => text,
+            Some(_) => {
+                return Err(StatusError::bad_request(format!(
+                    "{field} must be a string"
+                )));
+            }
+        };
+        if !found.is_empty() && found != expected {
+            let text = format!(
+                "the {what} in the data ({found}) does not match the expected {what} ({expected})"
+            );
+            return Err(StatusError::bad_request(text));
+        }
+        // If versions differ in nothing else, verbs work on the stored one.
+        let stored = if field == "apiVersion" {
+            resource.working_api_version()
+        } else {
+            expected
+        };
+        object[field] = stored.into();
+    }
+    Ok(())
+}
+
+/// Takes type and metadata out of an object. Its schema describes the rest.
+fn split(object: &mut Value) -> Map<String, Value> {
+    let mut head = Map::new();
+    if let Some(map) = object.as_object_mut() {
+        for field in ["apiVersion", "kind", "metadata"] {
+            if let Some(value) = map.remove(field) {
+                head.insert(field.to_owned(), value);
+            }
+        }
+    }
+    head
+}
+
+fn join(object: &mut Value, head: Map<String, Value>) {
+    if let Some(map) = object.as_object_mut() {
+        map.extend(head);
+    }
+}
+
+/// Prunes unknown fields and applies defaults. Returns the pruned paths.
+fn clean(resource: &ResourceDescriptor, object: &mut Value) -> Vec<String> {
+    let Some(schema) = &resource.schema else {
+        return Vec::new();
+    };
+    let head = split(object);
+    if resource.origin == ResourceOrigin::BuiltIn {
+        // Go decodes these kinds into typed structs, which normalizes their byte fields.
+        byte_fields::normalize(schema, object);
+    }
+    let unknown = schema::unknown_fields(schema, object);
+    if !unknown.is_empty() {
+        schema::prune(schema, object);
+    }
+    schema::apply_defaults(schema, object);
+    join(object, head);
+    unknown
+}
+
+/// Validates an object that will replace `old`, which is `None` for a new object.
+///
+/// # Errors
+/// 422 with all validation errors, except those that the old object already has.
+pub fn check(
+    resource: &ResourceDescriptor,
+    object: &Value,
+    old: Option<&Value>,
+) -> Result<(), StatusError> {
+    let mut causes = metadata::problems(object, old, |name| resource.name_problem(name));
+    let found = rules(resource.stored(), object, old);
+    if !found.is_empty() {
+        let known = old.map_or(Vec::new(), |old| rules(resource.stored(), old, None));
+        causes.extend(found.into_iter().filter(|cause| !known.contains(cause)));
+    }
+    causes.extend(special::check(resource, object, old));
+    if causes.is_empty() {
+        return Ok(());
+    }
+    let name = metadata::text(object, "name");
+    Err(StatusError::invalid(
+        &resource.group,
+        &resource.kind,
+        name,
+        causes,
+    ))
+}
+
+/// Validates a review object, which is never stored. Name and labels are ignored. Missing fields
+/// count as empty, as in Go, and the handler decides which ones it needs.
+///
+/// # Errors
+/// 422 with all validation errors.
+pub fn check_review(resource: &ResourceDescriptor, object: &Value) -> Result<(), StatusError> {
+    let mut causes = rules(resource, object, None);
+    causes.retain(|cause| cause.reason != "FieldValueRequired");
+    if causes.is_empty() {
+        return Ok(());
+    }
+    let (group, kind) = (&resource.group, &resource.kind);
+    Err(StatusError::invalid(group, kind, "", causes))
+}
+
+/// Checks the schema and, for our kinds, values that must be parsed. CEL rules run only if types
+/// and required fields are right.
+fn rules(resource: &ResourceDescriptor, object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
+    let Some(schema) = &resource.schema else {
+        return Vec::new();
+    };
+    let found = if old.is_some_and(|old| !differs_beyond_status(resource, old, object)) {
+        status_errors(resource, schema, object)
+    } else if is_ours(resource) {
+        validate::complete(schema, &resource.kind, object)
+    } else {
+        schema::validate(schema, object)
+    };
+    if found.is_empty()
+        || !is_ours(resource) && !found.iter().any(|error| error.reason.blocks_cel_rules())
+    {
+        let own = resource.rules.as_ref();
+        let broken = own.map_or(Vec::new(), |rules| rules.check(object, old));
+        return found.into_iter().map(cause).chain(broken).collect();
+    }
+    let unchecked = (resource.rules.is_some() && !is_ours(resource)).then(unchecked);
+    found.into_iter().map(cause).chain(unchecked).collect()
+}
+
+/// The message that rules were not evaluated. It has no field, and Go prints `<nil>`.
+fn unchecked() -> StatusCause {
+    const TEXT: &str = "Invalid value: \"null\": some validation rules were not checked because the object \
+                        was invalid; correct the existing errors to complete validation";
+    StatusCause::of("<nil>", TEXT)
+}
+
+/// Checks only the status if nothing else has changed. This is the most frequent write.
+fn status_errors(
+    resource: &ResourceDescriptor,
+    schema: &Value,
+    object: &Value,
+) -> Vec<schema::FieldError> {
+    // An agent's status contains quantities, which must be parsed.
+    if is_ours(resource) && resource.kind == "Agent" {
+        return validate::complete(schema, &resource.kind, object);
+    }
+    let (Some(schema), Some(status)) = (schema.pointer("/properties/status"), object.get("status"))
+    else {
+        return Vec::new();
+    };
+    let mut errors = schema::validate(schema, status);
+    for error in &mut errors {
+        let dot = if error.path.is_empty() || error.path.starts_with('[') {
+            ""
+        } else {
+            "."
+        };
+        error.path = format!("status{dot}{}", error.path);
+    }
+    errors
+}
+
+fn is_ours(resource: &ResourceDescriptor) -> bool {
+    resource.origin == ResourceOrigin::Definition && resource.group == manifests::kinds::GROUP
+}
+
+fn cause(error: schema::FieldError) -> StatusCause {
+    StatusCause {
+        reason: error.reason.as_str(),
+        message: error.message,
+        field: error.path,
+    }
+}
+
+/// True if the objects differ in more than metadata and, if it is a subresource, status.
+#[must_use]
+pub fn differs_beyond_status(resource: &ResourceDescriptor, old: &Value, new: &Value) -> bool {
+    let counts =
+        |key: &str| key != "metadata" && !(resource.subresources.status && key == "status");
+    let fields = |object: &Value| {
+        object
+            .as_object()
+            .map_or(0, |map| map.keys().filter(|k| counts(k)).count())
+    };
+    let same = |(key, value): (&String, &Value)| !counts(key) || old.get(key) == Some(value);
+    let unchanged = new.as_object().is_some_and(|map| map.iter().all(same));
+    !unchanged || fields(old) != fields(new)
+}

@@ -1,0 +1,179 @@
+//! CA rotation on a running cluster, and server join tokens, which hand out the CA key.
+
+use apiserver::pki::ClusterCa;
+use apiserver::{Options, ServerBootstrap, Service};
+use serde_json::{Value, json};
+
+use crate::rig::{TIMEOUT, TestApiServer, raw};
+
+const JSON: (&str, &str) = ("content-type", "application/json");
+const CHANGE: &str = "/apis/stoa.dev/v1/authorities";
+const TOKENS: &str = "/apis/stoa.dev/v1/jointokens";
+const SECRETS: &str = "/api/v1/namespaces/default/secrets";
+
+/// Polls until the rotation has reached this stage on every server.
+pub(crate) async fn reached(client: &kube::Client, stage: &str) -> Value {
+    let looks = async {
+        loop {
+            let (code, change) = raw(client, "GET", CHANGE, &[], "").await;
+            assert_eq!(code, 200, "{change}");
+            let status = &change["status"];
+            if status["stage"] == stage && status["behind"] == json!([]) {
+                return change;
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        }
+    };
+    let reached = tokio::time::timeout(TIMEOUT, looks).await;
+    reached.unwrap_or_else(|_late| panic!("the change never got to {stage}"))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_running_cluster_gets_a_new_ca() {
+    let rig = TestApiServer::start().await;
+    let other = rig.joined_by("s2").await;
+    let old = rig.ca();
+    let before = rig.admin().await;
+    let secret = json!({"metadata": {"name": "x"}, "stringData": {"a": "b"}}).to_string();
+    assert_eq!(raw(&before, "POST", SECRETS, &[JSON], secret).await.0, 201);
+
+    let finish = format!("{CHANGE}/new/finish");
+    let refused = raw(&before, "POST", &finish, &[JSON], "{}").await;
+    assert_eq!(refused.0, 409, "nothing has begun: {}", refused.1);
+    assert_eq!(raw(&before, "POST", CHANGE, &[JSON], "{}").await.0, 200);
+    reached(&before, "Issue").await;
+    let refused = raw(&before, "POST", &finish, &[JSON], "{}").await;
+    assert_eq!(refused.0, 409, "this client is late: {}", refused.1);
+    assert!(refused.1["message"].as_str().unwrap().contains("admin"));
+
+    let fresh = rig.admin().await;
+    let forced = raw(&fresh, "POST", &finish, &[JSON], "{\"force\": true}").await;
+    assert_eq!(forced.0, 200, "{}", forced.1);
+    reached(&fresh, "Done").await;
+    let (code, response) = raw(&before, "GET", SECRETS, &[], "").await;
+    assert_eq!(code, 401, "an open connection ends, too: {response}");
+    for server in [&rig, &other] {
+        let client = server.admin().await;
+        let (code, found) = raw(&client, "GET", &format!("{SECRETS}/x"), &[], "").await;
+        assert_eq!((code, &found["data"]["a"]), (200, &json!("Yg==")));
+        assert_ne!(server.ca().hash(), old.hash());
+    }
+    assert_eq!(rig.ca().key_pem(), other.ca().key_pem());
+
+    let third = rig.joined_by("s3").await;
+    third.stop().await;
+    other.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn secrets_and_kubeconfig_outlive_the_ca_over_a_restart() {
+    let rig = TestApiServer::start().await;
+    let admin = rig.admin().await;
+    let secret = json!({"metadata": {"name": "x"}, "stringData": {"a": "b"}}).to_string();
+    assert_eq!(raw(&admin, "POST", SECRETS, &[JSON], secret).await.0, 201);
+    assert_eq!(raw(&admin, "POST", CHANGE, &[JSON], "{}").await.0, 200);
+    reached(&admin, "Issue").await;
+    let rig = TestApiServer::in_dir(rig.stop().await).await;
+    let admin = rig.admin().await;
+    let finish = format!("{CHANGE}/new/finish");
+    let forced = raw(&admin, "POST", &finish, &[JSON], "{\"force\": true}").await;
+    assert_eq!(forced.0, 200, "{}", forced.1);
+    reached(&admin, "Done").await;
+    let rig = TestApiServer::in_dir(rig.stop().await).await;
+    let (code, found) = raw(&rig.admin().await, "GET", &format!("{SECRETS}/x"), &[], "").await;
+    assert_eq!((code, &found["data"]["a"]), (200, &json!("Yg==")));
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_for_servers_works_once() {
+    let rig = TestApiServer::start().await;
+    let admin = rig.admin().await;
+    for (body, code) in [
+        (json!({"role": "king"}), 400),
+        (json!({"role": "server", "ttlSeconds": 1_000_000}), 400),
+        (json!({"role": "agent", "ttlSeconds": 1_000_000}), 201),
+    ] {
+        let response = raw(&admin, "POST", TOKENS, &[JSON], body.to_string()).await;
+        assert_eq!(response.0, code, "{body}: {}", response.1);
+    }
+    let body = json!({"role": "server"}).to_string();
+    let (code, made) = raw(&admin, "POST", TOKENS, &[JSON], body).await;
+    assert_eq!(code, 201, "{made}");
+    let token = made["status"]["token"].as_str().unwrap();
+    let options = |name: &str| Options {
+        name: name.to_owned(),
+        data_dir: rig.dir.path().join(name),
+        listen: "127.0.0.1:0".parse().unwrap(),
+        peer_listen: "127.0.0.1:0".parse().unwrap(),
+        bootstrap: ServerBootstrap::Join {
+            url: rig.handle.url(),
+            token: token.to_owned(),
+        },
+        ..Options::default()
+    };
+    let joined = Service::start(options("s2")).await;
+    assert!(joined.is_ok(), "{:?}", joined.err());
+    let refused = Service::start(options("s3")).await.err().unwrap();
+    let cause = std::error::Error::source(&refused).unwrap().to_string();
+    assert!(cause.contains("has already been used"), "{cause}");
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_repetition_does_not_make_a_token_good_again() {
+    let rig = TestApiServer::start().await;
+    let admin = rig.admin().await;
+    let bearer = format!("Bearer {}", rig.handle.server_token());
+    let headers = [JSON, ("authorization", bearer.as_str())];
+    let request = || ClusterCa::throwaway_request().unwrap();
+    let (first, second) = (request(), request());
+    // The cluster dials its new member at this address.
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = silent.local_addr().unwrap().to_string();
+    for (csr, address, expected) in [
+        (&first, address.as_str(), 200),
+        (&first, "", 400),
+        (&second, address.as_str(), 403),
+    ] {
+        let body = json!({
+            "role": "server", "name": "s9", "csr": csr, "address": address, "peerAddress": address,
+        });
+        let path = "/apis/stoa.dev/v1/join";
+        let (code, response) = raw(&admin, "POST", path, &headers, body.to_string()).await;
+        assert_eq!(code, expected, "{response}");
+    }
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_used_token_is_replaced_in_its_file() {
+    let rig = TestApiServer::start().await;
+    let file = rig.dir.path().join("data/tokens/server");
+    let read = || std::fs::read_to_string(&file).unwrap().trim().to_owned();
+    let admin = rig.admin().await;
+    let bearer = |token: &str| format!("Bearer {token}");
+    // An address that is never dialled: the request fails before anything is handed out.
+    let body = json!({"role": "server", "name": "s9", "csr": "nonsense"}).to_string();
+    let token = bearer(&read());
+    let headers = [JSON, ("authorization", token.as_str())];
+    let path = "/apis/stoa.dev/v1/join";
+    assert_eq!(raw(&admin, "POST", path, &headers, body).await.0, 400);
+
+    let used = read();
+    let other = TestApiServer::with(tempfile::tempdir().unwrap(), |options| {
+        options.name = "s2".to_owned();
+        options.bootstrap = ServerBootstrap::Join {
+            url: rig.handle.url(),
+            token: used.clone(),
+        };
+    })
+    .await;
+    let replaced = async {
+        while read() == used {
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, replaced).await.unwrap();
+    other.stop().await;
+}

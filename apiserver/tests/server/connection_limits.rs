@@ -1,0 +1,62 @@
+//! The per-address limit on unauthenticated connections.
+
+use apiserver::pki::CertSubject;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::raw_client::RawDialer;
+use crate::rig::{TIMEOUT, TestApiServer, now_s};
+
+const MOST: usize = 3;
+
+const REQUEST: &str = "GET /readyz HTTP/1.1\r\nHost: x\r\n";
+
+/// Returns the open connection if the server responds on it to a request with these headers.
+async fn is_served(dialer: &RawDialer, headers: &str) -> Option<impl Sized + use<>> {
+    let mut stream = dialer.dial().await.ok()?;
+    let request = format!("{REQUEST}{headers}\r\n");
+    stream.write_all(request.as_bytes()).await.ok()?;
+    stream.flush().await.ok()?;
+    let mut read = [0; 12];
+    stream.read_exact(&mut read).await.ok()?;
+    assert_eq!(&read, b"HTTP/1.1 200");
+    Some(stream)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn anonymous_of_one_address_are_few() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("tokens.csv");
+    std::fs::write(&file, "l0w,bob,8\n").unwrap();
+    let rig = TestApiServer::with(dir, |options| {
+        options.token_auth_file = Some(file);
+        options.limits.unauthenticated = MOST;
+    })
+    .await;
+    let anonymous = RawDialer::with(&rig, None);
+    let admin = rig.ca().issue(&CertSubject::Admin, &[], now_s());
+    let admins = RawDialer::with(&rig, Some(&admin.unwrap()));
+    let token = "Authorization: Bearer l0w\r\n";
+    let mut known = Vec::new();
+    for _ in 0..MOST * 3 {
+        known.push(
+            is_served(&admins, "")
+                .await
+                .expect("a certificate says who"),
+        );
+        known.push(is_served(&anonymous, token).await.expect("a token, too"));
+    }
+    let mut open = Vec::new();
+    for _ in 0..MOST {
+        open.push(is_served(&anonymous, "").await.expect("some strangers"));
+    }
+    assert!(is_served(&anonymous, "").await.is_none(), "too many");
+    assert!(
+        anonymous.connect_tcp().await.is_ok(),
+        "closed at once, not refused"
+    );
+    drop(open);
+    let again = async { while is_served(&anonymous, "").await.is_none() {} };
+    tokio::time::timeout(TIMEOUT, again).await.unwrap();
+    drop(known);
+    rig.stop().await;
+}

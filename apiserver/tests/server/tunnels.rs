@@ -1,0 +1,179 @@
+//! Agent tunnels: who may open one, which requests it carries, and how it ends.
+
+use apiserver::pki::CertSubject;
+use serde_json::json;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio_rustls::client::TlsStream;
+
+use crate::logs::{HELLO, LOG, make, place};
+use crate::raw_client::RawDialer;
+use crate::revocations::revoke;
+use crate::rig::{TIMEOUT, TestApiServer, raw};
+
+/// An address on which nothing listens.
+pub(crate) const NOWHERE: &str = "127.0.0.1:1";
+
+const TUNNEL: &str = "/apis/stoa.dev/v1/agents/a1/line";
+
+/// A connection, and the last HTTP head received on it.
+pub(crate) struct TestTunnel {
+    pub(crate) stream: TlsStream<TcpStream>,
+    pub(crate) head: String,
+}
+
+impl TestTunnel {
+    /// Requests a tunnel for the agent `a1` and reads the server's response.
+    async fn send_request(rig: &TestApiServer, subject: CertSubject, headers: &str) -> Self {
+        let mut stream = RawDialer::of(rig, &subject).dial().await.unwrap();
+        let request = format!("GET {TUNNEL} HTTP/1.1\r\nHost: x\r\n{headers}\r\n");
+        stream.write_all(request.as_bytes()).await.unwrap();
+        stream.flush().await.unwrap();
+        let head = String::new();
+        let mut tunnel = Self { stream, head };
+        tunnel.head().await;
+        tunnel
+    }
+
+    pub(crate) async fn open(rig: &TestApiServer) -> Self {
+        let tunnel = Self::send_request(rig, CertSubject::Agent("a1".into()), UPGRADE).await;
+        assert_eq!(tunnel.code(), "101", "{}", tunnel.head);
+        tunnel
+    }
+
+    pub(crate) async fn head(&mut self) {
+        let mut head = Vec::new();
+        while !head.ends_with(b"\r\n\r\n") {
+            let byte = tokio::time::timeout(TIMEOUT, self.stream.read_u8()).await;
+            head.push(byte.expect("a head in time").unwrap());
+        }
+        self.head = String::from_utf8(head).unwrap();
+    }
+
+    fn code(&self) -> &str {
+        self.head.split(' ').nth(1).unwrap()
+    }
+
+    /// Waits for a log request and responds to it.
+    async fn respond(self) {
+        self.respond_to("/log?follow=true&tailLines=3 HTTP/1.1")
+            .await;
+    }
+
+    /// Waits for a request whose head contains this text, and responds to it.
+    async fn respond_to(mut self, what: &str) {
+        self.head().await;
+        assert!(self.head.contains(what), "{}", self.head);
+        self.stream.write_all(HELLO.as_bytes()).await.unwrap();
+        self.stream.flush().await.unwrap();
+        self.ended().await;
+    }
+
+    pub(crate) async fn ended(mut self) {
+        let rest = self.stream.read_u8();
+        let rest = tokio::time::timeout(TIMEOUT, rest).await;
+        rest.expect("the server ends it").unwrap_err();
+    }
+}
+
+const UPGRADE: &str = "Connection: Upgrade\r\nUpgrade: stoa-line\r\n";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_an_agent_opens_its_tunnels() {
+    let rig = TestApiServer::start().await;
+    let acting =
+        format!("{UPGRADE}Impersonate-User: stoa:agent:a1\r\nImpersonate-Group: stoa:agents\r\n");
+    for (subject, headers, code) in [
+        (CertSubject::Agent("a1".into()), UPGRADE, "101"),
+        (CertSubject::Agent("a1".into()), "", "400"),
+        (CertSubject::Agent("a2".into()), UPGRADE, "403"),
+        (CertSubject::Admin, UPGRADE, "403"),
+        (CertSubject::Admin, acting.as_str(), "403"),
+    ] {
+        let name = format!("{subject:?} {headers}");
+        let tunnel = TestTunnel::send_request(&rig, subject, headers).await;
+        assert_eq!(tunnel.code(), code, "{name}: {}", tunnel.head);
+    }
+    rig.stop().await;
+}
+
+/// Sequential and concurrent requests each take their own tunnel.
+#[tokio::test(flavor = "multi_thread")]
+async fn requests_go_over_tunnels() {
+    let rig = TestApiServer::start().await;
+    make(&rig).await;
+    place(&rig, NOWHERE).await;
+    let admin = rig.admin().await;
+    let (code, refusal) = raw(&admin, "GET", LOG, &[], "").await;
+    assert_eq!(code, 503, "{refusal}");
+    let send_request = async || {
+        assert_eq!(
+            raw(&admin, "GET", LOG, &[], "").await,
+            (200, json!("hello\n"))
+        )
+    };
+    for _ in 0..2 {
+        let tunnel = TestTunnel::open(&rig).await;
+        tokio::join!(tunnel.respond(), send_request());
+    }
+    let (one, other) = tokio::join!(TestTunnel::open(&rig), TestTunnel::open(&rig));
+    tokio::join!(
+        one.respond(),
+        other.respond(),
+        send_request(),
+        send_request()
+    );
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_outlives_its_tunnel() {
+    let rig = TestApiServer::start().await;
+    make(&rig).await;
+    place(&rig, NOWHERE).await;
+    let admin = rig.admin().await;
+    let mut broken = TestTunnel::open(&rig).await;
+    let agent = async {
+        broken.head().await;
+        let next = TestTunnel::open(&rig).await;
+        drop(broken);
+        next.respond().await;
+    };
+    let (responded, ()) = tokio::join!(raw(&admin, "GET", LOG, &[], ""), agent);
+    assert_eq!(responded, (200, json!("hello\n")));
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tunnel_ends_with_the_agents_permission_or_the_server() {
+    let rig = TestApiServer::start().await;
+    let tunnel = TestTunnel::open(&rig).await;
+    let spec = json!({"user": "stoa:agent:a1"});
+    revoke(&rig.admin().await, "a1", spec).await;
+    tunnel.ended().await;
+    rig.stop().await;
+
+    let rig = TestApiServer::start().await;
+    let tunnel = TestTunnel::open(&rig).await;
+    tokio::join!(tunnel.ended(), rig.stop());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_agents_metrics_go_over_its_tunnels() {
+    let rig = TestApiServer::start().await;
+    make(&rig).await;
+    place(&rig, NOWHERE).await;
+    let admin = rig.admin().await;
+    let metrics = "/apis/stoa.dev/v1/agents/a1/metrics";
+    let (code, refusal) = raw(&admin, "GET", metrics, &[], "").await;
+    assert_eq!(code, 503, "{refusal}");
+    let tunnel = TestTunnel::open(&rig).await;
+    let (response, ()) = tokio::join!(
+        raw(&admin, "GET", metrics, &[], ""),
+        tunnel.respond_to("GET /metrics HTTP/1.1")
+    );
+    assert_eq!(response, (200, json!("hello\n")));
+    let other = rig.as_subject(&CertSubject::Agent("a2".into())).await;
+    assert_eq!(raw(&other, "GET", metrics, &[], "").await.0, 403);
+    rig.stop().await;
+}

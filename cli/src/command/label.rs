@@ -1,0 +1,224 @@
+//! `stoa label` and `stoa annotate`.
+
+use serde_json::{Map, Value, json};
+
+use crate::apply::MERGE;
+use crate::cluster::{CliRequest, ClusterConnection, query};
+use crate::connect::ConnectionFlags;
+use crate::exit::{CliError, CliResult};
+use crate::kinds::{DiscoveredKind, Kinds};
+use crate::output;
+use crate::target::{self, ResourceArg};
+
+/// Flags of `label` and `annotate`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// KIND [NAME...] or KIND/NAME..., then KEY=VALUE to set and KEY- to remove
+    #[arg(required = true, value_name = "KIND[/NAME] KEY=VALUE")]
+    words: Vec<String>,
+    /// Update objects that match this label selector
+    #[arg(short = 'l', long, value_name = "LABELS")]
+    selector: Option<String>,
+    /// Update all objects of the kind
+    #[arg(long)]
+    all: bool,
+    /// Overwrite existing values
+    #[arg(long)]
+    overwrite: bool,
+    /// Do a server-side dry run
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    connect: ConnectionFlags,
+}
+
+/// The metadata map to change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MetadataField {
+    /// `metadata.labels`.
+    Label,
+    /// `metadata.annotations`.
+    Annotation,
+}
+
+impl MetadataField {
+    const fn field(self) -> &'static str {
+        match self {
+            Self::Label => "labels",
+            Self::Annotation => "annotations",
+        }
+    }
+
+    const fn manager(self) -> &'static str {
+        match self {
+            Self::Label => "stoa-label",
+            Self::Annotation => "stoa-annotate",
+        }
+    }
+
+    const fn word(self) -> &'static str {
+        match self {
+            Self::Label => "labeled",
+            Self::Annotation => "annotated",
+        }
+    }
+}
+
+/// Runs `label` or `annotate`.
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags, mark: MetadataField) -> CliResult {
+    let (words, changes) = split(&args.words)?;
+    let cluster = args.connect.clone().or(outer).cluster().await?;
+    let kinds = Kinds::of(&cluster).await?;
+    for target in target::parse(&kinds, &words)? {
+        for name in names(&cluster, &args, &target).await? {
+            one(&cluster, &args, &target.kind, &name, &changes, mark).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Splits the arguments into objects and changes: `KEY=VALUE` sets a key, `KEY-` removes it.
+fn split(words: &[String]) -> CliResult<(Vec<String>, Map<String, Value>)> {
+    let is_change = |word: &String| word.contains('=') || word.len() > 1 && word.ends_with('-');
+    let at = words.iter().position(is_change).unwrap_or(words.len());
+    let (objects, rest) = words.split_at(at);
+    let mut changes = Map::new();
+    for word in rest {
+        let (key, value) = match word.split_once('=') {
+            Some((key, value)) => (key, Value::from(value)),
+            None => match word.strip_suffix('-') {
+                Some(key) => (key, Value::Null),
+                None => {
+                    return Err(CliError::usage(format!("invalid argument {word:?}"))
+                        .hint("use KEY=VALUE to set a key, or KEY- to remove it"));
+                }
+            },
+        };
+        if changes.insert(key.to_owned(), value).is_some() {
+            return Err(CliError::usage(format!("{key:?} is specified twice")));
+        }
+    }
+    if changes.is_empty() {
+        return Err(CliError::usage("nothing to change").hint("specify KEY=VALUE or KEY-"));
+    }
+    Ok((objects.to_vec(), changes))
+}
+
+async fn names(
+    cluster: &ClusterConnection,
+    args: &Args,
+    target: &ResourceArg,
+) -> CliResult<Vec<String>> {
+    if let Some(name) = &target.name {
+        return Ok(vec![name.clone()]);
+    }
+    if !args.all && args.selector.is_none() {
+        return Err(
+            CliError::usage(format!("no {} specified", target.kind.plural))
+                .hint("specify names, --all or -l LABELS"),
+        );
+    }
+    let mut path = target.kind.path(Some(&cluster.namespace));
+    if let Some(selector) = &args.selector {
+        path = query(&path, &[("labelSelector", selector)]);
+    }
+    let list = cluster.fetch(CliRequest::get(path)).await?;
+    let items = list["items"].as_array().into_iter().flatten();
+    let names = items.filter_map(|item| item["metadata"]["name"].as_str());
+    Ok(names.map(str::to_owned).collect())
+}
+
+async fn one(
+    cluster: &ClusterConnection,
+    args: &Args,
+    kind: &DiscoveredKind,
+    name: &str,
+    changes: &Map<String, Value>,
+    mark: MetadataField,
+) -> CliResult {
+    let path = kind.object(&cluster.namespace, name);
+    let live = cluster.fetch(CliRequest::get(&path)).await?;
+    let present = &live["metadata"][mark.field()];
+    if !args.overwrite
+        && let Some((key, is)) = first_conflict(present, changes)
+    {
+        return Err(CliError::new(format!(
+            "{}/{name} already has {key} with value {is}",
+            kind.label()
+        ))
+        .hint("pass --overwrite to replace it"));
+    }
+    let mut patch = json!({"metadata": {mark.field(): changes}});
+    if !args.overwrite {
+        // Fail if the object has changed since the conflict check.
+        patch["metadata"]["resourceVersion"] = live["metadata"]["resourceVersion"].clone();
+    }
+    let mut path = query(&path, &[("fieldManager", mark.manager())]);
+    if args.dry_run {
+        path = query(&path, &[("dryRun", "All")]);
+    }
+    let response = cluster.send(CliRequest::patch(path, MERGE, &patch)).await;
+    let response = response.map_err(|e| cluster.explain(e))?;
+    output::warn(&response.warnings);
+    let same = response.value["metadata"][mark.field()] == *present;
+    let word = if same { "not changed" } else { mark.word() };
+    let suffix = if args.dry_run {
+        " (server dry run)"
+    } else {
+        ""
+    };
+    output::line(&format!("{}/{name} {word}{suffix}", kind.label()))
+}
+
+/// Returns the first key that already has a different value.
+fn first_conflict<'a>(
+    present: &'a Value,
+    changes: &'a Map<String, Value>,
+) -> Option<(&'a str, &'a str)> {
+    changes.iter().find_map(|(key, wanted)| {
+        let is = present[key.as_str()].as_str()?;
+        (wanted.is_string() && wanted != is).then_some((key.as_str(), is))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn words_are_objects_and_then_changes() {
+        for (line, expected) in [
+            ("task x a=b", "task x | {\"a\":\"b\"}"),
+            ("task/x a=b c-", "task/x | {\"a\":\"b\",\"c\":null}"),
+            ("tasks example.com/a=", "tasks | {\"example.com/a\":\"\"}"),
+            ("task x", "error"),
+            ("task x a=b a-", "error"),
+            ("task x a=b y", "error"),
+        ] {
+            let words: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
+            let got = split(&words).map_or("error".to_owned(), |(objects, changes)| {
+                format!("{} | {}", objects.join(" "), Value::from(changes))
+            });
+            assert_eq!(got, expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn values_are_not_replaced_unasked() {
+        let present = json!({"a": "b"});
+        let changes = |value: Value| value.as_object().cloned().unwrap();
+        assert_eq!(
+            first_conflict(&present, &changes(json!({"a": "c"}))),
+            Some(("a", "b"))
+        );
+        assert_eq!(
+            first_conflict(&present, &changes(json!({"a": "b", "x": "y"}))),
+            None
+        );
+        assert_eq!(first_conflict(&present, &changes(json!({"a": null}))), None);
+        assert_eq!(
+            first_conflict(&Value::Null, &changes(json!({"a": "c"}))),
+            None
+        );
+    }
+}

@@ -1,0 +1,215 @@
+//! Streaming sessions with a running task, and local terminal handling. Shared by `exec`, `attach`,
+//! `cp` and `port-forward`.
+
+use std::io::{IsTerminal, Read, Write};
+use std::thread;
+
+use bytes::Bytes;
+use client::channel::{self, ChannelFrame, ExecResult, STDERR, STDIN, STDOUT};
+use client::edge::socket::{self, WebSocketReader, WebSocketWriter};
+use rustix::stdio;
+use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc;
+
+use crate::cluster::{ClusterConnection, query};
+use crate::exit::{CliError, CliResult};
+
+/// Bytes read at a time.
+pub(super) const CHUNK: usize = 16 << 10;
+
+/// Capacity of the send queue, in chunks: enough to keep the connection busy.
+pub(super) const QUEUE: usize = 4;
+
+/// A WebSocket session with a task.
+#[derive(Debug)]
+pub(super) struct TaskStream {
+    pub(super) writer: WebSocketWriter,
+    pub(super) reader: WebSocketReader,
+}
+
+/// Parses a task name given as NAME or task/NAME.
+pub(super) fn task(word: &str) -> CliResult<&str> {
+    let Some((kind, name)) = word.split_once('/') else {
+        return Ok(word);
+    };
+    if ["task", "tasks", "tk", "task.stoa.dev", "tasks.stoa.dev"].contains(&kind) {
+        return Ok(name);
+    }
+    Err(CliError::usage(format!("{word} is not a task")).hint("specify TASK or task/TASK"))
+}
+
+/// Opens a session on a task's `exec`, `attach` or `portforward` subresource.
+pub(super) async fn open(
+    cluster: &ClusterConnection,
+    task: &str,
+    subresource: &str,
+    pairs: &[(&str, &str)],
+) -> CliResult<TaskStream> {
+    let namespace = &cluster.namespace;
+    let path = format!("/apis/stoa.dev/v1/namespaces/{namespace}/tasks/{task}/{subresource}");
+    let opened = socket::dial(cluster.client(), &query(&path, pairs)).await;
+    let (writer, reader) = opened.map_err(|refused| {
+        cluster.explain(refused).hint(format!(
+            "check the task's state with `stoa describe task/{task}{}`",
+            cluster.namespace_flag(namespace)
+        ))
+    })?;
+    Ok(TaskStream { writer, reader })
+}
+
+/// Which local streams are connected to the remote command.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct LocalStreams {
+    /// Forward standard input.
+    pub(super) stdin: bool,
+    /// Forward the terminal in raw mode.
+    pub(super) tty: bool,
+}
+
+impl LocalStreams {
+    /// Fails if a terminal is requested and standard input is not one.
+    pub(super) fn check(self) -> CliResult {
+        if self.tty && !std::io::stdin().is_terminal() {
+            return Err(
+                CliError::usage("standard input is not a terminal").hint("omit -t in scripts")
+            );
+        }
+        Ok(())
+    }
+
+    /// Returns the query parameters that request these streams.
+    pub(super) fn pairs(self) -> Vec<(&'static str, &'static str)> {
+        let wanted = [
+            ("stdin", self.stdin),
+            ("stdout", true),
+            // A terminal merges stdout and stderr.
+            ("stderr", !self.tty),
+            ("tty", self.tty),
+        ];
+        let wanted = wanted.into_iter().filter(|(_, is_wanted)| *is_wanted);
+        wanted.map(|(name, _)| (name, "true")).collect()
+    }
+}
+
+impl TaskStream {
+    /// Connects the local streams to the remote command until it exits.
+    pub(super) async fn run(self, ends: LocalStreams) -> CliResult<ExecResult> {
+        let Self {
+            mut writer,
+            mut reader,
+        } = self;
+        let _raw = ends.tty.then(RawModeGuard::enter).transpose()?;
+        let ending = tokio::select! {
+            ending = print(&mut reader) => ending?,
+            Err(error) = forward_input(&mut writer, ends) => return Err(error),
+        };
+        Ok(ending)
+    }
+}
+
+/// Prints the command's output, and returns its exit status.
+async fn print(reader: &mut WebSocketReader) -> CliResult<ExecResult> {
+    while let Some(frame) = reader.recv_frame().await {
+        match frame {
+            ChannelFrame::Data(STDOUT, data) => write(std::io::stdout().lock(), &data)?,
+            ChannelFrame::Data(STDERR, data) => write(std::io::stderr().lock(), &data)?,
+            ChannelFrame::Data(channel::ERROR, data) => return Ok(ExecResult::read(&data)),
+            ChannelFrame::Data(..) | ChannelFrame::End(_) => {}
+        }
+    }
+    Ok(ExecResult::Failed(
+        "lost the connection to the task".to_owned(),
+    ))
+}
+
+fn write(mut to: impl Write, data: &[u8]) -> CliResult {
+    to.write_all(data)?;
+    Ok(to.flush()?)
+}
+
+/// Sends standard input and terminal resizes. Returns only on error.
+async fn forward_input(writer: &mut WebSocketWriter, ends: LocalStreams) -> CliResult {
+    let mut resized = signal(SignalKind::window_change())?;
+    let mut typed = ends.stdin.then(read_stdin);
+    if ends.tty {
+        send_size(writer).await;
+    }
+    loop {
+        tokio::select! {
+            chunk = next(&mut typed) => {
+                let frame = match chunk {
+                    Some(data) => ChannelFrame::Data(STDIN, data),
+                    None => {
+                        typed = None;
+                        ChannelFrame::End(STDIN)
+                    }
+                };
+                // `print` reports a closed connection.
+                let _ended = writer.send_frame(&frame).await;
+            }
+            _ = resized.recv(), if ends.tty => send_size(writer).await,
+        }
+    }
+}
+
+async fn send_size(writer: &mut WebSocketWriter) {
+    if let Ok(size) = tcgetwinsize(stdio::stdin()) {
+        let _ended = writer
+            .send_frame(&channel::resize(size.ws_col, size.ws_row))
+            .await;
+    }
+}
+
+/// Returns the next chunk, or `None` at EOF. Never completes if standard input is not forwarded.
+async fn next(typed: &mut Option<mpsc::Receiver<Bytes>>) -> Option<Bytes> {
+    match typed {
+        Some(typed) => typed.recv().await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Reads standard input in chunks on a dedicated thread, because the read cannot be cancelled.
+fn read_stdin() -> mpsc::Receiver<Bytes> {
+    let (to, chunks) = mpsc::channel(QUEUE);
+    thread::spawn(move || {
+        let mut stdin = std::io::stdin().lock();
+        let mut buffer = vec![0; CHUNK];
+        while let Ok(count @ 1..) = stdin.read(&mut buffer) {
+            let chunk = buffer.get(..count).unwrap_or_default();
+            if to.blocking_send(Bytes::copy_from_slice(chunk)).is_err() {
+                return;
+            }
+        }
+    });
+    chunks
+}
+
+/// Keeps the terminal in raw mode, and restores its settings on drop.
+struct RawModeGuard(Termios);
+
+impl RawModeGuard {
+    fn enter() -> CliResult<Self> {
+        let before = tcgetattr(stdio::stdin()).map_err(std::io::Error::from)?;
+        let mut raw = before.clone();
+        raw.make_raw();
+        tcsetattr(stdio::stdin(), OptionalActions::Now, &raw).map_err(std::io::Error::from)?;
+        Ok(Self(before))
+    }
+}
+
+impl Drop for RawModeGuard {
+    fn drop(&mut self) {
+        // A closed terminal does not need to be restored.
+        let _gone = tcsetattr(stdio::stdin(), OptionalActions::Now, &self.0);
+    }
+}
+
+/// Converts the remote command's exit status into this process's result.
+pub(super) fn exit_with(ending: ExecResult) -> CliResult {
+    match ending {
+        ExecResult::Exit(0) => Ok(()),
+        ExecResult::Exit(code) => Err(CliError::exit(u8::try_from(code).unwrap_or(u8::MAX))),
+        ExecResult::Failed(message) => Err(CliError::new(message)),
+    }
+}

@@ -1,0 +1,191 @@
+//! Context for `stoa why` from related objects: pools, the queue and the agent. Omits what the user
+//! may not read.
+
+use manifests::explain::Cause;
+use manifests::kinds::{Agent, Framework, QueuePolicy, Reservation, ResourcePool, Task};
+use manifests::lifecycle::TaskState;
+use manifests::resources::Resources;
+use serde::de::DeserializeOwned;
+
+use crate::cluster::{CliRequest, ClusterConnection, items, query};
+use crate::exit::CliResult;
+use crate::explain::queue::{self, ExplainedQueueOrder, Price};
+use crate::explain::{agent, pool};
+use crate::kinds::Kinds;
+
+/// If a framework has more pending tasks than this, they are not listed to compute a queue
+/// position.
+const TASKS_MAX: i64 = 5_000;
+
+/// Reads the objects related to the one being explained.
+#[derive(Debug)]
+pub(super) struct RelatedObjects<'a> {
+    cluster: &'a ClusterConnection,
+    kinds: &'a Kinds,
+}
+
+impl<'a> RelatedObjects<'a> {
+    pub(super) fn new(cluster: &'a ClusterConnection, kinds: &'a Kinds) -> Self {
+        Self { cluster, kinds }
+    }
+
+    /// Explains a pending task's queue position, and the usage and quota of its pools.
+    pub(super) async fn task(&self, task: &Task) -> Vec<String> {
+        let status = task.status.as_ref();
+        if status.is_some_and(|status| status.state != TaskState::Pending) {
+            return Vec::new();
+        }
+        let framework = self.one::<Framework>("frameworks", &task.spec.framework);
+        let Some(framework) = framework.await else {
+            return Vec::new();
+        };
+        let levels = self.levels(&framework).await;
+        let Some(own) = levels.first() else {
+            return Vec::new();
+        };
+        let bids = queue::policy(&framework, own) == QueuePolicy::LimitedPrice;
+        let total = if bids {
+            self.total().await
+        } else {
+            Resources::default()
+        };
+        let mut lines = Vec::new();
+        lines.extend(self.queue_position(task, &framework, own, &total).await);
+        if bids {
+            lines.extend(self.market(task, &framework, &total).await);
+        }
+        lines.extend(levels.iter().map(pool::level));
+        let waiting = status.and_then(|status| status.waiting.as_ref());
+        let mut refusals = waiting.into_iter().flat_map(|waiting| &waiting.refusals);
+        if refusals.any(|refused| refused.cause == Cause::Insufficient) {
+            lines.push(pool::preemption(own));
+        }
+        lines
+    }
+
+    async fn queue_position(
+        &self,
+        task: &Task,
+        framework: &Framework,
+        own: &ResourcePool,
+        total: &Resources,
+    ) -> Option<String> {
+        let name = &task.spec.framework;
+        let count = framework.status.as_ref().map_or(0, |status| status.waiting);
+        if count > TASKS_MAX {
+            return Some(format!("one of {count} in the queue of framework {name}"));
+        }
+        let fields = format!("spec.framework={name},status.state=Pending");
+        let waiting = self.list("tasks", Some(&self.cluster.namespace), &fields);
+        let waiting = waiting.await.ok()?;
+        ExplainedQueueOrder::of(framework, own, total.clone()).position(task, &waiting)
+    }
+
+    /// Explains the task's bid, and the capacity and price of each pool that its framework may use.
+    async fn market(&self, task: &Task, framework: &Framework, total: &Resources) -> Vec<String> {
+        let price = Price::of(task, total);
+        let mut lines = vec![price.describe()];
+        let Some((resource, _)) = &price.dominant else {
+            return lines;
+        };
+        let spec = &framework.spec;
+        for name in std::iter::once(&spec.pool).chain(&spec.pools) {
+            let found = self.one::<ResourcePool>("resourcepools", name).await;
+            lines.extend(found.and_then(|found| pool::market(&found, total, resource)));
+        }
+        lines
+    }
+
+    /// Explains a pool's share and quota, its ancestors, and which pools are scheduled before it.
+    pub(super) async fn pool(&self, of: &ResourcePool) -> Vec<String> {
+        let mut lines = vec![pool::level(of)];
+        for name in pool::lineage(pool::name(of)).skip(1) {
+            let above = self.one::<ResourcePool>("resourcepools", name).await;
+            lines.extend(above.as_ref().map(pool::level));
+        }
+        if let Some(status) = of.status.as_ref() {
+            let (running, waiting) = (status.running, status.waiting);
+            lines.push(format!(
+                "{running} of its tasks are placed, {waiting} pending"
+            ));
+        }
+        if let Ok(all) = self.list::<ResourcePool>("resourcepools", None, "").await {
+            lines.extend(pool::siblings_ahead(of, &all, &self.total().await));
+        }
+        lines
+    }
+
+    /// Explains a framework's tasks, and the usage and quota of its pools.
+    pub(super) async fn framework(&self, of: &Framework) -> Vec<String> {
+        let mut lines = Vec::new();
+        if let Some(status) = of.status.as_ref() {
+            let since = status.waiting_since.as_ref();
+            let since = since.map(|since| format!(", the oldest since {}", since.0));
+            lines.push(format!(
+                "{} of its tasks are placed and use {}; {} pending{}",
+                status.running,
+                pool::text(&status.used),
+                status.waiting,
+                since.unwrap_or_default()
+            ));
+        }
+        lines.extend(self.levels(of).await.iter().map(pool::level));
+        lines
+    }
+
+    /// Explains an agent's tasks and reservations, and why it accepts no new tasks.
+    pub(super) async fn agent(&self, of: &Agent) -> Vec<String> {
+        let name = of.metadata.name.as_deref().unwrap_or_default();
+        let fields = format!("spec.agent={name}");
+        let tasks = self.list::<Task>("tasks", None, &fields).await;
+        let reservations = self.list::<Reservation>("reservations", None, "").await;
+        let (Ok(mut tasks), Ok(reservations)) = (tasks, reservations) else {
+            return vec![
+                "cannot show its tasks and reservations: listing them across all namespaces failed"
+                    .to_owned(),
+            ];
+        };
+        tasks.retain(|task| {
+            let status = task.status.as_ref();
+            status.is_some_and(|status| status.state.is_active())
+        });
+        agent::describe(of, &tasks, &reservations)
+    }
+
+    /// Returns the framework's primary pool and its ancestors.
+    async fn levels(&self, of: &Framework) -> Vec<ResourcePool> {
+        let mut levels = Vec::new();
+        for name in pool::lineage(&of.spec.pool) {
+            levels.extend(self.one::<ResourcePool>("resourcepools", name).await);
+        }
+        levels
+    }
+
+    /// Returns the total resources of all agents.
+    async fn total(&self) -> Resources {
+        let agents = self.list::<Agent>("agents", None, "").await;
+        pool::total(&agents.unwrap_or_default())
+    }
+
+    async fn one<K: DeserializeOwned>(&self, plural: &str, name: &str) -> Option<K> {
+        let kind = self.kinds.resolve(&format!("{plural}.stoa.dev")).ok()?;
+        let path = kind.object(&self.cluster.namespace, name);
+        let found = self.cluster.find(&path).await.ok().flatten()?;
+        serde_json::from_value(found).ok()
+    }
+
+    /// Lists objects by field selector, in all namespaces if `namespace` is `None`.
+    async fn list<K: DeserializeOwned>(
+        &self,
+        plural: &str,
+        namespace: Option<&str>,
+        fields: &str,
+    ) -> CliResult<Vec<K>> {
+        let kind = self.kinds.resolve(&format!("{plural}.stoa.dev"))?;
+        let mut path = kind.path(namespace);
+        if !fields.is_empty() {
+            path = query(&path, &[("fieldSelector", fields)]);
+        }
+        Ok(items(self.cluster.fetch(CliRequest::get(path)).await?))
+    }
+}

@@ -1,0 +1,170 @@
+//! Explains an agent: its tasks by framework, its reservations, and why it accepts no new tasks.
+
+use std::collections::BTreeMap;
+
+use manifests::kinds::agent::DISK_PRESSURE;
+use manifests::kinds::{Agent, AgentPhase, AgentStatus, Reservation, Task};
+use manifests::resources::Resources;
+
+use super::pool::text;
+
+/// Maximum number of frameworks that are listed individually.
+const FRAMEWORKS_MAX: usize = 10;
+
+/// Explains an agent, given its active tasks and all reservations.
+pub(crate) fn describe(agent: &Agent, tasks: &[Task], reservations: &[Reservation]) -> Vec<String> {
+    let name = agent.metadata.name.as_deref().unwrap_or_default();
+    let none = AgentStatus::default();
+    let status = agent.status.as_ref().unwrap_or(&none);
+    let mut lines = unschedulable_reasons(agent, status);
+    lines.extend(runs(tasks));
+    let own = agent.spec.reserved.iter().map(|held| {
+        format!(
+            "reserved for pool {} by the agent's configuration: {}",
+            held.pool,
+            text(&held.resources)
+        )
+    });
+    lines.extend(own);
+    let here = reservations.iter().filter(|one| {
+        let agents = one.status.as_ref().map(|status| &status.agents);
+        agents.is_some_and(|agents| agents.iter().any(|agent| agent == name))
+    });
+    lines.extend(here.map(held));
+    let used = sum(tasks);
+    let all = status.allocatable.exact().unwrap_or_default();
+    let free = all.saturating_sub(&used);
+    lines.push(format!("not used by any task: {free}"));
+    lines
+}
+
+/// Returns the reasons why no new tasks are placed on the agent.
+fn unschedulable_reasons(agent: &Agent, status: &AgentStatus) -> Vec<String> {
+    let mut lines = Vec::new();
+    if status.phase != AgentPhase::Ready {
+        lines.push(format!("accepts no new tasks: it is {:?}", status.phase));
+    }
+    if agent.spec.drain.is_some() {
+        lines.push(
+            "accepts no new tasks: it is being drained; `stoa uncordon` cancels that".to_owned(),
+        );
+    } else if agent.spec.unschedulable {
+        lines.push("accepts no new tasks: it is cordoned; `stoa uncordon` reverts that".to_owned());
+    }
+    let mut conditions = status.conditions.iter();
+    if conditions.any(|one| one.kind == DISK_PRESSURE && one.status == "True") {
+        lines.push("accepts no new tasks: its disk is nearly full".to_owned());
+    }
+    let taints = agent.spec.taints.iter().map(|taint| {
+        let value = taint.value.as_ref().map(|value| format!("={value}"));
+        let value = value.unwrap_or_default();
+        format!(
+            "accepts only tasks that tolerate {}{value}:{}",
+            taint.key, taint.effect
+        )
+    });
+    lines.extend(taints);
+    lines
+}
+
+/// Summarizes the agent's tasks by framework.
+fn runs(tasks: &[Task]) -> Vec<String> {
+    let mut frameworks: BTreeMap<String, Vec<&Task>> = BTreeMap::new();
+    for task in tasks {
+        let namespace = task.metadata.namespace.as_deref().unwrap_or_default();
+        let framework = format!("{namespace}/{}", task.spec.framework);
+        frameworks.entry(framework).or_default().push(task);
+    }
+    if frameworks.is_empty() {
+        return vec!["runs no tasks".to_owned()];
+    }
+    let listed = frameworks.iter().take(FRAMEWORKS_MAX);
+    let mut lines: Vec<String> = listed
+        .map(|(framework, tasks)| {
+            let (count, used) = (tasks.len(), sum(tasks.iter().copied()));
+            let noun = if count == 1 { "task" } else { "tasks" };
+            format!("runs {count} {noun} of framework {framework}: {used}")
+        })
+        .collect();
+    if frameworks.len() > FRAMEWORKS_MAX {
+        let more = frameworks.len() - FRAMEWORKS_MAX;
+        lines.push(format!("runs tasks of {more} more frameworks"));
+    }
+    lines
+}
+
+fn held(reservation: &Reservation) -> String {
+    let name = reservation.metadata.name.as_deref().unwrap_or_default();
+    let spec = &reservation.spec;
+    let alone = if spec.exclusive {
+        ", with exclusive use of the agent"
+    } else {
+        ""
+    };
+    format!(
+        "reserved for pool {} by reservation {name}: {}{alone}",
+        spec.pool,
+        text(&spec.resources)
+    )
+}
+
+/// Returns the total resources allocated to the tasks, excluding ports.
+fn sum<'a>(tasks: impl IntoIterator<Item = &'a Task>) -> Resources {
+    let given = tasks.into_iter().map(|task| {
+        let process = task.status.as_ref().and_then(|s| s.process.as_ref());
+        let given = process.map_or(&task.spec.resources, |process| &process.resources);
+        given.exact().unwrap_or_default().without_ports()
+    });
+    // Skip amounts that would overflow the sum.
+    given.fold(Resources::default(), |sum, one| {
+        sum.checked_add(&one).unwrap_or(sum)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn reports_tasks_and_unschedulable_reasons() {
+        let agent = json!({
+            "apiVersion": "stoa.dev/v1", "kind": "Agent", "metadata": { "name": "a1" },
+            "spec": {
+                "unschedulable": true,
+                "taints": [{ "key": "gpu", "value": "only", "effect": "NoSchedule" }],
+                "reserved": [{ "pool": "p", "resources": { "cpus": "1" } }],
+            },
+            "status": { "phase": "Ready", "allocatable": { "cpus": "8" } },
+        });
+        let task = |name: &str| {
+            let task = json!({
+                "apiVersion": "stoa.dev/v1", "kind": "Task",
+                "metadata": { "name": name, "namespace": "default" },
+                "spec": { "framework": "f", "resources": { "cpus": "2" } },
+            });
+            serde_json::from_value::<Task>(task).unwrap()
+        };
+        let reservation = json!({
+            "apiVersion": "stoa.dev/v1", "kind": "Reservation", "metadata": { "name": "r" },
+            "spec": { "pool": "q", "resources": { "cpus": "3" }, "exclusive": true },
+            "status": { "bound": 1, "agents": ["a1"] },
+        });
+        let (agent, reservation) = (
+            serde_json::from_value(agent).unwrap(),
+            serde_json::from_value(reservation).unwrap(),
+        );
+        assert_eq!(
+            describe(&agent, &[task("x"), task("y")], &[reservation]),
+            [
+                "accepts no new tasks: it is cordoned; `stoa uncordon` reverts that",
+                "accepts only tasks that tolerate gpu=only:NoSchedule",
+                "runs 2 tasks of framework default/f: cpus 4",
+                "reserved for pool p by the agent's configuration: cpus 1",
+                "reserved for pool q by reservation r: cpus 3, with exclusive use of the agent",
+                "not used by any task: cpus 4",
+            ]
+        );
+    }
+}

@@ -1,0 +1,86 @@
+//! Explains which finalizers block the deletion of an object.
+
+use serde_json::Value;
+
+/// The finalizer on a task that may still be running on an agent.
+const AGENT: &str = "stoa.dev/agent";
+
+/// Explains what blocks the deletion. Returns nothing if the object is not being deleted.
+pub(crate) fn blockers(object: &Value) -> Vec<String> {
+    let Some(since) = object["metadata"]["deletionTimestamp"].as_str() else {
+        return Vec::new();
+    };
+    let finalizers = [
+        &object["metadata"]["finalizers"],
+        &object["spec"]["finalizers"],
+    ];
+    let finalizers = finalizers.into_iter().filter_map(Value::as_array).flatten();
+    let reasons = finalizers.filter_map(|name| Some(reason(name.as_str()?, object)));
+    let mut lines = vec![format!("deletion was requested at {since}")];
+    lines.extend(reasons);
+    if lines.len() == 1 {
+        lines.push("no finalizers remain, so it will be removed immediately".to_owned());
+    }
+    lines
+}
+
+/// Returns the agent that must stop the task before it can be deleted.
+pub(crate) fn agent(object: &Value) -> Option<&str> {
+    let finalizers = object["metadata"]["finalizers"].as_array()?;
+    let waits = !object["metadata"]["deletionTimestamp"].is_null();
+    let waits = waits && finalizers.iter().any(|name| name == AGENT);
+    let named = object["spec"]["agent"].as_str();
+    named
+        .or(object["status"]["agent"].as_str())
+        .filter(|_| waits)
+}
+
+fn reason(finalizer: &str, object: &Value) -> String {
+    match finalizer {
+        AGENT => {
+            let agent = agent(object).unwrap_or("its agent");
+            format!("waiting for {agent} to stop its process")
+        }
+        "foregroundDeletion" => "waiting for its dependents to be deleted".to_owned(),
+        "orphan" => "waiting for its dependents to be orphaned".to_owned(),
+        "kubernetes" => "waiting for all objects in the namespace to be deleted".to_owned(),
+        other => format!(
+            "waiting for the finalizer {other}; if its controller no longer runs, remove the \
+             finalizer manually"
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_deletion_says_whom_it_waits_for() {
+        let object = |finalizers: &[&str]| {
+            json!({
+                "metadata": {"deletionTimestamp": "T", "finalizers": finalizers},
+                "spec": {"agent": "a1"},
+            })
+        };
+        for (finalizers, expected) in [
+            (&[][..], "no finalizers remain"),
+            (&[AGENT], "for a1 to stop its process"),
+            (&["foregroundDeletion"], "its dependents to be deleted"),
+            (&["a.b/c"], "finalizer a.b/c"),
+        ] {
+            let lines = blockers(&object(finalizers));
+            assert_eq!(lines.len(), 2, "{lines:?}");
+            assert!(lines[1].contains(expected), "{lines:?}");
+        }
+        let namespace = json!({
+            "metadata": {"deletionTimestamp": "T"}, "spec": {"finalizers": ["kubernetes"]},
+        });
+        assert!(blockers(&namespace)[1].contains("all objects in the namespace"));
+        assert_eq!(agent(&object(&[AGENT])), Some("a1"));
+        let alive = json!({"metadata": {"finalizers": [AGENT]}, "spec": {"agent": "a1"}});
+        assert!(blockers(&alive).is_empty() && agent(&alive).is_none());
+    }
+}

@@ -1,0 +1,257 @@
+//! Computes a pending task's position in its framework's queue. Reproduces the scheduler's order
+//! (`controllers/src/queue`) from API objects, so tasks created in the same second may be swapped.
+
+use manifests::duration::Span;
+use manifests::kinds::{Framework, QueuePolicy, ResourcePool, Task};
+use manifests::resources::{Ratio, Resources};
+
+/// The order of a framework's queue.
+#[derive(Clone, Debug)]
+pub(crate) struct ExplainedQueueOrder {
+    policy: QueuePolicy,
+    ageing_ms: i64,
+    /// Total resources of all agents. Used only by the `LimitedPrice` policy.
+    total: Resources,
+}
+
+/// Sort key. The lowest is scheduled first.
+type QueueSortKey = (i64, i64, i64);
+
+impl ExplainedQueueOrder {
+    /// Uses the framework's policy, or else its pool's.
+    pub(crate) fn of(framework: &Framework, pool: &ResourcePool, total: Resources) -> Self {
+        let ageing_ms = pool
+            .spec
+            .ageing
+            .map_or(0, |ageing| signed(Span::ms(ageing)));
+        Self {
+            policy: policy(framework, pool),
+            ageing_ms,
+            total,
+        }
+    }
+
+    /// Returns a line such as `3rd of 214 in the queue of framework f, by priority`, or `None` if
+    /// the task is not in `waiting`.
+    pub(crate) fn position(&self, task: &Task, waiting: &[Task]) -> Option<String> {
+        let name = task.metadata.name.as_deref()?;
+        let own = (self.rank(task), name);
+        let before = |other: &&Task| {
+            let name = other.metadata.name.as_deref().unwrap_or_default();
+            (self.rank(other), name) < own
+        };
+        let is_there = |other: &Task| other.metadata.name.as_deref() == Some(name);
+        if !waiting.iter().any(is_there) {
+            return None;
+        }
+        let place = waiting.iter().filter(before).count() + 1;
+        Some(format!(
+            "{} of {} in the queue of framework {}, {}",
+            ordinal(place),
+            waiting.len(),
+            task.spec.framework,
+            self.words()
+        ))
+    }
+
+    fn words(&self) -> &'static str {
+        match self.policy {
+            QueuePolicy::Fifo => "oldest first",
+            QueuePolicy::Priority => "by priority",
+            QueuePolicy::ShortestJobFirst => "shortest first",
+            QueuePolicy::LimitedPrice => "by price",
+        }
+    }
+
+    fn rank(&self, task: &Task) -> QueueSortKey {
+        let created = task.metadata.creation_timestamp.as_ref();
+        let created = created.map_or(0, |time| time.0.as_millisecond());
+        let priority = i64::from(task.spec.priority);
+        let lasts = task.spec.expected_duration;
+        let lasts = lasts.map_or(i64::MAX, |lasts| signed(Span::ms(lasts)));
+        let (first, second) = match (self.policy, self.ageing_ms) {
+            (QueuePolicy::Fifo, _) => (0, 0),
+            (QueuePolicy::Priority, 0) => (-priority, 0),
+            (QueuePolicy::Priority, ageing) => {
+                let ahead = priority.saturating_mul(ageing);
+                (created.saturating_sub(ahead), -priority)
+            }
+            (QueuePolicy::ShortestJobFirst, 0) => (lasts, 0),
+            (QueuePolicy::ShortestJobFirst, ageing) => {
+                (created.saturating_add(lasts.min(ageing)), lasts)
+            }
+            (QueuePolicy::LimitedPrice, _) => {
+                // Non-negative floats sort in the same order as their bit patterns.
+                let price = Price::of(task, &self.total).share_per_bid.map(f64::to_bits);
+                (price.map_or(i64::MAX, signed), -priority)
+            }
+        };
+        (first, second, created)
+    }
+}
+
+/// Returns the queue policy that applies to the framework's tasks.
+pub(crate) fn policy(framework: &Framework, pool: &ResourcePool) -> QueuePolicy {
+    framework.spec.policy.unwrap_or(pool.spec.policy)
+}
+
+/// A task's bid, relative to its resource request.
+#[derive(Clone, Debug)]
+pub(crate) struct Price {
+    /// The task's dominant resource and its share of the cluster, R.
+    pub(crate) dominant: Option<(String, Ratio)>,
+    /// The bid, B.
+    pub(crate) bid: f64,
+    /// R/B, or `None` without a bid.
+    share_per_bid: Option<f64>,
+}
+
+impl Price {
+    /// Computes the price in a cluster with `total` resources.
+    pub(crate) fn of(task: &Task, total: &Resources) -> Self {
+        let requested = task.spec.resources.exact().unwrap_or_default();
+        let most = requested.dominant_share(total);
+        let bid = task.spec.bid.unwrap_or_default();
+        let share = most.map_or(0.0, |(_, share)| share.to_f64());
+        Self {
+            dominant: most.map(|(name, share)| (name.to_owned(), share)),
+            bid,
+            share_per_bid: (bid > 0.0).then(|| share / bid),
+        }
+    }
+
+    /// Returns a line such as `bids B = 10 for R = 0.500 of the cluster's cpus: R/B = 0.05; the
+    /// lowest is scheduled first`.
+    pub(crate) fn describe(&self) -> String {
+        let Self {
+            dominant,
+            bid,
+            share_per_bid,
+        } = self;
+        let dominant = dominant.as_ref();
+        let requested = dominant.map_or_else(
+            || "R = 0".to_owned(),
+            |(name, share)| format!("R = {share} of the cluster's {name}"),
+        );
+        match share_per_bid {
+            Some(share_per_bid) => {
+                format!(
+                    "bids B = {bid} for {requested}: R/B = {share_per_bid:.6}; the lowest is \
+                     scheduled first"
+                )
+            }
+            None => format!("has no bid for {requested}: tasks with a bid are scheduled first"),
+        }
+    }
+}
+
+fn signed(ms: u64) -> i64 {
+    i64::try_from(ms).unwrap_or(i64::MAX)
+}
+
+/// `1st`, `2nd`, `11th`
+fn ordinal(n: usize) -> String {
+    let ending = if (11..=13).contains(&(n % 100)) {
+        "th"
+    } else {
+        match n % 10 {
+            1 => "st",
+            2 => "nd",
+            3 => "rd",
+            _ => "th",
+        }
+    };
+    format!("{n}{ending}")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn task(name: &str, second: u32, spec: &Value) -> Task {
+        let mut object = json!({
+            "apiVersion": "stoa.dev/v1", "kind": "Task", "spec": spec,
+            "metadata": { "name": name, "creationTimestamp": format!("2026-01-01T00:00:{second:02}Z") },
+        });
+        object["spec"]["framework"] = "f".into();
+        serde_json::from_value(object).unwrap()
+    }
+
+    fn order(policy: &str, ageing: Option<&str>) -> ExplainedQueueOrder {
+        let pool = json!({
+            "apiVersion": "stoa.dev/v1", "kind": "ResourcePool", "metadata": { "name": "p" },
+            "spec": { "policy": policy, "ageing": ageing },
+        });
+        let framework = json!({
+            "apiVersion": "stoa.dev/v1", "kind": "Framework", "metadata": { "name": "f" },
+            "spec": { "pool": "p" },
+        });
+        let total: manifests::resources::ResourceList = "cpus=10".parse().unwrap();
+        ExplainedQueueOrder::of(
+            &serde_json::from_value(framework).unwrap(),
+            &serde_json::from_value(pool).unwrap(),
+            total.exact().unwrap(),
+        )
+    }
+
+    #[test]
+    fn each_policy_has_its_order() {
+        let tasks = [
+            json!({ "priority": 1, "bid": 10.0, "expectedDuration": "9s", "resources": { "cpus": "5" } }),
+            json!({ "priority": 2, "bid": 15.0, "expectedDuration": "3s", "resources": { "cpus": "3" } }),
+            json!({ "priority": 0 }),
+        ];
+        let tasks: Vec<Task> = (1..)
+            .zip(&tasks)
+            .map(|(n, spec)| task(&format!("t{n}"), n * 2, spec))
+            .collect();
+        for (policy, ageing, expected) in [
+            ("Fifo", None, ["1st", "2nd", "3rd"]),
+            ("Priority", None, ["2nd", "1st", "3rd"]),
+            ("Priority", Some("1s"), ["1st", "2nd", "3rd"]),
+            ("ShortestJobFirst", None, ["2nd", "1st", "3rd"]),
+            ("ShortestJobFirst", Some("1s"), ["1st", "2nd", "3rd"]),
+            ("LimitedPrice", None, ["2nd", "1st", "3rd"]),
+        ] {
+            let order = order(policy, ageing);
+            let places = tasks.iter().map(|task| {
+                let place = order.position(task, &tasks).unwrap();
+                place.split(' ').next().unwrap().to_owned()
+            });
+            assert_eq!(places.collect::<Vec<_>>(), expected, "{policy} {ageing:?}");
+        }
+        let stranger = task("other", 0, &json!({}));
+        assert_eq!(order("Fifo", None).position(&stranger, &tasks), None);
+    }
+
+    #[test]
+    fn a_price_shows_its_numbers() {
+        let total: manifests::resources::ResourceList = "cpus=10".parse().unwrap();
+        let total = total.exact().unwrap();
+        let bidder = json!({ "bid": 10.0, "resources": { "cpus": "5" } });
+        for (spec, expected) in [
+            (
+                bidder,
+                "bids B = 10 for R = 0.500 of the cluster's cpus: R/B = 0.050000; the lowest is \
+                 scheduled first",
+            ),
+            (
+                json!({}),
+                "has no bid for R = 0: tasks with a bid are scheduled first",
+            ),
+        ] {
+            assert_eq!(Price::of(&task("t", 0, &spec), &total).describe(), expected);
+        }
+    }
+
+    #[test]
+    fn ordinals() {
+        let all = [1, 2, 3, 4, 11, 12, 13, 21, 112].map(ordinal);
+        let expected = [
+            "1st", "2nd", "3rd", "4th", "11th", "12th", "13th", "21st", "112th",
+        ];
+        assert_eq!(all, expected);
+    }
+}

@@ -1,0 +1,425 @@
+//! Tracks the state of followed tasks: takes events and returns lines to print. No I/O; the time is
+//! an argument.
+
+mod group;
+
+use std::collections::BTreeMap;
+
+use manifests::kinds::{Task, TaskGroup, TaskSpec, TaskStatus};
+use manifests::lifecycle::{TaskState, is_outdated};
+
+use crate::explain;
+use crate::final_state::{self, FinalResult};
+use group::TrackedGroup;
+
+/// How long a task must be pending before the reason is printed. Most waits are shorter.
+const EXPLAIN_AFTER_MS: u64 = 3_000;
+
+/// A status that may predate a change to its group is trusted after this time, which is longer than
+/// a leader election.
+const TRUST_STATUS_AFTER_MS: u64 = 10_000;
+
+/// The namespace and name of a task or group.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct TrackedKey {
+    /// Namespace.
+    pub(crate) namespace: String,
+    /// Name.
+    pub(crate) name: String,
+}
+
+impl TrackedKey {
+    /// Returns the key of an object.
+    pub(crate) fn of(object: &impl kube::ResourceExt) -> Self {
+        Self {
+            namespace: object.namespace().unwrap_or_default(),
+            name: object.name_any(),
+        }
+    }
+
+    /// Formats the key as `task/x`, adding the namespace unless it is `default`.
+    fn shown(&self, kind: &str) -> String {
+        match self.namespace.as_str() {
+            "default" | "" => format!("{kind}/{}", self.name),
+            namespace => format!("{kind}/{} in {namespace}", self.name),
+        }
+    }
+}
+
+/// Formats the key as a task.
+impl std::fmt::Display for TrackedKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.shown("task"))
+    }
+}
+
+/// A task or group to follow until it reaches a final state.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum ProgressTarget {
+    /// A task.
+    Task(TrackedKey),
+    /// A group's key, its UID if known, and its tasks, each with its spec if that could be parsed.
+    Group(
+        TrackedKey,
+        Option<String>,
+        Vec<(TrackedKey, Option<TaskSpec>)>,
+    ),
+}
+
+impl ProgressTarget {
+    /// The task or group.
+    pub(crate) const fn key(&self) -> &TrackedKey {
+        match self {
+            Self::Task(key) | Self::Group(key, ..) => key,
+        }
+    }
+}
+
+/// An input from the watches.
+#[derive(Clone, Debug)]
+pub(crate) enum Event {
+    /// A task was added or updated.
+    Seen(Box<Task>),
+    /// A task was deleted.
+    Gone(TrackedKey),
+    /// A list has completed. Tasks that are not in it do not exist.
+    Listed(Vec<TrackedKey>),
+    /// A group was added or updated.
+    Group(Box<TaskGroup>),
+    /// A group was deleted.
+    GroupDeleted(TrackedKey),
+}
+
+/// A line to print.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ProgressLine {
+    /// The text.
+    pub(crate) text: String,
+    /// True if the line is printed even with a live display, which already shows the other
+    /// transitions.
+    pub(crate) persistent: bool,
+}
+
+/// A task or group that failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct FailedWorkload {
+    /// The kind and name, e.g. `task/x`.
+    pub(crate) subject: String,
+    /// The state, reason, message and exit code, where known.
+    pub(crate) why: String,
+    /// The task whose log has details. `None` if the task, and so its log, was deleted.
+    pub(crate) log: Option<TrackedKey>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct TrackedTask {
+    seen: Option<ObservedTaskState>,
+    end: Option<FinalResult>,
+    is_gone: bool,
+    printed_reason: String,
+    /// The group that must own the task, and the spec that the group wants it to run.
+    group: Option<(TrackedKey, Option<TaskSpec>)>,
+    /// The UID of that group, if known.
+    owner: Option<String>,
+    /// A final result that a pending change to the group may still invalidate.
+    tentative_end: Option<FinalResult>,
+}
+
+#[derive(Clone, Debug)]
+struct ObservedTaskState {
+    state: TaskState,
+    attempt: u32,
+    agent: String,
+    pending_reason: String,
+    since_ms: u64,
+    version: u64,
+}
+
+impl TrackedTask {
+    /// Returns false for a task with this name that the group does not own, such as one left by an
+    /// earlier group with the same name.
+    fn is_about(&self, task: &Task) -> bool {
+        let Some((group, _)) = &self.group else {
+            return true;
+        };
+        let owners = task.metadata.owner_references.iter().flatten();
+        owners
+            .filter(|owner| owner.kind == "TaskGroup")
+            .filter(|owner| self.owner.as_ref().is_none_or(|uid| *uid == owner.uid))
+            .any(|owner| owner.name == group.name)
+    }
+
+    fn is_of(&self, group: &TrackedKey) -> bool {
+        self.group.as_ref().is_some_and(|(of, _)| of == group)
+    }
+
+    fn update_end(&mut self, task: &Task, status: &TaskStatus) {
+        let end = final_state::of_task(task);
+        // The group was changed, and the task has not been updated yet.
+        let wanted = self.group.as_ref().and_then(|(_, wanted)| wanted.as_ref());
+        if wanted.is_some_and(|wanted| is_outdated(wanted, status)) {
+            (self.end, self.tentative_end) = (None, end);
+        } else {
+            (self.end, self.tentative_end) = (end, None);
+        }
+    }
+}
+
+/// The state of all followed tasks and groups.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ProgressTracker {
+    entries: BTreeMap<TrackedKey, TrackedTask>,
+    groups: BTreeMap<TrackedKey, TrackedGroup>,
+}
+
+impl ProgressTracker {
+    /// Creates a tracker for these targets.
+    pub(crate) fn new(goals: Vec<ProgressTarget>) -> Self {
+        let mut board = Self::default();
+        for goal in goals {
+            match goal {
+                ProgressTarget::Task(key) => _ = board.entries.insert(key, TrackedTask::default()),
+                ProgressTarget::Group(group, uid, members) => {
+                    for (key, wanted) in members {
+                        let entry = TrackedTask {
+                            group: Some((group.clone(), wanted)),
+                            owner: uid.clone(),
+                            ..TrackedTask::default()
+                        };
+                        board.entries.insert(key, entry);
+                    }
+                    board.groups.insert(group, TrackedGroup::default());
+                }
+            }
+        }
+        board
+    }
+
+    /// Handles an event and returns the lines to print. Ignores objects that are not followed.
+    pub(crate) fn observe(&mut self, event: Event, now_ms: u64) -> Vec<ProgressLine> {
+        match event {
+            Event::Seen(task) => self.seen(&task, now_ms).into_iter().collect(),
+            Event::Gone(key) => self.gone(&key).into_iter().collect(),
+            Event::Listed(present) => self.listed(&present),
+            Event::Group(group) => {
+                let key = TrackedKey::of(&*group);
+                let tracked_group = self.groups.get_mut(&key);
+                let line = tracked_group
+                    .and_then(|tracked_group| tracked_group.seen(&key, &group, now_ms));
+                line.into_iter().collect()
+            }
+            Event::GroupDeleted(key) => {
+                let tracked_group = self.groups.get_mut(&key);
+                let line = tracked_group.and_then(|tracked_group| tracked_group.deleted(&key));
+                line.into_iter().collect()
+            }
+        }
+    }
+
+    fn seen(&mut self, task: &Task, now_ms: u64) -> Option<ProgressLine> {
+        let key = TrackedKey::of(task);
+        let entry = self.entries.get_mut(&key)?;
+        let version = task.metadata.resource_version.as_ref();
+        let version = version.and_then(|text| text.parse().ok()).unwrap_or(0);
+        let is_old = entry
+            .seen
+            .as_ref()
+            .is_some_and(|seen| version < seen.version);
+        if is_old || !entry.is_about(task) {
+            return None;
+        }
+        let none = TaskStatus::default();
+        let status = task.status.as_ref().unwrap_or(&none);
+        entry.update_end(task, status);
+        entry.is_gone = false;
+        let before = entry.seen.take();
+        let same = before
+            .as_ref()
+            .filter(|b| b.state == status.state && b.attempt == status.attempt);
+        let seen = ObservedTaskState {
+            state: status.state,
+            attempt: status.attempt,
+            agent: status
+                .agent
+                .clone()
+                .or_else(|| task.spec.agent.clone())
+                .unwrap_or_default(),
+            pending_reason: status
+                .waiting
+                .as_ref()
+                .map(|w| w.summary.clone())
+                .unwrap_or_default(),
+            since_ms: same.map_or(now_ms, |b| b.since_ms),
+            version,
+        };
+        let line = same.is_none().then(|| {
+            let text = format!("{key}  {}", change(before.as_ref(), &seen, status));
+            ProgressLine {
+                text,
+                persistent: seen.state.is_terminal(),
+            }
+        });
+        entry.seen = Some(seen);
+        line
+    }
+
+    fn gone(&mut self, key: &TrackedKey) -> Option<ProgressLine> {
+        let entry = self.entries.get_mut(key)?;
+        if entry.end.is_some() || entry.seen.is_none() {
+            return None;
+        }
+        entry.is_gone = true;
+        entry.end = Some(FinalResult::Failed(
+            "was deleted before it finished".to_owned(),
+        ));
+        Some(ProgressLine {
+            text: format!("{key}  was deleted"),
+            persistent: true,
+        })
+    }
+
+    fn listed(&mut self, present: &[TrackedKey]) -> Vec<ProgressLine> {
+        let absent = self.entries.keys().filter(|key| !present.contains(key));
+        let absent: Vec<TrackedKey> = absent.cloned().collect();
+        absent.iter().filter_map(|key| self.gone(key)).collect()
+    }
+
+    /// Returns time-triggered lines: why tasks are pending, once per reason.
+    pub(crate) fn tick(&mut self, now_ms: u64) -> Vec<ProgressLine> {
+        let mut lines = Vec::new();
+        for (key, entry) in &mut self.entries {
+            let Some(seen) = &entry.seen else { continue };
+            let since_ms = now_ms.saturating_sub(seen.since_ms);
+            if since_ms >= TRUST_STATUS_AFTER_MS
+                && let Some(end) = entry.tentative_end.take()
+            {
+                entry.end = Some(end);
+            }
+            let waits = seen.state == TaskState::Pending && !seen.pending_reason.is_empty();
+            if since_ms >= EXPLAIN_AFTER_MS && waits && entry.printed_reason != seen.pending_reason
+            {
+                entry.printed_reason.clone_from(&seen.pending_reason);
+                lines.push(ProgressLine {
+                    text: format!("{key}  pending: {}", seen.pending_reason),
+                    persistent: false,
+                });
+            }
+        }
+        for (key, group) in &mut self.groups {
+            let members = self.entries.values().filter(|entry| entry.is_of(key));
+            let mut open = members.filter(|entry| entry.end.is_none()).peekable();
+            // Use the group's status for tasks that were never observed.
+            if open.peek().is_some() && open.all(|entry| entry.seen.is_none()) {
+                group.accept_reported_end(now_ms);
+            }
+        }
+        lines
+    }
+
+    /// Returns the unfinished tasks of unfinished groups, and unfinished standalone tasks.
+    fn open(&self) -> impl Iterator<Item = (&TrackedKey, &TrackedTask)> {
+        self.entries.iter().filter(|(_, entry)| {
+            let group = entry
+                .group
+                .as_ref()
+                .and_then(|(group, _)| self.groups.get(group));
+            entry.end.is_none() && !group.is_some_and(TrackedGroup::has_ended)
+        })
+    }
+
+    /// Returns true if every task has reached a final state.
+    pub(crate) fn done(&self) -> bool {
+        self.open().next().is_none()
+    }
+
+    /// Returns the tasks and groups that failed.
+    pub(crate) fn failures(&self) -> Vec<FailedWorkload> {
+        let tasks = self.entries.iter().filter_map(|(key, entry)| {
+            let FinalResult::Failed(why) = entry.end.clone()? else {
+                return None;
+            };
+            Some(FailedWorkload {
+                subject: key.to_string(),
+                why,
+                log: (!entry.is_gone).then(|| key.clone()),
+            })
+        });
+        let groups = self.groups.iter();
+        let groups = groups.filter_map(|(key, group)| group.failure(key));
+        tasks.chain(groups).collect()
+    }
+
+    /// Returns a status line for each unfinished task.
+    pub(crate) fn unfinished(&self) -> Vec<String> {
+        let lines = self.open().map(|(key, entry)| match &entry.seen {
+            None => format!("{key} does not exist (yet)"),
+            Some(seen) if seen.pending_reason.is_empty() => format!("{key} is {}", seen.state),
+            Some(seen) => format!("{key} is {}: {}", seen.state, seen.pending_reason),
+        });
+        lines.collect()
+    }
+
+    /// Returns a summary such as `3 tasks: 2 Finished, 1 Running`.
+    pub(crate) fn summary(&self) -> String {
+        let mut counts: BTreeMap<&'static str, usize> = BTreeMap::new();
+        for entry in self.entries.values() {
+            let word = match &entry.seen {
+                _ if entry.is_gone => "deleted",
+                Some(seen) => seen.state.as_str(),
+                None => "not created yet",
+            };
+            *counts.entry(word).or_default() += 1;
+        }
+        let parts: Vec<_> = counts
+            .iter()
+            .map(|(word, count)| format!("{count} {word}"))
+            .collect();
+        let all = self.entries.len();
+        let noun = if all == 1 { "task" } else { "tasks" };
+        format!("{all} {noun}: {}", parts.join(", "))
+    }
+
+    /// Returns a row for each unfinished task: name, state, agent, time in that state, and pending
+    /// reason.
+    pub(crate) fn rows(&self, now_ms: u64) -> Vec<Vec<String>> {
+        let rows = self.open().filter_map(|(key, entry)| {
+            let seen = entry.seen.as_ref()?;
+            let since = now_ms.saturating_sub(seen.since_ms) / 100;
+            let waits = if seen.state == TaskState::Pending {
+                seen.pending_reason.clone()
+            } else {
+                String::new()
+            };
+            Some(vec![
+                key.to_string(),
+                seen.state.to_string(),
+                seen.agent.clone(),
+                format!("{}.{}s", since / 10, since % 10),
+                waits,
+            ])
+        });
+        rows.collect()
+    }
+}
+
+/// Formats a transition such as `Pending → Running on a1`.
+fn change(
+    before: Option<&ObservedTaskState>,
+    now: &ObservedTaskState,
+    status: &TaskStatus,
+) -> String {
+    let mut text = before.map_or_else(String::new, |before| format!("{} → ", before.state));
+    text.push_str(now.state.as_str());
+    if now.state.is_terminal() && now.state != TaskState::Finished {
+        text.push_str(&explain::because(status));
+    } else if now.state.is_active() && !now.agent.is_empty() {
+        text.push_str(&format!("  on {}", now.agent));
+    }
+    if now.attempt > 0 {
+        text.push_str(&format!("  (attempt {})", now.attempt + 1));
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,82 @@
+//! The state of a followed task group. Tasks report their own results, and the group's status
+//! covers tasks that do not exist.
+
+use manifests::kinds::TaskGroup;
+
+use super::{FailedWorkload, ProgressLine, TRUST_STATUS_AFTER_MS, TrackedKey};
+use crate::final_state::{self, FinalResult};
+
+/// The observed state of a group.
+#[derive(Clone, Debug, Default)]
+pub(super) struct TrackedGroup {
+    /// Why its tasks cannot be created.
+    creation_error: Option<String>,
+    /// The group's final result, if it does not follow from its tasks.
+    end: Option<FinalResult>,
+    /// The final result according to the group's status, and when it was first seen.
+    reported_end: Option<(FinalResult, u64)>,
+}
+
+impl TrackedGroup {
+    /// Handles an update of the group.
+    pub(super) fn seen(
+        &mut self,
+        key: &TrackedKey,
+        group: &TaskGroup,
+        now_ms: u64,
+    ) -> Option<ProgressLine> {
+        let since_ms = self.reported_end.as_ref().map_or(now_ms, |claim| claim.1);
+        self.reported_end = final_state::of_group(group).map(|end| (end, since_ms));
+        let obstacle = final_state::creation_error(group);
+        let is_new = obstacle != self.creation_error;
+        self.creation_error = obstacle;
+        let new_error = self.creation_error.as_deref().filter(|_| is_new);
+        new_error.map(|why| line(key, why))
+    }
+
+    /// Handles the deletion of the group.
+    pub(super) fn deleted(&mut self, key: &TrackedKey) -> Option<ProgressLine> {
+        if self.end.is_some() || self.reported_end.is_some() {
+            return None;
+        }
+        self.end = Some(FinalResult::Failed(
+            "was deleted before it finished".to_owned(),
+        ));
+        Some(line(key, "was deleted"))
+    }
+
+    /// Accepts the reported result once it has been stable for a while. At first it may predate a
+    /// change to the group.
+    pub(super) fn accept_reported_end(&mut self, now_ms: u64) {
+        if let Some((end, since_ms)) = &self.reported_end
+            && now_ms.saturating_sub(*since_ms) >= TRUST_STATUS_AFTER_MS
+        {
+            self.end = Some(end.clone());
+        }
+    }
+
+    /// Returns true if there is no need to wait for the group's tasks.
+    pub(super) const fn has_ended(&self) -> bool {
+        self.creation_error.is_some() || self.end.is_some()
+    }
+
+    /// Returns the group's failure, if it failed.
+    pub(super) fn failure(&self, key: &TrackedKey) -> Option<FailedWorkload> {
+        let why = match (&self.creation_error, &self.end) {
+            (Some(why), _) | (None, Some(FinalResult::Failed(why))) => why.clone(),
+            (None, Some(FinalResult::Succeeded) | None) => return None,
+        };
+        Some(FailedWorkload {
+            subject: key.shown("taskgroup"),
+            why,
+            log: None,
+        })
+    }
+}
+
+fn line(key: &TrackedKey, what: &str) -> ProgressLine {
+    ProgressLine {
+        text: format!("{}  {what}", key.shown("taskgroup")),
+        persistent: true,
+    }
+}

@@ -1,0 +1,287 @@
+//! The child processes of `up`: their command lines, and their start and stop order.
+
+use std::ffi::OsString;
+
+use tokio::sync::mpsc::{Receiver, Sender, channel};
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use super::child::{ChildCommand, ChildRunner};
+use super::layout::UpDataDir;
+use super::plan::{LocalClusterPlan, PlannedAgent, PlannedReplica};
+use crate::exit::{CliError, CliResult};
+
+/// First port for tasks, as in Mesos.
+const PORTS_FIRST: u16 = 31_000;
+
+/// Ports per agent, so that 99 agents fit below 65,536.
+const PORTS_EACH: u16 = 300;
+
+/// Messages buffered while the display is busy.
+const BACKLOG: usize = 64;
+
+/// Limits the C library's malloc arenas. Its default of eight per core wastes memory.
+const ARENAS: (&str, &str) = ("MALLOC_ARENA_MAX", "2");
+
+/// An event from a child process.
+#[derive(Debug)]
+pub(crate) enum ChildEvent {
+    /// A message to print.
+    Message(String),
+    /// The process failed to start, so `up` must exit.
+    Fatal(CliError),
+}
+
+/// Flags shared by all agents or all servers.
+#[derive(Clone, Debug)]
+pub(crate) struct ChildSettings {
+    /// `--resources` of each agent.
+    pub(crate) resources: Option<String>,
+    /// `--agent-timeout` of each server.
+    pub(crate) agent_timeout: String,
+}
+
+/// The server and agent processes.
+#[derive(Debug)]
+pub(crate) struct LocalProcesses {
+    layout: UpDataDir,
+    plan: LocalClusterPlan,
+    settings: ChildSettings,
+    servers: JoinSet<()>,
+    agents: JoinSet<()>,
+    stop_servers: CancellationToken,
+    stop_agents: CancellationToken,
+    sender: Sender<ChildEvent>,
+    receiver: Receiver<ChildEvent>,
+}
+
+impl LocalProcesses {
+    /// Creates the set without starting any process.
+    pub(crate) fn new(layout: UpDataDir, plan: LocalClusterPlan, settings: ChildSettings) -> Self {
+        let (sender, receiver) = channel(BACKLOG);
+        Self {
+            layout,
+            plan,
+            settings,
+            servers: JoinSet::new(),
+            agents: JoinSet::new(),
+            stop_servers: CancellationToken::new(),
+            stop_agents: CancellationToken::new(),
+            sender,
+            receiver,
+        }
+    }
+
+    /// Starts the servers, all at once.
+    pub(crate) fn start_servers(&mut self) -> CliResult {
+        for replica in self.plan.replicas.clone() {
+            let (layout, plan, settings) = (
+                self.layout.clone(),
+                self.plan.clone(),
+                self.settings.clone(),
+            );
+            let title = format!("server {}", replica.name);
+            let log = self.layout.log(&replica.name);
+            let launch = move || server(&layout, &plan, &settings, &replica);
+            let stop = self.stop_servers.clone();
+            let runner = ChildRunner {
+                title,
+                log,
+                launch: Box::new(launch),
+                events: self.sender.clone(),
+                stop,
+            };
+            self.servers.spawn(runner.run());
+        }
+        Ok(())
+    }
+
+    /// Starts the agents, once the servers have written a join token.
+    pub(crate) fn start_agents(&mut self) -> CliResult {
+        // From now on, a replica without data has lost it and must rejoin.
+        self.plan.formed = true;
+        self.layout.save_plan(&self.plan)?;
+        let token = self.layout.token(&self.plan, "agent").ok_or_else(|| {
+            let dir = self.layout.root().display();
+            CliError::new(format!("the servers wrote no join token under {dir}"))
+        })?;
+        for planned in self.plan.agents.clone() {
+            let (layout, plan, settings) = (
+                self.layout.clone(),
+                self.plan.clone(),
+                self.settings.clone(),
+            );
+            let title = format!("agent {}", planned.name);
+            let log = self.layout.log(&planned.name);
+            let token = token.clone();
+            let launch = move || agent(&layout, &plan, &settings, &planned, &token);
+            let stop = self.stop_agents.clone();
+            let runner = ChildRunner {
+                title,
+                log,
+                launch: Box::new(launch),
+                events: self.sender.clone(),
+                stop,
+            };
+            self.agents.spawn(runner.run());
+        }
+        Ok(())
+    }
+
+    /// Returns the next event from a child.
+    pub(crate) async fn next_event(&mut self) -> ChildEvent {
+        let lost =
+            || ChildEvent::Fatal(CliError::new("the child processes are no longer monitored"));
+        self.receiver.recv().await.unwrap_or_else(lost)
+    }
+
+    /// Stops all processes. Agents stop first, so that they can report their tasks' final status to
+    /// the servers.
+    pub(crate) async fn stop(mut self) {
+        self.receiver.close();
+        self.stop_agents.cancel();
+        while self.agents.join_next().await.is_some() {}
+        self.stop_servers.cancel();
+        while self.servers.join_next().await.is_some() {}
+    }
+}
+
+/// Returns the command line of a server.
+fn server(
+    layout: &UpDataDir,
+    plan: &LocalClusterPlan,
+    settings: &ChildSettings,
+    replica: &PlannedReplica,
+) -> ChildCommand {
+    let data = layout.data(&replica.name);
+    let mut args = vec![OsString::from("server"), "--exit-with-parent".into()];
+    let mut flag = |name: &str, value: OsString| args.extend([OsString::from(name), value]);
+    flag("--name", replica.name.clone().into());
+    flag("--data-dir", data.clone().into());
+    flag("--pki-dir", layout.pki().into());
+    flag("--listen", format!("127.0.0.1:{}", replica.api).into());
+    flag(
+        "--peer-listen",
+        format!("127.0.0.1:{}", replica.peer).into(),
+    );
+    flag(
+        "--mesos-listen",
+        format!("127.0.0.1:{}", replica.mesos).into(),
+    );
+    flag("--agent-timeout", settings.agent_timeout.clone().into());
+    let mut env = vec![(ARENAS.0, ARENAS.1.to_owned())];
+    let lost = was_formed(layout) && !data.join("store").exists();
+    let others = || (0..plan.replicas.len()).find(|&i| plan.replicas[i].name != replica.name);
+    match (lost, others(), layout.token(plan, "server")) {
+        // A voter that lost its disk has forgotten its votes, so it joins under a new id.
+        (true, Some(other), Some(token)) => {
+            flag("--join", plan.url(other).into());
+            env.push(("STOA_TOKEN", token));
+        }
+        (true | false, _, _) if plan.replicas.len() > 1 => {
+            flag("--initial-cluster", plan.initial_cluster().into());
+        }
+        (true | false, _, _) => {}
+    }
+    ChildCommand { args, env }
+}
+
+/// Returns true once the cluster has formed. Re-read on each start, because it changes while `up`
+/// runs.
+fn was_formed(layout: &UpDataDir) -> bool {
+    layout
+        .load_plan()
+        .is_ok_and(|plan| plan.is_some_and(|plan| plan.formed))
+}
+
+/// Returns the command line of an agent.
+fn agent(
+    layout: &UpDataDir,
+    plan: &LocalClusterPlan,
+    settings: &ChildSettings,
+    planned: &PlannedAgent,
+    token: &str,
+) -> ChildCommand {
+    let urls: Vec<_> = (0..plan.replicas.len())
+        .map(|index| plan.url(index))
+        .collect();
+    let mut args: Vec<OsString> = ["agent", "--exit-with-parent", "--kill-tasks-on-exit"]
+        .map(OsString::from)
+        .to_vec();
+    let mut flag = |name: &str, value: OsString| args.extend([OsString::from(name), value]);
+    flag("--name", planned.name.clone().into());
+    flag("--data-dir", layout.data(&planned.name).into());
+    flag("--server", urls.join(",").into());
+    flag("--listen", format!("127.0.0.1:{}", planned.port).into());
+    // Lets users try constraints and reservations: a1 is in rack r1, and so on.
+    flag(
+        "--attribute",
+        format!("rack=r{}", planned.name.trim_start_matches('a')).into(),
+    );
+    flag("--resources", resources(settings, planned).into());
+    ChildCommand {
+        args,
+        env: vec![
+            (ARENAS.0, ARENAS.1.to_owned()),
+            ("STOA_TOKEN", token.to_owned()),
+        ],
+    }
+}
+
+/// Returns one agent's `--resources`. Agents on the same host must not offer the same ports.
+fn resources(settings: &ChildSettings, planned: &PlannedAgent) -> String {
+    let number: u16 = planned.name.trim_start_matches('a').parse().unwrap_or(1);
+    let first = PORTS_FIRST + PORTS_EACH * (number - 1);
+    let ports = format!("ports=[{first}-{}]", first + PORTS_EACH - 1);
+    match &settings.resources {
+        Some(resources) if resources.contains("ports") => resources.clone(),
+        Some(resources) => format!("{resources};{ports}"),
+        None => ports,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn text(launch: &ChildCommand) -> String {
+        let words: Vec<_> = launch
+            .args
+            .iter()
+            .map(|a| a.to_string_lossy().into_owned())
+            .collect();
+        words.join(" ")
+    }
+
+    #[test]
+    fn a_replica_that_lost_its_disk_rejoins() {
+        let dir = std::env::temp_dir().join(format!("stoa-fleet-{}", std::process::id()));
+        let layout = UpDataDir::new(&dir).unwrap();
+        let mut plan =
+            LocalClusterPlan::make(None, Some(3), Some(1), |preferred, _| Ok(preferred)).unwrap();
+        let settings = ChildSettings {
+            resources: None,
+            agent_timeout: "75s".into(),
+        };
+        layout.save_plan(&plan).unwrap();
+        let line =
+            |plan: &LocalClusterPlan| text(&server(&layout, plan, &settings, &plan.replicas[1]));
+        assert!(line(&plan).contains("--initial-cluster s1=127.0.0.1:7444,"));
+        plan.formed = true;
+        layout.save_plan(&plan).unwrap();
+        std::fs::create_dir_all(layout.data("s1").join("tokens")).unwrap();
+        std::fs::write(layout.data("s1").join("tokens/server"), "secret\n").unwrap();
+        assert!(
+            line(&plan).contains("--join https://127.0.0.1:7443"),
+            "{}",
+            line(&plan)
+        );
+        assert!(
+            !line(&plan).contains("secret"),
+            "tokens do not belong on a command line"
+        );
+        std::fs::create_dir_all(layout.data("s2").join("store")).unwrap();
+        assert!(line(&plan).contains("--initial-cluster"));
+        std::fs::remove_dir_all(dir).unwrap();
+    }
+}

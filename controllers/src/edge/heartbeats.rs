@@ -1,0 +1,56 @@
+//! Polls the leader for the age of each agent's last heartbeat, at the interval that the core
+//! requests.
+
+use std::time::Duration;
+
+use kube::Client;
+use manifests::wire::HeartbeatAges;
+use tokio::sync::watch;
+
+use super::watch::Inbox;
+use crate::event::Event;
+
+const PATH: &str = "/apis/stoa.dev/v1/heartbeats";
+
+/// Retry delay after a failed request. Nothing is placed before the first response, because until
+/// then it is unknown whether the agents have reported their runs to this cluster.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Polls until the inbox is closed. A new interval takes effect immediately.
+pub(super) async fn poll(
+    client: Client,
+    epoch: u64,
+    inbox: Inbox,
+    mut interval: watch::Receiver<Duration>,
+) {
+    loop {
+        let beats = fetch_ages(&client, epoch).await;
+        let most = if beats.is_some() {
+            Duration::MAX
+        } else {
+            RETRY_DELAY
+        };
+        if let Some(beats) = beats
+            && inbox.send(Event::Heartbeats(beats)).await.is_err()
+        {
+            return;
+        }
+        let pause = most.min(*interval.borrow_and_update());
+        tokio::select! {
+            () = tokio::time::sleep(pause) => {}
+            changed = interval.changed() => if changed.is_err() { return },
+        }
+    }
+}
+
+async fn fetch_ages(client: &Client, epoch: u64) -> Option<HeartbeatAges> {
+    let request = http::Request::get(PATH).body(Vec::new()).ok()?;
+    match client.request::<HeartbeatAges>(request).await {
+        // Ignore a response from another epoch: that leader's controllers act on it.
+        Ok(beats) => (beats.epoch == epoch).then_some(beats),
+        Err(error) => {
+            tracing::debug!(%error, "cannot fetch agent heartbeats");
+            None
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! Purges a terminating namespace: deletes the objects of every namespaced kind, then removes the
+//! namespace's finalizer.
+
+use k8s_openapi::api::core::v1::Namespace;
+use kube::api::{Api, ApiResource, DeleteParams, DynamicObject, ListParams, PostParams};
+use kube::discovery::{Discovery, Scope, verbs};
+use kube::{Client, Error};
+use tokio::task::JoinSet;
+
+use crate::model::{NamespaceContents, PartialObject, RemainingObjects};
+
+/// Maximum number of remaining objects to list per kind.
+const LIST_LIMIT: u32 = 500;
+
+/// Concurrency of individual deletions. An admission webhook may be slow for each one.
+const CONCURRENCY: usize = 50;
+
+/// The namespace finalizer that this module removes.
+const KUBERNETES: &str = "kubernetes";
+
+/// Attempts to remove the finalizer when the write conflicts.
+const TRIES: usize = 5;
+
+/// Deletes the namespace's objects and returns those that remain. Removes the namespace's finalizer
+/// once none remain.
+pub(super) async fn purge(client: &Client, namespace: &str) -> NamespaceContents {
+    let mut left = NamespaceContents::default();
+    let resources = match namespaced(client).await {
+        Ok(resources) => resources,
+        Err(error) => {
+            left.discovery_error = Some(text(error));
+            return left;
+        }
+    };
+    // A failure for one kind must not block the deletion of the others.
+    for resource in resources {
+        let api = Api::namespaced_with(client.clone(), namespace, &resource);
+        let name = match resource.group.as_str() {
+            "" => resource.plural,
+            group => format!("{}.{group}", resource.plural),
+        };
+        let failed = |error| format!("{name}: {}", text(error));
+        match clear(&api).await {
+            Ok((heap, refused)) => {
+                left.failures.extend(refused.map(failed));
+                if !heap.items.is_empty() {
+                    left.by_resource.insert(name, heap);
+                }
+            }
+            // The kind was removed, along with its objects.
+            Err(Error::Api(status)) if status.code == 404 => {}
+            Err(error) => left.failures.push(failed(error)),
+        }
+    }
+    if left.is_empty() {
+        let error = finalize(client, namespace).await.err();
+        left.failures.extend(error.map(text));
+    }
+    left
+}
+
+async fn namespaced(client: &Client) -> Result<Vec<ApiResource>, Error> {
+    let discovery = Discovery::new(client.clone()).run_aggregated().await?;
+    let resources = discovery
+        .groups()
+        .flat_map(kube::discovery::ApiGroup::recommended_resources);
+    let fit = resources.filter(|(_, capabilities)| {
+        capabilities.scope == Scope::Namespaced
+            && capabilities.supports_operation(verbs::LIST)
+            && capabilities.supports_operation(verbs::DELETE)
+    });
+    Ok(fit.map(|(resource, _)| resource).collect())
+}
+
+/// Deletes all objects of one kind. Returns those that remain, and the error if the server rejected
+/// the deletion.
+async fn clear(api: &Api<DynamicObject>) -> Result<(RemainingObjects, Option<Error>), Error> {
+    let found = list_remaining(api).await?;
+    let (going, staying): (Vec<&PartialObject>, _) =
+        found.items.iter().partition(|head| head.meta.deleting);
+    if going.len() == found.count {
+        return Ok((found, None));
+    }
+    let (how, which) = (DeleteParams::background(), ListParams::default());
+    let refused = api.delete_collection(&how, &which).await.err();
+    if refused.is_some() {
+        // Deleting a collection is all-or-nothing. Delete individually, so that one protected
+        // object does not block the rest.
+        delete_each(api, &staying).await;
+    }
+    Ok((list_remaining(api).await?, refused))
+}
+
+async fn delete_each(api: &Api<DynamicObject>, heads: &[&PartialObject]) {
+    for some in heads.chunks(CONCURRENCY) {
+        let mut deletions = JoinSet::new();
+        for head in some {
+            let (api, name) = (api.clone(), head.key.name.clone());
+            deletions.spawn(async move {
+                // The error from the collection deletion is already reported.
+                api.delete(&name, &DeleteParams::background()).await.ok();
+            });
+        }
+        while deletions.join_next().await.is_some() {}
+    }
+}
+
+/// Lists the remaining objects.
+async fn list_remaining(api: &Api<DynamicObject>) -> Result<RemainingObjects, Error> {
+    let page = ListParams::default().limit(LIST_LIMIT);
+    let list = api.list_metadata(&page).await?;
+    let items: Vec<PartialObject> = list
+        .items
+        .iter()
+        .map(|o| PartialObject::of(&o.metadata))
+        .collect();
+    let more = list.metadata.remaining_item_count.unwrap_or(0);
+    Ok(RemainingObjects {
+        count: items.len() + usize::try_from(more).unwrap_or(0),
+        items,
+    })
+}
+
+/// Removes the `kubernetes` finalizer, as kube-controller-manager does. Other finalizers stay.
+async fn finalize(client: &Client, namespace: &str) -> Result<(), Error> {
+    let api: Api<Namespace> = Api::all(client.clone());
+    let mut tries = 0;
+    loop {
+        let Some(mut object) = api.get_opt(namespace).await? else {
+            return Ok(());
+        };
+        let spec = object.spec.get_or_insert_default();
+        let finalizers = spec.finalizers.get_or_insert_default();
+        finalizers.retain(|finalizer| finalizer != KUBERNETES);
+        tries += 1;
+        let params = PostParams::default();
+        let response = api.replace_subresource("finalize", namespace, &params, &object);
+        match response.await {
+            Err(Error::Api(status)) if status.code == 404 => return Ok(()),
+            Err(Error::Api(status)) if status.code == 409 && tries < TRIES => {}
+            Ok(_) => return Ok(()),
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+fn text(error: Error) -> String {
+    if let Error::Api(status) = error {
+        return status.message;
+    }
+    error.to_string()
+}

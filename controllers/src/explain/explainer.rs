@@ -1,0 +1,474 @@
+//! `Explainer`: tracks pending tasks and schedules their explanations. A task is examined when it
+//! becomes pending, when its timer fires, and when its explanation changes. An idle cluster costs
+//! nothing, however many tasks are pending.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use manifests::explain::{Cause, Explanation};
+use serde_json::json;
+
+use super::agent_scan::AgentScan;
+use super::class_explanations::{ClassExplanations, ClassKey, is_about};
+use super::reasons::{self, Precheck};
+use super::summary::simple;
+use crate::effect::{EventRecord, QueuedWrite, WriteTag};
+use crate::model::{CachedTask, ObjectKey};
+use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta};
+use crate::offers::Allocator;
+use crate::preempt::Preemptor;
+use crate::queue::{QueuePosition, SchedulingQueue};
+use crate::{ops, task_events};
+
+/// Delay before the first explanation. Most tasks are placed sooner.
+const INITIAL_DELAY_MS: u64 = 300;
+
+/// Minimum interval between passes.
+const PASS_INTERVAL_MS: u64 = 250;
+
+/// Maximum explanations written per pass, which is 200 per second.
+const WRITES_MAX: usize = 50;
+
+/// Maximum explanation writes in flight. If the server is slower, the rest wait.
+const IN_FLIGHT_MAX: usize = 500;
+
+/// Maximum tasks and classes examined per pass, a few milliseconds of work. The rest wait for the
+/// next pass.
+const STEPS_MAX: usize = 2_000;
+
+/// Maximum agents checked per pass. Scanning 50,000 agents takes 3 s, and 0.1 s of CPU time.
+const AGENTS_MAX: usize = 4_000;
+
+/// A task that is pending for this long gets an Event. Most waits for free capacity are shorter.
+const EVENT_DELAY_MS: u64 = 3_000;
+
+/// Delay before a written explanation is verified, since the write may have been rejected.
+const CHECK_MS: u64 = 10_000;
+
+/// Minimum interval between recomputations for one class. It grows with the number of agents.
+const RECOMPUTE_INTERVAL_MS: u64 = 1_000;
+
+/// This many agents add 1 ms to the recomputation interval, so 50,000 add 10 s.
+const AGENTS_PER_MS: u64 = 5;
+
+/// The explainer's state for one pending task.
+#[derive(Debug)]
+struct PendingTaskState {
+    since_ms: u64,
+    /// The task's class, once it has been examined.
+    subject: Option<ClassKey>,
+    /// When to examine the task next.
+    at_ms: Option<u64>,
+    /// Whether an Event about the wait was recorded.
+    event_recorded: bool,
+}
+
+/// Tracks pending tasks and writes why each is pending.
+#[derive(Debug, Default)]
+pub struct Explainer {
+    tasks: BTreeMap<ObjectKey, PendingTaskState>,
+    classes: ClassExplanations,
+    /// Tasks to examine, by due time.
+    schedule: BTreeSet<(u64, ObjectKey)>,
+    /// Tasks in retry backoff whose explanation has yet to be written.
+    in_backoff: BTreeSet<ObjectKey>,
+    /// The agent scan in progress, and its class.
+    scan: Option<(ClassKey, AgentScan)>,
+    /// Tasks with an explanation write in flight.
+    in_flight: BTreeSet<ObjectKey>,
+    /// Why all placement is currently suspended, if it is.
+    suspended: Option<Explanation>,
+    /// Counts the changes that may affect an explanation.
+    changes: u64,
+    /// Earliest time of the next pass.
+    next_ms: u64,
+    /// Minimum interval between recomputations for one class. It never shrinks, so that classes
+    /// become due in the order in which they were explained.
+    interval_ms: u64,
+    /// Number of tasks, classes and agents examined.
+    steps: u64,
+}
+
+/// The read-only inputs of one pass.
+#[derive(Clone, Copy)]
+struct ExplainContext<'a> {
+    cache: &'a ObjectCache,
+    allocator: &'a Allocator,
+    preemptor: &'a Preemptor,
+    queue: &'a SchedulingQueue,
+    now_ms: u64,
+}
+
+impl Explainer {
+    /// Returns the time of the next pass, or `None` if no task is pending or all explanations are
+    /// current.
+    #[must_use]
+    pub fn next_ms(&self, queue: &SchedulingQueue) -> Option<u64> {
+        if queue.is_empty() {
+            return None;
+        }
+        let owes =
+            self.classes.outdated_count() > 0 || !self.in_backoff.is_empty() || self.scan.is_some();
+        let times = [
+            owes.then_some(self.next_ms),
+            self.schedule.first().map(|(at, _)| *at),
+            self.classes.next_ms(self.changes),
+        ];
+        let next = times.into_iter().flatten().min();
+        next.map(|at| at.max(self.next_ms))
+    }
+
+    /// Returns the number of tasks, classes and agents examined so far, as a measure of cost.
+    #[must_use]
+    pub fn steps(&self) -> u64 {
+        self.steps
+    }
+
+    /// Sets or clears the reason why all placement is suspended.
+    pub fn set_suspended(&mut self, why: Option<Explanation>) {
+        if self.suspended != why {
+            self.suspended = why;
+            self.changes += 1;
+        }
+    }
+
+    /// Handles a cache change, which may add or remove a pending task, or invalidate explanations.
+    pub fn observe(&mut self, change: &CacheChange, now_ms: u64) {
+        let CacheChange::Task(delta) = change else {
+            // Leases and namespaces are written constantly and do not affect placement.
+            let is_idle = matches!(change, CacheChange::Lease(_) | CacheChange::Namespace(_));
+            self.changes += u64::from(!is_idle || change.alters_pool_access());
+            return;
+        };
+        let task = delta.latest();
+        let waits = delta.new.is_some() && task.is_waiting();
+        if !waits {
+            self.changes += 1;
+            self.forget(&task.key);
+            return;
+        }
+        // A new pending task affects only the other members of its group.
+        let is_new = !self.tasks.contains_key(&task.key) || is_another(delta);
+        self.changes += u64::from(is_new && task.group.is_some());
+        if is_new {
+            self.forget(&task.key);
+            let wait = PendingTaskState {
+                since_ms: now_ms,
+                subject: None,
+                at_ms: None,
+                // A previous leader already recorded the Event.
+                event_recorded: task.waiting.is_some(),
+            };
+            self.tasks.insert(task.key.clone(), wait);
+            self.schedule_visit(&task.key, now_ms + INITIAL_DELAY_MS);
+        } else if is_changed(delta) {
+            self.schedule_visit(&task.key, now_ms);
+        }
+    }
+
+    fn forget(&mut self, task: &ObjectKey) {
+        self.leave_class(task);
+        let at_ms = self.tasks.remove(task).and_then(|wait| wait.at_ms);
+        if let Some(at_ms) = at_ms {
+            self.schedule.remove(&(at_ms, task.clone()));
+        }
+    }
+
+    /// Schedules the task to be examined at `at_ms`, unless it is already due earlier.
+    fn schedule_visit(&mut self, task: &ObjectKey, at_ms: u64) {
+        let Some(wait) = self.tasks.get_mut(task) else {
+            return;
+        };
+        if wait.at_ms.is_some_and(|known| known <= at_ms) {
+            return;
+        }
+        if let Some(known) = wait.at_ms.replace(at_ms) {
+            self.schedule.remove(&(known, task.clone()));
+        }
+        self.schedule.insert((at_ms, task.clone()));
+    }
+
+    /// Removes the task from its class.
+    fn leave_class(&mut self, task: &ObjectKey) {
+        let wait = self.tasks.get_mut(task);
+        if let Some(subject) = wait.and_then(|wait| wait.subject.take()) {
+            self.classes.leave(&subject, task);
+        }
+        self.in_backoff.remove(task);
+    }
+
+    /// Runs one pass. Returns the explanations to write, and Events for tasks that have been
+    /// pending for long.
+    pub fn run_pass(
+        &mut self,
+        cache: &ObjectCache,
+        allocator: &Allocator,
+        preemptor: &Preemptor,
+        queue: &SchedulingQueue,
+        now_ms: u64,
+    ) -> (Vec<QueuedWrite>, Vec<EventRecord>) {
+        if self.next_ms(queue).is_none_or(|at| now_ms < at) {
+            return Default::default();
+        }
+        self.next_ms = now_ms + PASS_INTERVAL_MS;
+        let view = ExplainContext {
+            cache,
+            allocator,
+            preemptor,
+            queue,
+            now_ms,
+        };
+        let records = self.visit(view);
+        self.recompute(view);
+        let mut writes = Vec::new();
+        self.write_backoffs(view, &mut writes);
+        self.write_outdated(view, &mut writes);
+        (writes, records)
+    }
+
+    /// Examines the tasks that are due.
+    fn visit(&mut self, view: ExplainContext<'_>) -> Vec<EventRecord> {
+        let mut records = Vec::new();
+        for _ in 0..STEPS_MAX {
+            if self
+                .schedule
+                .first()
+                .is_none_or(|(at, _)| *at > view.now_ms)
+            {
+                break;
+            }
+            let Some((_, key)) = self.schedule.pop_first() else {
+                break;
+            };
+            self.steps += 1;
+            records.extend(self.visit_one(view, &key));
+        }
+        records
+    }
+
+    /// Assigns the task to its class. Returns an Event if it has been pending for long.
+    fn visit_one(&mut self, view: ExplainContext<'_>, key: &ObjectKey) -> Option<EventRecord> {
+        let (task, now_ms) = (view.cache.tasks.get(key)?, view.now_ms);
+        let wait = self.tasks.get_mut(key)?;
+        wait.at_ms = None;
+        let (framework, class) = match view.queue.position(key) {
+            Some(QueuePosition::Queued { framework, class }) => (framework, class),
+            Some(QueuePosition::Parked(until_ms)) => {
+                self.leave_class(key);
+                self.in_backoff.insert(key.clone());
+                self.schedule_visit(key, until_ms.max(now_ms) + INITIAL_DELAY_MS);
+                return None;
+            }
+            // The task is being bound.
+            None => {
+                self.leave_class(key);
+                self.schedule_visit(key, now_ms + RECOMPUTE_INTERVAL_MS);
+                return None;
+            }
+        };
+        let same = wait
+            .subject
+            .take_if(|known| is_about(known, framework, class));
+        let subject = same.unwrap_or_else(|| Arc::new((framework.clone(), class.clone())));
+        self.leave_class(key);
+        self.classes.join(&subject, key, task.waiting, now_ms);
+        let wait = self.tasks.get_mut(key)?;
+        wait.subject = Some(Arc::clone(&subject));
+        if wait.event_recorded {
+            return None;
+        }
+        let report_ms = wait.since_ms + EVENT_DELAY_MS;
+        if now_ms < report_ms {
+            self.schedule_visit(key, report_ms);
+            return None;
+        }
+        let Some(said) = self.classes.explanation(&subject) else {
+            self.schedule_visit(key, now_ms + EVENT_DELAY_MS);
+            return None;
+        };
+        wait.event_recorded = true;
+        task_events::waits(task, &said.text)
+    }
+
+    /// Recomputes the explanations that are due, within the budget of one pass.
+    fn recompute(&mut self, view: ExplainContext<'_>) {
+        let mut budget = AGENTS_MAX;
+        for _ in 0..STEPS_MAX {
+            let next = self.scan.take().or_else(|| self.start_scan(view));
+            let Some((subject, mut survey)) = next else {
+                if self.classes.due(self.changes, view.now_ms).is_none() {
+                    return;
+                }
+                continue;
+            };
+            let before = budget;
+            let done = survey.resume(view.cache, view.allocator, &mut budget, view.now_ms);
+            self.steps += u64::try_from(before - budget).unwrap_or(u64::MAX);
+            if !done {
+                self.scan = Some((subject, survey));
+                return;
+            }
+            let why = reasons::conclude(view.cache, view.allocator, survey);
+            self.store_explanation(view, &subject, why);
+        }
+    }
+
+    /// Starts on the next due class. Returns `None` if no class is due or it needs no agent scan.
+    fn start_scan(&mut self, view: ExplainContext<'_>) -> Option<(ClassKey, AgentScan)> {
+        let subject = self.classes.due(self.changes, view.now_ms)?;
+        self.steps += 1;
+        if let Some(member) = self.classes.departed_task(&subject, view.queue) {
+            self.leave_class(&member);
+            self.schedule_visit(&member, view.now_ms);
+            return None;
+        }
+        if let Some(held) = &self.suspended {
+            let why = held.clone();
+            self.store_explanation(view, &subject, why);
+            return None;
+        }
+        if reasons::is_next(view.cache, view.queue, &subject) {
+            self.classes
+                .postpone(&subject, view.now_ms + INITIAL_DELAY_MS);
+            return None;
+        }
+        let (framework, class) = &*subject;
+        let victims = view.preemptor.victims_of(framework, class);
+        if let Some(why) = reasons::preempting(victims, &framework.namespace) {
+            self.store_explanation(view, &subject, why);
+            return None;
+        }
+        match reasons::precheck(view.cache, view.allocator, view.queue, &subject) {
+            Precheck::NeedsScan(survey) => Some((subject, *survey)),
+            Precheck::Explained(why) => {
+                self.store_explanation(view, &subject, why);
+                None
+            }
+        }
+    }
+
+    fn store_explanation(
+        &mut self,
+        view: ExplainContext<'_>,
+        subject: &ClassKey,
+        why: Explanation,
+    ) {
+        let agents = u64::try_from(view.cache.agents.len()).unwrap_or(0);
+        self.interval_ms = self
+            .interval_ms
+            .max(RECOMPUTE_INTERVAL_MS + agents / AGENTS_PER_MS);
+        let next_ms = view.now_ms + self.interval_ms;
+        self.classes
+            .update(subject, why, self.changes, view.now_ms, next_ms);
+    }
+
+    /// Writes the end of the backoff to the status of tasks in retry backoff.
+    fn write_backoffs(&mut self, view: ExplainContext<'_>, writes: &mut Vec<QueuedWrite>) {
+        // Leave half of the write budget for tasks that wait for capacity.
+        while writes.len() < WRITES_MAX / 2 && self.in_flight.len() < IN_FLIGHT_MAX {
+            let Some(key) = self.in_backoff.pop_first() else {
+                return;
+            };
+            self.steps += 1;
+            let Some(QueuePosition::Parked(at)) = view.queue.position(&key) else {
+                continue;
+            };
+            let text = format!(
+                "in backoff: its next run starts no earlier than {}",
+                ops::time(at)
+            );
+            let why = simple(Cause::Backoff, text, None);
+            let task = view.cache.tasks.get(&key);
+            if let Some(task) = task.filter(|task| task.waiting != Some(why.fingerprint())) {
+                self.send(task, &why, writes);
+                self.schedule_visit(&key, view.now_ms + CHECK_MS);
+            }
+        }
+    }
+
+    /// Writes each class's explanation to its outdated tasks, round-robin across classes.
+    fn write_outdated(&mut self, view: ExplainContext<'_>, writes: &mut Vec<QueuedWrite>) {
+        let mut idle = 0;
+        for _ in 0..STEPS_MAX {
+            let full = writes.len() >= WRITES_MAX || self.in_flight.len() >= IN_FLIGHT_MAX;
+            if full || idle >= self.classes.outdated_count() {
+                return;
+            }
+            let Some(subject) = self.classes.next_outdated() else {
+                return;
+            };
+            self.steps += 1;
+            // A write would change the task's resourceVersion and make the imminent binding
+            // conflict.
+            if self.suspended.is_none() && reasons::is_next(view.cache, view.queue, &subject) {
+                idle += 1;
+                continue;
+            }
+            idle = 0;
+            let Some((key, said)) = self.classes.pop_outdated(&subject) else {
+                continue;
+            };
+            let task = view.cache.tasks.get(&key);
+            let Some(task) = task.filter(|task| task.waiting != Some(said.mark)) else {
+                continue;
+            };
+            let stays = matches!(
+                view.queue.position(&key),
+                Some(QueuePosition::Queued { .. })
+            );
+            if stays && !self.in_flight.contains(&key) {
+                self.send(task, &said.text, writes);
+                self.schedule_visit(&key, view.now_ms + CHECK_MS);
+            } else {
+                self.schedule_visit(&key, view.now_ms + INITIAL_DELAY_MS);
+            }
+        }
+    }
+
+    fn send(&mut self, task: &CachedTask, why: &Explanation, writes: &mut Vec<QueuedWrite>) {
+        self.in_flight.insert(task.key.clone());
+        writes.push(write(task, why));
+    }
+
+    /// Handles the completion of an explanation write.
+    pub fn settled(&mut self, task: &ObjectKey) {
+        self.in_flight.remove(task);
+    }
+
+    /// Whether an explanation write for the task is in flight, so that its resourceVersion is about
+    /// to change.
+    #[must_use]
+    pub fn is_writing(&self, task: &ObjectKey) -> bool {
+        self.in_flight.contains(task)
+    }
+}
+
+/// Whether the task was recreated under the same name, or moved on to another attempt.
+fn is_another(delta: &ObjectDelta<CachedTask>) -> bool {
+    let both = delta.old.as_ref().zip(delta.new.as_ref());
+    both.is_some_and(|(old, new)| old.meta.uid != new.meta.uid || old.attempt != new.attempt)
+}
+
+/// Whether the task's request, expected duration or earliest start time changed.
+fn is_changed(delta: &ObjectDelta<CachedTask>) -> bool {
+    let both = delta.old.as_ref().zip(delta.new.as_ref());
+    both.is_some_and(|(old, new)| {
+        old.shape.id != new.shape.id
+            || old.expected_ms != new.expected_ms
+            || old.not_before_ms != new.not_before_ms
+    })
+}
+
+fn write(task: &CachedTask, explanation: &Explanation) -> QueuedWrite {
+    // A merge patch keeps omitted fields, so send empty ones as explicit nulls.
+    let waiting = json!({
+        "summary": explanation.summary,
+        "waitsFor": explanation.waits_for,
+        "refusals": explanation.refusals,
+    });
+    let body = json!({ "metadata": ops::guarded(task), "status": { "waiting": waiting } });
+    QueuedWrite::background(
+        WriteTag::Explain(task.key.clone()),
+        vec![ops::patch_status("tasks", &task.key, body)],
+    )
+}

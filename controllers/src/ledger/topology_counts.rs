@@ -1,0 +1,417 @@
+//! `TopologyCounts`: inter-task affinity, anti-affinity and topology spread. For one task shape,
+//! counts the matching tasks in each topology domain (rack, zone or agent).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Affinity, PodAffinityTerm};
+
+use crate::model::{CachedAgent, ObjectName, PlacementRules, TaskShape};
+use crate::select::{TaskLabels, TaskSelector, domain};
+
+/// Penalty per task of skew for a `ScheduleAnyway` spread constraint, on the scale of affinity
+/// weights (1 to 100).
+const UNEVEN_WEIGHT: i64 = 10;
+
+/// The properties of a task that affinity rules can match.
+#[derive(Debug)]
+pub(super) struct AffinityProfile {
+    pub(super) namespace: ObjectName,
+    pub(super) labels: Arc<TaskLabels>,
+    /// The task's required anti-affinity terms: topology key and selector.
+    pub(super) anti_affinity_terms: Vec<(String, TaskSelector)>,
+}
+
+/// Why an affinity or spread rule forbids an agent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AffinityViolation {
+    /// The agent lacks the topology key.
+    MissingKey(String),
+    /// No task in this domain matches the required affinity.
+    AffinityUnmet(String, String),
+    /// A task in this domain matches the task's anti-affinity.
+    AntiAffinity(String, String),
+    /// A task in this domain has an anti-affinity that matches the task.
+    ExistingAntiAffinity(String, String),
+    /// Placing the task in this domain would exceed `maxSkew`.
+    MaxSkewExceeded {
+        /// The topology key, e.g. `rack`.
+        key: String,
+        /// The domain, e.g. `r1`.
+        value: String,
+        /// Number of matching tasks in this domain.
+        count: u32,
+        /// Number of matching tasks in the emptiest domain.
+        fewest: u32,
+        /// The constraint's `maxSkew`.
+        skew: u32,
+    },
+}
+
+/// The kind of rule that a counter serves.
+#[derive(Clone, Copy, Debug)]
+enum TopologyRule {
+    /// Required affinity: the domain must have a matching task.
+    Affinity,
+    /// Required anti-affinity: the domain must have no matching task.
+    AntiAffinity,
+    /// A preference. A positive weight is a bonus if the domain has any matching task; a negative
+    /// one is a penalty per matching task.
+    Preferred(i64),
+    /// Hard spread: at most `skew` more tasks than in the emptiest domain.
+    HardSpread { skew: u32, domains: usize },
+    /// Soft spread: prefer domains with fewer matching tasks.
+    SoftSpread,
+}
+
+/// The per-domain counts of matching tasks for one rule.
+#[derive(Debug)]
+struct DomainCounts {
+    rule: TopologyRule,
+    key: String,
+    selector: TaskSelector,
+    /// Count by domain. For a spread constraint, it includes every eligible domain.
+    counts: BTreeMap<String, u32>,
+    /// For a spread constraint, the number of domains that have each count.
+    histogram: BTreeMap<u32, usize>,
+    all: u32,
+    /// Whether the task matches its own selector.
+    matches_self: bool,
+}
+
+/// The per-domain task counts for all rules of one shape.
+#[derive(Debug)]
+pub(crate) struct TopologyCounts {
+    rules: Vec<DomainCounts>,
+    /// Counts of tasks whose anti-affinity matches this shape, by topology key and domain.
+    avoided: BTreeMap<String, BTreeMap<String, u32>>,
+    namespace: ObjectName,
+    labels: TaskLabels,
+}
+
+/// Returns the required anti-affinity terms as (topology key, selector) pairs.
+pub(super) fn anti_affinity_terms(
+    affinity: Option<&Affinity>,
+    namespace: &ObjectName,
+    labels: &TaskLabels,
+) -> Vec<(String, TaskSelector)> {
+    let anti = affinity.and_then(|affinity| affinity.pod_anti_affinity.as_ref());
+    let terms = anti.and_then(|anti| {
+        let terms = &anti.required_during_scheduling_ignored_during_execution;
+        terms.as_deref()
+    });
+    let one = |term: &PodAffinityTerm| {
+        let whom = TaskSelector::of_term(term, namespace, labels);
+        (term.topology_key.clone(), whom)
+    };
+    terms.into_iter().flatten().map(one).collect()
+}
+
+/// Returns every rule that needs counts, with its topology key and selector.
+fn topology_rules(rules: &PlacementRules) -> Vec<(TopologyRule, String, TaskSelector)> {
+    let (namespace, labels) = (&rules.namespace, &rules.labels);
+    let of_term = |aim: TopologyRule, term: &PodAffinityTerm| {
+        let whom = TaskSelector::of_term(term, namespace, labels);
+        (aim, term.topology_key.clone(), whom)
+    };
+    let mut aims = Vec::new();
+    let affinity = rules.affinity.as_ref();
+    if let Some(near) = affinity.and_then(|affinity| affinity.pod_affinity.as_ref()) {
+        let required = &near.required_during_scheduling_ignored_during_execution;
+        let preferred = &near.preferred_during_scheduling_ignored_during_execution;
+        let required = required.iter().flatten();
+        aims.extend(required.map(|term| of_term(TopologyRule::Affinity, term)));
+        let preferred = preferred.iter().flatten();
+        aims.extend(preferred.map(|one| {
+            let aim = TopologyRule::Preferred(i64::from(one.weight.max(0)));
+            of_term(aim, &one.pod_affinity_term)
+        }));
+    }
+    let apart = anti_affinity_terms(affinity, namespace, labels).into_iter();
+    aims.extend(apart.map(|(key, whom)| (TopologyRule::AntiAffinity, key, whom)));
+    if let Some(apart) = affinity.and_then(|affinity| affinity.pod_anti_affinity.as_ref()) {
+        let preferred = &apart.preferred_during_scheduling_ignored_during_execution;
+        let preferred = preferred.iter().flatten();
+        aims.extend(preferred.map(|one| {
+            let aim = TopologyRule::Preferred(-i64::from(one.weight.max(0)));
+            of_term(aim, &one.pod_affinity_term)
+        }));
+    }
+    aims.extend(rules.spread.iter().map(|spread| {
+        let aim = if spread.when_unsatisfiable == "ScheduleAnyway" {
+            TopologyRule::SoftSpread
+        } else {
+            TopologyRule::HardSpread {
+                skew: u32::try_from(spread.max_skew).unwrap_or(1).max(1),
+                domains: spread
+                    .min_domains
+                    .and_then(|least| usize::try_from(least).ok())
+                    .unwrap_or(1),
+            }
+        };
+        let whom = TaskSelector::of_spread(spread, namespace, labels);
+        (aim, spread.topology_key.clone(), whom)
+    }));
+    aims
+}
+
+impl TopologyCounts {
+    /// Creates empty counts. `places` returns the eligible domains of a topology key, for spread
+    /// constraints.
+    pub(super) fn new(
+        rules: &PlacementRules,
+        mut places: impl FnMut(&str) -> BTreeSet<String>,
+    ) -> Self {
+        let tallies = topology_rules(rules)
+            .into_iter()
+            .map(|(rule, key, selector)| {
+                let counts: BTreeMap<String, u32> = match rule {
+                    TopologyRule::Affinity
+                    | TopologyRule::AntiAffinity
+                    | TopologyRule::Preferred(_) => BTreeMap::new(),
+                    TopologyRule::HardSpread { .. } | TopologyRule::SoftSpread => {
+                        places(&key).into_iter().map(|place| (place, 0)).collect()
+                    }
+                };
+                let histogram = match counts.len() {
+                    0 => BTreeMap::new(),
+                    many => BTreeMap::from([(0, many)]),
+                };
+                DomainCounts {
+                    rule,
+                    matches_self: selector.includes(&rules.namespace, &rules.labels),
+                    key,
+                    selector,
+                    counts,
+                    histogram,
+                    all: 0,
+                }
+            });
+        Self {
+            rules: tallies.collect(),
+            avoided: BTreeMap::new(),
+            namespace: rules.namespace.clone(),
+            labels: rules.labels.clone(),
+        }
+    }
+
+    /// Returns the shape's placement rules if its placement depends on other tasks.
+    pub(super) fn relevant_rules(shape: &TaskShape) -> Option<&PlacementRules> {
+        let rules = shape.rules.as_deref()?;
+        let affinity = rules.affinity.as_ref();
+        let among = affinity.is_some_and(|affinity| {
+            affinity.pod_affinity.is_some() || affinity.pod_anti_affinity.is_some()
+        });
+        (among || !rules.spread.is_empty() || !rules.labels.is_empty()).then_some(rules)
+    }
+
+    /// Returns the number of domain entries, as a measure of memory use.
+    pub(super) fn size(&self) -> usize {
+        let tallies = self.rules.iter().map(|tally| tally.counts.len());
+        tallies.sum::<usize>() + self.avoided.values().map(BTreeMap::len).sum::<usize>()
+    }
+
+    /// Whether tasks with this profile affect the counts.
+    pub(super) fn is_affected_by(&self, of: &AffinityProfile) -> bool {
+        let mut tallies = self.rules.iter();
+        let mut anti_affinity_terms = of.anti_affinity_terms.iter();
+        tallies.any(|tally| tally.selector.includes(&of.namespace, &of.labels))
+            || of.namespace == self.namespace
+                && anti_affinity_terms.any(|(_, whom)| whom.includes(&self.namespace, &self.labels))
+    }
+
+    /// Adjusts the counts for `by` tasks with this profile added to the agent, or removed if
+    /// negative.
+    pub(super) fn shift(&mut self, of: &AffinityProfile, agent: &CachedAgent, by: i32) {
+        for tally in &mut self.rules {
+            if tally.selector.includes(&of.namespace, &of.labels)
+                && let Some(place) = domain(agent, &tally.key)
+            {
+                tally.shift(place, by);
+            }
+        }
+        // Anti-affinity of running tasks applies only within their namespace. Otherwise one tenant
+        // could exclude all others from its agents.
+        if of.namespace != self.namespace {
+            return;
+        }
+        for (key, whom) in &of.anti_affinity_terms {
+            if whom.includes(&self.namespace, &self.labels)
+                && let Some(place) = domain(agent, key)
+            {
+                let counts = self.avoided.entry(key.clone()).or_default();
+                let count = counts.entry(place.to_owned()).or_default();
+                *count = count.saturating_add_signed(by);
+            }
+        }
+    }
+
+    /// Checks whether a task of the shape may be placed on the agent.
+    ///
+    /// # Errors
+    /// Returns the violated rule.
+    pub(crate) fn admits(&self, agent: &CachedAgent) -> Result<(), AffinityViolation> {
+        for tally in &self.rules {
+            tally.admits(agent)?;
+        }
+        for (key, counts) in &self.avoided {
+            let place = domain(agent, key);
+            let place = place.filter(|place| counts.get(*place).is_some_and(|count| *count > 0));
+            if let Some(place) = place {
+                return Err(AffinityViolation::ExistingAntiAffinity(
+                    key.clone(),
+                    place.to_owned(),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the agent's penalty from soft rules. A negative value is a preference for the agent.
+    pub(crate) fn penalty(&self, agent: &CachedAgent) -> i64 {
+        self.rules.iter().map(|tally| tally.penalty(agent)).sum()
+    }
+
+    /// Returns a lower bound on the penalty of any agent.
+    pub(crate) fn min_penalty(&self) -> i64 {
+        let least = |tally: &DomainCounts| match tally.rule {
+            TopologyRule::Preferred(weight) => -weight.max(0),
+            TopologyRule::Affinity
+            | TopologyRule::AntiAffinity
+            | TopologyRule::HardSpread { .. }
+            | TopologyRule::SoftSpread => 0,
+        };
+        self.rules.iter().map(least).sum()
+    }
+}
+
+impl DomainCounts {
+    fn shift(&mut self, place: &str, by: i32) {
+        match self.rule {
+            TopologyRule::Affinity | TopologyRule::AntiAffinity | TopologyRule::Preferred(_) => {
+                let count = self.counts.entry(place.to_owned()).or_default();
+                *count = count.saturating_add_signed(by);
+                if *count == 0 {
+                    self.counts.remove(place);
+                }
+            }
+            TopologyRule::HardSpread { .. } | TopologyRule::SoftSpread => {
+                // Domains that are not eligible for the task are ignored.
+                let Some(count) = self.counts.get_mut(place) else {
+                    return;
+                };
+                let before = *count;
+                *count = before.saturating_add_signed(by);
+                let after = *count;
+                if let Some(places) = self.histogram.get_mut(&before) {
+                    *places -= 1;
+                    if *places == 0 {
+                        self.histogram.remove(&before);
+                    }
+                }
+                *self.histogram.entry(after).or_default() += 1;
+            }
+        }
+        self.all = self.all.saturating_add_signed(by);
+    }
+
+    fn count(&self, place: &str) -> u32 {
+        self.counts.get(place).copied().unwrap_or_default()
+    }
+
+    /// Returns the count of the emptiest domain.
+    fn fewest(&self) -> u32 {
+        let fewest = self.histogram.first_key_value();
+        fewest.map(|(count, _)| *count).unwrap_or_default()
+    }
+
+    fn admits(&self, agent: &CachedAgent) -> Result<(), AffinityViolation> {
+        let place = domain(agent, &self.key);
+        let nowhere = || AffinityViolation::MissingKey(self.key.clone());
+        match self.rule {
+            TopologyRule::Affinity => {
+                let place = place.ok_or_else(nowhere)?;
+                // The first task of a set with affinity to itself may go anywhere.
+                if self.count(place) > 0 || self.all == 0 && self.matches_self {
+                    return Ok(());
+                }
+                Err(AffinityViolation::AffinityUnmet(
+                    self.key.clone(),
+                    place.to_owned(),
+                ))
+            }
+            TopologyRule::AntiAffinity => match place.filter(|place| self.count(place) > 0) {
+                Some(place) => Err(AffinityViolation::AntiAffinity(
+                    self.key.clone(),
+                    place.to_owned(),
+                )),
+                None => Ok(()),
+            },
+            TopologyRule::HardSpread { skew, domains } => {
+                let place = place.ok_or_else(nowhere)?;
+                let few = self.counts.len() < domains;
+                let (count, fewest) = (self.count(place), if few { 0 } else { self.fewest() });
+                if count + u32::from(self.matches_self) <= fewest.saturating_add(skew) {
+                    return Ok(());
+                }
+                Err(AffinityViolation::MaxSkewExceeded {
+                    key: self.key.clone(),
+                    value: place.to_owned(),
+                    count,
+                    fewest,
+                    skew,
+                })
+            }
+            TopologyRule::Preferred(_) | TopologyRule::SoftSpread => Ok(()),
+        }
+    }
+
+    fn penalty(&self, agent: &CachedAgent) -> i64 {
+        let count = domain(agent, &self.key).map_or(0, |place| self.count(place));
+        match self.rule {
+            TopologyRule::Preferred(weight) if weight > 0 => -weight * i64::from(count > 0),
+            TopologyRule::Preferred(weight) => -weight * i64::from(count),
+            TopologyRule::SoftSpread => {
+                UNEVEN_WEIGHT * i64::from(count.saturating_sub(self.fewest()))
+            }
+            TopologyRule::Affinity
+            | TopologyRule::AntiAffinity
+            | TopologyRule::HardSpread { .. } => 0,
+        }
+    }
+}
+
+/// Formats the violation for `stoa why`.
+impl fmt::Display for AffinityViolation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::MissingKey(key) => {
+                write!(f, "has no attribute {key}, which is used as a topology key")
+            }
+            Self::AffinityUnmet(key, value) => {
+                write!(f, "{key} {value} has no task that matches its affinity")
+            }
+            Self::AntiAffinity(key, value) => {
+                write!(f, "{key} {value} has a task that matches its anti-affinity")
+            }
+            Self::ExistingAntiAffinity(key, value) => {
+                write!(
+                    f,
+                    "{key} {value} has a task whose anti-affinity excludes it"
+                )
+            }
+            Self::MaxSkewExceeded {
+                key,
+                value,
+                count,
+                fewest,
+                skew,
+            } => write!(
+                f,
+                "{key} {value} has {count} matching tasks; maxSkew allows {skew} more than the \
+                 minimum ({fewest})"
+            ),
+        }
+    }
+}

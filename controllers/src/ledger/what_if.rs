@@ -1,0 +1,54 @@
+//! What-if accounting. Each method works on a copy of the account, so that hypothetical capacity
+//! never reaches the ledger.
+
+use manifests::resources::{Ranges, Resources};
+
+use super::{AgentAccount, ChargeOwner, ResourceSource};
+use crate::model::{CachedTask, ObjectKey, ReservationHold};
+
+impl AgentAccount {
+    /// Returns a copy of the account without these tasks.
+    #[must_use]
+    pub fn without<'a>(&self, tasks: impl IntoIterator<Item = &'a CachedTask>) -> Self {
+        let mut account = self.clone();
+        for task in tasks {
+            let payer = ChargeOwner::Task(task.meta.uid.clone());
+            account.release(&payer, &task.reservation, task.charged_resources());
+        }
+        account.recompute_free();
+        account
+    }
+
+    /// Returns a copy of the account without this charge.
+    #[must_use]
+    pub fn without_charge(
+        &self,
+        payer: &ChargeOwner,
+        source: &ResourceSource,
+        amount: &Resources,
+    ) -> Self {
+        let mut account = self.clone();
+        account.release(payer, source, amount);
+        account.recompute_free();
+        account
+    }
+
+    /// Returns a copy of the account with the task added.
+    #[must_use]
+    pub fn with(&self, task: &CachedTask, source: &ResourceSource) -> Self {
+        let mut account = self.clone();
+        let amount = account.resolve_request(source, &task.shape, &Ranges::default());
+        account.charge(&ChargeOwner::Task(task.meta.uid.clone()), source, &amount);
+        account.recompute_free();
+        account
+    }
+
+    /// Returns a copy of the account with the reservation's hold set to `held`, or cleared.
+    #[must_use]
+    pub fn holding(&self, reservation: &ObjectKey, held: Option<ReservationHold>) -> Self {
+        let mut account = self.clone();
+        account.hold(reservation, held);
+        account.recompute_free();
+        account
+    }
+}

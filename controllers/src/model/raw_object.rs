@@ -1,0 +1,51 @@
+//! `RawObject`: an object cached in its API form, for kinds that need no parsing.
+
+use std::fmt::Debug;
+
+use kube::Resource;
+use serde::de::DeserializeOwned;
+
+use super::{Cacheable, CachedMeta, HasMeta, ObjectKey, from};
+
+/// An object cached in its API form.
+#[derive(Clone, Debug, PartialEq)]
+pub struct RawObject<K> {
+    /// Namespace and name. The namespace is empty for a cluster-scoped kind.
+    pub key: ObjectKey,
+    /// Object metadata.
+    pub meta: CachedMeta,
+    /// The object.
+    pub kind: K,
+}
+
+impl<K: Debug> HasMeta for RawObject<K> {
+    type Key = ObjectKey;
+
+    fn key(&self) -> &ObjectKey {
+        &self.key
+    }
+
+    fn meta(&self) -> &CachedMeta {
+        &self.meta
+    }
+}
+
+impl<K> Cacheable for RawObject<K>
+where
+    K: Resource<DynamicType = (), Scope: 'static>
+        + Clone
+        + Debug
+        + DeserializeOwned
+        + Send
+        + 'static,
+{
+    type Kind = K;
+
+    fn parse(kind: K, _now_ms: u64) -> Self {
+        Self {
+            key: from::key(kind.meta()),
+            meta: from::meta(kind.meta()),
+            kind,
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! The object cache: the latest observed version of every watched object, and indexes over them. It
+//! is the equivalent of client-go's informer caches.
+
+mod kinds;
+
+mod kind_cache;
+
+mod index;
+
+mod victim_index;
+
+mod assumed_evictions;
+
+mod nested_reservations;
+
+mod pool_access;
+
+pub use assumed_evictions::AssumedEvictions;
+pub use kind_cache::{KindCache, ListWatchEvent, ObjectDelta};
+pub use kinds::{
+    CacheChange, KindVisitor, ObjectCache, RESOURCE_TYPES, WatchedEvent, follow_all, object_ref,
+};
+pub use pool_access::PoolDenied;
+pub use victim_index::VictimRank;
+
+impl ObjectCache {
+    /// Applies a watch event and returns the resulting changes.
+    pub fn apply(&mut self, watched: WatchedEvent, now_ms: u64) -> Vec<CacheChange> {
+        let changes = self.stow(watched, now_ms);
+        for change in &changes {
+            if let CacheChange::Task(delta) = change {
+                self.index.observe(delta);
+                self.ranks.observe(delta);
+            }
+            if let CacheChange::Agent(delta) = change {
+                self.index.observe_agent(delta);
+            }
+            if let CacheChange::Reservation(delta) = change {
+                self.index.observe_reservation(delta);
+            }
+            if let CacheChange::Namespace(delta) = change {
+                self.confinements.observe(delta);
+            }
+        }
+        changes
+    }
+}

@@ -1,0 +1,110 @@
+//! Secondary indexes: tasks by agent and by group, and nested reservations by parent.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::{ObjectCache, ObjectDelta};
+use crate::model::{
+    CachedAgent, CachedGroup, CachedReservation, CachedTask, ObjectKey, ObjectName,
+};
+
+/// Indexes active tasks by agent, tasks by group and reservations by parent. Also holds the
+/// topology version.
+#[derive(Debug, Default)]
+pub(super) struct CacheIndex {
+    active: BTreeMap<ObjectName, BTreeSet<ObjectKey>>,
+    members: BTreeMap<ObjectKey, BTreeSet<ObjectKey>>,
+    parts: BTreeMap<ObjectKey, BTreeSet<ObjectKey>>,
+    topology: u64,
+}
+
+impl ObjectCache {
+    /// Returns the tasks that hold resources on the agent.
+    pub fn tasks_on(&self, agent: &str) -> impl Iterator<Item = &Arc<CachedTask>> {
+        self.found(self.index.active.get(agent))
+    }
+
+    /// Returns the tasks that the group owns.
+    pub fn members_of(&self, group: &ObjectKey) -> impl Iterator<Item = &Arc<CachedTask>> {
+        let named = self.found(self.index.members.get(group));
+        named.filter(|task| self.group_of(task).is_some())
+    }
+
+    /// Returns the group that owns the task. A task that merely names a group is not a member.
+    #[must_use]
+    pub fn group_of(&self, task: &CachedTask) -> Option<&Arc<CachedGroup>> {
+        let group = self.groups.get(task.group.as_ref()?)?;
+        task.meta.is_owned_by(&group.meta.uid).then_some(group)
+    }
+
+    /// Returns a counter that increases when an agent is added or removed, or its attributes or
+    /// schedulability change.
+    #[must_use]
+    pub fn topology(&self) -> u64 {
+        self.index.topology
+    }
+
+    fn found<'a>(
+        &'a self,
+        keys: Option<&'a BTreeSet<ObjectKey>>,
+    ) -> impl Iterator<Item = &'a Arc<CachedTask>> {
+        let keys = keys.into_iter().flatten();
+        keys.filter_map(|key| self.tasks.get(key))
+    }
+}
+
+impl CacheIndex {
+    pub(super) fn observe_agent(&mut self, delta: &ObjectDelta<CachedAgent>) {
+        let place = |agent: &Option<Arc<CachedAgent>>| {
+            let agent = agent.as_ref()?;
+            Some((agent.attributes.clone(), agent.is_schedulable()))
+        };
+        if place(&delta.old) != place(&delta.new) {
+            self.topology += 1;
+        }
+    }
+
+    pub(super) fn observe_reservation(&mut self, delta: &ObjectDelta<CachedReservation>) {
+        if let Some(old) = &delta.old {
+            unlink(&mut self.parts, old.from.as_ref(), &old.key);
+        }
+        if let Some(new) = &delta.new
+            && let Some(from) = &new.from
+        {
+            let parts = self.parts.entry(from.clone()).or_default();
+            parts.insert(new.key.clone());
+        }
+    }
+
+    /// Returns the reservations nested in this one, on any agent.
+    pub(super) fn parts_of(&self, outer: &ObjectKey) -> impl Iterator<Item = &ObjectKey> {
+        self.parts.get(outer).into_iter().flatten()
+    }
+
+    pub(super) fn observe(&mut self, delta: &ObjectDelta<CachedTask>) {
+        if let Some(old) = &delta.old {
+            unlink(&mut self.active, old.agent.as_ref(), &old.key);
+            unlink(&mut self.members, old.group.as_ref(), &old.key);
+        }
+        let Some(new) = &delta.new else { return };
+        if let Some(agent) = new.agent.as_ref().filter(|_| new.is_active()) {
+            let tasks = self.active.entry(agent.clone()).or_default();
+            tasks.insert(new.key.clone());
+        }
+        if let Some(group) = &new.group {
+            let tasks = self.members.entry(group.clone()).or_default();
+            tasks.insert(new.key.clone());
+        }
+    }
+}
+
+fn unlink<K: Ord>(index: &mut BTreeMap<K, BTreeSet<ObjectKey>>, at: Option<&K>, key: &ObjectKey) {
+    let Some(at) = at else { return };
+    let Some(keys) = index.get_mut(at) else {
+        return;
+    };
+    keys.remove(key);
+    if keys.is_empty() {
+        index.remove(at);
+    }
+}

@@ -1,0 +1,208 @@
+//! `KindCache`: the cached objects of one kind, maintained by list and watch.
+
+use std::borrow::Borrow;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::Arc;
+
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::model::{Cacheable, HasMeta, ShapeInterner};
+
+/// One event of a list-and-watch stream. The stream restarts with a new list if the watch is lost.
+#[derive(Clone, Debug)]
+pub enum ListWatchEvent<K> {
+    /// A new list starts. Objects that it does not include are deleted.
+    Reset,
+    /// The object was listed, added or modified.
+    Item(Box<K>),
+    /// The object was deleted.
+    Gone(Box<K>),
+    /// The list is complete as of this resourceVersion.
+    Synced(u64),
+}
+
+impl ListWatchEvent<&Value> {
+    /// Deserialises the event's object from JSON.
+    ///
+    /// # Errors
+    /// Fails if the object is not of this type.
+    pub fn read<K: DeserializeOwned>(self) -> Result<ListWatchEvent<K>, serde_json::Error> {
+        let read = |object: &Value| K::deserialize(object).map(Box::new);
+        Ok(match self {
+            Self::Reset => ListWatchEvent::Reset,
+            Self::Item(object) => ListWatchEvent::Item(read(*object)?),
+            Self::Gone(object) => ListWatchEvent::Gone(read(*object)?),
+            Self::Synced(version) => ListWatchEvent::Synced(version),
+        })
+    }
+}
+
+/// The old and new version of an object. At least one is present.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ObjectDelta<T> {
+    /// The previous version, or `None` if the object is new.
+    pub old: Option<Arc<T>>,
+    /// The current version, or `None` if it was deleted.
+    pub new: Option<Arc<T>>,
+}
+
+impl<T> ObjectDelta<T> {
+    /// Returns the current version, or the last one if the object was deleted.
+    ///
+    /// # Panics
+    /// If both are `None`, which the cache never produces.
+    #[must_use]
+    pub fn latest(&self) -> &Arc<T> {
+        let latest = self.new.as_ref().or(self.old.as_ref());
+        latest.expect("a delta has an old or a new version")
+    }
+
+    /// Iterates over the versions that are present, old first.
+    pub fn both(&self) -> impl Iterator<Item = &Arc<T>> {
+        [&self.old, &self.new].into_iter().flatten()
+    }
+}
+
+/// The cached objects of one kind.
+#[derive(Debug)]
+pub struct KindCache<T: HasMeta> {
+    entries: BTreeMap<T::Key, (u64, Arc<T>)>,
+    /// Incremented for each list. Entries from an older generation are removed when the list
+    /// completes.
+    generation: u64,
+    /// The resourceVersion of the last complete list.
+    listed: Option<u64>,
+}
+
+impl<T: HasMeta> Default for KindCache<T> {
+    fn default() -> Self {
+        Self {
+            entries: BTreeMap::new(),
+            generation: 0,
+            listed: None,
+        }
+    }
+}
+
+impl<T: HasMeta> KindCache<T> {
+    /// Whether a list has completed.
+    #[must_use]
+    pub fn synced(&self) -> bool {
+        self.listed.is_some()
+    }
+
+    /// Returns the resourceVersion of the last complete list. The cache reflects all changes up to
+    /// it.
+    #[must_use]
+    pub fn listed(&self) -> u64 {
+        self.listed.unwrap_or(0)
+    }
+
+    /// Returns the object with this key.
+    pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&Arc<T>>
+    where
+        T::Key: Borrow<Q>,
+    {
+        self.entries.get(key).map(|(_, value)| value)
+    }
+
+    /// Iterates over all objects in key order.
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<T>> {
+        self.entries.values().map(|(_, value)| value)
+    }
+
+    /// Iterates in key order, starting at `first`.
+    pub fn since(&self, first: &T::Key) -> impl Iterator<Item = &Arc<T>> {
+        let entries = self.entries.range(first.clone()..);
+        entries.map(|(_, (_, value))| value)
+    }
+
+    /// Returns the number of objects.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Whether there are no objects.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Starts a new list.
+    pub fn reset(&mut self) {
+        self.generation += 1;
+    }
+
+    /// Inserts or updates an object. Returns `None` if a newer version is already cached.
+    pub fn put(&mut self, value: T) -> Option<ObjectDelta<T>> {
+        let generation = self.generation;
+        match self.entries.entry(value.key().clone()) {
+            Entry::Occupied(mut known) => {
+                let (seen, old) = known.get_mut();
+                *seen = generation;
+                if old.meta().version > value.meta().version {
+                    return None;
+                }
+                let new = Arc::new(value);
+                let old = std::mem::replace(old, Arc::clone(&new));
+                Some(ObjectDelta {
+                    old: Some(old),
+                    new: Some(new),
+                })
+            }
+            Entry::Vacant(place) => {
+                let (_, new) = place.insert((generation, Arc::new(value)));
+                Some(ObjectDelta {
+                    old: None,
+                    new: Some(Arc::clone(new)),
+                })
+            }
+        }
+    }
+
+    /// Removes an object. Returns `None` if it was not cached.
+    pub fn remove(&mut self, key: &T::Key) -> Option<ObjectDelta<T>> {
+        self.entries.remove(key).map(|(_, old)| ObjectDelta {
+            old: Some(old),
+            new: None,
+        })
+    }
+
+    /// Completes a list, and removes the objects that it did not include.
+    pub fn sync(&mut self, version: u64) -> Vec<ObjectDelta<T>> {
+        self.listed = Some(version);
+        let stale = |(_, (seen, _)): &(&T::Key, &(u64, Arc<T>))| *seen < self.generation;
+        let gone = self.entries.iter().filter(stale);
+        let gone: Vec<T::Key> = gone.map(|(key, _)| key.clone()).collect();
+        gone.iter().filter_map(|key| self.remove(key)).collect()
+    }
+}
+
+impl<T: Cacheable> KindCache<T> {
+    /// Applies a watch event and returns the resulting deltas.
+    pub fn take(
+        &mut self,
+        seen: ListWatchEvent<T::Kind>,
+        shapes: &mut ShapeInterner,
+        now_ms: u64,
+    ) -> Vec<ObjectDelta<T>> {
+        let delta = match seen {
+            ListWatchEvent::Reset => {
+                self.reset();
+                None
+            }
+            ListWatchEvent::Item(kind) => {
+                let mut object = T::parse(*kind, now_ms);
+                let known = self.get(object.key()).map(|known| &**known);
+                object.intern(known, shapes);
+                self.put(object)
+            }
+            ListWatchEvent::Gone(kind) => self.remove(T::parse(*kind, now_ms).key()),
+            ListWatchEvent::Synced(version) => return self.sync(version),
+        };
+        delta.into_iter().collect()
+    }
+}

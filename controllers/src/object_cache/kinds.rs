@@ -1,0 +1,188 @@
+//! The table of watched kinds, and the types generated from it: their watch events
+//! (`WatchedEvent`), their cache (`ObjectCache`), and the resulting changes (`CacheChange`).
+
+use std::sync::{Arc, LazyLock};
+
+use k8s_openapi::NamespaceResourceScope;
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use kube::Resource;
+use serde_json::{Error, Value};
+
+use super::index::CacheIndex;
+use super::pool_access::NamespacePoolIndex;
+use super::victim_index::VictimIndex;
+use super::{AssumedEvictions, KindCache, ListWatchEvent, ObjectDelta};
+use crate::model::{
+    CacheKey, Cacheable, CachedAgent, CachedFramework, CachedGroup, CachedMeta, CachedOffer,
+    CachedPool, CachedReservation, CachedTask, HasMeta, ObjectRef, RawObject, ResourceType,
+    ShapeInterner,
+};
+
+/// One line per kind: its field in `ObjectCache`, its variant in `WatchedEvent` and `CacheChange`,
+/// and its cached type. `RawObject<X>` caches an X in its API form.
+macro_rules! table {
+    ($make:ident) => {
+        $make! {
+            pools: Pool = CachedPool,
+            frameworks: Framework = CachedFramework,
+            tasks: Task = CachedTask,
+            groups: Group = CachedGroup,
+            reservations: Reservation = CachedReservation,
+            offers: Offer = CachedOffer,
+            agents: Agent = CachedAgent,
+            leases: Lease = RawObject<Lease>,
+            budgets: Budget = RawObject<PodDisruptionBudget>,
+            namespaces: Namespace = RawObject<Namespace>,
+        }
+    };
+}
+
+/// Generates the types below from the table.
+macro_rules! make {
+    ($($field:ident: $Name:ident = $Cached:ty,)*) => {
+        /// A watch event for one of the cached kinds.
+        #[derive(Clone, Debug)]
+        pub enum WatchedEvent {
+            $(
+                #[doc = concat!("A watch event for a ", stringify!($Name), ".")]
+                $Name(ListWatchEvent<<$Cached as Cacheable>::Kind>),
+            )*
+        }
+
+        /// A change of one cached object.
+        #[derive(Clone, Debug, PartialEq)]
+        pub enum CacheChange {
+            $(
+                #[doc = concat!("A change of a ", stringify!($Name), ".")]
+                $Name(ObjectDelta<$Cached>),
+            )*
+        }
+
+        /// The latest observed version of every watched object.
+        #[derive(Debug, Default)]
+        pub struct ObjectCache {
+            $(
+                #[doc = concat!("Every ", stringify!($Name), ".")]
+                pub $field: KindCache<$Cached>,
+            )*
+            pub(super) index: CacheIndex,
+            pub(super) ranks: VictimIndex,
+            pub(super) confinements: NamespacePoolIndex,
+            /// Tasks whose eviction is decided but not yet observed.
+            pub(crate) stopping: AssumedEvictions,
+            shapes: ShapeInterner,
+        }
+
+        impl ObjectCache {
+            /// Whether every kind has been listed. Until then, a missing object may still exist.
+            #[must_use]
+            pub fn is_complete(&self) -> bool {
+                true $(&& self.$field.synced())*
+            }
+
+            /// Returns an object's metadata, or `None` if it does not exist or its kind is not
+            /// cached.
+            #[must_use]
+            pub fn meta(&self, object: &ObjectRef) -> Option<&CachedMeta> {
+                $(
+                    if is::<$Cached>(&object.resource_type) {
+                        let key: &<$Cached as HasMeta>::Key = CacheKey::of(&object.key);
+                        return self.$field.get(key).map(|object| object.meta());
+                    }
+                )*
+                None
+            }
+
+            /// Applies a watch event to the cache of its kind.
+            pub(super) fn stow(&mut self, watched: WatchedEvent, now_ms: u64) -> Vec<CacheChange> {
+                match watched {
+                    $(WatchedEvent::$Name(seen) => {
+                        let deltas = self.$field.take(seen, &mut self.shapes, now_ms);
+                        deltas.into_iter().map(CacheChange::$Name).collect()
+                    })*
+                }
+            }
+        }
+
+        impl CacheChange {
+            /// Returns the metadata before and after the change.
+            #[must_use]
+            pub fn metas(&self) -> (Option<&CachedMeta>, Option<&CachedMeta>) {
+                match self {
+                    $(Self::$Name(delta) => {
+                        let (old, new) = (delta.old.as_deref(), delta.new.as_deref());
+                        (old.map(HasMeta::meta), new.map(HasMeta::meta))
+                    })*
+                }
+            }
+
+            /// Returns a reference to the changed object.
+            #[must_use]
+            pub fn object_ref(&self) -> ObjectRef {
+                match self {
+                    $(Self::$Name(delta) => object_ref(&**delta.latest()),)*
+                }
+            }
+        }
+
+        impl WatchedEvent {
+            /// Parses a JSON watch event for this resource. Returns `None` if the kind is not
+            /// cached.
+            ///
+            /// # Errors
+            /// Fails if the object is not valid for its kind.
+            pub fn read(plural: &str, seen: ListWatchEvent<&Value>) -> Option<Result<Self, Error>> {
+                $(
+                    if <$Cached as Cacheable>::Kind::plural(&()) == plural {
+                        return Some(seen.read().map(Self::$Name));
+                    }
+                )*
+                None
+            }
+        }
+
+        /// Calls the visitor for every kind, in table order.
+        pub fn follow_all(follower: &mut impl KindVisitor) {
+            $(follower.follow::<$Cached>(WatchedEvent::$Name);)*
+        }
+
+        /// The cached resource types, in table order.
+        pub static RESOURCE_TYPES: LazyLock<Vec<Arc<ResourceType>>> =
+            LazyLock::new(|| vec![$(Arc::new(resource_type::<$Cached>()),)*]);
+    };
+}
+
+table!(make);
+
+/// A visitor that is called for each cached kind, for example to start its watch.
+pub trait KindVisitor {
+    /// Visits one kind. `wrap` tags its watch events with the kind.
+    fn follow<T: Cacheable>(&mut self, wrap: fn(ListWatchEvent<T::Kind>) -> WatchedEvent);
+}
+
+/// Returns a reference to a cached object.
+#[must_use]
+pub fn object_ref<T: Cacheable>(object: &T) -> ObjectRef {
+    let known = RESOURCE_TYPES.iter().find(|sort| is::<T>(sort));
+    ObjectRef {
+        resource_type: known.map_or_else(|| Arc::new(resource_type::<T>()), Arc::clone),
+        key: object.key().full(),
+    }
+}
+
+fn is<T: Cacheable>(resource_type: &ResourceType) -> bool {
+    T::Kind::kind(&()) == resource_type.kind && T::Kind::group(&()) == resource_type.group()
+}
+
+fn resource_type<T: Cacheable>() -> ResourceType {
+    use std::any::TypeId;
+    let scope = TypeId::of::<<T::Kind as Resource>::Scope>();
+    ResourceType {
+        api_version: T::Kind::api_version(&()).into_owned(),
+        kind: T::Kind::kind(&()).into_owned(),
+        plural: T::Kind::plural(&()).into_owned(),
+        namespaced: scope == TypeId::of::<NamespaceResourceScope>(),
+    }
+}

@@ -1,0 +1,88 @@
+//! Indexes agents by the preemption rank of their tasks, so that a victim search need not scan all
+//! agents.
+
+use std::collections::BTreeMap;
+
+use super::{ObjectCache, ObjectDelta};
+use crate::model::{CachedTask, ObjectName};
+
+/// The order in which tasks are preempted: revocable tasks first, then by ascending priority.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct VictimRank {
+    /// False for a revocable task.
+    pub non_revocable: bool,
+    /// Its `spec.priority`.
+    pub priority: i32,
+}
+
+impl VictimRank {
+    /// Returns the rank of a task.
+    #[must_use]
+    pub fn of(task: &CachedTask) -> Self {
+        let rules = task.shape.rules.as_ref();
+        Self {
+            non_revocable: !rules.is_some_and(|rules| rules.revocable),
+            priority: task.priority,
+        }
+    }
+}
+
+/// The number of active tasks per rank and agent.
+#[derive(Debug, Default)]
+pub(super) struct VictimIndex {
+    agents: BTreeMap<VictimRank, BTreeMap<ObjectName, u32>>,
+    changes: u64,
+}
+
+impl ObjectCache {
+    /// Returns the agents that have tasks of each rank, lowest rank first. An agent appears once
+    /// per rank.
+    pub fn by_rank(&self) -> impl Iterator<Item = (VictimRank, &ObjectName)> {
+        let ranks = self.ranks.agents.iter();
+        ranks.flat_map(|(rank, agents)| agents.keys().map(move |agent| (*rank, agent)))
+    }
+
+    /// Returns a counter that increases whenever a task joins or leaves an agent, or changes its
+    /// priority.
+    #[must_use]
+    pub fn turnover(&self) -> u64 {
+        self.ranks.changes
+    }
+}
+
+impl VictimIndex {
+    pub(super) fn observe(&mut self, delta: &ObjectDelta<CachedTask>) {
+        let place = |task: &CachedTask| {
+            let agent = task.agent.clone().filter(|_| task.is_active())?;
+            Some((VictimRank::of(task), agent))
+        };
+        let old = delta.old.as_deref().and_then(place);
+        let new = delta.new.as_deref().and_then(place);
+        if old == new {
+            return;
+        }
+        self.changes += 1;
+        if let Some((rank, agent)) = old {
+            self.leave(rank, &agent);
+        }
+        if let Some((rank, agent)) = new {
+            let agents = self.agents.entry(rank).or_default();
+            *agents.entry(agent).or_default() += 1;
+        }
+    }
+
+    fn leave(&mut self, rank: VictimRank, agent: &ObjectName) {
+        let Some(agents) = self.agents.get_mut(&rank) else {
+            return;
+        };
+        if let Some(count) = agents.get_mut(agent) {
+            *count -= 1;
+            if *count == 0 {
+                agents.remove(agent);
+            }
+        }
+        if agents.is_empty() {
+            self.agents.remove(&rank);
+        }
+    }
+}

@@ -1,0 +1,286 @@
+//! Binds the tasks of built-in frameworks: single tasks, and gangs all-or-nothing.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use manifests::ports::HostPortRequest;
+use manifests::resources::{Ranges, Resources};
+
+use super::round::AllocationRound;
+use crate::effect::{QueuedWrite, WriteLane, WriteTag};
+use crate::ledger::{ChargeTarget, ResourceSource, is_within};
+use crate::model::{CachedFramework, CachedTask, ObjectKey, ObjectName};
+use crate::ops;
+use crate::placement::{PlacementRequest, choose};
+use crate::queue::{SchedulingQueue, SchedulingUnit};
+
+/// Why a unit could not be placed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum BindFailure {
+    /// No agent has enough free capacity. Only agents that free some need to be rechecked.
+    Capacity,
+    /// A limit or a guarantee blocks the unit, or its request is invalid.
+    Quota,
+}
+
+/// The framework and pool for which an agent is being chosen.
+struct BindContext<'a> {
+    framework: &'a CachedFramework,
+    pool: ObjectName,
+    /// The agents to consider. `None` means all.
+    among: Option<BTreeSet<ObjectName>>,
+}
+
+impl AllocationRound<'_> {
+    /// Places the framework's next unit that fits. Returns the number of tasks placed.
+    pub(super) fn place(&mut self, framework: &CachedFramework) -> usize {
+        while let Some(unit) = self.queue.head(self.cache, &framework.key) {
+            let tried = self.queue.tried(&framework.key, &unit.class);
+            let ledger = &self.allocator.ledger;
+            // A gang that spans agents must recheck all of them, since one agent's freed capacity
+            // may complete it.
+            let tried = tried.filter(|_| unit.tasks.len() == 1 || unit.together);
+            let among = tried.and_then(|tried| ledger.freed_since(tried));
+            let among = among.map(|agents| agents.cloned().collect());
+            match self.place_unit(framework, &unit, among) {
+                Ok(()) => return unit.tasks.len(),
+                Err(lack) => {
+                    // Read the stamp after the unit's partial placements were rolled back.
+                    let stamp = self.allocator.ledger.stamp();
+                    let (key, class) = (&framework.key, &unit.class);
+                    self.queue
+                        .block(key, class, stamp, lack == BindFailure::Capacity);
+                }
+            }
+        }
+        0
+    }
+
+    /// Places the unit on these agents. Returns whether it fit.
+    pub(super) fn place_on(
+        &mut self,
+        framework: &CachedFramework,
+        unit: &SchedulingUnit,
+        agents: BTreeSet<ObjectName>,
+    ) -> bool {
+        self.place_unit(framework, unit, Some(agents)).is_ok()
+    }
+
+    /// Places the whole unit, charged to the first of the framework's pools that admits it.
+    fn place_unit(
+        &mut self,
+        framework: &CachedFramework,
+        unit: &SchedulingUnit,
+        among: Option<BTreeSet<ObjectName>>,
+    ) -> Result<(), BindFailure> {
+        if unit.tasks.iter().any(|task| task.fault.is_some()) {
+            return Err(BindFailure::Quota);
+        }
+        let (shares, total) = (&self.allocator.shares, self.allocator.ledger.total());
+        let candidate_pools =
+            SchedulingQueue::candidate_pools(self.cache, shares, total, framework, unit);
+        let mut lack = BindFailure::Quota;
+        let mut context = BindContext {
+            framework,
+            pool: framework.pool.clone(),
+            among,
+        };
+        for pool in candidate_pools {
+            context.pool = pool;
+            let placed = if unit.together {
+                self.place_together(&context, unit)
+            } else {
+                self.place_each(&context, unit)
+            };
+            match placed {
+                Ok(()) => {
+                    self.launch(&unit.tasks);
+                    return Ok(());
+                }
+                Err(BindFailure::Capacity) => lack = BindFailure::Capacity,
+                Err(BindFailure::Quota) => {}
+            }
+        }
+        Err(lack)
+    }
+
+    /// Places each task separately. If one does not fit, all are rolled back.
+    fn place_each(
+        &mut self,
+        context: &BindContext<'_>,
+        unit: &SchedulingUnit,
+    ) -> Result<(), BindFailure> {
+        let kept = static_ports(&unit.tasks);
+        for (index, task) in unit.tasks.iter().enumerate() {
+            let shape = &*task.shape;
+            let request = PlacementRequest {
+                shapes: vec![shape],
+                resources: &shape.resources,
+                ports: &shape.ports,
+                pool: &context.pool,
+                pin: unit.pin.as_ref(),
+                strategy: self.strategy(&context.pool),
+                expected_ms: task.expected_ms,
+            };
+            match self.find(context, &request) {
+                Ok(place) => self.assume_task(task, place, &kept),
+                Err(lack) => {
+                    for placed in unit.tasks.iter().take(index) {
+                        self.allocator.forget_binding(&placed.key);
+                    }
+                    return Err(lack);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Places all tasks on one agent.
+    fn place_together(
+        &mut self,
+        context: &BindContext<'_>,
+        unit: &SchedulingUnit,
+    ) -> Result<(), BindFailure> {
+        let (mut resources, mut ports) = (Resources::default(), HostPortRequest::default());
+        for task in &unit.tasks {
+            let shape = &task.shape;
+            resources = resources
+                .checked_add(&shape.resources)
+                .map_err(|_reason| BindFailure::Quota)?;
+            if !ports.named.intersection(&shape.ports.named).is_empty() {
+                return Err(BindFailure::Quota);
+            }
+            ports = ports.and(&shape.ports);
+        }
+        let lasts = unit.tasks.iter().map(|task| task.expected_ms);
+        let request = PlacementRequest {
+            shapes: unit.tasks.iter().map(|task| &*task.shape).collect(),
+            resources: &resources,
+            ports: &ports,
+            pool: &context.pool,
+            pin: unit.pin.as_ref(),
+            strategy: self.strategy(&context.pool),
+            expected_ms: lasts.max().flatten(),
+        };
+        let place = self.find(context, &request)?;
+        let kept = static_ports(&unit.tasks);
+        for task in &unit.tasks {
+            self.assume_task(task, place.clone(), &kept);
+        }
+        Ok(())
+    }
+
+    /// Returns the best agent and source, subject to limits and other pools' guarantees.
+    fn find(
+        &self,
+        context: &BindContext<'_>,
+        request: &PlacementRequest<'_>,
+    ) -> Result<ChargeTarget, BindFailure> {
+        let allocator = &self.allocator;
+        // Check limits first, which is cheaper than scanning agents.
+        let allowed = allocator
+            .shares
+            .within_limits(request.pool, request.resources);
+        allowed.map_err(|_reason| BindFailure::Quota)?;
+        let among = context.among.as_ref();
+        let found = choose(self.cache, &allocator.ledger, request, among, self.now_ms);
+        let found = Some(found.ok_or(BindFailure::Capacity)?)
+            .filter(|found| self.is_within_limits(request, found));
+        let (agent, source) = found
+            .or_else(|| self.find_exclusive(request))
+            .ok_or(BindFailure::Quota)?;
+        if !allocator.respects_guarantees(request, &source) {
+            return Err(BindFailure::Quota);
+        }
+        Ok(ChargeTarget {
+            framework: context.framework.key.clone(),
+            pool: Some(context.pool.clone()),
+            agent,
+            source,
+        })
+    }
+
+    /// Whether the placement is within limits, counting the pool's unused reservations elsewhere.
+    fn is_within_limits(
+        &self,
+        request: &PlacementRequest<'_>,
+        (agent, source): &(ObjectName, ResourceSource),
+    ) -> bool {
+        let (ledger, shares) = (&self.allocator.ledger, &self.allocator.shares);
+        let reserved_for = ledger.account(agent).reserved_for(source);
+        let within = shares.within_limits_with_reserved(
+            ledger,
+            request.pool,
+            reserved_for,
+            request.resources,
+        );
+        within.is_ok()
+    }
+
+    /// Looks for an exclusively reserved agent, which already counts against the limits.
+    fn find_exclusive(
+        &self,
+        request: &PlacementRequest<'_>,
+    ) -> Option<(ObjectName, ResourceSource)> {
+        let reservations = self.cache.reservations.iter();
+        let own = reservations.filter(|of| of.exclusive && is_within(request.pool, &of.pool));
+        let agents = own.flat_map(|of| &of.status.agents);
+        let agents: BTreeSet<ObjectName> = agents.map(|agent| agent.as_str().into()).collect();
+        let found = choose(
+            self.cache,
+            &self.allocator.ledger,
+            request,
+            Some(&agents),
+            self.now_ms,
+        );
+        found.filter(|found| self.is_within_limits(request, found))
+    }
+
+    /// Records the task's pending binding, and charges its resources and assigned ports. `kept` are
+    /// the static ports of its gang.
+    fn assume_task(&mut self, task: &Arc<CachedTask>, place: ChargeTarget, kept: &Ranges) {
+        let account = self.allocator.ledger.account(&place.agent);
+        let amount = account.resolve_request(&place.source, &task.shape, kept);
+        self.allocator.assume_binding(task, place, amount);
+    }
+
+    /// Queues the writes for the pending bindings. A gang is bound in one transaction.
+    fn launch(&mut self, tasks: &[Arc<CachedTask>]) {
+        let mut operations = Vec::with_capacity(tasks.len());
+        for task in tasks {
+            self.queue.claim(task);
+            if let Some(pending_binding) = self.allocator.pending_bindings.get(&task.key) {
+                let binding = ops::BindingSpec {
+                    agent: &pending_binding.place.agent,
+                    pool: pending_binding.place.pool.as_ref(),
+                    reservation: pending_binding.place.source.as_ref(),
+                    ports: pending_binding.amount.ports(),
+                };
+                operations.push(ops::bind(task, binding));
+            }
+        }
+        let keys: Vec<ObjectKey> = tasks.iter().map(|task| task.key.clone()).collect();
+        self.writes.push(QueuedWrite {
+            token: WriteTag::Bind(keys),
+            lane: WriteLane::Bind,
+            operations,
+        });
+    }
+
+    fn strategy(&self, pool: &str) -> manifests::kinds::Strategy {
+        let pool = self.cache.pools.get(pool);
+        pool.map(|pool| pool.placement).unwrap_or_default()
+    }
+}
+
+/// Returns the static ports of these tasks. The server never assigns them as dynamic ports.
+fn static_ports<'a>(tasks: impl IntoIterator<Item = &'a Arc<CachedTask>>) -> Ranges {
+    let none = Ranges::default();
+    tasks.into_iter().fold(none, |all, task| {
+        let shape = &task.shape;
+        if shape.ports.named.is_empty() && shape.resources.ports().is_empty() {
+            return all;
+        }
+        all.union(&shape.ports.named).union(shape.resources.ports())
+    })
+}

@@ -1,0 +1,300 @@
+//! The offer lifecycle: opened; accepted, declined or rescinded; settled; deleted.
+
+use std::collections::BTreeMap;
+
+use manifests::kinds::{Launched, OfferPhase};
+use manifests::resources::Resources;
+
+use super::{Allocator, OfferState, TrackedOffer};
+use crate::effect::{QueuedWrite, WriteTag};
+use crate::ledger::ChargeTarget;
+use crate::model::{CachedOffer, ObjectKey};
+use crate::object_cache::{ObjectCache, ObjectDelta};
+use crate::ops;
+
+/// Minimum filter duration for an unused offer, so that other frameworks get a turn and one that
+/// declines everything cannot cause a busy loop. Mesos's filters also last at least one second.
+pub(super) const UNUSED_MS: u64 = 1_000;
+
+impl Allocator {
+    /// Handles a change of an Offer object.
+    pub fn observe_offer(
+        &mut self,
+        cache: &ObjectCache,
+        delta: &ObjectDelta<CachedOffer>,
+        now_ms: u64,
+    ) -> Vec<QueuedWrite> {
+        match (&delta.new, &delta.old) {
+            (Some(offer), _) => self.seen(cache, offer, now_ms),
+            (None, Some(offer)) => self.vanished(cache, &offer.key),
+            (None, None) => Vec::new(),
+        }
+    }
+
+    fn seen(&mut self, cache: &ObjectCache, offer: &CachedOffer, now_ms: u64) -> Vec<QueuedWrite> {
+        if self.offers.get(&offer.key).is_none() {
+            if offer.key.name.starts_with(&self.prefix) {
+                // A stale watch event for one of this run's offers that is already finished.
+                return Vec::new();
+            }
+            self.inherit(offer);
+        }
+        let Some(entry) = self.offers.get_mut(&offer.key) else {
+            return Vec::new();
+        };
+        entry.uid.clone_from(&offer.meta.uid);
+        entry.version = entry.version.max(offer.meta.version);
+        let mut writes = match (offer.phase, entry.may_be_accepted()) {
+            (OfferPhase::Open, true) => self.opened(&offer.key),
+            (OfferPhase::Accepted, true) => match &offer.accepted_with {
+                Some(whole) => self.merged(cache, offer, whole),
+                None => {
+                    entry.resources.clone_from(&offer.resources);
+                    entry.accepted_by.clone_from(&offer.accepted_by);
+                    let (launched, version) = (&offer.launched, offer.meta.version);
+                    self.accepted(
+                        cache,
+                        &offer.key,
+                        launched,
+                        version,
+                        offer.refuse_ms,
+                        now_ms,
+                    )
+                }
+            },
+            (OfferPhase::Declined, true) => self.declined(offer, now_ms),
+            // The offer is already accepted or closed, so the event is stale or repeats a response.
+            (OfferPhase::Open | OfferPhase::Accepted | OfferPhase::Declined, false) => Vec::new(),
+        };
+        writes.extend(self.recharge(cache, &offer.key));
+        self.reopen(cache, &offer.agent);
+        writes
+    }
+
+    /// Adopts an offer from an earlier term. It is charged in full, and rescinded before its agent
+    /// is used.
+    fn inherit(&mut self, offer: &CachedOffer) {
+        let place = ChargeTarget {
+            framework: offer.framework.clone(),
+            pool: Some(offer.pool.clone()),
+            agent: offer.agent.clone(),
+            source: offer.reservation.clone(),
+        };
+        self.offers.insert(TrackedOffer {
+            uid: offer.meta.uid.clone(),
+            version: offer.meta.version,
+            shared_with: offer.shared_with.clone(),
+            resources: offer.resources.clone(),
+            phase: OfferState::Open,
+            ours: false,
+            must_rescind: true,
+            ..TrackedOffer::new(offer.key.clone(), place, offer.pool.clone())
+        });
+    }
+
+    /// Proposed → Open. Rescinds the offer if that was requested in the meantime.
+    pub(super) fn opened(&mut self, key: &ObjectKey) -> Vec<QueuedWrite> {
+        let Some(entry) = self.offers.get_mut(key) else {
+            return Vec::new();
+        };
+        if entry.phase == OfferState::Proposed {
+            entry.phase = OfferState::Open;
+        }
+        if !entry.must_rescind {
+            return Vec::new();
+        }
+        self.withdraw(key).into_iter().collect()
+    }
+
+    /// Open or Withdrawing → Accepted.
+    pub(super) fn accepted(
+        &mut self,
+        cache: &ObjectCache,
+        key: &ObjectKey,
+        launched: &[Launched],
+        version: u64,
+        refuse_ms: u64,
+        now_ms: u64,
+    ) -> Vec<QueuedWrite> {
+        let touched = self.offers.accept(key, version, launched);
+        if let Some(entry) = self.offers.get(key) {
+            let least_ms = if launched.is_empty() { UNUSED_MS } else { 0 };
+            let until = now_ms.saturating_add(refuse_ms.max(least_ms));
+            let taker = entry.filter_key();
+            if !launched.is_empty() {
+                self.filters.accept(&taker.0, &entry.pool);
+            }
+            self.filters.refuse(taker, entry.remainder(cache), until);
+        }
+        touched
+            .iter()
+            .filter_map(|offer| self.recharge(cache, offer))
+            .collect()
+    }
+
+    /// Open or Withdrawing → Gone. The offer was accepted together with `whole`, which is charged
+    /// for both until its tasks are observed.
+    fn merged(
+        &mut self,
+        cache: &ObjectCache,
+        offer: &CachedOffer,
+        whole: &ObjectKey,
+    ) -> Vec<QueuedWrite> {
+        self.offers.merge(&offer.key, whole);
+        let writes = [self.discard(&offer.key), self.recharge(cache, whole)];
+        writes.into_iter().flatten().collect()
+    }
+
+    /// Open or Withdrawing → Gone.
+    fn declined(&mut self, offer: &CachedOffer, now_ms: u64) -> Vec<QueuedWrite> {
+        if let Some(entry) = self.offers.get(&offer.key) {
+            let refuse_ms = offer.refuse_ms.max(UNUSED_MS);
+            let refuse_ms = self
+                .filters
+                .decline(&entry.place.framework, &entry.pool, refuse_ms);
+            let until = now_ms.saturating_add(refuse_ms);
+            self.filters
+                .refuse(entry.filter_key(), offer.resources.clone(), until);
+        }
+        self.discard(&offer.key).into_iter().collect()
+    }
+
+    /// Closes a declined or merged offer and deletes its object.
+    fn discard(&mut self, key: &ObjectKey) -> Option<QueuedWrite> {
+        self.end(key);
+        self.finish(key)
+    }
+
+    /// Any phase → Gone. Releases the charge.
+    pub(super) fn end(&mut self, key: &ObjectKey) {
+        if self.offers.close(key).is_some() {
+            self.charge_offer(key, &Resources::default());
+        }
+    }
+
+    /// Returns the write that deletes a settled offer, unless it was already requested.
+    pub(super) fn finish(&mut self, key: &ObjectKey) -> Option<QueuedWrite> {
+        let entry = self.offers.get_mut(key).filter(|entry| !entry.removing)?;
+        entry.removing = true;
+        Some(removal(entry))
+    }
+
+    /// Retries the rejected deletions whose backoff has expired.
+    fn retry_removals(&mut self, now_ms: u64) -> Vec<QueuedWrite> {
+        let unremoved = std::mem::take(&mut self.removal_retries).into_iter();
+        let (due, later): (BTreeMap<_, _>, _) = unremoved.partition(|(_, at_ms)| *at_ms <= now_ms);
+        self.removal_retries = later;
+        let left = due.keys().filter_map(|key| self.offers.get(key));
+        left.map(removal).collect()
+    }
+
+    /// Handles the deletion of an Offer object.
+    fn vanished(&mut self, cache: &ObjectCache, key: &ObjectKey) -> Vec<QueuedWrite> {
+        let Some(entry) = self.offers.get_mut(key) else {
+            return Vec::new();
+        };
+        let unsettled = matches!(entry.phase, OfferState::Accepted(_)) && !entry.due(cache).1;
+        if unsettled {
+            // Another client deleted it. It stays charged until its tasks are observed.
+            entry.uid = String::new();
+            return Vec::new();
+        }
+        let agent = entry.place.agent.clone();
+        self.end(key);
+        self.drop_offer(key);
+        self.reopen(cache, &agent);
+        Vec::new()
+    }
+
+    pub(super) fn drop_offer(&mut self, key: &ObjectKey) {
+        self.offers.remove(key);
+    }
+
+    /// Marks these offers for rescinding, and rescinds those that are already open.
+    pub(super) fn rescind_all(&mut self, unwanted: Vec<ObjectKey>) -> Vec<QueuedWrite> {
+        let mut writes = Vec::new();
+        for key in unwanted {
+            if let Some(entry) = self.offers.get_mut(&key).filter(|e| e.may_be_accepted()) {
+                entry.must_rescind = true;
+                writes.extend(self.withdraw(&key));
+            }
+        }
+        writes
+    }
+
+    /// Open → Withdrawing. Deletes the object on condition that it is unchanged.
+    pub(super) fn withdraw(&mut self, key: &ObjectKey) -> Option<QueuedWrite> {
+        let entry = self
+            .offers
+            .get_mut(key)
+            .filter(|entry| entry.phase == OfferState::Open)?;
+        entry.phase = OfferState::Withdrawing;
+        let version = Some(entry.version).filter(|version| *version > 0);
+        let operation = ops::delete("offers", key, &entry.uid, version);
+        Some(QueuedWrite::background(
+            WriteTag::Withdraw(key.clone()),
+            vec![operation],
+        ))
+    }
+
+    /// Rescinds expired and inherited offers, expires filters and backoffs, and retries failed
+    /// deletions.
+    pub fn expire(&mut self, now_ms: u64) -> Vec<QueuedWrite> {
+        let mut over = Vec::new();
+        for key in self.offers.pop_expired(now_ms) {
+            let Some(entry) = self.offers.get(&key) else {
+                continue;
+            };
+            match entry.phase {
+                OfferState::Open => {
+                    if entry.ours && !entry.must_rescind {
+                        let until = now_ms + UNUSED_MS;
+                        self.filters
+                            .refuse(entry.filter_key(), entry.resources.clone(), until);
+                    }
+                    over.push(key);
+                }
+                // The create request is still in flight.
+                OfferState::Proposed => self.offers.extend(&key, now_ms + UNUSED_MS),
+                OfferState::Accepted(_) | OfferState::Withdrawing | OfferState::Gone => {}
+            }
+        }
+        // Mark only this agent as changed, so that the others need not be rechecked.
+        for (_, _, agent) in self.filters.expire(now_ms) {
+            self.ledger.mark_changed(&agent);
+            self.dirty = true;
+        }
+        let resting = self.backoff_until.len();
+        self.backoff_until.retain(|_, until| *until > now_ms);
+        if self.backoff_until.len() < resting {
+            self.external_state.revive_all();
+            self.dirty = true;
+        }
+        // Force a round. Otherwise no offers would be made, and the expired timer would keep waking
+        // the core.
+        self.dirty |= self.external_state.take_expired_backoff(now_ms);
+        let mut writes = self.retry_removals(now_ms);
+        writes.extend(over.iter().filter_map(|key| self.withdraw(key)));
+        writes
+    }
+
+    /// After a full list of offers, drops the closed entries whose objects no longer exist.
+    pub fn offers_listed(&mut self, cache: &ObjectCache) {
+        let out =
+            |e: &&TrackedOffer| e.phase == OfferState::Gone && cache.offers.get(&e.key).is_none();
+        let out: Vec<ObjectKey> = self
+            .offers
+            .iter()
+            .filter(out)
+            .map(|e| e.key.clone())
+            .collect();
+        for key in &out {
+            self.drop_offer(key);
+        }
+    }
+}
+
+fn removal(entry: &TrackedOffer) -> QueuedWrite {
+    let operation = ops::delete("offers", &entry.key, &entry.uid, None);
+    QueuedWrite::background(WriteTag::Remove(entry.key.clone()), vec![operation])
+}

@@ -1,0 +1,248 @@
+//! `OfferIndex`: all offers that are outstanding or not yet settled.
+//!
+//! Offers and tasks arrive on separate watches, so an acceptance and the binding of its tasks may
+//! be observed in either order. An offer therefore stays charged for each task it launched until
+//! that attempt appears on the task watch. A task that is observed as bound before the acceptance
+//! (an *early* task) is subtracted from the offer's charge, so that nothing is counted twice.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use manifests::kinds::Launched;
+use manifests::resources::Resources;
+
+use super::entry::{OfferState, TrackedOffer};
+use crate::ledger::ChargeTarget;
+use crate::model::{ObjectKey, ObjectName, plus};
+
+/// All unsettled offers, indexed by agent, framework and launched task.
+#[derive(Debug, Default)]
+pub struct OfferIndex {
+    entries: BTreeMap<ObjectKey, TrackedOffer>,
+    launched: BTreeMap<String, ObjectKey>,
+    early: BTreeMap<String, ObjectKey>,
+    agents: BTreeMap<ObjectName, BTreeSet<ObjectKey>>,
+    frameworks: BTreeMap<ObjectKey, BTreeSet<ObjectKey>>,
+    /// Expiry times of the outstanding offers.
+    expiries: BTreeSet<(u64, ObjectKey)>,
+}
+
+impl OfferIndex {
+    /// Returns the offer with this key.
+    #[must_use]
+    pub fn get(&self, key: &ObjectKey) -> Option<&TrackedOffer> {
+        self.entries.get(key)
+    }
+
+    /// Returns the offer for modification. Its charge target must not be changed.
+    pub fn get_mut(&mut self, key: &ObjectKey) -> Option<&mut TrackedOffer> {
+        self.entries.get_mut(key)
+    }
+
+    /// Returns all offers, ordered by key.
+    pub fn iter(&self) -> impl Iterator<Item = &TrackedOffer> {
+        self.entries.values()
+    }
+
+    /// Whether there are no offers.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Returns the offers of an agent.
+    pub fn on(&self, agent: &str) -> impl Iterator<Item = &TrackedOffer> {
+        let keys = self.agents.get(agent);
+        keys.into_iter()
+            .flatten()
+            .filter_map(|key| self.entries.get(key))
+    }
+
+    /// Returns the offers made to a framework.
+    pub fn of(&self, framework: &ObjectKey) -> impl Iterator<Item = &TrackedOffer> {
+        let keys = self.frameworks.get(framework);
+        keys.into_iter()
+            .flatten()
+            .filter_map(|key| self.entries.get(key))
+    }
+
+    /// Adds an offer.
+    pub fn insert(&mut self, entry: TrackedOffer) {
+        let same_agent = self.agents.entry(entry.place.agent.clone()).or_default();
+        same_agent.insert(entry.key.clone());
+        let same_framework = self.frameworks.entry(entry.place.framework.clone());
+        same_framework.or_default().insert(entry.key.clone());
+        self.expiries.insert((entry.expires_ms, entry.key.clone()));
+        self.entries.insert(entry.key.clone(), entry);
+    }
+
+    /// Sets an offer's expiry time.
+    pub fn extend(&mut self, key: &ObjectKey, until_ms: u64) {
+        if let Some(entry) = self.entries.get_mut(key) {
+            self.expiries.remove(&(entry.expires_ms, key.clone()));
+            entry.expires_ms = until_ms;
+            self.expiries.insert((until_ms, key.clone()));
+        }
+    }
+
+    /// Returns the offers that have expired by `now_ms`. Each is returned only once.
+    pub fn pop_expired(&mut self, now_ms: u64) -> Vec<ObjectKey> {
+        let mut ended = Vec::new();
+        while let Some((at, _)) = self.expiries.first()
+            && *at <= now_ms
+        {
+            ended.extend(self.expiries.pop_first().map(|(_, key)| key));
+        }
+        ended
+    }
+
+    /// Any phase → Gone. Unlinks the offer from the tasks it launched.
+    pub fn close(&mut self, key: &ObjectKey) -> Option<&mut TrackedOffer> {
+        let entry = self.entries.get_mut(key)?;
+        self.expiries.remove(&(entry.expires_ms, key.clone()));
+        if let OfferState::Accepted(launched) =
+            std::mem::replace(&mut entry.phase, OfferState::Gone)
+        {
+            for task in launched {
+                // The task's next attempt may already belong to another offer.
+                if self.launched.get(&task.uid) == Some(key) {
+                    self.launched.remove(&task.uid);
+                }
+            }
+        }
+        Some(entry)
+    }
+
+    /// Removes an offer from the index.
+    pub fn remove(&mut self, key: &ObjectKey) -> Option<TrackedOffer> {
+        self.close(key)?;
+        let entry = self.entries.remove(key)?;
+        unlink(&mut self.agents, &entry.place.agent, key);
+        unlink(&mut self.frameworks, &entry.place.framework, key);
+        for uid in entry.early.keys() {
+            self.early.remove(uid);
+        }
+        Some(entry)
+    }
+
+    /// The accepted offer that launched the task.
+    #[must_use]
+    pub fn launcher(&self, uid: &str) -> Option<&ObjectKey> {
+        self.launched.get(uid)
+    }
+
+    /// Marks the offer as accepted with these tasks. Returns the offers whose charge must be
+    /// recomputed, including this one.
+    pub fn accept(
+        &mut self,
+        key: &ObjectKey,
+        version: u64,
+        launched: &[Launched],
+    ) -> BTreeSet<ObjectKey> {
+        let mut touched = BTreeSet::from([key.clone()]);
+        for task in launched {
+            if let Some(presumed) = self.early.remove(&task.uid) {
+                if let Some(entry) = self.entries.get_mut(&presumed) {
+                    entry.early.remove(&task.uid);
+                }
+                touched.insert(presumed);
+            }
+            self.launched.insert(task.uid.clone(), key.clone());
+        }
+        if let Some(entry) = self.entries.get_mut(key) {
+            entry.phase = OfferState::Accepted(launched.to_vec());
+            entry.version = version;
+        }
+        touched
+    }
+
+    /// Merges `part` into `whole` after both were accepted together. Only `whole` lists the tasks,
+    /// so it takes over the resources of `part`, unless its own acceptance was already observed.
+    pub fn merge(&mut self, part: &ObjectKey, whole: &ObjectKey) {
+        let Some(entry) = self.entries.get_mut(part) else {
+            return;
+        };
+        let (early, resources) = (std::mem::take(&mut entry.early), entry.resources.clone());
+        for uid in early.keys() {
+            self.early.remove(uid);
+        }
+        let Some(entry) = self
+            .entries
+            .get_mut(whole)
+            .filter(|whole| whole.may_be_accepted())
+        else {
+            return;
+        };
+        entry.resources = plus(&entry.resources, &resources);
+        for uid in early.keys() {
+            self.early.insert(uid.clone(), whole.clone());
+        }
+        entry.early.extend(early);
+    }
+
+    /// Attributes a bound task that no known acceptance launched to an outstanding offer with the
+    /// same framework, pool, agent and source. Returns that offer.
+    pub fn attribute_early_task(
+        &mut self,
+        place: &ChargeTarget,
+        uid: &str,
+        resources: &Resources,
+    ) -> Option<ObjectKey> {
+        let is_source = |entry: &&TrackedOffer| {
+            let is_shared = entry.shared_with.contains(&place.framework);
+            entry.place == *place || is_shared && entry.place.source == place.source
+        };
+        let fits = |entry: &&TrackedOffer| {
+            entry.ours && entry.may_be_accepted() && entry.charged.contains(resources)
+        };
+        let offer = self.on(&place.agent).filter(is_source).find(fits)?;
+        let offer = offer.key.clone();
+        self.early.insert(uid.to_owned(), offer.clone());
+        if let Some(entry) = self.entries.get_mut(&offer) {
+            entry.early.insert(uid.to_owned(), resources.clone());
+        }
+        Some(offer)
+    }
+
+    /// Records a task's deletion, since an acceptance that has not been observed yet may list it.
+    /// `place` is where it was bound, if it was. Otherwise only the offer it was attributed to is
+    /// updated.
+    pub fn record_deleted_task(&mut self, place: Option<&ChargeTarget>, uid: &str) {
+        let mut standing = place.map_or_else(BTreeSet::new, |place| self.matching_offers(place));
+        standing.extend(self.early.get(uid).cloned());
+        for key in standing {
+            if let Some(entry) = self
+                .entries
+                .get_mut(&key)
+                .filter(|e| e.phase != OfferState::Gone)
+            {
+                entry.deleted_tasks.insert(uid.to_owned());
+            }
+        }
+    }
+
+    /// Returns the offers with this framework, agent and source, in any pool: a task bound by an
+    /// older release may have no pool.
+    fn matching_offers(&self, place: &ChargeTarget) -> BTreeSet<ObjectKey> {
+        let same = |entry: &&TrackedOffer| {
+            entry.is_for(&place.framework) && entry.place.source == place.source
+        };
+        let beside = self.on(&place.agent).filter(same);
+        beside.map(|entry| entry.key.clone()).collect()
+    }
+
+    /// Returns when the next offer expires.
+    #[must_use]
+    pub fn next_ms(&self) -> Option<u64> {
+        self.expiries.first().map(|(at, _)| *at)
+    }
+}
+
+fn unlink<K: Ord>(index: &mut BTreeMap<K, BTreeSet<ObjectKey>>, at: &K, key: &ObjectKey) {
+    let Some(keys) = index.get_mut(at) else {
+        return;
+    };
+    keys.remove(key);
+    if keys.is_empty() {
+        index.remove(at);
+    }
+}

@@ -1,0 +1,173 @@
+//! `PendingBindings`: tasks of built-in frameworks whose binding is decided but not yet observed,
+//! like kube-scheduler's assumed pods. No Offer object is created for them.
+//!
+//! A task is charged from the moment of the decision. The charge passes to the task object once the
+//! watch shows it as bound. The write's response and the watch event may arrive in either order.
+
+use std::collections::BTreeMap;
+
+use manifests::resources::Resources;
+
+use super::Allocator;
+use crate::ledger::{ChargeOwner, ChargeTarget};
+use crate::model::{CachedTask, ObjectKey};
+
+/// A binding that the watch has not confirmed yet.
+#[derive(Clone, Debug, PartialEq)]
+pub struct PendingBinding {
+    /// The agent, and the framework and pool that are charged.
+    pub place: ChargeTarget,
+    /// The charged resources, with concrete port numbers.
+    pub amount: Resources,
+    /// The task's uid.
+    uid: String,
+    /// The attempt that is being bound.
+    attempt: u32,
+    /// The resourceVersion of the bound task, once the server has responded.
+    version: Option<u64>,
+}
+
+impl PendingBinding {
+    pub(super) fn new(task: &CachedTask, place: ChargeTarget, amount: Resources) -> Self {
+        Self {
+            place,
+            amount,
+            uid: task.meta.uid.clone(),
+            attempt: task.attempt,
+            version: None,
+        }
+    }
+
+    /// Whether the cached task shows that the binding took effect, or never will.
+    fn is_resolved(&self, task: Option<&CachedTask>) -> bool {
+        task.is_none_or(|task| {
+            task.meta.uid != self.uid
+                || task.attempt > self.attempt
+                || task.agent.is_some()
+                || self.version.is_some_and(|bound| task.meta.version >= bound)
+        })
+    }
+}
+
+/// The pending bindings, by task.
+#[derive(Debug, Default)]
+pub struct PendingBindings {
+    entries: BTreeMap<ObjectKey, PendingBinding>,
+}
+
+impl PendingBindings {
+    /// Returns the task's pending binding.
+    #[must_use]
+    pub fn get(&self, task: &ObjectKey) -> Option<&PendingBinding> {
+        self.entries.get(task)
+    }
+
+    /// Returns the number of pending bindings.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Whether there are no pending bindings.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+}
+
+impl Allocator {
+    /// Records a pending binding and charges it.
+    pub(super) fn assume_binding(
+        &mut self,
+        task: &CachedTask,
+        place: ChargeTarget,
+        amount: Resources,
+    ) {
+        self.charge(&place, &ChargeOwner::Task(task.meta.uid.clone()), &amount);
+        self.ledger.add_task(&place.agent, task);
+        let pending_binding = PendingBinding::new(task, place, amount);
+        self.pending_bindings
+            .entries
+            .insert(task.key.clone(), pending_binding);
+    }
+
+    /// Removes a pending binding and releases its charge.
+    pub(super) fn forget_binding(&mut self, task: &ObjectKey) -> Option<PendingBinding> {
+        let pending_binding = self.pending_bindings.entries.remove(task)?;
+        let payer = ChargeOwner::Task(pending_binding.uid.clone());
+        self.release(&pending_binding.place, &payer, &pending_binding.amount);
+        self.ledger
+            .remove_task(&pending_binding.place.agent, &pending_binding.uid);
+        Some(pending_binding)
+    }
+
+    /// Removes the pending binding if the cached task resolves it; the task itself is charged from
+    /// then on. Requeues a task whose run started and ended without being observed.
+    pub(super) fn resolve_binding(&mut self, key: &ObjectKey, task: Option<&CachedTask>) {
+        let over = self
+            .pending_bindings
+            .get(key)
+            .is_some_and(|f| f.is_resolved(task));
+        if over {
+            self.forget_binding(key);
+            if task.is_some_and(CachedTask::is_waiting) {
+                self.to_requeue.push(key.clone());
+            }
+        }
+    }
+
+    /// Records the resourceVersion at which the server bound the task.
+    pub(super) fn confirm(&mut self, key: &ObjectKey, version: u64) {
+        if let Some(pending_binding) = self.pending_bindings.entries.get_mut(key) {
+            pending_binding.version = Some(version);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::model::Cacheable;
+
+    fn task(agent: Option<&str>, attempt: u32, version: u64) -> CachedTask {
+        let task = json!({
+            "apiVersion": "stoa.dev/v1", "kind": "Task",
+            "metadata": { "name": "t", "namespace": "n", "uid": "u", "resourceVersion": version.to_string() },
+            "spec": { "framework": "f", "agent": agent },
+            "status": { "state": if agent.is_some() { "Staging" } else { "Pending" }, "attempt": attempt },
+        });
+        CachedTask::parse(serde_json::from_value(task).unwrap(), 9)
+    }
+
+    #[test]
+    fn a_pending_binding_lasts_until_the_bound_task_is_seen() {
+        let place = ChargeTarget {
+            framework: ObjectKey::new("n", "f"),
+            pool: None,
+            agent: "a".into(),
+            source: None,
+        };
+        let pending_binding = |version| PendingBinding {
+            version,
+            ..PendingBinding::new(&task(None, 1, 5), place.clone(), Resources::default())
+        };
+        for (seen, version, over) in [
+            (Some(task(None, 1, 6)), None, false),
+            (Some(task(None, 1, 6)), Some(7), false),
+            (Some(task(Some("a"), 1, 7)), None, true),
+            (Some(task(Some("a"), 1, 7)), Some(7), true),
+            // The run started and ended before the watch showed it.
+            (Some(task(None, 2, 9)), None, true),
+            (Some(task(None, 1, 9)), Some(7), true),
+            (None, None, true),
+        ] {
+            assert_eq!(
+                pending_binding(version).is_resolved(seen.as_ref()),
+                over,
+                "{seen:?} {version:?}"
+            );
+        }
+    }
+}

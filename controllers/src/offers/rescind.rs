@@ -1,0 +1,188 @@
+//! Rescinds offers for starved built-in frameworks. If an outstanding offer to a framework with a
+//! larger share blocks a pending task, the offer is rescinded instead of left to expire. The
+//! built-in framework is then served first, so every rescind places a task and cannot loop.
+
+use manifests::resources::Resources;
+
+use super::round::AllocationRound;
+use super::{Allocator, OfferState, TrackedOffer};
+use crate::effect::QueuedWrite;
+use crate::ledger::{ChargeOwner, ResourceSource};
+use crate::model::{ObjectKey, ObjectName, plus};
+use crate::object_cache::ObjectCache;
+use crate::placement::{PlacementRequest, check_fit};
+use crate::queue::{SchedulingQueue, SchedulingUnit, TaskClass};
+
+/// Maximum task classes examined per step. The rest are examined in later steps.
+const CLASSES_MAX: usize = 16;
+
+/// Maximum number of blocking offers that are checked against quota per task.
+const CANDIDATES_MAX: usize = 8;
+
+impl Allocator {
+    /// Rescinds one external offer for each built-in framework whose pending task it blocks.
+    pub fn rescind_for_starved(
+        &mut self,
+        cache: &ObjectCache,
+        queue: &SchedulingQueue,
+        now_ms: u64,
+    ) -> Vec<QueuedWrite> {
+        if self.externals.is_empty() || self.offers.is_empty() {
+            return Vec::new();
+        }
+        let mut writes = Vec::new();
+        let last = self.rescind_cursor.take();
+        let resting = queue.waiting().filter(|(_, _, rests, _)| *rests);
+        let resting = resting.map(|(framework, class, ..)| (framework, class));
+        let later = resting.filter(|one| {
+            let last = last.as_ref();
+            last.is_none_or(|(framework, class)| *one > (framework, class))
+        });
+        let later = later.map(|(framework, class)| (framework.clone(), class.clone()));
+        let looks: Vec<(ObjectKey, TaskClass)> = later.take(CLASSES_MAX).collect();
+        if looks.len() == CLASSES_MAX {
+            self.rescind_cursor = looks.last().cloned();
+        }
+        for (framework, class) in looks {
+            if self
+                .rescinding_for
+                .values()
+                .any(|served| *served == framework)
+            {
+                continue;
+            }
+            let unit = queue.sample(cache, &framework, &class);
+            let offer = unit.and_then(|unit| self.blocking_offer(cache, &framework, &unit, now_ms));
+            if let Some(offer) = offer {
+                writes.extend(self.withdraw(&offer));
+                self.rescinding_for.insert(offer, framework);
+            }
+        }
+        writes
+    }
+
+    /// Finds an open external offer that blocks the task and whose framework comes later in DRF
+    /// order.
+    fn blocking_offer(
+        &mut self,
+        cache: &ObjectCache,
+        framework: &ObjectKey,
+        unit: &SchedulingUnit,
+        now_ms: u64,
+    ) -> Option<ObjectKey> {
+        let [task] = unit.tasks.as_slice() else {
+            return None;
+        };
+        let home = cache.scheduling_pool(cache.frameworks.get(framework)?)?;
+        let (pool, strategy) = (&home.name, home.placement);
+        if task.fault.is_some() {
+            return None;
+        }
+        let request = PlacementRequest {
+            shapes: vec![&*task.shape],
+            resources: &task.shape.resources,
+            ports: &task.shape.ports,
+            pool,
+            pin: unit.pin.as_ref(),
+            strategy,
+            expected_ms: task.expected_ms,
+        };
+        let open =
+            |e: &&TrackedOffer| e.phase == OfferState::Open && e.ours && e.place.source.is_none();
+        let offers = self.offers.iter().filter(open);
+        let fitting = offers.filter(|offer| {
+            self.shares
+                .goes_before((framework, pool), (&offer.place.framework, &offer.pool))
+                && self.fits_without(cache, offer, &request, now_ms)
+        });
+        let fitting = fitting.take(CANDIDATES_MAX).map(|offer| offer.key.clone());
+        let mut fitting = fitting.collect::<Vec<_>>().into_iter();
+        fitting.find(|offer| self.is_allowed_without(offer, &request))
+    }
+
+    /// Whether limits and guarantees would let the task use the offer's resources. If they are
+    /// guaranteed to the offer's own pool, the same offer would just be made again.
+    fn is_allowed_without(&mut self, offer: &ObjectKey, request: &PlacementRequest<'_>) -> bool {
+        let Some(offer) = self.offers.get(offer) else {
+            return false;
+        };
+        self.shares.sub(&offer.place, &offer.charged);
+        let free = plus(self.ledger.free(), &offer.charged.without_ports());
+        let reserved_for = self.ledger.account(&offer.place.agent).reserved_for(&None);
+        let within = self
+            .shares
+            .within_limits_with_reserved(
+                &self.ledger,
+                request.pool,
+                reserved_for,
+                request.resources,
+            )
+            .is_ok();
+        let kept = self.shares.has_unmet_guarantees()
+            && self
+                .shares
+                .withholder(request.pool, &free, request.resources)
+                .is_some();
+        self.shares.add(&offer.place, &offer.charged);
+        within && !kept
+    }
+
+    /// Whether the task would fit on the offer's agent if the offer were rescinded.
+    fn fits_without(
+        &self,
+        cache: &ObjectCache,
+        offer: &TrackedOffer,
+        request: &PlacementRequest<'_>,
+        now_ms: u64,
+    ) -> bool {
+        let (agent, place) = (&offer.place.agent, &offer.place);
+        let found = cache.agents.get(agent).zip(self.ledger.get(agent));
+        let Some((agent, account)) = found else {
+            return false;
+        };
+        let capacity: Resources = plus(&account.free(&None), &offer.charged);
+        // Fast path: most offers are on agents that are too small.
+        if !capacity
+            .without_ports()
+            .contains(&request.resources.without_ports())
+        {
+            return false;
+        }
+        let payer = ChargeOwner::Offer(offer.key.clone());
+        let account = account.without_charge(&payer, &place.source, &offer.charged);
+        check_fit(cache, agent, &account, request, now_ms).is_ok()
+    }
+
+    /// Whether the request avoids capacity that is withheld for other pools' guarantees.
+    pub(super) fn respects_guarantees(
+        &self,
+        request: &PlacementRequest<'_>,
+        source: &ResourceSource,
+    ) -> bool {
+        let keeper = |free: &Resources| -> Option<ObjectName> {
+            self.shares
+                .withholder(request.pool, free, request.resources)
+        };
+        source.is_some()
+            || !self.shares.has_unmet_guarantees()
+            || keeper(self.ledger.free()).is_none()
+    }
+}
+
+impl AllocationRound<'_> {
+    /// Places a task for each framework whose blocking offer was rescinded, before anything else is
+    /// allocated.
+    pub(super) fn serve_starved(&mut self) {
+        let contested = std::mem::take(&mut self.allocator.rescinding_for);
+        for (offer, framework) in contested {
+            match self.allocator.offers.get(&offer).map(|entry| &entry.phase) {
+                Some(OfferState::Withdrawing) => {
+                    _ = self.allocator.rescinding_for.insert(offer, framework)
+                }
+                None | Some(OfferState::Gone) => self.serve(&framework),
+                // The offer was accepted before it could be rescinded.
+                Some(OfferState::Proposed | OfferState::Open | OfferState::Accepted(_)) => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! Handles the results of writes that create, rescind or delete offers, or bind tasks.
+
+use manifests::resources::Resources;
+use serde_json::Value;
+
+use super::lifecycle::UNUSED_MS;
+use super::{Allocator, OfferState};
+use crate::effect::{QueuedWrite, WriteRejection};
+use crate::model::ObjectKey;
+use crate::object_cache::ObjectCache;
+
+/// Backoff for a framework whose offers the server rejects, for example because its namespace is
+/// terminating.
+const BACKOFF_MS: u64 = 250;
+
+impl Allocator {
+    /// Handles the result of creating an offer.
+    pub fn created(
+        &mut self,
+        key: &ObjectKey,
+        result: &Result<Vec<Value>, WriteRejection>,
+        now_ms: u64,
+    ) -> Vec<QueuedWrite> {
+        match result {
+            Ok(objects) => {
+                let newest = objects.last();
+                if let (Some(entry), Some(object)) = (self.offers.get_mut(key), newest) {
+                    let meta = &object["metadata"];
+                    entry.uid = meta["uid"].as_str().unwrap_or_default().to_owned();
+                    entry.version = entry.version.max(version(object));
+                }
+                self.opened(key)
+            }
+            Err(refusal) => {
+                tracing::debug!(offer = %key, code = refusal.code, message = refusal.message, "offer creation rejected");
+                let Some(entry) = self.offers.get(key) else {
+                    return Vec::new();
+                };
+                self.backoff_until
+                    .insert(entry.place.framework.clone(), now_ms + BACKOFF_MS);
+                self.end(key);
+                self.drop_offer(key);
+                Vec::new()
+            }
+        }
+    }
+
+    /// Handles the result of binding tasks.
+    pub fn bound(
+        &mut self,
+        cache: &ObjectCache,
+        keys: &[ObjectKey],
+        result: &Result<Vec<Value>, WriteRejection>,
+    ) {
+        for (index, key) in keys.iter().enumerate() {
+            match result.as_ref().map(|objects| objects.get(index)) {
+                Ok(Some(object)) => {
+                    self.confirm(key, version(object));
+                    // The watch event may have arrived before the response.
+                    self.resolve_binding(key, cache.tasks.get(key).map(|task| &**task));
+                }
+                // The watch will report the outcome.
+                Ok(None) => {}
+                Err(refusal) => {
+                    tracing::debug!(task = %key, message = refusal.message, "binding rejected");
+                    if self.forget_binding(key).is_some() {
+                        self.to_requeue.push(key.clone());
+                    }
+                }
+            }
+        }
+    }
+
+    /// Handles the result of rescinding an offer. Ignored if the watch has meanwhile shown it
+    /// accepted or declined.
+    pub fn withdrawn(
+        &mut self,
+        cache: &ObjectCache,
+        key: &ObjectKey,
+        result: &Result<Vec<Value>, WriteRejection>,
+        now_ms: u64,
+    ) {
+        let entry = self.offers.get_mut(key);
+        let Some(entry) = entry.filter(|entry| entry.phase == OfferState::Withdrawing) else {
+            return;
+        };
+        let agent = entry.place.agent.clone();
+        if is_deleted(result) {
+            self.end(key);
+            self.forget(cache, key);
+        } else {
+            // The offer was probably accepted or declined, which the watch will report. If not, the
+            // rescind is retried.
+            entry.phase = OfferState::Open;
+            entry.must_rescind = false;
+            self.offers.extend(key, now_ms + UNUSED_MS);
+        }
+        self.reopen(cache, &agent);
+    }
+
+    /// Handles the result of deleting a finished offer. A rejection, for example by an unavailable
+    /// webhook, is retried, because nothing else deletes the object.
+    pub fn removed(
+        &mut self,
+        cache: &ObjectCache,
+        key: &ObjectKey,
+        result: &Result<Vec<Value>, WriteRejection>,
+        now_ms: u64,
+    ) {
+        if !is_deleted(result) {
+            self.removal_retries.insert(key.clone(), now_ms + UNUSED_MS);
+        } else if self.offers.close(key).is_some() {
+            self.charge_offer(key, &Resources::default());
+            self.forget(cache, key);
+        }
+    }
+
+    /// Drops the entry of a closed offer if the watch reported its deletion before the response
+    /// arrived.
+    fn forget(&mut self, cache: &ObjectCache, key: &ObjectKey) {
+        if cache.offers.get(key).is_none() {
+            self.drop_offer(key);
+        }
+    }
+}
+
+/// Whether the object is gone, no matter who deleted it.
+fn is_deleted(result: &Result<Vec<Value>, WriteRejection>) -> bool {
+    match result {
+        Ok(_) => true,
+        Err(refusal) => refusal.code == 404,
+    }
+}
+
+fn version(object: &Value) -> u64 {
+    let version = object["metadata"]["resourceVersion"].as_str();
+    version.and_then(|v| v.parse().ok()).unwrap_or(0)
+}

@@ -1,0 +1,61 @@
+//! Scores an agent that fits: `PreferNoSchedule` taints, preferred affinity and soft topology
+//! spread.
+
+use k8s_openapi::api::core::v1::PreferredSchedulingTerm;
+
+use super::{PlacementRequest, tolerations};
+use crate::ledger::{AgentAccount, Ledger};
+use crate::model::{CachedAgent, TaskShape};
+use crate::object_cache::ObjectCache;
+use crate::select::{matches_agent, tolerates};
+
+/// The taint effect that only lowers an agent's score.
+pub(super) const PREFER: &str = "PreferNoSchedule";
+
+/// Penalty for such a taint, equal to the maximum affinity weight.
+const TAINT_WEIGHT: i64 = 100;
+
+/// Returns the shape's preferred node affinity terms.
+fn preferred(shape: &TaskShape) -> impl Iterator<Item = &PreferredSchedulingTerm> {
+    let affinity = shape.rules.as_deref();
+    let affinity = affinity.and_then(|rules| rules.affinity.as_ref()?.node_affinity.as_ref());
+    let terms = affinity.into_iter().flat_map(|affinity| {
+        let terms = &affinity.preferred_during_scheduling_ignored_during_execution;
+        terms.iter().flatten()
+    });
+    terms.filter(|term| term.weight > 0)
+}
+
+/// Returns the agent's penalty. Lower is better, and a negative value is a preference for the
+/// agent.
+pub(super) fn penalty(
+    cache: &ObjectCache,
+    agent: &CachedAgent,
+    account: &AgentAccount,
+    request: &PlacementRequest<'_>,
+) -> i64 {
+    let one = |shape: &&TaskShape| {
+        let taints = agent.taints.iter();
+        let soft = taints.filter(|taint| taint.effect == PREFER);
+        let soft = soft.filter(|taint| !tolerates(tolerations(shape), taint));
+        let liked = preferred(shape).filter(|term| matches_agent(&term.preference, agent));
+        let liked: i64 = liked.map(|term| i64::from(term.weight)).sum();
+        let company = account.with_topology_counts(cache, shape, |census| census.penalty(agent));
+        soft.map(|_| TAINT_WEIGHT).sum::<i64>() - liked + company.unwrap_or_default()
+    };
+    request.shapes.iter().map(one).sum()
+}
+
+/// Returns a lower bound on the penalty of any agent.
+pub(super) fn min_penalty(
+    cache: &ObjectCache,
+    ledger: &Ledger,
+    request: &PlacementRequest<'_>,
+) -> i64 {
+    let one = |shape: &&TaskShape| {
+        let liked: i64 = preferred(shape).map(|term| i64::from(term.weight)).sum();
+        let company = ledger.with_topology_counts(cache, shape, |census| census.min_penalty());
+        company.unwrap_or_default() - liked
+    };
+    request.shapes.iter().map(one).sum()
+}

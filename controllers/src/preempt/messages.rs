@@ -1,0 +1,77 @@
+//! Status messages and Events about a preemption, for the victims and for the preemptor.
+
+use super::victim_search::PreemptionPlan;
+use crate::effect::EventRecord;
+use crate::evict::EvictionCause;
+use crate::model::CachedTask;
+use crate::queue::SchedulingUnit;
+
+/// Maximum victims named in an Event. The rest are counted.
+const NAMED_MAX: usize = 5;
+
+/// Returns a victim's `status.eviction.message`.
+pub(super) fn reason(unit: &SchedulingUnit, victim: &CachedTask, why: EvictionCause) -> String {
+    let Some(task) = unit.tasks.first() else {
+        return why.as_str().to_owned();
+    };
+    let is_foreign = task.key.namespace != victim.key.namespace;
+    let of = if is_foreign {
+        task.key.describe("task", &victim.key.namespace)
+    } else if unit.tasks.len() > 1 {
+        format!("task {} and its group", task.key)
+    } else {
+        format!("task {}", task.key)
+    };
+    match why {
+        EvictionCause::Reclaimed => format!("stopped for {of}, whose pool reclaims its guarantee"),
+        EvictionCause::Preempted | EvictionCause::Drained | EvictionCause::Moved if is_foreign => {
+            format!("stopped for {of}")
+        }
+        EvictionCause::Preempted | EvictionCause::Drained | EvictionCause::Moved => {
+            format!("stopped for {of} (priority {})", task.priority)
+        }
+    }
+}
+
+/// Returns the Event for a victim.
+pub(super) fn stopped(task: &CachedTask, why: EvictionCause, message: &str) -> EventRecord {
+    record(
+        task,
+        why.as_str(),
+        format!("run {} is {message}", task.attempt + 1),
+    )
+}
+
+/// Returns the Event for the preempting task.
+pub(super) fn waits(unit: &SchedulingUnit, plan: &PreemptionPlan) -> Option<EventRecord> {
+    let task = unit.tasks.first()?;
+    let victims = plan.victims.iter().take(NAMED_MAX);
+    let victims = victims.map(|(victim, _)| {
+        if victim.key.namespace == task.key.namespace {
+            format!("{} (priority {})", victim.key, victim.priority)
+        } else {
+            victim.key.describe("task", &task.key.namespace)
+        }
+    });
+    let mut named = victims.collect::<Vec<_>>().join(", ");
+    let more = plan.victims.len().saturating_sub(NAMED_MAX);
+    if more > 0 {
+        named.push_str(&format!(" and {more} more"));
+    }
+    let agents: Vec<&str> = plan.needed.keys().map(|agent| &**agent).collect();
+    let text = format!("frees capacity on {}: preempts {named}", agents.join(", "));
+    Some(record(task, "Preempts", text))
+}
+
+fn record(task: &CachedTask, reason: &'static str, message: String) -> EventRecord {
+    EventRecord {
+        kind: "Task",
+        namespace: task.key.namespace.to_string(),
+        name: task.key.name.to_string(),
+        uid: task.meta.uid.clone(),
+        framework: Some(task.framework.clone()),
+        warning: false,
+        reason,
+        message,
+    }
+}

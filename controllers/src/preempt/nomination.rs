@@ -1,0 +1,173 @@
+//! `Nomination`: capacity held for a unit while its victims terminate.
+
+use std::collections::BTreeMap;
+
+use manifests::resources::Resources;
+
+use super::ReadyNomination;
+use super::victim_search::PreemptionPlan;
+use crate::ledger::Ledger;
+use crate::model::{ObjectKey, ObjectName, ReservationHold, plus};
+use crate::object_cache::ObjectCache;
+use crate::queue::{SchedulingQueue, SchedulingUnit, TaskClass};
+
+/// Maximum wait for the victims. A victim may use its full grace period, but beyond this its agent
+/// is probably broken and another should be tried.
+const GRACE_MAX_MS: u64 = 600_000;
+
+/// Maximum wait for the ledger to show the freed capacity after the victims are gone. After that,
+/// other tasks have taken it.
+const SETTLE_MS: u64 = 5_000;
+
+/// The state of a nomination.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum NominationState {
+    /// The capacity is not free yet.
+    Waiting,
+    /// The capacity is free.
+    Ready,
+    /// The nomination failed or expired.
+    Failed,
+}
+
+/// Capacity held for a unit, and the victims that must terminate first.
+#[derive(Debug)]
+pub(super) struct Nomination {
+    framework: ObjectKey,
+    class: TaskClass,
+    /// The unit that gets the capacity, even if others of its class are ahead of it by then.
+    unit: SchedulingUnit,
+    /// The pool that will be charged.
+    pub(super) pool: ObjectName,
+    /// The resources held on each agent.
+    needed: BTreeMap<ObjectName, Resources>,
+    /// The run of each victim: its uid and attempt.
+    victims: BTreeMap<ObjectKey, (String, u32)>,
+    until_ms: u64,
+    /// Whether all victims have terminated.
+    cleared: bool,
+    /// Whether a victim's eviction was rejected.
+    eviction_rejected: bool,
+}
+
+impl Nomination {
+    pub(super) fn new(
+        (framework, class): &(ObjectKey, TaskClass),
+        pool: &ObjectName,
+        unit: &SchedulingUnit,
+        plan: PreemptionPlan,
+        now_ms: u64,
+    ) -> Self {
+        let victims = plan.victims.iter();
+        let victims = victims.map(|(task, _)| {
+            let run = (task.meta.uid.clone(), task.attempt);
+            (task.key.clone(), run)
+        });
+        Self {
+            framework: framework.clone(),
+            class: class.clone(),
+            unit: unit.clone(),
+            pool: pool.clone(),
+            victims: victims.collect(),
+            needed: plan.needed,
+            until_ms: now_ms + GRACE_MAX_MS,
+            cleared: false,
+            eviction_rejected: false,
+        }
+    }
+
+    pub(super) fn is_for(&self, (framework, class): &(ObjectKey, TaskClass)) -> bool {
+        self.is_of(framework, class)
+    }
+
+    pub(super) fn is_of(&self, framework: &ObjectKey, class: &TaskClass) -> bool {
+        self.framework == *framework && self.class == *class
+    }
+
+    pub(super) fn victims(&self) -> impl Iterator<Item = &ObjectKey> {
+        self.victims.keys()
+    }
+
+    /// Returns the total held resources.
+    pub(super) fn amount(&self) -> Resources {
+        let needed = self.needed.values();
+        needed.fold(Resources::default(), |sum, amount| {
+            plus(&sum, &amount.without_ports())
+        })
+    }
+
+    pub(super) fn next_ms(&self) -> u64 {
+        self.until_ms
+    }
+
+    /// Whether the class still has a pending task.
+    pub(super) fn waits(&self, cache: &ObjectCache, queue: &SchedulingQueue) -> bool {
+        queue.sample(cache, &self.framework, &self.class).is_some()
+    }
+
+    /// Adds the holds to the ledger. They name no pool, so that no pool can use them as its own
+    /// reservation.
+    pub(super) fn hold(&self, hold: &ObjectKey, ledger: &mut Ledger) {
+        for (agent, resources) in &self.needed {
+            let held = ReservationHold {
+                pool: "".into(),
+                resources: resources.clone(),
+                exclusive: false,
+            };
+            ledger.hold(agent, hold, Some(held));
+        }
+    }
+
+    /// Removes the holds from the ledger.
+    pub(super) fn release(&self, hold: &ObjectKey, ledger: &mut Ledger) {
+        for agent in self.needed.keys() {
+            ledger.hold(agent, hold, None);
+        }
+    }
+
+    /// Records that the eviction of this task was rejected.
+    pub(super) fn record_rejection(&mut self, victim: &ObjectKey) {
+        self.eviction_rejected |= self.victims.contains_key(victim);
+        if self.eviction_rejected {
+            self.until_ms = 0;
+        }
+    }
+
+    pub(super) fn update_state(
+        &mut self,
+        hold: &ObjectKey,
+        cache: &ObjectCache,
+        ledger: &Ledger,
+        now_ms: u64,
+    ) -> NominationState {
+        let runs = |(key, (uid, attempt)): (&ObjectKey, &(String, u32))| {
+            let task = cache.tasks.get(key);
+            task.is_some_and(|task| {
+                task.is_active() && task.meta.uid == *uid && task.attempt == *attempt
+            })
+        };
+        if !self.eviction_rejected && !self.cleared && !self.victims.iter().any(runs) {
+            self.cleared = true;
+            self.until_ms = now_ms + SETTLE_MS;
+        }
+        let free = |(agent, capacity): (&ObjectName, &Resources)| {
+            let account = ledger.get(agent).map(|account| account.holding(hold, None));
+            account.is_some_and(|account| account.free(&None).contains(capacity))
+        };
+        if self.cleared && self.needed.iter().all(free) {
+            NominationState::Ready
+        } else if now_ms >= self.until_ms {
+            NominationState::Failed
+        } else {
+            NominationState::Waiting
+        }
+    }
+
+    pub(super) fn to_ready(&self) -> ReadyNomination {
+        ReadyNomination {
+            framework: self.framework.clone(),
+            unit: self.unit.clone(),
+            agents: self.needed.keys().cloned().collect(),
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Chooses which of a framework's pools is charged for a task.
+
+use std::cmp::Reverse;
+
+use manifests::kinds::QueuePolicy;
+use manifests::resources::Resources;
+
+use super::rank::millionths;
+use super::{SchedulingQueue, SchedulingUnit};
+use crate::fairness::Shares;
+use crate::ledger::lineage;
+use crate::model::{CachedFramework, ObjectName};
+use crate::object_cache::ObjectCache;
+
+impl SchedulingQueue {
+    /// Returns the pools that may be charged for the unit, best first. The best has the most
+    /// headroom C − ΣR in the unit's dominant resource, where C is the pool's limit (or the cluster
+    /// total) and ΣR its allocation. Ties keep the framework's order. Pools whose reserve price
+    /// exceeds the bid are excluded; a gang bids the minimum of its tasks' bids.
+    #[must_use]
+    pub fn candidate_pools(
+        cache: &ObjectCache,
+        shares: &Shares,
+        total: &Resources,
+        framework: &CachedFramework,
+        unit: &SchedulingUnit,
+    ) -> Vec<ObjectName> {
+        let bid = unit.tasks.iter().map(|task| millionths(task.bid)).min();
+        let own = framework.policy == Some(QueuePolicy::LimitedPrice);
+        let affordable = |pool: &&ObjectName| {
+            cache.usable_pool(framework, pool).is_some_and(|pool| {
+                let priced = own || pool.policy == QueuePolicy::LimitedPrice;
+                !priced || bid >= Some(millionths(pool.reserve_price))
+            })
+        };
+        let pools = framework.all_pools().filter(affordable);
+        let mut pools: Vec<ObjectName> = pools.cloned().collect();
+        let most = unit.tasks.first();
+        let most = most.and_then(|task| task.shape.resources.dominant_share(total));
+        if let Some((resource, _)) = most
+            && pools.len() > 1
+        {
+            pools
+                .sort_by_cached_key(|pool| Reverse(headroom(cache, shares, total, pool, resource)));
+        }
+        pools
+    }
+}
+
+/// Returns the pool's headroom in one resource: first under all applicable limits, then, as a
+/// tie-breaker, under its own.
+fn headroom(
+    cache: &ObjectCache,
+    shares: &Shares,
+    total: &Resources,
+    pool: &str,
+    resource: &str,
+) -> (i64, i64) {
+    let limit = |pool: &str| cache.pools.get(pool)?.limits.get(resource).copied();
+    let left = |pool: &str, limit: i64| {
+        let placed = shares.subtree(pool).get(resource).get();
+        limit.saturating_sub(placed)
+    };
+    let all = total.get(resource).get();
+    let own = left(pool, limit(pool).unwrap_or(all));
+    let above = lineage(pool).skip(1);
+    let above = above.filter_map(|above| Some(left(above, limit(above)?)));
+    (above.fold(own, i64::min), own)
+}

@@ -1,0 +1,80 @@
+//! Starvation prevention: finds classes that have waited so long that capacity should be held for
+//! them. Otherwise small tasks would take all freed capacity, and a gang or a large task would
+//! never fit.
+
+use std::collections::BTreeMap;
+
+use manifests::resources::Resources;
+
+use super::{SchedulingQueue, TaskClass};
+use crate::model::{ObjectKey, ObjectName, plus};
+use crate::object_cache::ObjectCache;
+
+/// How long the head of the queue may starve while other tasks take the freed capacity. A pool's
+/// ageing period can shorten it.
+const STARVATION_MS: u64 = 600_000;
+
+/// A class for whose first unit capacity should be held.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StarvedClass {
+    /// The default pool of its framework.
+    pub pool: ObjectName,
+    /// Its framework.
+    pub framework: ObjectKey,
+    /// The class. [`SchedulingQueue::sample`] returns its unit.
+    pub class: TaskClass,
+    /// When the class last made progress, in Unix milliseconds.
+    pub since_ms: u64,
+}
+
+/// Maximum classes examined per framework. The first ones may be larger than the cluster.
+const PROBES_MAX: usize = 8;
+
+impl SchedulingQueue {
+    /// Returns at most one starved class per pool: the first in a framework's queue that has been
+    /// blocked by capacity for the pool's ageing period, or at most ten minutes. Among frameworks,
+    /// the longest wait wins. Units larger than the whole cluster are skipped; the size of
+    /// individual agents is not checked.
+    ///
+    /// Call it after a round, when every class that did not fit is blocked. It visits each
+    /// framework with pending tasks.
+    #[must_use]
+    pub fn starved_classes(&self, cache: &ObjectCache, now_ms: u64) -> Vec<StarvedClass> {
+        let mut chosen: BTreeMap<&ObjectName, StarvedClass> = BTreeMap::new();
+        for (key, line) in &self.frameworks {
+            let Some(framework) = cache.frameworks.get(key) else {
+                continue;
+            };
+            let ageing_ms = line.order().ageing_ms().unwrap_or(STARVATION_MS);
+            let due =
+                |since_ms: u64| since_ms.saturating_add(ageing_ms.min(STARVATION_MS)) <= now_ms;
+            let mut starving = line.starving().take(PROBES_MAX);
+            let first = starving
+                .find(|(class, since_ms)| due(*since_ms) && self.may_ever_fit(cache, key, class));
+            let Some((class, since_ms)) = first else {
+                continue;
+            };
+            let known = chosen.get(&framework.pool);
+            if known.is_none_or(|known| since_ms < known.since_ms) {
+                let patient = StarvedClass {
+                    pool: framework.pool.clone(),
+                    framework: key.clone(),
+                    class: class.clone(),
+                    since_ms,
+                };
+                chosen.insert(&framework.pool, patient);
+            }
+        }
+        chosen.into_values().collect()
+    }
+
+    fn may_ever_fit(&self, cache: &ObjectCache, framework: &ObjectKey, class: &TaskClass) -> bool {
+        self.sample(cache, framework, class).is_some_and(|unit| {
+            let wanted = unit.tasks.iter().map(|task| &task.shape.resources);
+            let sum = wanted.fold(Resources::default(), |sum, more| {
+                plus(&sum, &more.without_ports())
+            });
+            self.total.contains(&sum)
+        })
+    }
+}

@@ -1,0 +1,125 @@
+//! Decides what happens to each task on an agent that is being drained.
+
+use k8s_openapi::api::core::v1::Taint;
+use manifests::kinds::AgentPhase;
+
+use super::{taints, transitions};
+use crate::evict::is_stopping;
+use crate::model::{CachedAgent, CachedTask, ObjectKey};
+use crate::reconcile::pending_evictions::moves;
+
+/// A task that still runs this long after its eviction is reported as slow.
+const SLOW_MS: u64 = 30_000;
+
+/// The drain decision for one task.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum DrainDecision {
+    /// Evict it now, with this message.
+    Evict(String),
+    /// It must leave, but has not yet, for this reason.
+    Blocked(DrainBlocker),
+    /// It may stay, until the given time if any.
+    Keep(Option<u64>),
+}
+
+/// Why a task is still on a draining agent. Reasons that a user can act on sort first.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum DrainBlocker {
+    /// This disruption budget allows no more evictions.
+    Budget(ObjectKey),
+    /// The task would not restart, so it is left to finish.
+    RunsToCompletion,
+    /// The agent is unreachable.
+    Unreachable,
+    /// The task is stopping. Holds the eviction time, if known.
+    Stopping(Option<u64>),
+    /// Too many other evictions are pending.
+    Throttled,
+}
+
+impl DrainBlocker {
+    /// Returns the user-facing text that follows the task's name.
+    pub(super) fn text(&self, now_ms: u64) -> String {
+        match self {
+            Self::Budget(budget) => format!("waits for disruption budget {budget}"),
+            Self::RunsToCompletion => {
+                "runs until it ends, because its restartPolicy is Never".to_owned()
+            }
+            Self::Unreachable => "cannot be stopped while the agent is unreachable".to_owned(),
+            Self::Stopping(Some(at_ms)) if now_ms >= at_ms.saturating_add(SLOW_MS) => {
+                let at = crate::ops::time(*at_ms);
+                format!("was evicted at {at} but is still running")
+            }
+            Self::Stopping(_) => "is stopping".to_owned(),
+            Self::Throttled => "is queued for eviction".to_owned(),
+        }
+    }
+
+    /// Returns when to check again if no event arrives earlier.
+    pub(super) fn next_ms(&self, now_ms: u64, retry_ms: u64) -> Option<u64> {
+        match self {
+            Self::Budget(_) | Self::Throttled => Some(now_ms.saturating_add(retry_ms)),
+            Self::Stopping(at_ms) => {
+                let slow_ms = at_ms.map(|at_ms| at_ms.saturating_add(SLOW_MS));
+                slow_ms.filter(|slow_ms| *slow_ms > now_ms)
+            }
+            Self::RunsToCompletion | Self::Unreachable => None,
+        }
+    }
+}
+
+/// Decides what to do with the task now. `may_stop` returns the disruption budget that forbids its
+/// eviction, if any.
+pub(super) fn decide(
+    task: &CachedTask,
+    agent: &CachedAgent,
+    may_stop: impl FnOnce(&CachedTask) -> Result<(), ObjectKey>,
+    now_ms: u64,
+) -> DrainDecision {
+    let (drain, taint) = (
+        transitions::in_force(agent),
+        taints::first_eviction(task, &agent.taints, now_ms),
+    );
+    let tainted = taint.filter(|(at_ms, _)| *at_ms <= now_ms);
+    if drain.is_none() && tainted.is_none() {
+        return DrainDecision::Keep(taint.map(|(at_ms, _)| at_ms));
+    }
+    if is_stopping(task) {
+        return DrainDecision::Blocked(DrainBlocker::Stopping(evicted_at_ms(task)));
+    }
+    if agent.phase == AgentPhase::Unreachable {
+        return DrainDecision::Blocked(DrainBlocker::Unreachable);
+    }
+    if let Some((_, taint)) = tainted {
+        return DrainDecision::Evict(format!(
+            "agent {} has the taint {}, which the task does not tolerate",
+            agent.name,
+            text(taint)
+        ));
+    }
+    let is_late = drain.is_some_and(|drain| transitions::is_late(drain, now_ms));
+    if !is_late && !moves(task) {
+        return DrainDecision::Blocked(DrainBlocker::RunsToCompletion);
+    }
+    if !is_late && let Err(budget) = may_stop(task) {
+        return DrainDecision::Blocked(DrainBlocker::Budget(budget));
+    }
+    let reason = drain.and_then(|drain| drain.reason.as_deref());
+    let reason = reason.map_or(String::new(), |reason| format!(": {reason}"));
+    DrainDecision::Evict(format!("agent {} is drained{reason}", agent.name))
+}
+
+/// Returns when the controllers evicted the current run, if they did.
+fn evicted_at_ms(task: &CachedTask) -> Option<u64> {
+    let eviction = task.eviction.as_ref();
+    let present = eviction.filter(|eviction| eviction.attempt == task.attempt);
+    let at = present?.at.as_ref()?;
+    u64::try_from(at.0.as_millisecond()).ok()
+}
+
+/// Formats a taint as `key=value:NoExecute`.
+fn text(taint: &Taint) -> String {
+    let value = taint.value.as_deref().filter(|value| !value.is_empty());
+    let value = value.map_or(String::new(), |value| format!("={value}"));
+    format!("{}{value}:{}", taint.key, taint.effect)
+}

@@ -1,0 +1,190 @@
+//! Starts and ends drains: on a user's request, for maintenance windows, and when the agent is
+//! uncordoned.
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Taint;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use manifests::kinds::{Afterwards, Drain, Maintenance};
+use serde_json::{Value, json};
+
+use super::taints;
+use crate::effect::EventRecord;
+use crate::model::CachedAgent;
+use crate::object_cache::object_ref;
+use crate::ops;
+use crate::reconcile::ReconcileWrite;
+
+/// A change to the agent's spec that the drain reconciler makes.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum DrainTransition {
+    /// Cordon the agent and start draining it.
+    Start(Drain),
+    /// The agent was uncordoned: cancel the drain and the current maintenance window.
+    Cancel,
+    /// The maintenance window has ended.
+    EndMaintenance(Afterwards),
+    /// Set `timeAdded` on new `NoExecute` taints. `tolerationSeconds` counts from then.
+    TimestampTaints,
+}
+
+/// Returns the transition that is due, if any.
+pub(super) fn next_transition(agent: &CachedAgent, now_ms: u64) -> Option<DrainTransition> {
+    let undated = |taint: &Taint| taints::evicts(taint) && taint.time_added.is_none();
+    if agent.taints.iter().any(undated) {
+        return Some(DrainTransition::TimestampTaints);
+    }
+    let window = agent.maintenance.iter().find(|one| is_now(one, now_ms));
+    match (&agent.drain, window) {
+        // In service → draining, for the duration of the window.
+        (None, Some(window)) => Some(DrainTransition::Start(Drain {
+            since: Some(ops::moment(now_ms)),
+            deadline: None,
+            reason: Some(purpose(window)),
+            afterwards: Some(if agent.unschedulable {
+                Afterwards::StayCordoned
+            } else {
+                Afterwards::Uncordon
+            }),
+        })),
+        (None, None) => None,
+        // Requested → draining.
+        (Some(drain), _) if drain.since.is_none() => Some(DrainTransition::Start(Drain {
+            since: Some(ops::moment(now_ms)),
+            ..drain.clone()
+        })),
+        // Draining → in service, because the agent was uncordoned.
+        (Some(_), _) if !agent.unschedulable => Some(DrainTransition::Cancel),
+        // Draining → previous state, because the window ended or was removed.
+        (Some(drain), None) => drain.afterwards.map(DrainTransition::EndMaintenance),
+        (Some(_), Some(_)) => None,
+    }
+}
+
+/// Returns the drain that is currently in effect.
+pub(super) fn in_force(agent: &CachedAgent) -> Option<&Drain> {
+    let drain = agent.drain.as_ref();
+    drain.filter(|drain| drain.since.is_some() && agent.unschedulable)
+}
+
+/// Whether the deadline of the drain has passed.
+pub(super) fn is_late(drain: &Drain, now_ms: u64) -> bool {
+    deadline_ms(drain).is_some_and(|at_ms| at_ms <= now_ms)
+}
+
+/// Returns the next window start, window end or drain deadline.
+pub(super) fn next_ms(agent: &CachedAgent, now_ms: u64) -> Option<u64> {
+    let windows = agent.maintenance.iter();
+    let edges = windows.flat_map(|window| [&window.from, &window.until]);
+    let edges = edges.flatten().map(ms);
+    let deadline = agent.drain.as_ref().and_then(deadline_ms);
+    edges.chain(deadline).filter(|at_ms| *at_ms > now_ms).min()
+}
+
+fn deadline_ms(drain: &Drain) -> Option<u64> {
+    let (since, span) = (drain.since.as_ref()?, drain.deadline?);
+    Some(ms(since).saturating_add(span.ms()))
+}
+
+fn ms(time: &Time) -> u64 {
+    u64::try_from(time.0.as_millisecond()).unwrap_or(0)
+}
+
+/// Whether the window is current. A missing start means already started; a missing end means until
+/// removed.
+fn is_now(window: &Maintenance, now_ms: u64) -> bool {
+    has_begun(window, now_ms) && !is_over(window, now_ms)
+}
+
+fn has_begun(window: &Maintenance, now_ms: u64) -> bool {
+    window.from.as_ref().is_none_or(|from| ms(from) <= now_ms)
+}
+
+fn is_over(window: &Maintenance, now_ms: u64) -> bool {
+    let until = window.until.as_ref();
+    until.is_some_and(|until| ms(until) <= now_ms)
+}
+
+/// Returns the windows that `stays` accepts.
+fn windows(agent: &CachedAgent, stays: impl Fn(&Maintenance) -> bool) -> Vec<&Maintenance> {
+    let windows = agent.maintenance.iter();
+    windows.filter(|window| stays(window)).collect()
+}
+
+fn purpose(window: &Maintenance) -> String {
+    let until = window.until.as_ref().map(|until| until.0);
+    let until = until.map_or(String::new(), |until: Timestamp| format!(" until {until}"));
+    format!("maintenance{until}")
+}
+
+impl DrainTransition {
+    /// Returns the write, conditional on the agent's resourceVersion.
+    pub(super) fn write(&self, agent: &CachedAgent, now_ms: u64) -> ReconcileWrite {
+        let spec = match self {
+            Self::Start(drain) => json!({ "unschedulable": true, "drain": drain }),
+            Self::Cancel => {
+                let later = windows(agent, |window| !has_begun(window, now_ms));
+                json!({ "drain": Value::Null, "maintenance": later })
+            }
+            Self::EndMaintenance(afterwards) => {
+                let left = windows(agent, |window| !is_over(window, now_ms));
+                let cordoned = *afterwards == Afterwards::StayCordoned;
+                json!({ "drain": Value::Null, "unschedulable": cordoned, "maintenance": left })
+            }
+            Self::TimestampTaints => {
+                let mut taints = agent.taints.clone();
+                let new = taints.iter_mut().filter(|taint| taints::evicts(taint));
+                for taint in new {
+                    taint.time_added.get_or_insert_with(|| ops::moment(now_ms));
+                }
+                json!({ "taints": taints })
+            }
+        };
+        let about = object_ref(agent);
+        let body = json!({ "metadata": ops::unchanged(&agent.meta), "spec": spec });
+        let operations = vec![ops::patch_object(&about, body)];
+        ReconcileWrite { about, operations }
+    }
+
+    /// Returns the Event for the transition, if any.
+    pub(super) fn record(&self, agent: &CachedAgent) -> Option<EventRecord> {
+        let (reason, message) = match self {
+            Self::Start(drain) => {
+                let why = drain.reason.as_deref();
+                let why = why.map_or(String::new(), |why| format!(": {why}"));
+                ("AgentDraining", format!("the agent is being drained{why}"))
+            }
+            Self::Cancel => (
+                "DrainCalledOff",
+                "the agent was uncordoned, which cancelled the drain".to_owned(),
+            ),
+            Self::EndMaintenance(Afterwards::Uncordon) => (
+                "MaintenanceOver",
+                "maintenance ended: the agent accepts tasks again".to_owned(),
+            ),
+            Self::EndMaintenance(Afterwards::StayCordoned) => (
+                "MaintenanceOver",
+                "maintenance ended: the agent stays cordoned, as it was before".to_owned(),
+            ),
+            Self::TimestampTaints => return None,
+        };
+        Some(agent_event(agent, reason, message))
+    }
+}
+
+/// Builds an Event about the agent.
+pub(super) fn agent_event(
+    agent: &CachedAgent,
+    reason: &'static str,
+    message: String,
+) -> EventRecord {
+    EventRecord {
+        kind: "Agent",
+        namespace: String::new(),
+        name: agent.name.to_string(),
+        uid: agent.meta.uid.clone(),
+        framework: None,
+        warning: false,
+        reason,
+        message,
+    }
+}

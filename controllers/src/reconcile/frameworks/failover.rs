@@ -1,0 +1,240 @@
+//! Failover timeout: decides what happens to a framework whose scheduler is disconnected, and
+//! builds the status write.
+
+use manifests::condition::{self, Condition};
+use manifests::kinds::Connection;
+use serde_json::{Value, json};
+
+use super::servers::ServerLeases;
+use crate::model::CachedFramework;
+use crate::ops;
+use crate::reconcile::ReconcileWrite;
+
+/// The condition type that says why a framework terminated.
+pub(super) const ENDED: &str = "Ended";
+
+/// Minimum time for a scheduler to reconnect after its server died or restarted. Mesos's driver
+/// waits up to 2 s between attempts, and pymesos 2 s, then 4 s.
+const GRACE_MS: u64 = 10_000;
+
+/// The action to take for a framework.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FailoverAction {
+    /// Do nothing, and check again at this time if given.
+    Wait(Option<u64>),
+    /// Mark it disconnected as of now: its server is gone, or the disconnect time is missing.
+    Disconnect,
+    /// Terminate it: the failover timeout has expired.
+    Terminate,
+    /// It was torn down by a client. Add the missing `Ended` condition.
+    RecordTeardown,
+}
+
+/// When this leader first observed a framework's current connection state, by its own clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct ConnectionObservation {
+    /// Time of the first observation.
+    pub(super) at_ms: u64,
+    /// True if the state changed at that time. Otherwise it is older, and only the status says
+    /// since when.
+    pub(super) changed: bool,
+}
+
+/// Decides the action for a framework.
+///
+/// The timestamp in the status comes from another server, whose clock may be wrong. To avoid
+/// terminating a framework that has only just disconnected, it is used only for disconnects that
+/// precede this leader.
+pub(super) fn decide(
+    of: &CachedFramework,
+    servers: &ServerLeases,
+    seen: ConnectionObservation,
+    now_ms: u64,
+) -> FailoverAction {
+    if of.has_ended() {
+        let has_condition = of.status.conditions.iter().any(|c| c.kind == ENDED);
+        return if has_condition {
+            FailoverAction::Wait(None)
+        } else {
+            FailoverAction::RecordTeardown
+        };
+    }
+    if !of.is_mesos {
+        return FailoverAction::Wait(None);
+    }
+    let since_ms = match &of.status.connection {
+        Some(connection) if connection.connected => {
+            let until_ms = servers.until(&connection.server, seen.at_ms);
+            return stays_until(until_ms, now_ms, FailoverAction::Disconnect);
+        }
+        Some(connection) => match gone_since(connection, seen, now_ms) {
+            Some(since_ms) => since_ms,
+            None => return FailoverAction::Disconnect,
+        },
+        // The server that created the framework has not recorded the stream yet, or died before it
+        // could.
+        None => of.meta.created_ms,
+    };
+    let deadline_ms = since_ms.saturating_add(of.failover_ms);
+    let at_ms = deadline_ms.max(seen.at_ms.saturating_add(GRACE_MS));
+    stays_until(at_ms, now_ms, FailoverAction::Terminate)
+}
+
+fn stays_until(at_ms: u64, now_ms: u64, then: FailoverAction) -> FailoverAction {
+    if now_ms < at_ms {
+        FailoverAction::Wait(Some(at_ms))
+    } else {
+        then
+    }
+}
+
+/// Returns the disconnect time, or `None` if it is missing or in the future.
+fn gone_since(connection: &Connection, seen: ConnectionObservation, now_ms: u64) -> Option<u64> {
+    let since = connection.since.as_ref()?;
+    let since_ms = u64::try_from(since.0.as_millisecond()).ok()?;
+    let was_before = since_ms <= now_ms.saturating_add(GRACE_MS);
+    was_before.then_some(if seen.changed { seen.at_ms } else { since_ms })
+}
+
+/// Returns the status write for the action. It is conditional, so a concurrent reconnect wins.
+pub(super) fn write(
+    of: &CachedFramework,
+    action: FailoverAction,
+    now_ms: u64,
+) -> Option<ReconcileWrite> {
+    let now = ops::micro_time(now_ms);
+    let status = match action {
+        FailoverAction::Wait(_) => return None,
+        FailoverAction::Disconnect => json!({ "connection": { "connected": false, "since": now } }),
+        FailoverAction::Terminate => {
+            let message = format!(
+                "its scheduler disconnected and did not reconnect in time: failoverTimeout is {} s",
+                of.failover_ms / 1_000
+            );
+            let conditions = ended(of, "SchedulerAway", message, now_ms);
+            json!({ "endedAt": now, "conditions": conditions })
+        }
+        FailoverAction::RecordTeardown => {
+            let message = "it was torn down".to_owned();
+            json!({ "conditions": ended(of, "TornDown", message, now_ms) })
+        }
+    };
+    Some(ReconcileWrite::status_if_unchanged(of, &status))
+}
+
+fn ended(of: &CachedFramework, reason: &str, message: String, now_ms: u64) -> Vec<Condition> {
+    let mut conditions = of.status.conditions.clone();
+    let ended = Condition {
+        kind: ENDED.to_owned(),
+        status: "True".to_owned(),
+        reason: Some(reason.to_owned()),
+        message: Some(message),
+        last_transition_time: serde_json::from_value(Value::String(ops::time(now_ms))).ok(),
+    };
+    condition::set(&mut conditions, ended);
+    conditions
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::Cacheable;
+
+    const NOW: u64 = 1_000_000;
+
+    fn framework(mesos: bool, failover: &str, status: &Value) -> CachedFramework {
+        let mut object = json!({
+            "apiVersion": "stoa.dev/v1", "kind": "Framework",
+            "metadata": { "name": "f", "namespace": "n" },
+            "spec": { "pool": "p", "failoverTimeout": failover },
+            "status": status,
+        });
+        if mesos {
+            object["spec"]["mesos"] = json!({});
+        }
+        CachedFramework::parse(serde_json::from_value(object).unwrap(), 0)
+    }
+
+    /// Builds a connection whose state has not changed for `for_ms`.
+    fn connection(connected: bool, for_ms: u64) -> Value {
+        let since = ops::micro_time(NOW - for_ms);
+        json!({ "connection": {
+            "stream": "s", "server": "s1", "connected": connected, "since": since,
+        } })
+    }
+
+    /// Builds an observation from this leader's initial list, `ago_ms` ago.
+    fn listed(ago_ms: u64) -> ConnectionObservation {
+        ConnectionObservation {
+            at_ms: NOW - ago_ms,
+            changed: false,
+        }
+    }
+
+    #[test]
+    fn a_framework_ends_once_its_scheduler_was_away_for_too_long() {
+        let ended = json!({ "endedAt": ops::micro_time(NOW) });
+        let ahead = ops::micro_time(NOW + 3_600_000);
+        let ahead = json!({ "connection": { "stream": "s", "since": ahead } });
+        let undated = json!({ "connection": { "stream": "s" } });
+        let stays = |ms: u64| FailoverAction::Wait(Some(ms));
+        let table = [
+            // Without a timeout: ten seconds by the leader's own clock, regardless of the status.
+            ("0s", connection(false, 9_000), 9_000, stays(NOW + 1_000)),
+            ("0s", connection(false, 60_000), 9_000, stays(NOW + 1_000)),
+            (
+                "0s",
+                connection(false, 10_000),
+                10_000,
+                FailoverAction::Terminate,
+            ),
+            // With a timeout, regardless of which leader saw the disconnect.
+            ("60s", connection(false, 59_000), 20_000, stays(NOW + 1_000)),
+            (
+                "60s",
+                connection(false, 60_000),
+                20_000,
+                FailoverAction::Terminate,
+            ),
+            ("60s", connection(false, 60_000), 0, stays(NOW + 10_000)),
+            ("0s", undated, 9_000, FailoverAction::Disconnect),
+            ("0s", ahead, 9_000, FailoverAction::Disconnect),
+            // Never connected.
+            ("0s", json!({}), 9_000, stays(NOW + 1_000)),
+            ("0s", json!({}), 10_000, FailoverAction::Terminate),
+            ("0s", ended, 0, FailoverAction::RecordTeardown),
+        ];
+        for (failover, status, seen_ms, expected) in table {
+            let text = format!("{failover} {status} {seen_ms}");
+            let framework = framework(true, failover, &status);
+            let outcome = decide(&framework, &ServerLeases::default(), listed(seen_ms), NOW);
+            assert_eq!(outcome, expected, "{text}");
+        }
+        let other = framework(false, "0s", &json!({}));
+        let outcome = decide(&other, &ServerLeases::default(), listed(NOW), NOW);
+        assert_eq!(outcome, FailoverAction::Wait(None), "others are not ended");
+    }
+
+    #[test]
+    fn the_clock_of_a_server_ends_nothing_that_this_leader_saw_begin() {
+        let slow = connection(false, 900_000);
+        let framework = framework(true, "60s", &slow);
+        let seen = ConnectionObservation {
+            changed: true,
+            ..listed(9_000)
+        };
+        let outcome = decide(&framework, &ServerLeases::default(), seen, NOW);
+        assert_eq!(outcome, FailoverAction::Wait(Some(NOW + 51_000)));
+    }
+
+    #[test]
+    fn a_stream_ends_with_its_server() {
+        let away = [9_999, 10_000].map(|ago_ms| {
+            // Its server's Lease is not renewed, so the status is ignored.
+            let framework = framework(true, "0s", &connection(true, 60_000));
+            decide(&framework, &ServerLeases::default(), listed(ago_ms), NOW)
+                == FailoverAction::Disconnect
+        });
+        assert_eq!(away, [false, true]);
+    }
+}

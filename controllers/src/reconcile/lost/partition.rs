@@ -1,0 +1,112 @@
+//! `PartitionDetector`: distinguishes lost hosts from a network partition between the agents and
+//! the servers.
+
+use std::collections::BTreeSet;
+
+use manifests::kinds::AgentPhase;
+
+use crate::model::{CachedAgent, ObjectName};
+use crate::object_cache::ObjectCache;
+
+/// Agents that became unreachable within this window count as one incident. Agents lost long ago
+/// and never deleted are ignored.
+const TOGETHER_MS: u64 = 600_000;
+
+/// The number of ready agents, and since when the others have been unreachable.
+#[derive(Debug)]
+pub(super) struct PartitionDetector {
+    ready: usize,
+    /// Ascending.
+    silent_since_ms: Vec<u64>,
+}
+
+impl PartitionDetector {
+    /// Counts the agents. Those that reported their shutdown are ignored. Those in `quiet` count as
+    /// unreachable, although their phase is still Ready.
+    pub(super) fn of(cache: &ObjectCache, quiet: &BTreeSet<ObjectName>) -> Self {
+        let (mut ready, mut silent_since_ms) = (0, Vec::new());
+        for agent in cache.agents.iter().filter(|agent| !agent.is_stopped()) {
+            match agent.phase {
+                AgentPhase::Registering => {}
+                AgentPhase::Ready if quiet.contains(&agent.name) => silent_since_ms.push(u64::MAX),
+                AgentPhase::Ready => ready += 1,
+                AgentPhase::Unreachable => silent_since_ms.push(agent.since_ms),
+            }
+        }
+        silent_since_ms.sort_unstable();
+        Self {
+            ready,
+            silent_since_ms,
+        }
+    }
+
+    /// Whether more than half of the agents became unreachable around the same time as this one,
+    /// which suggests a partition instead of host failures.
+    pub(super) fn is_partitioned(&self, agent: &CachedAgent) -> bool {
+        let from_ms = agent.since_ms.saturating_sub(TOGETHER_MS);
+        let before = self
+            .silent_since_ms
+            .partition_point(|since_ms| *since_ms < from_ms);
+        self.silent_since_ms.len() - before > self.ready
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::object_cache::{ListWatchEvent, WatchedEvent};
+
+    /// One agent per word: `r` is Ready, `q` is Ready without a recent heartbeat, and a number is
+    /// unreachable since that minute.
+    fn cache(agents: &str) -> ObjectCache {
+        let mut cache = ObjectCache::default();
+        for (index, word) in agents.split(' ').enumerate() {
+            let status = match word.parse::<i64>() {
+                Ok(minutes) => {
+                    let since = jiff::Timestamp::from_second(minutes * 60).unwrap();
+                    json!({ "phase": "Unreachable", "since": since.to_string() })
+                }
+                Err(_ready) => json!({ "phase": "Ready" }),
+            };
+            let name = format!("n{index}");
+            let agent = json!({
+                "apiVersion": "stoa.dev/v1", "kind": "Agent",
+                "metadata": { "name": name }, "spec": {}, "status": status,
+            });
+            let seen = WatchedEvent::read("agents", ListWatchEvent::Item(Box::new(&agent)));
+            cache.apply(seen.unwrap().unwrap(), u64::MAX);
+        }
+        cache
+    }
+
+    #[test]
+    fn a_majority_of_unreachable_agents_is_a_partition() {
+        // The check is for the first agent.
+        let table = [
+            ("60 r", false),
+            ("60 61 r", true),
+            ("60 61 r r", false),
+            ("60 61 62 r r", true),
+            ("60 52 r", true),
+            ("60 10 20 30 r", false),
+            ("60", true),
+            // The first agent of a partition to time out; the others will follow shortly.
+            ("60 q r", true),
+            ("60 q r r", false),
+            ("60 10 q r r", false),
+        ];
+        for (agents, cut) in table {
+            let world = cache(agents);
+            let words = agents.split(' ').enumerate();
+            let quiet = words.filter(|(_, word)| *word == "q");
+            let quiet: BTreeSet<ObjectName> = quiet
+                .map(|(index, _)| ObjectName::from(format!("n{index}")))
+                .collect();
+            let census = PartitionDetector::of(&world, &quiet);
+            let first = world.agents.get("n0").unwrap();
+            assert_eq!(census.is_partitioned(first), cut, "{agents}");
+        }
+    }
+}

@@ -1,0 +1,41 @@
+//! `ReplacementRateLimiter`: limits how fast the tasks of lost hosts are replaced.
+
+/// Burst size: the tasks of one large host, since losing a single host is the usual case.
+const BURST: u64 = 200;
+
+/// Beyond the burst, 600 tasks per minute. A rack is replaced within minutes without saturating the
+/// other hosts with image pulls and starts, and agents that return meanwhile keep most of their
+/// tasks. Deleting the agents bypasses the limit.
+const EACH_MS: u64 = 100;
+
+/// A first-come, first-served rate limiter for task replacement.
+#[derive(Debug, Default)]
+pub(super) struct ReplacementRateLimiter {
+    /// When the last reserved slot would start, ignoring the burst.
+    booked_ms: u64,
+}
+
+impl ReplacementRateLimiter {
+    /// Reserves slots for this many tasks. Returns when they may start.
+    pub(super) fn reserve(&mut self, tasks: usize, now_ms: u64) -> u64 {
+        let from_ms = self.booked_ms.max(now_ms);
+        let tasks = u64::try_from(tasks).unwrap_or(u64::MAX);
+        self.booked_ms = from_ms.saturating_add(tasks.saturating_mul(EACH_MS));
+        from_ms.saturating_sub(BURST * EACH_MS).max(now_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_host_is_replaced_at_once_and_a_rack_gradually() {
+        let mut pace = ReplacementRateLimiter::default();
+        let turns = [5_000, 100, 100, 100, 200].map(|tasks| pace.reserve(tasks, 1_000_000));
+        // The first request is never delayed, however large; later ones wait for it.
+        let waits = turns.map(|turn| (turn - 1_000_000) / 1_000);
+        assert_eq!(waits, [0, 480, 490, 500, 510]);
+        assert_eq!(pace.reserve(1, 9_000_000), 9_000_000, "long after");
+    }
+}

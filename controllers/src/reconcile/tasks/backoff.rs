@@ -1,0 +1,19 @@
+//! Shortens a retry backoff that is longer than the spec allows, because the writer's clock was
+//! ahead or the spec has changed.
+
+use manifests::bundle::TransactionOperation;
+use manifests::lifecycle::{self, TaskState};
+use serde_json::json;
+
+use crate::model::CachedTask;
+use crate::ops;
+
+/// Resets a pending task's `notBefore` to what its spec allows.
+pub(super) fn shorten(task: &CachedTask, now_ms: u64) -> Option<Vec<TransactionOperation>> {
+    let due_ms = task
+        .overlong_ms
+        .filter(|_| task.state == TaskState::Pending && !task.meta.deleting)?;
+    let until = lifecycle::not_before(due_ms, now_ms).map(ops::time);
+    let body = json!({ "metadata": ops::guarded(task), "status": { "notBefore": until } });
+    Some(vec![ops::patch_status("tasks", &task.key, body)])
+}

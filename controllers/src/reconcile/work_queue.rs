@@ -1,0 +1,120 @@
+//! `WorkQueue`: the objects that a reconciler still has to process.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Default delay before an object whose write was rejected is retried.
+const RETRY_DELAY_MS: u64 = 1_000;
+
+/// The objects that a reconciler still has to process.
+///
+/// An object is held back while a write for it is in flight, since reconciling it would only repeat
+/// that write. If it was marked in the meantime, it is released when the response arrives. After
+/// any rejection it is retried with a delay, against the then current state.
+#[derive(Debug)]
+pub struct WorkQueue<T> {
+    marked: BTreeSet<T>,
+    /// Number of in-flight writes per object.
+    in_flight: BTreeMap<T, usize>,
+    later: BTreeSet<(u64, T)>,
+    retry_delay_ms: u64,
+}
+
+impl<T: Ord + Clone> Default for WorkQueue<T> {
+    fn default() -> Self {
+        Self::with_retry_delay(RETRY_DELAY_MS)
+    }
+}
+
+impl<T: Ord + Clone> WorkQueue<T> {
+    /// Creates a work queue with this retry delay.
+    #[must_use]
+    pub fn with_retry_delay(retry_delay_ms: u64) -> Self {
+        Self {
+            marked: BTreeSet::new(),
+            in_flight: BTreeMap::new(),
+            later: BTreeSet::new(),
+            retry_delay_ms,
+        }
+    }
+
+    /// Marks an object for reconciliation.
+    pub fn mark(&mut self, it: T) {
+        self.marked.insert(it);
+    }
+
+    /// Marks an object for reconciliation after the retry delay.
+    pub fn postpone(&mut self, it: T, now_ms: u64) {
+        self.later.insert((now_ms + self.retry_delay_ms, it));
+    }
+
+    /// Removes and returns the objects that are due.
+    pub fn take(&mut self, now_ms: u64) -> BTreeSet<T> {
+        while self.later.first().is_some_and(|(at, _)| *at <= now_ms) {
+            self.marked.extend(self.later.pop_first().map(|(_, it)| it));
+        }
+        let marked = std::mem::take(&mut self.marked);
+        if self.in_flight.is_empty() {
+            return marked;
+        }
+        let (held, free) = marked
+            .into_iter()
+            .partition(|it| self.in_flight.contains_key(it));
+        self.marked = held;
+        free
+    }
+
+    /// Records that a write for the object is in flight.
+    pub fn sent(&mut self, it: T) {
+        *self.in_flight.entry(it).or_default() += 1;
+    }
+
+    /// Records that a write for the object completed. Schedules a retry unless it `succeeded`.
+    pub fn settled(&mut self, it: &T, succeeded: bool, now_ms: u64) {
+        if let Some(count) = self.in_flight.get_mut(it) {
+            *count -= 1;
+            if *count == 0 {
+                self.in_flight.remove(it);
+            }
+        }
+        if !succeeded {
+            self.postpone(it.clone(), now_ms);
+        }
+    }
+
+    /// Returns when the next delayed object is due.
+    #[must_use]
+    pub fn next_ms(&self) -> Option<u64> {
+        self.later.first().map(|(at, _)| *at)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_object_marked_during_a_write_waits_for_the_response() {
+        let mut agenda = WorkQueue::default();
+        agenda.mark("a");
+        agenda.mark("b");
+        assert_eq!(agenda.take(0).len(), 2);
+        agenda.sent("a");
+        agenda.mark("a");
+        agenda.mark("b");
+        assert_eq!(agenda.take(0), ["b"].into());
+        assert_eq!(agenda.take(0), [].into());
+        agenda.settled(&"a", true, 0);
+        assert_eq!(agenda.take(0), ["a"].into());
+    }
+
+    #[test]
+    fn what_was_refused_is_looked_at_again_after_a_retry_delay() {
+        let mut agenda = WorkQueue::default();
+        agenda.sent("a");
+        agenda.settled(&"a", false, 5);
+        assert_eq!(agenda.next_ms(), Some(5 + RETRY_DELAY_MS));
+        assert_eq!(agenda.take(4 + RETRY_DELAY_MS), [].into());
+        assert_eq!(agenda.take(5 + RETRY_DELAY_MS), ["a"].into());
+        assert_eq!(agenda.next_ms(), None);
+    }
+}

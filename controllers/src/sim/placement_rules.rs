@@ -1,0 +1,65 @@
+//! Parses the placement rules of scenario tasks, and the taints of scenario agents.
+
+use serde_json::{Value, json};
+
+use super::fields::{CommandFields, number, value};
+use super::problem::ScenarioProblem;
+
+/// Parses `app:db` as labels.
+fn labels(text: &str) -> Result<Value, ScenarioProblem> {
+    let pair = text.split_once(':');
+    let (key, label) = pair.ok_or_else(|| value(text, "a label and its value, as in `app:db`"))?;
+    Ok(json!({ key: label }))
+}
+
+/// Parses an affinity term. `app:db@rack` selects tasks with this label in the same rack; without
+/// `@`, on the same agent.
+fn affinity_term(text: &str) -> Result<Value, ScenarioProblem> {
+    let (whom, key) = text.split_once('@').unwrap_or((text, "agent"));
+    let term = json!({ "topologyKey": key, "labelSelector": { "matchLabels": labels(whom)? } });
+    Ok(json!({ "requiredDuringSchedulingIgnoredDuringExecution": [term] }))
+}
+
+/// Reads `label=`, `near=`, `apart=`, `spread=` and `tolerates=` into the spec; returns the task's labels.
+pub(super) fn placement_rules(
+    from: &mut CommandFields<'_>,
+    spec: &mut Value,
+) -> Result<Value, ScenarioProblem> {
+    let own = from.text("label").map(labels).transpose()?;
+    let own = own.unwrap_or_else(|| json!({}));
+    let near = from.text("near").map(affinity_term).transpose()?;
+    let mut apart = from.text("apart").map(affinity_term).transpose()?;
+    if let Some(apart) = apart.as_mut().filter(|_| from.flag("everywhere")) {
+        apart["requiredDuringSchedulingIgnoredDuringExecution"][0]["namespaceSelector"] = json!({});
+    }
+    if near.is_some() || apart.is_some() {
+        spec["affinity"] = json!({ "podAffinity": near, "podAntiAffinity": apart });
+    }
+    if let Some(text) = from.text("spread") {
+        let pair = text.split_once(':');
+        let (key, skew) = pair.ok_or_else(|| {
+            value(
+                text,
+                "an attribute and the largest difference, as in `rack:1`",
+            )
+        })?;
+        let skew: i32 = number(skew)?;
+        spec["topologySpreadConstraints"] = json!([{
+            "topologyKey": key, "maxSkew": skew, "whenUnsatisfiable": "DoNotSchedule",
+            "labelSelector": { "matchLabels": own },
+        }]);
+    }
+    if let Some(key) = from.text("tolerates") {
+        spec["tolerations"] = json!([{ "key": key, "operator": "Exists" }]);
+    }
+    Ok(own)
+}
+
+/// Parses `taint=gpu` or `taint=gpu:PreferNoSchedule`.
+pub(super) fn taints(from: &mut CommandFields<'_>) -> Value {
+    let taints = from.text("taint").map(|text| {
+        let (key, effect) = text.split_once(':').unwrap_or((text, "NoSchedule"));
+        json!({ "key": key, "effect": effect })
+    });
+    taints.into_iter().collect()
+}

@@ -1,0 +1,89 @@
+//! `DurationRange`: a duration, or a range over which the durations of many tasks are spread
+//! evenly.
+
+use manifests::duration::Span;
+use serde::Deserialize;
+use serde_json::Value;
+
+/// A duration such as `30s`, or a range such as `1m..10m`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "Value")]
+pub(super) struct DurationRange {
+    least_ms: u64,
+    most_ms: u64,
+}
+
+/// The fractional part of the golden ratio, scaled to 2^32. Its multiples form an evenly spread,
+/// low-discrepancy sequence.
+const GOLDEN: u32 = 2_654_435_769;
+
+/// The same for the square root of 2, which gives an independent second sequence.
+const SILVER: u32 = 1_779_033_703;
+
+impl TryFrom<Value> for DurationRange {
+    type Error = String;
+
+    fn try_from(value: Value) -> Result<Self, String> {
+        let Some((least, most)) = value.as_str().and_then(|text| text.split_once("..")) else {
+            let span = Span::deserialize(&value).map_err(|error| error.to_string())?;
+            return Ok(Self {
+                least_ms: span.ms(),
+                most_ms: span.ms(),
+            });
+        };
+        let read = |text: &str| text.parse::<Span>().map_err(|error| error.to_string());
+        let (least, most) = (read(least)?, read(most)?);
+        if most < least {
+            return Err(format!("{value} ends before it starts"));
+        }
+        Ok(Self {
+            least_ms: least.ms(),
+            most_ms: most.ms(),
+        })
+    }
+}
+
+impl DurationRange {
+    /// Returns the duration of task `number`.
+    pub(super) fn length_ms(self, number: u32) -> u64 {
+        self.pick(number, SILVER)
+    }
+
+    /// Returns the interval between task `number` and the previous one.
+    pub(super) fn gap_ms(self, number: u32) -> u64 {
+        self.pick(number, GOLDEN)
+    }
+
+    fn pick(self, number: u32, factor: u32) -> u64 {
+        let part = u128::from(number.wrapping_mul(factor));
+        let width = u128::from(self.most_ms - self.least_ms);
+        let more = u64::try_from((width * part) >> 32).unwrap_or(0);
+        self.least_ms + more
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_range_is_spread_evenly_and_a_duration_is_itself() {
+        let range: DurationRange = serde_json::from_value(json!("10s..20s")).unwrap();
+        let lengths: Vec<u64> = (0..1_000).map(|n| range.length_ms(n)).collect();
+        assert!(lengths.iter().all(|ms| (10_000..20_000).contains(ms)));
+        let low = lengths.iter().filter(|ms| **ms < 15_000).count();
+        assert!((495..=505).contains(&low), "{low}");
+        let fixed: DurationRange = serde_json::from_value(json!("90s")).unwrap();
+        assert_eq!((fixed.length_ms(7), fixed.gap_ms(8)), (90_000, 90_000));
+    }
+
+    #[test]
+    fn what_is_no_duration_is_refused() {
+        for text in ["soon", "1m..", "20s..10s", "-1s"] {
+            let read = serde_json::from_value::<DurationRange>(json!(text));
+            assert!(read.is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! The Events of a task's lifecycle: one for each state that it enters.
+
+use manifests::explain::{Cause, Explanation};
+use manifests::lifecycle::TaskState;
+
+use crate::effect::EventRecord;
+use crate::model::CachedTask;
+use crate::object_cache::ObjectDelta;
+use crate::ops;
+
+/// Returns the Events for a task change. An agent may skip states, so a task that terminated with
+/// an exit code also gets `Started`, even if it was never observed running.
+#[must_use]
+pub fn for_change(delta: &ObjectDelta<CachedTask>) -> Vec<EventRecord> {
+    let Some(new) = &delta.new else {
+        return Vec::new();
+    };
+    let before = delta
+        .old
+        .as_ref()
+        .filter(|old| old.meta.uid == new.meta.uid);
+    let (state, attempt) = before.map_or((TaskState::Pending, 0), |old| (old.state, old.attempt));
+    if (state, attempt) == (new.state, new.attempt) {
+        return Vec::new();
+    }
+    let mut records = Vec::new();
+    let ran = new.state.is_terminal() && new.exit_code.is_some();
+    if ran && matches!(state, TaskState::Staging | TaskState::Starting) {
+        records.push(started(new));
+    }
+    records.extend(transition_event(state, new));
+    records
+}
+
+/// Returns the Event for a transition from `before` to the task's current state.
+fn transition_event(before: TaskState, task: &CachedTask) -> Option<EventRecord> {
+    let (agent, run) = (agent(task), task.attempt + 1);
+    let status_text = task.status_text.as_deref();
+    let status_text = status_text.map_or(String::new(), |status_text| format!(": {status_text}"));
+    let (warning, reason, message) = match task.state {
+        TaskState::Pending if run > 1 => {
+            let next = if task.outdated {
+                format!("run {run} follows with the changed spec")
+            } else if task.not_before_ms == 0 {
+                format!("run {run} follows")
+            } else {
+                let at = ops::time(task.not_before_ms);
+                format!("run {run} starts no earlier than {at}")
+            };
+            let text = format!("run {} ended as {before}; {next}", run - 1);
+            (!task.outdated, "Retried", text)
+        }
+        TaskState::Pending | TaskState::Starting => return None,
+        TaskState::Staging => {
+            let text = format!("run {run} bound to agent {agent}");
+            (false, "Scheduled", text)
+        }
+        TaskState::Running if before == TaskState::Unreachable => {
+            let text = format!("agent {agent} is reachable again; run {run} is still running");
+            (false, "Reachable", text)
+        }
+        TaskState::Running => return Some(started(task)),
+        TaskState::Killing => {
+            let text = format!("run {run} on agent {agent} is being stopped");
+            (false, "Killing", text)
+        }
+        TaskState::Finished => {
+            let text = format!("run {run} succeeded on agent {agent}");
+            (false, "Finished", text)
+        }
+        TaskState::Failed => {
+            let text = format!("run {run} failed on agent {agent}{}", end(task));
+            (true, "Failed", text)
+        }
+        TaskState::Killed => (false, "Killed", format!("run {run} ended{status_text}")),
+        TaskState::Unreachable => (true, "Unreachable", format!("run {run}{status_text}")),
+        TaskState::Error => (true, "Error", format!("it cannot be run{status_text}")),
+        TaskState::Lost => (true, "Lost", format!("run {run} was lost{status_text}")),
+        TaskState::Dropped => (
+            true,
+            "Dropped",
+            format!("run {run} did not start{status_text}"),
+        ),
+        TaskState::Gone | TaskState::GoneByOperator => (
+            true,
+            "Gone",
+            format!("run {run} was lost with its agent{status_text}"),
+        ),
+        TaskState::Unknown => (
+            true,
+            "Unknown",
+            format!("the state of run {run} is unknown{status_text}"),
+        ),
+    };
+    Some(record(task, warning, reason, message))
+}
+
+fn started(task: &CachedTask) -> EventRecord {
+    let text = format!("run {} started on agent {}", task.attempt + 1, agent(task));
+    record(task, false, "Started", text)
+}
+
+/// Formats why a run failed, adding the exit code unless the message already has it.
+fn end(task: &CachedTask) -> String {
+    let status_text = task.status_text.clone().unwrap_or_default();
+    let code = task.exit_code.map(|code| format!("code {code}"));
+    let code = code.filter(|code| !status_text.contains(code.as_str()));
+    let parts = [Some(status_text), code.map(|code| format!("exit {code}"))];
+    let parts: Vec<String> = parts
+        .into_iter()
+        .flatten()
+        .filter(|p| !p.is_empty())
+        .collect();
+    if parts.is_empty() {
+        return String::new();
+    }
+    format!(": {}", parts.join(", "))
+}
+
+fn agent(task: &CachedTask) -> &str {
+    task.agent.as_deref().unwrap_or("?")
+}
+
+/// Returns the Event for a task that has been pending for long. `None` for a retry backoff, which
+/// the `Retried` Event already covers.
+#[must_use]
+pub fn waits(task: &CachedTask, why: &Explanation) -> Option<EventRecord> {
+    if why
+        .refusals
+        .iter()
+        .any(|refused| refused.cause == Cause::Backoff)
+    {
+        return None;
+    }
+    let end = why.waits_for.iter().map(|end| format!("; waits for {end}"));
+    let text = format!("{}{}", why.summary, end.collect::<String>());
+    Some(record(task, false, "Waiting", text))
+}
+
+fn record(task: &CachedTask, warning: bool, reason: &'static str, message: String) -> EventRecord {
+    EventRecord {
+        kind: "Task",
+        namespace: task.key.namespace.to_string(),
+        name: task.key.name.to_string(),
+        uid: task.meta.uid.clone(),
+        framework: Some(task.framework.clone()),
+        warning,
+        reason,
+        message,
+    }
+}

@@ -1,0 +1,195 @@
+//! Checks reads and refused transactions against the model state at their revision.
+
+use std::cmp::Reverse;
+
+use crate::check::attribution::RequestIndex;
+use crate::check::history::{
+    CallOperation, CallResult, HistoryItem, HistoryKey, HistoryRevision, HistorySnapshot,
+    KeySelection, ReadConsistency, RecordedCall, RecordedHistory,
+};
+use crate::check::model::StoreModel;
+use crate::check::replay::RevisionSpan;
+use crate::check::requests::{RequestOutcome, TxnRequest};
+use crate::check::violation::{CallLabel, ReadViolation, Violation, Violations, WriteViolation};
+
+/// Reads and refusals that are not checked yet, in descending order of revision.
+#[derive(Debug, Default)]
+pub(super) struct PendingReadChecks<'h> {
+    reads: Vec<ObservedRead<'h>>,
+    refusals: Vec<(HistoryRevision, RequestIndex)>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct ObservedRead<'h> {
+    call: &'h RecordedCall,
+    mode: ReadConsistency,
+    select: &'h KeySelection,
+    seen: &'h HistorySnapshot,
+}
+
+impl<'h> PendingReadChecks<'h> {
+    pub(super) fn of(history: &'h RecordedHistory, requests: &[TxnRequest<'h>]) -> Self {
+        let mut reads: Vec<_> = history.calls.iter().filter_map(read).collect();
+        reads.sort_by_key(|read| Reverse(read.seen.revision));
+        let mut refusals: Vec<_> = (requests.iter().enumerate())
+            .filter_map(|(index, request)| Some((refused(request)?, index)))
+            .collect();
+        refusals.sort_unstable_by_key(|refusal| Reverse(*refusal));
+        Self { reads, refusals }
+    }
+
+    /// Checks the reads at the model's revision.
+    pub(super) fn visit(
+        &mut self,
+        model: &StoreModel,
+        is_boundary: bool,
+        violations: &mut Violations,
+    ) {
+        let now = model.revision;
+        while let Some(read) = self.reads.pop_if(|read| read.seen.revision <= now) {
+            // Reads older than the base cannot be checked.
+            if read.seen.revision == now
+                && let Some(fault) = read.fault(model, is_boundary)
+            {
+                violations.add(Violation::Read(CallLabel::of(read.call), fault));
+            }
+        }
+    }
+
+    /// Checks the refusals at this boundary and since the previous one.
+    pub(super) fn decide(
+        &mut self,
+        model: &StoreModel,
+        requests: &[TxnRequest<'_>],
+        places: &mut [Option<RevisionSpan>],
+        violations: &mut Violations,
+    ) {
+        let now = model.revision;
+        while let Some((revision, index)) = self.refusals.pop_if(|(revision, _)| *revision <= now) {
+            places[index] = Some(RevisionSpan {
+                before: revision,
+                after: revision,
+            });
+            if let Some(fault) = refusal_fault(&requests[index], revision, model) {
+                violations.add(Violation::Write(CallLabel::of(requests[index].call), fault));
+            }
+        }
+    }
+
+    /// Reports the remaining reads and refusals, whose revisions are beyond the final one.
+    pub(super) fn finish(
+        self,
+        last: HistoryRevision,
+        requests: &[TxnRequest<'_>],
+        violations: &mut Violations,
+    ) {
+        for read in self.reads.iter().rev() {
+            let fault = ReadViolation::Beyond {
+                at: read.seen.revision,
+                last,
+            };
+            violations.add(Violation::Read(CallLabel::of(read.call), fault));
+        }
+        for (at, index) in self.refusals.into_iter().rev() {
+            let fault = WriteViolation::Beyond { at, last };
+            violations.add(Violation::Write(CallLabel::of(requests[index].call), fault));
+        }
+    }
+}
+
+impl ObservedRead<'_> {
+    fn fault(&self, model: &StoreModel, is_boundary: bool) -> Option<ReadViolation> {
+        let reported = self.seen.revision;
+        match self.mode {
+            ReadConsistency::Exact(requested) if requested != reported => {
+                return Some(ReadViolation::WrongRevision {
+                    requested,
+                    reported,
+                });
+            }
+            // An exact read may name a revision inside a transaction.
+            ReadConsistency::Exact(_) => {}
+            ReadConsistency::Linearizable | ReadConsistency::Stale if !is_boundary => {
+                return Some(ReadViolation::Torn { at: reported });
+            }
+            ReadConsistency::Linearizable | ReadConsistency::Stale => {}
+        }
+        let (key, reported, expected) = difference(&self.seen.items, &model.select(self.select))?;
+        Some(ReadViolation::Content {
+            at: self.seen.revision,
+            key,
+            reported,
+            expected,
+        })
+    }
+}
+
+fn refusal_fault(
+    request: &TxnRequest<'_>,
+    at: HistoryRevision,
+    model: &StoreModel,
+) -> Option<WriteViolation> {
+    let RequestOutcome::Refused { guard, .. } = request.verdict else {
+        return None;
+    };
+    if at < model.revision {
+        return Some(WriteViolation::Torn { at });
+    }
+    match model.failed_guard(request.txn) {
+        None => Some(WriteViolation::SpuriousRefusal { guard, at }),
+        Some(failed) if failed != guard => Some(WriteViolation::WrongGuard {
+            reported: guard,
+            failed,
+            at,
+        }),
+        Some(_) => None,
+    }
+}
+
+/// Returns the first key that differs, with the observed and the expected item.
+pub(super) fn difference(
+    reported: &[(HistoryKey, HistoryItem)],
+    expected: &[(&HistoryKey, &HistoryItem)],
+) -> Option<(HistoryKey, Option<HistoryItem>, Option<HistoryItem>)> {
+    let pairs = reported.iter().zip(expected);
+    let same = pairs
+        .take_while(|((key, item), (right, wanted))| key == *right && item == *wanted)
+        .count();
+    match (reported.get(same), expected.get(same)) {
+        (None, None) => None,
+        (Some((key, item)), Some((wanted, right))) if key == *wanted => Some((
+            HistoryKey::clone(key),
+            Some(item.clone()),
+            Some((*right).clone()),
+        )),
+        (_, Some((key, right))) => Some((HistoryKey::clone(key), None, Some((*right).clone()))),
+        (Some((key, item)), None) => Some((HistoryKey::clone(key), Some(item.clone()), None)),
+    }
+}
+
+fn read(call: &RecordedCall) -> Option<ObservedRead<'_>> {
+    match &call.operation {
+        CallOperation::Read {
+            mode,
+            select,
+            response: CallResult::Known(seen),
+        } => Some(ObservedRead {
+            call,
+            mode: *mode,
+            select,
+            seen,
+        }),
+        CallOperation::Read {
+            response: CallResult::Failed | CallResult::Unknown,
+            ..
+        }
+        | CallOperation::Txn { .. } => None,
+    }
+}
+
+fn refused(request: &TxnRequest<'_>) -> Option<HistoryRevision> {
+    match request.verdict {
+        RequestOutcome::Refused { revision, .. } => Some(revision),
+        RequestOutcome::Applied { .. } | RequestOutcome::Failed | RequestOutcome::Unknown => None,
+    }
+}

@@ -1,0 +1,73 @@
+//! `stoa-e2e machines`: runs the multi-host scenarios on five simulated hosts and prints the result
+//! of each.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use super::scenarios;
+use crate::multi_host::{MultiHostScenario, Options};
+use crate::{TestResult, host};
+
+/// Flags of the multi-host scenarios.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// Scenarios to run [default: all]
+    #[arg(value_enum, value_name = "SCENARIO")]
+    scenarios: Vec<MultiHostScenario>,
+    /// List the scenarios and exit.
+    #[arg(long)]
+    list: bool,
+    /// The `stoa` binary to test [default: the one next to this program]
+    #[arg(long, value_name = "PATH")]
+    stoa: Option<PathBuf>,
+    /// An older `stoa` binary to upgrade from.
+    #[arg(long, value_name = "PATH")]
+    old: Option<PathBuf>,
+    /// Keep the files of the simulated hosts.
+    #[arg(long)]
+    keep: bool,
+    /// Print timings but do not enforce their targets. Use this on a busy host.
+    #[arg(long)]
+    untimed: bool,
+}
+
+/// Handles `--list`, or re-executes this program in new namespaces and returns its exit code.
+/// Returns `None` in the re-executed process.
+///
+/// # Errors
+/// Fails if the process cannot be re-executed.
+pub fn outside(args: &Args) -> TestResult<Option<ExitCode>> {
+    if args.list {
+        scenarios::list::<MultiHostScenario>();
+        return Ok(Some(ExitCode::SUCCESS));
+    }
+    scenarios::outside(&args.scenarios, || args.options().map(drop))
+}
+
+/// Runs the scenarios sequentially. A failure is printed and does not stop the others.
+///
+/// # Errors
+/// Fails if the path of a binary is invalid.
+pub async fn run(args: &Args) -> TestResult<ExitCode> {
+    let options = args.options()?;
+    let chosen = scenarios::chosen(&args.scenarios);
+    let lacks = |scenario: MultiHostScenario| scenario.skip_reason(&options).map(str::to_owned);
+    let held = async |scenario: MultiHostScenario| {
+        let outcome = Box::pin(scenario.run(&options)).await;
+        scenarios::report(outcome, !args.untimed)
+    };
+    Ok(scenarios::run("machines", &chosen, lacks, held).await)
+}
+
+impl Args {
+    fn options(&self) -> TestResult<Options> {
+        Ok(Options {
+            stoa: match &self.stoa {
+                Some(path) => scenarios::program(path)?,
+                None => host::stoa_binary()?,
+            },
+            old: self.old.as_deref().map(scenarios::program).transpose()?,
+            keep: self.keep,
+        })
+    }
+}

@@ -1,0 +1,226 @@
+//! Open-loop write load: a fixed rate, regardless of earlier responses. A failed write is retried
+//! once on another replica with the same request ID.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use store::{Revision, Txn, TxnOp};
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::node::{CallError, StoreNodeClient};
+use crate::{TestError, TestResult, wait};
+
+/// Interval at which due writes are sent.
+const TICK: Duration = Duration::from_millis(2);
+/// Timeout for in-flight writes after the load stops.
+const DRAIN_MAX: Duration = Duration::from_secs(60);
+/// Timeout for the next successful write.
+const NEXT_MAX: Duration = Duration::from_secs(60);
+
+/// Parameters of a write load.
+#[derive(Clone, Debug)]
+pub struct WriteLoadConfig {
+    /// Writes per second.
+    pub rate: u32,
+    /// Number of keys. Write `n` goes to key `n` modulo this.
+    pub keys: u64,
+    /// Value size in bytes, at least eight, since a value starts with the write's number.
+    pub value_bytes: usize,
+    /// The first write's number. No number may be used twice.
+    pub first: u64,
+}
+
+/// A write that was acknowledged.
+#[derive(Clone, Copy, Debug)]
+pub struct AckedWrite {
+    /// The write's number.
+    pub number: u64,
+    /// The revision it was given.
+    pub revision: Revision,
+    /// When it was sent.
+    pub began: Instant,
+    /// When the acknowledgement arrived.
+    pub ended: Instant,
+}
+
+/// The outcomes of all writes.
+#[derive(Clone, Debug, Default)]
+pub struct WriteLog {
+    /// The acknowledged writes, in order of arrival.
+    pub acks: Vec<AckedWrite>,
+    /// The numbers and errors of the other writes, which may still have been applied.
+    pub failed: Vec<(u64, String)>,
+    /// The next unused write number.
+    pub next: u64,
+}
+
+/// A running write load.
+#[derive(Debug)]
+pub struct WriteLoad {
+    shared: Arc<WriteLoadState>,
+    stop: CancellationToken,
+    pacer: JoinHandle<u64>,
+}
+
+#[derive(Debug)]
+struct WriteLoadState {
+    clients: Vec<StoreNodeClient>,
+    shape: WriteLoadConfig,
+    /// Makes this load's request IDs unique.
+    salt: u64,
+    log: Mutex<WriteLog>,
+    in_flight: TaskTracker,
+}
+
+impl WriteLoad {
+    /// Starts writing through these clients, round robin.
+    #[must_use]
+    pub fn start(clients: Vec<StoreNodeClient>, shape: WriteLoadConfig) -> Self {
+        let shared = Arc::new(WriteLoadState {
+            clients,
+            shape,
+            salt: rand::random(),
+            log: Mutex::default(),
+            in_flight: TaskTracker::new(),
+        });
+        let stop = CancellationToken::new();
+        let pacer = tokio::spawn(pace(Arc::clone(&shared), stop.clone()));
+        Self {
+            shared,
+            stop,
+            pacer,
+        }
+    }
+
+    /// Returns the time from `instant` until a write sent after it is acknowledged.
+    ///
+    /// # Errors
+    /// Fails on timeout.
+    pub async fn first_after(&self, instant: Instant) -> TestResult<Duration> {
+        wait::until("the next acknowledged write", NEXT_MAX, async || {
+            let log = self.shared.log();
+            let later = log.acks.iter().rev().take_while(|ack| ack.ended > instant);
+            let sent_later = later.filter(|ack| ack.began > instant);
+            let first = sent_later.map(|ack| ack.ended).min();
+            first
+                .map(|ended| ended.duration_since(instant))
+                .ok_or_else(|| TestError::new(format!("{:?}", log.failed.last())))
+        })
+        .await
+    }
+
+    /// Stops sending, waits for in-flight writes and returns all outcomes.
+    ///
+    /// # Errors
+    /// Fails if in-flight writes do not complete.
+    pub async fn stop(self) -> TestResult<WriteLog> {
+        self.stop.cancel();
+        let next = self.pacer.await?;
+        self.shared.in_flight.close();
+        let drained = self.shared.in_flight.wait();
+        wait::at_most("the in-flight writes", DRAIN_MAX, drained).await?;
+        let mut log = std::mem::take(&mut *self.shared.log());
+        log.next = next;
+        Ok(log)
+    }
+}
+
+impl WriteLoadState {
+    fn log(&self) -> MutexGuard<'_, WriteLog> {
+        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Sends the due writes at every tick. Returns the next unused write number.
+async fn pace(shared: Arc<WriteLoadState>, stop: CancellationToken) -> u64 {
+    let start = Instant::now();
+    let mut sent = 0;
+    let mut ticks = tokio::time::interval(TICK);
+    while !stop.is_cancelled() {
+        ticks.tick().await;
+        let due = start.elapsed().as_millis() * u128::from(shared.shape.rate) / 1_000;
+        while u128::from(sent) < due {
+            let write = write(Arc::clone(&shared), shared.shape.first + sent);
+            shared.in_flight.spawn(write);
+            sent += 1;
+        }
+    }
+    shared.shape.first + sent
+}
+
+async fn write(shared: Arc<WriteLoadState>, number: u64) {
+    let began = Instant::now();
+    let result = write_with_retry(&shared, number).await;
+    let ended = Instant::now();
+    let mut log = shared.log();
+    match result {
+        Ok(revision) => log.acks.push(AckedWrite {
+            number,
+            revision,
+            began,
+            ended,
+        }),
+        Err(why) => log.failed.push((number, why.to_string())),
+    }
+}
+
+/// Tries one replica, and retries once on another.
+async fn write_with_retry(shared: &WriteLoadState, number: u64) -> Result<Revision, CallError> {
+    let txn = txn(&shared.shape, shared.salt, number);
+    let client = |turn: u64| {
+        let place = (number + turn) % shared.clients.len() as u64;
+        &shared.clients[usize::try_from(place).unwrap_or(0)]
+    };
+    let outcome = match client(0).txn(txn.clone()).await {
+        Err(error) if error.is_transient() => client(1).txn(txn).await?,
+        other => other?,
+    };
+    Ok(outcome.revision())
+}
+
+fn txn(shape: &WriteLoadConfig, salt: u64, number: u64) -> Txn {
+    Txn {
+        request_id: (u128::from(salt) << 64) | u128::from(number + 1),
+        stamp_ms: now_ms(),
+        guards: Vec::new(),
+        ops: vec![TxnOp::Put {
+            key: key(number % shape.keys),
+            value: value(number, shape.value_bytes),
+        }],
+    }
+}
+
+/// Returns the Unix time in milliseconds, for transaction timestamps.
+pub(crate) fn now_ms() -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    now.map_or(0, |now| u64::try_from(now.as_millis()).unwrap_or(u64::MAX))
+}
+
+/// Prefix of all keys of a load.
+pub(crate) const PREFIX: &[u8] = b"w/";
+
+/// The key of this number.
+pub(crate) fn key(number: u64) -> Bytes {
+    Bytes::from([PREFIX, format!("{number:010}").as_bytes()].concat())
+}
+
+/// Parses the number of a load key.
+pub(crate) fn key_number(key: &[u8]) -> Option<u64> {
+    let digits = std::str::from_utf8(key.strip_prefix(PREFIX)?).ok()?;
+    digits.parse().ok()
+}
+
+/// Returns a value that encodes the write's number.
+pub(crate) fn value(number: u64, bytes: usize) -> Bytes {
+    let mut value = number.to_le_bytes().to_vec();
+    value.resize(bytes.max(8), b'.');
+    Bytes::from(value)
+}
+
+/// Parses the write's number from a value.
+pub(crate) fn value_number(value: &[u8]) -> Option<u64> {
+    value.first_chunk().copied().map(u64::from_le_bytes)
+}

@@ -1,0 +1,168 @@
+//! Power loss test: file systems are shut down at random times under load, which discards unsynced
+//! data. Every acknowledged write must survive.
+
+use std::path::Path;
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+
+use crate::TestResult;
+use crate::fault_test::TestReport;
+use crate::fault_test::acked_writes::{AckedWrites, dump};
+use crate::fault_test::load::{WriteLoad, WriteLoadConfig};
+use crate::nemesis::LoopDisks;
+use crate::store_cluster::{StoreCluster, StoreClusterConfig};
+
+/// Enough for the log and state of the few keys that are written.
+const DISK_MEBIBYTES: u64 = 192;
+/// When the power fails, in milliseconds after a trial starts writing.
+const MOMENT_MS: std::ops::Range<u64> = 200..2_000;
+/// Few keys, so that trials do not fill the disks.
+const KEYS: u64 = 2_000;
+
+/// Which nodes lose power.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum PowerLossScope {
+    /// One node, often the leader.
+    One,
+    /// All nodes at once.
+    All,
+    /// Alternate between one and all.
+    Both,
+}
+
+/// Parameters of the power loss test.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// Number of power failures.
+    pub trials: usize,
+    /// Which nodes lose power.
+    pub nodes: PowerLossScope,
+    /// Writes per second.
+    pub rate: u32,
+    /// Failpoints for all nodes, used to show that an injected bug is caught.
+    pub faults: String,
+    /// Seed for the timing and targets of the power failures.
+    pub seed: u64,
+}
+
+/// State of the test: nodes, each on its own disk.
+struct PowerLossTest<'a> {
+    options: &'a Options,
+    // Dropped first: a disk cannot be unmounted while a process uses it.
+    stores: StoreCluster,
+    disks: LoopDisks,
+    ledger: AckedWrites,
+    random: StdRng,
+    next: u64,
+}
+
+/// Runs the test.
+///
+/// # Errors
+/// Fails if an acknowledged write is lost, the replicas differ, or a node does not recover.
+pub async fn run(options: &Options) -> TestResult<TestReport> {
+    let root = tempfile::tempdir()?;
+    let mut test = PowerLossTest::start(options, root.path()).await?;
+    let mut all_at_once = 0;
+    for trial in 1..=options.trials {
+        let everybody = match options.nodes {
+            PowerLossScope::One => false,
+            PowerLossScope::All => true,
+            PowerLossScope::Both => trial % 2 == 0,
+        };
+        all_at_once += usize::from(everybody);
+        let held = test.trial(trial, everybody).await;
+        held.map_err(|fault| fault.context(&format!("trial {trial}")))?;
+    }
+    let end = test.stores.converged().await?;
+    Ok(TestReport {
+        summary: format!(
+            "{} power failures, {all_at_once} of them on all nodes at once: all {} acknowledged \
+             writes were present each time; revision {}, digest {:032x} everywhere",
+            options.trials,
+            test.ledger.count(),
+            end.revision,
+            end.digest
+        ),
+        measurements: Vec::new(),
+    })
+}
+
+impl<'a> PowerLossTest<'a> {
+    async fn start(options: &'a Options, root: &Path) -> TestResult<Self> {
+        let mut plan = StoreClusterConfig::new(3, root).faults(&options.faults);
+        plan = plan.limit("resident-bytes", 0);
+        let disks = LoopDisks::below(&mut plan, root, DISK_MEBIBYTES)?;
+        Ok(Self {
+            options,
+            stores: StoreCluster::start(plan).await?,
+            disks,
+            ledger: AckedWrites::new(KEYS),
+            random: StdRng::seed_from_u64(options.seed),
+            next: 0,
+        })
+    }
+
+    async fn trial(&mut self, trial: usize, everybody: bool) -> TestResult<()> {
+        let victims = self.victims(everybody).await?;
+        let shape = WriteLoadConfig {
+            rate: self.options.rate,
+            keys: KEYS,
+            value_bytes: 200,
+            first: self.next,
+        };
+        let load = WriteLoad::start(self.stores.clients(), shape);
+        let moment = self.random.random_range(MOMENT_MS);
+        tokio::time::sleep(Duration::from_millis(moment)).await;
+        self.fail(&victims).await?;
+        for name in &victims {
+            self.disks.of(name)?.restore()?;
+            self.stores.restart(name)?;
+        }
+        self.stores.ready().await?;
+        let log = load.stop().await?;
+        self.next = log.next;
+        let acks = log.acks.len();
+        eprintln!("trial {trial}: power of {victims:?} failed after {moment} ms; {acks} writes");
+        self.ledger.absorb(&log)?;
+        self.verify().await
+    }
+
+    async fn victims(&mut self, everybody: bool) -> TestResult<Vec<String>> {
+        let names = self.stores.names();
+        if everybody {
+            return Ok(names);
+        }
+        let leader = self.stores.leader().await?;
+        let any = names.choose(&mut self.random).cloned();
+        let hit = if self.random.random_bool(0.5) {
+            Some(leader)
+        } else {
+            any
+        };
+        Ok(hit.into_iter().collect())
+    }
+
+    async fn fail(&mut self, victims: &[String]) -> TestResult<()> {
+        for name in victims {
+            self.disks.of(name)?.fail()?;
+        }
+        for name in victims {
+            self.stores.kill(name).await?;
+        }
+        Ok(())
+    }
+
+    async fn verify(&mut self) -> TestResult<()> {
+        self.stores.converged().await?;
+        for name in self.stores.names() {
+            let there = dump(&self.stores.client(&name)?).await?;
+            let verified = self.ledger.verify(&there);
+            verified.map_err(|fault| fault.context(&format!("replica `{name}`")))?;
+        }
+        Ok(())
+    }
+}

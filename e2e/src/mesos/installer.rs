@@ -1,0 +1,156 @@
+//! Installs the third-party software for the Mesos scenarios from PyPI and Debian, once, into a
+//! cache directory. It is used unmodified.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::job::{ExternalJob, JobCommand};
+use crate::{TestError, TestResult, command};
+
+/// Installation timeout, enough for 500 MB of downloads and some compilation.
+const INSTALL_MAX: Duration = Duration::from_secs(1_800);
+
+/// Marker file that is written last and holds the installation script.
+const COMPLETE: &str = "complete";
+
+/// Installs pymesos and its dependencies. Its HTTP parser does not build on Python 3.11 or later.
+/// `--no-deps` avoids the ZooKeeper C binding that it declares on 2.7 but does not need.
+const PYMESOS: &str = "\"$PYTHON\" -m pip install --quiet --disable-pip-version-check --no-deps --target . \
+    six==1.16.0 addict==2.2.1 http-parser==0.9.0 kazoo==2.7.0 pymesos==0.3.15";
+
+/// Installs a complete Spark with `pip install`.
+const SPARK: &str = "python3 -m venv . \n\
+    bin/python -m pip install --quiet --disable-pip-version-check pyspark==3.5.8 \n\
+    ln -s \"$(bin/python -c 'import os, pyspark; print(os.path.dirname(pyspark.__file__))')\" home";
+
+/// Assembles Flink from two packages: one has its scripts, the other its jars. The Python part is
+/// not needed.
+const FLINK: &str = "pip() { python3 -m pip download --quiet --disable-pip-version-check --no-deps \"$@\"; } \n\
+    pip apache-flink-libraries==1.13.6 \n\
+    pip --only-binary=:all: --python-version 3.8 --abi cp38 --platform manylinux1_x86_64 apache-flink==1.13.6 \n\
+    python3 -m zipfile -e apache_flink-*.whl wheel \n\
+    tar xzf apache-flink-libraries-*.tar.gz \n\
+    jars=$(echo apache-flink-libraries-*/deps) \n\
+    mkdir -p home/log \n\
+    mv wheel/pyflink/bin wheel/pyflink/conf \"$jars/lib\" \"$jars/opt\" \"$jars/plugins\" home/ \n\
+    mv \"$jars\"/bin/* home/bin/ \n\
+    chmod +x home/bin/* \n\
+    rm -r wheel apache*";
+
+const JAVA: &str =
+    "apt-get update -qq && apt-get install -qq -y --no-install-recommends openjdk-17-jre-headless";
+
+/// The cache directory.
+#[derive(Clone, Debug)]
+pub struct InstallCache(PathBuf);
+
+impl InstallCache {
+    /// Opens `STOA_E2E_CACHE`, or `stoa-e2e` in the user's cache directory.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be created.
+    pub fn open() -> TestResult<Self> {
+        let from = |name: &str, below: &str| {
+            std::env::var_os(name).map(|dir| PathBuf::from(dir).join(below))
+        };
+        let dir = from("STOA_E2E_CACHE", "")
+            .or_else(|| from("XDG_CACHE_HOME", "stoa-e2e"))
+            .or_else(|| from("HOME", ".cache/stoa-e2e"));
+        let dir =
+            dir.ok_or_else(|| TestError::new("HOME is unset; set STOA_E2E_CACHE to a directory"))?;
+        fs::create_dir_all(&dir)?;
+        Ok(Self(dir))
+    }
+
+    /// Returns the directory with pymesos for this interpreter.
+    ///
+    /// # Errors
+    /// Fails if it cannot be installed.
+    pub async fn pymesos(&self, python: &Path, version: &str) -> TestResult<PathBuf> {
+        let line = shell(PYMESOS).env("PYTHON", python);
+        self.once(&format!("pymesos-{version}"), PYMESOS, &line)
+            .await
+    }
+
+    /// Returns Spark's directory, in which `bin/python` has pyspark and `home` is `SPARK_HOME`.
+    ///
+    /// # Errors
+    /// Fails if Spark or Java cannot be installed.
+    pub async fn spark(&self) -> TestResult<PathBuf> {
+        self.java().await?;
+        self.once("spark-3.5.8", SPARK, &shell(SPARK)).await
+    }
+
+    /// Returns Flink's home directory.
+    ///
+    /// # Errors
+    /// Fails if Flink or Java cannot be installed.
+    pub async fn flink(&self) -> TestResult<PathBuf> {
+        self.java().await?;
+        let dir = self.once("flink-1.13.6", FLINK, &shell(FLINK)).await?;
+        Ok(dir.join("home"))
+    }
+
+    /// Returns true if Spark and Flink are already installed.
+    #[must_use]
+    pub fn has_spark_and_flink(&self) -> bool {
+        let names = ["spark-3.5.8", "flink-1.13.6"];
+        names
+            .iter()
+            .all(|name| self.0.join(name).join(COMPLETE).is_file())
+    }
+
+    async fn java(&self) -> TestResult<()> {
+        if command::is_installed("java") {
+            return Ok(());
+        }
+        let installed = ExternalJob::run(&shell(JAVA), &self.0, "java.log", INSTALL_MAX).await;
+        let hint = "java is missing, and `apt-get install openjdk-17-jre-headless` did not work";
+        installed.map_err(|e| e.context(hint)).map(drop)
+    }
+
+    /// Runs the installation script unless its result is cached, and returns the directory.
+    async fn once(&self, name: &str, recipe: &str, line: &JobCommand) -> TestResult<PathBuf> {
+        let lock = fs::File::create(self.0.join(format!("{name}.lock")))?;
+        lock.lock()?;
+        let dir = self.0.join(name);
+        let mark = dir.join(COMPLETE);
+        if fs::read_to_string(&mark).is_ok_and(|by| by == recipe) {
+            return Ok(dir);
+        }
+        if dir.exists() {
+            fs::remove_dir_all(&dir)?;
+        }
+        fs::create_dir(&dir)?;
+        eprintln!("installing {name} into {}", dir.display());
+        let installed = ExternalJob::run(line, &dir, "install.log", INSTALL_MAX).await;
+        installed.map_err(|e| e.context(&format!("installing {name}")))?;
+        fs::write(&mark, recipe)?;
+        Ok(dir)
+    }
+}
+
+fn shell(script: &str) -> JobCommand {
+    JobCommand::new("bash").args(&["-euo", "pipefail", "-c", script])
+}
+
+/// Finds a Python interpreter of this version, such as `2.7`, in pyenv or in `PATH`.
+#[must_use]
+pub fn python(version: &str) -> Option<PathBuf> {
+    let pyenv = std::env::var_os("PYENV_ROOT").map(PathBuf::from);
+    let pyenv = pyenv.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".pyenv")))?;
+    let versions = fs::read_dir(pyenv.join("versions")).into_iter().flatten();
+    let kept = versions.flatten().find(|entry| {
+        let name = entry.file_name();
+        let patch = name.to_str().and_then(|name| name.strip_prefix(version));
+        patch.is_some_and(|patch| patch.starts_with('.'))
+    });
+    let kept = kept.map(|entry| entry.path().join("bin/python"));
+    // pyenv's shims only work for activated versions.
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let on_path = std::env::split_paths(&path)
+        .filter(|dir| !dir.ends_with("shims"))
+        .map(|dir| dir.join(format!("python{version}")));
+    kept.into_iter().chain(on_path).find(|file| file.is_file())
+}

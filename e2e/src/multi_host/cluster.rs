@@ -1,0 +1,335 @@
+//! The multi-host cluster: servers `s1` to `s3` on hosts `m1` to `m3`, and agents `a4` and `a5` on
+//! `m4` and `m5`. Nodes are started with the commands of `docs/operations.md`, and faults are
+//! injected by node name.
+
+mod command_lines;
+mod ready;
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use kube::Client;
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::multi_host::Options;
+use crate::nemesis::TestNetwork;
+use crate::process::{self, ProcessSpec, TestProcess};
+use crate::{TestError, TestResult, command, connect, error, objects};
+
+pub(super) use ready::create_once;
+
+/// The pool and the framework of all tasks here.
+pub(super) const TENANT: &str = "people";
+
+const HOSTS: [&str; 5] = ["m1", "m2", "m3", "m4", "m5"];
+
+/// The servers.
+pub(super) const SERVERS: [&str; 3] = ["s1", "s2", "s3"];
+
+/// The agents.
+pub(super) const AGENTS: [&str; 2] = ["a4", "a5"];
+
+/// A server or an agent, running or not.
+#[derive(Debug)]
+struct MultiHostNode {
+    process: TestProcess,
+    /// Arguments of `stoa`.
+    args: Vec<String>,
+}
+
+/// A cluster on five simulated hosts. If dropped without [`MultiHostCluster::finish`], it keeps its
+/// files and prints the tails of its logs.
+#[derive(Debug)]
+pub(super) struct MultiHostCluster {
+    root: PathBuf,
+    stoa: PathBuf,
+    net: TestNetwork,
+    nodes: BTreeMap<String, MultiHostNode>,
+    started_in: Duration,
+    /// Counter for the names of probe tasks.
+    probes: usize,
+    keep: bool,
+    passed: bool,
+}
+
+impl MultiHostCluster {
+    /// Sets up the hosts with this `stoa` binary and waits until all servers and agents are ready.
+    ///
+    /// # Errors
+    /// Fails if one of them is not ready in time.
+    pub(super) async fn start(options: &Options, stoa: &Path) -> TestResult<Self> {
+        let started = Instant::now();
+        let mut cluster = Self::empty(options, stoa)?;
+        cluster.make_ca().await?;
+        for server in SERVERS {
+            let args = cluster.founding(server)?;
+            cluster.launch(server, args)?;
+        }
+        for server in SERVERS {
+            cluster.server_ready(server).await?;
+        }
+        for agent in AGENTS {
+            let args = cluster.agent(agent)?;
+            cluster.launch(agent, args)?;
+        }
+        cluster.agents_ready().await?;
+        cluster.started_in = started.elapsed();
+        objects::create_tenant(&cluster.client("s1").await?, TENANT, 1.0).await?;
+        Ok(cluster)
+    }
+
+    fn empty(options: &Options, stoa: &Path) -> TestResult<Self> {
+        let net = TestNetwork::create(&HOSTS.map(str::to_owned))?;
+        let root = tempfile::Builder::new()
+            .prefix("stoa-hosts-")
+            .tempdir()?
+            .keep();
+        for dir in HOSTS.into_iter().chain(["logs", "runs"]) {
+            std::fs::create_dir_all(root.join(dir))?;
+        }
+        Ok(Self {
+            root,
+            stoa: stoa.to_owned(),
+            net,
+            nodes: BTreeMap::new(),
+            started_in: Duration::ZERO,
+            probes: 0,
+            keep: options.keep,
+            passed: false,
+        })
+    }
+
+    /// Creates the CA with a standalone server and copies it to every server's host, as the guide
+    /// describes.
+    async fn make_ca(&mut self) -> TestResult<()> {
+        let first = "s0";
+        let args = self.alone(first)?;
+        self.launch(first, args)?;
+        self.server_ready(first).await?;
+        self.stop(first).await?;
+        let made = self.data_dir(first).join("pki");
+        for server in SERVERS {
+            let pki = self.pki_dir(server);
+            std::fs::create_dir_all(&pki)?;
+            for file in ["ca.crt", "ca.key"] {
+                std::fs::copy(made.join(file), pki.join(file))?;
+            }
+        }
+        self.nodes.remove(first);
+        Ok(std::fs::remove_dir_all(self.data_dir(first))?)
+    }
+
+    /// Starts a node on its host.
+    fn launch(&mut self, name: &str, args: Vec<String>) -> TestResult<()> {
+        let mut line: Vec<OsString> = vec![
+            format!(
+                "--net={}",
+                TestNetwork::namespace_path(&host_of(name)).display()
+            )
+            .into(),
+            self.stoa.clone().into(),
+        ];
+        line.extend(args.iter().map(Into::into));
+        if let Some(node) = self.nodes.get_mut(name) {
+            node.args = args;
+            return node.process.restart(Some(line));
+        }
+        let process = TestProcess::start(ProcessSpec {
+            program: "nsenter".into(),
+            args: line,
+            log: self.root.join("logs").join(format!("{name}.log")),
+        })?;
+        self.nodes
+            .insert(name.to_owned(), MultiHostNode { process, args });
+        Ok(())
+    }
+
+    /// Returns how long it took for all servers and agents to become ready.
+    pub(super) const fn started_in(&self) -> Duration {
+        self.started_in
+    }
+
+    /// Returns the directory in which each task appends a line to its own file when it runs.
+    pub(super) fn runs(&self) -> PathBuf {
+        self.root.join("runs")
+    }
+
+    /// Returns a path outside all hosts, which survives their loss.
+    pub(super) fn file(&self, name: &str) -> PathBuf {
+        self.root.join(name)
+    }
+
+    /// Switches the `stoa` binary for later node starts and commands.
+    pub(super) fn install(&mut self, stoa: &Path) {
+        stoa.clone_into(&mut self.stoa);
+    }
+
+    /// Sends SIGKILL.
+    ///
+    /// # Errors
+    /// Fails if the node is not running.
+    pub(super) async fn kill(&mut self, name: &str) -> TestResult<()> {
+        self.node_mut(name)?.process.kill().await
+    }
+
+    /// Sends SIGTERM and waits for a graceful exit.
+    ///
+    /// # Errors
+    /// Fails if the node does not exit, or exits with an error.
+    pub(super) async fn stop(&mut self, name: &str) -> TestResult<()> {
+        let code = self.node_mut(name)?.process.stop().await?;
+        error::ensure(code == Some(0), || {
+            format!("{name} exited with {code:?} after SIGTERM")
+        })
+    }
+
+    /// Restarts a node with its previous arguments.
+    ///
+    /// # Errors
+    /// Fails if it is still running.
+    pub(super) fn restart(&mut self, name: &str) -> TestResult<()> {
+        let args = self.node_mut(name)?.args.clone();
+        self.launch(name, args)
+    }
+
+    /// Starts a wiped server so that it joins the cluster of `other`.
+    ///
+    /// # Errors
+    /// Fails if it is still running or `other` has no join token.
+    pub(super) fn join(&mut self, name: &str, other: &str) -> TestResult<()> {
+        let args = self.joining(name, other)?;
+        self.launch(name, args)
+    }
+
+    /// Sends SIGSTOP. The node's connections stay open but idle.
+    ///
+    /// # Errors
+    /// Fails if it is not running.
+    pub(super) fn freeze(&self, name: &str) -> TestResult<()> {
+        self.signal(name, Signal::STOP)
+    }
+
+    /// Sends SIGCONT.
+    ///
+    /// # Errors
+    /// Fails if the node is not running.
+    pub(super) fn thaw(&self, name: &str) -> TestResult<()> {
+        self.signal(name, Signal::CONT)
+    }
+
+    fn signal(&self, name: &str, signal: Signal) -> TestResult<()> {
+        let pid = self.nodes.get(name).and_then(|node| node.process.pid());
+        let pid = pid.and_then(|pid| Pid::from_raw(pid.cast_signed()));
+        let pid = pid.ok_or_else(|| TestError::new(format!("{name} is not running")))?;
+        Ok(kill_process(pid, signal)?)
+    }
+
+    /// Deletes a server's data directory but keeps its copy of the CA.
+    ///
+    /// # Errors
+    /// Fails if the server is running.
+    pub(super) fn wipe(&self, name: &str) -> TestResult<()> {
+        error::ensure(!self.is_running(name), || {
+            format!("{name} is still running")
+        })?;
+        Ok(std::fs::remove_dir_all(self.data_dir(name))?)
+    }
+
+    /// Sets the network link of the node's host up or down.
+    ///
+    /// # Errors
+    /// Fails if there is no such host.
+    pub(super) fn plug(&self, name: &str, is_plugged: bool) -> TestResult<()> {
+        self.net.plug(&host_of(name), is_plugged)
+    }
+
+    /// Drops all traffic from one node to another.
+    ///
+    /// # Errors
+    /// Fails if the network cannot be reconfigured.
+    pub(super) fn cut(&self, from: &str, to: &str) -> TestResult<()> {
+        self.net.cut(&host_of(from), &host_of(to))
+    }
+
+    /// Removes all partitions.
+    ///
+    /// # Errors
+    /// Fails if the network cannot be reconfigured.
+    pub(super) fn heal(&self) -> TestResult<()> {
+        self.net.heal()
+    }
+
+    /// Returns an admin client for this server.
+    ///
+    /// # Errors
+    /// Fails if its kubeconfig is missing or invalid.
+    pub(super) async fn client(&self, server: &str) -> TestResult<Client> {
+        connect::from_kubeconfig(&self.kubeconfig(server)).await
+    }
+
+    /// Runs `stoa` as the administrator and returns its stdout. Offline commands work without a
+    /// running server.
+    ///
+    /// # Errors
+    /// Fails with the command's output if it fails.
+    pub(super) async fn stoa(&self, args: &[&str]) -> TestResult<String> {
+        let mut env = vec![("HOME", self.root.clone())];
+        if let Ok((server, _)) = self.serving().await {
+            env.push(("KUBECONFIG", self.kubeconfig(&server)));
+        }
+        command::run(&self.stoa, args, &env, &self.root, "")
+            .await?
+            .ok()
+    }
+
+    fn is_running(&self, name: &str) -> bool {
+        let node = self.nodes.get(name);
+        node.is_some_and(|node| node.process.pid().is_some())
+    }
+
+    fn node_mut(&mut self, name: &str) -> TestResult<&mut MultiHostNode> {
+        let node = self.nodes.get_mut(name);
+        node.ok_or_else(|| TestError::new(format!("there is no {name}")))
+    }
+
+    /// Shuts down the cluster after a successful test.
+    pub(super) fn finish(mut self) {
+        self.passed = true;
+    }
+
+    fn print_logs(&self) {
+        for (name, node) in &self.nodes {
+            let log = node.process.log();
+            eprintln!("--- {name}: {}\n{}", log.display(), process::tail(log, 25));
+        }
+    }
+}
+
+impl Drop for MultiHostCluster {
+    fn drop(&mut self) {
+        for node in self.nodes.values_mut() {
+            node.process.abandon();
+        }
+        process::sweep(&self.root);
+        if !self.passed {
+            self.print_logs();
+        }
+        if self.passed && !self.keep {
+            // An exiting supervisor may still be writing. Any leftovers stay in the temporary
+            // directory.
+            drop(std::fs::remove_dir_all(&self.root));
+        } else {
+            eprintln!("the hosts' files are in {}", self.root.display());
+        }
+    }
+}
+
+/// Returns a node's host: `m4` for `a4`. `s0`, which only creates the CA, runs on `m1`.
+fn host_of(node: &str) -> String {
+    match node.get(1..) {
+        Some("0") | None => "m1".to_owned(),
+        Some(number) => format!("m{number}"),
+    }
+}

@@ -1,0 +1,116 @@
+//! The command lines and directories from `docs/operations.md`.
+
+use std::path::{Path, PathBuf};
+
+use super::{MultiHostCluster, SERVERS, host_of};
+use crate::{TestError, TestResult};
+
+/// The resources that each agent advertises, regardless of the host's.
+const RESOURCES: &str = "cpus=8;mem=8Gi;disk=8Gi;ports=[31000-32000]";
+
+/// A short agent timeout, so that scenarios need not wait for the default of 75 s.
+const AGENT_TIMEOUT: &str = "5s";
+
+/// Several heartbeats must fit in the timeout.
+const HEARTBEAT: &str = "1s";
+
+impl MultiHostCluster {
+    /// Returns a node's data directory, `/var/lib/stoa` in the guide.
+    pub(in crate::multi_host) fn data_dir(&self, name: &str) -> PathBuf {
+        self.root.join(host_of(name)).join(name)
+    }
+
+    /// Returns the CA directory on the server's host, `/etc/stoa/pki` in the guide.
+    pub(super) fn pki_dir(&self, server: &str) -> PathBuf {
+        self.root.join(host_of(server)).join("pki")
+    }
+
+    pub(super) fn kubeconfig(&self, server: &str) -> PathBuf {
+        self.data_dir(server).join("kubeconfig")
+    }
+
+    /// Returns `host:port` for the node's host.
+    fn at(&self, name: &str, port: u16) -> TestResult<String> {
+        Ok(format!("{}:{port}", self.net.host(&host_of(name))?))
+    }
+
+    /// Returns the value of `--initial-cluster`.
+    pub(in crate::multi_host) fn members(&self) -> TestResult<String> {
+        let mut members = Vec::new();
+        for name in SERVERS {
+            members.push(format!("{name}={}", self.at(name, 7444)?));
+        }
+        Ok(members.join(","))
+    }
+
+    /// Returns the arguments for a single-server cluster.
+    pub(super) fn alone(&self, name: &str) -> TestResult<Vec<String>> {
+        let args = [
+            ("--name", name.to_owned()),
+            ("--data-dir", text(&self.data_dir(name))),
+            ("--listen", self.at(name, 7443)?),
+            ("--peer-listen", self.at(name, 7444)?),
+            ("--agent-timeout", AGENT_TIMEOUT.to_owned()),
+        ];
+        Ok(line("server", args))
+    }
+
+    /// Returns the arguments for one of three initial servers.
+    pub(super) fn founding(&self, name: &str) -> TestResult<Vec<String>> {
+        let mut args = self.alone(name)?;
+        args.extend(["--pki-dir".to_owned(), text(&self.pki_dir(name))]);
+        args.extend(["--initial-cluster".to_owned(), self.members()?]);
+        Ok(args)
+    }
+
+    /// Returns the arguments for joining the cluster of `other`.
+    pub(super) fn joining(&self, name: &str, other: &str) -> TestResult<Vec<String>> {
+        let mut args = self.alone(name)?;
+        args.extend(["--join".to_owned(), self.url(other)?]);
+        args.extend(["--token".to_owned(), self.token(other, "server")?]);
+        Ok(args)
+    }
+
+    /// Returns the arguments for an agent that knows all servers.
+    pub(super) fn agent(&self, name: &str) -> TestResult<Vec<String>> {
+        let mut urls = Vec::new();
+        for server in SERVERS {
+            urls.push(self.url(server)?);
+        }
+        let args = [
+            ("--name", name.to_owned()),
+            ("--data-dir", text(&self.data_dir(name))),
+            ("--server", urls.join(",")),
+            ("--token", self.token("s1", "agent")?),
+            ("--listen", self.at(name, 5051)?),
+            ("--resources", RESOURCES.to_owned()),
+            ("--heartbeat", HEARTBEAT.to_owned()),
+        ];
+        Ok(line("agent", args))
+    }
+
+    fn url(&self, server: &str) -> TestResult<String> {
+        Ok(format!("https://{}", self.at(server, 7443)?))
+    }
+
+    /// Returns this server's current join token.
+    fn token(&self, server: &str, role: &str) -> TestResult<String> {
+        let file = self.data_dir(server).join("tokens").join(role);
+        let token = std::fs::read_to_string(&file);
+        let token = token.map_err(|e| TestError::from(e).context(&text(&file)))?;
+        Ok(token.trim().to_owned())
+    }
+}
+
+/// Builds the arguments for a `stoa` subcommand.
+fn line<const N: usize>(command: &str, flags: [(&str, String); N]) -> Vec<String> {
+    let mut words = vec![command.to_owned()];
+    for (flag, value) in flags {
+        words.extend([flag.to_owned(), value]);
+    }
+    words
+}
+
+fn text(path: &Path) -> String {
+    path.display().to_string()
+}

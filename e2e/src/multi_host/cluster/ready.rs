@@ -1,0 +1,186 @@
+//! Waits for the cluster states in which scenarios start and end, querying any ready server.
+
+use std::time::{Duration, Instant};
+
+use kube::api::PostParams;
+use kube::{Api, Client, ResourceExt};
+use manifests::kinds::{Agent, AgentPhase, Constraint, ConstraintOperator, Task};
+use manifests::lifecycle::TaskState;
+
+use super::{AGENTS, MultiHostCluster, SERVERS, TENANT};
+use crate::{TestError, TestResult, connect, error, members, objects, wait};
+
+/// Timeout for each wait. It allows for debug binaries on a host that is also compiling.
+const READY_MAX: Duration = Duration::from_secs(90);
+
+/// A server that takes longer to respond to `/readyz` is skipped.
+const READYZ_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl MultiHostCluster {
+    /// Returns a ready server and a client for it.
+    ///
+    /// # Errors
+    /// Fails if no server is ready now.
+    pub(in crate::multi_host) async fn serving(&self) -> TestResult<(String, Client)> {
+        let mut reasons = Vec::new();
+        for name in SERVERS {
+            if !self.is_running(name) {
+                continue;
+            }
+            match wait::at_most("/readyz", READYZ_TIMEOUT, self.ready_client(name)).await {
+                Ok(Ok(client)) => return Ok((name.to_owned(), client)),
+                Ok(Err(fault)) | Err(fault) => reasons.push(format!("{name}: {fault}")),
+            }
+        }
+        let reasons = reasons.join("; ");
+        Err(TestError::new(format!("no server is ready: {reasons}")))
+    }
+
+    async fn ready_client(&self, server: &str) -> TestResult<Client> {
+        let client = self.client(server).await?;
+        connect::get_text(&client, "/readyz").await?;
+        Ok(client)
+    }
+
+    /// Waits until this server is ready.
+    ///
+    /// # Errors
+    /// Fails if it exits, or on timeout.
+    pub(in crate::multi_host) async fn server_ready(&mut self, name: &str) -> TestResult<()> {
+        let what = format!("server {name} to be ready");
+        wait::until(&what, READY_MAX, async || {
+            self.node_mut(name)?.process.ensure_alive()?;
+            self.ready_client(name).await.map(drop)
+        })
+        .await
+    }
+
+    /// Waits until every agent is Ready.
+    ///
+    /// # Errors
+    /// Fails if an agent exits, or on timeout.
+    pub(in crate::multi_host) async fn agents_ready(&mut self) -> TestResult<()> {
+        for name in AGENTS {
+            let what = format!("agent {name} to be Ready");
+            wait::until(&what, READY_MAX, async || {
+                self.node_mut(name)?.process.ensure_alive()?;
+                self.agent_is(name, AgentPhase::Ready).await
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// Checks that the agent is in this phase.
+    ///
+    /// # Errors
+    /// Fails with the actual phase.
+    pub(in crate::multi_host) async fn agent_is(
+        &self,
+        name: &str,
+        phase: AgentPhase,
+    ) -> TestResult<()> {
+        let (_, client) = self.serving().await?;
+        let agents: Api<Agent> = Api::all(client);
+        let found = agents.get(name).await?.status.unwrap_or_default().phase;
+        error::ensure(found == phase, || format!("it is {found:?}"))
+    }
+
+    /// Waits until the cluster has exactly `count` members, all reachable voters.
+    ///
+    /// # Errors
+    /// Fails on timeout.
+    pub(in crate::multi_host) async fn all_voters_ready(&self, count: usize) -> TestResult<()> {
+        let what = format!("{count} reachable voters");
+        wait::until(&what, READY_MAX, async || {
+            let (_, client) = self.serving().await?;
+            members::all_voters(&client, count).await.map(drop)
+        })
+        .await
+    }
+
+    /// Waits until all servers have the same state, and returns its revision and digest.
+    ///
+    /// # Errors
+    /// Fails on timeout.
+    pub(in crate::multi_host) async fn agreed(&self) -> TestResult<(u64, String)> {
+        wait::until("the servers to agree", READY_MAX, async || {
+            let (_, client) = self.serving().await?;
+            members::agreed(&client, SERVERS.len()).await
+        })
+        .await
+    }
+
+    /// Returns the leader's name.
+    ///
+    /// # Errors
+    /// Fails if no leader is elected in time.
+    pub(in crate::multi_host) async fn leader(&self) -> TestResult<String> {
+        wait::until("a leader", READY_MAX, async || {
+            let (_, client) = self.serving().await?;
+            members::leader(&client).await
+        })
+        .await
+    }
+
+    /// Returns the leader and the two followers.
+    ///
+    /// # Errors
+    /// Fails if no leader is elected in time.
+    pub(in crate::multi_host) async fn roles(&self) -> TestResult<(String, [String; 2])> {
+        let leader = self.leader().await?;
+        let others = SERVERS.into_iter().filter(|name| *name != leader);
+        let others: Vec<_> = others.map(str::to_owned).collect();
+        match <[String; 2]>::try_from(others) {
+            Ok(followers) => Ok((leader, followers)),
+            Err(others) => Err(TestError::new(format!(
+                "expected two followers of {leader}, found {others:?}"
+            ))),
+        }
+    }
+
+    /// Runs a task on this agent and returns the time from its creation until it is Finished.
+    ///
+    /// # Errors
+    /// Fails if the task does not finish in time.
+    pub(in crate::multi_host) async fn probe(&mut self, agent: &str) -> TestResult<Duration> {
+        self.probes += 1;
+        let mut task = objects::task(&format!("probe-{}", self.probes), TENANT, "true", "0.1");
+        task.spec.constraints = vec![Constraint {
+            attribute: "agent".to_owned(),
+            operator: ConstraintOperator::In,
+            values: vec![agent.to_owned()],
+        }];
+        let started = Instant::now();
+        let mut is_created = false;
+        wait::until(&format!("{agent} to run a task"), READY_MAX, async || {
+            let (_, client) = self.serving().await?;
+            if !is_created {
+                create_once(&client, &task).await?;
+                is_created = true;
+            }
+            let found = objects::tasks(&client).get(&task.name_any()).await?;
+            let state = objects::state(&found);
+            error::ensure(state == TaskState::Finished, || {
+                format!("it is {state} ({:?})", found.status)
+            })
+        })
+        .await?;
+        Ok(started.elapsed())
+    }
+}
+
+/// Creates a task idempotently: a conflict means that an earlier unacknowledged attempt succeeded.
+///
+/// # Errors
+/// Fails if the task may not exist.
+pub(in crate::multi_host) async fn create_once(client: &Client, task: &Task) -> TestResult<()> {
+    match objects::tasks(client)
+        .create(&PostParams::default(), task)
+        .await
+    {
+        Ok(_) => Ok(()),
+        Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
+        Err(e) => Err(e.into()),
+    }
+}

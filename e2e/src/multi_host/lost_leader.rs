@@ -1,0 +1,86 @@
+//! Temporary loss of the leader: it is killed, disconnected or frozen.
+
+use std::time::Duration;
+
+use super::cluster::{MultiHostCluster, SERVERS};
+use super::load::BackgroundLoad;
+use super::{Options, verify, write_outage};
+use crate::TestResult;
+use crate::fault_test::TestReport;
+
+/// Duration of a freeze, far longer than the election timeout.
+const FREEZE: Duration = Duration::from_secs(10);
+
+/// How a server fails.
+#[derive(Clone, Copy, Debug)]
+enum ServerFailure {
+    /// SIGKILL.
+    Killed,
+    /// Its host's link goes down, so its peers get no connection reset.
+    Unplugged,
+    /// SIGSTOP: its connections stay open.
+    Frozen,
+}
+
+/// Kills the leader, then disconnects the next leader.
+pub(super) async fn lost(options: &Options) -> TestResult<TestReport> {
+    run(options, &[ServerFailure::Killed, ServerFailure::Unplugged]).await
+}
+
+/// Freezes the leader.
+pub(super) async fn frozen(options: &Options) -> TestResult<TestReport> {
+    run(options, &[ServerFailure::Frozen]).await
+}
+
+async fn run(options: &Options, losses: &[ServerFailure]) -> TestResult<TestReport> {
+    let mut cluster = MultiHostCluster::start(options, &options.stoa).await?;
+    let load = BackgroundLoad::start(&cluster, "work").await?;
+    load.reaches(50, 3).await?;
+    let mut measurements = Vec::new();
+    for loss in losses {
+        cluster.all_voters_ready(SERVERS.len()).await?;
+        let leader = cluster.leader().await?;
+        load.take_longest_outage();
+        loss.inject(&mut cluster, &leader).await?;
+        load.resumes().await?;
+        if matches!(loss, ServerFailure::Frozen) {
+            tokio::time::sleep(FREEZE).await;
+        }
+        loss.heal(&mut cluster, &leader)?;
+        cluster.server_ready(&leader).await?;
+        cluster.all_voters_ready(SERVERS.len()).await?;
+        measurements.push(write_outage(&load, loss.description()));
+    }
+    let summary = verify::all(&mut cluster, &load.stop().await).await?;
+    cluster.finish();
+    Ok(TestReport {
+        summary,
+        measurements,
+    })
+}
+
+impl ServerFailure {
+    const fn description(self) -> &'static str {
+        match self {
+            Self::Killed => "leader killed",
+            Self::Unplugged => "leader unplugged",
+            Self::Frozen => "leader frozen",
+        }
+    }
+
+    async fn inject(self, cluster: &mut MultiHostCluster, name: &str) -> TestResult<()> {
+        match self {
+            Self::Killed => cluster.kill(name).await,
+            Self::Unplugged => cluster.plug(name, false),
+            Self::Frozen => cluster.freeze(name),
+        }
+    }
+
+    fn heal(self, cluster: &mut MultiHostCluster, name: &str) -> TestResult<()> {
+        match self {
+            Self::Killed => cluster.restart(name),
+            Self::Unplugged => cluster.plug(name, true),
+            Self::Frozen => cluster.thaw(name),
+        }
+    }
+}

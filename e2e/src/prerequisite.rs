@@ -1,0 +1,124 @@
+//! Test prerequisites, such as a client program, etcd or root. A test with an unmet prerequisite is
+//! ignored, with the reason in its name.
+
+use std::path::{Path, PathBuf};
+
+use libtest_mimic::Trial;
+
+use crate::{TestResult, command, host, nemesis};
+
+/// Maximum length of the reason in a test's name.
+const REASON_MAX: usize = 120;
+
+/// Whether this host meets a prerequisite.
+#[derive(Clone, Debug)]
+pub enum Prerequisite {
+    /// Met. The programs are in this directory, or in `PATH` if it is empty.
+    Met(PathBuf),
+    /// Not met, with a one-line reason.
+    Missing(String),
+}
+
+impl Prerequisite {
+    /// No prerequisite.
+    #[must_use]
+    pub const fn nothing() -> Self {
+        Self::Met(PathBuf::new())
+    }
+
+    /// Requires an installed program.
+    #[must_use]
+    pub fn program(name: &str) -> Self {
+        if command::is_installed(name) {
+            Self::nothing()
+        } else {
+            Self::Missing(format!("{name} is not installed"))
+        }
+    }
+
+    /// Requires the clients from `PyPI`. Creates their virtual environment once, if possible.
+    #[must_use]
+    pub fn pypi() -> Self {
+        match venv() {
+            Ok(dir) => Self::Met(dir),
+            Err(fault) => Self::missing(&fault.to_string()),
+        }
+    }
+
+    /// Requires support for network partitions, full disks and simulated power loss.
+    #[must_use]
+    pub fn nemesis() -> Self {
+        nemesis::unavailable_reason().map_or(Self::nothing(), Self::Missing)
+    }
+
+    /// Returns the name of a test that always runs, but skips `part` if the prerequisite is not
+    /// met.
+    #[must_use]
+    pub fn name(&self, name: &str, part: &str) -> String {
+        match self {
+            Self::Met(_) => name.to_owned(),
+            Self::Missing(why) => format!("{name} WITHOUT {part}: {why}"),
+        }
+    }
+
+    /// Creates an unmet prerequisite from error output, whose last line is the reason.
+    #[must_use]
+    pub fn missing(output: &str) -> Self {
+        let last = output.lines().rfind(|line| !line.trim().is_empty());
+        let line = last.unwrap_or("no reason given").trim();
+        Self::Missing(line.chars().take(REASON_MAX).collect())
+    }
+
+    /// Creates the test, marked as ignored if the prerequisite is not met. `test` fails by
+    /// panicking.
+    pub fn trial(&self, name: &str, test: impl FnOnce(&Path) + Send + 'static) -> Trial {
+        match self.clone() {
+            Self::Met(dir) => Trial::test(name, move || {
+                test(&dir);
+                Ok(())
+            }),
+            Self::Missing(why) => {
+                let name = format!("{name} SKIPPED: {why}");
+                Trial::test(name, move || Err(why.into())).with_ignored_flag(true)
+            }
+        }
+    }
+}
+
+fn venv() -> TestResult<PathBuf> {
+    let root = host::repository();
+    let script = root.join("e2e/clients/venv.sh").display().to_string();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let made =
+        runtime.block_on(async { command::run("bash".as_ref(), &[&script], &[], &root, "").await });
+    made?.ok()?;
+    let target = std::env::var_os("CARGO_TARGET_DIR").map_or(root.join("target"), PathBuf::from);
+    Ok(root.join(target).join("e2e-venv/bin"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_need_that_is_not_met_is_in_the_name() {
+        let trial = Prerequisite::program("no-such-client").trial("a::b", |_| ());
+        assert!(trial.has_ignored_flag());
+        assert_eq!(
+            trial.name(),
+            "a::b SKIPPED: no-such-client is not installed"
+        );
+        let trial = Prerequisite::missing("pip:\n no network \n\n").trial("c", |_| ());
+        assert_eq!(trial.name(), "c SKIPPED: no network");
+        assert!(
+            !Prerequisite::nothing()
+                .trial("d", |_| ())
+                .has_ignored_flag()
+        );
+        assert_eq!(Prerequisite::nothing().name("e", "f"), "e");
+        let name = Prerequisite::missing("no root").name("e", "f");
+        assert_eq!(name, "e WITHOUT f: no root");
+    }
+}

@@ -1,0 +1,121 @@
+//! Configuration of a store cluster: nodes, directories, limits and failpoints.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use crate::nemesis::TestNetwork;
+use crate::{TestResult, host};
+
+/// Fixed ports, used inside a node's own network namespace.
+const PEER_PORT: u16 = 7_001;
+const CLIENT_PORT: u16 = 7_002;
+
+/// The configuration of a store cluster.
+#[derive(Clone, Debug)]
+pub struct StoreClusterConfig {
+    /// Names of the nodes.
+    pub names: Vec<String>,
+    /// Directory for logs, certificates and, by default, the nodes' data.
+    pub root: PathBuf,
+    /// Data directory overrides, by node name.
+    pub dirs: BTreeMap<String, PathBuf>,
+    /// Limits that differ from the default, as `key=value`.
+    pub limits: Vec<String>,
+    /// Failpoints armed at every start of a node.
+    pub faults: String,
+    /// Whether the nodes run in a network that can be partitioned.
+    pub partitions: bool,
+    /// Whether the nodes also serve etcd's gRPC API.
+    pub grpc: bool,
+}
+
+/// The directory and addresses of one node.
+#[derive(Clone, Debug)]
+pub(super) struct StoreNodeLocation {
+    pub(super) name: String,
+    pub(super) dir: PathBuf,
+    pub(super) peer_addr: String,
+    pub(super) client_addr: String,
+    pub(super) grpc_addr: Option<String>,
+}
+
+impl StoreClusterConfig {
+    /// Configures nodes `a`, `b`, … with their data under `root`.
+    #[must_use]
+    pub fn new(count: u8, root: &Path) -> Self {
+        Self {
+            names: (0..count)
+                .map(|n| char::from(b'a' + n).to_string())
+                .collect(),
+            root: root.to_owned(),
+            dirs: BTreeMap::new(),
+            limits: Vec::new(),
+            faults: String::new(),
+            partitions: false,
+            grpc: false,
+        }
+    }
+
+    /// Overrides a limit.
+    #[must_use]
+    pub fn limit(mut self, key: &str, value: impl std::fmt::Display) -> Self {
+        self.limits.push(format!("{key}={value}"));
+        self
+    }
+
+    /// Arms these failpoints at every start.
+    #[must_use]
+    pub fn faults(mut self, faults: &str) -> Self {
+        faults.clone_into(&mut self.faults);
+        self
+    }
+
+    /// Enables network partitions.
+    #[must_use]
+    pub fn partitions(mut self) -> Self {
+        self.partitions = true;
+        self
+    }
+
+    /// Enables an etcd gRPC listener on loopback for each node.
+    #[must_use]
+    pub fn grpc(mut self) -> Self {
+        self.grpc = true;
+        self
+    }
+
+    pub(super) fn pki(&self) -> PathBuf {
+        self.root.join("pki")
+    }
+
+    pub(super) fn locations(
+        &self,
+        net: Option<&TestNetwork>,
+    ) -> TestResult<Vec<StoreNodeLocation>> {
+        let site = |name: &String| {
+            let (peer_addr, client_addr) = match net {
+                Some(net) => {
+                    let host = net.host(name)?;
+                    (
+                        format!("{host}:{PEER_PORT}"),
+                        format!("{host}:{CLIENT_PORT}"),
+                    )
+                }
+                None => (loopback()?, loopback()?),
+            };
+            let elsewhere = self.dirs.get(name).cloned();
+            Ok(StoreNodeLocation {
+                name: name.clone(),
+                dir: elsewhere.unwrap_or_else(|| self.root.join(name)),
+                peer_addr,
+                client_addr,
+                grpc_addr: self.grpc.then(loopback).transpose()?,
+            })
+        };
+        self.names.iter().map(site).collect()
+    }
+}
+
+fn loopback() -> TestResult<String> {
+    Ok(format!("127.0.0.1:{}", host::free_port()?))
+}

@@ -1,0 +1,80 @@
+//! Runs kubectl commands and checks their output for expected text.
+
+use e2e::command::CommandOutput;
+use e2e::{ClusterConfig, TestCluster, TestResult, host};
+
+/// Runs kubectl as a cluster's administrator.
+#[derive(Debug)]
+pub(crate) struct KubectlRunner {
+    pub(crate) cluster: TestCluster,
+}
+
+impl KubectlRunner {
+    /// Starts a cluster, runs the test and shuts the cluster down.
+    pub(crate) fn with_cluster(
+        plan: ClusterConfig,
+        test: impl AsyncFnOnce(&Self) -> TestResult<()>,
+    ) {
+        host::run_exclusive(async || {
+            let cluster = TestCluster::start(plan).await?;
+            let kubectl = Self { cluster };
+            test(&kubectl).await?;
+            kubectl.cluster.finish();
+            Ok(())
+        });
+    }
+
+    /// Runs a command line, split at spaces.
+    pub(crate) async fn run(&self, line: &str, input: &str) -> TestResult<CommandOutput> {
+        let words: Vec<_> = line.split_whitespace().collect();
+        self.cluster.kubectl(&words, input).await
+    }
+
+    /// Checks that the command succeeds and that its output contains all of `words`.
+    pub(crate) async fn expect(&self, line: &str, words: &[&str]) -> TestResult<()> {
+        self.expect_of(line, "", words).await
+    }
+
+    /// Like `expect`, with `input` on stdin.
+    pub(crate) async fn expect_of(
+        &self,
+        line: &str,
+        input: &str,
+        words: &[&str],
+    ) -> TestResult<()> {
+        let said = self.run(line, input).await?.ok()?;
+        for word in words {
+            assert!(
+                said.contains(word),
+                "kubectl {line}: {word:?} is not in:\n{said}"
+            );
+        }
+        Ok(())
+    }
+
+    /// Checks that the command fails with this text.
+    pub(crate) async fn refused(&self, line: &str, input: &str, words: &str) -> TestResult<()> {
+        let output = self.run(line, input).await?;
+        let said = format!("{}{}", output.stdout, output.stderr);
+        assert_ne!(output.code, Some(0), "kubectl {line}:\n{said}");
+        assert!(
+            said.contains(words),
+            "kubectl {line}: {words:?} is not in:\n{said}"
+        );
+        Ok(())
+    }
+
+    /// Runs a script with lines of the form `command => text; text` or `command ! error text`.
+    pub(crate) async fn run_script(&self, script: &str, input: &str) -> TestResult<()> {
+        for line in script.lines().filter(|line| !line.is_empty()) {
+            if let Some((line, words)) = line.split_once(" ! ") {
+                self.refused(line, input, words.trim()).await?;
+                continue;
+            }
+            let (line, words) = line.split_once("=>").unwrap();
+            let words: Vec<&str> = words.split("; ").map(str::trim).collect();
+            self.expect_of(line, input, &words).await?;
+        }
+        Ok(())
+    }
+}

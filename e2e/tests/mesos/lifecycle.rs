@@ -1,0 +1,249 @@
+//! Tests a framework's lifecycle from subscription to teardown, in both encodings.
+
+use std::time::Duration;
+
+use ::mesos::wire::MesosWireFormat;
+use e2e::mesos::client::MesosEndpoint;
+use e2e::mesos::http;
+use e2e::mesos::scheduler::{self, TestScheduler};
+use e2e::{ClusterConfig, TestCluster, TestResult, error, host, objects};
+use serde_json::{Value, json};
+
+/// Starts one server and one agent with ample capacity.
+pub(crate) async fn small() -> TestResult<(TestCluster, String)> {
+    let plan = ClusterConfig::new(1, 1).mesos();
+    let plan = plan.resources("cpus=4;mem=4Gi;disk=4Gi;ports=[31000-31999]");
+    let cluster = TestCluster::start(plan).await?;
+    let address = cluster.mesos_address("s1")?;
+    Ok((cluster, address))
+}
+
+pub(crate) fn in_json() {
+    host::run_exclusive(async || run_lifecycle(MesosWireFormat::Json).await);
+}
+
+pub(crate) fn in_protobuf() {
+    host::run_exclusive(async || run_lifecycle(MesosWireFormat::Protobuf).await);
+}
+
+async fn run_lifecycle(format: MesosWireFormat) -> TestResult<()> {
+    let (cluster, address) = small().await?;
+    greets(&address, format).await?;
+    let info = scheduler::framework("life", 600.0);
+    let mut framework = TestScheduler::start(&address, format, info).await?;
+    let offer = framework.offer().await?;
+    is_plain(&offer)?;
+    let tasks = [
+        ("ends", "exit 0"),
+        ("fails", "exit 3"),
+        ("stays", "sleep 600"),
+    ];
+    let tasks = tasks.map(|(id, command)| scheduler::command(id, &offer, command));
+    framework.launch(&offer, &tasks).await?;
+    in_order(&mut framework).await?;
+    framework.until("fails", "TASK_FAILED").await?;
+
+    let mut framework = resends_updates(framework, &address).await?;
+    reconciles(&mut framework).await?;
+    framework
+        .call("KILL", json!({"task_id": {"value": "stays"}}))
+        .await?;
+    framework.until("stays", "TASK_KILLED").await?;
+
+    is_left_alone(&mut framework).await?;
+
+    // They are ordinary Task objects.
+    let tasks = objects::list_tasks(&cluster.client("s1").await?).await?;
+    let ours = tasks
+        .iter()
+        .filter(|task| task.spec.framework == framework.id());
+    assert_eq!(ours.count(), 3, "{tasks:?}");
+
+    framework.call("TEARDOWN", Value::Null).await?;
+    let after = framework.send_call("REVIVE", Value::Null).await?;
+    after.expect(400)?;
+    cluster.finish();
+    Ok(())
+}
+
+/// Checks that a heartbeat immediately follows SUBSCRIBED. Some clients handle an event only when
+/// the next one starts.
+async fn greets(address: &str, format: MesosWireFormat) -> TestResult<()> {
+    let endpoint = MesosEndpoint::scheduler(address, format);
+    let info = json!({"user": "root", "name": "greeted"});
+    let call = json!({"type": "SUBSCRIBE", "subscribe": {"framework_info": info}});
+    let mut stream = endpoint.subscribe(&call).await?;
+    let first = stream.next().await?;
+    let reported = &first["subscribed"];
+    assert_eq!(first["type"], "SUBSCRIBED");
+    assert_eq!(reported["heartbeat_interval_seconds"], 15.0);
+    assert_eq!(reported["master_info"]["version"], "1.11.0");
+    assert!(stream.id.is_some());
+    assert_eq!(stream.next().await?["type"], "HEARTBEAT");
+    let version = http::RawHttpRequest::new("GET", "/version", Vec::new());
+    let version = http::round_trip(address, &version).await?.expect(200)?;
+    assert!(
+        version.text().contains(r#""version":"1.11.0""#),
+        "{}",
+        version.text()
+    );
+    Ok(())
+}
+
+/// Checks the offer format for frameworks without newer capabilities: cpus, mem and ports, each
+/// with a role.
+fn is_plain(offer: &Value) -> TestResult<()> {
+    let resources = offer["resources"].as_array().cloned().unwrap_or_default();
+    for name in ["cpus", "mem", "ports"] {
+        let found = resources.iter().find(|resource| resource["name"] == name);
+        let role = found.map(|resource| &resource["role"]);
+        error::ensure(role == Some(&json!("*")), || format!("{name} in {offer}"))?;
+    }
+    error::ensure(offer.get("allocation_info").is_none(), || offer.to_string())
+}
+
+/// A task's next update is sent only after the previous one is acknowledged.
+async fn in_order(framework: &mut TestScheduler) -> TestResult<()> {
+    let first = framework.update("ends").await?;
+    assert!(!scheduler::is_terminal(&first), "{first}");
+    let early = tokio::time::timeout(Duration::from_secs(2), framework.update("ends"));
+    if let Ok(update) = early.await {
+        // The same update may be resent, but no later one may arrive.
+        assert_eq!(update?["uuid"], first["uuid"]);
+    }
+    framework.acknowledge(&first).await?;
+    let last = framework.until("ends", "TASK_FINISHED").await?;
+    assert_eq!(last["agent_id"]["value"], first["agent_id"]["value"]);
+    Ok(())
+}
+
+/// A resubscribed scheduler gets its unacknowledged updates again, and its old stream is closed.
+async fn resends_updates(mut before: TestScheduler, address: &str) -> TestResult<TestScheduler> {
+    let missed = before.update("stays").await?;
+    let mut now = before.resubscribe(address).await?;
+    assert_eq!(now.id(), before.id());
+    let error = before.event("the end of the old stream", |event| {
+        event["type"] == "ERROR"
+    });
+    assert_eq!(error.await?["error"]["message"], "Framework failed over");
+    let again = now.update("stays").await?;
+    assert_eq!(again["uuid"], missed["uuid"]);
+    now.acknowledge(&again).await?;
+    if again["state"] != "TASK_RUNNING" {
+        now.until("stays", "TASK_RUNNING").await?;
+    }
+    Ok(now)
+}
+
+async fn reconciles(framework: &mut TestScheduler) -> TestResult<()> {
+    framework.call("RECONCILE", json!({"tasks": []})).await?;
+    let known = framework.update("stays").await?;
+    assert_eq!(known["state"], "TASK_RUNNING");
+    assert_eq!(known["reason"], "REASON_RECONCILIATION");
+    assert!(known["uuid"].is_null(), "{known}");
+    let stranger = json!({"tasks": [{"task_id": {"value": "stranger"}}]});
+    framework.call("RECONCILE", stranger).await?;
+    // Without PARTITION_AWARE, every loss is reported as TASK_LOST.
+    assert_eq!(framework.update("stranger").await?["state"], "TASK_LOST");
+    Ok(())
+}
+
+/// A suppressed framework gets no offers, not even of resources that it declined.
+async fn is_left_alone(framework: &mut TestScheduler) -> TestResult<()> {
+    framework.call("SUPPRESS", Value::Null).await?;
+    let mut before = 0;
+    while let Some(offer) = framework.offer_within(Duration::from_secs(3)).await? {
+        before += 1;
+        assert!(before < 5, "it is offered {offer}");
+        let filters = json!({"refuse_seconds": 0});
+        let decline = json!({"offer_ids": [offer["id"]], "filters": filters});
+        framework.call("DECLINE", decline).await?;
+    }
+    framework.call("REVIVE", Value::Null).await?;
+    framework.offer().await.map(drop)
+}
+
+/// A task group starts and stops atomically.
+pub(crate) fn of_a_group() {
+    host::run_exclusive(async || {
+        let (cluster, address) = small().await?;
+        let info = scheduler::framework("group", 600.0);
+        let mut framework = TestScheduler::start(&address, MesosWireFormat::Json, info).await?;
+        let group = |framework: &TestScheduler, tasks: &[Value]| {
+            let executor = json!({
+                "type": "DEFAULT",
+                "executor_id": {"value": "group"},
+                "framework_id": {"value": framework.id()},
+                "resources": scheduler::resources(0.1, 32.0),
+            });
+            let group = json!({"executor": executor, "task_group": {"tasks": tasks}});
+            json!({"type": "LAUNCH_GROUP", "launch_group": group})
+        };
+
+        let offer = framework.offer().await?;
+        let mut large = scheduler::command("large", &offer, "true");
+        large["resources"] = scheduler::resources(1_000.0, 32.0);
+        let small = scheduler::command("small", &offer, "true");
+        let operation = group(&framework, &[small, large]);
+        framework.accept(&offer, &[operation]).await?;
+        for task in ["small", "large"] {
+            assert_eq!(framework.update(task).await?["state"], "TASK_ERROR");
+        }
+
+        let offer = framework.offer().await?;
+        let stays = scheduler::command("stays", &offer, "sleep 600");
+        let fails = scheduler::command("fails", &offer, "sleep 1; exit 1");
+        let operation = group(&framework, &[stays, fails]);
+        framework.accept(&offer, &[operation]).await?;
+        framework.until("fails", "TASK_FAILED").await?;
+        framework.until("stays", "TASK_KILLED").await?;
+        cluster.finish();
+        Ok(())
+    });
+}
+
+/// Maintenance appears in offers, and as an inverse offer to a framework with a task on the agent.
+pub(crate) fn with_maintenance() {
+    host::run_exclusive(async || {
+        let (cluster, address) = small().await?;
+        let info = scheduler::framework("warned", 600.0);
+        let mut framework = TestScheduler::start(&address, MesosWireFormat::Protobuf, info).await?;
+        let offer = framework.offer().await?;
+        let task = scheduler::command("stays", &offer, "sleep 600");
+        framework.launch(&offer, &[task]).await?;
+        framework.until("stays", "TASK_RUNNING").await?;
+
+        let plan = async |windows: Value| {
+            let patch = json!({"spec": {"maintenance": windows}}).to_string();
+            cluster
+                .stoa(&["patch", "agent/a1", "-p", &patch])
+                .await?
+                .ok()
+        };
+        plan(json!([{"from": "2100-01-01T00:00:00Z"}])).await?;
+        let away = json!({"start": {"nanoseconds": 4_102_444_800_000_000_000_i64}});
+        let is_warning = |event: &Value| event["type"] == "INVERSE_OFFERS";
+        let first = framework.event("an inverse offer", is_warning).await?;
+        let first = &first["inverse_offers"]["inverse_offers"][0];
+        assert_eq!(first["agent_id"]["value"], "a1");
+        assert_eq!(first["unavailability"], away);
+        let has_unavailability = |event: &Value| event["offer"]["unavailability"] == away;
+        framework
+            .event("an offer with the unavailability", has_unavailability)
+            .await?;
+
+        let response =
+            json!({"inverse_offer_ids": [first["id"]], "filters": {"refuse_seconds": 0}});
+        framework.call("DECLINE_INVERSE_OFFERS", response).await?;
+        let second = framework.event("another inverse offer", is_warning).await?;
+        plan(json!([])).await?;
+        let is_end = |event: &Value| event["type"] == "RESCIND_INVERSE_OFFER";
+        let end = framework.event("its end", is_end).await?;
+        assert_eq!(
+            end["rescind_inverse_offer"]["inverse_offer_id"],
+            second["inverse_offers"]["inverse_offers"][0]["id"]
+        );
+        cluster.finish();
+        Ok(())
+    });
+}

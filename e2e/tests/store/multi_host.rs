@@ -1,0 +1,22 @@
+//! Short multi-host test: servers and agents start with the commands from the operations guide, and
+//! the leader is lost twice. `stoa-e2e machines` runs the other scenarios.
+
+use std::ffi::OsString;
+
+use e2e::multi_host::namespaces;
+use e2e::prerequisite::Prerequisite;
+use libtest_mimic::Trial;
+
+pub(crate) fn trial() -> Trial {
+    let need = namespaces::unavailable_reason()
+        .map_or(Prerequisite::nothing(), |why| Prerequisite::missing(&why));
+    need.trial(
+        "multi_host::five_hosts_come_up_and_lose_their_leader",
+        |_| {
+            let words = ["machines", "--untimed", "bring-up", "lost-server"];
+            let code = namespaces::enter(&words.map(OsString::from));
+            let code = code.expect("stoa-e2e can be started");
+            assert_eq!(code, Some(0), "a scenario failed: see above");
+        },
+    )
+}

@@ -1,0 +1,71 @@
+//! Decoding errors, with the path of the offending field.
+
+use super::MalformedMesosMessage;
+
+/// Maximum sizes in bytes of the parts of an error message, which may quote untrusted input.
+const WHAT_MAX: usize = 300;
+const PATH_MAX: usize = 300;
+const NAME_MAX: usize = 60;
+
+/// The path of an error. It is built from the end as the decoders unwind: `.user`, then
+/// `.framework_info.user`.
+#[derive(Debug, Default)]
+pub(super) struct ProtoErrorPath(String);
+
+impl ProtoErrorPath {
+    /// Prepends a field name or map key.
+    pub(super) fn within(&mut self, name: &str) {
+        // For a very long path, keep the inner names, which are the most useful.
+        if self.0.len() < PATH_MAX {
+            self.0.insert_str(0, truncate(name, NAME_MAX));
+            self.0.insert(0, '.');
+        }
+    }
+
+    /// Prepends a list index.
+    pub(super) fn at(&mut self, index: usize) {
+        self.0.insert_str(0, &format!("[{index}]"));
+    }
+}
+
+/// A decoding error at a path.
+#[derive(Debug)]
+pub(super) struct ProtoDecodeError {
+    pub(super) path: ProtoErrorPath,
+    pub(super) what: String,
+}
+
+impl ProtoDecodeError {
+    pub(super) fn new(what: impl Into<String>) -> Self {
+        Self {
+            path: ProtoErrorPath::default(),
+            what: what.into(),
+        }
+    }
+
+    pub(super) fn within(mut self, name: &str) -> Self {
+        self.path.within(name);
+        self
+    }
+
+    pub(super) fn at(mut self, index: usize) -> Self {
+        self.path.at(index);
+        self
+    }
+}
+
+impl From<ProtoDecodeError> for MalformedMesosMessage {
+    fn from(ProtoDecodeError { path, what }: ProtoDecodeError) -> Self {
+        let what = truncate(&what, WHAT_MAX);
+        match path.0.trim_start_matches('.') {
+            "" => Self(what.to_owned()),
+            path => Self(format!("{path}: {what}")),
+        }
+    }
+}
+
+/// Truncates text to at most `most` bytes, at a character boundary.
+fn truncate(text: &str, most: usize) -> &str {
+    text.split_at_checked(text.floor_char_boundary(most))
+        .map_or(text, |(head, _rest)| head)
+}

@@ -1,0 +1,121 @@
+//! Warnings for values that are valid but probably mistakes, such as `mem: 128`, which is 128 bytes
+//! here and 128 MB in Marathon.
+
+use serde_json::Value;
+
+use super::ValueAtPath;
+use crate::resources::{ResourceList, suspicious_amount_warning};
+
+/// Returns the warnings for a `stoa.dev` object, each prefixed with its field path. Other kinds
+/// have none. Rule violations are reported as errors instead.
+#[must_use]
+pub fn warnings(kind: &str, object: &Value) -> Vec<String> {
+    let root = ValueAtPath {
+        path: String::new(),
+        value: object,
+    };
+    let lists = lists(kind, &root.field("spec"));
+    lists.iter().flat_map(of_list).collect()
+}
+
+/// Returns the resource lists that users write. Offers and Agents are written by programs.
+fn lists<'a>(kind: &str, spec: &ValueAtPath<'a>) -> Vec<ValueAtPath<'a>> {
+    let of_task = |spec: &ValueAtPath<'a>| {
+        let containers = spec.field("containers").items().collect::<Vec<_>>();
+        let theirs = containers.iter().flat_map(|container| {
+            let own = container.field("resources");
+            [own.field("requests"), own.field("limits")]
+        });
+        let own = [spec.field("resources"), spec.field("limits")];
+        own.into_iter().chain(theirs).collect::<Vec<_>>()
+    };
+    match kind {
+        "ResourcePool" => {
+            let quota = spec.field("quota");
+            vec![quota.field("guarantees"), quota.field("limits")]
+        }
+        "Framework" => {
+            let demand = spec.field("demand");
+            vec![demand.field("minimum"), demand.field("total")]
+        }
+        "Task" => of_task(spec),
+        "TaskGroup" => {
+            let members = spec.field("tasks");
+            let specs = members.items().map(|member| member.field("spec"));
+            specs.flat_map(|spec| of_task(&spec)).collect()
+        }
+        "Reservation" => vec![spec.field("resources")],
+        _ => Vec::new(),
+    }
+}
+
+fn of_list(list: &ValueAtPath<'_>) -> Vec<String> {
+    let Ok(written) = serde_json::from_value::<ResourceList>(list.value.clone()) else {
+        return Vec::new();
+    };
+    let messages = written.iter().filter_map(|(name, amount)| {
+        Some(format!(
+            "{}: {}",
+            list.field(name).path,
+            suspicious_amount_warning(name, amount)?
+        ))
+    });
+    messages.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn likely_megabytes_get_a_warning() {
+        let task = |mem: Value| json!({"spec": {"resources": {"cpus": 0.5, "mem": mem}}});
+        let member = json!({"name": "a", "spec": {"limits": {"memory": 64}}});
+        for (kind, object, expected) in [
+            (
+                "Task",
+                task(json!(128)),
+                vec!["spec.resources.mem: 128 is 128 bytes; if megabytes are meant, write 128Mi"],
+            ),
+            (
+                "Task",
+                task(json!("4000m")),
+                vec![
+                    "spec.resources.mem: 4000m is 4 bytes, because m means thousandths; if megabytes are meant, write 4000Mi",
+                ],
+            ),
+            (
+                "Task",
+                task(json!("100Ki")),
+                vec!["spec.resources.mem: 100Ki is less than any program needs"],
+            ),
+            (
+                "Task",
+                json!({"spec": {"resources": {"disk": "100Ki"}}}),
+                vec![],
+            ),
+            (
+                "TaskGroup",
+                json!({"spec": {"tasks": [member]}}),
+                vec![
+                    "spec.tasks[0].spec.limits.memory: 64 is 64 bytes; if megabytes are meant, write 64Mi",
+                ],
+            ),
+            (
+                "ResourcePool",
+                json!({"spec": {"quota": {"limits": {"disk": 1000}}}}),
+                vec![
+                    "spec.quota.limits.disk: 1000 is 1000 bytes; if megabytes are meant, write 1000Mi",
+                ],
+            ),
+            ("Task", task(json!("1Mi")), vec![]),
+            ("Task", task(json!(0)), vec![]),
+            ("Task", task(json!("nonsense")), vec![]),
+            ("Task", json!({"spec": {"resources": []}}), vec![]),
+            ("ConfigMap", task(json!(128)), vec![]),
+        ] {
+            assert_eq!(warnings(kind, &object), expected, "{kind} {object}");
+        }
+    }
+}

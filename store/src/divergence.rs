@@ -1,0 +1,294 @@
+//! State digests sampled at known log indexes, and their comparison between replicas to detect
+//! divergence.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::item::NodeId;
+
+/// Every replica samples its digest at multiples of this index, regardless of batching, so that
+/// replicas under load have samples in common.
+const EVERY: u64 = 1024;
+/// Samples to keep of each type. 64 milestones span 65,000 entries, a few seconds at full load.
+const KEPT: usize = 64;
+
+/// The digest of the state right after one log entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DigestSample {
+    pub(crate) index: u64,
+    pub(crate) digest: u128,
+}
+
+/// One replica's samples: milestones, and the ends of its latest batches. The latter allow
+/// comparing mostly idle replicas.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DigestSamples {
+    milestones: VecDeque<DigestSample>,
+    latest: VecDeque<DigestSample>,
+}
+
+impl DigestSamples {
+    /// Returns true if the digest must be sampled right after the entry at this index.
+    pub(crate) fn due(index: u64) -> bool {
+        index.is_multiple_of(EVERY)
+    }
+
+    pub(crate) fn milestone(&mut self, mark: DigestSample) {
+        push(&mut self.milestones, mark);
+    }
+
+    pub(crate) fn batch(&mut self, mark: DigestSample) {
+        push(&mut self.latest, mark);
+    }
+
+    pub(crate) fn all(&self) -> Vec<DigestSample> {
+        self.milestones
+            .iter()
+            .chain(&self.latest)
+            .copied()
+            .collect()
+    }
+}
+
+fn push(ring: &mut VecDeque<DigestSample>, mark: DigestSample) {
+    if ring.len() == KEPT {
+        ring.pop_front();
+    }
+    ring.push_back(mark);
+}
+
+/// A digest mismatch at one index. Diverged states never converge again, so the first index is the
+/// most informative.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct DigestMismatch {
+    pub(crate) index: u64,
+    pub(crate) own: u128,
+    /// The replicas with a different digest.
+    pub(crate) others: BTreeMap<NodeId, u128>,
+}
+
+/// The result of comparing this replica's samples with the others'.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum DigestComparison {
+    /// No sample could be compared with a majority.
+    Unknown,
+    /// A majority of the voters agrees with this replica.
+    Agree,
+    /// A majority agrees with this replica. Some others do not, and will detect that themselves.
+    OthersDiffer(DigestMismatch),
+    /// Replicas differ, and no majority agrees on a state.
+    Alarm(DigestMismatch),
+    /// A majority of the voters agrees on another state than this replica's.
+    Diverged {
+        index: u64,
+        own: u128,
+        majority: u128,
+    },
+}
+
+/// Compares the samples of replica `me` with the others'. Only voters count towards a majority.
+pub(crate) fn compare_samples(
+    me: NodeId,
+    own: &[DigestSample],
+    others: &BTreeMap<NodeId, Vec<DigestSample>>,
+    voters: &BTreeSet<NodeId>,
+) -> DigestComparison {
+    let mine: BTreeMap<u64, u128> = own.iter().map(|mark| (mark.index, mark.digest)).collect();
+    let mut gravest = DigestComparison::Unknown;
+    for (index, own) in mine {
+        let held = held_at(index, others);
+        let found = judge(me, index, own, &held, voters);
+        if found.severity() > gravest.severity() {
+            gravest = found;
+        }
+    }
+    gravest
+}
+
+fn held_at(index: u64, others: &BTreeMap<NodeId, Vec<DigestSample>>) -> BTreeMap<NodeId, u128> {
+    let at = |marks: &Vec<DigestSample>| marks.iter().find(|mark| mark.index == index).copied();
+    others
+        .iter()
+        .filter_map(|(id, marks)| Some((*id, at(marks)?.digest)))
+        .collect()
+}
+
+/// Compares the digests at one index.
+fn judge(
+    me: NodeId,
+    index: u64,
+    own: u128,
+    held: &BTreeMap<NodeId, u128>,
+    voters: &BTreeSet<NodeId>,
+) -> DigestComparison {
+    let majority = voters.len() / 2 + 1;
+    let holders = |digest: u128| {
+        let others = held.iter().filter(|(_, theirs)| **theirs == digest);
+        let me = std::iter::once(me).filter(|_| digest == own);
+        let all = others.map(|(id, _)| *id).chain(me);
+        all.filter(|id| voters.contains(id)).count()
+    };
+    let differing = held.iter().filter(|(_, theirs)| **theirs != own);
+    let others: BTreeMap<NodeId, u128> = differing.map(|(id, digest)| (*id, *digest)).collect();
+    let difference = |others| DigestMismatch { index, own, others };
+    match (others.is_empty(), holders(own) >= majority) {
+        (true, true) => DigestComparison::Agree,
+        (true, false) => DigestComparison::Unknown,
+        (false, true) => DigestComparison::OthersDiffer(difference(others)),
+        (false, false) => match others.values().find(|theirs| holders(**theirs) >= majority) {
+            Some(&majority) => DigestComparison::Diverged {
+                index,
+                own,
+                majority,
+            },
+            None => DigestComparison::Alarm(difference(others)),
+        },
+    }
+}
+
+impl DigestComparison {
+    fn severity(&self) -> u8 {
+        match self {
+            Self::Unknown => 0,
+            Self::Agree => 1,
+            Self::OthersDiffer(_) => 2,
+            Self::Alarm(_) => 3,
+            Self::Diverged { .. } => 4,
+        }
+    }
+}
+
+impl fmt::Display for DigestMismatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { index, own, others } = self;
+        write!(
+            f,
+            "after log entry {index} the state here has digest {own:032x}"
+        )?;
+        for (id, digest) in others {
+            write!(f, ", on member {id} {digest:032x}")?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn marks(pairs: &[(u64, u128)]) -> Vec<DigestSample> {
+        let mark = |(index, digest): &(u64, u128)| DigestSample {
+            index: *index,
+            digest: *digest,
+        };
+        pairs.iter().map(mark).collect()
+    }
+
+    /// Summarizes the result for member 1 of `voters`, which applied indexes 5 and 9 with digests
+    /// 50 and 90.
+    fn judged(voters: &[NodeId], others: &[(NodeId, &[(u64, u128)])]) -> String {
+        let others = others.iter().map(|(id, pairs)| (*id, marks(pairs)));
+        let own = marks(&[(5, 50), (9, 90)]);
+        match compare_samples(
+            1,
+            &own,
+            &others.collect(),
+            &voters.iter().copied().collect(),
+        ) {
+            DigestComparison::Unknown => "unknown".into(),
+            DigestComparison::Agree => "agree".into(),
+            DigestComparison::OthersDiffer(difference) => {
+                format!("others at {}: {:?}", difference.index, difference.others)
+            }
+            DigestComparison::Alarm(difference) => {
+                format!("alarm at {}: {:?}", difference.index, difference.others)
+            }
+            DigestComparison::Diverged {
+                index, majority, ..
+            } => format!("odd at {index}: {majority}"),
+        }
+    }
+
+    #[test]
+    fn verdicts() {
+        type PeerSamples<'a> = &'a [(NodeId, &'a [(u64, u128)])];
+        let cases: &[(&[NodeId], PeerSamples<'_>, &str)] = &[
+            (&[1], &[], "agree"),
+            (&[1, 2, 3], &[], "unknown"),
+            (&[1, 2, 3], &[(2, &[(4, 1)]), (3, &[])], "unknown"),
+            (&[1, 2, 3], &[(2, &[(9, 90)])], "agree"),
+            (&[1, 2, 3], &[(2, &[(9, 90)]), (3, &[(4, 1)])], "agree"),
+            (
+                &[1, 2, 3],
+                &[(2, &[(9, 91)]), (3, &[(9, 91)])],
+                "odd at 9: 91",
+            ),
+            (
+                &[1, 2, 3],
+                &[(2, &[(9, 91)]), (3, &[(9, 92)])],
+                "alarm at 9: {2: 91, 3: 92}",
+            ),
+            (&[1, 2, 3], &[(2, &[(9, 91)])], "alarm at 9: {2: 91}"),
+            (
+                &[1, 2, 3],
+                &[(2, &[(9, 91)]), (3, &[(9, 90)])],
+                "others at 9: {2: 91}",
+            ),
+            // The first index that shows the difference.
+            (
+                &[1, 2, 3],
+                &[(2, &[(5, 51), (9, 91)]), (3, &[(5, 51), (9, 91)])],
+                "odd at 5: 51",
+            ),
+            // A majority at a later index outweighs a single replica at an earlier one.
+            (
+                &[1, 2, 3],
+                &[(2, &[(5, 51), (9, 91)]), (3, &[(9, 91)])],
+                "odd at 9: 91",
+            ),
+            (&[1, 2], &[(2, &[(9, 91)])], "alarm at 9: {2: 91}"),
+            (
+                &[1, 2, 3, 4],
+                &[(2, &[(9, 91)]), (3, &[(9, 91)])],
+                "alarm at 9: {2: 91, 3: 91}",
+            ),
+            (
+                &[1, 2, 3, 4, 5],
+                &[(2, &[(9, 91)]), (3, &[(9, 91)]), (4, &[(9, 91)])],
+                "odd at 9: 91",
+            ),
+            // Learners do not count towards a majority, but are checked like all others.
+            (
+                &[1, 2, 3],
+                &[(7, &[(9, 91)]), (8, &[(9, 91)])],
+                "alarm at 9: {7: 91, 8: 91}",
+            ),
+            (
+                &[2, 3, 4],
+                &[(2, &[(9, 91)]), (3, &[(9, 91)])],
+                "odd at 9: 91",
+            ),
+            (&[2, 3, 4], &[(2, &[(9, 90)]), (3, &[(9, 90)])], "agree"),
+        ];
+        for (voters, others, expected) in cases {
+            assert_eq!(judged(voters, others), *expected, "{voters:?} {others:?}");
+        }
+    }
+
+    #[test]
+    fn rings_keep_the_latest_of_either_sort() {
+        let mut kept = DigestSamples::default();
+        for index in 0..200 {
+            let mark = DigestSample { index, digest: 0 };
+            kept.batch(mark);
+            if index < 70 {
+                kept.milestone(mark);
+            }
+        }
+        let indexes: Vec<u64> = kept.all().iter().map(|mark| mark.index).collect();
+        assert_eq!(indexes, (6..70).chain(136..200).collect::<Vec<_>>());
+        assert!(DigestSamples::due(2048) && !DigestSamples::due(2049));
+    }
+}

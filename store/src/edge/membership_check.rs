@@ -1,0 +1,324 @@
+//! Checks whether this replica is still a member of its cluster. It polls the others, because it is
+//! not notified.
+//!
+//! A removed member no longer hears from a leader, or was down when it was removed. And after a
+//! recovery from one member's data (`backup/recover.rs`), the members left behind may still be a
+//! majority of the old cluster, which would cause a split brain if they came back. A replica that
+//! is no longer a member stops permanently.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use log_throttle::LogThrottle;
+use tokio::time::Instant;
+
+use crate::edge::core::ReplicaCore;
+use crate::edge::files;
+use crate::edge::handle::ReplicatedStore;
+use crate::edge::identity::{self, FormerClusters, ReplicaIdentity};
+use crate::edge::link::{LinkTarget, PeerLink};
+use crate::edge::options::PeerTls;
+use crate::edge::start::at;
+use crate::error::{StartError, TxnError};
+use crate::faults::Faults;
+use crate::item::NodeId;
+use crate::wire::{Founder, MembershipClaim, MembershipStatus, PeerRequest, PeerResponse};
+
+/// Interval between rounds. In each round, a replica sends one small request to every other member.
+const INTERVAL: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for the check at startup. Only a peer that vanished silently uses it up.
+const AT_START: Duration = Duration::from_millis(300);
+/// Timeout for the barrier that a replica runs before it declares another removed.
+const CONFIRM_MAX: Duration = Duration::from_millis(700);
+/// This file keeps a replica that left its cluster from starting again.
+const LEFT: &str = "left";
+
+/// Refuses a data directory whose replica no longer belongs to its cluster.
+pub(crate) fn ensure_member(dir: &Path) -> Result<(), StartError> {
+    match left_reason(dir)? {
+        None => Ok(()),
+        Some(detail) => Err(left(dir, detail)),
+    }
+}
+
+/// Returns why the replica in this data directory no longer belongs to its cluster, if so.
+pub(crate) fn left_reason(dir: &Path) -> Result<Option<String>, StartError> {
+    let path = dir.join(LEFT);
+    let found = files::read_sealed(&path).map_err(at(&path))?;
+    Ok(found.map(|detail| detail.trim_end().to_owned()))
+}
+
+/// Queries the known peers before Raft starts, so that members left behind cannot form a majority
+/// first. Unreachable peers do not block the start.
+pub(crate) async fn confirm(
+    dir: &Path,
+    me: &ReplicaIdentity,
+    founders: &[Founder],
+    tls: &PeerTls,
+    faults: &Faults,
+) -> Result<(), StartError> {
+    let claim = MembershipClaim {
+        cluster_id: me.cluster_id,
+        node_id: me.node_id,
+    };
+    let peers = known_peers(dir, me, founders)?;
+    let links = peers.into_iter().map(|addr| {
+        PeerLink::open(LinkTarget {
+            addr,
+            to: None,
+            tls: Arc::clone(&tls.client),
+            faults: faults.clone(),
+        })
+    });
+    let links: Vec<PeerLink> = links.collect();
+    let responses = join_all(links.iter().map(|link| query_status(link, claim, AT_START))).await;
+    let mut statuses = responses.iter().flatten();
+    match statuses.find_map(|response| stop_reason(dir, claim, response)) {
+        None => Ok(()),
+        Some(detail) => {
+            record(dir, &detail);
+            Err(left(dir, detail))
+        }
+    }
+}
+
+/// The members' last known addresses, or those of the first members before there is such a list.
+fn known_peers(
+    dir: &Path,
+    me: &ReplicaIdentity,
+    founders: &[Founder],
+) -> Result<Vec<String>, StartError> {
+    let mut peers = identity::read_peers(dir).map_err(at(dir))?;
+    if peers.is_empty() {
+        let others = founders.iter().filter(|founder| founder.id != me.node_id);
+        peers.extend(others.map(|founder| founder.node.peer_addr.clone()));
+    }
+    Ok(peers)
+}
+
+/// Checks periodically until this replica stops.
+pub(crate) async fn run(core: Arc<ReplicaCore>) {
+    let (mut links, mut throttle) = (BTreeMap::new(), LogThrottle::default());
+    let mut tick = tokio::time::interval(INTERVAL);
+    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    while core.fault.get().is_none() {
+        tick.tick().await;
+        if let Some(detail) = core.removal_reason(&mut links, &mut throttle).await {
+            record(&core.data_dir, &detail);
+            tracing::error!(
+                detail,
+                "this replica no longer belongs to its cluster; stopping"
+            );
+            return core.fault.halt(TxnError::Left(detail));
+        }
+    }
+}
+
+impl ReplicaCore {
+    /// Returns why this replica no longer belongs, if another one says so.
+    async fn removal_reason(
+        &self,
+        links: &mut BTreeMap<String, PeerLink>,
+        throttle: &mut LogThrottle<String>,
+    ) -> Option<String> {
+        let membership = self.membership();
+        let others = membership.nodes().filter(|(id, _)| **id != self.id);
+        let others: BTreeMap<&str, NodeId> = others
+            .map(|(id, node)| (node.peer_addr.as_str(), *id))
+            .collect();
+        links.retain(|addr, _| others.contains_key(addr.as_str()));
+        for (addr, id) in &others {
+            if !links.contains_key(*addr) {
+                // Accept any replica at this address, because it may now belong to another cluster.
+                let target = LinkTarget {
+                    to: None,
+                    ..self.peers.target(*id, addr)
+                };
+                links.insert((*addr).to_owned(), PeerLink::open(target));
+            }
+        }
+        let claim = MembershipClaim {
+            cluster_id: self.cluster_id,
+            node_id: self.id,
+        };
+        let responses = join_all(
+            links
+                .values()
+                .map(|link| query_status(link, claim, RESPONSE_TIMEOUT)),
+        )
+        .await;
+        let statuses = responses.iter().flatten();
+        let mut heeded = statuses.filter(|response| !self.is_mistaken(response, throttle));
+        heeded.find_map(|response| stop_reason(&self.data_dir, claim, response))
+    }
+
+    /// Returns true if a recovered minority claims to supersede a working majority. The operator
+    /// could not see that the majority was only partitioned, and the writes that it has
+    /// acknowledged since must not be lost.
+    fn is_mistaken(&self, status: &MembershipStatus, throttle: &mut LogThrottle<String>) -> bool {
+        let works =
+            self.published.reach.borrow().majority && self.leadership.borrow().leader.is_some();
+        match status {
+            MembershipStatus::Superseded { api_addr, .. } if works => {
+                if throttle
+                    .observe(api_addr.clone(), Instant::now().into_std())
+                    .is_some()
+                {
+                    tracing::warn!(
+                        server = api_addr,
+                        "`stoa member recover` created a separate cluster from that server's \
+                         data, although the majority still works: stop that server, and start it \
+                         on an empty data directory with --join"
+                    );
+                }
+                true
+            }
+            MembershipStatus::Superseded { .. }
+            | MembershipStatus::Removed { .. }
+            | MembershipStatus::Member => false,
+        }
+    }
+
+    /// Returns the membership status of the requesting replica.
+    pub(crate) async fn membership_status(
+        self: &Arc<Self>,
+        claim: MembershipClaim,
+    ) -> MembershipStatus {
+        if claim.cluster_id != self.cluster_id {
+            return self.status_of_other_cluster(claim);
+        }
+        if self.knows(claim.node_id) {
+            return MembershipStatus::Member;
+        }
+        // It may have joined in an entry that is not applied here yet.
+        let store = ReplicatedStore::new(Arc::clone(self));
+        let caught_up = tokio::time::timeout(CONFIRM_MAX, store.barrier()).await;
+        if matches!(caught_up, Ok(Ok(_))) && !self.knows(claim.node_id) {
+            MembershipStatus::Removed {
+                api_addr: self.me.api_addr.clone(),
+            }
+        } else {
+            MembershipStatus::Member
+        }
+    }
+
+    fn status_of_other_cluster(&self, claim: MembershipClaim) -> MembershipStatus {
+        let former = FormerClusters::read(&self.data_dir).unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot read the list of former clusters");
+            None
+        });
+        if former.is_some_and(|former| former.clusters.contains(&claim.cluster_id)) {
+            tracing::warn!(
+                id = claim.node_id,
+                "instructing a member of the former cluster to stop: start it on an empty data \
+                 directory with --join"
+            );
+            return MembershipStatus::Superseded {
+                cluster_id: self.cluster_id,
+                api_addr: self.me.api_addr.clone(),
+            };
+        }
+        MembershipStatus::Member
+    }
+
+    /// True unless the applied membership lacks this id.
+    fn knows(&self, id: NodeId) -> bool {
+        let latest = self.checkpointer.latest();
+        latest.is_none_or(|image| image.membership.get_node(&id).is_some())
+    }
+}
+
+async fn query_status(
+    link: &PeerLink,
+    claim: MembershipClaim,
+    limit: Duration,
+) -> Option<MembershipStatus> {
+    match link.request(PeerRequest::Standing(claim), limit).await {
+        Ok(PeerResponse::Standing(standing)) => Some(standing),
+        // A replica of an older version closes the connection.
+        Ok(_) | Err(_) => None,
+    }
+}
+
+/// Returns why the replica has to stop, and how its server can rejoin.
+fn stop_reason(dir: &Path, claim: MembershipClaim, status: &MembershipStatus) -> Option<String> {
+    let MembershipClaim {
+        cluster_id,
+        node_id,
+    } = claim;
+    let (why, api_addr) = match status {
+        MembershipStatus::Member => return None,
+        MembershipStatus::Removed { api_addr } => (
+            format!("replica {node_id} was removed from cluster {cluster_id:032x}"),
+            api_addr,
+        ),
+        MembershipStatus::Superseded {
+            cluster_id: new,
+            api_addr,
+        } => (
+            format!(
+                "cluster {cluster_id:032x} was given up: `stoa member recover` made cluster {new:032x} from the data \
+                 of another member"
+            ),
+            api_addr,
+        ),
+    };
+    let dir = dir.display();
+    Some(format!(
+        "{why}. To take this server in again, run `mv {dir} {dir}.old`, and start it with --join https://{api_addr} \
+         --token T instead of --initial-cluster (T is in tokens/server of a running server)"
+    ))
+}
+
+/// Persists the reason, so that a restart fails immediately, even if no peer is running.
+fn record(dir: &Path, detail: &str) {
+    if let Err(error) = files::replace_sealed(&dir.join(LEFT), &format!("{detail}\n")) {
+        tracing::error!(%error, "cannot record that this replica left its cluster");
+    }
+}
+
+fn left(dir: &Path, detail: String) -> StartError {
+    StartError::Left {
+        dir: dir.to_owned(),
+        detail,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_former_member_gets_the_reason_and_stays_out() {
+        let dir = tempfile::tempdir().unwrap();
+        let claim = MembershipClaim {
+            cluster_id: 7,
+            node_id: 3,
+        };
+        let api_addr = "h:7443".to_owned();
+        let removed = MembershipStatus::Removed {
+            api_addr: api_addr.clone(),
+        };
+        let superseded = MembershipStatus::Superseded {
+            cluster_id: 8,
+            api_addr,
+        };
+        assert_eq!(
+            stop_reason(dir.path(), claim, &MembershipStatus::Member),
+            None
+        );
+        for (reported, why) in [(removed, "replica 3 was removed"), (superseded, "recover")] {
+            ensure_member(&dir.path().join("empty")).unwrap();
+            let detail = stop_reason(dir.path(), claim, &reported).unwrap();
+            assert!(detail.contains(why), "{detail}");
+            assert!(detail.contains("--join https://h:7443"), "{detail}");
+            record(dir.path(), &detail);
+            let refused = ensure_member(dir.path()).unwrap_err();
+            assert!(refused.to_string().contains(&detail), "{refused}");
+        }
+    }
+}
