@@ -1,5 +1,6 @@
 //! A fake cluster: enough of the API for one agent, over real TLS, with fault injection.
 
+use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -27,6 +28,9 @@ use tokio::sync::watch;
 /// The stored objects and the history of all changes.
 #[derive(Default)]
 struct FakeStore {
+    /// Part of every task uid. An agent finds the processes of a run by its uid, on the whole host,
+    /// so tests that run in parallel must not share one.
+    uid_suffix: u64,
     version: u64,
     tasks: Vec<Value>,
     history: Vec<(u64, Value)>,
@@ -97,7 +101,10 @@ impl FakeCluster {
         let ca = params.self_signed(&key).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let cluster = Arc::new(Self {
-            store: Mutex::default(),
+            store: Mutex::new(Store {
+                uid_suffix: RandomState::new().hash_one(()),
+                ..Store::default()
+            }),
             changed: watch::Sender::new(0),
             down: AtomicBool::new(false),
             refused: Mutex::default(),
@@ -197,8 +204,14 @@ impl FakeCluster {
         *self.refused.lock().unwrap() = refused.map(|(name, code)| (name.to_owned(), code));
     }
 
+    /// Returns the uid of the task with this name.
+    pub(crate) fn uid(&self, name: &str) -> String {
+        format!("uid-{name}-{:x}", self.store.lock().unwrap().uid_suffix)
+    }
+
     /// Binds a task to the agent, or changes one.
     pub(crate) fn put(&self, name: &str, change: &Value) {
+        let uid = self.uid(name);
         let mut store = self.store.lock().unwrap();
         let task = match store
             .tasks
@@ -208,7 +221,7 @@ impl FakeCluster {
             Some(index) => store.tasks.remove(index),
             None => json!({
                 "apiVersion": "stoa.dev/v1", "kind": "Task",
-                "metadata": {"name": name, "namespace": "default", "uid": format!("uid-{name}")},
+                "metadata": {"name": name, "namespace": "default", "uid": uid},
                 "spec": {"framework": "f", "agent": "a1"},
                 "status": {"state": "Staging", "attempt": 0},
             }),

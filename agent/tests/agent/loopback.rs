@@ -141,17 +141,18 @@ pub(crate) fn a_task_reads_its_own_sandbox_and_nothing_else() {
         output(&host, "other", "echo marker");
         let (own, other) = (host.sandbox("t", 0), host.sandbox("other", 0));
         let (own, other) = (own.display(), other.display());
+        let [own_run, other_run] = ["t", "other"].map(|name| machine.cluster.uid(name) + ".0");
         let read = |path: &str| format!("'GET /files/read?offset=0&path={path}'");
         let call = |call: Value| format!("'POST /api/v1' '{call}'");
         let list = |path: String| call(json!({"type": "LIST_FILES", "list_files": {"path": path}}));
         let requests = [
             (read(&format!("{own}/data")), 200, "mine"),
             (list(own.to_string()), 200, "data"),
-            ("'GET /files/debug'".to_owned(), 200, "uid-t.0"),
+            ("'GET /files/debug'".to_owned(), 200, own_run.as_str()),
             (read(&format!("{other}/stdout")), 403, "outside"),
             (read(&format!("{other}/missing")), 403, "outside"),
             (read(&format!("{own}/link")), 403, "outside"),
-            (read(&format!("{own}/../uid-other.0/stdout")), 403, ""),
+            (read(&format!("{own}/../{other_run}/stdout")), 403, ""),
             (format!("'GET /files/download?path={own}/link'"), 403, ""),
             (format!("'GET /files/browse?path={own}/..'"), 403, ""),
             (list(other.to_string()), 403, "outside"),
@@ -200,7 +201,8 @@ pub(crate) fn ids_do_not_make_a_task_an_executor() {
         // Only a caller that was admitted gets this far.
         assert!(own.contains("Executor is not subscribed"), "{own}");
         let script = format!(
-            "export -f send; STOA_TASK_UID=uid-host STOA_ATTEMPT=0 bash -s <<'END'\n{send}\nEND"
+            "export -f send; STOA_TASK_UID={} STOA_ATTEMPT=0 bash -s <<'END'\n{send}\nEND",
+            machine.cluster.uid("host")
         );
         let response = output(&host, "t", &script).concat();
         assert!(

@@ -107,8 +107,9 @@ fn only_its_own_files_and_processes_are_visible() {
                   test -e /proc/$$; test ! -e /proc/$PPID; echo $$ > /dev/stderr";
     put(&host, "t", "team-b", script, json!({}));
     host.until_state("t", "Finished");
-    let output = fs::read_to_string(data.join("sandboxes/uid-t.0/stdout")).unwrap();
-    assert_eq!(output, "own\nsandboxes\nuid-t.0\n");
+    let run = machine.cluster.uid("t") + ".0";
+    let output = fs::read_to_string(data.join(format!("sandboxes/{run}/stdout"))).unwrap();
+    assert_eq!(output, format!("own\nsandboxes\n{run}\n"));
     host.cluster
         .put("other", &json!({"spec": {"killed": true}}));
     host.until_state("other", "Killed");

@@ -117,14 +117,19 @@ impl TestHost {
         self.data
             .path()
             .join("tasks")
-            .join(format!("uid-{name}.{attempt}"))
+            .join(format!("{}.{attempt}", self.cluster.uid(name)))
+    }
+
+    /// Returns the path at which the agent serves the log of a run.
+    pub(crate) fn log_path(&self, name: &str, attempt: u32) -> String {
+        format!("/v1/tasks/{}/{attempt}/log", self.cluster.uid(name))
     }
 
     pub(crate) fn sandbox(&self, name: &str, attempt: u32) -> PathBuf {
         self.data
             .path()
             .join("sandboxes")
-            .join(format!("uid-{name}.{attempt}"))
+            .join(format!("{}.{attempt}", self.cluster.uid(name)))
     }
 
     /// Waits until the task is stored in this state, and returns its status.
