@@ -15,7 +15,7 @@ use crate::{agent, server, up};
 #[derive(Debug, Parser)]
 #[command(
     name = "stoa",
-    version,
+    version = crate::build_info::VERSION,
     propagate_version = true,
     arg_required_else_help = true,
     max_term_width = 100,

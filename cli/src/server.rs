@@ -191,6 +191,7 @@ pub(crate) struct Args {
 /// Runs the replica until it receives a shutdown signal.
 pub(crate) async fn run(args: Args) -> CliResult {
     args.logging.start()?;
+    crate::build_info::warn_if_unoptimised();
     let shutdown = runtime::shutdown(args.exit_with_parent)?;
     let _small = AbortOnDropHandle::new(tokio::spawn(resident::release_text_periodically()));
     runtime::raise_nofile_limit();
