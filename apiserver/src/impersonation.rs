@@ -84,22 +84,7 @@ fn parse_header(name: &str, value: &str) -> Result<Option<ImpersonationHeader>, 
 /// Decodes `%xx`, which keys use for characters that header names cannot contain. A key that does
 /// not decode stays unchanged.
 fn unescape(key: &str) -> String {
-    let mut plain = Vec::with_capacity(key.len());
-    let mut bytes = key.bytes();
-    while let Some(byte) = bytes.next() {
-        let mut digit = || char::from(bytes.next()?).to_digit(16);
-        let decoded = match byte {
-            b'%' => digit()
-                .zip(digit())
-                .map(|(high, low)| (high << 4 | low) as u8),
-            other => Some(other),
-        };
-        match decoded {
-            Some(byte) => plain.push(byte),
-            None => return key.to_owned(),
-        }
-    }
-    String::from_utf8(plain).unwrap_or_else(|_bytes| key.to_owned())
+    objects::params::percent_decode(key).map_or_else(|| key.to_owned(), Into::into)
 }
 
 impl ImpersonationHeader {

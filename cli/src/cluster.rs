@@ -15,6 +15,7 @@ use http::{HeaderValue, Method, Request, Response};
 use http_body_util::BodyExt;
 use kube::client::Body;
 use kube::config::AuthInfo;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde::de::DeserializeOwned;
@@ -364,18 +365,17 @@ pub(crate) fn items<K: DeserializeOwned>(mut list: Value) -> Vec<K> {
 
 /// Appends query parameters to a path, percent-encoding the values.
 pub(crate) fn query(path: &str, pairs: &[(&str, &str)]) -> String {
+    const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b'_')
+        .remove(b'~');
     let mut out = path.to_owned();
     for (key, value) in pairs {
         out.push(if out.contains('?') { '&' } else { '?' });
         out.push_str(key);
         out.push('=');
-        for byte in value.bytes() {
-            if byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) {
-                out.push(char::from(byte));
-            } else {
-                out.push_str(&format!("%{byte:02X}"));
-            }
-        }
+        out.extend(utf8_percent_encode(value, ENCODED));
     }
     out
 }

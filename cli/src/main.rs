@@ -57,7 +57,7 @@ mod final_state;
 
 mod effect;
 
-mod lines;
+mod text_diff;
 
 mod apply;
 

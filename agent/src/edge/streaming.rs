@@ -158,7 +158,7 @@ fn open(
     });
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    let accept = HeaderValue::from_str(&socket::accept(key.as_bytes()));
+    let accept = HeaderValue::from_str(&socket::derive_accept_key(key.as_bytes()));
     let accept = accept.map_err(|e| wrong(e.to_string()))?;
     let headers = response.headers_mut();
     headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));

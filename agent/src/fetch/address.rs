@@ -6,8 +6,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::Uri;
 use manifests::validate::uris::redacted;
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
-/// An HTTP(S) URL. It is displayed without its credentials and query.
+/// An HTTP(S) URL. It is displayed without its credentials and query. It is printed without its credentials and its query.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct FetchUrl {
     /// The URL without userinfo and fragment.
@@ -150,38 +151,23 @@ impl FetchUrl {
 /// still needs the colon.
 fn credentials(user: &str) -> String {
     let colon = if user.contains(':') { "" } else { ":" };
-    unescaped(user) + colon
+    percent_decode_str(user).decode_utf8_lossy().into_owned() + colon
 }
 
 /// Percent-encodes characters that a request may not contain. Existing escapes are kept.
 fn escaped(path: &str) -> String {
-    let is_odd = |byte: u8| !byte.is_ascii_graphic() || b"\"<>\\^`{|}".contains(&byte);
-    let escape = |byte: u8| match is_odd(byte) {
-        true => format!("%{byte:02X}"),
-        false => char::from(byte).to_string(),
-    };
-    path.bytes().map(escape).collect()
-}
-
-/// Percent-decodes text. Invalid escapes are kept.
-fn unescaped(text: &str) -> String {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
-    for part in parts {
-        let digits = part.get(..2);
-        let digits = digits.filter(|digits| digits.bytes().all(|b| b.is_ascii_hexdigit()));
-        match digits.and_then(|digits| u8::from_str_radix(digits, 16).ok()) {
-            Some(byte) => {
-                bytes.push(byte);
-                bytes.extend(part.bytes().skip(2));
-            }
-            None => {
-                bytes.push(b'%');
-                bytes.extend(part.bytes());
-            }
-        }
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
+    const ENCODED: &AsciiSet = &CONTROLS
+        .add(b' ')
+        .add(b'"')
+        .add(b'<')
+        .add(b'>')
+        .add(b'\\')
+        .add(b'^')
+        .add(b'`')
+        .add(b'{')
+        .add(b'|')
+        .add(b'}');
+    utf8_percent_encode(path, ENCODED).to_string()
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 
 use super::name::RegistryReference;
@@ -208,12 +209,14 @@ pub(crate) fn token_address(realm: &str, service: Option<&str>, repository: &str
 
 /// Percent-encodes a query value.
 fn escaped(text: &str) -> String {
-    let escape = |b: u8| match b {
-        b'-' | b'.' | b'_' | b'~' | b'/' | b':' => char::from(b).to_string(),
-        b if b.is_ascii_alphanumeric() => char::from(b).to_string(),
-        b => format!("%{b:02X}"),
-    };
-    text.bytes().map(escape).collect()
+    const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b'_')
+        .remove(b'~')
+        .remove(b'/')
+        .remove(b':');
+    utf8_percent_encode(text, ENCODED).to_string()
 }
 
 /// Extracts the token from a token response. Registries use either field name.

@@ -7,6 +7,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 use http::Uri;
+use percent_encoding::percent_decode_str;
 
 /// The protocol used to connect to a proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,7 +89,14 @@ impl Proxy {
             .ok_or_else(|| format!("unsupported scheme {scheme:?}: use http, https or socks5"))?;
         let ca = rest.split(['/', '?', '#']).next().unwrap_or_default();
         let (credentials, address) = match ca.rsplit_once('@') {
-            Some((credentials, address)) => (Some(unescaped(credentials)), address),
+            Some((credentials, address)) => (
+                Some(
+                    percent_decode_str(credentials)
+                        .decode_utf8_lossy()
+                        .into_owned(),
+                ),
+                address,
+            ),
             None => (None, ca),
         };
         let (host, port) = split(address).ok_or("the port must be a number from 0 to 65535")?;
@@ -134,29 +142,7 @@ fn split(address: &str) -> Option<(&str, Option<u16>)> {
     }
 }
 
-/// Percent-decodes text (`%40` becomes `@`). Invalid escapes are left unchanged.
-fn unescaped(text: &str) -> String {
-    let mut bytes = Vec::new();
-    let mut rest = text.as_bytes();
-    while let Some((&first, after)) = rest.split_first() {
-        let code = (first == b'%').then(|| after.get(..2)).flatten();
-        let code = code.filter(|code| code.iter().all(u8::is_ascii_hexdigit));
-        let code = code.and_then(|code| std::str::from_utf8(code).ok());
-        match code.and_then(|code| u8::from_str_radix(code, 16).ok()) {
-            Some(byte) => {
-                bytes.push(byte);
-                rest = &after[2..];
-            }
-            None => {
-                bytes.push(first);
-                rest = after;
-            }
-        }
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
-}
-
-/// The proxy environment variables.
+/// The environment variables that select a proxy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProxyEnv {
     /// `HTTPS_PROXY`: for HTTPS servers.

@@ -289,31 +289,21 @@ fn unescape(text: &str) -> Result<Cow<'_, str>, StatusError> {
     if !text.contains(['%', '+']) {
         return Ok(Cow::Borrowed(text));
     }
-    let mut plain = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let [first, tail @ ..] = rest {
-        rest = tail;
-        match (first, tail) {
-            (b'%', [high, low, after @ ..]) => {
-                plain.push(
-                    hex(*high)
-                        .zip(hex(*low))
-                        .map(|(h, l)| h << 4 | l)
-                        .ok_or_else(|| bad(text))?,
-                );
-                rest = after;
-            }
-            (b'%', [] | [_]) => return Err(bad(text)),
-            (b'+', _) => plain.push(b' '),
-            (other, _) => plain.push(*other),
-        }
-    }
-    let plain = String::from_utf8(plain).ok();
+    let plain = percent_decode(&text.replace('+', " ")).map(Cow::into_owned);
     plain.map(Cow::Owned).ok_or_else(|| bad(text))
 }
 
-fn hex(digit: u8) -> Option<u8> {
-    (digit as char).to_digit(16).map(|value| value as u8)
+/// Decodes `%xx`. Returns `None` for an incomplete escape, as Go's `net/url` does, and for a result
+/// that is not UTF-8.
+#[must_use]
+pub fn percent_decode(text: &str) -> Option<Cow<'_, str>> {
+    let is_complete = |escape: &str| matches!(escape.as_bytes(), [high, low, ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit());
+    if !text.split('%').skip(1).all(is_complete) {
+        return None;
+    }
+    percent_encoding::percent_decode_str(text)
+        .decode_utf8()
+        .ok()
 }
 
 fn bad(text: &str) -> StatusError {

@@ -138,17 +138,7 @@ fn segments(path: &str) -> Option<Vec<String>> {
 }
 
 fn unescape(word: &str) -> Option<String> {
-    let mut plain = Vec::with_capacity(word.len());
-    let mut bytes = word.bytes();
-    while let Some(byte) = bytes.next() {
-        plain.push(if byte == b'%' {
-            let mut digit = || char::from(bytes.next()?).to_digit(16);
-            u8::try_from(digit()? * 16 + digit()?).ok()?
-        } else {
-            byte
-        });
-    }
-    let plain = String::from_utf8(plain).ok()?;
+    let plain = objects::params::percent_decode(word)?.into_owned();
     (!plain.chars().any(|c| c == '/' || c.is_control())).then_some(plain)
 }
 

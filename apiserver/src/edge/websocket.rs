@@ -18,10 +18,10 @@ use http_body_util::BodyExt;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use objects::status::StatusError;
-use ring::digest;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Message, Utf8Bytes};
@@ -29,9 +29,6 @@ use tokio_tungstenite::tungstenite::{Message, Utf8Bytes};
 use super::upgrade::{ProtocolUpgrade, lists, words};
 
 pub(super) const PROTOCOL: &str = "websocket";
-
-/// RFC 6455 §1.3 appends this to the client's key.
-const MAGIC: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
 /// The interval between pings. The client has the same time again to respond.
 const PING: Duration = Duration::from_secs(30);
@@ -112,9 +109,7 @@ fn handshake(headers: &HeaderMap) -> Result<(HeaderValue, Option<HeaderValue>), 
     });
     let key =
         key.ok_or_else(|| wrong("the header Sec-WebSocket-Key must be 16 bytes in base64"))?;
-    let text = [key.as_bytes(), MAGIC].concat();
-    let hash = digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, &text);
-    let accept = HeaderValue::from_str(&STANDARD.encode(hash));
+    let accept = HeaderValue::from_str(&derive_accept_key(key.as_bytes()));
     let accept = accept.map_err(StatusError::internal)?;
     let words = words(headers, &header::SEC_WEBSOCKET_PROTOCOL);
     let protocol = words.into_iter().find(|word| !word.starts_with(BEARER));

@@ -9,9 +9,9 @@ use crate::cluster::{CliRequest, ClusterConnection};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::kinds::Kinds;
-use crate::lines;
 use crate::output;
 use crate::source::{FieldValidationArg, ManifestFlags};
+use crate::text_diff;
 
 /// Flags of `diff`.
 #[derive(Debug, clap::Args)]
@@ -62,10 +62,10 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         };
         let (mut was, mut is) = (was.unwrap_or_default(), one.object.clone());
         if is["kind"] == "Secret" {
-            lines::mask(&mut was, &mut is);
+            text_diff::mask(&mut was, &mut is);
         }
         let (old, new) = (shown(was, &args)?, shown(is, &args)?);
-        if let Some(text) = lines::unified(&old, &new, &one.label()) {
+        if let Some(text) = text_diff::unified(&old, &new, &one.label()) {
             differs = true;
             output::raw(text.as_bytes())?;
             // Print to stderr, so that stdout stays a valid patch.

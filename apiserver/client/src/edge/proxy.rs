@@ -2,26 +2,28 @@
 //! both.
 
 mod connection;
-mod socks;
 #[cfg(test)]
 mod tests;
-mod tunnel;
 
+use std::future::{Ready, ready};
 use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use futures::future::BoxFuture;
-use http::{HeaderName, Uri};
+use http::{HeaderName, HeaderValue, Uri};
 use hyper_util::client::legacy::Client as HyperClient;
+use hyper_util::client::legacy::connect::proxy::{SocksV5, Tunnel};
 use hyper_util::rt::TokioExecutor;
 use kube::client::{Body, ConfigExt};
 use kube::config::AuthInfo;
 use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
-use tower::{BoxError, Service, ServiceBuilder};
+use tower::{BoxError, Service, ServiceBuilder, ServiceExt, service_fn};
 
 use crate::proxy::{Proxy, ProxyEnv, ProxyProtocol};
 use connection::{ProxiedConnection, ProxyStream};
@@ -55,7 +57,7 @@ pub fn of_environment(server: &Uri) -> Option<Proxy> {
 /// The credentials or certificates in `config` are unusable.
 pub fn client(mut config: kube::Config, proxy: Proxy) -> Result<kube::Client, kube::Error> {
     let is_plain = config.cluster_url.scheme_str() == Some("http");
-    if let Some(header) = tunnel::authorization(&proxy)
+    if let Some(header) = authorization(&proxy)
         && is_plain
         && proxy.protocol != ProxyProtocol::Socks
     {
@@ -91,6 +93,14 @@ fn tls(config: &kube::Config, proxy: &Proxy) -> Result<Option<TlsConnector>, kub
     Ok(Some(TlsConnector::from(Arc::new(tls))))
 }
 
+/// Returns the value of `Proxy-Authorization`, if the proxy has credentials.
+fn authorization(proxy: &Proxy) -> Option<HeaderValue> {
+    let encoded = STANDARD.encode(proxy.credentials.as_ref()?);
+    let mut value = HeaderValue::try_from(format!("Basic {encoded}")).ok()?;
+    value.set_sensitive(true);
+    Some(value)
+}
+
 struct Route {
     proxy: Proxy,
     tls: Option<TlsConnector>,
@@ -124,23 +134,72 @@ impl Service<Uri> for ProxyConnector {
 
 impl Route {
     async fn open(&self, server: &Uri) -> Result<ProxiedConnection, ProxyConnectError> {
-        let mut wire = self.dial().await.map_err(|error| self.unreached(error))?;
         let is_plain = server.scheme_str() == Some("http");
-        let host = server.host().unwrap_or_default();
-        let port = server.port_u16().unwrap_or(if is_plain { 80 } else { 443 });
-        let opened = match self.proxy.protocol {
-            ProxyProtocol::Socks => socks::open(&mut wire, &self.proxy, host, port).await,
-            ProxyProtocol::Http | ProxyProtocol::Https if is_plain => {
-                return Ok(ProxiedConnection::forwarding(wire));
+        match self.proxy.protocol {
+            Protocol::Socks => {
+                let credentials = self.proxy.credentials.as_deref();
+                match self.socks(server, credentials).await {
+                    // The library offers one authentication method, and a proxy may accept none but
+                    // "no authentication".
+                    Err(refused @ Blocked::Refused(..)) if credentials.is_some() => {
+                        self.socks(server, None).await.or(Err(refused))
+                    }
+                    result => result,
+                }
             }
-            ProxyProtocol::Http | ProxyProtocol::Https => {
-                tunnel::open(&mut wire, &self.proxy, host, port).await
+            Protocol::Http | Protocol::Https if is_plain => {
+                let wire = self.dial().await.map_err(|error| self.unreached(error))?;
+                Ok(Line::forwarding(wire))
             }
-        };
-        match opened.map_err(|error| self.unreached(error))? {
-            None => Ok(ProxiedConnection::through(wire)),
-            Some(refusal) => Err(ProxyConnectError::Refused(self.proxy.clone(), refusal)),
+            Protocol::Http | Protocol::Https => {
+                let mut tunnel = Tunnel::new(Uri::default(), self.connector().await?);
+                if let Some(value) = authorization(&self.proxy) {
+                    tunnel = tunnel.with_auth(value);
+                }
+                let opened = tunnel.oneshot(server.clone()).await;
+                opened.map_err(|error| self.refused(&error))
+            }
         }
+    }
+
+    async fn socks(&self, server: &Uri, credentials: Option<&str>) -> Result<Line, Blocked> {
+        let mut socks = SocksV5::new(Uri::default(), self.connector().await?);
+        if let Some(credentials) = credentials {
+            let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
+            socks = socks.with_auth(user.to_owned(), password.to_owned());
+        }
+        // The library assumes port 443 for every scheme.
+        let server = match (server.scheme_str(), server.host(), server.port()) {
+            (Some("http"), Some(host), None) => format!("http://{host}:80")
+                .parse()
+                .map_err(|error| self.refused(&error))?,
+            _ => server.clone(),
+        };
+        let opened = socks.oneshot(server).await;
+        opened.map_err(|error| self.refused(&error))
+    }
+
+    /// Connects to the proxy, and returns a connector that yields this connection once, whatever
+    /// address it is given. Connecting first keeps "unreachable" apart from "refused".
+    async fn connector(
+        &self,
+    ) -> Result<
+        impl Service<Uri, Response = Line, Error = io::Error, Future = Ready<io::Result<Line>>> + use<>,
+        Blocked,
+    > {
+        let wire = self.dial().await.map_err(|error| self.unreached(error))?;
+        let mut connection = Some(Line::through(wire));
+        Ok(service_fn(move |_proxy| {
+            ready(
+                connection
+                    .take()
+                    .ok_or_else(|| io::ErrorKind::NotConnected.into()),
+            )
+        }))
+    }
+
+    fn refused(&self, error: &(dyn std::error::Error + 'static)) -> Blocked {
+        Blocked::Refused(self.proxy.clone(), crate::chain(error))
     }
 
     /// Connects to the proxy itself.

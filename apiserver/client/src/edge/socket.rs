@@ -11,17 +11,14 @@ use http::{HeaderValue, Request, StatusCode, header};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use kube::client::Body;
-use ring::digest;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
+pub use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 
 use super::exchange;
 use crate::channel::{ChannelFrame, PROTOCOLS};
 use crate::error::{ApiRequestError, FailureStatus};
-
-/// RFC 6455 §1.3 appends this to the client's key.
-const MAGIC: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
 /// Maximum message size. Clients send one read buffer per message, which is tens of kilobytes.
 const MESSAGE_BYTES: usize = 1 << 20;
@@ -44,13 +41,6 @@ pub struct WebSocketReader {
     socket: SplitStream<UpgradedWebSocket>,
     /// A message that `wait_for_activity` has read ahead.
     peeked: Option<Message>,
-}
-
-/// Returns the `Sec-WebSocket-Accept` value for a handshake key.
-#[must_use]
-pub fn accept(key: &[u8]) -> String {
-    let text = [key, MAGIC].concat();
-    STANDARD.encode(digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, &text))
 }
 
 /// Opens a WebSocket to the API server.
@@ -88,7 +78,7 @@ pub async fn dial_as(
         .headers()
         .get(header::SEC_WEBSOCKET_ACCEPT)
         .map(HeaderValue::as_bytes)
-        == Some(accept(key.as_bytes()).as_bytes());
+        == Some(derive_accept_key(key.as_bytes()).as_bytes());
     if status != StatusCode::SWITCHING_PROTOCOLS {
         let body = exchange::read(response).await?;
         return Err(FailureStatus::read(status.as_u16(), &body).into());

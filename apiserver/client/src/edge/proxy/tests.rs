@@ -7,7 +7,6 @@ use std::sync::Mutex;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::server::conn::http1 as served;
-use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use rcgen::{CertificateParams, KeyPair};
 use rustls::ServerConfig;
@@ -58,7 +57,7 @@ async fn server(tls: Option<TlsAcceptor>) -> SocketAddr {
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
         while let Ok(wire) = accept(&listener, tls.as_ref()).await {
-            let service = service_fn(respond);
+            let service = hyper::service::service_fn(respond);
             let serve = served::Builder::new().serve_connection(TokioIo::new(wire), service);
             tokio::spawn(serve);
         }
@@ -128,7 +127,7 @@ async fn word(client: &mut ProxyStream) -> io::Result<String> {
 async fn socks(client: &mut ProxyStream) -> io::Result<String> {
     assert_eq!(client.read_u8().await?, 5);
     let methods = word(client).await?;
-    assert_eq!(methods, "\0\u{2}");
+    assert_eq!(methods, "\u{2}");
     client.write_all(&[5, 2]).await?;
     assert_eq!(client.read_u8().await?, 1);
     let known = word(client).await? == "u" && word(client).await? == "p";
@@ -188,7 +187,9 @@ async fn a_proxy_that_opens_no_way_is_named() {
     for (url, said) in [
         (
             format!("http://{address}"),
-            format!("the proxy http://{address} refused: 407 Who are you"),
+            format!(
+                "the proxy http://{address} refused: tunnel error: proxy authorization required"
+            ),
         ),
         (
             format!("socks5://u:secret@{nobody}"),
@@ -215,4 +216,34 @@ async fn a_proxy_that_is_silent_is_not_waited_for() {
     let response = client(config, proxy).unwrap().request_text(request).await;
     let text = chain(&response.unwrap_err());
     assert!(text.contains("did not connect"), "{text}");
+}
+
+#[tokio::test]
+async fn credentials_are_left_out_for_a_socks_proxy_that_accepts_none() {
+    let server = server(None).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("socks5://u:p@{}", listener.local_addr().unwrap());
+    let proxy = tokio::spawn(async move {
+        loop {
+            let mut client = accept(&listener, None).await.unwrap();
+            assert_eq!(client.read_u8().await.unwrap(), 5);
+            if word(&mut client).await.unwrap() != "\0" {
+                client.write_all(&[5, 0xff]).await.unwrap();
+                continue;
+            }
+            client.write_all(&[5, 0]).await.unwrap();
+            client.read_exact(&mut [0; 4]).await.unwrap();
+            assert_eq!(word(&mut client).await.unwrap(), "cluster.test");
+            assert_eq!(client.read_u16().await.unwrap(), 7443);
+            client
+                .write_all(&[5, 0, 0, 1, 0, 0, 0, 0, 0, 0])
+                .await
+                .unwrap();
+            let mut upstream = TcpStream::connect(server).await.unwrap();
+            copy_bidirectional(&mut client, &mut upstream).await.ok();
+        }
+    });
+    let host = ask("http", &url, &identity().1).await;
+    assert_eq!(host.unwrap(), "cluster.test:7443");
+    proxy.abort();
 }

@@ -1,0 +1,98 @@
+//! The output of `stoa diff`: a unified diff, with the values of Secrets masked.
+
+use std::time::Duration;
+
+use serde_json::Value;
+use similar::TextDiff;
+
+/// The search for the shortest diff is quadratic at worst. After this time the diff is still correct,
+/// but may be longer than necessary.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Returns a unified diff, or `None` if the texts are equal.
+pub(crate) fn unified(old: &str, new: &str, label: &str) -> Option<String> {
+    if old == new {
+        return None;
+    }
+    let diff = TextDiff::configure()
+        .timeout(SEARCH_TIMEOUT)
+        .diff_lines(old, new);
+    let mut unified = diff.unified_diff();
+    unified.header(&format!("live/{label}"), &format!("merged/{label}"));
+    Some(unified.to_string())
+}
+
+/// Masks the values in two versions of a Secret, but still shows which of them differ.
+pub(crate) fn mask(old: &mut Value, new: &mut Value) {
+    for field in ["data", "stringData"] {
+        let (was, is) = (old[field].clone(), new[field].clone());
+        for (object, other, word) in [(&mut *old, &is, "before"), (&mut *new, &was, "after")] {
+            for (key, value) in object
+                .get_mut(field)
+                .and_then(Value::as_object_mut)
+                .into_iter()
+                .flatten()
+            {
+                let same = other[key.as_str()] == *value;
+                *value = if same {
+                    "***".into()
+                } else {
+                    format!("*** ({word})").into()
+                };
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn differences() {
+        assert_eq!(unified("a\nb\n", "a\nb\n", "x"), None);
+        for (old, new, expected) in [
+            ("", "a\n", "@@ -0,0 +1 @@\n+a\n"),
+            ("a\n", "", "@@ -1 +0,0 @@\n-a\n"),
+            (
+                "a\nb\nc\n",
+                "a\nx\nc\n",
+                "@@ -1,3 +1,3 @@\n a\n-b\n+x\n c\n",
+            ),
+            (
+                "1\n2\n3\n4\n5\n6\n7\n8\n9\n",
+                "1\n2\n3\n4\n5\n6\n7\n8\nx\n9\n",
+                "@@ -6,4 +6,5 @@\n 6\n 7\n 8\n+x\n 9\n",
+            ),
+            (
+                "a\n1\n2\n3\n4\n5\n6\n7\nb\n",
+                "A\n1\n2\n3\n4\n5\n6\n7\nB\n",
+                "@@ -1,4 +1,4 @@\n-a\n+A\n 1\n 2\n 3\n@@ -6,4 +6,4 @@\n 5\n 6\n 7\n-b\n+B\n",
+            ),
+        ] {
+            let shown = unified(old, new, "x").unwrap();
+            let body = shown.strip_prefix("--- live/x\n+++ merged/x\n").unwrap();
+            assert_eq!(body, expected, "{old:?} {new:?}");
+        }
+    }
+
+    #[test]
+    fn a_long_text_with_changes_at_both_ends_has_a_short_diff() {
+        let middle: String = (0..10_000).map(|n| format!("{n}\n")).collect();
+        let diff = unified(&format!("a\n{middle}b\n"), &format!("A\n{middle}B\n"), "x");
+        assert_eq!(diff.unwrap().lines().count(), 14);
+    }
+
+    #[test]
+    fn secrets_stay_secret() {
+        use serde_json::json;
+        let mut old = json!({"data": {"a": "c2VjcmV0", "b": "c2VjcmV0"}});
+        let mut new = json!({"data": {"a": "c2VjcmV0", "b": "eA==", "c": "eQ=="}});
+        mask(&mut old, &mut new);
+        assert_eq!(old["data"], json!({"a": "***", "b": "*** (before)"}));
+        assert_eq!(
+            new["data"],
+            json!({"a": "***", "b": "*** (after)", "c": "*** (after)"})
+        );
+    }
+}
