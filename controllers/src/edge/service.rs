@@ -87,6 +87,12 @@ pub enum Error {
         /// The server's error message.
         message: String,
     },
+    /// A watch or another background task panicked. Without it the cache would go stale.
+    #[error("a background task of the controllers panicked: {message}")]
+    Panicked {
+        /// The message of the panic.
+        message: String,
+    },
 }
 
 /// The controllers for one leadership term.
@@ -149,7 +155,7 @@ async fn run_once(
     let outcome = runner.run(shutdown).await;
     // In-flight writes are not awaited: the next run's fence rejects them.
     runner.tasks.shutdown().await;
-    outcome.map_err(|Deposed| Error::Deposed { epoch })
+    outcome
 }
 
 /// The event loop and the tasks it spawned.
@@ -215,7 +221,7 @@ impl ControllerLoop {
         }
     }
 
-    async fn run(&mut self, running: &CancellationToken) -> Result<ControllerExit, Deposed> {
+    async fn run(&mut self, running: &CancellationToken) -> Result<ControllerExit, Error> {
         let mut wake_ms: Option<u64> = None;
         let mut batch = Vec::with_capacity(EVENTS_PER_STEP);
         loop {
@@ -223,7 +229,11 @@ impl ControllerLoop {
             tokio::select! {
                 biased;
                 () = running.cancelled() => return Ok(ControllerExit::Stopped),
-                () = self.deposed.cancelled() => return Err(Deposed),
+                () = self.deposed.cancelled() => return Err(Error::Deposed { epoch: self.options.epoch }),
+                Some(joined) = self.tasks.join_next() => match joined {
+                    Ok(()) => continue,
+                    Err(panic) => return Err(Error::Panicked { message: panic.to_string() }),
+                },
                 count = self.events.recv_many(&mut batch, EVENTS_PER_STEP) => {
                     debug_assert!(count > 0, "the loop holds a sender itself");
                 }
@@ -241,8 +251,6 @@ impl ControllerLoop {
             for effect in step.effects {
                 self.perform(effect);
             }
-            // Reap finished tasks.
-            while self.tasks.try_join_next().is_some() {}
         }
     }
 
