@@ -158,11 +158,19 @@ fn plan(
     ports: &mut LocalPortLocks,
 ) -> CliResult<LocalClusterPlan> {
     let remembered = layout.load_plan()?;
+    for port in remembered
+        .iter()
+        .flat_map(Plan::ports)
+        .filter(|port| *port != 0)
+    {
+        // If the port is in use, the process that needs it reports that.
+        ports.reserve(port).ok();
+    }
     let plan = LocalClusterPlan::make(
         remembered,
         args.replicas,
         args.agents,
-        |preferred, taken| ports.pick(preferred, taken),
+        |preferred, taken| ports.pick(if taken.contains(&wish) { 0 } else { wish }),
     )?;
     layout.save_plan(&plan)?;
     // The replicas start together, so they need a shared CA beforehand.

@@ -104,7 +104,8 @@ impl LocalClusterPlan {
         Ok(plan)
     }
 
-    fn ports(&self) -> BTreeSet<u16> {
+    /// Returns every port of the plan.
+    pub(crate) fn ports(&self) -> BTreeSet<u16> {
         let replicas = self.replicas.iter().flat_map(|r| [r.api, r.peer, r.mesos]);
         replicas.chain(self.agents.iter().map(|a| a.port)).collect()
     }

@@ -1,87 +1,79 @@
-//! Picks local ports: the preferred one if it is free, and never one that another `up` has chosen
-//! but not bound yet.
+//! Reserves loopback ports for the processes that `stoa up` starts.
 
-use std::collections::BTreeSet;
-use std::fs::{self, File, OpenOptions};
-use std::net::TcpListener;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 
-use rustix::fs::{FlockOperation, flock};
+use tokio::net::TcpSocket;
 
 use crate::exit::{CliError, CliResult};
 
-/// Maximum attempts to find a free port.
-const TRIES: usize = 64;
+/// How many ephemeral ports are tried if the preferred port is in use.
+const EPHEMERAL_TRIES: usize = 64;
 
-/// Chosen ports, each held by a lock file until this is dropped.
+/// Reserved ports. They stay bound until this is dropped, also while a child process restarts.
+///
+/// Each port is bound twice. The TCP socket has `SO_REUSEADDR` and does not listen: a child process
+/// can listen on the port, but the kernel does not use it as an ephemeral port. The UDP socket is
+/// exclusive, and keeps every other `stoa up` from reserving the same port.
 #[derive(Debug, Default)]
 pub(crate) struct LocalPortLocks {
-    held: Vec<File>,
+    sockets: Vec<(TcpSocket, UdpSocket)>,
 }
 
 impl LocalPortLocks {
-    /// Returns the preferred port if it is free, or else any free port. Never returns one in
-    /// `taken`.
-    pub(crate) fn pick(&mut self, preferred: u16, taken: &BTreeSet<u16>) -> CliResult<u16> {
-        if !taken.contains(&preferred)
-            && TcpListener::bind(("127.0.0.1", preferred)).is_ok()
-            && self.hold(preferred)
-        {
-            return Ok(preferred);
+    /// Reserves `preferred`, or an ephemeral port if that one is in use.
+    pub(crate) fn pick(&mut self, preferred: u16) -> CliResult<u16> {
+        let mut reserved = self.reserve(preferred);
+        for _ in 0..EPHEMERAL_TRIES {
+            reserved = reserved.or_else(|_in_use| self.reserve(0));
         }
-        for _ in 0..TRIES {
-            let listener = TcpListener::bind(("127.0.0.1", 0))
-                .map_err(|e| CliError::new("no port of 127.0.0.1 is free").because(e))?;
-            let port = listener.local_addr()?.port();
-            if !taken.contains(&port) && self.hold(port) {
-                return Ok(port);
-            }
-        }
-        Err(CliError::new("no port of 127.0.0.1 is free"))
+        reserved.map_err(|error| CliError::new("cannot bind a port on 127.0.0.1").because(error))
     }
 
-    /// Locks the port. Returns false if another `up` holds it, and true if the lock file cannot be
-    /// created.
-    fn hold(&mut self, port: u16) -> bool {
-        let dir = std::env::temp_dir().join("stoa-ports");
-        let file = fs::create_dir_all(&dir).and_then(|()| {
-            let mut options = OpenOptions::new();
-            options
-                .create(true)
-                .truncate(false)
-                .write(true)
-                .open(dir.join(port.to_string()))
-        });
-        let Ok(file) = file else { return true };
-        let free = flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok();
-        if free {
-            self.held.push(file);
-        }
-        free
+    /// Reserves exactly this port, or an ephemeral one for 0.
+    pub(crate) fn reserve(&mut self, port: u16) -> io::Result<u16> {
+        let udp = UdpSocket::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))?;
+        let address = udp.local_addr()?;
+        let tcp = TcpSocket::new_v4()?;
+        tcp.set_reuseaddr(true)?;
+        tcp.bind(address)?;
+        self.sockets.push((tcp, udp));
+        Ok(address.port())
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::net::TcpListener;
+
     use super::*;
 
     #[test]
-    fn a_taken_port_is_replaced() {
-        let holder = TcpListener::bind(("127.0.0.1", 0)).unwrap();
-        let taken = holder.local_addr().unwrap().port();
-        assert_ne!(
-            LocalPortLocks::default()
-                .pick(taken, &BTreeSet::new())
-                .unwrap(),
-            taken
-        );
+    fn a_port_in_use_is_replaced() {
+        let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
+        let in_use = listener.local_addr().unwrap().port();
+        assert_ne!(Ports::default()
+                .pick(in_use)
+                .unwrap(), in_use);
     }
 
     #[test]
-    fn two_that_choose_at_once_choose_differently() {
+    fn a_port_is_reserved_only_once() {
         let (mut one, mut other) = (LocalPortLocks::default(), LocalPortLocks::default());
-        let port = one.pick(0, &BTreeSet::new()).unwrap();
-        assert_ne!(other.pick(port, &BTreeSet::new()).unwrap(), port);
-        drop(one);
-        assert_eq!(other.pick(port, &BTreeSet::new()).unwrap(), port);
+        let port = one.pick(0).unwrap();
+        assert_ne!(other.pick(port).unwrap(), port);
+        assert_ne!(one.pick(port).unwrap(), port);
+    }
+
+    #[test]
+    fn a_child_can_listen_while_others_try_to_reserve_its_port() {
+        let mut ports = Ports::default();
+        let port = ports.pick(0).unwrap();
+        std::thread::scope(|scope| {
+            let other = scope.spawn(|| (0..2_000).all(|_| Ports::default().reserve(port).is_err()));
+            let listener = TcpListener::bind(("127.0.0.1", port));
+            assert!(other.join().unwrap());
+            listener.unwrap();
+        });
     }
 }
