@@ -29,7 +29,14 @@ fn what_the_first_format_holds_is_all_there() {
     opens("1", "hello", "hello from Stoa\n");
 }
 
-/// Opens a stored format, checks every object and a finished task's log, writes, and reopens it.
+/// Format 1 as commit cc235a3 wrote it, with container tasks, groups, a reservation, a disruption
+/// budget, a Mesos framework and Services.
+#[test]
+fn the_data_directory_of_cc235a3_opens_whole() {
+    opens("1-cc235a3", "hello", "hello from Stoa\n");
+}
+
+/// Opens a format, compares every object and the log of a task that has ended, writes, and opens it again.
 fn opens(format: &str, task: &str, output: &str) {
     host::run_exclusive(async || {
         let files = host::repository().join("e2e/tests/cluster/formats");
