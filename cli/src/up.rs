@@ -36,7 +36,7 @@ use crate::source::{FieldValidationArg, LoadedManifests, ManifestFlags};
 use crate::{ambient, output};
 use layout::UpDataDir;
 use plan::LocalClusterPlan;
-use ports::LocalPortLocks;
+use ports::ReservedPorts;
 use processes::{ChildEvent, LocalProcesses};
 
 /// Default data directory of a persistent cluster. Other commands look for a kubeconfig in it.
@@ -102,7 +102,7 @@ pub(crate) async fn run(args: Args) -> CliResult {
     let layout = UpDataDir::new(&data_dir(&args)?)?;
     let _lock = layout.lock()?;
     // Keep the ports locked until exit, since no process listens on them yet.
-    let mut ports = LocalPortLocks::default();
+    let mut ports = ReservedPorts::default();
     let plan = plan(&args, &layout, &mut ports)?;
     let interrupted = runtime::shutdown(false)?;
     announce(&layout, &plan)?;
@@ -152,11 +152,7 @@ fn data_dir(args: &Args) -> CliResult<PathBuf> {
     )
 }
 
-fn plan(
-    args: &Args,
-    layout: &UpDataDir,
-    ports: &mut LocalPortLocks,
-) -> CliResult<LocalClusterPlan> {
+fn plan(args: &Args, layout: &UpDataDir, ports: &mut ReservedPorts) -> CliResult<LocalClusterPlan> {
     let remembered = layout.load_plan()?;
     for port in remembered
         .iter()

@@ -82,7 +82,7 @@ pub(crate) fn output_is_kept_within_its_bound_and_reads_as_one() {
     let entries = fs::read_dir(host.sandbox("t", 0)).unwrap();
     let sizes = entries.map(|entry| entry.unwrap().metadata().unwrap().len());
     assert!(sizes.sum::<u64>() <= 3 * 100_000);
-    let (_, log) = host.get("stoa:servers", &machine.log_path("t", 0));
+    let (_, log) = host.get("stoa:servers", &host.log_path("t", 0));
     let numbers: Vec<u32> = log.lines().map(|line| line.parse().unwrap()).collect();
     assert!(numbers.len() > 30_000, "{} lines are left", numbers.len());
     assert!(numbers.windows(2).all(|pair| pair[0] + 1 == pair[1]));
@@ -91,7 +91,7 @@ pub(crate) fn output_is_kept_within_its_bound_and_reads_as_one() {
         ("tailLines=2", "199999\n200000\n"),
         ("sinceTime=2099-01-01T00:00:00Z", ""),
     ] {
-        let path = format!("{}?{query}", machine.log_path("t", 0));
+        let path = format!("{}?{query}", host.log_path("t", 0));
         assert_eq!(host.get("stoa:servers", &path), (200, expected.to_owned()));
     }
     host.stop();
@@ -125,7 +125,7 @@ pub(crate) fn on_a_full_disk_tasks_are_stopped_and_deleted_and_the_next_one_runs
     assert!(!host.sandbox("greedy", 0).join("big").exists());
     host.cluster.put("next", &shell("echo hello"));
     host.until_state("next", "Finished");
-    let (_, log) = host.get("stoa:servers", &machine.log_path("next", 0));
+    let (_, log) = host.get("stoa:servers", &host.log_path("next", 0));
     assert_eq!(log, "hello\n");
 }
 

@@ -141,7 +141,7 @@ pub(crate) fn a_task_reads_its_own_sandbox_and_nothing_else() {
         output(&host, "other", "echo marker");
         let (own, other) = (host.sandbox("t", 0), host.sandbox("other", 0));
         let (own, other) = (own.display(), other.display());
-        let [own_run, other_run] = ["t", "other"].map(|name| machine.cluster.uid(name) + ".0");
+        let [own_run, other_run] = ["t", "other"].map(|name| host.cluster.uid(name) + ".0");
         let read = |path: &str| format!("'GET /files/read?offset=0&path={path}'");
         let call = |call: Value| format!("'POST /api/v1' '{call}'");
         let list = |path: String| call(json!({"type": "LIST_FILES", "list_files": {"path": path}}));
@@ -202,7 +202,7 @@ pub(crate) fn ids_do_not_make_a_task_an_executor() {
         assert!(own.contains("Executor is not subscribed"), "{own}");
         let script = format!(
             "export -f send; STOA_TASK_UID={} STOA_ATTEMPT=0 bash -s <<'END'\n{send}\nEND",
-            machine.cluster.uid("host")
+            host.cluster.uid("host")
         );
         let response = output(&host, "t", &script).concat();
         assert!(

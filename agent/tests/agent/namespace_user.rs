@@ -107,7 +107,7 @@ fn only_its_own_files_and_processes_are_visible() {
                   test -e /proc/$$; test ! -e /proc/$PPID; echo $$ > /dev/stderr";
     put(&host, "t", "team-b", script, json!({}));
     host.until_state("t", "Finished");
-    let run = machine.cluster.uid("t") + ".0";
+    let run = host.cluster.uid("t") + ".0";
     let output = fs::read_to_string(data.join(format!("sandboxes/{run}/stdout"))).unwrap();
     assert_eq!(output, format!("own\nsandboxes\n{run}\n"));
     host.cluster

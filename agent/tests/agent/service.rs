@@ -82,7 +82,7 @@ pub(crate) fn an_agent_joins_registers_beats_and_runs_a_task() {
     let agent = host.cluster.agent().unwrap();
     assert_eq!(agent["spec"]["attributes"]["rack"], "r1");
     assert_eq!(agent["status"]["allocatable"]["ports"], "31000-32000");
-    let path = &machine.log_path("hello", 0);
+    let path = &host.log_path("hello", 0);
     assert_eq!(
         host.get("stoa:servers", path),
         (200, "hello hello\noops\n".to_owned())
@@ -96,7 +96,7 @@ pub(crate) fn an_agent_joins_registers_beats_and_runs_a_task() {
     for group in ["stoa:agents", "system:masters", "tenants"] {
         assert_eq!(host.get(group, path).0, 403, "{group}");
     }
-    assert_eq!(host.get("stoa:servers", &machine.log_path("hello", 1)).0, 404);
+    assert_eq!(host.get("stoa:servers", &host.log_path("hello", 1)).0, 404);
     assert_eq!(host.get("stoa:servers", "/v1/tasks/..%2Fpki/1/log").0, 400);
     host.stop();
 }
@@ -368,7 +368,7 @@ pub(crate) fn a_retry_is_a_run_of_its_own() {
     host.cluster
         .put("t", &json!({"status": {"state": "Staging", "attempt": 1}}));
     host.until_state("t", "Finished");
-    let path = |attempt| format!("{}?tailLines=1", machine.log_path("t", attempt));
+    let path = |attempt| format!("{}?tailLines=1", host.log_path("t", attempt));
     assert_eq!(host.get("stoa:servers", &path(0)), (200, "0\n".to_owned()));
     assert_eq!(host.get("stoa:servers", &path(1)), (200, "1\n".to_owned()));
 }

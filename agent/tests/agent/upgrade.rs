@@ -26,7 +26,7 @@ fn checkpoint(host: &TestHost, name: &str) {
     fs::create_dir_all(&dir).unwrap();
     fs::create_dir_all(&sandbox).unwrap();
     let mut spec = SPEC
-        .replace("uid-NAME", &machine.cluster.uid(name))
+        .replace("uid-NAME", &host.cluster.uid(name))
         .replace("NAME", name)
         .replace("SANDBOX", &sandbox.display().to_string());
     let group = host
@@ -67,7 +67,7 @@ pub(crate) fn a_checkpoint_of_the_first_release_is_launched() {
     let lines: Vec<&str> = output.lines().collect();
     assert_eq!(
         lines[..2],
-        [machine.cluster.uid("t").as_str(), "512"],
+        [host.cluster.uid("t").as_str(), "512"],
         "its environment, and its limit"
     );
     if let Some(group) = host.groups.group("t") {

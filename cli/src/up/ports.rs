@@ -16,11 +16,11 @@ const EPHEMERAL_TRIES: usize = 64;
 /// can listen on the port, but the kernel does not use it as an ephemeral port. The UDP socket is
 /// exclusive, and keeps every other `stoa up` from reserving the same port.
 #[derive(Debug, Default)]
-pub(crate) struct LocalPortLocks {
+pub(crate) struct ReservedPorts {
     sockets: Vec<(TcpSocket, UdpSocket)>,
 }
 
-impl LocalPortLocks {
+impl ReservedPorts {
     /// Reserves `preferred`, or an ephemeral port if that one is in use.
     pub(crate) fn pick(&mut self, preferred: u16) -> CliResult<u16> {
         let mut reserved = self.reserve(preferred);
@@ -52,14 +52,12 @@ mod tests {
     fn a_port_in_use_is_replaced() {
         let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
         let in_use = listener.local_addr().unwrap().port();
-        assert_ne!(Ports::default()
-                .pick(in_use)
-                .unwrap(), in_use);
+        assert_ne!(ReservedPorts::default().pick(in_use).unwrap(), in_use);
     }
 
     #[test]
     fn a_port_is_reserved_only_once() {
-        let (mut one, mut other) = (LocalPortLocks::default(), LocalPortLocks::default());
+        let (mut one, mut other) = (ReservedPorts::default(), ReservedPorts::default());
         let port = one.pick(0).unwrap();
         assert_ne!(other.pick(port).unwrap(), port);
         assert_ne!(one.pick(port).unwrap(), port);
@@ -67,10 +65,11 @@ mod tests {
 
     #[test]
     fn a_child_can_listen_while_others_try_to_reserve_its_port() {
-        let mut ports = Ports::default();
+        let mut ports = ReservedPorts::default();
         let port = ports.pick(0).unwrap();
         std::thread::scope(|scope| {
-            let other = scope.spawn(|| (0..2_000).all(|_| Ports::default().reserve(port).is_err()));
+            let other =
+                scope.spawn(|| (0..2_000).all(|_| ReservedPorts::default().reserve(port).is_err()));
             let listener = TcpListener::bind(("127.0.0.1", port));
             assert!(other.join().unwrap());
             listener.unwrap();

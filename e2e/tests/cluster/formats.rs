@@ -36,7 +36,7 @@ fn the_data_directory_of_cc235a3_opens_whole() {
     opens("1-cc235a3", "hello", "hello from Stoa\n");
 }
 
-/// Opens a format, compares every object and the log of a task that has ended, writes, and opens it again.
+/// Opens a stored format, checks every object and a finished task's log, writes, and reopens it.
 fn opens(format: &str, task: &str, output: &str) {
     host::run_exclusive(async || {
         let files = host::repository().join("e2e/tests/cluster/formats");

@@ -136,22 +136,22 @@ impl Route {
     async fn open(&self, server: &Uri) -> Result<ProxiedConnection, ProxyConnectError> {
         let is_plain = server.scheme_str() == Some("http");
         match self.proxy.protocol {
-            Protocol::Socks => {
+            ProxyProtocol::Socks => {
                 let credentials = self.proxy.credentials.as_deref();
                 match self.socks(server, credentials).await {
                     // The library offers one authentication method, and a proxy may accept none but
                     // "no authentication".
-                    Err(refused @ Blocked::Refused(..)) if credentials.is_some() => {
+                    Err(refused @ ProxyConnectError::Refused(..)) if credentials.is_some() => {
                         self.socks(server, None).await.or(Err(refused))
                     }
                     result => result,
                 }
             }
-            Protocol::Http | Protocol::Https if is_plain => {
+            ProxyProtocol::Http | ProxyProtocol::Https if is_plain => {
                 let wire = self.dial().await.map_err(|error| self.unreached(error))?;
-                Ok(Line::forwarding(wire))
+                Ok(ProxiedConnection::forwarding(wire))
             }
-            Protocol::Http | Protocol::Https => {
+            ProxyProtocol::Http | ProxyProtocol::Https => {
                 let mut tunnel = Tunnel::new(Uri::default(), self.connector().await?);
                 if let Some(value) = authorization(&self.proxy) {
                     tunnel = tunnel.with_auth(value);
@@ -162,7 +162,11 @@ impl Route {
         }
     }
 
-    async fn socks(&self, server: &Uri, credentials: Option<&str>) -> Result<Line, Blocked> {
+    async fn socks(
+        &self,
+        server: &Uri,
+        credentials: Option<&str>,
+    ) -> Result<ProxiedConnection, ProxyConnectError> {
         let mut socks = SocksV5::new(Uri::default(), self.connector().await?);
         if let Some(credentials) = credentials {
             let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
@@ -184,11 +188,16 @@ impl Route {
     async fn connector(
         &self,
     ) -> Result<
-        impl Service<Uri, Response = Line, Error = io::Error, Future = Ready<io::Result<Line>>> + use<>,
-        Blocked,
+        impl Service<
+            Uri,
+            Response = ProxiedConnection,
+            Error = io::Error,
+            Future = Ready<io::Result<ProxiedConnection>>,
+        > + use<>,
+        ProxyConnectError,
     > {
         let wire = self.dial().await.map_err(|error| self.unreached(error))?;
-        let mut connection = Some(Line::through(wire));
+        let mut connection = Some(ProxiedConnection::through(wire));
         Ok(service_fn(move |_proxy| {
             ready(
                 connection
@@ -198,8 +207,8 @@ impl Route {
         }))
     }
 
-    fn refused(&self, error: &(dyn std::error::Error + 'static)) -> Blocked {
-        Blocked::Refused(self.proxy.clone(), crate::chain(error))
+    fn refused(&self, error: &(dyn std::error::Error + 'static)) -> ProxyConnectError {
+        ProxyConnectError::Refused(self.proxy.clone(), crate::chain(error))
     }
 
     /// Connects to the proxy itself.

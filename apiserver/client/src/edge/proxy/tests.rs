@@ -243,7 +243,7 @@ async fn credentials_are_left_out_for_a_socks_proxy_that_accepts_none() {
             copy_bidirectional(&mut client, &mut upstream).await.ok();
         }
     });
-    let host = ask("http", &url, &identity().1).await;
+    let host = fetch("http", &url, &identity().1).await;
     assert_eq!(host.unwrap(), "cluster.test:7443");
     proxy.abort();
 }
