@@ -81,7 +81,7 @@ pub mod service;
 
 pub mod backup;
 
-pub use edge::stoa_routes::CLUSTER_ROUTES;
+pub use edge::handlers::stoa_routes::CLUSTER_ROUTES;
 pub use service::{
     ApiLimits, AuditOptions, Handle, Options, ServerBootstrap, ServerJoinError, ServerLeadership,
     ServerRunError, ServerStartError, Service,

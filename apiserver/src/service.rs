@@ -16,13 +16,13 @@ use tokio_util::sync::CancellationToken;
 
 use crate::edge::audit::Audit;
 pub use crate::edge::audit::Options as AuditOptions;
-use crate::edge::cert_rotation::CertRotator;
+use crate::edge::auth::cert_rotation::CertRotator;
 pub use crate::edge::context::ApiLimits;
 use crate::edge::context::{ApiContext, leader_handler};
-use crate::edge::in_process_client::InProcessClient;
-pub use crate::edge::join_client::ServerJoinError;
-use crate::edge::listener::ApiListener;
 use crate::edge::pipeline::ApiHandler;
+use crate::edge::transport::in_process_client::InProcessClient;
+pub use crate::edge::transport::join_client::ServerJoinError;
+use crate::edge::transport::listener::ApiListener;
 use crate::engine::ApiEngine;
 use crate::hub::{WatchHub, WatchHubFeeder};
 use crate::pki::{CaSet, PkiError};
@@ -233,7 +233,7 @@ impl Service {
             ApiEngine::new(store.clone(), authorize::policy()).with_vault(Arc::clone(&vault));
         let (hub, feeder) = WatchHub::new(store.clone(), vault);
         store.set_leader_handler(leader_handler(store.cluster_id(), store.leadership()));
-        let agents = crate::edge::agent_proxy::AgentProxy::new(identity.live.client()?);
+        let agents = crate::edge::handlers::agent_proxy::AgentProxy::new(identity.live.client()?);
         let audit = options.audit.clone().map(audit).transpose()?;
         let context = ApiContext::new(
             engine.clone(),

@@ -22,7 +22,7 @@ use objects::user::{RequestAttributes, User};
 use objects::{keys, metadata};
 use tokio::sync::{mpsc, oneshot};
 
-use super::request_info;
+use super::transport::request_info;
 use crate::ambient;
 use crate::audit::policy::{AuditDecision, AuditStage, AuditedRequest};
 use crate::audit::{AuditData, AuditLevel, AuditPolicy, Event};

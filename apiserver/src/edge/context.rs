@@ -16,13 +16,13 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::agent_proxy::AgentProxy;
 use super::audit::Audit;
+use super::auth::reauthorizer::Reauthorizer;
+use super::auth::token_auth::TokenAuthenticator;
 use super::flow_control::RequestLimiter;
-use super::metrics::ApiMetrics;
-use super::reauthorizer::Reauthorizer;
-use super::request_body::BodyReader;
-use super::token_auth::TokenAuthenticator;
+use super::handlers::agent_proxy::AgentProxy;
+use super::handlers::metrics::ApiMetrics;
+use super::transport::request_body::BodyReader;
 use crate::engine::ApiEngine;
 use crate::fair::FairQueueLimits;
 use crate::heartbeats::{Heartbeats, LeaderRequest};

@@ -16,16 +16,15 @@ use objects::user::User;
 use rustls_pki_types::CertificateDer;
 use tokio::time::Instant;
 
-use super::access_grant::{self, Authentication, Credential};
 use super::audit::AuditRecord;
-use super::connection_limits::UnauthenticatedSlot;
+use super::auth::access_grant::{self, Authentication, Credential};
+use super::auth::{header_checks, token_auth};
 use super::context::ApiContext;
-use super::metrics::RequestLabels;
-use super::request_info::{self, PathTarget};
-use super::{
-    discovery_docs, header_checks, health, join, metrics, resources, response, snapshot,
-    token_auth, token_request,
-};
+use super::handlers::metrics::RequestLabels;
+use super::handlers::{discovery_docs, health, join, metrics, resources, snapshot, token_request};
+use super::transport::connection_limits::UnauthenticatedSlot;
+use super::transport::request_info::{self, PathTarget};
+use super::transport::response;
 use crate::pki::CertIdentity;
 use crate::{ambient, authn, impersonation};
 
@@ -282,7 +281,7 @@ async fn authenticated(
     };
     access_grant::check_certificate(context, certificate, ambient::now_s())?;
     join::check_name(context, certificate).await?;
-    super::ca_rotation::agents::record(context, certificate).await;
+    super::handlers::ca_rotation::agents::record(context, certificate).await;
     let credential = Credential::Certificate(Arc::clone(certificate));
     Ok((Some(certificate.user.clone()), credential))
 }

@@ -16,10 +16,10 @@ use super::{Options, ServerBootstrap, ServerStartError, promotion};
 use crate::ambient;
 use crate::authn::issuer::Issuer;
 use crate::authn::jws::Signer;
-use crate::edge::cert_rotation::signers;
-use crate::edge::join_client;
-use crate::edge::token_auth::TokenAuthenticator;
-use crate::edge::token_file::TokenFile;
+use crate::edge::auth::cert_rotation::signers;
+use crate::edge::auth::token_auth::TokenAuthenticator;
+use crate::edge::auth::token_file::TokenFile;
+use crate::edge::transport::join_client;
 use crate::pki::{
     self, CaSet, CertAndKey, ClusterCa, CredentialFiles, ReloadableTls, TrustState,
     token_lifetime_s,

@@ -1,0 +1,10 @@
+//! Authentication of requests, re-authorisation of long-running ones, and the credentials of this
+//! server.
+
+pub(crate) mod access_grant;
+pub(crate) mod cert_rotation;
+pub(crate) mod header_checks;
+pub(crate) mod join_tokens;
+pub(crate) mod reauthorizer;
+pub(crate) mod token_auth;
+pub(crate) mod token_file;

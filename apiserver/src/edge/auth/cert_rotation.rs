@@ -1,0 +1,424 @@
+//! Certificate rotation on a running server. Renews certificates, the kubeconfig and join tokens
+//! before they expire, keeps the kubeconfig's server list current, and takes this server through
+//! the stages of a CA rotation.
+
+mod record;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::clock::Validity;
+use log_throttle::LogThrottle;
+use manifests::token::{JoinRole, JoinToken};
+use objects::keys;
+use objects::status::StatusError;
+use store::{Txn, TxnOp};
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::Instant;
+
+pub(crate) use record::{StoredRotation, read, server_progress, write};
+
+use crate::ambient;
+use crate::authn::jws::Signer;
+use crate::edge::context::ApiContext;
+use crate::pki::{
+    CaRotation, CaRotationProgress, CaRotationStage, CertAndKey, ClusterCa, CredentialFiles,
+    PkiError, ReloadableTls, TrustState, lagging_servers, token_lifetime_s,
+};
+
+/// The polling interval. One pass reads a few keys from memory. After a join token is used, its
+/// file holds a new one within this time.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Every this many passes, the leader checks the progress of a CA rotation and removes expired
+/// token records.
+const LEADER_PASSES: u32 = 8;
+
+/// Backoff after a failed renewal, in seconds.
+const RETRY_S: u64 = 30;
+
+/// How many names of users with old certificates a server reports.
+const LATE_SHOWN: usize = 20;
+
+/// Maximum number of used-token records removed in one transaction.
+const CLEARED: usize = 1_000;
+
+/// Keeps the credentials of a running server up to date.
+#[derive(Debug)]
+pub(crate) struct CertRotator {
+    context: Arc<ApiContext>,
+    files: CredentialFiles,
+    live: ReloadableTls,
+    /// The validity period of the server's certificate.
+    validity: Option<Validity>,
+    /// The API addresses of all servers.
+    servers: watch::Receiver<Vec<String>>,
+    /// The join tokens in the data directory.
+    tokens: Vec<JoinToken>,
+    /// The CA rotation progress that this server last reported.
+    reported: CaRotationProgress,
+    /// The revision of the CA rotation record that was last processed.
+    seen: u64,
+    /// No renewal is tried before this second.
+    retry_at_s: u64,
+    failure_log: LogThrottle,
+    passes: u32,
+}
+
+impl CertRotator {
+    /// Takes over the credentials that the server started with.
+    pub(crate) fn new(
+        context: Arc<ApiContext>,
+        files: CredentialFiles,
+        live: ReloadableTls,
+        own: &CertAndKey,
+    ) -> Self {
+        let mut servers = context.store().servers();
+        // The servers that are already known are not in the kubeconfig yet.
+        servers.mark_changed();
+        let mut rotator = Self {
+            servers,
+            context,
+            files,
+            live,
+            validity: None,
+            tokens: Vec::new(),
+            reported: CaRotationProgress::default(),
+            seen: 0,
+            retry_at_s: 0,
+            failure_log: LogThrottle::new(),
+            passes: 0,
+        };
+        rotator.record_expiry(own);
+        rotator
+    }
+
+    /// Runs the rotation loop forever.
+    pub(crate) async fn run(mut self) {
+        loop {
+            let now_s = ambient::now_s();
+            self.update_kubeconfig().await;
+            self.follow(now_s).await;
+            if now_s >= self.retry_at_s {
+                let renewed = self.renew(now_s).await;
+                self.record_renewal(&renewed, now_s);
+            }
+            self.passes = self.passes.wrapping_add(1);
+            if self.passes.is_multiple_of(LEADER_PASSES) {
+                self.lead(now_s).await;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Backs off after a failed renewal, and logs a persistent failure at a throttled rate.
+    fn record_renewal(&mut self, renewed: &Result<(), PkiError>, now_s: u64) {
+        let now = Instant::now().into_std();
+        match renewed {
+            Ok(()) => {
+                if let Some(lasted) = self.failure_log.clear(now) {
+                    let lasted_s = lasted.as_secs();
+                    tracing::info!(lasted_s, "renewing this server's credentials works again");
+                }
+            }
+            Err(error) => {
+                self.retry_at_s = now_s + RETRY_S;
+                if let Some(lasts) = self.failure_log.observe((), now) {
+                    tracing::warn!(
+                        error = error as &dyn std::error::Error,
+                        lasts_s = lasts.as_secs(),
+                        "cannot renew this server's credentials"
+                    );
+                }
+            }
+        }
+    }
+
+    /// Updates the kubeconfig's server list when it has changed. Nothing else writes this file
+    /// concurrently.
+    async fn update_kubeconfig(&mut self) {
+        if !self.servers.has_changed().unwrap_or(false) {
+            return;
+        }
+        let urls: Vec<String> = {
+            let addresses = self.servers.borrow_and_update();
+            addresses
+                .iter()
+                .map(|one| format!("https://{one}"))
+                .collect()
+        };
+        if urls.is_empty() {
+            return;
+        }
+        let files = self.files.clone();
+        if let Err(error) = blocking(move || files.set_kubeconfig_servers(&urls)).await {
+            tracing::warn!(%error, "cannot update the list of servers in the kubeconfig");
+        }
+    }
+
+    /// Records the expiry of the server's certificate and of the kubeconfig's.
+    fn record_expiry(&mut self, own: &CertAndKey) {
+        let certificate = own.chain().ok().and_then(|chain| chain.into_iter().next());
+        self.validity = certificate.as_ref().and_then(Validity::of);
+        let ends_s = self.validity.map(|validity| validity.not_after_s);
+        let ends_s = ends_s.and_then(|ends_s| u64::try_from(ends_s).ok());
+        if let Some(ends_s) = ends_s {
+            let cas = &self.context.cas;
+            cas.record_expiry(&format!("server {}", self.files.name), ends_s);
+            // Both were issued in the same second.
+            cas.record_expiry("kubeconfig", ends_s);
+        }
+    }
+
+    /// Renews the credentials that expire soon.
+    async fn renew(&mut self, now_s: u64) -> Result<(), PkiError> {
+        let trust = self.context.cas.current();
+        if is_due(self.validity, now_s) {
+            self.reissue((*trust).clone(), now_s).await?;
+            tracing::info!("renewed this server's certificate and kubeconfig");
+        }
+        let view = self.context.store().view();
+        for role in [JoinRole::Agent, JoinRole::Server] {
+            let present = self.tokens.iter().find(|token| token.role == role);
+            let is_good = present.is_some_and(|token| {
+                let is_used = view.revision_of(&keys::used_token(&token.nonce)).is_some();
+                let is_young = token.expires_s > now_s + token_lifetime_s(role) / 2;
+                is_young && !is_used && token.ca_hash == trust.serving.hash()
+            });
+            if is_good {
+                continue;
+            }
+            let period = (now_s, now_s + token_lifetime_s(role));
+            let text = trust.serving.mint(role, period, ambient::random_u32());
+            let files = self.files.clone();
+            let written = text.clone();
+            blocking(move || files.write_join_token(role, &written)).await?;
+            self.tokens.retain(|token| token.role != role);
+            self.tokens.extend(JoinToken::parse(&text));
+        }
+        Ok(())
+    }
+
+    /// Issues new certificates, and switches TLS to the serving CA and trusted CAs in `trust`.
+    async fn reissue(&mut self, trust: TrustState, now_s: u64) -> Result<(), PkiError> {
+        let (files, signing) = (self.files.clone(), trust.clone());
+        let own = blocking(move || files.renew(&signing, now_s)).await?;
+        self.live.replace(&trust, &own)?;
+        self.record_expiry(&own);
+        Ok(())
+    }
+
+    /// Applies the current stage of a CA rotation, and reports this server's progress.
+    async fn follow(&mut self, now_s: u64) {
+        let Some(change) = read(&self.context) else {
+            return;
+        };
+        let is_new = change.revision != self.seen;
+        // The number of users with old certificates changes slowly, so it is not reported on every
+        // pass.
+        if !is_new && !self.passes.is_multiple_of(LEADER_PASSES) {
+            return;
+        }
+        let trust = self.context.cas.current();
+        let reached = match change.content.map(|content| content.not_behind(&trust)) {
+            Ok(content)
+                if self.reported.to == content.to && self.reported.stage >= Some(content.stage) =>
+            {
+                Ok(content)
+            }
+            Ok(content) => match self.enter_stage(&content, now_s).await {
+                Ok(()) => Ok(content),
+                Err(problem) => Err((content.to, problem)),
+            },
+            Err(problem) => Err((String::new(), problem)),
+        };
+        let (late, late_count) = self.context.cas.late_users(LATE_SHOWN);
+        let standing = match reached {
+            Ok(content) => CaRotationProgress {
+                to: content.to,
+                stage: Some(content.stage),
+                problem: String::new(),
+                late,
+                late_count,
+            },
+            Err((to, problem)) => CaRotationProgress {
+                stage: self.reported.stage.filter(|_| self.reported.to == to),
+                to,
+                problem,
+                late,
+                late_count,
+            },
+        };
+        if standing.problem != self.reported.problem && !standing.problem.is_empty() {
+            tracing::warn!(
+                "cannot apply the CA rotation on this server: {}",
+                standing.problem
+            );
+        }
+        let is_reported = standing == self.reported || self.report(&standing).await;
+        if is_reported {
+            // A failed stage is retried in the next leader round.
+            self.seen = change.revision;
+            self.reported = standing;
+        }
+    }
+
+    /// Moves this server to a stage of the rotation, after persisting what it needs to restart at
+    /// that stage.
+    async fn enter_stage(&mut self, change: &CaRotation, now_s: u64) -> Result<(), String> {
+        let own = self.context.cas.current().serving.clone();
+        if !change.involves(&own) && change.stage == CaRotationStage::Done {
+            // That rotation finished before this cluster got its current CA.
+            return Ok(());
+        }
+        if !change.involves(&own) {
+            let keys = self.files.keys.display();
+            return Err(format!(
+                "{keys} contains a different CA from the one being rotated"
+            ));
+        }
+        let taken = self.apply_stage(change, &own, now_s).await;
+        taken.map_err(|error| client::chain(&error))
+    }
+
+    async fn apply_stage(
+        &mut self,
+        change: &CaRotation,
+        own: &ClusterCa,
+        now_s: u64,
+    ) -> Result<(), PkiError> {
+        let trust = change.trust(own)?;
+        let (files, kept) = (self.files.clone(), change.clone());
+        let shown = trust.serving.clone();
+        let roots = self.context.engine.vault().roots().text().to_owned();
+        blocking(move || files.save_rotation(&kept, &shown, &roots)).await?;
+        self.reissue(trust.clone(), now_s).await?;
+        let identities = &self.context.identities;
+        let retired = trust.retired.clone();
+        identities.issuer.replace(signers(&trust)?, retired);
+        self.context.cas.replace(trust);
+        identities.clear_cache();
+        // A server that starts after a rotation applies the last stage again, to load the old CA
+        // certificates. That is not worth logging.
+        let is_over = change.stage == CaRotationStage::Done && own.hash() == change.to;
+        if !is_over || self.reported.stage.is_some() {
+            tracing::info!(
+                stage = change.stage.as_str(),
+                "applied a stage of the CA rotation"
+            );
+        }
+        Ok(())
+    }
+
+    async fn report(&self, standing: &CaRotationProgress) -> bool {
+        let value = serde_json::to_vec(standing).unwrap_or_default();
+        let put = TxnOp::Put {
+            key: keys::ca_rotation_server(&self.files.name),
+            value: value.into(),
+        };
+        // Without a quorum, the report is retried later.
+        self.context.store().txn(txn(vec![put])).await.is_ok()
+    }
+
+    /// Leader only: starts the next stage once all servers have reached the current one, and
+    /// removes the records of used tokens that have expired.
+    async fn lead(&self, now_s: u64) {
+        let store = self.context.store();
+        if !store.leadership().borrow().is_local {
+            return;
+        }
+        let view = store.view();
+        let used = view.prefix(keys::USED_TOKENS);
+        let ended = used.filter(|item| super::join_tokens::is_expired(&item.value, now_s));
+        let ops: Vec<TxnOp> = ended
+            .take(CLEARED)
+            .map(|item| TxnOp::Delete { key: item.key })
+            .collect();
+        if !ops.is_empty()
+            && let Err(error) = store.txn(txn(ops)).await
+        {
+            tracing::debug!(%error, "cannot remove the records of used join tokens; will retry");
+        }
+        if let Some(change) = read(&self.context)
+            && let Err(failure) = self.advance(change).await
+        {
+            tracing::debug!(%failure, "cannot advance the CA rotation; will retry");
+        }
+    }
+
+    async fn advance(&self, change: StoredRotation) -> Result<(), StatusError> {
+        let Ok(content) = change.content else {
+            return Ok(());
+        };
+        let trust = self.context.cas.current();
+        let is_finished_here = content.clone().not_behind(&trust).stage == CaRotationStage::Done;
+        let next = match content.stage.next() {
+            Some(stage) => content.clone().at(stage),
+            // A snapshot from the middle of a finished rotation was restored.
+            None if content.stage == CaRotationStage::Issue && is_finished_here => {
+                content.clone().at(CaRotationStage::Show)
+            }
+            None if content.stage == CaRotationStage::Done && content.has_keys() => {
+                content.clone().without_keys()
+            }
+            None => return Ok(()),
+        };
+        let members = self.context.store().members().await?;
+        let members: Vec<String> = members.into_iter().map(|member| member.name).collect();
+        if lagging_servers(&content, &members, &server_progress(&self.context)).is_empty() {
+            write(&self.context, &next, Some(change.revision)).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the service account token signers. The first one signs; tokens from any of them are
+/// accepted.
+pub(crate) fn signers(trust: &TrustState) -> Result<Vec<Signer>, PkiError> {
+    let others = trust.trusted.iter();
+    let others = others.filter(|one| one.hash() != trust.issuing.hash());
+    let all = std::iter::once(&trust.issuing).chain(others);
+    all.map(|one| Ok(Signer::of(&one.key_der()?))).collect()
+}
+
+/// Returns true in the last third of a certificate's lifetime, or if it cannot be parsed.
+fn is_due(validity: Option<Validity>, now_s: u64) -> bool {
+    let now_s = i64::try_from(now_s).unwrap_or(i64::MAX);
+    validity.is_none_or(|own| own.not_after_s - now_s < (own.not_after_s - own.not_before_s) / 3)
+}
+
+/// A transaction without guards.
+pub(crate) fn txn(ops: Vec<TxnOp>) -> Txn {
+    Txn {
+        request_id: ambient::seed(),
+        stamp_ms: ambient::now_s() * 1000,
+        guards: Vec::new(),
+        ops,
+    }
+}
+
+/// Runs file I/O on a blocking thread, because fsync can be slow.
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, PkiError> + Send + 'static,
+) -> Result<T, PkiError> {
+    let done = spawn_blocking(work).await;
+    done.unwrap_or_else(|broken| Err(PkiError::Request(broken.to_string())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn certificates_are_renewed_in_the_last_third() {
+        let validity = Validity {
+            not_before_s: 1_000,
+            not_after_s: 1_300,
+        };
+        for (now_s, due) in [(1_000, false), (1_200, false), (1_201, true), (1_400, true)] {
+            assert_eq!(is_due(Some(validity), now_s), due, "{now_s}");
+        }
+        assert!(is_due(None, 0));
+    }
+}

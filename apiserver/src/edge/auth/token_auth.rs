@@ -1,0 +1,236 @@
+//! Bearer token authentication, using the clock, the store and the static token file. Also serves
+//! TokenReview and SelfSubjectReview.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bytes::Bytes;
+use objects::status::StatusError;
+use objects::user::User;
+use objects::{metadata, object};
+use serde_json::{Value, json};
+use store::StoreView;
+use tokio::time::Instant;
+
+use super::token_file::TokenFile;
+use crate::ambient;
+use crate::authn::cache::{TokenCache, TokenHash};
+use crate::authn::issuer::Issuer;
+use crate::authn::{self, VerifiedToken, bootstrap};
+use crate::edge::context::ApiContext;
+use crate::pki::CaSet;
+use crate::vault::Vault;
+
+/// The state needed to verify tokens.
+#[derive(Debug)]
+pub(crate) struct TokenAuthenticator {
+    /// Signs certificates and verifies join tokens.
+    pub(crate) cas: CaSet,
+    /// Issues and verifies tokens of service accounts.
+    pub(crate) issuer: Arc<Issuer>,
+    /// Static tokens, if there is a file.
+    pub(crate) file: Option<TokenFile>,
+    cache: Mutex<TokenCache>,
+}
+
+impl TokenAuthenticator {
+    pub(crate) fn new(cas: CaSet, issuer: Issuer, file: Option<TokenFile>) -> Self {
+        Self {
+            cas,
+            issuer: Arc::new(issuer),
+            file,
+            cache: Mutex::default(),
+        }
+    }
+
+    fn cached(&self, hash: TokenHash, now_s: u64, view: &StoreView) -> Option<VerifiedToken> {
+        let revision = |key: &Bytes| view.revision_of(key);
+        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        cache.get(hash, now_s, revision)
+    }
+
+    /// Clears the token cache, because a signer may no longer be trusted.
+    pub(crate) fn clear_cache(&self) {
+        *self.cache.lock().unwrap_or_else(PoisonError::into_inner) = TokenCache::default();
+    }
+
+    fn keep(&self, hash: TokenHash, verified: VerifiedToken) {
+        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        cache.put(hash, verified);
+    }
+}
+
+/// Why a token is refused.
+enum TokenRejection {
+    /// It is malformed, forged, expired or revoked.
+    Invalid(StatusError),
+    /// The signature is valid, but an object that the token depends on is missing. This replica may
+    /// be lagging.
+    MissingDependency,
+}
+
+impl From<TokenRejection> for StatusError {
+    fn from(rejection: TokenRejection) -> Self {
+        match rejection {
+            TokenRejection::Invalid(failure) => failure,
+            TokenRejection::MissingDependency => Self::unauthorized(),
+        }
+    }
+}
+
+/// Verifies a token for one of these audiences, or for this API if there are none. The result lists
+/// the matching audiences.
+///
+/// # Errors
+/// 401 if the token is malformed, forged, expired, revoked or for another audience; 503 without a
+/// leader.
+pub(crate) async fn verify(
+    context: &ApiContext,
+    token: &str,
+    audiences: &[String],
+) -> Result<VerifiedToken, StatusError> {
+    let verified = match verify_unrevoked(context, token) {
+        // This replica may lag behind the one where the account was just created. An attacker
+        // cannot trigger this extra read, because the token has a valid signature.
+        Err(TokenRejection::MissingDependency) => {
+            context.store().barrier().await?;
+            verify_unrevoked(context, token)?
+        }
+        other => other?,
+    };
+    check_audiences(context, verified, audiences)
+}
+
+/// Re-verifies a token that this replica has already accepted, so replication lag cannot be the
+/// cause of a failure.
+///
+/// # Errors
+/// 401.
+pub(crate) fn reverify(context: &ApiContext, token: &str) -> Result<VerifiedToken, StatusError> {
+    check_audiences(context, verify_unrevoked(context, token)?, &[])
+}
+
+fn check_audiences(
+    context: &ApiContext,
+    mut verified: VerifiedToken,
+    audiences: &[String],
+) -> Result<VerifiedToken, StatusError> {
+    let own = context.identities.issuer.audience();
+    if verified.audiences.is_empty() {
+        verified.audiences.push(own.to_owned());
+    }
+    let is_requested = |one: &String| {
+        if audiences.is_empty() {
+            one == own
+        } else {
+            audiences.contains(one)
+        }
+    };
+    verified.audiences.retain(is_requested);
+    if verified.audiences.is_empty() {
+        return Err(StatusError::unauthorized());
+    }
+    Ok(verified)
+}
+
+fn verify_unrevoked(context: &ApiContext, token: &str) -> Result<VerifiedToken, TokenRejection> {
+    let verified = verify_cached(context, token)?;
+    let (id, user) = (verified.id.as_deref(), verified.user.name.as_str());
+    match context.engine.revoked().token(id, user, verified.issued_s) {
+        true => Err(TokenRejection::Invalid(revoked())),
+        false => Ok(verified),
+    }
+}
+
+/// The failure for a revoked credential.
+pub(crate) fn revoked() -> StatusError {
+    StatusError::unauthorized_text("this credential has been revoked: get a new one")
+}
+
+/// Verifies the token and the objects that it depends on.
+fn verify_cached(context: &ApiContext, token: &str) -> Result<VerifiedToken, TokenRejection> {
+    let now_s = ambient::now_s();
+    let identities = &context.identities;
+    let trust = context.cas.current();
+    let mut trusted = trust.trusted.iter();
+    if let Some(verified) = trusted.find_map(|one| authn::verify_join_token(token, one, now_s)) {
+        return Ok(verified);
+    }
+    let file = identities.file.as_ref();
+    if let Some(user) = file.and_then(|file| file.user(token, Instant::now())) {
+        return Ok(VerifiedToken::of(user));
+    }
+    let hash = TokenHash::of(token);
+    let view = context.store().view();
+    if let Some(kept) = identities.cached(hash, now_s, &view) {
+        return Ok(kept);
+    }
+    let verified = verify_uncached(context, token, now_s, &view)?;
+    identities.keep(hash, verified.clone());
+    // The signer may have been retired, and the cache emptied, during the verification.
+    if !Arc::ptr_eq(&trust, &context.cas.current()) {
+        identities.clear_cache();
+    }
+    Ok(verified)
+}
+
+/// Verifies a token that is not cached.
+fn verify_uncached(
+    context: &ApiContext,
+    token: &str,
+    now_s: u64,
+    view: &StoreView,
+) -> Result<VerifiedToken, TokenRejection> {
+    let bad = || TokenRejection::Invalid(StatusError::unauthorized());
+    let vault = context.engine.vault();
+    if let Some((id, secret)) = bootstrap::parts(token) {
+        let key = bootstrap::key(id);
+        let item = view.get(&key).ok_or_else(bad)?;
+        let stored = object::decode(&vault.open(item.clone()));
+        let mut found = bootstrap::verify(id, secret, &stored, now_s).ok_or_else(bad)?;
+        found.dependencies.push((key, item.mod_revision));
+        return Ok(found);
+    }
+    let claims = context.identities.issuer.claims(token, now_s);
+    let claims = claims.ok_or_else(bad)?;
+    Issuer::verified(token, &claims, |key| present((view, vault), key))
+        .ok_or(TokenRejection::MissingDependency)
+}
+
+/// An object and its revision; none if it is missing or being deleted.
+fn present((view, vault): (&StoreView, &Vault), key: &Bytes) -> Option<(Value, u64)> {
+    let item = vault.open(view.get(key)?);
+    let object = object::decode(&item);
+    let stays = !metadata::is_deleting(&object);
+    stays.then_some((object, item.mod_revision))
+}
+
+/// Returns the status of a SelfSubjectReview.
+pub(crate) fn self_review(user: &User) -> Value {
+    json!({ "userInfo": authn::user_info(user) })
+}
+
+/// Returns the status of a TokenReview. An invalid token is a normal result, not an error; a
+/// missing leader is an error.
+pub(crate) async fn review(context: &ApiContext, object: &Value) -> Result<Value, StatusError> {
+    let spec = &object["spec"];
+    let token = spec["token"].as_str().unwrap_or_default();
+    if token.is_empty() {
+        const TEXT: &str = "token is required for TokenReview in authentication";
+        return Err(StatusError::bad_request(TEXT));
+    }
+    let audiences = spec["audiences"].as_array().into_iter().flatten();
+    let audiences: Vec<String> = audiences
+        .filter_map(Value::as_str)
+        .map(str::to_owned)
+        .collect();
+    match verify(context, token, &audiences).await {
+        Ok(verified) => Ok(json!({
+            "authenticated": true, "user": authn::user_info(&verified.user.authenticated()),
+            "audiences": verified.audiences,
+        })),
+        Err(failure) if failure.code() == 401 => {
+            Ok(json!({"user": {}, "error": "invalid bearer token"}))
+        }
+        Err(failure) => Err(failure),
+    }
+}

@@ -1,0 +1,18 @@
+//! The handlers of the routes. `pipeline.rs` has authenticated a request before it gets here.
+
+pub(crate) mod agent_config;
+pub(crate) mod agent_proxy;
+pub(crate) mod ca_rotation;
+pub(crate) mod discovery_docs;
+pub(crate) mod exec;
+pub(crate) mod health;
+pub(crate) mod inventory;
+pub(crate) mod join;
+pub(crate) mod metrics;
+pub(crate) mod process_stats;
+pub(crate) mod resources;
+pub(crate) mod reviews;
+pub(crate) mod snapshot;
+pub(crate) mod stoa_routes;
+pub(crate) mod token_request;
+pub(crate) mod watch;

@@ -1,0 +1,269 @@
+//! `POST …/agents/NAME/config` gives an agent the ConfigMaps and Secrets that its tasks reference,
+//! and nothing else.
+//!
+//! One request covers many tasks. Each task's version is a hash of the objects' revisions, so the
+//! server reads and decrypts only what has changed.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::response::Response;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
+use manifests::kinds::{GROUP, TaskSpec};
+use manifests::references::TaskReferences;
+use manifests::wire::{
+    ConfigData, ConfigRequest, ConfigResponse, ConfigTask, TaskConfigResult, config_key,
+};
+use objects::status::StatusError;
+use objects::user::User;
+use objects::{keys, object};
+use ring::digest::{Context as Hasher, SHA256};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use store::StoreView;
+
+use super::stoa_routes;
+use crate::authorize::{agent_name, is_superuser};
+use crate::edge::audit::AuditRecord;
+use crate::edge::context::ApiContext;
+use crate::edge::transport::response;
+use crate::vault::Vault;
+
+/// Maximum number of tasks in one request.
+const TASKS_MAX: usize = 512;
+
+/// Once a response reaches this size, the agent must request the remaining tasks again.
+const RESPONSE_BYTES: usize = 8 << 20;
+
+/// Maximum total size of the objects that one task references: about thirty objects of the maximum
+/// size.
+const TASK_BYTES_MAX: usize = 32 << 20;
+
+/// The audit annotation that lists the objects that were read.
+const READ: &str = "stoa.dev/read";
+
+/// Maximum length of that annotation.
+const READ_BYTES: usize = 4 << 10;
+
+/// Handles an agent's config request.
+pub(crate) async fn handle(
+    context: &ApiContext,
+    agent: &str,
+    user: &User,
+    request: Request,
+) -> Result<Response, StatusError> {
+    // The response contains Secrets, so no role can grant anyone else access to it.
+    if agent_name(user) != Some(agent) && !is_superuser(user) {
+        let text =
+            format!("only agent \"{agent}\" may read the ConfigMaps and Secrets of its tasks");
+        return Err(StatusError::forbidden_text(text));
+    }
+    let record = request.extensions().get::<AuditRecord>().cloned();
+    let body: ConfigRequest = stoa_routes::json(context, request).await?;
+    if body.tasks.len() > TASKS_MAX {
+        let text = format!("tasks: at most {TASKS_MAX} in one request");
+        return Err(StatusError::bad_request(text));
+    }
+    context.store().barrier().await?;
+    let view = context.store().view();
+    let mut builder = ConfigResponseBuilder {
+        view: &view,
+        vault: context.engine.vault(),
+        agent,
+        objects: BTreeMap::new(),
+        bytes: 0,
+    };
+    let tasks = body
+        .tasks
+        .iter()
+        .map(|task| builder.task_update(task))
+        .collect();
+    let objects = builder.objects;
+    if let Some(record) = record.filter(|_| !objects.is_empty()) {
+        let names = [(READ.to_owned(), names(&objects))];
+        record.annotations().set(names.into());
+    }
+    let text =
+        serde_json::to_vec(&ConfigResponse { tasks, objects }).map_err(StatusError::internal)?;
+    // The audit log records any response of known length. Stream this one, so that Secrets stay out
+    // of the log.
+    let text = futures::stream::once(async move { Ok::<_, Infallible>(Bytes::from(text)) });
+    Ok(response::bytes(
+        200,
+        response::JSON,
+        Body::from_stream(text),
+    ))
+}
+
+/// Returns the names of the objects, truncated to the annotation's limit.
+fn names(objects: &BTreeMap<String, ConfigData>) -> String {
+    let mut text = String::new();
+    for name in objects.keys() {
+        if text.len() + name.len() > READ_BYTES {
+            text += " ...";
+            break;
+        }
+        if !text.is_empty() {
+            text.push(' ');
+        }
+        text += name;
+    }
+    text
+}
+
+/// Builds a response from one view of the store.
+struct ConfigResponseBuilder<'a> {
+    view: &'a StoreView,
+    vault: &'a Vault,
+    agent: &'a str,
+    objects: BTreeMap<String, ConfigData>,
+    bytes: usize,
+}
+
+impl ConfigResponseBuilder<'_> {
+    fn task_update(&mut self, requested: &ConfigTask) -> TaskConfigResult {
+        let Some((metadata, spec)) = self.task(requested) else {
+            return TaskConfigResult::NotYours;
+        };
+        let wanted = wanted(&TaskReferences::of(&spec));
+        let labels: BTreeMap<String, String> = part(&metadata, "labels");
+        let annotations = part(&metadata, "annotations");
+        let version = self.version(&requested.namespace, &wanted, &[&labels, &annotations]);
+        if version == requested.seen {
+            return TaskConfigResult::Unchanged;
+        }
+        if self.bytes >= RESPONSE_BYTES {
+            return TaskConfigResult::Later;
+        }
+        if !self.add(&requested.namespace, &wanted) {
+            return TaskConfigResult::TooMuch;
+        }
+        TaskConfigResult::Changed {
+            version,
+            labels,
+            annotations,
+        }
+    }
+
+    /// Metadata and spec of a task, if it is bound to the agent.
+    fn task(&self, requested: &ConfigTask) -> Option<(Value, TaskSpec)> {
+        let key = keys::object(GROUP, "tasks", Some(&requested.namespace), &requested.name);
+        let mut task = object::decode(&self.view.get(&key)?);
+        let is_it = task["metadata"]["uid"] == *requested.uid;
+        let spec: TaskSpec = serde_json::from_value(task["spec"].take()).ok()?;
+        let is_here = is_it && spec.agent.as_deref() == Some(self.agent);
+        is_here.then(|| (task["metadata"].take(), spec))
+    }
+
+    fn version(
+        &self,
+        namespace: &str,
+        wanted: &[(&'static str, String)],
+        facts: &[&BTreeMap<String, String>],
+    ) -> String {
+        let mut hasher = Hasher::new(&SHA256);
+        // Names contain no NUL byte, so it is an unambiguous separator.
+        let mut add = |text: &str| {
+            hasher.update(text.as_bytes());
+            hasher.update(&[0]);
+        };
+        for (plural, name) in wanted {
+            let revision = self.view.revision_of(&key(plural, namespace, name));
+            add(plural);
+            add(name);
+            add(&revision.unwrap_or_default().to_string());
+        }
+        for (name, value) in facts.iter().flat_map(|map| map.iter()) {
+            add(name);
+            add(value);
+        }
+        URL_SAFE_NO_PAD.encode(hasher.finish())
+    }
+
+    /// Adds the objects that exist. False if they are too large for one task.
+    fn add(&mut self, namespace: &str, wanted: &[(&'static str, String)]) -> bool {
+        let (mut found, mut bytes) = (BTreeMap::new(), 0);
+        for (plural, name) in wanted {
+            let own = config_key(plural, namespace, name);
+            if self.objects.contains_key(&own) {
+                continue;
+            }
+            let Some(item) = self.view.get(&key(plural, namespace, name)) else {
+                continue;
+            };
+            bytes += item.value.len();
+            if bytes > TASK_BYTES_MAX {
+                return false;
+            }
+            found.insert(own, data(plural, &object::decode(&self.vault.open(item))));
+        }
+        self.bytes += bytes;
+        self.objects.extend(found);
+        true
+    }
+}
+
+fn key(plural: &str, namespace: &str, name: &str) -> Bytes {
+    keys::object("", plural, Some(namespace), name)
+}
+
+fn wanted(names: &TaskReferences) -> Vec<(&'static str, String)> {
+    let maps = names.config_maps.iter().map(|name| ("configmaps", name));
+    let secrets = names.secrets.iter().map(|name| ("secrets", name));
+    let all = maps.chain(secrets);
+    all.map(|(plural, name)| (plural, name.clone())).collect()
+}
+
+fn data(plural: &str, object: &Value) -> ConfigData {
+    if plural == "secrets" {
+        return ConfigData {
+            text: BTreeMap::new(),
+            bytes: part(object, "data"),
+        };
+    }
+    ConfigData {
+        text: part(object, "data"),
+        bytes: part(object, "binaryData"),
+    }
+}
+
+/// A map in an object; empty if it is absent.
+fn part<T: DeserializeOwned + Default>(object: &Value, name: &str) -> T {
+    match object.get(name) {
+        Some(found) => <T as serde::Deserialize>::deserialize(found).unwrap_or_default(),
+        None => T::default(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn content_of_both_kinds() {
+        let object = json!({"data": {"a": "eA=="}, "binaryData": {"b": "eQ=="}});
+        let map = data("configmaps", &object);
+        assert_eq!((&*map.text["a"], &*map.bytes["b"].0), ("eA==", &b"y"[..]));
+        let secret = data("secrets", &object);
+        assert_eq!(&*secret.bytes["a"].0, b"x");
+        assert_eq!(secret.text.len() + secret.bytes.len(), 1);
+        assert_eq!(data("secrets", &json!({})), ConfigData::default());
+    }
+
+    #[test]
+    fn long_lists_of_names_are_cut() {
+        let objects = |count: u32| {
+            let one = |n| (format!("secrets/default/{n:04}"), ConfigData::default());
+            names(&(0..count).map(one).collect())
+        };
+        assert_eq!(objects(2), "secrets/default/0000 secrets/default/0001");
+        let long = objects(1_000);
+        assert!(long.len() < READ_BYTES + 5 && long.ends_with(" ..."));
+    }
+}

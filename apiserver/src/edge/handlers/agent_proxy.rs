@@ -1,0 +1,392 @@
+//! Proxies requests about a running task, such as logs, to its agent, and streams the response
+//! back. Also proxies requests for an agent's metrics. The subresources are listed in
+//! `objects/src/task_subresources.rs`.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::response::Response;
+use bytes::Bytes;
+use http::{HeaderMap, Request};
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use hyper_rustls::{FixedServerNameResolver, HttpsConnector, HttpsConnectorBuilder};
+use hyper_util::client::legacy::{self, connect::HttpConnector};
+use hyper_util::rt::TokioExecutor;
+use manifests::kinds::{GROUP, VERSION};
+use objects::body::RawBody as CallBody;
+use objects::object::ResponseObject;
+use objects::params::Params;
+use objects::status::{GroupResource, StatusError};
+use objects::task_subresources::{self, StreamSubresource};
+use objects::user::User;
+use rustls::ClientConfig;
+use rustls_pki_types::ServerName;
+use serde_json::Value;
+
+use super::join::AGENT_NAME;
+use super::resources::RequestInfo;
+use crate::ambient;
+use crate::call::{Annotations, EngineReply, RequestVerb, ResourceCall};
+use crate::edge::context::ApiContext;
+use crate::edge::transport::request_info::ResourcePath;
+use crate::edge::transport::response;
+use crate::edge::transport::tunnels::TunnelRegistry;
+
+/// Maximum size of an agent's error text that is passed on.
+const ERROR_BYTES: usize = 4096;
+
+/// Maximum size of an agent's metrics that are passed on.
+const METRICS_BYTES: usize = 1 << 20;
+
+/// The text format that every version of Prometheus reads.
+const METRICS_MEDIA: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+/// Maximum number of tunnels tried for one request. The first may be a stale one, from an agent
+/// that disappeared without closing it and has reconnected.
+const TUNNEL_ATTEMPTS: usize = 2;
+
+/// Sends requests to agents: through a tunnel if the agent has one to this server, otherwise to its
+/// address. Agents of the first release have no tunnels.
+#[derive(Clone, Debug)]
+pub(crate) struct AgentProxy {
+    pub(crate) tunnels: TunnelRegistry,
+    dialled: legacy::Client<HttpsConnector<HttpConnector>, Body>,
+}
+
+impl AgentProxy {
+    /// Connects with the server's certificate. All agents have the same name in theirs.
+    pub(crate) fn new(tls: ClientConfig) -> Self {
+        let name = ServerName::try_from(AGENT_NAME).expect("a constant DNS name is valid");
+        let mut tcp = HttpConnector::new();
+        tcp.enforce_http(false);
+        tcp.set_connect_timeout(Some(std::time::Duration::from_secs(5)));
+        tcp.set_keepalive(Some(std::time::Duration::from_secs(30)));
+        let connector = HttpsConnectorBuilder::new()
+            .with_tls_config(tls)
+            .https_only()
+            .with_server_name_resolver(FixedServerNameResolver::new(name))
+            .enable_http1()
+            .wrap_connector(tcp);
+        Self {
+            tunnels: TunnelRegistry::default(),
+            dialled: legacy::Client::builder(TokioExecutor::new()).build(connector),
+        }
+    }
+
+    /// Sends a GET for this path to an agent. It is idempotent, so it is retried if a tunnel fails.
+    /// The error is a message for the user.
+    pub(crate) async fn get(
+        &self,
+        agent: &str,
+        address: Option<&str>,
+        (path, headers): (&str, &HeaderMap),
+    ) -> Result<http::Response<Incoming>, String> {
+        let mut failed = None;
+        for _ in 0..TUNNEL_ATTEMPTS {
+            let Some(tunnel) = self.tunnels.to(agent) else {
+                break;
+            };
+            match tunnel.send(get_request(path, headers)?).await {
+                Ok(responded) => return Ok(responded),
+                Err(error) => failed = Some(error),
+            }
+        }
+        let dialled = self.dial(address, (path, headers)).await;
+        dialled.map_err(|error| match failed {
+            Some(line) => format!("{line}; {error}"),
+            None => error,
+        })
+    }
+
+    async fn dial(
+        &self,
+        address: Option<&str>,
+        (path, headers): (&str, &HeaderMap),
+    ) -> Result<http::Response<Incoming>, String> {
+        let address = address.ok_or("it has not reported an address")?;
+        let request = get_request(&format!("https://{address}{path}"), headers)?;
+        let responded = self.dialled.request(request).await;
+        responded.map_err(|error| {
+            let cause = std::error::Error::source(&error).map(ToString::to_string);
+            format!("{address}: {}", cause.unwrap_or_else(|| error.to_string()))
+        })
+    }
+}
+
+fn get_request(uri: &str, headers: &HeaderMap) -> Result<Request<Body>, String> {
+    let request = Request::get(uri).body(Body::empty());
+    let mut request = request.map_err(|error| format!("{uri}: {error}"))?;
+    request.headers_mut().clone_from(headers);
+    Ok(request)
+}
+
+/// Returns the proxied subresource for this path, if there is one.
+pub(crate) fn subresource(place: &ResourcePath) -> Option<&'static StreamSubresource> {
+    let is_task = place.group == GROUP && place.version == VERSION && place.resource == "tasks";
+    let name = place.subresource.as_deref().filter(|_| is_task)?;
+    task_subresources::stream_subresource(name)
+}
+
+/// Forwards the request to the task's agent and streams its response.
+pub(crate) async fn handle(
+    context: &Arc<ApiContext>,
+    subresource: &StreamSubresource,
+    info: RequestInfo,
+) -> Result<Response, StatusError> {
+    let task = get(context, &info, "tasks", info.path.name.as_deref()).await?;
+    let name = info.path.name.as_deref().unwrap_or_default();
+    let agent = agent(&task, name)?;
+    let path = path(subresource, &task, &info.params)?;
+    let (head, body) = call_agent(context, &info, agent, (&path, &HeaderMap::new()))
+        .await?
+        .into_parts();
+    if head.status.is_success() {
+        let guard = context.reauthorizer.register(info.grant);
+        let guarded = guard.wrap(body, |_| Bytes::new());
+        return Ok(response::text(200, Body::new(guarded)));
+    }
+    let text = error_text(body).await;
+    Err(agent_failure(
+        head.status.as_u16(),
+        subresource.name,
+        name,
+        &text,
+    ))
+}
+
+/// Reads the body of an agent's error response.
+pub(crate) async fn error_text(body: Incoming) -> String {
+    let text = Limited::new(body, ERROR_BYTES).collect().await;
+    let text = text.map(|all| String::from_utf8_lossy(&all.to_bytes()).trim().to_owned());
+    text.unwrap_or_default()
+}
+
+/// Returns the name of the task's agent.
+///
+/// # Errors
+/// 400 if the task never had one.
+pub(crate) fn agent<'a>(task: &'a Value, name: &str) -> Result<&'a str, StatusError> {
+    let agent = text(task, "/status/agent").or_else(|| text(task, "/spec/agent"));
+    agent.ok_or_else(|| {
+        let state = text(task, "/status/state").unwrap_or("Pending");
+        let how = if state == "Pending" {
+            "is waiting to start"
+        } else {
+            "never started"
+        };
+        StatusError::bad_request(format!("task \"{name}\" {how}: {state}"))
+    })
+}
+
+/// Fetches an agent's metrics.
+pub(crate) async fn metrics(
+    context: &ApiContext,
+    info: &RequestInfo,
+    agent: &str,
+) -> Result<Response, StatusError> {
+    let (head, body) = call_agent(context, info, agent, ("/metrics", &HeaderMap::new()))
+        .await?
+        .into_parts();
+    if !head.status.is_success() {
+        let code = head.status.as_u16();
+        let why = format!(
+            "agent \"{agent}\" has no metrics ({code}); it may be running an older release"
+        );
+        return Err(StatusError::unavailable(why));
+    }
+    let text = Limited::new(body, METRICS_BYTES).collect();
+    let text = tokio::time::timeout(context.limits.request, text).await;
+    let broke = |error: String| {
+        StatusError::unavailable(format!(
+            "cannot read the response of agent \"{agent}\": {error}"
+        ))
+    };
+    let text = text.map_err(|late| broke(late.to_string()))?;
+    let text = text.map_err(|error| broke(error.to_string()))?.to_bytes();
+    Ok(response::bytes(200, METRICS_MEDIA, text))
+}
+
+/// Sends a GET for this path to an agent, and waits for the response headers.
+pub(crate) async fn call_agent(
+    context: &ApiContext,
+    info: &RequestInfo,
+    agent: &str,
+    (path, headers): (&str, &HeaderMap),
+) -> Result<http::Response<Incoming>, StatusError> {
+    let object = get(context, info, "agents", Some(agent)).await?;
+    let unreachable = |error: &str| {
+        StatusError::unavailable(format!("agent \"{agent}\" does not respond: {error}"))
+    };
+    // A stopped agent process keeps its connections, so this needs a time limit.
+    let address = text(&object, "/status/address");
+    let pending = context.agents.get(agent, address, (path, headers));
+    let responded = tokio::time::timeout(context.limits.request, pending).await;
+    let responded = responded.map_err(|late| unreachable(&late.to_string()))?;
+    responded.map_err(|error| unreachable(&error))
+}
+
+pub(crate) fn agent_failure(code: u16, name: &str, task: &str, text: &str) -> StatusError {
+    match code {
+        400 => StatusError::bad_request(text),
+        404 => StatusError::not_found(&GroupResource::new(GROUP, &format!("tasks/{name}")), task),
+        429 => StatusError::too_many_requests(format!("the task's agent is busy: {text}")),
+        _ => StatusError::unavailable(format!(
+            "the agent rejected the {name} request ({code}): {text}"
+        )),
+    }
+}
+
+/// `/v1/tasks/UID/ATTEMPT/log?...`
+fn path(
+    subresource: &StreamSubresource,
+    task: &Value,
+    params: &Params,
+) -> Result<String, StatusError> {
+    let uid = text(task, "/metadata/uid").unwrap_or_default();
+    let current = task
+        .pointer("/status/attempt")
+        .and_then(Value::as_u64)
+        .unwrap_or(0);
+    let attempt = match params.other("attempt") {
+        None | Some("") if params.flag("previous") => current.checked_sub(1).ok_or_else(|| {
+            StatusError::bad_request("previous: the task has run only once, or not at all")
+        })?,
+        None | Some("") => current,
+        Some(word) => word.parse().map_err(|_digits| {
+            StatusError::bad_request(format!("attempt: {word:?} is not an attempt number"))
+        })?,
+    };
+    let passed = subresource.parameters.iter();
+    let passed = passed.filter_map(|key| {
+        let value = params.other(key)?;
+        let flag = if params.flag(key) { "true" } else { "false" };
+        Some((
+            key,
+            if matches!(*key, "follow" | "timestamps") {
+                flag
+            } else {
+                value
+            },
+        ))
+    });
+    let plain = |b: u8| b.is_ascii_alphanumeric() || b"-:.+".contains(&b);
+    let mut query = String::new();
+    for (key, value) in passed {
+        if !value.bytes().all(plain) {
+            return Err(StatusError::bad_request(format!(
+                "{key}: invalid value {value:?}"
+            )));
+        }
+        // A plus sign would be read as a space.
+        query += &format!("&{key}={}", value.replace('+', "%2B"));
+    }
+    let (name, query) = (subresource.name, query.trim_start_matches('&'));
+    Ok(format!("/v1/tasks/{uid}/{attempt}/{name}?{query}"))
+}
+
+pub(crate) fn text<'a>(object: &'a Value, path: &str) -> Option<&'a str> {
+    object
+        .pointer(path)
+        .and_then(Value::as_str)
+        .filter(|text| !text.is_empty())
+}
+
+/// Reads an object with the controllers' permissions. The user has already been authorized for the
+/// subresource.
+pub(crate) async fn get(
+    context: &ApiContext,
+    info: &RequestInfo,
+    plural: &str,
+    name: Option<&str>,
+) -> Result<Value, StatusError> {
+    match read(context, info, RequestVerb::Get, (plural, name)).await? {
+        EngineReply::Object { object, .. } => Ok(object.to_value()),
+        EngineReply::List(_) | EngineReply::Status { .. } | EngineReply::Encoded { .. } => {
+            Err(StatusError::internal("a get did not return an object"))
+        }
+    }
+}
+
+/// Lists all objects of a resource with the controllers' permissions.
+pub(crate) async fn list(
+    context: &ApiContext,
+    info: &RequestInfo,
+    plural: &str,
+) -> Result<Vec<Value>, StatusError> {
+    match read(context, info, RequestVerb::List, (plural, None)).await? {
+        EngineReply::List(list) => {
+            let items = list.items.into_iter();
+            Ok(items
+                .map(|item| ResponseObject::Stored(item).to_value())
+                .collect())
+        }
+        EngineReply::Object { .. } | EngineReply::Status { .. } | EngineReply::Encoded { .. } => {
+            Err(StatusError::internal("a list did not return objects"))
+        }
+    }
+}
+
+async fn read(
+    context: &ApiContext,
+    info: &RequestInfo,
+    verb: RequestVerb,
+    (plural, name): (&str, Option<&str>),
+) -> Result<EngineReply, StatusError> {
+    let registry = context.engine.registry();
+    let resource = registry
+        .lookup(&info.path.group, &info.path.version, plural)
+        .ok_or_else(StatusError::no_such_resource)?;
+    let namespace = info.path.namespace.clone().filter(|_| resource.namespaced);
+    let call = ResourceCall {
+        verb,
+        resource,
+        namespace,
+        name: name.map(str::to_owned),
+        subresource: None,
+        params: Params::default(),
+        user: User::controllers(),
+        body: CallBody::default(),
+        now: ambient::now(),
+        seed: ambient::seed(),
+        annotations: Annotations::default(),
+    };
+    context.engine.call(call).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn paths() {
+        let task = json!({"metadata": {"uid": "u1"}, "status": {"attempt": 2}});
+        for (query, expected) in [
+            ("", Ok("/v1/tasks/u1/2/log?")),
+            (
+                "follow=true&tailLines=5&x=y",
+                Ok("/v1/tasks/u1/2/log?follow=true&tailLines=5"),
+            ),
+            (
+                "attempt=0&stream=Stdout",
+                Ok("/v1/tasks/u1/0/log?stream=Stdout"),
+            ),
+            ("follow", Ok("/v1/tasks/u1/2/log?follow=true")),
+            ("follow=False", Ok("/v1/tasks/u1/2/log?follow=false")),
+            ("previous", Ok("/v1/tasks/u1/1/log?")),
+            ("previous=0", Ok("/v1/tasks/u1/2/log?")),
+            ("attempt=-1", Err(400)),
+            (
+                "sinceTime=2026-01-02T03:04:05.6%2B01:00",
+                Ok("/v1/tasks/u1/2/log?sinceTime=2026-01-02T03:04:05.6%2B01:00"),
+            ),
+            ("stream=a%26b", Err(400)),
+        ] {
+            let log = task_subresources::stream_subresource("log").unwrap();
+            let found = path(log, &task, &Params::parse(query).unwrap());
+            let found = found.map_err(|failure| failure.code());
+            assert_eq!(found, expected.map(String::from), "{query}");
+        }
+    }
+}

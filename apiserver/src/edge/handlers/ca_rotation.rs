@@ -1,0 +1,212 @@
+//! `/apis/stoa.dev/v1/authorities`: the CA rotation endpoint, which `stoa auth rotate-ca` calls.
+
+pub(crate) mod agents;
+
+use axum::extract::Request;
+use axum::response::Response;
+use jiff::Timestamp;
+use objects::metadata;
+use objects::status::{GroupResource, StatusError};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::resources::RequestInfo;
+use super::stoa_routes;
+use crate::ambient;
+use crate::edge::auth::cert_rotation::{StoredRotation, read, server_progress, write};
+use crate::edge::context::ApiContext;
+use crate::edge::transport::response;
+use crate::pki::{CaRotation, CaRotationStage, lagging_servers};
+
+/// How many user names an error message lists.
+const NAMED: usize = 20;
+
+/// Body of a request to finish.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct FinishRotationRequest {
+    /// Finish even though an agent, a server or a user lacks the new CA.
+    force: bool,
+}
+
+/// GET returns the rotation's status, POST starts a rotation, and POST to `new/finish` retires the
+/// old CA.
+pub(crate) async fn handle(
+    context: &ApiContext,
+    info: &RequestInfo,
+    request: Request,
+) -> Result<Response, StatusError> {
+    let place = &info.path;
+    let sub = (place.name.as_deref(), place.subresource.as_deref());
+    context.store().barrier().await?;
+    match (info.verb, sub) {
+        ("list", (None, None)) => {}
+        ("create", (None, None)) => start(context).await?,
+        ("create", (Some("new"), Some("finish"))) => {
+            let finish: FinishRotationRequest = stoa_routes::json(context, request).await?;
+            finish_rotation(context, &finish).await?;
+        }
+        (verb, _) => {
+            let gr = GroupResource::new(&place.group, &place.resource);
+            return Err(StatusError::method_not_allowed(&gr, verb));
+        }
+    }
+    Ok(response::value(200, &status(context).await?))
+}
+
+/// Starts a rotation, unless one is in progress.
+async fn start(context: &ApiContext) -> Result<(), StatusError> {
+    let (earlier, revision) = match read(context) {
+        None => (None, None),
+        Some(StoredRotation { revision, content }) => {
+            let content = content.map_err(StatusError::internal)?;
+            if content.stage != CaRotationStage::Done {
+                return Ok(());
+            }
+            (Some(content), Some(revision))
+        }
+    };
+    if let Some(earlier) = &earlier
+        && let Some((name, why)) = behind(context, earlier).await?.into_iter().next()
+    {
+        return Err(StatusError::conflict_text(format!(
+            "server {name} has not finished the previous CA rotation: {why}"
+        )));
+    }
+    let now = context.cas.current();
+    let change = CaRotation::begin(&now.serving, earlier.as_ref(), ambient::now_s());
+    write(context, &change.map_err(StatusError::internal)?, revision).await?;
+    tracing::info!("started a CA rotation");
+    Ok(())
+}
+
+/// Makes the servers present their new certificates. After that the old CA is dropped.
+async fn finish_rotation(
+    context: &ApiContext,
+    finish: &FinishRotationRequest,
+) -> Result<(), StatusError> {
+    let Some(change) = read(context) else {
+        return Err(StatusError::conflict_text(
+            "no CA rotation is in progress: start one with `stoa auth rotate-ca`",
+        ));
+    };
+    let content = change.content.map_err(StatusError::internal)?;
+    match content.stage {
+        CaRotationStage::Trust => {
+            let behind = behind(context, &content).await?;
+            let names = behind
+                .into_iter()
+                .map(|(name, why)| format!("{name}: {why}"));
+            let names: Vec<String> = names.collect();
+            return Err(StatusError::conflict_text(format!(
+                "not all servers trust the new CA yet ({})",
+                names.join("; ")
+            )));
+        }
+        CaRotationStage::Show | CaRotationStage::Done => return Ok(()),
+        CaRotationStage::Issue => {}
+    }
+    if !finish.force {
+        check_all_have_new_ca(context, &content).await?;
+    }
+    write(
+        context,
+        &content.at(CaRotationStage::Show),
+        Some(change.revision),
+    )
+    .await
+}
+
+/// Fails with a 409 that lists the servers, agents and users that lack the new CA, if there are
+/// any.
+async fn check_all_have_new_ca(
+    context: &ApiContext,
+    change: &CaRotation,
+) -> Result<(), StatusError> {
+    let behind = behind(context, change).await?.into_iter();
+    let mut problems: Vec<String> = behind
+        .map(|(name, why)| format!("server {name} is behind ({why}): start it or remove it"))
+        .collect();
+    let (late, count) = late(context, change).await?;
+    if count > 0 {
+        let named = late.get(..NAMED).unwrap_or(&late).join(", ");
+        problems.push(format!(
+            "{count} agents and users have no certificate of the new CA and would be locked out, such as \
+             {named}: wait a minute for running agents, start those that are switched off or delete their \
+             Agent objects, and replace kubeconfigs"
+        ));
+    }
+    if problems.is_empty() {
+        return Ok(());
+    }
+    Err(StatusError::conflict_text(format!(
+        "{}. `stoa auth rotate-ca --status` lists them, and --force finishes without them",
+        problems.join("; ")
+    )))
+}
+
+/// Returns the servers that have not reached the current stage, with the reasons.
+async fn behind(
+    context: &ApiContext,
+    change: &CaRotation,
+) -> Result<Vec<(String, String)>, StatusError> {
+    let members = context.store().members().await?;
+    let members: Vec<String> = members.into_iter().map(|member| member.name).collect();
+    Ok(lagging_servers(change, &members, &server_progress(context)))
+}
+
+/// Returns all agents that lack the new CA, then the users that servers have seen with old
+/// certificates, and a lower bound on their number.
+async fn late(
+    context: &ApiContext,
+    change: &CaRotation,
+) -> Result<(Vec<String>, usize), StatusError> {
+    // This server's memory is more recent than its record.
+    let (mut users, mut count) = context.cas.late_users(NAMED);
+    let mut standings = server_progress(context);
+    let members = context.store().members().await?;
+    let others = members.iter().filter(|one| one.api_addr != context.address);
+    let others = others.filter_map(|one| standings.remove(&one.name));
+    for mut standing in others.filter(|standing| standing.to == change.to) {
+        // Servers of the previous release report agents as well.
+        let reported = standing.late.len();
+        standing
+            .late
+            .retain(|name| !name.starts_with(agents::USER_PREFIX));
+        if standing.late.len() == reported {
+            count = count.max(standing.late_count);
+        }
+        users.extend(standing.late);
+    }
+    users.sort();
+    users.dedup();
+    let mut names = Vec::new();
+    // The recorded rotation does not apply to a cluster that was restored with different keys.
+    if change.involves(&context.cas.current().serving) {
+        names = agents::without_ca(&context.store().view(), &change.to);
+    }
+    let count = names.len() + count.max(users.len());
+    names.extend(users);
+    Ok((names, count))
+}
+
+async fn status(context: &ApiContext) -> Result<Value, StatusError> {
+    let mut shown = json!({"kind": "AuthorityChange", "apiVersion": "stoa.dev/v1", "metadata": {}});
+    let Some(change) = read(context) else {
+        return Ok(shown);
+    };
+    let content = change.content.map_err(StatusError::internal)?;
+    let behind = behind(context, &content).await?;
+    let behind: Vec<Value> = behind
+        .into_iter()
+        .map(|(name, reason)| json!({"name": name, "reason": reason}))
+        .collect();
+    let (late, count) = late(context, &content).await?;
+    let began = i64::try_from(content.began_s).ok();
+    let began = began.and_then(|began_s| Timestamp::from_second(began_s).ok());
+    shown["status"] = json!({
+        "stage": content.stage.as_str(), "from": content.from, "to": content.to,
+        "beganAt": began.map(metadata::stamp), "behind": behind, "late": late, "lateCount": count,
+    });
+    Ok(shown)
+}

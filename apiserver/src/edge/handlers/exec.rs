@@ -1,0 +1,184 @@
+//! `exec`, `attach` and `portforward`: proxies a client's WebSocket to the task's agent.
+//!
+//! The agent implements the protocol. This server checks the permission, copies bytes without
+//! parsing them, and closes the session when the permission is lost.
+
+pub(crate) mod usage;
+
+use std::sync::Arc;
+
+use axum::extract::Request;
+use axum::response::Response;
+use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
+use manifests::kinds::{GROUP, VERSION};
+use objects::status::{GroupResource, StatusError};
+use objects::task_subresources::SESSION_SUBRESOURCES;
+use serde_json::Value;
+use tokio::io::copy_bidirectional;
+
+use super::agent_proxy;
+use super::resources::RequestInfo;
+use crate::edge::context::ApiContext;
+use crate::edge::transport::request_info::ResourcePath;
+use crate::edge::transport::upgrade::{ProtocolUpgrade, words};
+use crate::edge::transport::websocket::{BEARER, PROTOCOL, check_origin};
+
+/// Returns the RBAC verb required for this path, or `None` if it is not exec, attach or
+/// port-forward. A GET opens a WebSocket and can do as much as the POST of older clients, so both
+/// need `create`.
+pub(crate) fn verb(place: &ResourcePath) -> Option<&'static str> {
+    let is_task = place.group == GROUP && place.version == VERSION && place.resource == "tasks";
+    let name = place.subresource.as_deref().filter(|_| is_task)?;
+    SESSION_SUBRESOURCES.contains(&name).then_some("create")
+}
+
+/// Connects the client to the task's agent.
+pub(crate) async fn handle(
+    context: &Arc<ApiContext>,
+    info: RequestInfo,
+    request: Request,
+) -> Result<Response, StatusError> {
+    let what = info.path.subresource.as_deref().unwrap_or_default();
+    let name = info.path.name.as_deref().unwrap_or_default();
+    if !matches!(*request.method(), Method::GET | Method::POST) {
+        let gr = GroupResource::new(GROUP, &format!("tasks/{what}"));
+        return Err(StatusError::method_not_allowed(
+            &gr,
+            request.method().as_str(),
+        ));
+    }
+    let switch = ProtocolUpgrade::to(PROTOCOL, &request).ok_or_else(|| {
+        StatusError::bad_request(format!(
+            "{what} requires a WebSocket upgrade over HTTP/1.1 (Upgrade: websocket) with the \
+             subprotocol v5.channel.k8s.io"
+        ))
+    })?;
+    check_origin(request.headers())?;
+    switch.enable_keepalive().map_err(StatusError::internal)?;
+    let task = agent_proxy::get(context, &info, "tasks", Some(name)).await?;
+    let agent = agent_proxy::agent(&task, name)?;
+    let path = path(&task, what, request.uri().query().unwrap_or_default());
+    let headers = forwarded_headers(request.headers());
+    let mut upstream = agent_proxy::call_agent(context, &info, agent, (&path, &headers)).await?;
+    if upstream.status() != StatusCode::SWITCHING_PROTOCOLS {
+        let (head, body) = upstream.into_parts();
+        let text = agent_proxy::error_text(body).await;
+        let code = head.status.as_u16();
+        return Err(agent_proxy::agent_failure(code, what, name, &text));
+    }
+    let theirs = hyper::upgrade::on(&mut upstream).await;
+    let theirs = theirs.map_err(|error| {
+        StatusError::unavailable(format!(
+            "the connection to agent \"{agent}\" broke: {error}"
+        ))
+    })?;
+    let guard = context.reauthorizer.register(info.grant);
+    let shutdown = context.shutdown.clone();
+    let mut response = switch.accept(PROTOCOL, move |client| async move {
+        tokio::select! {
+            () = splice(client, theirs) => {}
+            () = guard.ended() => {}
+            () = shutdown.cancelled() => {}
+        }
+    });
+    for name in [header::SEC_WEBSOCKET_ACCEPT, header::SEC_WEBSOCKET_PROTOCOL] {
+        if let Some(value) = upstream.headers().get(&name) {
+            response.headers_mut().insert(name, value.clone());
+        }
+    }
+    Ok(response)
+}
+
+/// Copies bytes in both directions with backpressure, so a slow reader costs no memory.
+async fn splice(client: Upgraded, agent: Upgraded) {
+    let (mut client, mut agent) = (TokioIo::new(client), TokioIo::new(agent));
+    // If either side disconnects, both are closed.
+    let _ended = copy_bidirectional(&mut client, &mut agent).await;
+}
+
+/// `/v1/tasks/UID/ATTEMPT/exec?...`, with the client's query as it is.
+fn path(task: &Value, what: &str, query: &str) -> String {
+    let uid = agent_proxy::text(task, "/metadata/uid").unwrap_or_default();
+    let attempt = task.pointer("/status/attempt").and_then(Value::as_u64);
+    let attempt = attempt.unwrap_or(0);
+    format!("/v1/tasks/{uid}/{attempt}/{what}?{query}")
+}
+
+/// Returns the handshake headers to forward to the agent. Drops the bearer token that a browser
+/// sends as a subprotocol.
+fn forwarded_headers(client: &HeaderMap) -> HeaderMap {
+    let mut headers = HeaderMap::new();
+    headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
+    headers.insert(header::UPGRADE, HeaderValue::from_static(PROTOCOL));
+    for name in [header::SEC_WEBSOCKET_KEY, header::SEC_WEBSOCKET_VERSION] {
+        if let Some(value) = client.get(&name) {
+            headers.insert(name, value.clone());
+        }
+    }
+    let protocols = words(client, &header::SEC_WEBSOCKET_PROTOCOL);
+    let protocols = protocols
+        .into_iter()
+        .filter(|word| !word.starts_with(BEARER));
+    let protocols = protocols.collect::<Vec<_>>().join(", ");
+    if let Ok(protocols) = HeaderValue::from_str(&protocols) {
+        headers.insert(header::SEC_WEBSOCKET_PROTOCOL, protocols);
+    }
+    headers
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::edge::transport::request_info::{self, PathTarget};
+
+    #[test]
+    fn every_method_needs_the_right_to_create() {
+        for (path, expected) in [
+            (
+                "/apis/stoa.dev/v1/namespaces/a/tasks/x/exec",
+                Some("create"),
+            ),
+            (
+                "/apis/stoa.dev/v1/namespaces/a/tasks/x/portforward",
+                Some("create"),
+            ),
+            ("/apis/stoa.dev/v1/namespaces/a/tasks/x/log", None),
+            ("/apis/stoa.dev/v1/namespaces/a/tasks/x", None),
+            ("/apis/other.dev/v1/namespaces/a/tasks/x/exec", None),
+            ("/api/v1/namespaces/a/pods/x/exec", None),
+        ] {
+            let PathTarget::Resource(place) = request_info::target(path) else {
+                panic!("{path} is no resource");
+            };
+            assert_eq!(verb(&place), expected, "{path}");
+        }
+    }
+
+    #[test]
+    fn the_request_forwarded_to_the_agent() {
+        let task = json!({"metadata": {"uid": "u1"}, "status": {"attempt": 2}});
+        assert_eq!(
+            path(&task, "exec", "command=a%20b&stdout=true"),
+            "/v1/tasks/u1/2/exec?command=a%20b&stdout=true"
+        );
+        let mut client = HeaderMap::new();
+        for (name, value) in [
+            ("authorization", "Bearer secret"),
+            ("sec-websocket-key", "k"),
+            (
+                "sec-websocket-protocol",
+                "base64url.bearer.authorization.k8s.io.secret, v5.channel.k8s.io",
+            ),
+        ] {
+            client.insert(name, HeaderValue::from_static(value));
+        }
+        let headers = forwarded_headers(&client);
+        assert_eq!(headers["sec-websocket-protocol"], "v5.channel.k8s.io");
+        assert_eq!(headers["sec-websocket-key"], "k");
+        assert!(!headers.contains_key("authorization"));
+    }
+}

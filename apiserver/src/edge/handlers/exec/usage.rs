@@ -1,0 +1,171 @@
+//! `GET /apis/stoa.dev/v1/usage`: queries all agents concurrently for the resource usage of their
+//! hosts and tasks.
+//!
+//! `/apis/stoa.dev/v1/namespaces/NS/usage` reports only the tasks of one namespace, and queries
+//! only their agents.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use axum::response::Response;
+use futures::{StreamExt, stream};
+use http::HeaderMap;
+use http_body_util::{BodyExt, Limited};
+use manifests::kinds::{GROUP, VERSION};
+use manifests::lifecycle::TaskState;
+use manifests::wire::{AgentUsage, ResourceUsageSample, UsageList};
+use objects::status::{GroupResource, StatusError};
+use serde::Deserialize;
+use serde_json::Value;
+use tokio::time::timeout;
+
+use crate::edge::context::ApiContext;
+use crate::edge::handlers::agent_proxy;
+use crate::edge::handlers::resources::RequestInfo;
+use crate::edge::transport::request_info::ResourcePath;
+use crate::edge::transport::response;
+
+/// How many agents are queried concurrently.
+const AT_A_TIME: usize = 256;
+
+/// Timeout per agent. A busy agent measures a thousand tasks in less.
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Maximum size of an agent's response, enough for a few thousand tasks.
+const RESPONSE_BYTES: usize = 1 << 20;
+
+/// Returns true for the path of the usage endpoint.
+pub(crate) fn serves(place: &ResourcePath) -> bool {
+    (&*place.group, &*place.version, &*place.resource) == (GROUP, VERSION, "usage")
+}
+
+/// Handles a usage request by querying the agents.
+pub(crate) async fn handle(
+    context: &ApiContext,
+    info: &RequestInfo,
+) -> Result<Response, StatusError> {
+    if info.verb != "list" {
+        let gr = GroupResource::new(GROUP, "usage");
+        return Err(StatusError::method_not_allowed(&gr, info.verb));
+    }
+    let namespace = info.path.namespace.as_deref();
+    let mut agents = agent_proxy::list(context, info, "agents").await?;
+    if namespace.is_some() {
+        let tasks = agent_proxy::list(context, info, "tasks").await?;
+        let theirs: BTreeSet<&str> = tasks.iter().filter_map(runs_on).collect();
+        agents.retain(|agent| {
+            let name = agent_proxy::text(agent, "/metadata/name");
+            name.is_some_and(|name| theirs.contains(name))
+        });
+    }
+    let queries = agents.into_iter().map(|agent| agent_usage(context, agent));
+    let all: Vec<AgentUsage> = stream::iter(queries)
+        .buffer_unordered(AT_A_TIME)
+        .collect()
+        .await;
+    let mut agents: Vec<AgentUsage> = match namespace {
+        None => all,
+        Some(name) => all.into_iter().filter_map(|one| only(one, name)).collect(),
+    };
+    agents.sort_by(|one, other| one.agent.cmp(&other.agent));
+    response::object(200, &UsageList { agents })
+}
+
+/// The agent on which a task runs, if it does.
+fn runs_on(task: &Value) -> Option<&str> {
+    let state = TaskState::deserialize(task.pointer("/status/state")?).ok()?;
+    agent_proxy::text(task, "/status/agent").filter(|_| state.is_active())
+}
+
+/// Restricts an agent's usage to one namespace. Returns `None` if nothing is left.
+fn only(mut usage: AgentUsage, namespace: &str) -> Option<AgentUsage> {
+    usage.host = ResourceUsageSample::default();
+    usage.tasks.retain(|task| task.namespace == namespace);
+    (usage.problem.is_some() || !usage.tasks.is_empty()).then_some(usage)
+}
+
+async fn agent_usage(context: &ApiContext, agent: Value) -> AgentUsage {
+    let name = agent_proxy::text(&agent, "/metadata/name").unwrap_or_default();
+    let result = timeout(TIMEOUT, query_agent(context, name, &agent)).await;
+    let result = result.unwrap_or_else(|_late| Err("it does not respond".to_owned()));
+    let usage = result.unwrap_or_else(|problem| AgentUsage {
+        problem: Some(problem),
+        ..AgentUsage::default()
+    });
+    AgentUsage {
+        agent: name.to_owned(),
+        ..usage
+    }
+}
+
+async fn query_agent(
+    context: &ApiContext,
+    name: &str,
+    agent: &Value,
+) -> Result<AgentUsage, String> {
+    // Do not wait for an agent that is not Ready.
+    let phase = agent_proxy::text(agent, "/status/phase").unwrap_or("Ready");
+    if phase != "Ready" {
+        return Err(format!("it is {phase}"));
+    }
+    let address = agent_proxy::text(agent, "/status/address");
+    let headers = HeaderMap::new();
+    let response = context.agents.get(name, address, ("/v1/usage", &headers));
+    let (head, body) = response.await?.into_parts();
+    if !head.status.is_success() {
+        let code = head.status.as_u16();
+        return Err(format!(
+            "it returned status {code}; it may be running an older release"
+        ));
+    }
+    let body = Limited::new(body, RESPONSE_BYTES).collect().await;
+    let body = body.map_err(|error| error.to_string())?.to_bytes();
+    serde_json::from_slice(&body).map_err(|error| format!("cannot parse its response: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use manifests::wire::TaskUsage;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_namespace_sees_its_own_tasks_alone() {
+        let task = |namespace: &str| TaskUsage {
+            namespace: namespace.to_owned(),
+            ..TaskUsage::default()
+        };
+        let usage = AgentUsage {
+            host: ResourceUsageSample {
+                cpu_us: 7,
+                ..ResourceUsageSample::default()
+            },
+            tasks: vec![task("a"), task("b")],
+            ..AgentUsage::default()
+        };
+        let seen = only(usage.clone(), "a").unwrap();
+        assert_eq!(seen.tasks, [task("a")]);
+        assert_eq!(seen.host, ResourceUsageSample::default());
+        assert_eq!(only(usage, "c"), None);
+        let silent = AgentUsage {
+            problem: Some("it does not respond".to_owned()),
+            ..AgentUsage::default()
+        };
+        assert_eq!(only(silent.clone(), "a"), Some(silent));
+    }
+
+    #[test]
+    fn only_agents_with_running_tasks_are_queried() {
+        for (status, expected) in [
+            (json!({"state": "Running", "agent": "a1"}), Some("a1")),
+            (json!({"state": "Killing", "agent": "a1"}), Some("a1")),
+            (json!({"state": "Finished", "agent": "a1"}), None),
+            (json!({"state": "Pending"}), None),
+            (Value::Null, None),
+        ] {
+            let task = json!({"status": status});
+            assert_eq!(runs_on(&task), expected, "{task}");
+        }
+    }
+}

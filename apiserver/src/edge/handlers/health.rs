@@ -1,0 +1,172 @@
+//! `/version`, `/healthz`, `/livez`, `/readyz`.
+
+use std::time::Duration;
+
+use axum::response::Response;
+use objects::keys;
+use objects::user::User;
+use serde_json::json;
+
+use crate::ambient;
+use crate::edge::context::ApiContext;
+use crate::edge::transport::response;
+
+/// How long a readiness check waits for a linearizable read.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The Kubernetes minor version that the server reports. kubectl warns if its own differs by more
+/// than one. This value suits current clients and 1.36, whose behaviour this server implements.
+const MINOR: &str = "35";
+
+/// `GET /version`.
+pub(crate) fn version() -> Response {
+    let git = format!("v1.{MINOR}.0+stoa-{}", env!("CARGO_PKG_VERSION"));
+    let value = json!({
+        "major": "1", "minor": MINOR, "gitVersion": git, "gitCommit": "", "gitTreeState": "clean",
+        "buildDate": "1970-01-01T00:00:00Z", "goVersion": "none", "compiler": "rustc",
+        "platform": format!("{}/{}", std::env::consts::OS, std::env::consts::ARCH),
+    });
+    response::value(200, &value)
+}
+
+/// One line of the verbose response.
+struct HealthzCheck {
+    name: &'static str,
+    failure: Option<String>,
+}
+
+impl HealthzCheck {
+    fn passes(name: &'static str) -> Self {
+        let failure = None;
+        Self { name, failure }
+    }
+
+    fn of(name: &'static str, passed: bool, why: &str) -> Self {
+        let failure = (!passed).then(|| why.to_owned());
+        Self { name, failure }
+    }
+}
+
+/// `GET /healthz`, `/livez` and `/readyz`. `check` selects one check; `query` may exclude some.
+/// Only users who may read metrics see why a check fails.
+pub(crate) async fn health(
+    context: &ApiContext,
+    user: Option<&User>,
+    kind: &str,
+    check: Option<&str>,
+    query: &str,
+) -> Response {
+    let mut checks = match kind {
+        "readyz" => ready(context).await,
+        "livez" => live(context),
+        _ => vec![HealthzCheck::passes("ping")],
+    };
+    let mut warnings = Vec::new();
+    if context
+        .engine
+        .authorizer()
+        .authorize_path(user, "get", "/metrics")
+        .is_ok()
+    {
+        warnings = context.cas.warnings(ambient::now_s());
+    } else {
+        for failure in checks.iter_mut().filter_map(|one| one.failure.as_mut()) {
+            "reason withheld".clone_into(failure);
+        }
+    }
+    match check {
+        Some(name) => single(&checks, name),
+        None => all(&checks, kind, query, &warnings),
+    }
+}
+
+fn single(checks: &[HealthzCheck], name: &str) -> Response {
+    match checks.iter().find(|one| one.name == name) {
+        None => response::unknown_path(),
+        Some(HealthzCheck { failure: None, .. }) => response::text(200, "ok"),
+        Some(HealthzCheck {
+            name,
+            failure: Some(why),
+        }) => response::text(
+            500,
+            format!("internal server error: {name} failed: {why}\n"),
+        ),
+    }
+}
+
+/// `warnings` are listed after the checks and do not affect the result.
+fn all(checks: &[HealthzCheck], kind: &str, query: &str, warnings: &[String]) -> Response {
+    let pairs: Vec<(&str, &str)> = query
+        .split('&')
+        .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
+        .collect();
+    let excluded = |name: &str| pairs.contains(&("exclude", name));
+    let fails = |one: &HealthzCheck| one.failure.is_some() && !excluded(one.name);
+    let failed = checks.iter().any(fails);
+    if !failed && !pairs.iter().any(|(key, _)| *key == "verbose") {
+        return response::text(200, "ok");
+    }
+    let mut text = String::new();
+    for one in checks {
+        text += &match (excluded(one.name), &one.failure) {
+            (true, _) => format!("[+]{} excluded: ok\n", one.name),
+            (false, None) => format!("[+]{} ok\n", one.name),
+            (false, Some(why)) => format!("[-]{} failed: {why}\n", one.name),
+        };
+    }
+    for warning in warnings {
+        text += &format!("[!]{warning}\n");
+    }
+    let outcome = if failed { "failed" } else { "passed" };
+    text += &format!("{kind} check {outcome}\n");
+    response::text(if failed { 500 } else { 200 }, text)
+}
+
+/// Liveness checks, which a restart could fix: the server responds and its store has not stopped.
+fn live(context: &ApiContext) -> Vec<HealthzCheck> {
+    let health = context.store().health();
+    let vital = health.checks.into_iter().filter(|check| check.vital);
+    std::iter::once(HealthzCheck::passes("ping"))
+        .chain(vital.map(of_store))
+        .collect()
+}
+
+/// Checks whether clients should use this server: the store is healthy, a linearizable read works,
+/// and the cluster's initial objects exist.
+async fn ready(context: &ApiContext) -> Vec<HealthzCheck> {
+    let store = context.store();
+    let barrier = tokio::time::timeout(TIMEOUT, store.barrier()).await;
+    let caught_up = match barrier {
+        Ok(Ok(_)) => None,
+        Ok(Err(error)) => Some(error.to_string()),
+        Err(_elapsed) => Some(format!("no linearizable read within {TIMEOUT:?}")),
+    };
+    let mut checks = vec![HealthzCheck::passes("ping")];
+    checks.extend(store.health().checks.into_iter().map(of_store));
+    checks.push(HealthzCheck {
+        name: "store-caught-up",
+        failure: caught_up,
+    });
+    // The first leader creates it. Until then every create in a namespace would fail.
+    let default = keys::object("", "namespaces", None, "default");
+    let made = store.view().revision_of(&default).is_some();
+    checks.push(HealthzCheck::of(
+        "system-objects",
+        made,
+        "the first leader has not created them yet",
+    ));
+    let stays = !context.shutdown.is_cancelled();
+    checks.push(HealthzCheck::of(
+        "shutdown",
+        stays,
+        "the server is stopping",
+    ));
+    checks
+}
+
+fn of_store(check: store::StoreHealthCheck) -> HealthzCheck {
+    HealthzCheck {
+        name: check.name,
+        failure: check.failure,
+    }
+}

@@ -1,0 +1,48 @@
+//! `POST /apis/stoa.dev/v1/agents/NAME/inventory`: an agent reports its runs to a cluster that may
+//! have been restored from a snapshot.
+
+use axum::extract::Request;
+use axum::response::Response;
+use manifests::wire::{AgentInventory, INVENTORY_MAX, InventoryAck};
+use objects::status::StatusError;
+
+use super::stoa_routes;
+use crate::edge::context::ApiContext;
+use crate::edge::transport::response;
+use crate::engine::write;
+use crate::staged_txn::StagedTxn;
+use crate::verbs::inventory;
+use crate::{ambient, write as writes};
+
+/// Applies one batch of the agent's inventory as one transaction.
+///
+/// # Errors
+/// 400 for a malformed body, 404 if the agent is not registered, 409 if the inventory is for
+/// another cluster, 413 for too many runs.
+pub(crate) async fn handle(
+    context: &ApiContext,
+    agent: &str,
+    request: Request,
+) -> Result<Response, StatusError> {
+    let reported: AgentInventory = stoa_routes::json(context, request).await?;
+    let cluster = context.store().cluster_id().to_string();
+    if reported.cluster != cluster {
+        let text = format!(
+            "this is cluster {cluster}, but the inventory is for cluster {}",
+            reported.cluster
+        );
+        return Err(StatusError::conflict_text(text));
+    }
+    if reported.runs.len() > INVENTORY_MAX {
+        let text = format!("an inventory batch may contain at most {INVENTORY_MAX} runs");
+        return Err(StatusError::too_large(text));
+    }
+    // A lagging follower would miss tasks that exist.
+    context.store().barrier().await?;
+    let own = write::WriteRequest::own(ambient::now(), ambient::seed());
+    let plan = |staged: &mut StagedTxn, context: &mut writes::WriteContext<'_>| {
+        inventory::take(staged, context, agent, &reported)
+    };
+    context.engine.write(&own, &plan).await?;
+    response::object(200, &InventoryAck { cluster })
+}

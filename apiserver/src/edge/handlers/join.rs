@@ -1,0 +1,244 @@
+//! `POST /apis/stoa.dev/v1/join`: exchanges a token and a certificate request for a certificate. A
+//! server also becomes a member of the Raft group.
+
+use axum::extract::Request;
+use axum::response::Response;
+use bytes::Bytes;
+use manifests::kinds::GROUP;
+use manifests::names;
+use manifests::token::JoinRole;
+use manifests::wire::{JoinRequest, JoinResponse};
+use objects::status::StatusError;
+use objects::user::User;
+use objects::{keys, object};
+use serde_json::Value;
+use store::{KvItem, NewMember, StoreView, Txn, TxnGuard, TxnOp, TxnOutcome};
+
+use super::stoa_routes;
+use crate::edge::auth::join_tokens;
+use crate::edge::context::ApiContext;
+use crate::edge::transport::response;
+use crate::pki::{CertIdentity, CertSubject, ClusterCa, PkiError};
+use crate::{ambient, authn, authorize};
+
+/// The name in every agent's certificate, which servers check when they connect to agents.
+pub(crate) const AGENT_NAME: &str = "stoa-agent";
+
+/// How many times to retry if the Agent object changes concurrently.
+const CLAIM_ATTEMPTS: u32 = 8;
+
+pub(crate) async fn handle(
+    context: &ApiContext,
+    user: &User,
+    request: Request,
+) -> Result<Response, StatusError> {
+    let token = join_tokens::presented(request.headers());
+    let join_request: JoinRequest = stoa_routes::json(context, request).await?;
+    let role = JoinRole::parse(&join_request.role)
+        .ok_or_else(|| StatusError::bad_request("role: must be `agent` or `server`"))?;
+    // Administrators need no token.
+    if authn::joiner_role(user).is_some_and(|granted| granted != role) {
+        return Err(StatusError::forbidden_text(format!(
+            "this token is not valid for role `{}`; use a token for that role",
+            join_request.role
+        )));
+    }
+    // Nor does an agent that is renewing: its current certificate authenticates it.
+    let renews = |own: &str| role == JoinRole::Agent && join_request.name == own;
+    if authorize::agent_name(user).is_some_and(|own| !renews(own)) {
+        return Err(StatusError::forbidden_text(
+            "an agent may only renew its own certificate; use a join token to request another",
+        ));
+    }
+    if let Some(problem) = names::dns_subdomain(&join_request.name) {
+        return Err(StatusError::bad_request(format!("name: {problem}")));
+    }
+    let response = match role {
+        JoinRole::Agent => agent(context, &join_request).await?,
+        JoinRole::Server => {
+            join_tokens::use_once(
+                context,
+                token,
+                &join_request.csr,
+                server(context, &join_request),
+            )
+            .await?
+        }
+    };
+    tracing::info!(
+        role = join_request.role,
+        name = join_request.name,
+        address = join_request.address,
+        "joined"
+    );
+    response::object(200, &response)
+}
+
+async fn agent(
+    context: &ApiContext,
+    join_request: &JoinRequest,
+) -> Result<JoinResponse, StatusError> {
+    let subject = CertSubject::Agent(join_request.name.clone());
+    let certificate = context
+        .cas
+        .sign_request(
+            &join_request.csr,
+            &subject,
+            &[AGENT_NAME.to_owned()],
+            ambient::now_s(),
+        )
+        .map_err(|error| refused(&error))?;
+    let key = ClusterCa::key_of_request(&join_request.csr).map_err(|error| refused(&error))?;
+    claim(context, &join_request.name, key.into()).await?;
+    Ok(JoinResponse {
+        certificate,
+        ca: context.cas.certificate_pem(),
+        servers: context.servers().await,
+        ca_set_id: ca_version(context),
+        ..JoinResponse::default()
+    })
+}
+
+/// Returns an opaque string that changes whenever agents need new certificates or must trust
+/// different CAs.
+pub(crate) fn ca_version(context: &ApiContext) -> String {
+    context.cas.version()
+}
+
+/// Records which key owns an agent's name. A token lets a new agent join but cannot replace an
+/// active one, which keeps its name until it is Unreachable or deleted.
+async fn claim(context: &ApiContext, name: &str, key: Bytes) -> Result<(), StatusError> {
+    let (agent, identity) = (
+        keys::object(GROUP, "agents", None, name),
+        keys::agent_identity(name),
+    );
+    for _ in 0..CLAIM_ATTEMPTS {
+        context.store().barrier().await?;
+        let view = context.store().view();
+        let (present, known) = (view.get(&agent), view.get(&identity));
+        if known.as_ref().is_some_and(|known| known.value == key) {
+            return Ok(());
+        }
+        if known.is_some() && present.as_ref().is_some_and(is_active) {
+            return Err(StatusError::conflict_text(format!(
+                "agent \"{name}\" is active with a different key: join under another name, delete \
+                 the Agent object if that host is gone, or wait until it becomes Unreachable"
+            )));
+        }
+        let txn = Txn {
+            request_id: ambient::seed(),
+            stamp_ms: ambient::now_s() * 1000,
+            guards: vec![
+                unchanged(agent.clone(), present.as_ref()),
+                unchanged(identity.clone(), known.as_ref()),
+            ],
+            ops: vec![TxnOp::Put {
+                key: identity.clone(),
+                value: key.clone(),
+            }],
+        };
+        match context.store().txn(txn).await? {
+            TxnOutcome::Applied { .. } => return Ok(()),
+            TxnOutcome::Refused { .. } => {}
+        }
+    }
+    const BUSY: &str = "the Agent object of this name keeps changing: try again";
+    Err(StatusError::too_many_requests(BUSY))
+}
+
+/// Checks that the certificate's key still owns the agent's name. The key that joined last is the
+/// owner. An agent that has lost its name is rejected even while its certificate is valid. A name
+/// under which no agent has joined is not checked.
+///
+/// # Errors
+/// 401 if another key owns the name.
+pub(crate) async fn check_name(
+    context: &ApiContext,
+    certificate: &CertIdentity,
+) -> Result<(), StatusError> {
+    let store = context.store();
+    if recheck_name(&store.view(), certificate).is_ok() {
+        return Ok(());
+    }
+    // This replica may lag behind the one where the agent just joined.
+    store.barrier().await?;
+    recheck_name(&store.view(), certificate)
+}
+
+/// Like [`check_name`], but without a read barrier, for an agent that this replica has already
+/// accepted.
+///
+/// # Errors
+/// 401.
+pub(crate) fn recheck_name(
+    view: &StoreView,
+    certificate: &CertIdentity,
+) -> Result<(), StatusError> {
+    let Some(name) = authorize::agent_name(&certificate.user) else {
+        return Ok(());
+    };
+    let noted = view.get(&keys::agent_identity(name));
+    if noted.is_none_or(|noted| noted.value == certificate.key.as_bytes()) {
+        return Ok(());
+    }
+    Err(StatusError::unauthorized_text(format!(
+        "the name of agent \"{name}\" now belongs to a different key: join under another name"
+    )))
+}
+
+fn unchanged(key: Bytes, present: Option<&KvItem>) -> TxnGuard {
+    match present.map(|item| item.mod_revision) {
+        Some(revision) => TxnGuard::Revision { key, revision },
+        None => TxnGuard::Absent(key),
+    }
+}
+
+fn is_active(agent: &KvItem) -> bool {
+    let agent = object::decode(agent);
+    let phase = agent.pointer("/status/phase").and_then(Value::as_str);
+    phase != Some("Unreachable")
+}
+
+/// Adds a server. It receives the CA key and issues its own certificates. The certificate returned
+/// here only proves that its request was valid.
+async fn server(
+    context: &ApiContext,
+    join_request: &JoinRequest,
+) -> Result<JoinResponse, StatusError> {
+    if join_request.peer_address.is_empty() || join_request.address.is_empty() {
+        return Err(StatusError::bad_request(
+            "address and peerAddress: required for a server",
+        ));
+    }
+    let subject = CertSubject::Server(join_request.name.clone());
+    let certificate = context
+        .cas
+        .sign_request(&join_request.csr, &subject, &[], ambient::now_s())
+        .map_err(|error| refused(&error))?;
+    let store = context.store();
+    let member = NewMember {
+        name: join_request.name.clone(),
+        peer_addr: join_request.peer_address.clone(),
+        api_addr: join_request.address.clone(),
+    };
+    let node_id = store.add_member(member).await?;
+    let members = store.members().await?;
+    let others = members
+        .iter()
+        .filter(|member| member.name != join_request.name);
+    Ok(JoinResponse {
+        certificate,
+        ca: context.cas.certificate_pem(),
+        ca_key: context.cas.key_pem(),
+        encryption_keys: context.engine.vault().roots().text().to_owned(),
+        node_id,
+        cluster_id: store.cluster_id().to_string(),
+        peers: others.map(|member| member.peer_addr.clone()).collect(),
+        servers: context.servers().await,
+        ca_set_id: String::new(),
+    })
+}
+
+fn refused(error: &PkiError) -> StatusError {
+    StatusError::bad_request(format!("csr: {error}"))
+}

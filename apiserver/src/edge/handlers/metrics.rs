@@ -1,0 +1,118 @@
+//! `/metrics`: metrics of the store, the API, the cluster's agents and tasks, and this process.
+
+mod cluster;
+mod requests;
+
+use std::path::{Path, PathBuf};
+
+use axum::response::Response;
+use client::clock::Validity;
+use prometheus_client::encoding::text;
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
+use prometheus_client::metrics::info::Info;
+use prometheus_client::registry::Registry;
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject;
+
+use super::process_stats::{self, ProcessStats};
+use crate::edge::context::ApiContext;
+use crate::edge::transport::response;
+pub(crate) use cluster::ClusterGauges;
+pub(crate) use requests::{RequestLabels, RequestMetrics};
+
+/// Prometheus' first choice, which is also readable as the older text format.
+const MEDIA: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+/// The certificates whose expiry is exported: files in the data directory's `pki` directory. A
+/// renewal replaces the file.
+const CERTIFICATES: [&str; 3] = ["ca", "server", "admin"];
+
+/// The state behind the server's metrics.
+#[derive(Debug, Default)]
+pub(crate) struct ApiMetrics {
+    pub(crate) requests: RequestMetrics,
+    pub(crate) cluster: ClusterGauges,
+    /// The server's data directory.
+    pub(crate) data_dir: PathBuf,
+}
+
+/// `GET /metrics`.
+pub(crate) async fn metrics(context: &ApiContext) -> Response {
+    let counts = &context.counts;
+    counts.cluster.ready().await;
+    let mut registry = Registry::default();
+    context.store().register(&mut registry);
+    register(context, &mut registry);
+    counts.requests.register(&mut registry);
+    counts.cluster.register(&mut registry);
+    register_data_dir(&counts.data_dir, &mut registry);
+    // Only Linux has these.
+    if let Some(process) = process_stats::read() {
+        register_process(&process, &mut registry);
+    }
+    let mut shown = String::new();
+    match text::encode(&mut shown, &registry) {
+        Ok(()) => response::bytes(200, MEDIA, shown),
+        Err(error) => response::text(500, error.to_string()),
+    }
+}
+
+fn register(context: &ApiContext, to: &mut Registry) {
+    let version = Info::new([("version", env!("CARGO_PKG_VERSION"))]);
+    to.register("stoa_build", "The version of this server", version);
+    let of = "Watches open at this server";
+    let watchers = context.hub.watchers() as u64;
+    to.register("stoa_watchers", of, ConstGauge::new(watchers));
+    let of = "Requests in flight, excluding watches and logs";
+    let (working, waiting) = context.requests.load();
+    to.register("stoa_requests_in_work", of, ConstGauge::new(working as u64));
+    let of = "Requests waiting in the fair queue";
+    to.register("stoa_requests_waiting", of, ConstGauge::new(waiting as u64));
+    if let Some(audit) = &context.audit {
+        let of = "Audit records that could not be written";
+        to.register("stoa_audit_lost", of, ConstCounter::new(audit.lost()));
+    }
+}
+
+/// Registers the metrics for the data directory's disk and certificates.
+fn register_data_dir(data_dir: &Path, to: &mut Registry) {
+    if let Some(disk) = process_stats::disk_space(data_dir) {
+        let of = "Size of the file system that holds the data directory";
+        to.register("stoa_disk_size_bytes", of, ConstGauge::new(disk.bytes));
+        let of = "Free space on that file system available to this server";
+        to.register("stoa_disk_free_bytes", of, ConstGauge::new(disk.free_bytes));
+    }
+    let ends = Family::<[(&'static str, &'static str); 1], Gauge>::default();
+    for name in CERTIFICATES {
+        let path = data_dir.join("pki").join(name).with_extension("crt");
+        let certificate = CertificateDer::from_pem_file(path).ok();
+        if let Some(validity) = certificate.and_then(|it| Validity::of(&it)) {
+            ends.get_or_create(&[("certificate", name)])
+                .set(validity.not_after_s);
+        }
+    }
+    let of = "Expiry time of a certificate of this server, in seconds since the Unix epoch";
+    to.register("stoa_certificate_expiry_timestamp_seconds", of, ends);
+}
+
+/// Registers the process metrics under their standard Prometheus names.
+fn register_process(process: &ProcessStats, to: &mut Registry) {
+    let to = to.sub_registry_with_prefix("process");
+    let of = "Resident memory";
+    let resident = process.resident_bytes;
+    to.register("resident_memory_bytes", of, ConstGauge::new(resident));
+    let of = "Virtual memory";
+    let mapped = process.virtual_bytes;
+    to.register("virtual_memory_bytes", of, ConstGauge::new(mapped));
+    let of = "CPU time, user and system";
+    to.register("cpu_seconds", of, ConstCounter::new(process.cpu_s));
+    let of = "Open file descriptors";
+    to.register("open_fds", of, ConstGauge::new(process.open_fds));
+    let of = "Maximum number of open file descriptors";
+    to.register("max_fds", of, ConstGauge::new(process.max_fds));
+    to.register("threads", "Threads", ConstGauge::new(process.threads));
+    let of = "Start time of the process, in seconds since the Unix epoch";
+    to.register("start_time_seconds", of, ConstGauge::new(process.start_s));
+}

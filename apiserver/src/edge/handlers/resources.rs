@@ -1,0 +1,340 @@
+//! Resource requests: checks permissions and the verb, then calls the engine, starts a watch, or
+//! passes the request to one of Stoa's own endpoints.
+
+use std::sync::Arc;
+
+use axum::extract::Request;
+use axum::response::Response;
+use http::{HeaderMap, header};
+use objects::body::RawBody;
+use objects::discovery;
+use objects::managed::field_manager;
+use objects::params::Params;
+use objects::registry::{ResourceDescriptor, ResourceOrigin};
+use objects::selector::field;
+use objects::status::{GroupResource, StatusError};
+use objects::user::{CONTROLLERS, RequestAttributes, User};
+
+use super::{exec, reviews, stoa_routes, watch};
+use crate::ambient;
+use crate::call::{Annotations, EngineReply, RequestVerb, ResourceCall};
+use crate::edge::audit::AuditRecord;
+use crate::edge::auth::access_grant::{AccessGrant, Authentication};
+use crate::edge::context::ApiContext;
+use crate::edge::flow_control::RequestPermit;
+use crate::edge::transport::negotiate::{self, ResponseKind};
+use crate::edge::transport::request_info::{self, ResourcePath};
+use crate::edge::transport::response::{self, ResponseFormat};
+use crate::edge::transport::websocket;
+use crate::scope::ReadScope;
+
+/// Handles a resource request.
+pub(crate) async fn handle(
+    context: &Arc<ApiContext>,
+    (user, login): (Option<User>, Authentication),
+    path: ResourcePath,
+    request: Request,
+) -> Result<Response, StatusError> {
+    let user = user.ok_or_else(StatusError::unauthorized)?;
+    let params = Params::parse(request.uri().query().unwrap_or_default())?;
+    let gr = GroupResource::new(&path.group, &path.resource);
+    let verb = request_info::verb(request.method(), &path, params.watch)
+        .ok_or_else(|| StatusError::method_not_allowed(&gr, request.method().as_str()))?;
+    let verb = exec::verb(&path).unwrap_or(verb);
+    let attributes = attributes(verb, &path, &params);
+    if let Some(record) = request.extensions().get::<AuditRecord>() {
+        record.resource(&attributes);
+    }
+    let authorizer = context.engine.authorizer();
+    authorizer.authorize(&user, &attributes)?;
+    let info = RequestInfo {
+        user,
+        path,
+        params,
+        verb,
+        grant: AccessGrant::new(login, attributes),
+    };
+    if stoa_routes::serves(&info.path) {
+        let _permit = acquire_permit(context, &info.user).await?;
+        return Box::pin(stoa_routes::handle(context, info, request)).await;
+    }
+    let resource = find(context, &info)?;
+    if verb == "watch" {
+        return start_watch(context, info, resource, &request);
+    }
+    let _permit = acquire_permit(context, &info.user).await?;
+    let limit = context.limits.request;
+    let call = Box::pin(call(context, info, resource, request));
+    let late = || StatusError::timeout("the request took too long; its outcome is unknown");
+    tokio::time::timeout(limit, call)
+        .await
+        .map_err(|_elapsed| late())?
+}
+
+/// A parsed and authorized resource request.
+#[derive(Debug)]
+pub(crate) struct RequestInfo {
+    pub(crate) user: User,
+    pub(crate) path: ResourcePath,
+    pub(crate) params: Params,
+    pub(crate) verb: &'static str,
+    /// Used to re-authorize long-running requests.
+    pub(crate) grant: AccessGrant,
+}
+
+/// Waits for a concurrency permit. The cluster's controllers are exempt: they limit themselves, and
+/// everything depends on them.
+async fn acquire_permit(
+    context: &ApiContext,
+    user: &User,
+) -> Result<Option<RequestPermit>, StatusError> {
+    if user.is_in(CONTROLLERS) {
+        return Ok(None);
+    }
+    context.requests.acquire(&user.name).await.map(Some)
+}
+
+fn attributes(verb: &str, place: &ResourcePath, params: &Params) -> RequestAttributes {
+    RequestAttributes {
+        verb: verb.to_owned(),
+        group: place.group.clone(),
+        version: place.version.clone(),
+        resource: place.resource.clone(),
+        subresource: place.subresource.clone().unwrap_or_default(),
+        namespace: place.namespace.clone().unwrap_or_default(),
+        name: name(verb, place, params).unwrap_or_default(),
+        field_selector: params.field_selector.clone(),
+    }
+    .with_own_namespace()
+}
+
+/// Returns the object name for authorization. A list that selects one name counts as a request for
+/// that object.
+fn name(verb: &str, place: &ResourcePath, params: &Params) -> Option<String> {
+    let everywhere = matches!(verb, "list" | "watch" | "deletecollection");
+    let selected = || field::required_name(&params.field_selector);
+    let own = place.name.clone();
+    own.or_else(|| everywhere.then(selected).flatten())
+}
+
+/// Returns the resource if it is served at this path with this verb.
+fn find(context: &ApiContext, info: &RequestInfo) -> Result<Arc<ResourceDescriptor>, StatusError> {
+    let RequestInfo { path, verb, .. } = info;
+    let registry = context.engine.registry();
+    let resource = registry
+        .lookup(&path.group, &path.version, &path.resource)
+        .ok_or_else(StatusError::no_such_resource)?;
+    let everywhere = matches!(*verb, "list" | "watch" | "deletecollection");
+    let scoped = match &path.namespace {
+        Some(_) => resource.namespaced,
+        None => !resource.namespaced || path.name.is_none() && everywhere,
+    };
+    let known = path
+        .subresource
+        .as_deref()
+        .is_none_or(|sub| resource.has_subresource(sub));
+    if !scoped || !known {
+        return Err(StatusError::no_such_resource());
+    }
+    let served = match &path.subresource {
+        Some(sub) => discovery::subresource_verbs(sub).contains(verb),
+        // POST needs a collection, PUT and PATCH need an object.
+        None => {
+            let named = path.name.is_some();
+            let fits = if *verb == "create" {
+                !named
+            } else {
+                named || !matches!(*verb, "update" | "patch")
+            };
+            fits && resource.serves(verb)
+        }
+    };
+    if !served {
+        return Err(StatusError::method_not_allowed(
+            &resource.group_resource(),
+            verb,
+        ));
+    }
+    Ok(resource)
+}
+
+fn start_watch(
+    context: &ApiContext,
+    info: RequestInfo,
+    resource: Arc<ResourceDescriptor>,
+    request: &Request,
+) -> Result<Response, StatusError> {
+    let RequestInfo {
+        user,
+        path,
+        mut params,
+        grant,
+        ..
+    } = info;
+    let accept = text(request.headers(), header::ACCEPT);
+    let (_, shape) = negotiate::accept(accept, ResponseKind::Watch)?;
+    let call = websocket::upgrade_request(request)?;
+    let permit = context.watches.try_acquire(&user.name)?;
+    if let Some(name) = &path.name {
+        // The old `/watch/.../NAME`, and GET of a name with `watch=true`.
+        let comma = if params.field_selector.is_empty() {
+            ""
+        } else {
+            ","
+        };
+        params.field_selector += &format!("{comma}metadata.name={name}");
+    }
+    let watch_request = watch::WatchRequest {
+        scope: ReadScope::of(&resource, grant.attributes()),
+        resource,
+        namespace: path.namespace,
+        params,
+        shape,
+        permit,
+        guard: context.reauthorizer.register(grant),
+    };
+    let response = watch::start(watch_request, &context.engine, context.hub.clone())?;
+    Ok(match call {
+        Some(call) => call.serve(response, context.limits.head),
+        None => response,
+    })
+}
+
+async fn call(
+    context: &ApiContext,
+    info: RequestInfo,
+    resource: Arc<ResourceDescriptor>,
+    request: Request,
+) -> Result<Response, StatusError> {
+    if let Some(row) = reviews::find(info.verb, &info.path) {
+        return reviews::handle(context, &info, &resource, row, request).await;
+    }
+    let RequestInfo {
+        user,
+        path,
+        params,
+        verb,
+        grant,
+    } = info;
+    let verb = engine_verb(verb)
+        .ok_or_else(|| StatusError::method_not_allowed(&resource.group_resource(), verb))?;
+    let form = match verb {
+        RequestVerb::List | RequestVerb::DeleteCollection => ResponseKind::List,
+        RequestVerb::Get
+        | RequestVerb::Create
+        | RequestVerb::Update
+        | RequestVerb::Patch
+        | RequestVerb::Delete => ResponseKind::Object,
+    };
+    let (encoding, shape) = negotiate::accept(text(request.headers(), header::ACCEPT), form)?;
+    let mut params = params;
+    params.agent = agent(verb, request.headers());
+    let gzip = negotiate::takes_gzip(text(request.headers(), header::ACCEPT_ENCODING));
+    let record = request.extensions().get::<AuditRecord>().cloned();
+    let annotations = record
+        .as_ref()
+        .map_or_else(Annotations::default, AuditRecord::annotations);
+    let body = read(context, verb, &resource, request).await?;
+    let call = ResourceCall {
+        verb,
+        resource: Arc::clone(&resource),
+        namespace: path.namespace,
+        name: path.name,
+        subresource: path.subresource,
+        params: params.clone(),
+        user,
+        body,
+        now: ambient::now(),
+        seed: ambient::seed(),
+        annotations,
+    };
+    let format = ResponseFormat {
+        resource: &resource,
+        params: &params,
+        encoding,
+        shape,
+    };
+    let mut reply = context.engine.call(call).await?;
+    if matches!(verb, RequestVerb::Get | RequestVerb::List) {
+        reply = ReadScope::of(&resource, grant.attributes()).restrict(reply)?;
+    }
+    if let (
+        Some(record),
+        EngineReply::Object {
+            code: 201, object, ..
+        },
+    ) = (&record, &reply)
+    {
+        record.created(object);
+    }
+    match reply {
+        EngineReply::List(list) if response::is_streamed(&list, format) => {
+            let limit = context.limits.request;
+            Ok(response::streamed(list, &resource, gzip, limit))
+        }
+        EngineReply::List(_)
+        | EngineReply::Object { .. }
+        | EngineReply::Status { .. }
+        | EngineReply::Encoded { .. } => response::reply(reply, format),
+    }
+}
+
+/// Returns the client's program name, which becomes the field manager if the request names none.
+fn agent(verb: RequestVerb, headers: &HeaderMap) -> String {
+    match verb {
+        RequestVerb::Create | RequestVerb::Update | RequestVerb::Patch => {
+            field_manager::agent(text(headers, header::USER_AGENT).unwrap_or_default())
+        }
+        RequestVerb::Get
+        | RequestVerb::List
+        | RequestVerb::Delete
+        | RequestVerb::DeleteCollection => String::new(),
+    }
+}
+
+fn engine_verb(verb: &str) -> Option<RequestVerb> {
+    const ALL: [RequestVerb; 7] = [
+        RequestVerb::Get,
+        RequestVerb::List,
+        RequestVerb::Create,
+        RequestVerb::Update,
+        RequestVerb::Patch,
+        RequestVerb::Delete,
+        RequestVerb::DeleteCollection,
+    ];
+    ALL.into_iter().find(|one| one.as_str() == verb)
+}
+
+async fn read(
+    context: &ApiContext,
+    verb: RequestVerb,
+    resource: &ResourceDescriptor,
+    request: Request,
+) -> Result<RawBody, StatusError> {
+    let content_type = text(request.headers(), header::CONTENT_TYPE);
+    let media = match verb {
+        RequestVerb::Get | RequestVerb::List => return Ok(RawBody::default()),
+        RequestVerb::Patch => negotiate::patch_media(content_type, resource.patch_types())?,
+        // Options may be protobuf for every kind, objects only for built-in ones.
+        RequestVerb::Delete | RequestVerb::DeleteCollection => {
+            negotiate::typed_media(content_type)?
+        }
+        RequestVerb::Create | RequestVerb::Update if resource.origin == ResourceOrigin::BuiltIn => {
+            negotiate::typed_media(content_type)?
+        }
+        RequestVerb::Create | RequestVerb::Update => negotiate::body_media(content_type)?,
+    };
+    let record = request.extensions().get::<AuditRecord>().cloned();
+    let bytes = context
+        .body_reader
+        .read(request.into_body(), context.limits.body_bytes)
+        .await?;
+    if let Some(record) = record {
+        record.request_body(&bytes);
+    }
+    Ok(RawBody { bytes, media })
+}
+
+pub(crate) fn text(headers: &HeaderMap, name: header::HeaderName) -> Option<&str> {
+    headers.get(name).and_then(|value| value.to_str().ok())
+}

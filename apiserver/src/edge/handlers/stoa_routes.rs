@@ -1,0 +1,298 @@
+//! Routes for Stoa's own endpoints, which bypass the generic resource handlers: transactions, join,
+//! heartbeats, members, tokens, tunnels, task configuration, and requests that are proxied to
+//! agents.
+
+use std::sync::Arc;
+
+use axum::extract::Request;
+use axum::response::Response;
+use http::header;
+use manifests::kinds::GROUP;
+use manifests::wire::{Heartbeat, HeartbeatAck, HeartbeatAges};
+use objects::body::{Media, RawBody};
+use objects::keys;
+use objects::managed::field_manager;
+use objects::registry::ResourceDescriptor;
+use objects::status::{GroupResource, StatusError};
+use serde::de::DeserializeOwned;
+use serde_json::json;
+
+use super::exec::{self, usage};
+use super::resources::{RequestInfo, text};
+use super::{agent_config, agent_proxy, ca_rotation, inventory, join, token_request};
+use crate::call::TransactionCall;
+use crate::edge::audit::AuditRecord;
+use crate::edge::auth::join_tokens;
+use crate::edge::context::ApiContext;
+use crate::edge::transport::negotiate::{self, ResponseKind};
+use crate::edge::transport::request_info::ResourcePath;
+use crate::edge::transport::response::{self, ResponseFormat};
+use crate::edge::transport::tunnels;
+use crate::heartbeats::LeaderRequest;
+use crate::{ambient, members};
+
+/// Cluster-scoped resources and subresources of `stoa.dev` that have their own handlers. Discovery
+/// does not list them.
+pub const CLUSTER_ROUTES: [&str; 12] = [
+    "transactions",
+    "join",
+    "jointokens",
+    "authorities",
+    "heartbeats",
+    "members",
+    "datakeys",
+    "agents/heartbeat",
+    "agents/inventory",
+    "agents/line",
+    "agents/metrics",
+    "agents/config",
+];
+
+/// Returns true if this module routes the path.
+pub(crate) fn serves(place: &ResourcePath) -> bool {
+    if is_token_request(place) {
+        return true;
+    }
+    let is_at = |route: &&str| match route.split_once('/') {
+        Some((resource, sub)) => {
+            place.resource == resource && place.subresource.as_deref() == Some(sub)
+        }
+        None => place.resource == *route,
+    };
+    let is_ours = place.group == GROUP
+        && place.version == manifests::kinds::VERSION
+        && CLUSTER_ROUTES.iter().any(is_at);
+    is_ours
+        || agent_proxy::subresource(place).is_some()
+        || exec::verb(place).is_some()
+        || usage::serves(place)
+}
+
+fn is_token_request(place: &ResourcePath) -> bool {
+    let ResourcePath {
+        group,
+        version,
+        resource,
+        subresource,
+        ..
+    } = place;
+    (&**group, &**version, &**resource) == ("", "v1", "serviceaccounts")
+        && subresource.as_deref() == Some("token")
+}
+
+/// Dispatches a request to the handler of its endpoint.
+pub(crate) async fn handle(
+    context: &Arc<ApiContext>,
+    info: RequestInfo,
+    request: Request,
+) -> Result<Response, StatusError> {
+    let place = &info.path;
+    if is_token_request(place) {
+        return token_request::handle(context, info, request).await;
+    }
+    if usage::serves(place) {
+        return usage::handle(context, &info).await;
+    }
+    // Only tasks are namespaced. A permission in a namespace must not grant access to the other
+    // endpoints.
+    if place.namespace.is_some() != (place.resource == "tasks") {
+        return Err(StatusError::no_such_resource());
+    }
+    if let Some(question) = agent_proxy::subresource(place).filter(|one| one.verb == info.verb) {
+        return agent_proxy::handle(context, question, info).await;
+    }
+    if exec::verb(place).is_some() {
+        return exec::handle(context, info, request).await;
+    }
+    let (name, sub) = (place.name.as_deref(), place.subresource.as_deref());
+    match (info.verb, place.resource.as_str(), name, sub) {
+        ("create", "transactions", None, None) => transaction(context, info, request).await,
+        ("create", "join", None, None) => join::handle(context, &info.user, request).await,
+        ("create", "jointokens", None, None) => join_tokens::create(context, request).await,
+        (_, "authorities", _, _) => ca_rotation::handle(context, &info, request).await,
+        ("create", "agents", Some(agent), Some("heartbeat")) => {
+            heartbeat(context, agent, request).await
+        }
+        ("create", "agents", Some(agent), Some("inventory")) => {
+            inventory::handle(context, agent, request).await
+        }
+        ("create", "agents", Some(agent), Some("config")) => {
+            agent_config::handle(context, agent, &info.user, request).await
+        }
+        ("list", "heartbeats", None, None) => ages(context).await,
+        ("create", "datakeys", None, None) => rotate_data_key(context).await,
+        ("list", "members", None, None) => {
+            let all = context.store().members().await?;
+            Ok(response::value(200, &members::list(&all)))
+        }
+        ("create", "members", Some(name), Some(change @ ("promote" | "transfer"))) => {
+            change_member(context, name, change).await
+        }
+        ("delete", "members", Some(name), None) => change_member(context, name, "remove").await,
+        ("get", "agents", Some(agent), Some("line")) => {
+            let agent = agent.to_owned();
+            tunnels::handle(context, &agent, info, &request)
+        }
+        ("get", "agents", Some(agent), Some("metrics")) => {
+            agent_proxy::metrics(context, &info, agent).await
+        }
+        (verb, resource, _, _) => {
+            let gr = GroupResource::new(&place.group, resource);
+            Err(StatusError::method_not_allowed(&gr, verb))
+        }
+    }
+}
+
+async fn transaction(
+    context: &ApiContext,
+    info: RequestInfo,
+    request: Request,
+) -> Result<Response, StatusError> {
+    let accept = text(request.headers(), header::ACCEPT);
+    let (encoding, shape) = negotiate::accept(accept, ResponseKind::Plain)?;
+    let media = negotiate::body_media(text(request.headers(), header::CONTENT_TYPE))?;
+    let mut params = info.params.clone();
+    let agent = text(request.headers(), header::USER_AGENT);
+    params.agent = field_manager::agent(agent.unwrap_or_default());
+    let limit = context.limits.transaction_bytes;
+    let record = request.extensions().get::<AuditRecord>().cloned();
+    let bytes = context.body_reader.read(request.into_body(), limit).await?;
+    let annotations = record.as_ref().map(AuditRecord::annotations);
+    let body = RawBody { bytes, media };
+    if let Some(record) = &record {
+        record.transaction(&body, &context.engine.registry());
+    }
+    let call = TransactionCall {
+        user: info.user,
+        body,
+        params,
+        now: ambient::now(),
+        seed: ambient::seed(),
+        annotations: annotations.unwrap_or_default(),
+    };
+    let late = || StatusError::timeout("the transaction took too long; its outcome is unknown");
+    let reply = tokio::time::timeout(context.limits.request, context.engine.transaction(call))
+        .await
+        .map_err(|_elapsed| late())??;
+    if let Some(record) = &record {
+        record.results(&reply);
+    }
+    let resource = ResourceDescriptor::default();
+    response::reply(
+        reply,
+        ResponseFormat {
+            resource: &resource,
+            params: &info.params,
+            encoding,
+            shape,
+        },
+    )
+}
+
+/// Reads the body as JSON of this type.
+pub(crate) async fn json<T: DeserializeOwned>(
+    context: &ApiContext,
+    request: Request,
+) -> Result<T, StatusError> {
+    let media = negotiate::body_media(text(request.headers(), header::CONTENT_TYPE))?;
+    let bytes = context
+        .body_reader
+        .read(request.into_body(), context.limits.body_bytes)
+        .await?;
+    if media != Media::Json {
+        return Err(StatusError::unsupported_media(&["application/json"]));
+    }
+    let wrong = |error| StatusError::bad_request(format!("cannot parse the request body: {error}"));
+    serde_json::from_slice(&bytes).map_err(wrong)
+}
+
+async fn heartbeat(
+    context: &ApiContext,
+    agent: &str,
+    request: Request,
+) -> Result<Response, StatusError> {
+    let heartbeat: Heartbeat = json(context, request).await?;
+    call_leader(
+        context,
+        &LeaderRequest::Beat {
+            agent: agent.to_owned(),
+            boot_id: heartbeat.boot_id,
+        },
+    )
+    .await?;
+    ensure_registered(context, agent).await?;
+    let servers = context.servers().await;
+    let cluster = context.store().cluster_id().to_string();
+    let ca = join::ca_version(context);
+    let ack = HeartbeatAck {
+        servers,
+        cluster,
+        ca_set_id: ca,
+    };
+    response::object(200, &ack)
+}
+
+/// Returns 404 if the Agent object of a live agent has been deleted. The agent then registers
+/// again.
+async fn ensure_registered(context: &ApiContext, agent: &str) -> Result<(), StatusError> {
+    let (store, key) = (context.store(), keys::object(GROUP, "agents", None, agent));
+    if store.view().revision_of(&key).is_some() {
+        return Ok(());
+    }
+    // This replica may lag behind the one where the agent has just registered.
+    store.barrier().await?;
+    match store.view().revision_of(&key) {
+        Some(_) => Ok(()),
+        None => Err(StatusError::not_found(
+            &GroupResource::new(GROUP, "agents"),
+            agent,
+        )),
+    }
+}
+
+async fn ages(context: &ApiContext) -> Result<Response, StatusError> {
+    let response = call_leader(context, &LeaderRequest::Ages).await?;
+    let ages: HeartbeatAges = serde_json::from_slice(&response).map_err(StatusError::internal)?;
+    response::object(200, &ages)
+}
+
+async fn call_leader(
+    context: &ApiContext,
+    request: &LeaderRequest,
+) -> Result<bytes::Bytes, StatusError> {
+    let payload = serde_json::to_vec(request).map_err(StatusError::internal)?;
+    Ok(context.store().call_leader(payload.into()).await?)
+}
+
+async fn rotate_data_key(context: &ApiContext) -> Result<Response, StatusError> {
+    let rotated = context
+        .engine
+        .rotate_data_key(ambient::now(), ambient::seed())
+        .await?;
+    let status = json!({
+        "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success",
+        "message": format!("data key {} encrypts {} objects", rotated.key, rotated.objects),
+        "details": {"group": "stoa.dev", "kind": "datakeys", "name": rotated.key.to_string()},
+    });
+    Ok(response::value(201, &status))
+}
+
+async fn change_member(
+    context: &ApiContext,
+    name: &str,
+    change: &str,
+) -> Result<Response, StatusError> {
+    let store = context.store();
+    let all = store.members().await?;
+    let member = members::find(&all, name)?;
+    match change {
+        "promote" => store.promote(member.id).await?,
+        "transfer" => store.transfer(member.id).await?,
+        _ => store.remove(member.id).await?,
+    }
+    let status = json!({
+        "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success",
+        "details": {"group": "stoa.dev", "kind": "members", "name": name},
+    });
+    Ok(response::value(200, &status))
+}

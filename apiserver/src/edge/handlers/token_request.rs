@@ -1,0 +1,162 @@
+//! `POST …/serviceaccounts/NAME/token` issues a service account token. Also serves the OpenID
+//! discovery document and the JWKS, with which others verify such tokens.
+
+use axum::extract::Request;
+use axum::response::Response;
+use bytes::Bytes;
+use http::{HeaderValue, header};
+use jiff::Timestamp;
+use objects::body::{self, RawBody};
+use objects::status::{GroupResource, StatusError};
+use objects::{keys, metadata, object};
+use serde_json::{Value, json};
+use store::StoreView;
+
+use super::resources::{RequestInfo, text};
+use crate::ambient;
+use crate::authn::claims::{TokenObjectRef, TokenObjects};
+use crate::authn::issuer::TokenParams;
+use crate::authn::request::TokenRequestSpec;
+use crate::edge::context::ApiContext;
+use crate::edge::transport::{negotiate, response};
+use crate::ids::IdSequence;
+use crate::vault::Vault;
+
+/// Handles a TokenRequest.
+pub(crate) async fn handle(
+    context: &ApiContext,
+    info: RequestInfo,
+    request: Request,
+) -> Result<Response, StatusError> {
+    let place = &info.path;
+    let (Some(namespace), Some(name)) = (place.namespace.as_deref(), place.name.as_deref()) else {
+        return Err(StatusError::no_such_resource());
+    };
+    if info.verb != "create" {
+        return Err(StatusError::method_not_allowed(
+            &GroupResource::new("", "serviceaccounts"),
+            info.verb,
+        ));
+    }
+    let body = read(context, request).await?;
+    let (spec, warnings) = TokenRequestSpec::of(&body, namespace, name)?;
+    context.store().barrier().await?;
+    let objects = objects(
+        (&context.store().view(), context.engine.vault()),
+        namespace,
+        name,
+        &spec,
+    )?;
+    let reply = issue(context, objects, &spec)?;
+    let mut response = response::value(201, &reply);
+    response::warn(&mut response, warnings.iter());
+    Ok(response)
+}
+
+/// Reads the body as a value.
+pub(crate) async fn read(context: &ApiContext, request: Request) -> Result<Value, StatusError> {
+    let media = negotiate::typed_media(text(request.headers(), header::CONTENT_TYPE))?;
+    let limit = context.limits.body_bytes;
+    let bytes = context.body_reader.read(request.into_body(), limit).await?;
+    Ok(body::parse(&RawBody { bytes, media })?.value)
+}
+
+/// The objects that the token will depend on. All of them must exist.
+fn objects(
+    stored: (&StoreView, &Vault),
+    namespace: &str,
+    name: &str,
+    spec: &TokenRequestSpec,
+) -> Result<TokenObjects, StatusError> {
+    let find = |plural: &str, name: &str| {
+        let found = uid(stored, &keys::object("", plural, Some(namespace), name));
+        let uid =
+            found.ok_or_else(|| StatusError::not_found(&GroupResource::new("", plural), name))?;
+        Ok::<_, StatusError>(TokenObjectRef {
+            name: name.to_owned(),
+            uid,
+        })
+    };
+    let serviceaccount = find("serviceaccounts", name)?;
+    let bound = spec.secret()?;
+    let secret = bound
+        .map(|bound| find("secrets", &bound.name))
+        .transpose()?;
+    if let (Some(bound), Some(secret)) = (bound, &secret) {
+        bound.check_uid(&secret.uid)?;
+    }
+    Ok(TokenObjects {
+        namespace: namespace.to_owned(),
+        serviceaccount,
+        secret,
+    })
+}
+
+fn uid((view, vault): (&StoreView, &Vault), key: &Bytes) -> Option<String> {
+    let object = object::decode(&vault.open(view.get(key)?));
+    Some(metadata::text(&object, "uid").to_owned())
+}
+
+fn issue(
+    context: &ApiContext,
+    objects: TokenObjects,
+    spec: &TokenRequestSpec,
+) -> Result<Value, StatusError> {
+    let issuer = &context.identities.issuer;
+    let now = ambient::now();
+    let now_s = ambient::now_s();
+    let id = IdSequence::new(ambient::seed()).uid();
+    let lifetime_s = spec.lifetime_s();
+    let (namespace, name) = (
+        objects.namespace.clone(),
+        objects.serviceaccount.name.clone(),
+    );
+    let mut audiences = spec.audiences.clone();
+    if audiences.is_empty() {
+        audiences.push(issuer.audience().to_owned());
+    }
+    let wanted = TokenParams {
+        audiences: audiences.clone(),
+        lifetime_s,
+        objects,
+    };
+    let (token, expires_s) = issuer
+        .issue(wanted, now_s, id)
+        .ok_or_else(|| StatusError::internal("the token cannot be signed"))?;
+    let expires = i64::try_from(expires_s)
+        .ok()
+        .and_then(|s| Timestamp::from_second(s).ok());
+    let mut shown = json!({"audiences": audiences, "expirationSeconds": lifetime_s});
+    if let Some(bound) = &spec.bound_object_ref {
+        shown["boundObjectRef"] = json!({
+            "kind": bound.kind, "apiVersion": bound.api_version, "name": bound.name, "uid": bound.uid,
+        });
+    }
+    Ok(json!({
+        "kind": "TokenRequest", "apiVersion": "authentication.k8s.io/v1",
+        "metadata": {
+            "name": name, "namespace": namespace, "creationTimestamp": metadata::stamp(now),
+        },
+        "spec": shown,
+        "status": {"token": token, "expirationTimestamp": expires.map(metadata::stamp)},
+    }))
+}
+
+/// `/.well-known/openid-configuration`.
+pub(crate) fn discovery(context: &ApiContext) -> Response {
+    let document = context.identities.issuer.discovery(&context.address);
+    public(response::value(200, &document))
+}
+
+/// `/openid/v1/jwks`.
+pub(crate) fn key_set(context: &ApiContext) -> Response {
+    let text = context.identities.issuer.key_set().to_string();
+    public(response::bytes(200, "application/jwk-set+json", text))
+}
+
+/// Lets caches keep the response for as long as Kubernetes does.
+fn public(mut response: Response) -> Response {
+    let hour = HeaderValue::from_static("public, max-age=3600");
+    response.headers_mut().insert(header::CACHE_CONTROL, hour);
+    response
+}

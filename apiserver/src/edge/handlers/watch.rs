@@ -1,0 +1,123 @@
+//! Serves one watch.
+//!
+//! It sends the current state (if requested), the changes since the requested resourceVersion, and
+//! then new changes until it ends. An error after the request has been parsed is sent as an ERROR
+//! event in a 200 response, because only that makes clients relist.
+
+mod converted;
+mod encoder;
+mod starting_point;
+mod stream;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::response::Response;
+use objects::params::Params;
+use objects::registry::ResourceDescriptor;
+use objects::selector::Selector;
+use objects::status::StatusError;
+use tokio::time::Instant;
+
+use crate::ambient;
+use crate::edge::auth::reauthorizer::ReauthorizationGuard;
+use crate::edge::flow_control::RequestPermit;
+use crate::edge::transport::negotiate::Representation;
+use crate::edge::transport::response;
+use crate::engine::ApiEngine;
+use crate::hub::{WatchFilter, WatchHub};
+use crate::scope::ReadScope;
+use crate::table::IncludeObject;
+use encoder::{WatchEncoder, WatchInput};
+use stream::{WatchBody, WatchPhase};
+
+/// The shortest default duration of a watch. A random part of up to the same length is added, so
+/// that not all clients reconnect at once.
+const TIMEOUT_S_MIN: u64 = 1800;
+
+/// The parameters of a watch.
+#[derive(Debug)]
+pub(crate) struct WatchRequest {
+    pub(crate) resource: Arc<ResourceDescriptor>,
+    pub(crate) namespace: Option<String>,
+    pub(crate) scope: ReadScope,
+    pub(crate) params: Params,
+    pub(crate) shape: Representation,
+    pub(crate) permit: RequestPermit,
+    pub(crate) guard: ReauthorizationGuard,
+}
+
+/// Starts a watch. Its body ends only with the watch, or when the hub closes.
+///
+/// # Errors
+/// 400 or 422 for conflicting parameters.
+pub(crate) fn start(
+    request: WatchRequest,
+    engine: &ApiEngine,
+    hub: WatchHub,
+) -> Result<Response, StatusError> {
+    let WatchRequest {
+        resource,
+        namespace,
+        scope,
+        params,
+        shape,
+        permit,
+        guard,
+    } = request;
+    let from = starting_point::parse(&params)?;
+    let selector = Selector::parse(&params.label_selector, &params.field_selector, &resource)?;
+    let interest = WatchFilter {
+        group: resource.stored().group.clone(),
+        plural: resource.stored().plural.clone(),
+        namespace: namespace.filter(|_| resource.namespaced),
+        selector,
+    };
+    let spread =
+        || TIMEOUT_S_MIN + u64::try_from(ambient::seed() % u128::from(TIMEOUT_S_MIN)).unwrap_or(0);
+    let timeout_s = params
+        .timeout_seconds
+        .filter(|&seconds| seconds > 0)
+        .unwrap_or_else(spread);
+    let now = Instant::now();
+    // No connection lives longer than a day, and the limit prevents an overflow of the clock.
+    let deadline = now + Duration::from_secs(timeout_s.min(24 * 60 * 60));
+    let store = engine.store().clone();
+    let include = IncludeObject::of(&params.include_object);
+    // If a webhook converts the resource, stored objects pass through it.
+    let lines = |shape, given| WatchEncoder::new(Arc::clone(&resource), shape, include, given);
+    let converter = resource
+        .webhook()
+        .is_some()
+        .then(|| converted::WatchConverter {
+            engine: engine.clone(),
+            lines: lines(shape, WatchInput::Converted),
+        });
+    let lines = match converter {
+        Some(_) => lines(Representation::Full, WatchInput::Raw),
+        None => lines(shape, WatchInput::Stored),
+    };
+    let shown = Arc::clone(&resource);
+    let beginning = starting_point::begin(engine.clone(), hub.clone(), (shown, interest), from);
+    let mut watch = WatchBody {
+        store,
+        hub,
+        scope,
+        lines,
+        bookmarks: params.allow_bookmarks,
+        marks_initial: params.send_initial_events == Some(true),
+        phase: WatchPhase::Begin(Box::pin(beginning)),
+        sent: 0,
+        next_bookmark: now,
+        deadline,
+        alarm: None,
+        permit,
+    };
+    watch.schedule_bookmark(now);
+    let body = match converter {
+        Some(converter) => Body::new(guard.wrap(converter.body(watch), encoder::error)),
+        None => Body::new(guard.wrap(watch, encoder::error)),
+    };
+    Ok(response::bytes(200, response::JSON, body))
+}

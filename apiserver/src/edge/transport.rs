@@ -1,0 +1,17 @@
+//! Connections, HTTP/1.1, HTTP/2 and WebSockets, and the encoding of requests and responses.
+
+pub(crate) mod compress;
+pub(crate) mod connection_limits;
+pub(crate) mod deadline_body;
+pub(crate) mod http2;
+pub(crate) mod in_process_client;
+pub(crate) mod join_client;
+pub(crate) mod listener;
+pub(crate) mod negotiate;
+pub(crate) mod request_body;
+pub(crate) mod request_info;
+pub(crate) mod response;
+pub(crate) mod tunnels;
+pub(crate) mod upgrade;
+pub(crate) mod websocket;
+pub(crate) mod write_coalescing;

@@ -1,0 +1,47 @@
+//! An in-process Kubernetes client. Its requests go straight to the API handler, without a socket
+//! or TLS.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use axum::body::Body;
+use axum::response::Response;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use http::Request;
+use objects::user::User;
+use tower::Service;
+
+use crate::edge::pipeline::{ApiHandler, RequestOrigin};
+
+/// A transport that calls the API handler as one user.
+#[derive(Clone, Debug)]
+pub(crate) struct InProcessClient {
+    api: ApiHandler,
+    origin: Arc<RequestOrigin>,
+}
+
+impl InProcessClient {
+    /// A client that acts as this user.
+    pub(crate) fn client(api: ApiHandler, user: User) -> kube::Client {
+        let origin = Arc::new(RequestOrigin::Local(user));
+        kube::Client::new(Self { api, origin }, "default")
+    }
+}
+
+impl Service<Request<kube::client::Body>> for InProcessClient {
+    type Response = Response;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<kube::client::Body>) -> Self::Future {
+        let api = self.api.clone();
+        let response = api.handle(Arc::clone(&self.origin), request.map(Body::new));
+        Box::pin(response.map(Ok))
+    }
+}

@@ -1,0 +1,260 @@
+//! The API's listener: TLS, client certificates, HTTP/1.1 and HTTP/2, and the limits on
+//! connections, handshakes and headers that apply before authentication.
+
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use ::http2::request::HEAD_BYTES;
+use axum::body::Body;
+use client::clock::explain_validity_error;
+use futures::FutureExt;
+use http::header::UPGRADE;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use log_throttle::LogThrottle;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::connection_limits::{UnauthenticatedConnections, UnauthenticatedSlot};
+use super::http2::{self, ConnectionHandler, ConnectionTimeouts};
+use super::upgrade::{ConnectionLease, UpgradableConnection};
+use super::write_coalescing::CoalescingStream;
+use crate::edge::context::ApiLimits;
+use crate::edge::pipeline::{ApiHandler, RequestOrigin};
+
+/// Backoff after a failed accept. The usual cause is running out of file descriptors.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
+
+/// Minimum interval between log lines about expired or not yet valid certificates.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Accepts and serves connections.
+#[derive(Debug)]
+pub(crate) struct ApiListener {
+    pub(crate) tcp: TcpListener,
+    pub(crate) tls: Arc<rustls::ServerConfig>,
+    pub(crate) api: ApiHandler,
+    pub(crate) limits: ApiLimits,
+}
+
+impl ApiListener {
+    /// Serves until `shutdown`, then lets open connections finish their requests.
+    pub(crate) async fn run(self, shutdown: CancellationToken) {
+        let Self {
+            tcp,
+            tls,
+            api,
+            limits,
+        } = self;
+        let permits = Arc::new(Semaphore::new(limits.connections));
+        let unauthenticated = UnauthenticatedConnections::new(limits.unauthenticated);
+        let acceptor = Arc::new(ConnectionAcceptor {
+            acceptor: TlsAcceptor::from(tls),
+            api,
+            limits,
+            shutdown,
+            tasks: TaskTracker::new(),
+            last_logged: Mutex::new(None),
+        });
+        let mut fails = LogThrottle::new();
+        while let Some((stream, peer, permit)) =
+            accept(&tcp, &permits, &acceptor.shutdown, &mut fails).await
+        {
+            let Some(slot) = unauthenticated.try_acquire(peer.ip()) else {
+                tracing::debug!(%peer, "connection closed: too many unauthenticated connections from this address");
+                continue;
+            };
+            let lease = ConnectionLease {
+                permit: Arc::new(permit),
+                tasks: acceptor.tasks.clone(),
+            };
+            let own = Arc::clone(&acceptor);
+            acceptor.tasks.spawn(own.admit(stream, (peer, slot), lease));
+        }
+        drop(tcp);
+        acceptor.tasks.close();
+        acceptor.tasks.wait().await;
+    }
+}
+
+/// Waits for a connection permit and accepts a connection. Returns `None` at shutdown.
+async fn accept(
+    tcp: &TcpListener,
+    permits: &Arc<Semaphore>,
+    shutdown: &CancellationToken,
+    fails: &mut LogThrottle,
+) -> Option<(TcpStream, SocketAddr, OwnedSemaphorePermit)> {
+    let next = async {
+        let permit = Arc::clone(permits).acquire_owned().await.ok()?;
+        loop {
+            match tcp.accept().await {
+                Ok((stream, peer)) => {
+                    if let Some(lasted) = fails.clear(Instant::now().into_std()) {
+                        tracing::info!(
+                            lasted_s = lasted.as_secs(),
+                            "accepting connections works again"
+                        );
+                    }
+                    return Some((stream, peer, permit));
+                }
+                Err(error) => {
+                    if fails.observe((), Instant::now().into_std()).is_some() {
+                        tracing::warn!(%error, "cannot accept a connection");
+                    }
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
+                }
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        () = shutdown.cancelled() => None,
+        next = next => next,
+    }
+}
+
+struct ConnectionAcceptor {
+    acceptor: TlsAcceptor,
+    api: ApiHandler,
+    limits: ApiLimits,
+    shutdown: CancellationToken,
+    tasks: TaskTracker,
+    /// When a certificate was last logged as rejected for its validity period.
+    last_logged: Mutex<Option<Instant>>,
+}
+
+impl ConnectionAcceptor {
+    /// Performs the TLS handshake and spawns a task for the connection. The task is as small as the
+    /// protocol allows.
+    async fn admit(
+        self: Arc<Self>,
+        stream: TcpStream,
+        from: (SocketAddr, UnauthenticatedSlot),
+        lease: ConnectionLease,
+    ) {
+        // Without `TCP_NODELAY`, small responses would wait for a full packet.
+        let _best_effort = stream.set_nodelay(true);
+        let handshake = tokio::time::timeout(self.limits.handshake, self.acceptor.accept(stream));
+        let stream = tokio::select! {
+            () = self.shutdown.cancelled() => return,
+            stream = handshake => stream,
+        };
+        match stream {
+            Ok(Ok(stream)) => Self::serve(self, stream, from, lease),
+            Ok(Err(error)) => {
+                tracing::debug!(%error, "TLS handshake failed");
+                self.log_validity_error(&error, from.0);
+            }
+            Err(_elapsed) => tracing::debug!("TLS handshake timed out"),
+        }
+    }
+
+    /// Logs why a certificate is outside its validity period; the client gets only a TLS alert. At
+    /// most once a minute, because anyone can trigger it.
+    fn log_validity_error(&self, error: &io::Error, peer: SocketAddr) {
+        let Some(words) = explain_validity_error(error, None, None) else {
+            return;
+        };
+        let mut at = self
+            .last_logged
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if at.is_none_or(|at| at.elapsed() > LOG_INTERVAL) {
+            *at = Some(Instant::now());
+            tracing::info!(%peer, "rejected a client certificate: {words}");
+        }
+    }
+
+    /// Serves the protocol that the handshake chose. Detecting it from the first bytes would wait
+    /// for silent clients.
+    fn serve(
+        self: Arc<Self>,
+        stream: TlsStream<TcpStream>,
+        (peer, slot): (SocketAddr, UnauthenticatedSlot),
+        lease: ConnectionLease,
+    ) {
+        let session = stream.get_ref().1;
+        let certificate = session.peer_certificates();
+        let handler = ConnectionHandler {
+            api: self.api.clone(),
+            origin: Arc::new(RequestOrigin::network(
+                peer,
+                certificate.and_then(|chain| self.api.certified(chain)),
+                slot,
+            )),
+        };
+        let tasks = self.tasks.clone();
+        if session.alpn_protocol() == Some(b"h2") {
+            let timeouts = ConnectionTimeouts {
+                head: self.limits.head,
+                drain: self.limits.drain,
+            };
+            let shutdown = self.shutdown.clone();
+            let connection = http2::Http2Connection::new(stream, handler, timeouts, shutdown);
+            tasks.spawn(async move {
+                if let Err(error) = connection.await {
+                    tracing::debug!(%error, "connection ended");
+                }
+                drop(lease);
+            });
+        } else {
+            tasks.spawn(async move {
+                self.http1(stream, handler, lease).await;
+            });
+        }
+    }
+
+    async fn http1(
+        &self,
+        stream: TlsStream<TcpStream>,
+        handler: ConnectionHandler,
+        lease: ConnectionLease,
+    ) {
+        let stream = CoalescingStream::new(stream);
+        let straight = stream.unbuffered();
+        let service = service_fn(move |request: http::Request<Incoming>| {
+            let mut request = request.map(Body::new);
+            if request.headers().contains_key(UPGRADE) {
+                request.extensions_mut().insert(UpgradableConnection {
+                    stream: straight.clone(),
+                    lease: lease.clone(),
+                });
+            }
+            // Boxed, because hyper moves the future.
+            Box::pin(handler.handle(request).map(Ok::<_, Infallible>))
+        });
+        let mut builder = http1::Builder::new();
+        builder
+            .timer(TokioTimer::new())
+            .header_read_timeout(self.limits.head)
+            .max_buf_size(HEAD_BYTES);
+        let driver = stream.driver();
+        let connection = builder.serve_connection(TokioIo::new(stream), service);
+        let mut connection = std::pin::pin!(connection.with_upgrades());
+        let ended = tokio::select! {
+            ended = poll_fn(|cx| driver.poll(connection.as_mut(), cx)) => Some(ended),
+            () = driver.stalled(self.limits.head) => None,
+            () = self.shutdown.cancelled() => {
+                connection.as_mut().graceful_shutdown();
+                let ended = poll_fn(|cx| driver.poll(connection.as_mut(), cx));
+                tokio::time::timeout(self.limits.drain, ended).await.ok()
+            }
+        };
+        match ended {
+            Some(Ok(())) => {}
+            Some(Err(error)) => tracing::debug!(%error, "connection ended"),
+            None => tracing::debug!("connection aborted: no progress within the time limit"),
+        }
+    }
+}
