@@ -7,8 +7,6 @@ use jiff::Timestamp;
 use kube::Client;
 use serde_json::Value;
 
-use crate::operator::OperatorCache;
-
 /// Creates a client that impersonates a user with these groups.
 pub type ImpersonateFn = Arc<dyn Fn(&str, &[String]) -> Client + Send + Sync>;
 
@@ -33,8 +31,6 @@ pub struct MasterContext {
     pub cluster: String,
     /// When this server started serving.
     pub started: Timestamp,
-    /// The operator API's object cache.
-    pub cache: OperatorCache,
 }
 
 impl std::fmt::Debug for MasterContext {

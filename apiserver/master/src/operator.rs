@@ -53,11 +53,30 @@ mod tests;
 use mesos_listener::{MesosRequest, MesosResponse};
 
 pub use call::operator_calls;
-pub use edge::OperatorCache;
+use edge::OperatorCache;
 pub(crate) use edge::perform::perform;
 
 use crate::auth::MesosCaller;
 use crate::context::MasterContext;
+
+/// The state that the requests of the operator API share.
+#[derive(Clone, Debug)]
+pub struct OperatorContext {
+    /// The state that the operator API shares with the scheduler API.
+    pub master: MasterContext,
+    cache: OperatorCache,
+}
+
+impl OperatorContext {
+    /// Creates the state with an empty cache, which the first request fills.
+    #[must_use]
+    pub fn new(master: MasterContext) -> Self {
+        Self {
+            master,
+            cache: OperatorCache::default(),
+        }
+    }
+}
 
 /// The paths that accept v1 calls.
 const CALL_PATHS: [&str; 2] = ["/api/v1", "/api/v1/operator"];
@@ -69,7 +88,7 @@ pub(crate) fn paths() -> impl Iterator<Item = &'static str> {
 
 /// Handles all requests except those of the scheduler API.
 pub async fn handle(
-    context: &MasterContext,
+    context: &OperatorContext,
     caller: &MesosCaller,
     request: &MesosRequest,
 ) -> MesosResponse {

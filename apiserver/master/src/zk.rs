@@ -15,7 +15,6 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde_json::Value;
 
-pub use crate::edge::zk::serve;
 pub use jute::MalformedZkRequest;
 use jute::{JuteReader, JuteWriter};
 

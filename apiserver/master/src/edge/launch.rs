@@ -294,7 +294,7 @@ impl SchedulerCallContext<'_> {
             let resources = &operation[kind.to_ascii_lowercase()]["resources"];
             let body = json!({"agent_id": {"value": agent}, "resources": resources});
             let call = format!("{kind}_RESOURCES");
-            let done = operator::perform(&self.state.context, self.caller, &call, &body).await;
+            let done = operator::perform(&self.state.operator, self.caller, &call, &body).await;
             let event = match done {
                 Ok(_) => events::operation_finished(&operation["id"]),
                 Err(refusal) => events::operation_failed(&operation["id"], &refusal.message),

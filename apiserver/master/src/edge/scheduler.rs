@@ -14,6 +14,7 @@ use super::maintenance_cache::MaintenanceCache;
 use super::{calls, lease, subscribe};
 use crate::auth::{MesosAuthenticator, MesosCaller};
 use crate::context::MasterContext;
+use crate::operator::OperatorContext;
 use crate::scheduler::check;
 
 /// Realm of the scheduler API.
@@ -27,6 +28,8 @@ const STREAM: &str = "Mesos-Stream-Id";
 pub struct SchedulerApiState {
     /// State shared with the operator API.
     pub context: MasterContext,
+    /// The operator API, which also performs the reservations of an ACCEPT call.
+    pub(super) operator: OperatorContext,
     /// Ends all streams.
     pub stop: CancellationToken,
     pub(super) maintenance: MaintenanceCache,
@@ -38,6 +41,7 @@ impl SchedulerApiState {
     #[must_use]
     pub fn new(context: MasterContext, stop: CancellationToken) -> Self {
         Self {
+            operator: OperatorContext::new(context.clone()),
             context,
             stop,
             maintenance: MaintenanceCache::default(),

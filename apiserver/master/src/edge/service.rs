@@ -18,7 +18,7 @@ use super::lease;
 use super::scheduler::{self, SchedulerApiState};
 use crate::auth::MesosAuthenticator;
 use crate::context::{Authorize, ImpersonateFn, MasterContext};
-use crate::{operator, zk};
+use crate::operator;
 
 /// Authentication realm of everything except the scheduler API.
 const REALM: &str = "mesos-master-readwrite";
@@ -85,7 +85,6 @@ pub async fn serve(
             None => return Ok(()),
         },
         started: jiff::Timestamp::now(),
-        cache: operator::OperatorCache::default(),
         client: options.client,
     };
     // Do this before accepting frameworks, or a new connection could be mistaken for a stale one.
@@ -98,7 +97,7 @@ pub async fn serve(
     }
     let renewal = tokio::spawn(lease::renew(context.clone(), stop.clone()));
     if let Some(listener) = options.zookeeper {
-        tokio::spawn(zk::serve(listener, context.clone(), stop.clone()));
+        tokio::spawn(super::zk::serve(listener, context.clone(), stop.clone()));
     }
     let router = Arc::new(MasterRouter {
         authenticator: MesosAuthenticator::new(&context),
@@ -150,7 +149,7 @@ impl Service for MasterRouter {
                 .authenticate(&self.state.context, &request, REALM)
                 .await
             {
-                Ok(caller) => operator::handle(&self.state.context, &caller, &request).await,
+                Ok(caller) => operator::handle(&self.state.operator, &caller, &request).await,
                 Err(refused) => refused,
             }
         }

@@ -1,5 +1,7 @@
 //! The SUBSCRIBE call: registers or re-registers a framework.
 
+mod update_framework;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,7 +9,7 @@ use bytes::Bytes;
 use http::{Response, StatusCode};
 use kube::api::{Api, Patch, PatchParams, PostParams};
 use kube::core::ObjectMeta;
-use manifests::kinds::{Framework, FrameworkSpec, ResourcePool, ResourcePoolSpec};
+use manifests::kinds::{Framework, ResourcePool, ResourcePoolSpec};
 use mesos::names;
 use mesos::wire::{self, MesosMessageType, MesosWireFormat};
 use mesos_listener::{MesosBody, MesosRequest, MesosResponse, RecordStreamLimits, record_stream};
@@ -15,6 +17,7 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
+pub(super) use self::update_framework::{change, update};
 use super::framework_stream::{self, FrameworkStream, FrameworkStreamParams};
 use super::scheduler::SchedulerApiState;
 use super::subresources::code;
@@ -384,87 +387,4 @@ fn error_stream(why: &str, format: MesosWireFormat, stream: &str) -> MesosRespon
         }
     });
     streaming(body, format, stream)
-}
-
-/// Handles UPDATE_FRAMEWORK, which updates a framework like SUBSCRIBE but keeps its stream.
-pub(super) async fn update(
-    caller: &MesosCaller,
-    context: &MasterContext,
-    call: &Value,
-) -> MesosResponse {
-    let body = &call["update_framework"];
-    let info = &body["framework_info"];
-    if let Some(why) = check::info_problem(info) {
-        return mesos_listener::text(StatusCode::BAD_REQUEST, why);
-    }
-    let options = match OfferOptions::of(body) {
-        Ok(options) => options,
-        Err(why) => return mesos_listener::text(StatusCode::BAD_REQUEST, why),
-    };
-    let id = check::framework(call).unwrap_or_default();
-    let changed = change(caller, id, |spec| {
-        let before = spec.mesos.clone().unwrap_or_default();
-        for field in ["principal", "user", "checkpoint"] {
-            if info.get(field).is_some() && check::differs(&info[field], &before[field]) {
-                return Err(format!("Updating 'FrameworkInfo.{field}' is unsupported"));
-            }
-        }
-        let mut merged = info.clone();
-        for field in ["principal", "user", "checkpoint"] {
-            if let (None, Some(value)) = (merged.get(field), before.get(field)) {
-                merged[field] = value.clone();
-            }
-        }
-        let revived = spec.demand.as_ref().map_or(0, |demand| demand.revived);
-        *spec = framework::spec(&merged, &options, Some(spec), revived);
-        Ok(())
-    })
-    .await;
-    if let Err((code, why)) = changed {
-        return mesos_listener::text(code, why);
-    }
-    for pool in framework::pools(&check::roles(info)) {
-        if let Err(SubscribeError::Rejected(why) | SubscribeError::Unavailable(why)) =
-            ensure_pool(context, caller, &pool).await
-        {
-            return mesos_listener::text(StatusCode::SERVICE_UNAVAILABLE, why);
-        }
-    }
-    mesos_listener::text(StatusCode::OK, "")
-}
-
-/// Modifies a framework's spec, retrying on conflicts.
-pub(super) async fn change(
-    caller: &MesosCaller,
-    id: &str,
-    alter: impl Fn(&mut FrameworkSpec) -> Result<(), String>,
-) -> Result<(), (StatusCode, String)> {
-    let frameworks: Api<Framework> = Api::namespaced(caller.client.clone(), &caller.namespace);
-    let failed = |error: &kube::Error| {
-        let code = StatusCode::from_u16(code(error)).unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
-        (code, error.to_string())
-    };
-    for _ in 0..TRIES {
-        let found = frameworks
-            .get_opt(id)
-            .await
-            .map_err(|error| failed(&error))?;
-        let Some(mut known) = found else {
-            return Err((StatusCode::CONFLICT, "Framework was removed".to_owned()));
-        };
-        let before = known.spec.clone();
-        alter(&mut known.spec).map_err(|why| (StatusCode::BAD_REQUEST, why))?;
-        if known.spec == before {
-            return Ok(());
-        }
-        match frameworks.replace(id, &PostParams::default(), &known).await {
-            Ok(_) => return Ok(()),
-            Err(error) if code(&error) == 409 => {}
-            Err(error) => return Err(failed(&error)),
-        }
-    }
-    Err((
-        StatusCode::CONFLICT,
-        "the framework is being modified concurrently: try again".to_owned(),
-    ))
 }

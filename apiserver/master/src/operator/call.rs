@@ -18,7 +18,7 @@ use super::read::{self, OperatorView};
 use super::response::{ResponseEncoding, encoded_response, not_allowed};
 use super::writer::ResponseWriter;
 use crate::auth::MesosCaller;
-use crate::context::MasterContext;
+use crate::operator::OperatorContext;
 
 /// Calls that require a body field of the same name.
 const WITH_BODY: [&str; 22] = [
@@ -114,7 +114,7 @@ pub fn operator_calls() -> Vec<String> {
 
 /// Handles a call.
 pub(crate) async fn handle(
-    context: &MasterContext,
+    context: &OperatorContext,
     caller: &MesosCaller,
     request: &MesosRequest,
 ) -> Result<MesosResponse, OperatorError> {
@@ -145,7 +145,7 @@ pub(crate) async fn handle(
         let name = format!("{kind} {format:?} {coding:?}");
         let page = context
             .cache
-            .page(&context.client, caller, &name, move |snapshot| {
+            .page(&context.master.client, caller, &name, move |snapshot| {
                 let mut writer = ResponseWriter::new(MesosMessageType::MasterResponse, format);
                 writer.field("type", &kind.into());
                 write(&OperatorView::new(snapshot), &master_details, &mut writer);
@@ -158,7 +158,7 @@ pub(crate) async fn handle(
 
 /// Executes a mutating call.
 pub(crate) async fn change(
-    context: &MasterContext,
+    context: &OperatorContext,
     caller: &MesosCaller,
     kind: &str,
     body: &Value,

@@ -9,17 +9,17 @@ pub(crate) mod perform;
 
 pub(crate) mod stream;
 
-pub use cache::OperatorCache;
+pub(super) use cache::OperatorCache;
 
 use super::master_details::MasterDetails;
-use crate::context::MasterContext;
+use crate::operator::OperatorContext;
 
 /// Returns this server's current details.
-pub(crate) fn details(context: &MasterContext) -> MasterDetails {
+pub(crate) fn details(context: &OperatorContext) -> MasterDetails {
     MasterDetails {
-        info: context.master_info(),
-        server: context.server.clone(),
-        started: context.started,
+        info: context.master.master_info(),
+        server: context.master.server.clone(),
+        started: context.master.started,
         now: now(),
         listeners: context.cache.listeners(),
     }

@@ -18,7 +18,7 @@ use super::response::{ResponseEncoding, encoded_response, not_allowed};
 use super::snapshot::OperatorSnapshot;
 use super::writer::ResponseWriter;
 use crate::auth::MesosCaller;
-use crate::context::MasterContext;
+use crate::operator::OperatorContext;
 
 const JSON: &str = "application/json";
 
@@ -174,7 +174,7 @@ pub(crate) fn is_at(row: &str, path: &str) -> bool {
 
 /// Handles a request for `path`, given without outer slashes.
 pub(crate) async fn handle(
-    context: &MasterContext,
+    context: &OperatorContext,
     caller: &MesosCaller,
     request: &MesosRequest,
     path: &str,
@@ -192,7 +192,7 @@ pub(crate) async fn handle(
         let (master_details, params) = (details(context), query.clone());
         let page = context
             .cache
-            .page(&context.client, caller, &name, move |snapshot| {
+            .page(&context.master.client, caller, &name, move |snapshot| {
                 let mut writer = ResponseWriter::page();
                 write(
                     &OperatorView::new(snapshot),
@@ -213,7 +213,10 @@ pub(crate) async fn handle(
         ShortPage::Redirect => return Ok(redirect(context, request)),
         ShortPage::Server(show) => show(&details(context)),
         ShortPage::Cluster(show) => {
-            let snapshot = context.cache.visible(&context.client, caller).await?;
+            let snapshot = context
+                .cache
+                .visible(&context.master.client, caller)
+                .await?;
             show(&snapshot, &details(context))
         }
         ShortPage::File => {
@@ -257,9 +260,9 @@ fn wrap_jsonp(query: &Query, page: Vec<u8>) -> Vec<u8> {
 }
 
 /// Redirects to the host that the client used, because every server acts as the leader.
-fn redirect(context: &MasterContext, request: &MesosRequest) -> MesosResponse {
+fn redirect(context: &OperatorContext, request: &MesosRequest) -> MesosResponse {
     let host = request.header("host").filter(|host| !host.is_empty());
-    let place = host.map_or_else(|| context.address.to_string(), str::to_owned);
+    let place = host.map_or_else(|| context.master.address.to_string(), str::to_owned);
     let mut response = text(StatusCode::TEMPORARY_REDIRECT, "");
     if let Ok(place) = HeaderValue::try_from(format!("//{place}")) {
         response.headers_mut().insert(LOCATION, place);

@@ -6,12 +6,13 @@
 
 mod inverse;
 mod reconcile;
+mod task_changes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::kinds::{Framework, Offer, OfferPhase, Task};
+use manifests::kinds::{Framework, Offer, OfferPhase};
 use manifests::lifecycle::TaskState;
-use mesos::status::{self, FrameworkCapabilities};
+use mesos::status::FrameworkCapabilities;
 use serde_json::{Value, json};
 
 pub use self::inverse::MaintenanceWindowsByAgent;
@@ -218,190 +219,6 @@ impl SchedulerSession {
         let gone: Vec<String> = self.offers.difference(names).cloned().collect();
         gone.iter()
             .filter_map(|name| self.offer_gone(name))
-            .collect()
-    }
-
-    /// Handles the start of a task list.
-    pub fn start_task_list(&mut self) {
-        for task in self.tasks.values_mut() {
-            task.stale = true;
-        }
-    }
-
-    /// Handles the end of a task list. Tasks that it did not include are treated as deleted.
-    pub fn finish_task_list(&mut self) -> Vec<SessionEffect> {
-        // Without pending updates there is nothing to hold back.
-        self.holds_updates &= self.tasks.values().any(|task| !task.updates.is_empty());
-        let gone = self.tasks.iter().filter(|(_, task)| task.stale);
-        let gone: Vec<String> = gone.map(|(name, _)| name.clone()).collect();
-        gone.iter().flat_map(|name| self.task_gone(name)).collect()
-    }
-
-    /// Handles a new or changed task.
-    pub fn task(&mut self, task: &Task, now_ms: u64) -> Vec<SessionEffect> {
-        let name = task.metadata.name.clone().unwrap_or_default();
-        let info = task.spec.mesos.clone().unwrap_or_default();
-        let from = task.status.clone().unwrap_or_default();
-        let id = match &info.task {
-            Some(info) => mesos::launch::id(info).to_owned(),
-            None if info.executor.is_some() => String::new(),
-            // A task created outside the Mesos API still belongs to the framework.
-            None => name.clone(),
-        };
-        let executor = info
-            .executor
-            .as_ref()
-            .and_then(|info| check::text(&info["executor_id"]));
-        let mut out = Vec::new();
-        let known = self.tasks.entry(name.clone()).or_default();
-        let before = (!known.status.is_null()).then_some(known.state);
-        known.stale = false;
-        known.agent = from.agent.clone().or_else(|| task.spec.agent.clone());
-        known.state = from.state;
-        known.status = status::of(task, &id);
-        known.updates.clone_from(&from.updates);
-        known.executor = executor.map(str::to_owned);
-        known.killed = task.spec.killed;
-        let labels = task.metadata.labels.as_ref();
-        let group = labels.and_then(|labels| labels.get(GROUP).cloned());
-        known.group.clone_from(&group);
-        if let (Some(executor), Some(agent)) = (known.executor.clone(), known.agent.clone()) {
-            let here = self.executors_by_agent.entry(agent.clone()).or_default();
-            here.insert(name.clone());
-            let there: BTreeSet<&String> = from.outbox.iter().map(|message| &message.id).collect();
-            known
-                .sent_messages
-                .retain(|message| there.contains(message));
-            for message in &from.outbox {
-                if known.sent_messages.insert(message.id.clone()) {
-                    out.push(SessionEffect::Send(events::message(
-                        &agent,
-                        &executor,
-                        &message.data,
-                    )));
-                    out.push(SessionEffect::Delivered {
-                        task: name.clone(),
-                        message_id: message.id.clone(),
-                    });
-                }
-            }
-            let ends = from.state.is_terminal() && before.is_some_and(|state| !state.is_terminal());
-            if ends {
-                let status = from
-                    .signal
-                    .unwrap_or_else(|| from.exit_code.unwrap_or(0) << 8);
-                out.push(SessionEffect::Send(events::executor_lost(
-                    &agent, &executor, status,
-                )));
-            }
-        } else {
-            self.ids.insert(id, name.clone());
-            out.extend(self.next_update(&name, now_ms));
-        }
-        let failed = from.state.is_terminal() && from.state != TaskState::Finished;
-        if let Some(group) = group.filter(|_| failed)
-            && self.failed_by_group.entry(group).or_default().insert(name)
-        {
-            out.extend(self.stop_groups());
-        }
-        out
-    }
-
-    /// Kills the remaining tasks of groups in which a task failed.
-    fn stop_groups(&self) -> Vec<SessionEffect> {
-        if self.failed_by_group.is_empty() {
-            return Vec::new();
-        }
-        let left = self.tasks.iter().filter(|(_, task)| {
-            let is_left = !task.killed && !task.state.is_terminal();
-            let mut group = task.group.iter().filter(|_| is_left);
-            group.any(|group| self.failed_by_group.contains_key(group))
-        });
-        left.map(|(name, _)| SessionEffect::Kill(name.clone()))
-            .collect()
-    }
-
-    /// Stops holding back updates and sends the pending ones. A resubscribing framework may have
-    /// hundreds and processes them one by one, so its first offer is sent ahead of them.
-    pub fn release_updates(&mut self, now_ms: u64) -> Vec<SessionEffect> {
-        if !std::mem::take(&mut self.holds_updates) {
-            return Vec::new();
-        }
-        let names: Vec<String> = self.tasks.keys().cloned().collect();
-        let sent = names
-            .iter()
-            .filter_map(|name| self.next_update(name, now_ms));
-        sent.collect()
-    }
-
-    /// Sends the oldest unacknowledged update, unless it was sent and is not yet due for a resend.
-    fn next_update(&mut self, name: &str, now_ms: u64) -> Option<SessionEffect> {
-        if self.holds_updates {
-            return None;
-        }
-        let task = self.tasks.get_mut(name)?;
-        let update = task.updates.first()?;
-        let uuid = update["uuid"].as_str().unwrap_or_default().to_owned();
-        let backoff_ms = match &task.last_sent {
-            Some(sent) if sent.uuid == uuid && now_ms < sent.resend_at_ms => return None,
-            Some(sent) if sent.uuid == uuid => (sent.backoff_ms * 2).min(RESEND_MAX_MS),
-            Some(_) | None => RESEND_MS,
-        };
-        let sent = status::for_framework(update, self.capabilities);
-        task.last_sent = Some(SentUpdate {
-            uuid: uuid.clone(),
-            resend_at_ms: now_ms.saturating_add(backoff_ms),
-            backoff_ms,
-        });
-        Some(match sent {
-            Some(status) => SessionEffect::Send(events::update(&status)),
-            None => SessionEffect::Acknowledge {
-                task: name.to_owned(),
-                uuid,
-            },
-        })
-    }
-
-    /// Handles a deleted task. Its unsent updates are sent now, without requiring acknowledgement.
-    pub fn task_gone(&mut self, name: &str) -> Vec<SessionEffect> {
-        let Some(task) = self.tasks.remove(name) else {
-            return Vec::new();
-        };
-        if self.ids.get(&task.id).is_some_and(|own| own == name) {
-            self.ids.remove(&task.id);
-        }
-        if let Some(group) = &task.group
-            && let Some(ended) = self.failed_by_group.get_mut(group)
-        {
-            ended.remove(name);
-            if ended.is_empty() {
-                self.failed_by_group.remove(group);
-            }
-        }
-        if task.executor.is_some() {
-            let here = task
-                .agent
-                .and_then(|agent| self.executors_by_agent.get_mut(&agent));
-            _ = here.is_some_and(|here| here.remove(name));
-            return Vec::new();
-        }
-        let sent = task.last_sent.map(|sent| sent.uuid);
-        let is_sent = |update: &&Value| sent.as_deref() == update["uuid"].as_str();
-        let skip = usize::from(task.updates.first().filter(is_sent).is_some());
-        let mut left: Vec<Value> = task.updates.into_iter().skip(skip).collect();
-        if !task.state.is_terminal() {
-            let mut gone = task.status;
-            gone["state"] = "TASK_GONE".into();
-            gone["source"] = "SOURCE_MASTER".into();
-            gone["message"] = "The task was deleted".into();
-            left.push(gone);
-        }
-        let plain = left.into_iter().filter_map(|mut status| {
-            _ = status.as_object_mut().and_then(|map| map.remove("uuid"));
-            status::for_framework(&status, self.capabilities)
-        });
-        plain
-            .map(|status| SessionEffect::Send(events::update(&status)))
             .collect()
     }
 

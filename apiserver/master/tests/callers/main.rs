@@ -146,7 +146,6 @@ async fn callers_are_known_by_principals_tokens_and_processes() {
         address: loopback,
         cluster: "c".to_owned(),
         started: Timestamp::UNIX_EPOCH,
-        cache: master::operator::OperatorCache::default(),
     };
     let fixture = AuthFixture {
         callers: MesosAuthenticator::new(&context),

@@ -21,13 +21,13 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An operator API client for one user.
 struct OperatorFixture {
-    context: MasterContext,
+    context: operator::OperatorContext,
     caller: MesosCaller,
 }
 
 impl OperatorFixture {
-    fn new(context: &MasterContext, user: &str, group: &str) -> Self {
-        let caller = MesosCaller::authenticated(context, user, &[group.to_owned()]);
+    fn new(context: &operator::OperatorContext, user: &str, group: &str) -> Self {
+        let caller = MesosCaller::authenticated(&context.master, user, &[group.to_owned()]);
         Self {
             context: context.clone(),
             caller,
@@ -42,8 +42,8 @@ impl OperatorFixture {
             query: Some(query.to_owned()),
             headers: http::HeaderMap::new(),
             body: body.into(),
-            peer: self.context.address,
-            local: self.context.address,
+            peer: self.context.master.address,
+            local: self.context.master.address,
             tls: false,
             owner: None,
         };
@@ -143,8 +143,8 @@ async fn operators_see_and_change_the_cluster() {
         address: "127.0.0.1:5050".parse().unwrap(),
         cluster: "m1".to_owned(),
         started: Timestamp::UNIX_EPOCH,
-        cache: operator::OperatorCache::default(),
     };
+    let context = operator::OperatorContext::new(context);
     let operator = OperatorFixture::new(&context, "admin", "system:masters");
     let nobody = OperatorFixture::new(&context, "nobody", "nobodies");
     roles(&operator, &nobody).await;
@@ -232,7 +232,7 @@ async fn events(operator: &OperatorFixture, nobody: &OperatorFixture) {
 }
 
 async fn agents(operator: &OperatorFixture) {
-    let client = &operator.context.client;
+    let client = &operator.context.master.client;
     send(client, "POST", "agents", &object("Agent", "a1", &json!({}))).await;
     let status = json!({"status": {"phase": "Ready", "allocatable": {"cpus": "4", "mem": "8Gi"}}});
     send(client, "PATCH", "agents/a1/status", &status).await;

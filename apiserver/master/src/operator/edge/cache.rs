@@ -40,7 +40,7 @@ const READ_YOUR_WRITES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// This server's cache of the cluster. Clones share it.
 #[derive(Clone, Debug)]
-pub struct OperatorCache(Arc<Inner>);
+pub(crate) struct OperatorCache(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {

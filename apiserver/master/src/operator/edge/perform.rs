@@ -16,7 +16,7 @@ use tokio::time::sleep;
 
 use super::now;
 use crate::auth::MesosCaller;
-use crate::context::MasterContext;
+use crate::operator::OperatorContext;
 use crate::operator::change::{agents, maintenance, pools, reservations};
 use crate::operator::error::OperatorError;
 use crate::operator::message::{has_ended, id};
@@ -38,14 +38,14 @@ const REPLAN_DELAY: Duration = Duration::from_millis(50);
 
 /// The context of one mutating call.
 struct OperatorCallContext<'a> {
-    context: &'a MasterContext,
+    context: &'a OperatorContext,
     caller: &'a MesosCaller,
     snapshot: OperatorSnapshot,
 }
 
 /// Executes a mutating call and returns the success status code.
 pub(crate) async fn perform(
-    context: &MasterContext,
+    context: &OperatorContext,
     caller: &MesosCaller,
     kind: &str,
     body: &Value,
@@ -53,7 +53,7 @@ pub(crate) async fn perform(
     let at = OperatorCallContext {
         context,
         caller,
-        snapshot: context.cache.snapshot(&context.client).await?,
+        snapshot: context.cache.snapshot(&context.master.client).await?,
     };
     let (snapshot, agent, namespace) = (
         &at.snapshot,
@@ -234,7 +234,11 @@ impl OperatorCallContext<'_> {
                 done => return done.map(|()| StatusCode::ACCEPTED),
             }
             sleep(REPLAN_DELAY).await;
-            snapshot = self.context.cache.snapshot(&self.context.client).await?;
+            snapshot = self
+                .context
+                .cache
+                .snapshot(&self.context.master.client)
+                .await?;
         }
     }
 
@@ -272,7 +276,8 @@ impl OperatorCallContext<'_> {
             )));
         }
         // Users may not write the status, so the delete permission authorizes this write.
-        let frameworks: Api<Framework> = Api::namespaced(self.context.client.clone(), namespace);
+        let frameworks: Api<Framework> =
+            Api::namespaced(self.context.master.client.clone(), namespace);
         let patch = json!({"status": {"endedAt": MicroTime(now())}});
         let patch = Patch::Merge(&patch);
         let ended = frameworks
@@ -295,7 +300,7 @@ impl OperatorCallContext<'_> {
     ) -> Result<StatusCode, OperatorError> {
         let mut begin = Some(drain.start(&self.snapshot, agent)?);
         let mut is_missed = false;
-        let tasks: Api<Task> = Api::all(self.context.client.clone());
+        let tasks: Api<Task> = Api::all(self.context.master.client.clone());
         let there = ListParams::default().fields(&format!("spec.agent={agent}"));
         for _ in 0..DRAIN_PASSES {
             let list = tasks.list(&there).await.map_err(to_operator_error)?;

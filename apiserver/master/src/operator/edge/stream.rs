@@ -13,7 +13,7 @@ use tokio::sync::broadcast;
 use tokio::time::{Instant, interval_at};
 
 use crate::auth::MesosCaller;
-use crate::context::MasterContext;
+use crate::operator::OperatorContext;
 use crate::operator::error::OperatorError;
 use crate::operator::event::heartbeat;
 use crate::operator::read::{self, OperatorView};
@@ -113,7 +113,7 @@ fn may_watch(caller: &MesosCaller, plural: &str, namespace: &str) -> bool {
 
 /// Handles `SUBSCRIBE`: sends the full state, then streams events.
 pub(crate) async fn subscribe(
-    context: &MasterContext,
+    context: &OperatorContext,
     caller: &MesosCaller,
     format: MesosWireFormat,
 ) -> Result<MesosResponse, OperatorError> {
@@ -122,7 +122,7 @@ pub(crate) async fn subscribe(
             format!("This server already has {SUBSCRIBERS} subscribers; try another server");
         return Err(OperatorError::unavailable(message));
     }
-    let (snapshot, events) = context.cache.listen(&context.client).await?;
+    let (snapshot, events) = context.cache.listen(&context.master.client).await?;
     let (sender, body) = mesos_listener::record_stream(RecordStreamLimits::default());
     let mirror = context.cache.clone();
     let seen = CallerVisibility::of(&snapshot, |plural, namespace| {

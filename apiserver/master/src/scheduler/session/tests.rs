@@ -1,5 +1,8 @@
 //! Tests of the events that a framework receives.
 
+use manifests::kinds::Task;
+use mesos::status;
+
 use super::*;
 
 const A: &str = "QUFBQUFBQUFBQUFBQUFBQQ==";
