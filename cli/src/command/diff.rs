@@ -54,7 +54,13 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let mut differs = false;
     for (was, object) in before.into_iter().zip(&places) {
         let same = |one: &&apply::Applied| {
-            one.object["kind"] == object["kind"]
+            // The server drops the namespace of a cluster-scoped object.
+            let namespace = one.object["metadata"]["namespace"].as_str();
+            let wanted = object["metadata"]["namespace"]
+                .as_str()
+                .unwrap_or(&cluster.namespace);
+            namespace.is_none_or(|namespace| namespace == wanted)
+                && one.object["kind"] == object["kind"]
                 && one.name() == object["metadata"]["name"].as_str().unwrap_or_default()
         };
         let Some(one) = applied.iter().find(same) else {
