@@ -177,14 +177,24 @@ impl ImageFixture {
     }
 }
 
-/// Returns true if running as root. Otherwise asserts that the error explains the remedy.
-fn is_root(pulled: &Result<UnpackedImage, String>) -> bool {
-    if geteuid().is_root() {
-        return true;
-    }
-    let reported = matches!(pulled, Err(why) if why.contains("does not run as root"));
-    assert!(reported, "{pulled:?}");
-    false
+#[test]
+fn a_pull_without_root_is_refused_with_the_reason() {
+    // User ids belong to a thread, so the other tests keep theirs.
+    let unprivileged = std::thread::spawn(|| {
+        if geteuid().is_root() {
+            let nobody = rustix::process::Uid::from_raw(65_534);
+            rustix::thread::set_thread_uid(nobody).unwrap();
+        }
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let pull = async {
+            ImageFixture::new()
+                .pull("r", "127.0.0.1:1/app:1", None)
+                .await
+        };
+        runtime.enable_all().build().unwrap().block_on(pull)
+    });
+    let error = unprivileged.join().unwrap().unwrap_err();
+    assert!(error.contains("does not run as root"), "{error}");
 }
 
 #[tokio::test]
@@ -192,7 +202,8 @@ fn is_root(pulled: &Result<UnpackedImage, String>) -> bool {
     clippy::too_many_lines,
     reason = "one scenario that covers an image's whole lifecycle"
 )]
-async fn an_image_comes_once_for_all_who_may_have_it() {
+#[ignore = "needs root"]
+async fn as_root_concurrent_pulls_download_once_and_check_credentials() {
     let pushed = Arc::new(TestImage::new("one"));
     let stored = Arc::clone(&pushed);
     let (storage, lent) = server(move |path, _| stored.response(path)).await;
@@ -237,9 +248,6 @@ async fn an_image_comes_once_for_all_who_may_have_it() {
         fixture.pull("r2", &name, secret()),
         fixture.pull("r3", &name, secret())
     );
-    if !is_root(&first) {
-        return;
-    }
     let image = first.unwrap();
     assert_eq!((&image, &image), (&second.unwrap(), &third.unwrap()));
     assert_eq!(
@@ -281,7 +289,8 @@ async fn an_image_comes_once_for_all_who_may_have_it() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_pulled_says_why() {
+#[ignore = "needs root"]
+async fn as_root_a_failed_pull_reports_its_cause() {
     let pushed = TestImage::new("one");
     let (host, heard) = server(move |path, _| match path {
         path if path.contains("/busy/") => ("503 Service Unavailable", String::new(), vec![]),
@@ -324,9 +333,6 @@ async fn what_cannot_be_pulled_says_why() {
     ] {
         let before = heard.lock().unwrap().len();
         let pulled = ImageFixture::new().pull("r", &name, None).await;
-        if name != "App" && !is_root(&pulled) {
-            continue;
-        }
         let why = pulled.unwrap_err();
         assert!(why.contains(part), "{name}: {why}");
         // The agent first checks whether the registry uses plain HTTP.
@@ -340,7 +346,8 @@ async fn what_cannot_be_pulled_says_why() {
 }
 
 #[tokio::test]
-async fn pulls_from_local_directories_and_archives() {
+#[ignore = "needs root"]
+async fn as_root_pulls_from_local_directories_and_archives() {
     let (fixture, pushed) = (ImageFixture::new(), TestImage::new("one"));
     let dir = fixture.root.path().join("layout");
     let blobs = dir.join("blobs/sha256");
@@ -387,9 +394,6 @@ async fn pulls_from_local_directories_and_archives() {
         format!("docker-archive:{archive}:t/bb:1"),
     ] {
         let pulled = fixture.pull("r", &name, None).await;
-        if !is_root(&pulled) {
-            return;
-        }
         let image = pulled.unwrap();
         assert_eq!(image.id, pushed.id.to_string(), "{name}");
         found.push(image.layers);
@@ -412,15 +416,13 @@ async fn pulls_from_local_directories_and_archives() {
 }
 
 #[tokio::test]
-async fn a_new_agent_keeps_what_runs_use_and_nothing_half() {
+#[ignore = "needs root"]
+async fn as_root_a_restarted_agent_keeps_used_images_and_removes_partial_ones() {
     let pushed = TestImage::new("one");
     let (host, _heard) = server(move |path, _| pushed.response(path)).await;
     let (fixture, name) = (ImageFixture::new(), format!("{host}/app:1"));
     for run in ["lives", "gone"] {
         let pulled = fixture.pull(run, &name, None).await;
-        if !is_root(&pulled) {
-            return;
-        }
         pulled.unwrap();
     }
     let images = fixture.home.images();
@@ -454,7 +456,8 @@ async fn a_new_agent_keeps_what_runs_use_and_nothing_half() {
 }
 
 #[tokio::test]
-async fn whoever_is_stopped_waits_for_nobody() {
+#[ignore = "needs root"]
+async fn as_root_a_cancelled_pull_returns_at_once() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let fixture = ImageFixture::new();
     let wanted = ImageRequest {
@@ -466,7 +469,7 @@ async fn whoever_is_stopped_waits_for_nobody() {
     let reported = |_: String| stop.cancel();
     let pulled = fixture.store.pull(&wanted, &run, &reported, &stop).await;
     let error = pulled.unwrap_err();
-    assert_eq!(error.is_stopped(), geteuid().is_root(), "{error}");
+    assert!(error.is_stopped(), "{error}");
 }
 
 #[test]

@@ -301,15 +301,20 @@ mod tests {
 
     /// The file descriptor limit is per process, so the test runs in its own process.
     #[test]
-    fn a_lack_of_descriptors_is_nobodys_death() {
-        const SINGLE_THREADED: &str = "STOA_TEST_ALONE";
-        const NAME: &str = "edge::process::follow::tests::a_lack_of_descriptors_is_nobodys_death";
-        if std::env::var_os(SINGLE_THREADED).is_none() {
-            let mut single_threaded = Command::new(std::env::current_exe().unwrap());
-            single_threaded
-                .args(["--exact", NAME, "--nocapture"])
-                .env(SINGLE_THREADED, "1");
-            assert!(single_threaded.status().unwrap().success());
+    fn running_out_of_descriptors_is_not_taken_for_an_exit() {
+        const IS_CHILD: &str = "STOA_TEST_ALONE";
+        if std::env::var_os(IS_CHILD).is_none() {
+            let path =
+                std::any::type_name_of_val(&running_out_of_descriptors_is_not_taken_for_an_exit);
+            let (_crate, name) = path.split_once("::").unwrap();
+            let mut child = Command::new(std::env::current_exe().unwrap());
+            let output = child
+                .args(["--exact", name])
+                .env(IS_CHILD, "1")
+                .output()
+                .unwrap();
+            let report = String::from_utf8_lossy(&output.stdout);
+            assert!(report.contains("test result: ok. 1 passed"), "{report}");
             return;
         }
         let claim = RunClaim::for_current_process(false).unwrap();
