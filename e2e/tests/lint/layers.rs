@@ -1,23 +1,29 @@
-//! The order of folders: in each table a module imports only modules that stand below it, so that a change of the
-//! upper ones leaves the lower ones alone, and each can be read without what stands above.
+//! Checks the layers of modules: a module imports only from its own layer and lower ones, so that
+//! it can be read and changed without the modules above it.
 //!
-//! A line of a table is a layer, the lowest first. Modules of one layer may import each other as long as no circle
-//! forms. Tests are free to import everything.
+//! Each row of a table is a layer, lowest first. Modules of one layer may import each other unless
+//! that forms a cycle. Tests may import anything.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use super::{is_test, production, read, report, root, sources};
 
-/// A folder and the layers of the modules in it. A folder below `src` is named with its path.
-type Order = (&'static str, &'static [&'static [&'static str]]);
+/// A directory and the layers of its modules.
+type LayerTable = (&'static str, &'static [&'static [&'static str]]);
 
-const ORDERS: &[Order] = &[
+const TABLES: &[LayerTable] = &[
     (
         "apiserver/objects/src",
         &[
             &[
-                "status", "user", "object", "derived", "running", "octets", "order",
+                "status",
+                "user",
+                "object",
+                "derived",
+                "task_subresources",
+                "byte_fields",
+                "order",
             ],
             &["params", "metadata", "protobuf", "rules", "webhook"],
             &["body", "managed"],
@@ -30,9 +36,9 @@ const ORDERS: &[Order] = &[
         "apiserver/client/src",
         &[
             &[
-                "clock", "refused", "backoff", "servers", "pin", "proxy", "channel",
+                "clock", "error", "backoff", "servers", "pin", "proxy", "channel",
             ],
-            &["transaction", "follow"],
+            &["transaction", "list_watch"],
             &["edge"],
         ],
     ),
@@ -45,7 +51,7 @@ const ORDERS: &[Order] = &[
                 "rate",
                 "fair",
                 "heartbeats",
-                "figures",
+                "cluster_counts",
                 "members",
                 "backup",
                 "call",
@@ -60,7 +66,7 @@ const ORDERS: &[Order] = &[
                 "read",
                 "scope",
                 "render",
-                "world",
+                "staged_txn",
             ],
             &["admission", "review"],
             &["write"],
@@ -72,27 +78,53 @@ const ORDERS: &[Order] = &[
         ],
     ),
     (
+        "apiserver/master/src",
+        &[
+            &["scheduler", "zk"],
+            &["context"],
+            &["auth"],
+            &["operator"],
+            &["edge"],
+        ],
+    ),
+    (
         "controllers/src",
         &[
             &["model"],
-            &["effect", "world", "select"],
+            &["effect", "object_cache", "select"],
             &["event", "ops"],
-            &["ledger", "story", "recorder", "outbox", "expiry", "evict"],
+            &[
+                "ledger",
+                "task_events",
+                "recorder",
+                "outbox",
+                "expiry",
+                "evict",
+            ],
             &["fairness", "placement", "budgets"],
             &["queue"],
             &["preempt", "defrag"],
             &["offers"],
             &["explain", "reconcile"],
             &["core"],
-            &["sim", "edge"],
+            &["edge"],
         ],
     ),
     (
         "agent/src",
         &[
             &[
-                "detect", "options", "room", "homeward", "task", "fetch", "image", "life",
-                "network", "gpu", "pressure",
+                "detect",
+                "options",
+                "disk_space",
+                "failback",
+                "task",
+                "fetch",
+                "image",
+                "probe",
+                "network",
+                "gpu",
+                "pressure",
             ],
             &["executor", "volume"],
             &["edge"],
@@ -102,48 +134,54 @@ const ORDERS: &[Order] = &[
         "agent/src/task",
         &[
             &[
-                "id", "limits", "program", "stop", "confine", "obstacle", "asked",
+                "id",
+                "limits",
+                "program",
+                "stop",
+                "confine",
+                "start_blocker",
+                "requests",
             ],
-            &["end", "mesos", "pod", "standing"],
-            &["run", "seen", "spec"],
-            &["crew", "isolate", "status", "recover"],
-            &["entry"],
-            &["machine"],
+            &["exit", "mesos", "container_spec", "containers_report"],
+            &["run", "observed", "spec"],
+            &["process_set", "isolate", "status", "recover"],
+            &["run_entry"],
+            &["task_manager"],
         ],
     ),
     (
         "agent/src/executor",
         &[
-            &["call", "hold", "letters", "object"],
+            &["call", "write_backoff", "messages", "object"],
             &["event"],
-            &["turn", "view"],
+            &["context", "view"],
             &["status"],
-            &["guest"],
-            &["host"],
-            &["hosts"],
+            &["executor_task"],
+            &["instance"],
+            &["manager"],
         ],
     ),
     (
         "agent/src/edge",
         &[
-            &["kernel", "turns"],
+            &["kernel", "keyed_mutex"],
             &["files"],
             &[
-                "fetch", "process", "server", "image", "life", "network", "volume", "gpu",
+                "fetch", "process", "sync", "image", "probe", "network", "volume", "gpu",
                 "pressure",
             ],
-            &["serve", "executor", "gather"],
-            &["inside"],
-            &["service"],
+            &["http", "executor", "prepare"],
+            &["streaming"],
+            &["runner"],
         ],
     ),
 ];
 
-/// An import: in which line, and the path from the root of the crate.
+/// The line number of an import, and its path from the crate root.
 type Import = (usize, Vec<String>);
 
-/// What a file holds: its path from the root of the crate, and its text without tests.
-struct Module {
+/// A source file: its module path from the crate root, and its text without tests.
+struct SourceModule {
     file: String,
     path: Vec<String>,
     text: String,
@@ -151,20 +189,20 @@ struct Module {
 
 #[test]
 fn imports_run_downward() {
-    let mut faults = Vec::new();
-    for (dir, layers) in ORDERS {
-        let (krate, below) = dir.split_once("/src").expect("a folder in src");
+    let mut problems = Vec::new();
+    for (dir, layers) in TABLES {
+        let (krate, below) = dir.split_once("/src").expect("a dir in src");
         let below: Vec<&str> = below.split('/').filter(|part| !part.is_empty()).collect();
-        faults.extend(judge(&modules(krate), &below, layers));
+        problems.extend(violations(&modules(krate), &below, layers));
     }
     report(
-        "imports that run upward, or in a circle (e2e/tests/referee/layers.rs)",
-        &faults,
+        "imports from a higher layer, or import cycles (e2e/tests/lint/layers.rs)",
+        &problems,
     );
 }
 
-/// The modules of a crate, without its tests and its binaries.
-fn modules(krate: &str) -> Vec<Module> {
+/// Returns the modules of a crate, without its tests and its binaries.
+fn modules(krate: &str) -> Vec<SourceModule> {
     let src = Path::new(krate).join("src");
     let own = sources().into_iter().filter_map(|file| {
         let path = file.strip_prefix(&src).ok()?.with_extension("");
@@ -174,10 +212,10 @@ fn modules(krate: &str) -> Vec<Module> {
             .collect();
         Some((file, path))
     });
-    let mut found: Vec<Module> = own
+    let mut found: Vec<SourceModule> = own
         .filter(|(file, path)| !is_test(file) && path[0] != "bin" && path[0] != "main")
-        .map(|(file, path)| Module {
-            text: production(&read(&root().join(&file))).to_owned(),
+        .map(|(file, path)| SourceModule {
+            text: production(&read(&root().join(&file))),
             path: if path == ["lib"] { Vec::new() } else { path },
             file: file.display().to_string(),
         })
@@ -187,8 +225,8 @@ fn modules(krate: &str) -> Vec<Module> {
     found
 }
 
-/// Modules that are only there for tests: `#[cfg(test)]` stands before their `mod` line.
-fn declared_for_tests(modules: &[Module]) -> Vec<Vec<String>> {
+/// Returns the modules that are declared with `#[cfg(test)]`.
+fn declared_for_tests(modules: &[SourceModule]) -> Vec<Vec<String>> {
     let mut found = Vec::new();
     for module in modules {
         let lines: Vec<&str> = module.text.lines().map(str::trim).collect();
@@ -202,8 +240,8 @@ fn declared_for_tests(modules: &[Module]) -> Vec<Vec<String>> {
     found
 }
 
-/// What is wrong with the imports between the modules of a folder.
-fn judge(modules: &[Module], dir: &[&str], layers: &[&[&str]]) -> Vec<String> {
+/// Returns the violations among the modules of a directory.
+fn violations(modules: &[SourceModule], dir: &[&str], layers: &[&[&str]]) -> Vec<String> {
     let ranks: BTreeMap<&str, usize> = layers
         .iter()
         .enumerate()
@@ -212,16 +250,13 @@ fn judge(modules: &[Module], dir: &[&str], layers: &[&[&str]]) -> Vec<String> {
     let inside =
         |path: &[String]| path.len() > dir.len() && path.iter().zip(dir).all(|(a, b)| a == b);
     let exported = exports(modules);
-    let mut faults = Vec::new();
+    let mut problems = Vec::new();
     let mut level: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     let mut seen = BTreeSet::new();
     for module in modules.iter().filter(|module| inside(&module.path)) {
         let own = module.path[dir.len()].as_str();
         let Some((own, rank)) = ranks.get_key_value(own) else {
-            faults.push(format!(
-                "{}: say in the table where `{own}` belongs",
-                module.file
-            ));
+            problems.push(format!("{}: add `{own}` to the table", module.file));
             continue;
         };
         seen.insert(*own);
@@ -235,8 +270,8 @@ fn judge(modules: &[Module], dir: &[&str], layers: &[&[&str]]) -> Vec<String> {
                 continue;
             };
             if above > rank {
-                faults.push(format!(
-                    "{}:{line}: `{own}` imports `{target}`, which stands above it",
+                problems.push(format!(
+                    "{}:{line}: `{own}` imports `{target}`, which is in a higher layer",
                     module.file
                 ));
             } else if above == rank && target != own {
@@ -245,14 +280,14 @@ fn judge(modules: &[Module], dir: &[&str], layers: &[&[&str]]) -> Vec<String> {
         }
     }
     let gone = ranks.keys().filter(|name| !seen.contains(*name));
-    faults.dedup();
-    faults.extend(gone.map(|name| format!("`{name}` is in the table, and no file")));
-    faults.extend(circle(&level).map(|names| format!("a circle: {}", names.join(" → "))));
-    faults
+    problems.dedup();
+    problems.extend(gone.map(|name| format!("`{name}` is in the table but does not exist")));
+    problems.extend(cycle(&level).map(|names| format!("a cycle: {}", names.join(" → "))));
+    problems
 }
 
-/// Names that the root of a crate hands out for others: `crate::Service` is `crate::edge::Service`.
-fn exports(modules: &[Module]) -> BTreeMap<String, Vec<String>> {
+/// Returns the re-exports of the crate root, such as `Service` for `edge::Service`.
+fn exports(modules: &[SourceModule]) -> BTreeMap<String, Vec<String>> {
     let root = modules.iter().find(|module| module.path.is_empty());
     let all = root.map_or(Vec::new(), |root| imports(&root.text, &[]));
     all.into_iter()
@@ -261,8 +296,8 @@ fn exports(modules: &[Module]) -> BTreeMap<String, Vec<String>> {
         .collect()
 }
 
-/// A way through modules of one layer that ends where it began.
-fn circle<'a>(level: &BTreeMap<&'a str, BTreeSet<&'a str>>) -> Option<Vec<&'a str>> {
+/// Finds an import cycle among the modules of one layer.
+fn cycle<'a>(level: &BTreeMap<&'a str, BTreeSet<&'a str>>) -> Option<Vec<&'a str>> {
     let mut done = BTreeSet::new();
     level
         .keys()
@@ -271,27 +306,27 @@ fn circle<'a>(level: &BTreeMap<&'a str, BTreeSet<&'a str>>) -> Option<Vec<&'a st
 
 fn walk<'a>(
     level: &BTreeMap<&'a str, BTreeSet<&'a str>>,
-    way: &mut Vec<&'a str>,
+    trail: &mut Vec<&'a str>,
     done: &mut BTreeSet<&'a str>,
 ) -> Option<Vec<&'a str>> {
-    let here = *way.last()?;
+    let here = *trail.last()?;
     for next in level.get(here).into_iter().flatten() {
-        if let Some(at) = way.iter().position(|name| name == next) {
-            return Some([&way[at..], &[*next]].concat());
+        if let Some(at) = trail.iter().position(|name| name == next) {
+            return Some([&trail[at..], &[*next]].concat());
         }
         if !done.contains(next) {
-            way.push(next);
-            if let Some(found) = walk(level, way, done) {
+            trail.push(next);
+            if let Some(found) = walk(level, trail, done) {
                 return Some(found);
             }
-            way.pop();
+            trail.pop();
         }
     }
     done.insert(here);
     None
 }
 
-/// The paths of the crate itself that a text names, in `use` lines and elsewhere.
+/// Returns the paths into the same crate that a text contains, in `use` lines and elsewhere.
 fn imports(text: &str, module: &[String]) -> Vec<Import> {
     let code = code_of(text);
     let mut found = Vec::new();
@@ -299,14 +334,14 @@ fn imports(text: &str, module: &[String]) -> Vec<Import> {
     while let Some((at, end)) = next_path(&code, rest) {
         rest = end;
         let line = code[..at].matches('\n').count() + 1;
-        for path in spread(&code[at..end]) {
+        for path in expand(&code[at..end]) {
             found.extend(absolute(&path, module).map(|path| (line, path)));
         }
     }
     found
 }
 
-/// The next path: the tree of a `use`, or a path that begins with `crate::`, `self::` or `super::`.
+/// Finds the next `use` tree, or the next path that starts with `crate::`, `self::` or `super::`.
 fn next_path(code: &str, from: usize) -> Option<(usize, usize)> {
     let word = |c: char| c.is_alphanumeric() || c == '_';
     let starts = |at: usize, what: &str| {
@@ -328,8 +363,8 @@ fn next_path(code: &str, from: usize) -> Option<(usize, usize)> {
     Some((at, end.map_or(code.len(), |end| at + end)))
 }
 
-/// The paths of a tree: `a::{b, c::{self, d}}` is `a::b`, `a::c` and `a::c::d`.
-fn spread(tree: &str) -> Vec<Vec<String>> {
+/// Expands a `use` tree: `a::{b, c::{self, d}}` becomes `a::b`, `a::c` and `a::c::d`.
+fn expand(tree: &str) -> Vec<Vec<String>> {
     let Some((head, inner)) = tree.split_once('{') else {
         let parts = tree.split(" as ").next().unwrap_or_default().split("::");
         return vec![
@@ -339,27 +374,27 @@ fn spread(tree: &str) -> Vec<Vec<String>> {
                 .collect(),
         ];
     };
-    let head = spread(head).concat();
+    let head = expand(head).concat();
     let inner = inner.rsplit_once('}').map_or(inner, |(inner, _)| inner);
     let mut depth = 0;
     let branches = inner.split(|c: char| {
         depth += i32::from(c == '{') - i32::from(c == '}');
         c == ',' && depth == 0
     });
-    let below = branches.flat_map(spread).filter(|path| !path.is_empty());
+    let below = branches.flat_map(expand).filter(|path| !path.is_empty());
     below
         .map(|path| [head.as_slice(), &path].concat())
         .collect()
 }
 
-/// A path from the root of the crate; none if it is another crate's.
+/// Resolves a path from the crate root. Returns `None` for a path into another crate.
 fn absolute(path: &[String], module: &[String]) -> Option<Vec<String>> {
     let first = path.first()?;
     let base = match first.as_str() {
         "crate" => &[],
         "self" => module,
         "super" => &module[..module.len().checked_sub(1)?],
-        // In the root of a crate its modules are named without `crate`.
+        // The crate root names its modules without `crate::`.
         _ if module.is_empty() => return Some(path.to_vec()),
         _ => return None,
     };
@@ -373,7 +408,7 @@ fn absolute(path: &[String], module: &[String]) -> Option<Vec<String>> {
     Some(whole)
 }
 
-/// The text without comments and strings; its lines stay where they are.
+/// Removes comments and strings, and keeps the line numbers.
 fn code_of(text: &str) -> String {
     let lines = text.lines().map(|line| {
         let mut code = String::new();
@@ -396,9 +431,9 @@ fn code_of(text: &str) -> String {
 mod tests {
     use super::*;
 
-    /// Modules by their paths: `top/inner`.
-    fn tree(files: &[(&str, &str)]) -> Vec<Module> {
-        let module = |(path, text): &(&str, &str)| Module {
+    /// Builds modules from paths such as `top/inner`.
+    fn tree(files: &[(&str, &str)]) -> Vec<SourceModule> {
+        let module = |(path, text): &(&str, &str)| SourceModule {
             file: (*path).to_owned(),
             path: path
                 .split('/')
@@ -412,46 +447,46 @@ mod tests {
 
     const LAYERS: &[&[&str]] = &[&["low"], &["left", "right"], &["top"]];
 
-    fn faults(low: &str, left: &str, right: &str) -> Vec<String> {
-        let top = "use crate::low;\nuse crate::{left, right::Thing};";
+    fn problems(low: &str, left: &str, right: &str) -> Vec<String> {
+        let top = "use crate::low;\nuse crate::{left, right::Item};";
         let files = [
-            ("lib", "mod low;\npub use top::Answer;"),
+            ("lib", "mod low;\npub use top::Reply;"),
             ("low/inner", low),
             ("left", left),
             ("right", right),
             ("top", top),
         ];
-        judge(&tree(&files), &[], LAYERS)
+        violations(&tree(&files), &[], LAYERS)
     }
 
     #[test]
     fn an_upward_import_is_found() {
-        let upward = ["low/inner:2: `low` imports `top`, which stands above it"];
+        let upward = ["low/inner:2: `low` imports `top`, which is in a higher layer"];
         for text in [
-            "\nuse crate::top::Thing;",
+            "\nuse crate::top::Item;",
             "\nuse crate::{low::x, top};",
             "\nuse crate::{\n    low::{self, x},\n    top::{a, b as c},\n};",
             "\nuse super::super::top;",
-            "\nfn f() -> crate::top::Thing {}",
+            "\nfn f() -> crate::top::Item {}",
             "\nfn f() { let x = \"\"; super::super::top::f() }",
-            "\nuse crate::Answer;",
+            "\nuse crate::Reply;",
         ] {
-            let mut found = faults(text, "", "");
+            let mut found = problems(text, "", "");
             found.dedup();
             assert_eq!(found, upward, "{text}");
         }
     }
 
     #[test]
-    fn what_is_no_upward_import_is_let_be() {
+    fn other_imports_are_allowed() {
         for text in [
             "use super::other;\nuse self::below::top;\nuse crate::low::top;",
             "// crate::top\n//! use crate::top;",
             "const TEXT: &str = \"use crate::top;\";",
-            "use top::Thing;\nuse std::top;\nuse other::crate_top;",
+            "use top::Item;\nuse std::top;\nuse other::crate_top;",
         ] {
             assert_eq!(
-                faults(text, "use crate::low;", "use crate::left::{self, x};"),
+                problems(text, "use crate::low;", "use crate::left::{self, x};"),
                 [""; 0],
                 "{text}"
             );
@@ -459,20 +494,20 @@ mod tests {
     }
 
     #[test]
-    fn a_circle_within_a_layer_is_found() {
-        let found = faults("", "use crate::right;", "fn f() { crate::left::f() }");
-        assert_eq!(found, ["a circle: left → right → left"]);
+    fn a_cycle_within_a_layer_is_found() {
+        let found = problems("", "use crate::right;", "fn f() { crate::left::f() }");
+        assert_eq!(found, ["a cycle: left → right → left"]);
     }
 
     #[test]
     fn the_table_and_the_files_agree() {
         let files = tree(&[("low", ""), ("new", ""), ("left", ""), ("top", "")]);
-        let found = judge(&files, &[], LAYERS);
+        let found = violations(&files, &[], LAYERS);
         assert_eq!(
             found,
             [
-                "new: say in the table where `new` belongs",
-                "`right` is in the table, and no file"
+                "new: add `new` to the table",
+                "`right` is in the table but does not exist"
             ]
         );
     }
@@ -484,8 +519,11 @@ mod tests {
             ("edge/b", ""),
             ("top", ""),
         ]);
-        assert_eq!(judge(&files, &["edge"], &[&["b"], &["a"]]), [""; 0]);
-        let found = judge(&files, &["edge"], &[&["a"], &["b"]]);
-        assert_eq!(found, ["edge/a:1: `a` imports `b`, which stands above it"]);
+        assert_eq!(violations(&files, &["edge"], &[&["b"], &["a"]]), [""; 0]);
+        let found = violations(&files, &["edge"], &[&["a"], &["b"]]);
+        assert_eq!(
+            found,
+            ["edge/a:1: `a` imports `b`, which is in a higher layer"]
+        );
     }
 }

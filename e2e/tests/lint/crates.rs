@@ -1,0 +1,185 @@
+//! Checks the dependencies between crates against `docs/ARCHITECTURE.md`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{members, read, report, root};
+
+/// The workspace crates that each crate may depend on.
+const MAY_LINK: &[(&str, &[&str])] = &[
+    ("stoa-manifests", &[]),
+    ("stoa-mesos", &["stoa-manifests"]),
+    ("stoa-libmesos", &[]),
+    ("stoa-log-throttle", &[]),
+    ("stoa-store", &["stoa-log-throttle"]),
+    ("base2histogram", &[]),
+    ("stoa-cel", &["stoa-manifests"]),
+    ("stoa-http2", &[]),
+    (
+        "stoa-objects",
+        &["stoa-manifests", "stoa-store", "stoa-cel"],
+    ),
+    (
+        "stoa-apiserver",
+        &[
+            "stoa-manifests",
+            "stoa-store",
+            "stoa-log-throttle",
+            "stoa-cel",
+            "stoa-client",
+            "stoa-http2",
+            "stoa-mesos",
+            "stoa-objects",
+        ],
+    ),
+    ("stoa-client", &["stoa-manifests"]),
+    ("stoa-mesos-listener", &[]),
+    (
+        "stoa-master",
+        &[
+            "stoa-manifests",
+            "stoa-mesos",
+            "stoa-client",
+            "stoa-mesos-listener",
+        ],
+    ),
+    ("stoa-controllers", &["stoa-manifests", "stoa-client"]),
+    ("stoa-simulator", &["stoa-manifests", "stoa-controllers"]),
+    (
+        "stoa-agent",
+        &[
+            "stoa-log-throttle",
+            "stoa-manifests",
+            "stoa-mesos",
+            "stoa-client",
+            "stoa-mesos-listener",
+        ],
+    ),
+    (
+        "stoa",
+        &[
+            "stoa-log-throttle",
+            "stoa-manifests",
+            "stoa-client",
+            "stoa-apiserver",
+            "stoa-master",
+            "stoa-controllers",
+            "stoa-simulator",
+            "stoa-agent",
+        ],
+    ),
+    (
+        "stoa-harness",
+        &[
+            "stoa-manifests",
+            "stoa-mesos",
+            "stoa-store",
+            "stoa-http2",
+            "stoa-objects",
+            "stoa-apiserver",
+        ],
+    ),
+    (
+        "stoa-bench",
+        &[
+            "stoa-manifests",
+            "stoa-mesos",
+            "stoa-store",
+            "stoa-http2",
+            "stoa-apiserver",
+            "stoa-controllers",
+            "stoa-harness",
+        ],
+    ),
+    (
+        "stoa-e2e",
+        &["stoa-mesos", "stoa-simulator", "stoa-harness", "stoa-bench"],
+    ),
+];
+
+/// Libraries that only the listed crates may depend on.
+const OWNED_LIBRARIES: &[(&str, &[&str])] = &[
+    ("openraft", &["stoa-store"]),
+    ("axum", &["stoa-apiserver", "stoa-agent"]),
+    ("clap", &["stoa", "stoa-e2e", "stoa-harness", "stoa-bench"]),
+];
+
+/// A package name and the keys of its `[dependencies]` and `[dev-dependencies]`.
+struct CrateManifest {
+    name: String,
+    dependencies: BTreeSet<String>,
+    dev_dependencies: BTreeSet<String>,
+}
+
+fn package(member: &str) -> CrateManifest {
+    let text = read(&root().join(member).join("Cargo.toml"));
+    let mut package = CrateManifest {
+        name: String::new(),
+        dependencies: BTreeSet::new(),
+        dev_dependencies: BTreeSet::new(),
+    };
+    let mut section = "";
+    for line in text.lines().map(str::trim) {
+        if line.starts_with('[') {
+            section = line;
+        } else if let Some((key, value)) = line.split_once('=') {
+            let key = key.trim().split('.').next().unwrap_or_default().to_owned();
+            match section {
+                "[package]" if key == "name" => {
+                    value.trim().trim_matches('"').clone_into(&mut package.name);
+                }
+                "[dependencies]" => _ = package.dependencies.insert(key),
+                "[dev-dependencies]" => _ = package.dev_dependencies.insert(key),
+                _ => {}
+            }
+        }
+    }
+    package
+}
+
+/// Maps the workspace's dependency keys of our crates (`manifests`) to package names.
+fn our_crates() -> BTreeMap<String, String> {
+    let manifest = read(&root().join("Cargo.toml"));
+    let ours = manifest
+        .lines()
+        .filter(|l| l.contains("path = \"") && l.contains("package = \""));
+    ours.map(|line| {
+        let key = line.split('=').next().expect("key").trim().to_owned();
+        let name = line.split("package = \"").nth(1).expect("package");
+        (key, name.split('"').next().expect("quote").to_owned())
+    })
+    .collect()
+}
+
+#[test]
+fn crates_link_only_what_the_design_allows() {
+    let ours = our_crates();
+    let allowed: BTreeMap<_, _> = MAY_LINK.iter().copied().collect();
+    let owned: BTreeMap<_, _> = OWNED_LIBRARIES.iter().copied().collect();
+    let mut problems = Vec::new();
+    for member in members() {
+        let package = package(&member);
+        let may = allowed
+            .get(package.name.as_str())
+            .copied()
+            .unwrap_or_else(|| panic!("{} is new: add it to MAY_LINK", package.name));
+        for key in &package.dependencies {
+            if let Some(name) = ours.get(key)
+                && !may.contains(&name.as_str())
+            {
+                problems.push(format!("{} may not link {name}", package.name));
+            }
+            if let Some(owners) = owned.get(key.as_str())
+                && !owners.contains(&package.name.as_str())
+            {
+                problems.push(format!(
+                    "{} may not link {key}: {owners:?} do",
+                    package.name
+                ));
+            }
+        }
+    }
+    report(
+        "the crate graph of docs/ARCHITECTURE.md is broken",
+        &problems,
+    );
+}
