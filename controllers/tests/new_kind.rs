@@ -68,7 +68,7 @@ fn add() -> Result<(), Failed> {
     for edit in &edits {
         apply(edit, &copy)?;
     }
-    let outcome = test(&copy, &dir.join("target"));
+    let outcome = test(&copy);
     fs::remove_dir_all(&copy)?;
     outcome
 }
@@ -152,25 +152,45 @@ fn apply(edit: &DocEdit, copy: &Path) -> Result<(), Failed> {
     Ok(fs::write(&path, text.replacen(&before, &after, 1))?)
 }
 
-/// Builds and tests the crates that the page changes. The build output is kept for the next run.
-fn test(sources: &Path, target: &Path) -> Result<(), Failed> {
-    let crates = ["-p", "stoa-manifests", "-p", "stoa-controllers"];
+/// Compiles and tests the crates that the page edits.
+///
+/// The build reuses the dependencies in the workspace's target directory. That needs the features
+/// of the whole workspace, so it passes `--workspace`, and selects the unit tests of two crates by
+/// giving them a test target of the same name. Another version number keeps the copy's artifacts
+/// apart from the workspace's.
+fn test(sources: &Path) -> Result<(), Failed> {
+    let manifest = fs::read_to_string(sources.join("Cargo.toml"))?;
+    let version = concat!("version = \"", env!("CARGO_PKG_VERSION"));
+    let manifest = manifest.replacen(version, &format!("{version}-new-kind"), 1);
+    fs::write(sources.join("Cargo.toml"), manifest)?;
+    for edited in ["manifests", "controllers"] {
+        let path = sources.join(edited).join("Cargo.toml");
+        let target = "\n[[test]]\nname = \"units\"\npath = \"src/lib.rs\"\n";
+        fs::write(&path, fs::read_to_string(&path)? + target)?;
+    }
     // Run the tests of the kind tables, the examples and the new controller.
     let filters = ["kinds::", "every_field", "every_example", "milestone"];
     let said = Command::new(cargo())
         .current_dir(sources)
-        .args(["test", "--offline", "--lib"])
+        .args(["test", "--offline", "--workspace", "--test", "units"])
+        // Nobody debugs this build, so keep it small and fast.
         .args([
             "--config",
             "profile.dev.package.stoa-controllers.opt-level=0",
         ])
-        .args(crates)
+        .args([
+            "--config",
+            "profile.dev.package.stoa-controllers.debug=false",
+        ])
+        .args(["--config", "profile.dev.package.stoa-manifests.debug=false"])
         .arg("--")
         .args(filters)
-        .env("CARGO_TARGET_DIR", target)
-        // Nobody debugs this build, so keep it small and fast.
-        .env("CARGO_PROFILE_DEV_DEBUG", "false")
-        .env("CARGO_INCREMENTAL", "0")
+        .env(
+            "CARGO_TARGET_DIR",
+            Path::new(env!("CARGO_TARGET_TMPDIR"))
+                .parent()
+                .ok_or("no target directory")?,
+        )
         .output()?;
     let output = String::from_utf8_lossy(&said.stdout);
     let ran = output.contains("a_milestone_is_reached_when_its_tasks_have_finished ... ok");
